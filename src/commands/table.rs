@@ -29,7 +29,7 @@ pub struct Command {
     /// that must be held: nearly all traffic.
     single_key: Option<SingleKey>,
     pub parent: Option<usize>,
-    subcommands: HashMap<Vec<u8>, usize>,
+    subcommands: Vec<usize>,
 }
 
 /// Where a command has its key, as long as that is the only one.
@@ -267,11 +267,11 @@ impl CommandTable {
             flags: spec.all_flags(),
             single_key: SingleKey::of(spec),
             parent,
-            subcommands: HashMap::new(),
+            subcommands: Vec::new(),
         });
         for sub in spec.subcommands {
             let sub_id = self.add(sub, Some(id));
-            self.all[id].subcommands.insert(sub.name.as_bytes().to_vec(), sub_id);
+            self.all[id].subcommands.push(sub_id);
         }
         id
     }
@@ -316,6 +316,7 @@ impl CommandTable {
     }
 
     /// The command, or the subcommand, that a command line calls.
+    #[inline]
     pub fn find_called(&self, args: &Args<'_>) -> Option<&Command> {
         let command = self.find(args.at(0))?;
         if !command.has_subcommands() || args.len() == 1 {
@@ -326,8 +327,8 @@ impl CommandTable {
 
     /// A subcommand of `command` by name, whatever the case.
     pub fn find_sub(&self, command: &Command, name: &[u8]) -> Option<&Command> {
-        let id = command.subcommands.get(&name.to_ascii_lowercase())?;
-        Some(&self.all[*id])
+        let mut subcommands = command.subcommands.iter().map(|id| &self.all[*id]);
+        subcommands.find(|sub| sub.spec.name.as_bytes().eq_ignore_ascii_case(name))
     }
 }
 
@@ -406,8 +407,10 @@ mod tests {
             ("blpop", 3, None),
             ("eval", 4, None),
             ("ping", 2, None),
+            ("object|encoding", 3, Some(2)),
         ] {
-            let command = CommandTable::get().find(name.as_bytes()).expect("a command");
+            let mut all = CommandTable::get().all().iter();
+            let command = all.find(|command| command.full_name == name).expect("a command");
             assert_eq!(command.single_key(args), key, "{name} with {args} arguments");
         }
     }

@@ -81,7 +81,7 @@ pub(super) fn call(
     };
     finish(core, client, command, args, out, result, (start, before));
     if core.hot_keys.is_on() && origin != Origin::Script && core.hot_keys.is_due() {
-        hot_keys::look_at(core, command, args, out, before);
+        hot_keys::look_at(core, (command, args), None, out, before);
     }
     Ok(())
 }

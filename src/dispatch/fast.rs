@@ -35,7 +35,7 @@ pub fn fast(server: &Server, client: &Client, args: &Args<'_>) -> Fast {
     if args.is_empty() {
         return Fast::No;
     }
-    let Some(command) = CommandTable::get().find(args.at(0)) else { return Fast::No };
+    let Some(command) = CommandTable::get().find_called(args) else { return Fast::No };
     let Some(index) = command.single_key(args.len()) else { return Fast::No };
     if !command.spec.arity.accepts(args.len()) {
         return Fast::No;
@@ -88,7 +88,7 @@ pub fn run_fast(
         slot_usage::count(core, key.slot, args, 0, core.reply_bytes(out, before));
     }
     if core.hot_keys.is_on() && core.hot_keys.is_due() {
-        hot_keys::look_at(core, command, args, out, before);
+        hot_keys::look_at(core, (command, args), Some(key), out, before);
     }
     Some(start.wrapping_add(core.last_ticks))
 }

@@ -250,7 +250,7 @@ pub(super) fn finish(
     let start = core.ticks().wrapping_sub(ticks);
     call::finish(core, client, command, args, out, result, (start, before));
     if core.hot_keys.is_on() && core.hot_keys.is_due() {
-        hot_keys::look_at(core, command, args, out, before);
+        hot_keys::look_at(core, (command, args), None, out, before);
     }
     Ok(())
 }

@@ -96,7 +96,11 @@ impl Keyspace<'_> {
     }
 
     /// How many keys of a database in a shard are shown to nobody.
+    #[inline]
     pub fn hidden_len(&self, shard: usize, db: u16) -> usize {
+        if !self.store.hides_any() {
+            return 0;
+        }
         let data = self.shard(shard).db(db);
         let tables = self.store.hidden_slots(shard).filter_map(|slot| data.slot_table(slot));
         tables.map(Table::len).sum()
@@ -105,6 +109,12 @@ impl Keyspace<'_> {
     /// Keys of a database over all shards.
     pub fn db_len(&self, db: u16) -> usize {
         (0..self.store.shards.count()).map(|shard| self.shard(shard).db(db).len()).sum()
+    }
+
+    /// As [`Keyspace::db_len`], without keys that are shown to nobody.
+    pub fn shown_len(&self, db: u16) -> usize {
+        let hidden = |shard| self.hidden_len(shard, db);
+        self.db_len(db) - (0..self.store.shards.count()).map(hidden).sum::<usize>()
     }
 
     /// Keys with a deadline over all shards.

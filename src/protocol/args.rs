@@ -107,8 +107,10 @@ impl<'a> Args<'a> {
         let (first, last) = (self.spans.first()?, self.spans.last()?);
         let before = &self.base[..first.start as usize];
         let rest = &self.base[last.end as usize..];
-        let header = format!("${}\r\n", first.len());
-        if before.ends_with(header.as_bytes()) {
+        let mut digits = itoa::Buffer::new();
+        let digits = digits.format(first.len()).as_bytes();
+        let before_length = before.strip_suffix(b"\r\n").and_then(|line| line.strip_suffix(digits));
+        if before_length.is_some_and(|line| line.ends_with(b"$")) {
             return None;
         }
         let end = last.end as usize + memchr::memchr(b'\n', rest)? + 1;

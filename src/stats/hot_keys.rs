@@ -4,10 +4,14 @@
 //! for all since the one before. On a quiet server every command is looked at.
 
 use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ahash::AHasher;
 use parking_lot::Mutex;
+
+use crate::keyspace::Key;
 
 /// Commands that a core looks at in a millisecond. One takes about as long as a GET.
 const SAMPLES_MAX: u32 = 32;
@@ -16,6 +20,9 @@ const SAMPLES_MIN: u32 = 16;
 
 /// Keys that a core remembers. When there are as many, half of them go, which have cost the least.
 const KEYS_MAX: usize = 8192;
+/// With as many, only one in four that are met for the first time is remembered, unless most commands are looked at:
+/// most of them are cold, and a hot one is soon met again.
+const KEYS_CROWD: usize = 2048;
 
 /// What HOTKEYS START asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +60,8 @@ impl KeyCost {
 /// What was found.
 #[derive(Debug, Clone, Default)]
 pub struct HotKeySample {
-    keys: HashMap<Box<[u8]>, KeyCost>,
+    /// By the hashes of their names, which are keyed and tell keys apart.
+    keys: HashMap<u64, (Box<[u8]>, KeyCost), BuildHasherDefault<AHasher>>,
     /// Of the commands that were looked at.
     pub seen: KeyCost,
     /// Of all commands that these stand for.
@@ -62,8 +70,9 @@ pub struct HotKeySample {
 
 impl HotKeySample {
     fn add(&mut self, other: &HotKeySample) {
-        for (key, cost) in &other.keys {
-            self.keys.entry(key.clone()).or_default().add(*cost);
+        for (hash, (name, cost)) in &other.keys {
+            let known = self.keys.entry(*hash);
+            known.or_insert_with(|| (name.clone(), KeyCost::default())).1.add(*cost);
         }
         self.seen.add(other.seen);
         self.all.add(other.all);
@@ -73,8 +82,8 @@ impl HotKeySample {
     pub fn top(&self, count: usize, by: impl Fn(&KeyCost) -> u64) -> Vec<(&[u8], u64)> {
         let mut keys: Vec<(&[u8], u64)> = self
             .keys
-            .iter()
-            .map(|(key, cost)| (&**key, by(cost)))
+            .values()
+            .map(|(name, cost)| (&**name, by(cost)))
             .filter(|(_, n)| *n > 0)
             .collect();
         keys.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(b.0)));
@@ -86,11 +95,11 @@ impl HotKeySample {
     fn forget_cold(&mut self) {
         let quarter = self.keys.len() / 4;
         let limit = |of: fn(&KeyCost) -> u64| {
-            let mut costs: Vec<u64> = self.keys.values().map(of).collect();
+            let mut costs: Vec<u64> = self.keys.values().map(|(_, cost)| of(cost)).collect();
             *costs.select_nth_unstable_by(quarter, |a, b| b.cmp(a)).1
         };
         let (ticks, bytes) = (limit(|cost| cost.ticks), limit(|cost| cost.bytes));
-        self.keys.retain(|_, cost| cost.ticks > ticks || cost.bytes > bytes);
+        self.keys.retain(|_, (_, cost)| cost.ticks > ticks || cost.bytes > bytes);
     }
 }
 
@@ -187,19 +196,18 @@ impl HotKeySampler {
 
     /// Counts a command that took so much on its keys, if it has any. To be called whenever one was due.
     #[cold]
-    pub fn note<'a>(
+    pub fn note(
         &mut self,
         found: &HotKeys,
         core: usize,
         now_ms: u64,
         cost: KeyCost,
-        (slot, names): (Option<u16>, impl ExactSizeIterator<Item = &'a [u8]>),
+        keys: &[Key<'_>],
     ) {
         let weight = self.choose_next(now_ms);
         let slots = self.options.as_ref().and_then(|options| options.slots.as_ref());
-        let is_wanted =
-            slot.is_some_and(|slot| slots.is_none_or(|slots| slots.binary_search(&slot).is_ok()));
-        let count = names.len() as u64;
+        let is_in = |slot| slots.is_none_or(|slots| slots.binary_search(&slot).is_ok());
+        let is_wanted = keys.first().is_some_and(|key| is_in(key.slot));
         let mut sample = found.samples[core].lock();
         if !is_wanted || found.running.load(Ordering::Relaxed) != self.session {
             return;
@@ -207,15 +215,19 @@ impl HotKeySampler {
         let whole = cost.times(weight);
         sample.seen.add(cost);
         sample.all.add(whole);
-        for name in names {
-            let share = KeyCost { ticks: whole.ticks / count, bytes: whole.bytes / count };
-            match sample.keys.get_mut(name) {
-                Some(known) => known.add(share),
+        let count = keys.len() as u64;
+        let share = KeyCost { ticks: whole.ticks / count, bytes: whole.bytes / count };
+        let is_crowded = sample.keys.len() >= KEYS_CROWD;
+        let is_choosy = is_crowded && self.stride >= 4 && !self.left.is_multiple_of(4);
+        for key in keys {
+            match sample.keys.get_mut(&key.hash) {
+                Some((_, known)) => known.add(share),
+                None if is_choosy => {}
                 None => {
                     if sample.keys.len() >= KEYS_MAX {
                         sample.forget_cold();
                     }
-                    sample.keys.insert(name.into(), share);
+                    sample.keys.insert(key.hash, (key.bytes.into(), share));
                 }
             }
         }
@@ -264,8 +276,8 @@ mod tests {
                 // Every other command is on the same key.
                 let name = if n % 2 == 0 { b"hot".to_vec() } else { n.to_string().into_bytes() };
                 let cost = KeyCost { ticks: 1, bytes: 10 };
-                let slot = Some((n % 2) as u16);
-                sampler.note(keys, 0, 1 + n / per_ms, cost, (slot, [&*name].into_iter()));
+                let key = Key { slot: (n % 2) as u16, ..Key::new(&name) };
+                sampler.note(keys, 0, 1 + n / per_ms, cost, &[key]);
             }
         }
         looked_at

@@ -97,9 +97,7 @@ pub(crate) fn viewer(client: &Client) -> Viewer {
 
 /// Whether any database holds a key that is shown; the gate is closed.
 fn has_keys(cx: &Cx<'_>) -> bool {
-    let (ks, shards) = (&cx.ks, cx.server.store.shards.count());
-    let hidden = |db| (0..shards).map(|shard| ks.hidden_len(shard, db)).sum::<usize>();
-    (0..cx.server.store.databases()).any(|db| ks.db_len(db) > hidden(db))
+    (0..cx.server.store.databases()).any(|db| cx.ks.shown_len(db) > 0)
 }
 
 /// Counts the keys of a slot in a database; its shard is held, here and below.

@@ -79,7 +79,8 @@ static SWAPDB: CommandSpec = CommandSpec {
 pub(super) static COMMANDS: &[&CommandSpec] = &[&DBSIZE, &FLUSHALL, &FLUSHDB, &SWAPDB];
 
 fn dbsize(flow: &mut Flow<'_>, _args: &Args<'_>) -> CommandResult {
-    let keys = super::key_counts(flow, flow.db..flow.db + 1)?[0].keys;
+    let db = flow.db;
+    let keys = flow.with_names(|ks| ks.shown_len(db))?;
     flow.reply.len_int(keys);
     Ok(())
 }
