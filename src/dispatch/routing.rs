@@ -65,6 +65,8 @@ pub(super) fn prefetch_keys(core: &Core, command: &Command, db: u16) {
     parts().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
     parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
     if command.spec.group != Group::Generic {
-        parts().for_each(|(db, key)| db.prefetch_value(key.slot, key.hash, 0));
+        parts().for_each(|(db, key)| {
+            db.prefetch_value(key.slot, key.hash, 0, None);
+        });
     }
 }

@@ -312,13 +312,12 @@ impl Db {
     }
 
     /// Fetches the value of the key that a hash probably stands for into the cache, `depth` pointers
-    /// behind its entry, which is there by now as are the pointers before.
+    /// behind its entry, which is there by now as are the pointers before. On the way to an element, if one is named.
+    /// Whether there is more behind it.
     #[inline]
-    pub fn prefetch_value(&self, slot: u16, hash: u64, depth: u32) {
+    pub fn prefetch_value(&self, slot: u16, hash: u64, depth: u32, element: Option<&[u8]>) -> bool {
         let likely = self.table_of(slot).and_then(|table| table.find_likely(hash));
-        if let Some(obj) = likely.as_deref().and_then(Entry::obj) {
-            obj.prefetch(depth);
-        }
+        likely.as_deref().and_then(Entry::obj).is_some_and(|obj| obj.prefetch(depth, element))
     }
 
     /// Fetches the entries that a hash may stand for into the cache; the bucket is there by now.

@@ -7,7 +7,6 @@ use crate::types::list::List;
 use crate::types::set::Set;
 use crate::types::showing::{Show, Viewer};
 use crate::types::stream::Stream;
-use crate::types::table::prefetch_line;
 use crate::types::zset::Zset;
 use crate::types::{LONG_BYTES, SharedBytes};
 
@@ -80,17 +79,17 @@ impl Obj {
         }
     }
 
-    /// Fetches what lies `depth` pointers behind the object into the cache.
+    /// Fetches what lies `depth` pointers behind the object into the cache, on the way to an element; whether there is
+    /// more.
     #[inline]
-    pub fn prefetch(&self, depth: u32) {
+    pub fn prefetch(&self, depth: u32, element: Option<&[u8]>) -> bool {
         match self {
-            Self::Int(_) | Self::Raw(_) | Self::Long(_) => {}
+            Self::Int(_) | Self::Raw(_) | Self::Long(_) => false,
             Self::List(list) => list.prefetch(depth),
-            Self::Set(set) => set.prefetch(depth),
-            Self::Zset(zset) => zset.prefetch(depth),
-            Self::Hash(hash) => hash.prefetch(depth),
-            Self::Stream(stream) if depth == 0 => prefetch_line((&raw const **stream).cast()),
-            Self::Stream(_) => {}
+            Self::Set(set) => set.prefetch(depth, element),
+            Self::Zset(zset) => zset.prefetch(depth, element),
+            Self::Hash(hash) => hash.prefetch(depth, element),
+            Self::Stream(stream) => stream.prefetch(depth),
         }
     }
 

@@ -28,7 +28,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 /// Commands whose misses are overlapped. More gain nothing.
-const WINDOW_MAX: usize = 32;
+const WINDOW_MAX: usize = u32::BITS as usize;
 
 /// The same where cores share the shards: the locks of a window are held together, and two cores
 /// meet with a chance that grows with the square of this.
@@ -434,7 +434,9 @@ impl Round {
         parts().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
         parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
         (0..VALUE_DEPTH).for_each(|depth| {
-            parts().for_each(|(db, key)| db.prefetch_value(key.slot, key.hash, depth));
+            parts().for_each(|(db, key)| {
+                db.prefetch_value(key.slot, key.hash, depth, None);
+            });
         });
         core.release();
     }
@@ -635,7 +637,7 @@ impl Round {
         count: usize,
     ) -> usize {
         if count > 1 {
-            self.prefetch(core);
+            self.prefetch(core, first);
         }
         core.stats.lock_windows.add(1);
         let begin = core.ticks();
@@ -701,23 +703,27 @@ impl Round {
 
     /// Fetches into the cache what the commands of the window will read, whose buckets are there by
     /// now: their entries, then the first bytes of the values that lie outside of these.
-    fn prefetch(&self, core: &Core) {
+    fn prefetch(&self, core: &Core, first: usize) {
         let shards = &core.server.store.shards;
-        let mut has_values = false;
-        for command in &self.window {
+        // A bit for each command that has more to fetch.
+        let mut deeper = 0u32;
+        for (index, command) in self.window.iter().enumerate() {
             let data = shards.data(&core.held, command.shard);
             data.db(command.db).prefetch_entry(command.key.slot, command.key.hash);
-            has_values |= command.command.spec.group != Group::String;
-        }
-        if !has_values {
-            return;
+            deeper |= u32::from(command.command.spec.group != Group::String) << index;
         }
         for depth in 0..VALUE_DEPTH {
-            for command in &self.window {
-                if command.command.spec.group != Group::String {
-                    let data = shards.data(&core.held, command.shard);
-                    data.db(command.db).prefetch_value(command.key.slot, command.key.hash, depth);
-                }
+            let mut left = std::mem::take(&mut deeper);
+            while left != 0 {
+                let index = left.trailing_zeros() as usize;
+                left &= left - 1;
+                let command = &self.window[index];
+                let args = self.args(self.requests[first + index]);
+                let element = element_of(command.command.spec.group, &args);
+                let db = shards.data(&core.held, command.shard).db(command.db);
+                let FastCommand { key, .. } = command;
+                let has_more = db.prefetch_value(key.slot, key.hash, depth, element);
+                deeper |= u32::from(has_more) << index;
             }
         }
     }
@@ -1004,6 +1010,18 @@ impl Replies<'_> {
             from = part.at;
         }
         conn.send(&self.out[from..self.range.end])
+    }
+}
+
+/// The element that a command on one key probably names, whatever its options: it is only fetched ahead.
+#[inline]
+fn element_of<'a>(group: Group, args: &Args<'a>) -> Option<&'a [u8]> {
+    match group {
+        Group::Hash => args.get(2),
+        Group::Set | Group::SortedSet | Group::Geo if args.len() > 2 => {
+            Some(args.at(args.len() - 1))
+        }
+        _ => None,
     }
 }
 

@@ -195,7 +195,7 @@ fn set(reader: &mut Reader<'_>, limits: &SetLimits) -> Result<Set, RdbError> {
     set.reserve(reader.room_for(count));
     let read = |set: &Set| {
         let member = reader.string()?;
-        set.prefetch_member(&member);
+        set.prefetch(1, Some(&member));
         Ok(member)
     };
     let add = |set: &mut Set, member: Cow<'_, [u8]>| {
@@ -231,7 +231,7 @@ fn zset(kind: Kind, reader: &mut Reader<'_>, limits: zset::Limits) -> Result<Zse
     zset.reserve(reader.room_for(count));
     let read = |zset: &Zset| {
         let member = reader.string()?;
-        zset.prefetch_member(&member);
+        zset.prefetch(1, Some(&member));
         let score = match kind {
             Kind::Zset => f64::from_le_bytes(reader.array()?),
             _ => reader.score_text()?,
@@ -344,7 +344,7 @@ impl<'a> Fields<'a> {
                 _ => None,
             };
             let (name, value) = (reader.string()?, reader.string()?);
-            fields.hash.prefetch_field(&name);
+            fields.hash.prefetch(1, Some(&name));
             if kind == Kind::HashDeadlines {
                 deadline = match i64::from_le_bytes(reader.array()?) {
                     -1 => None,

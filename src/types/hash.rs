@@ -185,21 +185,18 @@ impl Default for Hash {
 }
 
 impl Hash {
-    /// Fetches what lies `depth` pointers behind the hash into the cache.
+    /// Fetches what lies `depth` pointers behind the hash into the cache, on the way to a field; whether there is more.
     #[inline]
-    pub fn prefetch(&self, depth: u32) {
+    pub fn prefetch(&self, depth: u32, field: Option<&[u8]>) -> bool {
         match self {
-            Self::Listpack(pack) if depth == 0 => pack.prefetch(),
-            Self::Table(fields) if depth == 0 => table::prefetch_line((&raw const **fields).cast()),
-            _ => {}
+            Self::Listpack(pack) => pack.prefetch(),
+            Self::Table(fields) if depth == 0 => {
+                table::prefetch_all(&**fields);
+                return true;
+            }
+            Self::Table(fields) => return fields.table.prefetch_way(depth - 1, field),
         }
-    }
-
-    /// Fetches the place of a field into the cache, if there is a table.
-    pub fn prefetch_field(&self, name: &[u8]) {
-        if let Self::Table(fields) = self {
-            fields.table.prefetch_bucket(hash_bytes(name));
-        }
+        false
     }
 
     /// An empty hash.

@@ -13,7 +13,7 @@ use super::listpack::{self, Listpack, Needle, Value};
 use super::quicklist::Quicklist;
 pub use super::quicklist::{NodeLimit, NodeRef, set_packed_threshold};
 use super::showing::{Show, Viewer, are_large};
-use super::table::prefetch_line;
+use super::table::prefetch_all;
 
 /// Which end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,15 +54,15 @@ impl std::fmt::Debug for List {
 }
 
 impl List {
-    /// Fetches what lies `depth` pointers behind the list into the cache.
+    /// Fetches what lies `depth` pointers behind the list into the cache; whether there is more.
     #[inline]
-    pub fn prefetch(&self, depth: u32) {
+    pub fn prefetch(&self, depth: u32) -> bool {
         match &self.repr {
-            Repr::Packed(pack) if depth == 0 => pack.prefetch(),
-            Repr::Packed(_) => {}
-            Repr::Nodes(nodes) if depth == 0 => prefetch_line((&raw const **nodes).cast()),
+            Repr::Packed(pack) => pack.prefetch(),
+            Repr::Nodes(nodes) if depth == 0 => prefetch_all(&**nodes),
             Repr::Nodes(nodes) => nodes.prefetch(depth - 1),
         }
+        matches!(self.repr, Repr::Nodes(_)) && depth < 2
     }
 
     pub fn new() -> Self {

@@ -35,6 +35,8 @@ mod value;
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 pub use self::builder::Builder;
 use self::encoding::{Encoded, count_entries, decode, entry_before, entry_size, u32_at};
 pub use self::encoding::{encoded_int_size, encoded_size};
@@ -135,6 +137,12 @@ impl Listpack {
     pub(super) fn prefetch(&self) {
         prefetch_line(self.bytes.address());
         prefetch_line(self.bytes.address().wrapping_add(64));
+    }
+
+    /// Fetches the end, where appending writes; the beginning is there by now.
+    #[inline]
+    pub(super) fn prefetch_end(&self) {
+        prefetch_line(self.bytes.address().wrapping_add(self.end()));
     }
 
     /// Number of entries: O(1) up to 65534, a walk beyond.
@@ -304,11 +312,7 @@ impl Listpack {
     /// Inserts two entries before the one at `pos` (or behind the last one): a field and its value, a member and
     /// its score.
     pub fn insert_pair(&mut self, pos: usize, name: &[u8], value: Value<'_>) {
-        let value = match value {
-            Value::Str(bytes) => Encoded::new(bytes),
-            Value::Int(int) => Encoded::int(int),
-        };
-        self.splice(pos..pos, 0, &[Encoded::new(name), value]);
+        self.splice(pos..pos, 0, &[Encoded::new(name), value.into()]);
     }
 
     /// Inserts behind the entry at `pos` and returns the new entry's position.
@@ -326,6 +330,11 @@ impl Listpack {
     /// Replaces the entry at `pos` by an integer.
     pub fn replace_int(&mut self, pos: usize, value: i64) {
         let old = pos..pos + entry_size(self.as_bytes(), pos);
+        if old.len() == 2 && (0..=127).contains(&value) {
+            // Counts mostly are such.
+            self.fill(pos, &[value as u8, 1]);
+            return;
+        }
         self.splice(old, 1, &[Encoded::int(value)]);
     }
 
@@ -380,19 +389,17 @@ impl Listpack {
 
     /// Appends all the entries of `other`.
     pub fn concat(&mut self, other: &Listpack) {
-        self.extend(&other.as_bytes()[HEADER..other.end()], other.len());
-    }
-
-    /// Appends the entries of a builder.
-    pub fn append(&mut self, entries: &Builder) {
-        self.extend(&entries.bytes[HEADER..], entries.count);
-    }
-
-    fn extend(&mut self, tail: &[u8], count: usize) {
-        let at = self.end();
+        let (at, tail) = (self.end(), &other.as_bytes()[HEADER..other.end()]);
         self.make_room(at..at, tail.len());
         self.fill(at, tail);
-        self.change_count(count as isize);
+        self.change_count(other.len() as isize);
+    }
+
+    /// Appends entries.
+    pub fn append(&mut self, values: &[Value<'_>]) {
+        let entries: SmallVec<[Encoded<'_>; 16]> = values.iter().map(|v| (*v).into()).collect();
+        let end = self.end();
+        self.splice(end..end, 0, &entries);
     }
 
     /// Keeps the first `index` entries and returns the others.
@@ -410,13 +417,18 @@ impl Listpack {
 
     /// Replaces the bytes `old`, which hold `old_count` entries, by others.
     fn splice(&mut self, old: Range<usize>, old_count: usize, entries: &[Encoded<'_>]) {
-        let mut at = old.start;
-        self.make_room(old, entries.iter().map(Encoded::size).sum());
-        for part in entries.iter().flat_map(Encoded::parts) {
-            self.fill(at, part);
-            at += part.len();
+        let at = old.start - Header::HEADER;
+        let size = entries.iter().map(Encoded::size).sum();
+        if size != old.len() {
+            self.make_room(old, size);
         }
-        self.change_count(entries.len() as isize - old_count as isize);
+        let mut room = &mut self.bytes.body_mut()[at..at + size];
+        for entry in entries {
+            room = entry.write(room);
+        }
+        if entries.len() != old_count {
+            self.change_count(entries.len() as isize - old_count as isize);
+        }
     }
 
     fn cut(&mut self, range: Range<usize>, count: usize) {
@@ -443,7 +455,12 @@ impl Listpack {
         if len > old.len() {
             self.bytes.resize(&header);
         }
-        self.bytes.body_mut().copy_within(old.end - base..total - base, old.start + len - base);
+        let to = old.start + len - base;
+        if old.end == total - 1 {
+            self.bytes.body_mut()[to] = END;
+        } else {
+            self.bytes.body_mut().copy_within(old.end - base..total - base, to);
+        }
         if len < old.len() {
             self.bytes.resize(&header);
         }

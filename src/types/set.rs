@@ -130,24 +130,19 @@ impl Set {
         self.len() == 0
     }
 
-    /// Fetches what lies `depth` pointers behind the set into the cache.
+    /// Fetches what lies `depth` pointers behind the set into the cache, on the way to a member; whether there is more.
     #[inline]
-    pub fn prefetch(&self, depth: u32) {
+    pub fn prefetch(&self, depth: u32, member: Option<&[u8]>) -> bool {
         match self {
-            Self::Intset(ints) if depth == 0 => ints.prefetch(),
-            Self::Listpack(pack) if depth == 0 => pack.prefetch(),
+            Self::Intset(ints) => ints.prefetch(),
+            Self::Listpack(pack) => pack.prefetch(),
             Self::Table(members) if depth == 0 => {
-                table::prefetch_line((&raw const **members).cast());
+                table::prefetch_all(&**members);
+                return true;
             }
-            _ => {}
+            Self::Table(members) => return members.table.prefetch_way(depth - 1, member),
         }
-    }
-
-    /// Fetches the place of a member into the cache, if there is a table.
-    pub fn prefetch_member(&self, member: &[u8]) {
-        if let Self::Table(members) = self {
-            members.table.prefetch_bucket(hash_bytes(member));
-        }
+        false
     }
 
     /// As OBJECT ENCODING calls the representation.

@@ -19,7 +19,7 @@
 //! - The allocation is `size_class(gap + total)` bytes, aligned to 8, and the gap is initialised too.
 #![expect(unsafe_code, reason = "owns a raw allocation whose length lies inside of it")]
 
-use std::alloc::{Layout, alloc, alloc_zeroed, dealloc, handle_alloc_error, realloc};
+use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
@@ -47,6 +47,10 @@ pub const fn size_class(len: usize) -> usize {
         }
     }
 }
+
+/// Allocations up to this size never grow in place, so that taking another is all that `realloc` could do, after it
+/// has looked up what the old one is: three times as many instructions.
+const SMALL_MAX: usize = 8192;
 
 pub(crate) struct Thin<F: Format> {
     /// The address of the first byte; the gap in bits 48 to 63.
@@ -151,12 +155,25 @@ impl<F: Format> Thin<F> {
     fn reallocate(&mut self, old: usize, new: usize) {
         let gap = self.gap();
         let (old_layout, new_layout) = (layout(gap + old), layout(gap + new));
-        if old_layout.size() != new_layout.size() {
-            // SAFETY: allocated with `old_layout` (second invariant); the new size is not zero.
-            let raw = unsafe { realloc(self.base(), old_layout, new_layout.size()) };
-            let Some(base) = NonNull::new(raw) else { handle_alloc_error(new_layout) };
-            self.word = Self::word_of(base, gap);
+        if old_layout.size() == new_layout.size() {
+            return;
         }
+        let is_small = old_layout.size().max(new_layout.size()) <= SMALL_MAX;
+        let raw = if is_small {
+            // SAFETY: a size class is never zero.
+            unsafe { alloc(new_layout) }
+        } else {
+            // SAFETY: allocated with `old_layout` (second invariant); the new size is not zero.
+            unsafe { realloc(self.base(), old_layout, new_layout.size()) }
+        };
+        let Some(base) = NonNull::new(raw) else { handle_alloc_error(new_layout) };
+        if is_small {
+            // SAFETY: both allocations have at least the gap and the shorter of the two lengths.
+            unsafe { ptr::copy_nonoverlapping(self.base(), raw, gap + old.min(new)) };
+            // SAFETY: allocated with this layout (second invariant), and replaced below.
+            unsafe { dealloc(self.base(), old_layout) };
+        }
+        self.word = Self::word_of(base, gap);
     }
 
     fn word_of(base: NonNull<u8>, gap: usize) -> NonNull<u8> {
@@ -216,8 +233,10 @@ impl<F: Format> Thin<F> {
         assert!(gap >= added, "the caller takes the other way for large insertions");
         let new_layout = layout(gap + total);
         // SAFETY: a size class is never zero.
-        let raw = unsafe { alloc_zeroed(new_layout) };
+        let raw = unsafe { alloc(new_layout) };
         let Some(base) = NonNull::new(raw) else { handle_alloc_error(new_layout) };
+        // SAFETY: the fresh allocation begins with the gap.
+        unsafe { ptr::write_bytes(raw, 0, gap) };
         // SAFETY: the fresh allocation has room for the gap and the bytes behind it.
         unsafe { ptr::copy_nonoverlapping(self.start(), base.as_ptr().add(gap), total) };
         // SAFETY: allocated with this layout (second invariant), and replaced below.

@@ -46,6 +46,23 @@ impl Run {
     }
 }
 
+/// The registers of the first eight runs, if their codes take one byte each.
+#[inline]
+pub(super) fn eight_runs(runs: &[u8]) -> Option<usize> {
+    const ONES: u64 = 0x0101_0101_0101_0101;
+    const EVEN: u64 = 0x00FF_00FF_00FF_00FF;
+    let codes = u64::from_le_bytes(*runs.first_chunk()?);
+    let is_value = codes >> 7 & ONES;
+    let is_long = codes >> 6 & ONES & !is_value;
+    if is_long != 0 {
+        return None;
+    }
+    // Of a value's code the lowest two bits are the length, of a zero's all six.
+    let lens = (codes & !(is_value * 0xFC) & (ONES * 63)) + ONES;
+    let pairs = (lens & EVEN) + (lens >> 8 & EVEN);
+    Some((pairs.wrapping_mul(0x0001_0001_0001_0001) >> 48) as usize)
+}
+
 /// Adds the code of a run; none if it is empty.
 pub(super) fn push_run(out: &mut impl Extend<u8>, rank: u8, len: usize) {
     let Some(less) = len.checked_sub(1) else { return };
@@ -85,7 +102,15 @@ pub(super) fn raise(
         return Ok(None);
     }
     let (mut before, mut at, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
+    let mut try_eight_at = at;
     let run = loop {
+        if at >= try_eight_at {
+            while let Some(len) = eight_runs(&value[at..]).filter(|len| first + len <= index) {
+                (before, at, first) = (at + 7, at + 8, first + len);
+            }
+            // Here is a long run, and so are others near, or it is the last eight.
+            try_eight_at = at + 16;
+        }
         let run = Run::read(&value[at..]).ok_or(Corrupt)?;
         if index < first + run.len {
             break run;

@@ -22,19 +22,6 @@ impl Builder {
         Self { bytes: vec![0; HEADER], count: 0 }
     }
 
-    /// The same with room for entries that take so many bytes.
-    pub fn with_room(bytes: usize) -> Self {
-        let mut builder = Self { bytes: Vec::with_capacity(HEADER + bytes), count: 0 };
-        builder.bytes.resize(HEADER, 0);
-        builder
-    }
-
-    /// How many entries there are.
-    #[expect(clippy::len_without_is_empty, reason = "nobody asks")]
-    pub fn len(&self) -> usize {
-        self.count
-    }
-
     pub fn push(&mut self, value: &[u8]) {
         self.push_encoded(&Encoded::new(value));
     }
@@ -44,10 +31,7 @@ impl Builder {
     }
 
     pub fn push_value(&mut self, value: Value<'_>) {
-        match value {
-            Value::Str(bytes) => self.push(bytes),
-            Value::Int(int) => self.push_int(int),
-        }
+        self.push_encoded(&value.into());
     }
 
     /// Length of the listpack that [`Builder::finish`] would give.
@@ -65,7 +49,9 @@ impl Builder {
     }
 
     fn push_encoded(&mut self, entry: &Encoded<'_>) {
-        entry.parts().iter().for_each(|part| self.bytes.extend_from_slice(part));
+        let at = self.bytes.len();
+        self.bytes.resize(at + entry.size(), 0);
+        entry.write(&mut self.bytes[at..]);
         self.count += 1;
     }
 }

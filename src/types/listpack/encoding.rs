@@ -15,11 +15,20 @@ pub fn encoded_int_size(value: i64) -> usize {
 
 /// An entry about to be written: encoding byte(s) or whole integer, string payload, backlen.
 pub(super) struct Encoded<'a> {
-    head: [u8; 9],
-    head_len: usize,
     payload: &'a [u8],
+    head: [u8; 9],
+    head_len: u8,
     tail: [u8; 5],
-    tail_len: usize,
+    tail_len: u8,
+}
+
+impl<'a> From<Value<'a>> for Encoded<'a> {
+    fn from(value: Value<'a>) -> Self {
+        match value {
+            Value::Str(bytes) => Self::new(bytes),
+            Value::Int(int) => Self::int(int),
+        }
+    }
 }
 
 impl<'a> Encoded<'a> {
@@ -54,16 +63,34 @@ impl<'a> Encoded<'a> {
         let mut head = [0; 9];
         head[..encoding.len()].copy_from_slice(encoding);
         let (tail, tail_len) = encode_backlen(encoding.len() + payload.len());
-        Self { head, head_len: encoding.len(), payload, tail, tail_len }
+        Self { payload, head, head_len: encoding.len() as u8, tail, tail_len: tail_len as u8 }
     }
 
-    /// The three parts that make the entry.
-    pub(super) fn parts(&self) -> [&[u8]; 3] {
-        [&self.head[..self.head_len], self.payload, &self.tail[..self.tail_len]]
+    /// Writes the entry to the beginning of `to`; answers the rest of it, which is yet to be written.
+    #[inline]
+    pub(super) fn write<'t>(&self, to: &'t mut [u8]) -> &'t mut [u8] {
+        let payload_at = usize::from(self.head_len);
+        let tail_at = payload_at + self.payload.len();
+        let end = tail_at + usize::from(self.tail_len);
+        if let Some(room) = to.get_mut(..end + self.head.len()) {
+            // Copies of constant length are no calls; what they write too much is written over.
+            room[..self.head.len()].copy_from_slice(&self.head);
+            room[payload_at..tail_at].copy_from_slice(self.payload);
+            room[tail_at..][..self.tail.len()].copy_from_slice(&self.tail);
+        } else {
+            let put = |to: &mut [u8], from: &[u8]| match (to, from) {
+                ([to], [from]) => *to = *from,
+                (to, from) => to.copy_from_slice(from),
+            };
+            put(&mut to[..payload_at], &self.head[..payload_at]);
+            to[payload_at..tail_at].copy_from_slice(self.payload);
+            put(&mut to[tail_at..end], &self.tail[..end - tail_at]);
+        }
+        &mut to[end..]
     }
 
     pub(super) fn size(&self) -> usize {
-        self.head_len + self.payload.len() + self.tail_len
+        usize::from(self.head_len) + self.payload.len() + usize::from(self.tail_len)
     }
 }
 

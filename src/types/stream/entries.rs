@@ -81,6 +81,14 @@ impl Entries {
         self.summary = summary;
     }
 
+    /// Fetches the last node into the cache, which entries are added to and most readers want.
+    #[inline]
+    pub fn prefetch_last(&self, depth: u32) {
+        if let Some((_, node)) = self.nodes.last_key_value() {
+            node.prefetch(depth);
+        }
+    }
+
     pub fn node_count(&self) -> usize {
         self.nodes.len()
     }

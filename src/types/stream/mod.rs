@@ -27,6 +27,7 @@ pub use self::id::{IdText, StreamId};
 pub use self::node::{Entry, Field};
 pub use self::producers::{MarkLimits, Marks, Producers};
 pub use self::showing::StreamPart;
+use super::table::prefetch_all;
 use super::thin::size_class;
 
 /// A stream of one node with no more than this pending is copied rather than recorded.
@@ -78,6 +79,16 @@ pub enum Deletion {
 }
 
 impl Stream {
+    /// Fetches what lies `depth` pointers behind the object into the cache; whether there is more.
+    #[inline]
+    pub fn prefetch(&self, depth: u32) -> bool {
+        match depth {
+            0 => prefetch_all(self),
+            depth => self.entries.prefetch_last(depth - 1),
+        }
+        depth < 2
+    }
+
     /// Deletes an entry, as far as its references allow it.
     pub fn delete(&mut self, id: StreamId, references: References) -> Deletion {
         if references == References::Acknowledged && self.groups.need(id) {

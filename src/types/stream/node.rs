@@ -16,6 +16,8 @@
 
 use std::iter;
 
+use smallvec::SmallVec;
+
 use super::id::StreamId;
 use crate::types::listpack::{Builder, Iter, Listpack, Value, encoded_int_size};
 
@@ -149,6 +151,15 @@ impl Node {
         self.0.heap_bytes()
     }
 
+    /// Fetches the counts into the cache, and then what is appended to.
+    #[inline]
+    pub fn prefetch(&self, depth: u32) {
+        match depth {
+            0 => self.0.prefetch(),
+            _ => self.0.prefetch_end(),
+        }
+    }
+
     /// Entries that are not deleted.
     pub fn live(&self) -> usize {
         int(self.0.iter().next()) as usize
@@ -230,21 +241,20 @@ impl Node {
         let names = self.0.iter_from(head.names_at);
         let has_names = head.names != fields.len()
             || names.zip(fields).any(|(name, (field, _))| name != **field);
-        let bytes: usize = fields.iter().map(|(name, value)| name.len() + value.len() + 12).sum();
-        let mut items = Builder::with_room(bytes + 32);
-        items.push_int(if has_names { 0 } else { SAME_NAMES });
-        items.push_int(id.ms.wrapping_sub(first.ms) as i64);
-        items.push_int(id.seq.wrapping_sub(first.seq) as i64);
+        let mut items = SmallVec::<[Value<'_>; 16]>::new();
+        items.push(Value::Int(if has_names { 0 } else { SAME_NAMES }));
+        items.push(Value::Int(id.ms.wrapping_sub(first.ms) as i64));
+        items.push(Value::Int(id.seq.wrapping_sub(first.seq) as i64));
         if has_names {
-            items.push_int(fields.len() as i64);
+            items.push(Value::Int(fields.len() as i64));
         }
         for (name, value) in fields {
             if has_names {
-                items.push(name);
+                items.push(Value::Str(name));
             }
-            items.push(value);
+            items.push(Value::Str(value));
         }
-        items.push_int(items.len() as i64);
+        items.push(Value::Int(items.len() as i64));
         self.set_counts(head.live + 1, head.deleted);
         self.0.append(&items);
     }
@@ -292,11 +302,9 @@ impl Node {
     }
 
     fn set_counts(&mut self, live: usize, deleted: usize) {
-        for (index, count) in [(0, live), (1, deleted)] {
-            let at = self.0.seek(index).expect(WELL_FORMED);
-            if self.0.at(at) != Value::Int(count as i64) {
-                self.0.replace_int(at, count as i64);
-            }
-        }
+        let live_at = self.0.first().expect(WELL_FORMED);
+        self.0.replace_int(live_at, live as i64);
+        let deleted_at = self.0.next(live_at).expect(WELL_FORMED);
+        self.0.replace_int(deleted_at, deleted as i64);
     }
 }

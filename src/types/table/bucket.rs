@@ -148,6 +148,13 @@ impl Bucket {
     }
 }
 
+/// Asks for all cache lines of a value.
+#[inline]
+pub fn prefetch_all<T>(value: &T) {
+    let start: *const u8 = (&raw const *value).cast();
+    (0..size_of::<T>()).step_by(64).for_each(|at| prefetch_line(start.wrapping_add(at)));
+}
+
 /// Asks for the cache line at `address`; never faults, whatever the address.
 #[inline]
 pub fn prefetch_line(address: *const u8) {

@@ -54,8 +54,8 @@ use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use self::bucket::prefetch_line;
 use self::bucket::tag_of;
+pub use self::bucket::{prefetch_all, prefetch_line};
 use self::directory::{Directory, Mark};
 pub use self::guard::{Ref, RefMut};
 pub use self::hash::{hash_bytes, set_hash_seed};
@@ -314,6 +314,17 @@ impl<P: Pointer> Table<P> {
                 prefetch_line(segment.bucket_address(spare));
             }
         }
+    }
+
+    /// Both stages for an entry that is named: whether there is one more after `stage`.
+    #[inline]
+    pub fn prefetch_way(&self, stage: u32, name: Option<&[u8]>) -> bool {
+        match name {
+            Some(name) if stage == 0 => self.prefetch_bucket(hash_bytes(name)),
+            Some(name) => self.prefetch_entry(hash_bytes(name)),
+            None => {}
+        }
+        name.is_some() && stage == 0
     }
 
     /// The first entry in its home whose tag is that of `hash`: mostly the one that is looked for.

@@ -33,7 +33,7 @@ use self::showing::ByRank;
 use self::tree::{Cursor, Tree};
 use super::journal::Journal;
 use super::listpack::{self, Listpack, Value};
-use super::table::{Table, hash_bytes, prefetch_line};
+use super::table::{Table, hash_bytes, prefetch_all};
 
 /// `zset-max-listpack-entries` and `zset-max-listpack-value`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -217,21 +217,19 @@ impl Large {
 }
 
 impl Zset {
-    /// Fetches what lies `depth` pointers behind the sorted set into the cache.
+    /// Fetches what lies `depth` pointers behind the sorted set into the cache, on the way to a member; whether there
+    /// is more.
     #[inline]
-    pub fn prefetch(&self, depth: u32) {
+    pub fn prefetch(&self, depth: u32, member: Option<&[u8]>) -> bool {
         match &self.repr {
-            Repr::Packed(pack) if depth == 0 => pack.prefetch(),
-            Repr::Tree(large) if depth == 0 => prefetch_line((&raw const **large).cast()),
-            _ => {}
+            Repr::Packed(pack) => pack.prefetch(),
+            Repr::Tree(large) if depth == 0 => {
+                prefetch_all(&**large);
+                return true;
+            }
+            Repr::Tree(large) => return large.members.prefetch_way(depth - 1, member),
         }
-    }
-
-    /// Fetches the place of a member into the cache, if the sorted set is large.
-    pub fn prefetch_member(&self, member: &[u8]) {
-        if let Repr::Tree(large) = &self.repr {
-            large.members.prefetch_bucket(hash_bytes(member));
-        }
+        false
     }
 
     pub fn new() -> Self {
