@@ -96,11 +96,7 @@ impl Keyspace<'_> {
     }
 
     /// How many keys of a database in a shard are shown to nobody.
-    #[inline]
     pub fn hidden_len(&self, shard: usize, db: u16) -> usize {
-        if !self.store.hides_any() {
-            return 0;
-        }
         let data = self.shard(shard).db(db);
         let tables = self.store.hidden_slots(shard).filter_map(|slot| data.slot_table(slot));
         tables.map(Table::len).sum()
@@ -113,6 +109,9 @@ impl Keyspace<'_> {
 
     /// As [`Keyspace::db_len`], without keys that are shown to nobody.
     pub fn shown_len(&self, db: u16) -> usize {
+        if !self.store.hides_any() {
+            return self.db_len(db);
+        }
         let hidden = |shard| self.hidden_len(shard, db);
         self.db_len(db) - (0..self.store.shards.count()).map(hidden).sum::<usize>()
     }

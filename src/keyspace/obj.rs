@@ -7,6 +7,7 @@ use crate::types::list::List;
 use crate::types::set::Set;
 use crate::types::showing::{Show, Viewer};
 use crate::types::stream::Stream;
+use crate::types::table::prefetch_line;
 use crate::types::zset::Zset;
 use crate::types::{LONG_BYTES, SharedBytes};
 
@@ -84,7 +85,11 @@ impl Obj {
     #[inline]
     pub fn prefetch(&self, depth: u32, element: Option<&[u8]>) -> bool {
         match self {
-            Self::Int(_) | Self::Raw(_) | Self::Long(_) => false,
+            Self::Int(_) | Self::Long(_) => false,
+            Self::Raw(bytes) => {
+                prefetch_line(bytes.as_ptr());
+                false
+            }
             Self::List(list) => list.prefetch(depth),
             Self::Set(set) => set.prefetch(depth, element),
             Self::Zset(zset) => zset.prefetch(depth, element),

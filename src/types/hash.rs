@@ -189,14 +189,13 @@ impl Hash {
     #[inline]
     pub fn prefetch(&self, depth: u32, field: Option<&[u8]>) -> bool {
         match self {
-            Self::Listpack(pack) => pack.prefetch(),
+            Self::Listpack(pack) => pack.prefetch_search(depth, field),
             Self::Table(fields) if depth == 0 => {
                 table::prefetch_all(&**fields);
-                return true;
+                true
             }
-            Self::Table(fields) => return fields.table.prefetch_way(depth - 1, field),
+            Self::Table(fields) => fields.table.prefetch_way(depth - 1, field),
         }
-        false
     }
 
     /// An empty hash.

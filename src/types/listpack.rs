@@ -57,6 +57,9 @@ pub const BYTES_MAX: usize = 1 << 30;
 /// From this size on, in bytes, a change at the head moves the header and leaves the rest alone.
 const FRONT_MOVES_FROM: usize = 256;
 
+/// So much is fetched ahead of a search; from there on the processor sees where it goes.
+const SEARCH_AHEAD_BYTES: usize = 1024;
+
 struct Header;
 
 impl Format for Header {
@@ -137,6 +140,26 @@ impl Listpack {
     pub(super) fn prefetch(&self) {
         prefetch_line(self.bytes.address());
         prefetch_line(self.bytes.address().wrapping_add(64));
+    }
+
+    /// The same, and at the next `depth` the entries behind them if one is to be searched for; whether there is more.
+    #[inline]
+    pub(super) fn prefetch_search(&self, depth: u32, value: Option<&[u8]>) -> bool {
+        if depth == 0 {
+            self.prefetch();
+            return value.is_some();
+        }
+        let lines = (128..self.bytes().min(SEARCH_AHEAD_BYTES)).step_by(64);
+        lines.for_each(|at| prefetch_line(self.bytes.address().wrapping_add(at)));
+        self.prefetch_end();
+        false
+    }
+
+    /// Fetches the header, with the first entry behind it and the room for a new one before it.
+    #[inline]
+    pub(super) fn prefetch_head(&self) {
+        prefetch_line(self.bytes.address().wrapping_sub(32));
+        prefetch_line(self.bytes.address().wrapping_add(32));
     }
 
     /// Fetches the end, where appending writes; the beginning is there by now.
@@ -253,22 +276,20 @@ impl Listpack {
 
     /// Position of the first entry equal to `value`, looking at one entry in `skip + 1`:
     /// 0 looks at all, 1 at the fields of pairs.
+    #[inline]
     pub fn find(&self, value: &[u8], skip: usize) -> Option<usize> {
-        self.find_from(HEADER, value, skip)
-    }
-
-    /// As [`Listpack::find`], beginning with the entry at `pos`.
-    pub fn find_from(&self, pos: usize, value: &[u8], skip: usize) -> Option<usize> {
         let needle = Needle::new(value);
         let bytes = self.as_bytes();
-        let mut pos = pos;
+        let mut pos = HEADER;
         loop {
             let head = bytes[pos];
             // Short strings are most of what there is, and told apart without being decoded.
             let next = match head {
                 0x80..=0xBF => {
                     let next = pos + 2 + usize::from(head & 0x3F);
-                    if needle.is_string(&bytes[pos + 1..next - 1]) {
+                    // The header has six bytes, and an entry two at least.
+                    let end = bytes[..next].last_chunk().expect("eight bytes");
+                    if needle.ends_as(*end) && bytes[pos + 1..next - 1] == *value {
                         return Some(pos);
                     }
                     next

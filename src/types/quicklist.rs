@@ -266,7 +266,7 @@ impl Quicklist {
         for node in [self.nodes.front(), self.nodes.back()].into_iter().flatten() {
             match node {
                 _ if depth == 0 => prefetch_line((&raw const *node).cast()),
-                Node::Packed { entries, .. } => entries.prefetch(),
+                Node::Packed { entries, .. } => entries.prefetch_head(),
                 Node::Plain(plain) => prefetch_line(plain.0.address()),
             }
         }

@@ -134,15 +134,17 @@ impl Set {
     #[inline]
     pub fn prefetch(&self, depth: u32, member: Option<&[u8]>) -> bool {
         match self {
-            Self::Intset(ints) => ints.prefetch(),
-            Self::Listpack(pack) => pack.prefetch(),
+            Self::Intset(ints) => {
+                ints.prefetch();
+                false
+            }
+            Self::Listpack(pack) => pack.prefetch_search(depth, member),
             Self::Table(members) if depth == 0 => {
                 table::prefetch_all(&**members);
-                return true;
+                true
             }
-            Self::Table(members) => return members.table.prefetch_way(depth - 1, member),
+            Self::Table(members) => members.table.prefetch_way(depth - 1, member),
         }
-        false
     }
 
     /// As OBJECT ENCODING calls the representation.

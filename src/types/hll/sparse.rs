@@ -46,21 +46,45 @@ impl Run {
     }
 }
 
-/// The registers of the first eight runs, if their codes take one byte each.
-#[inline]
-pub(super) fn eight_runs(runs: &[u8]) -> Option<usize> {
-    const ONES: u64 = 0x0101_0101_0101_0101;
-    const EVEN: u64 = 0x00FF_00FF_00FF_00FF;
-    let codes = u64::from_le_bytes(*runs.first_chunk()?);
-    let is_value = codes >> 7 & ONES;
-    let is_long = codes >> 6 & ONES & !is_value;
-    if is_long != 0 {
-        return None;
+/// Runs that are passed together.
+#[derive(Debug, Clone, Copy)]
+struct Stretch {
+    registers: usize,
+    bytes: usize,
+    /// Where the code of the last begins.
+    last_at: usize,
+}
+
+impl Stretch {
+    /// The runs whose codes lie within the first eight bytes, summed up in one word: which kind of code comes next
+    /// is nothing that a processor could guess. `None` if there are fewer bytes, or may be two long codes in a row.
+    #[inline]
+    fn read(runs: &[u8]) -> Option<Self> {
+        const ONES: u64 = 0x0101_0101_0101_0101;
+        const EVEN: u64 = 0x00FF_00FF_00FF_00FF;
+        let sum = |bytes: u64| {
+            let pairs = (bytes & EVEN) + (bytes >> 8 & EVEN);
+            (pairs.wrapping_mul(0x0001_0001_0001_0001) >> 48) as usize
+        };
+        let codes = u64::from_le_bytes(*runs.first_chunk()?);
+        // Each of these has a 1 in the bytes that it is true of. A second byte may look like anything.
+        let like_value = codes >> 7 & ONES;
+        let like_long = codes >> 6 & ONES & !like_value;
+        if like_long & like_long << 8 & like_long << 16 != 0 {
+            return None;
+        }
+        let long = like_long & !(like_long << 8);
+        let second = long << 8;
+        let (whole_long, short) = (second >> 8, ONES & !long & !second);
+        let low_bits = (second * 0xFF) | (short * 3) | ((short & !like_value) * 63);
+        let low = (codes & low_bits) + (short | whole_long);
+        let bytes = 8 - (long >> 56) as usize;
+        Some(Self {
+            registers: sum(low) + 256 * sum(codes & (whole_long * 63)),
+            bytes,
+            last_at: bytes - 1 - (second >> (8 * (bytes - 1)) & 1) as usize,
+        })
     }
-    // Of a value's code the lowest two bits are the length, of a zero's all six.
-    let lens = (codes & !(is_value * 0xFC) & (ONES * 63)) + ONES;
-    let pairs = (lens & EVEN) + (lens >> 8 & EVEN);
-    Some((pairs.wrapping_mul(0x0001_0001_0001_0001) >> 48) as usize)
 }
 
 /// Adds the code of a run; none if it is empty.
@@ -102,15 +126,12 @@ pub(super) fn raise(
         return Ok(None);
     }
     let (mut before, mut at, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
-    let mut try_eight_at = at;
+    while let Some(passed) = Stretch::read(&value[at..])
+        && first + passed.registers <= index
+    {
+        (before, at, first) = (at + passed.last_at, at + passed.bytes, first + passed.registers);
+    }
     let run = loop {
-        if at >= try_eight_at {
-            while let Some(len) = eight_runs(&value[at..]).filter(|len| first + len <= index) {
-                (before, at, first) = (at + 7, at + 8, first + len);
-            }
-            // Here is a long run, and so are others near, or it is the last eight.
-            try_eight_at = at + 16;
-        }
         let run = Run::read(&value[at..]).ok_or(Corrupt)?;
         if index < first + run.len {
             break run;
@@ -165,4 +186,24 @@ pub(super) fn describe(mut runs: &[u8]) -> String {
         runs = &runs[run.bytes..];
     }
     words.join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_stretch_is_its_runs_one_by_one(codes in any::<[u8; 8]>()) {
+            let (mut registers, mut bytes, mut last_at) = (0, 0, 0);
+            while let Some(run) = Run::read(&codes[bytes..]) {
+                (registers, last_at, bytes) = (registers + run.len, bytes, bytes + run.bytes);
+            }
+            let is_unclear = codes.windows(3).any(|three| three.iter().all(|code| code >> 6 == 1));
+            let found = Stretch::read(&codes).map(|all| (all.registers, all.bytes, all.last_at));
+            prop_assert_eq!(found, (!is_unclear).then_some((registers, bytes, last_at)));
+        }
+    }
 }

@@ -23,16 +23,6 @@ fn elements() -> impl Strategy<Value = Vec<Vec<u8>>> {
 
 proptest! {
     #[test]
-    fn eight_runs_at_once_are_as_long_as_one_by_one(codes in any::<[u8; 8]>()) {
-        let runs = codes.iter().map(|code| match code {
-            0..0x40 => Some(usize::from(*code) + 1),
-            0x40..0x80 => None,
-            0x80.. => Some(usize::from(code & 3) + 1),
-        });
-        prop_assert_eq!(sparse::eight_runs(&codes), runs.sum::<Option<usize>>());
-    }
-
-    #[test]
     fn registers_are_the_greatest_offers_however_they_are_kept(
         elements in elements(),
         sparse_bytes_max in 0usize..1000,

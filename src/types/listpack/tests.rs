@@ -148,9 +148,20 @@ fn find_looks_only_where_it_is_told() {
     assert_eq!(index(list.find(b"12", 1)), Some(4));
     assert_eq!(index(list.find(b"012", 0)), None);
     assert_eq!(index(list.find(b"12", 9)), None);
-    let second = list.seek(2).expect("there are six");
-    assert_eq!(index(list.find_from(second, b"f", 0)), Some(5));
     assert_eq!(list.pairs().filter(|(field, _)| field.to_vec() == b"v").count(), 1);
+}
+
+#[test]
+fn find_tells_strings_apart_that_differ_in_any_one_byte_or_in_length() {
+    let mut values = Vec::new();
+    for len in (0..12).chain(62..66) {
+        values.push(vec![b'a'; len]);
+        values.extend((0..len).map(|at| (0..len).map(|i| b'a' + u8::from(i == at)).collect()));
+    }
+    let list: Listpack = values.iter().collect();
+    for (index, value) in values.iter().enumerate() {
+        assert_eq!(list.find(value, 0), list.seek(index as isize));
+    }
 }
 
 #[test]

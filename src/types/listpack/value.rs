@@ -78,24 +78,36 @@ pub fn canonical_int(bytes: &[u8]) -> Option<i64> {
 /// A value prepared for comparison: parsed once, not once per entry.
 pub struct Needle<'a> {
     bytes: &'a [u8],
-    /// The last eight bytes, if there are as many: where names of the same length differ.
-    end: Option<&'a [u8; 8]>,
+    /// The last eight bytes of its entry as a short string, where names mostly differ: seven of its own and the backlen.
+    end: u64,
+    /// Which bits of these count: it may have fewer.
+    end_mask: u64,
     int: Option<i64>,
 }
 
 impl<'a> Needle<'a> {
+    #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, end: bytes.last_chunk(), int: canonical_int(bytes) }
+        let own = match bytes.last_chunk() {
+            Some(last) => u64::from_le_bytes(*last),
+            None => bytes.iter().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
+        };
+        let end = own >> 8 | (bytes.len() as u64 + 1) << 56;
+        let end_mask = u64::MAX << (8 * 7usize.saturating_sub(bytes.len()));
+        Self { bytes, end, end_mask, int: canonical_int(bytes) }
     }
 
+    /// Whether it may be the short string whose entry ends with these bytes.
     #[inline]
-    pub(super) fn is_string(&self, bytes: &[u8]) -> bool {
-        bytes.len() == self.bytes.len() && bytes.last_chunk() == self.end && bytes == self.bytes
+    pub(super) fn ends_as(&self, end: [u8; 8]) -> bool {
+        u64::from_le_bytes(end) & self.end_mask == self.end
     }
 
     pub fn matches(&self, value: Value<'_>) -> bool {
         match value {
-            Value::Str(bytes) => self.is_string(bytes),
+            Value::Str(bytes) => {
+                bytes.last_chunk::<8>() == self.bytes.last_chunk() && bytes == self.bytes
+            }
             Value::Int(int) => Some(int) == self.int,
         }
     }

@@ -12,6 +12,7 @@
 
 use std::cmp::Ordering;
 
+use super::super::table::prefetch_all;
 use super::member::MemberRef;
 
 pub(super) const CAPACITY: usize = 62;
@@ -26,6 +27,8 @@ pub(super) enum Bound<'a> {
     Key(u64),
     /// At this entry.
     Entry(u64, &'a [u8]),
+    /// At this member, which is in the tree: a leaf knows it by its address, and reads no other.
+    Member(MemberRef),
 }
 
 impl Bound<'_> {
@@ -34,12 +37,14 @@ impl Bound<'_> {
         match self {
             Bound::Key(bound) => key().cmp(&bound).then(Ordering::Greater),
             Bound::Entry(bound, bytes) => key().cmp(&bound).then_with(|| member.bytes().cmp(bytes)),
+            Bound::Member(own) => Bound::Entry(own.key(), own.bytes()).order_of(key, member),
         }
     }
 
-    fn key(self) -> u64 {
+    pub(super) fn key(self) -> u64 {
         match self {
             Bound::Key(key) | Bound::Entry(key, _) => key,
+            Bound::Member(member) => member.key(),
         }
     }
 }
@@ -74,15 +79,19 @@ impl Leaf {
 
     /// Number of entries before the bound.
     pub(super) fn rank(&self, bound: Bound<'_>) -> usize {
+        prefetch_all(self);
         let digests = &self.digests[..self.len()];
         let Some(digest) = self.digest(bound.key()) else {
             return if bound.key() < self.base { 0 } else { self.len() };
         };
-        // No branches: 62 comparisons of 16 bits are eight of SSE2.
-        let below: u16 = digests.iter().map(|&other| u16::from(other < digest)).sum();
-        let not_above: u16 = digests.iter().map(|&other| u16::from(other <= digest)).sum();
-        let (low, high) = (usize::from(below), usize::from(not_above));
-        low + partition(high - low, |index| {
+        let low = digests.partition_point(|other| *other < digest);
+        if let Bound::Member(member) = bound {
+            let mut rest = self.members[low..self.len()].iter();
+            return low
+                + rest.position(|other| *other == member.pack()).expect("it is in the tree");
+        }
+        let equal = digests[low..].iter().take_while(|other| **other == digest).count();
+        low + partition(equal, |index| {
             let member = self.member(low + index);
             bound.order_of(|| member.key(), member) == Ordering::Less
         })

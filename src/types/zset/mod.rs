@@ -30,7 +30,7 @@ use self::leaf::Bound;
 use self::member::{Member, MemberRef};
 pub use self::score::{LexBound, ScoreBound, order_key};
 use self::showing::ByRank;
-use self::tree::{Cursor, Tree};
+use self::tree::{Cursor, Removed, Tree};
 use super::journal::Journal;
 use super::listpack::{self, Listpack, Value};
 use super::table::{Table, hash_bytes, prefetch_all};
@@ -168,29 +168,34 @@ impl Large {
         shared
     }
 
-    /// Changes the score of a member that is there with `old`.
-    fn update(&mut self, old: f64, new: f64, bytes: &[u8]) {
-        let rank = self.tree.rank(Bound::Entry(order_key(old), bytes));
-        self.tree.remove_ranks(rank, 1, &mut Vec::with_capacity(1));
-        if let Some(mut member) = self.members.find_mut(hash_bytes(bytes), bytes) {
-            member.set_score(new);
-            // SAFETY: as in `insert`. The exclusive borrow ends before the tree reads the member.
-            let shared = unsafe { member.share() };
-            drop(member);
-            self.tree.insert(shared);
-            self.journal.note(|| Undo::Scored(shared, old));
-        }
+    /// The rank and the score of a member.
+    fn rank(&self, bytes: &[u8]) -> Option<(usize, f64)> {
+        let member = self.members.find(hash_bytes(bytes), bytes)?;
+        // SAFETY: the handle ends here, while the table is borrowed.
+        Some((self.tree.rank(Bound::Member(unsafe { member.share() })), member.score()))
+    }
+
+    /// Changes the score of a member that is there.
+    fn update(&mut self, new: f64, bytes: &[u8]) {
+        let Some(mut member) = self.members.find_mut(hash_bytes(bytes), bytes) else { return };
+        // SAFETY: as in `take_in`. The tree does not read the member while its score is set.
+        let shared = unsafe { member.share() };
+        let old = shared.score();
+        let rank = self.tree.rank(Bound::Member(shared));
+        self.tree.remove_ranks(rank, 1, &mut Removed::new());
+        member.set_score(new);
+        self.tree.insert(shared);
+        self.journal.note(|| Undo::Scored(shared, old));
     }
 
     fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let score = self.score(member)?;
-        let rank = self.tree.rank(Bound::Entry(order_key(score), member));
+        let (rank, score) = self.rank(member)?;
         self.remove_ranks(rank..rank + 1);
         Some(score)
     }
 
     fn remove_ranks(&mut self, ranks: Range<usize>) {
-        let mut removed: Vec<MemberRef> = Vec::with_capacity(ranks.len());
+        let mut removed = Removed::with_capacity(ranks.len());
         self.tree.remove_ranks(ranks.start, ranks.len(), &mut removed);
         for shared in removed {
             let bytes: &[u8] = shared.bytes();
@@ -207,7 +212,7 @@ impl Large {
                 Undo::Added(member) => {
                     self.remove(member.bytes());
                 }
-                Undo::Scored(member, old) => self.update(member.score(), old, member.bytes()),
+                Undo::Scored(member, old) => self.update(old, member.bytes()),
                 Undo::Removed(member) => {
                     self.take_in(hash_bytes(member.bytes()), member);
                 }
@@ -222,14 +227,13 @@ impl Zset {
     #[inline]
     pub fn prefetch(&self, depth: u32, member: Option<&[u8]>) -> bool {
         match &self.repr {
-            Repr::Packed(pack) => pack.prefetch(),
+            Repr::Packed(pack) => pack.prefetch_search(depth, member),
             Repr::Tree(large) if depth == 0 => {
                 prefetch_all(&**large);
-                return true;
+                true
             }
-            Repr::Tree(large) => return large.members.prefetch_way(depth - 1, member),
+            Repr::Tree(large) => large.members.prefetch_way(depth - 1, member),
         }
-        false
     }
 
     pub fn new() -> Self {
@@ -358,10 +362,7 @@ impl Zset {
             Repr::Packed(pack) => {
                 packed::find(pack, member).map(|(pos, score)| (packed::rank_of(pack, pos), score))
             }
-            Repr::Tree(large) => {
-                let score = large.score(member)?;
-                Some((large.tree.rank(Bound::Entry(order_key(score), member)), score))
-            }
+            Repr::Tree(large) => large.rank(member),
         }
     }
 
@@ -403,7 +404,7 @@ impl Zset {
             Some(old) => {
                 let outcome = decide(old, score, flags)?;
                 if let Outcome::Updated(new) = outcome {
-                    large.update(old, new, member);
+                    large.update(new, member);
                 }
                 Ok(outcome)
             }

@@ -24,6 +24,9 @@ use self::node::{Edges, Node};
 use super::leaf::{Bound, Leaf, partition};
 use super::member::MemberRef;
 
+/// Members that were taken out: mostly one.
+pub(super) type Removed = SmallVec<[MemberRef; 2]>;
+
 enum Root {
     Leaf(Box<Leaf>),
     Inner(Box<Inner>),
@@ -76,12 +79,7 @@ impl Tree {
     }
 
     /// Removes the members with ranks `start..start + count` and appends them to `removed`.
-    pub(super) fn remove_ranks(
-        &mut self,
-        start: usize,
-        count: usize,
-        removed: &mut Vec<MemberRef>,
-    ) {
+    pub(super) fn remove_ranks(&mut self, start: usize, count: usize, removed: &mut Removed) {
         if count == 0 {
             return;
         }

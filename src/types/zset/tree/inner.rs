@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use super::super::leaf::{Bound, Leaf, partition};
 use super::super::member::MemberRef;
+use super::Removed;
 use super::node::{Edges, Node, Summary};
 
 /// Children of an inner node, which takes 1 KiB.
@@ -56,13 +57,13 @@ impl Inner {
 
     /// The child where the bound lies, or the first.
     pub(super) fn child_at(&self, bound: Bound<'_>) -> usize {
-        let before = match bound {
-            Bound::Key(bound) => partition(self.len, |index| self.keys[index] < bound),
-            Bound::Entry(..) => partition(self.len, |index| {
-                bound.order_of(|| self.keys[index], self.first(index)) != Ordering::Greater
-            }),
-        };
-        before.saturating_sub(1)
+        let (keys, key) = (&self.keys[..self.len], bound.key());
+        // By the keys alone it takes no branches.
+        let below = keys.partition_point(|other| *other < key);
+        let equal = keys[below..].iter().take_while(|other| **other == key).count();
+        let is_before =
+            |index| bound.order_of(|| key, self.first(below + index)) != Ordering::Greater;
+        (below + partition(equal, is_before)).saturating_sub(1)
     }
 
     /// The child with the entry of this rank, and the rank within the child.
@@ -232,7 +233,7 @@ impl Node for Inner {
         }
     }
 
-    fn remove(&mut self, start: usize, count: usize, removed: &mut Vec<MemberRef>) {
+    fn remove(&mut self, start: usize, count: usize, removed: &mut Removed) {
         let (mut index, mut from) = self.child_of_rank(start);
         let mut left = count;
         let touched = index;
@@ -247,7 +248,11 @@ impl Node for Inner {
                 with_children!(self, children => {
                     node_mut(children, index).remove(from, here, removed);
                 });
-                self.refresh(index);
+                match from {
+                    0 => self.refresh(index),
+                    // Its first member stays, and need not be read.
+                    _ => self.counts[index] -= here as u32,
+                }
             }
             left -= here;
             index += 1;
@@ -257,14 +262,14 @@ impl Node for Inner {
             self.drop_children(first, end);
         }
         // At most two children were cut, beside each other now.
-        if !self.tidy(touched) {
-            self.tidy(touched + 1);
-        } else {
+        if self.tidy(touched) {
             self.tidy(touched);
+        } else if index > touched + 1 {
+            self.tidy(touched + 1);
         }
     }
 
-    fn collect(&self, out: &mut Vec<MemberRef>) {
+    fn collect(&self, out: &mut Removed) {
         for index in 0..self.len {
             match &self.children {
                 Children::Leaves(leaves) => node(leaves, index).collect(out),

@@ -2,6 +2,7 @@
 
 use super::super::leaf::{self, Bound, Leaf};
 use super::super::member::MemberRef;
+use super::Removed;
 
 /// Nodes that fell below a third are merged with a neighbour if together they stay below three quarters,
 /// so that the next insertion does not split them again.
@@ -30,8 +31,8 @@ pub(super) trait Node: Sized {
     fn summary(&self) -> Summary;
     fn insert(&mut self, key: u64, member: MemberRef, edges: Edges) -> Option<Box<Self>>;
     /// Removes the members of these ranks; they may be all, and the node is empty then.
-    fn remove(&mut self, start: usize, count: usize, removed: &mut Vec<MemberRef>);
-    fn collect(&self, out: &mut Vec<MemberRef>);
+    fn remove(&mut self, start: usize, count: usize, removed: &mut Removed);
+    fn collect(&self, out: &mut Removed);
     fn append(&mut self, next: Box<Self>);
     /// Whether to look for a neighbour to merge with, and whether to merge with one of that width.
     fn is_sparse(&self) -> bool;
@@ -69,12 +70,12 @@ impl Node for Leaf {
         Some(right)
     }
 
-    fn remove(&mut self, start: usize, count: usize, removed: &mut Vec<MemberRef>) {
+    fn remove(&mut self, start: usize, count: usize, removed: &mut Removed) {
         removed.extend((start..start + count).map(|index| self.member(index)));
         self.remove_at(start, count);
     }
 
-    fn collect(&self, out: &mut Vec<MemberRef>) {
+    fn collect(&self, out: &mut Removed) {
         out.extend((0..self.len()).map(|index| self.member(index)));
     }
 
