@@ -32,6 +32,8 @@ HERE = Path(__file__).resolve().parent
 PROGRAM_SECONDS_MAX = 180
 TRAFFIC_COMMANDS = 600
 LINES_SHOWN = 12
+# However many CPUs the machine has.
+CANDIDATE_OPTIONS = ("--threads", "4")
 EVERYWHERE = ["single", "cluster", "traffic"]
 
 
@@ -91,6 +93,8 @@ CLIENTS = [
     node_client("bullmq", ["single", "cluster"]),
     go_client("asynq", ["single", "cluster"]),
     python_client("python-applications", ["single"]),
+    node_client("redis-rank", ["single"]),
+    Client("sidekiq", "sidekiq", ["ruby", "sidekiq"], [], ["ruby", "program.rb"], ["single"]),
     Client("redis_exporter", "redis_exporter", ["python3", "go"],
            [*python_client("redis_exporter").install, ["go", "build", "-o", "exporter", "github.com/oliver006/redis_exporter"]],
            ["venv/bin/python", "program.py"], ["metrics"]),
@@ -353,7 +357,7 @@ def install_all(clients: list[Client], cache: Path, tally: Tally) -> list[tuple[
 
 def run_single(ready, candidate_path: Path, reference_path: Path, tally: Tally) -> None:
     try:
-        candidate = topology.single(candidate_path)
+        candidate = topology.single(candidate_path, CANDIDATE_OPTIONS)
     except topology.TopologyError as problem:
         tally.report("FAILED", "start of the candidate", why=str(problem))
         return
@@ -371,7 +375,7 @@ def run_single(ready, candidate_path: Path, reference_path: Path, tally: Tally) 
 
 def run_cluster(ready, candidate_path: Path, reference_path: Path, redis_cli: str, modes, tally: Tally) -> None:
     try:
-        candidate = topology.cluster(candidate_path, redis_cli)
+        candidate = topology.cluster(candidate_path, redis_cli, options=CANDIDATE_OPTIONS)
     except (topology.TopologyError, subprocess.TimeoutExpired) as problem:
         tally.report("FAILED", "cluster of the candidate", why=str(problem))
         return

@@ -133,11 +133,12 @@ class Topology:
             server.stop()
 
 
-def single(binary: Path) -> Topology:
-    return Topology([Server(binary)])
+def single(binary: Path, options: tuple[str, ...] = ()) -> Topology:
+    return Topology([Server(binary, *options)])
 
 
-def cluster(binary: Path, redis_cli: str, nodes: int = 3, replicas: int = 0, node_timeout_ms: int = 5000) -> Topology:
+def cluster(binary: Path, redis_cli: str, nodes: int = 3, replicas: int = 0, node_timeout_ms: int = 5000,
+            options: tuple[str, ...] = ()) -> Topology:
     """Starts cluster nodes by flags alone and has the real redis-cli form and check the cluster, with so many replicas of
     each primary."""
     servers: list[Server] = []
@@ -145,7 +146,7 @@ def cluster(binary: Path, redis_cli: str, nodes: int = 3, replicas: int = 0, nod
         for _ in range(nodes):
             servers.append(
                 Server(binary, "--cluster-enabled", "yes", "--cluster-config-file", "nodes.conf",
-                       "--cluster-node-timeout", str(node_timeout_ms))
+                       "--cluster-node-timeout", str(node_timeout_ms), *options)
             )
         addresses = [f"{HOST}:{server.port}" for server in servers]
         run_redis_cli(redis_cli, ["--cluster", "create", *addresses, "--cluster-replicas", str(replicas), "--cluster-yes"])
