@@ -262,7 +262,7 @@ impl SlotMap {
         if let Some(reason) = self.refused_while_down(access) {
             return Route::Down(reason);
         }
-        if self.i_am_primary() || access.readonly {
+        if self.i_am_primary() || access.readonly && !access.write {
             let target = self.migrating.get(&slot).filter(|_| owner == self.my_primary);
             if let Some(target) = target.and_then(|target| self.nodes.get(*target as usize)) {
                 return Route::Migrating(target);

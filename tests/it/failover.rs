@@ -499,6 +499,12 @@ fn replicas_know_first_which_slots_are_open() {
         |node, slot| text(node, "CLUSTER NODES").contains(&format!("[{slot}->-{}]", ids[1]));
     assert_eq!(call(&nodes[0], &order(1, "")), "+OK");
     assert!(is_open(&nodes[0], 1) && is_open(&nodes[3], 1));
+    // Who reads there, and comes to write to an open slot, is sent on as ever.
+    assert_eq!(call(&nodes[0], &order(3300, "")), "+OK");
+    let mut reader = nodes[3].client();
+    reader.call(&["READONLY"]);
+    let moved = format!("-MOVED 3300 127.0.0.1:{}", nodes[0].port);
+    assert_eq!(reader.call(&["SET", "b", "1"]).to_string(), moved);
 
     assert_eq!(call(&nodes[3], "CLUSTER RESET"), "+OK");
     assert!(!is_open(&nodes[3], 1));
