@@ -420,6 +420,14 @@ impl Entry {
         }
     }
 
+    /// Cuts a string down to `len` bytes, which it has.
+    pub(super) fn truncate(&mut self, len: usize) {
+        match self.obj_mut() {
+            Some(Obj::Long(bytes)) if len >= LONG_BYTES => **bytes = bytes.slice(0..len),
+            _ => self.change_buffer(|bytes| bytes.truncate(len)),
+        }
+    }
+
     /// Hands a string to `change` as a buffer that may grow and shrink: its own, if it has one to itself.
     /// Short ones stay embedded.
     pub fn change_buffer<R>(&mut self, change: impl FnOnce(&mut Vec<u8>) -> R) -> R {

@@ -1,5 +1,8 @@
 //! String values in the keyspace.
 
+use std::iter;
+use std::ops::Range;
+
 use super::entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
 use super::key::Key;
 use super::obj::{Obj, ObjType, WrongType};
@@ -88,22 +91,27 @@ impl Keyspace<'_> {
         self.put_entry(key, entry);
     }
 
-    /// Hands at least `len` bytes of a string to `change`, in place; those that are missing are zero, and a
+    /// Writes over a string that was just seen to be there, or behind its end.
+    pub fn write_string_at(&mut self, key: &Key<'_>, at: usize, patch: &[u8]) {
+        self.change_parts(key, iter::once(at..at + patch.len()), |entry| entry.write_at(at, patch));
+    }
+
+    /// Hands a string to `change`, which writes to no other bytes than `parts`; those that are missing are zero, and a
     /// missing key is made. Also answers whether the string has become longer.
     pub fn change_string<R>(
         &mut self,
         key: &Key<'_>,
-        len: usize,
+        parts: impl Iterator<Item = Range<usize>> + Clone,
         change: impl FnOnce(&mut [u8]) -> R,
     ) -> Result<(R, bool), WrongType> {
+        let len = parts.clone().map(|part| part.end).max().unwrap_or(0);
         let old_len = self.peek_string(key)?.map(StrRef::len);
         if old_len.is_none() {
             // A long one gets pages that are zero as they come.
             let zeros = if len < LONG_BYTES { Vec::new() } else { vec![0; len] };
             self.set_raw(key, zeros);
         }
-        let changed = self.change_entry(key, |entry| entry.change_bytes(len, change));
-        let result = changed.expect("it was there, or has just been made");
+        let result = self.change_parts(key, parts, |entry| entry.change_bytes(len, change));
         Ok((result, old_len.is_none_or(|old_len| old_len < len)))
     }
 

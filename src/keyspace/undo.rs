@@ -3,18 +3,24 @@
 //! A script takes the shards of further keys as it comes to them. One that is busy is not waited for:
 //! what the script has changed is undone, its shards are given back, and it runs again with more of
 //! them. Until it has ended, each key is saved before its first change: the entry itself if it goes out
-//! anyway, a copy of it if it is small; a large collection keeps the inverse of each change itself.
+//! anyway, a copy of it if it is small; a large collection keeps the inverse of each change itself, and of a long
+//! string the bytes are kept that are written over.
 //!
 //! Who holds every shard needs none of this, and it is off then.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use super::entry::Entry;
+use super::entry::{Entry, ValueRef};
 use super::key::Key;
+use super::obj::Obj;
 use super::view::Keyspace;
 use crate::sys::RoomCheck;
+
+/// A string up to this length is copied: that costs no more than to note what changes.
+const COPIED_BYTES_MAX: usize = 4096;
 
 /// One key as it was, or where it went.
 #[derive(Debug)]
@@ -25,6 +31,15 @@ enum Step {
     Was { db: u16, entry: Entry },
     /// A large collection, which knows itself how to go back. Its expiry as it was.
     Recorded { db: u16, key: Box<[u8]>, deadline: Option<u64> },
+    /// A long string's length and expiry as they were, and its bytes from `at` on that were written over.
+    Patched {
+        db: u16,
+        key: Box<[u8]>,
+        deadline: Option<u64>,
+        len: usize,
+        at: usize,
+        bytes: Box<[u8]>,
+    },
     /// A recording collection went from the first place to the second.
     Moved { from: (u16, Box<[u8]>), to: (u16, Box<[u8]>) },
 }
@@ -36,6 +51,8 @@ pub struct Undo {
     steps: Vec<Step>,
     /// Databases and hashes of the keys that are saved; 64 bits of a keyed hash do not meet by chance.
     saved: HashSet<(u16, u64)>,
+    /// The same of strings of which parts are saved, with the bytes that this takes.
+    patched: HashMap<(u16, u64), usize>,
     /// Keys that were ready for waiters before.
     ready_before: usize,
     /// Changes of keys that somebody watches, with whether the key was there after it: told at the end.
@@ -58,7 +75,8 @@ impl Undo {
         let mut found = Vec::new();
         for name in names {
             let hash = Key::new(name).hash;
-            let places = self.saved.iter().filter(|(_, saved)| *saved == hash);
+            let places =
+                self.saved.iter().chain(self.patched.keys()).filter(|(_, saved)| *saved == hash);
             found.extend(places.map(|(db, _)| (*db, name.clone())));
         }
         found
@@ -79,6 +97,9 @@ impl Undo {
     fn end(&mut self) {
         self.is_on = false;
         self.saved.clear();
+        if !self.patched.is_empty() {
+            self.patched = HashMap::new();
+        }
         self.touched.clear();
     }
 }
@@ -103,11 +124,36 @@ impl Keyspace<'_> {
         let step = if entry.obj_mut().is_some_and(|obj| obj.record()) {
             Step::Recorded { db, key: key.bytes.into(), deadline }
         } else {
-            let mut copy = entry.duplicate(key.bytes, deadline);
+            let mut copy = match entry.obj() {
+                // Both have one buffer until either is changed.
+                Some(long @ Obj::Long(_)) => Entry::object(key.bytes, long.clone(), deadline),
+                _ => entry.duplicate(key.bytes, deadline),
+            };
             copy.set_access(entry.access());
             Step::Was { db, entry: copy }
         };
         drop(entry);
+        self.effects.undo.steps.push(step);
+    }
+
+    /// As [`Keyspace::save_value`] where no more changes than the expiry, and of a string its length and a `part`.
+    pub(super) fn save_part(&mut self, db: u16, key: &Key<'_>, part: Range<usize>) {
+        if self.effects.undo.saved.contains(&(db, key.hash)) {
+            return;
+        }
+        let before = self.effects.undo.patched.get(&(db, key.hash)).copied().unwrap_or(0);
+        let spent = before + size_of::<Step>() + key.bytes.len() + part.len();
+        let step = self.db_of_mut(db, key).find(key).and_then(|entry| match entry.value() {
+            // Many parts would take more than the whole.
+            ValueRef::Bytes(all) if all.len() > spent.max(COPIED_BYTES_MAX) => {
+                let (len, at) = (all.len(), part.start.min(all.len()));
+                let (key, bytes) = (key.bytes.into(), all[at..part.end.min(len)].into());
+                Some(Step::Patched { db, key, deadline: entry.deadline(), len, at, bytes })
+            }
+            _ => None,
+        });
+        let Some(step) = step else { return self.save_value(db, key) };
+        self.effects.undo.patched.insert((db, key.hash), spent);
         self.effects.undo.steps.push(step);
     }
 
@@ -149,7 +195,7 @@ impl Keyspace<'_> {
         let mut steps = std::mem::take(&mut self.effects.undo.steps);
         for step in steps.drain(..) {
             match step {
-                Step::Absent { .. } => {}
+                Step::Absent { .. } | Step::Patched { .. } => {}
                 Step::Was { entry, .. } => self.effects.garbage.push(entry),
                 Step::Recorded { db, key, .. } | Step::Moved { to: (db, key), .. } => {
                     let key = Key::new(&key);
@@ -179,6 +225,15 @@ impl Keyspace<'_> {
                     let entry = self.db_of_mut(db, &key).remove(&key);
                     let mut entry = entry.expect("a recording collection is in its place");
                     entry.obj_mut().expect("it is a collection").undo();
+                    entry.set_deadline(deadline);
+                    self.put_back(db, entry);
+                }
+                Step::Patched { db, key, deadline, len, at, bytes } => {
+                    let key = Key::new(&key);
+                    let entry = self.db_of_mut(db, &key).remove(&key);
+                    let mut entry = entry.expect("what came after it was undone");
+                    entry.truncate(len);
+                    entry.write_at(at, &bytes);
                     entry.set_deadline(deadline);
                     self.put_back(db, entry);
                 }
@@ -229,16 +284,19 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
-    use crate::keyspace::{Effects, NotifyClass, Obj, ObjType, Store, ValueRef};
+    use crate::keyspace::{Effects, NotifyClass, ObjType, Store};
     use crate::stats::CoreStats;
+    use crate::types::LONG_BYTES;
     use crate::types::hash::{Hash, HashLimits, Ttl};
     use crate::types::list::{End, List, NodeLimit};
+    use crate::types::table::hash_bytes;
 
     /// What a script may do to one of a few keys, in one of two databases.
     #[derive(Debug, Clone)]
     enum Op {
         Set { value: Vec<u8>, keep_ttl: bool },
         Increment,
+        Write { at: usize, len: usize, byte: u8 },
         Push { count: usize },
         Pop { count: usize },
         SetFields { count: usize },
@@ -248,11 +306,17 @@ mod tests {
         Move,
     }
 
+    fn write() -> impl Strategy<Value = Op> {
+        let at = prop_oneof![0..3 * COPIED_BYTES_MAX, LONG_BYTES - 3000..LONG_BYTES + 3000];
+        (at, 1..3000usize, any::<u8>()).prop_map(|(at, len, byte)| Op::Write { at, len, byte })
+    }
+
     fn op() -> impl Strategy<Value = (u16, u8, Op)> {
         let op = prop_oneof![
             (vec(any::<u8>(), 0..100), any::<bool>())
                 .prop_map(|(value, keep_ttl)| Op::Set { value, keep_ttl }),
             Just(Op::Increment),
+            write(),
             (1..400usize).prop_map(|count| Op::Push { count }),
             (1..400usize).prop_map(|count| Op::Pop { count }),
             (1..900usize).prop_map(|count| Op::SetFields { count }),
@@ -261,7 +325,7 @@ mod tests {
             (0..5u8).prop_map(|to| Op::Rename { to }),
             Just(Op::Move),
         ];
-        (0..2u16, 0..5u8, op)
+        prop_oneof![2 => (0..2u16, 0..5u8, op), 1 => (Just(0), 0..2u8, write())]
     }
 
     fn name(key: u8) -> Vec<u8> {
@@ -279,6 +343,11 @@ mod tests {
                 if ks.peek(&key).is_none_or(|found| found.kind() == ObjType::String) {
                     ks.set_int(&key, 17);
                 }
+            }
+            Op::Write { at, len, byte } => {
+                let part = at..at + len;
+                _ = ks
+                    .change_string(&key, std::iter::once(part.clone()), |all| all[part].fill(byte));
             }
             Op::Push { count } => {
                 if let Ok(list) = ks.write_or_create::<List>(&key) {
@@ -329,6 +398,9 @@ mod tests {
 
     /// A value, whatever its elements' places in a table.
     fn value_of(value: ValueRef<'_>) -> String {
+        if let ValueRef::Bytes(bytes) = value {
+            return format!("{} bytes, {}", bytes.len(), hash_bytes(bytes));
+        }
         let ValueRef::Obj(Obj::Hash(hash)) = value else { return format!("{value:?}") };
         let fields = hash.iter(0).map(|(name, value)| {
             let name = name.to_vec();

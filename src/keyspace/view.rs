@@ -2,6 +2,7 @@
 #![expect(unsafe_code, reason = "borrows that the borrow checker cannot follow, in two lookups")]
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::time::Instant;
 
 use super::access::Access;
@@ -494,6 +495,22 @@ impl<'a> Keyspace<'a> {
         Some(change(&mut entry))
     }
 
+    /// Changes a string that was just seen to be there: no other bytes than `parts`, which may lie behind its end.
+    pub(super) fn change_parts<R>(
+        &mut self,
+        key: &Key<'_>,
+        parts: impl Iterator<Item = Range<usize>>,
+        change: impl FnOnce(&mut Entry) -> R,
+    ) -> R {
+        let (db, access) = (self.db, self.access_now());
+        if self.effects.undo.is_on() {
+            parts.for_each(|part| self.save_part(db, key, part));
+        }
+        let mut entry = self.db_of_mut(db, key).find_mut(key).expect("it was just seen");
+        touch(access, &mut entry);
+        change(&mut entry)
+    }
+
     /// Takes a key out of its place, and puts its entry into one where there is none: under another
     /// name or in another database. Neither counts nor notifies, but of the new key.
     pub fn relocate(&mut self, from: &Key<'_>, to_db: u16, to: &Key<'_>) {
@@ -513,7 +530,7 @@ impl<'a> Keyspace<'a> {
     pub fn set_deadline(&mut self, key: &Key<'_>, deadline: Option<u64>) {
         let db = self.db;
         if self.effects.undo.is_on() {
-            self.save_value(db, key);
+            self.save_part(db, key, 0..0);
         }
         self.db_of_mut(db, key).set_deadline(key, deadline);
         if let Some(at) = deadline {

@@ -115,6 +115,27 @@ fn a_long_string_is_there_once_however_many_are_sent_it() {
     }
 }
 
+/// A Bloom filter in Lua: what would undo its changes was a copy of all of it, for each call.
+#[test]
+#[cfg(target_os = "linux")]
+fn a_script_changes_a_long_string_without_a_copy_of_it() {
+    let server = Server::start(&["--threads", "2"]);
+    let client = &mut server.client();
+    play(client, &[(&format!("SETRANGE k {} x", 64 * MIB), ":67108865")]);
+    let status = format!("/proc/{}/status", info(client, "server", "process_id"));
+    let peak_kib = || -> usize {
+        let status = std::fs::read_to_string(&status).expect("it runs");
+        let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+        words.nth(1).and_then(|kib| kib.parse().ok()).expect("a number")
+    };
+    let before = peak_kib();
+    let script = "redis.call('EXPIRE', 'k', 900) redis.call('SETBIT', 'k', 5, 1) redis.call('SETRANGE', 'k', 9, 'x') \
+        redis.call('BITFIELD', 'k', 'SET', 'u8', 0, 1, 'SET', 'u8', 500000000, 1) \
+        return redis.call('RENAME', 'k', 'other')";
+    assert_eq!(client.call(&["EVAL", script, "1", "k"]).to_string(), "+OK");
+    assert!(peak_kib() < before + 40 * 1024, "{before} KiB before, {} after", peak_kib());
+}
+
 /// Without a limit on what a client may be sent, one short command could ask for all the memory.
 #[test]
 fn nobody_is_sent_more_random_elements_than_a_string_has_bytes() {

@@ -62,7 +62,7 @@ fn setbit(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::err("bit is not an integer or out of range")),
     };
     let key = cx.ks.key(args.at(1));
-    let (was_set, has_grown) = cx.ks.change_string(&key, at + 1, |bytes| {
+    let (was_set, has_grown) = cx.ks.change_string(&key, std::iter::once(at..at + 1), |bytes| {
         let old = bytes[at];
         bytes[at] = if wanted { old | bit } else { old & !bit };
         old & bit != 0

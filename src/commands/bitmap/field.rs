@@ -226,13 +226,17 @@ impl Operation {
 fn bitfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let operations = parse(cx, args)?;
     let writes = operations.iter().filter(|operation| !matches!(operation.action, Action::Get));
-    let Some(end) = writes.map(|write| write.offset + u64::from(write.field.bits)).max() else {
+    let parts = writes.map(|write| {
+        let end = write.offset + u64::from(write.field.bits);
+        (write.offset / 8) as usize..end.div_ceil(8) as usize
+    });
+    if parts.clone().next().is_none() {
         return answer(cx, args, &operations);
-    };
+    }
     let key = cx.ks.key(args.at(1));
     let (mut written, mut different) = (0, 0);
     let reply = &mut cx.reply;
-    let ((), has_grown) = cx.ks.change_string(&key, end.div_ceil(8) as usize, |bytes| {
+    let ((), has_grown) = cx.ks.change_string(&key, parts, |bytes| {
         reply.array(operations.len());
         for operation in &operations {
             let (is_written, is_different) = operation.run(bytes, reply);

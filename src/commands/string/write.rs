@@ -485,7 +485,7 @@ fn append(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         Some(old_len) => {
             check_len(cx, old_len, tail.len())?;
-            cx.ks.change_entry(&key, |entry| entry.write_at(old_len, tail));
+            cx.ks.write_string_at(&key, old_len, tail);
             old_len + tail.len()
         }
     };
@@ -509,7 +509,7 @@ fn setrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if old_len.is_none() {
         cx.ks.set_string(&key, b"", false);
     }
-    cx.ks.change_entry(&key, |entry| entry.write_at(offset, patch));
+    cx.ks.write_string_at(&key, offset, patch);
     cx.ks.changed(&key, NotifyClass::STRING, "setrange", 1);
     cx.reply.len_int((offset + patch.len()).max(old_len.unwrap_or(0)));
     Ok(())
