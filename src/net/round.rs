@@ -592,10 +592,7 @@ impl Round {
                 }
             }
             let data = server.store.shards.data(held, command.shard);
-            // Nobody waits for a string.
-            let may_serve =
-                command.command.is_write() && command.command.spec.group != Group::String;
-            if may_serve && data.waiters.is_awaited(command.key.hash) {
+            if command.command.is_write() && data.waiters.is_awaited(command.key.hash) {
                 // The other way knows how.
                 break;
             }

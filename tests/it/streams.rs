@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::replication;
 use crate::scripting::start;
-use crate::suite_faults::{call, play};
+use crate::suite_faults::{call, play, wait_for_blocked};
 use crate::support::{Client, Reply, encode, wait_until};
 use crate::waiters::{reply, waiting};
 
@@ -217,4 +217,16 @@ fn a_reply_of_several_streams_has_an_end() {
             ("XREADGROUP GROUP g c MAXCOUNT 1 STREAMS a b 0 0", &*single),
         ],
     );
+}
+
+#[test]
+fn who_waits_as_a_group_is_told_at_once_that_a_string_has_replaced_the_stream() {
+    let server = start("2", &[]);
+    let (mut writer, mut reader) = (server.client(), server.client());
+    play(&mut writer, &[("XGROUP CREATE s g $ MKSTREAM", "+OK")]);
+    reader.send_raw(b"XREADGROUP GROUP g a BLOCK 0 STREAMS s >\r\n").expect("sent");
+    wait_for_blocked(&mut writer, "1");
+    writer.send_raw(b"SET s 1\r\nDEL s\r\n").expect("sent");
+    let told = reader.read().expect("a reply").to_string();
+    assert!(told.starts_with("-WRONGTYPE"), "{told}");
 }

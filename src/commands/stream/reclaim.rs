@@ -15,9 +15,16 @@ pub(super) fn find(
 ) -> Vec<(StreamId, Delivery)> {
     let Some(last_ms) = now_ms.checked_sub(min_idle_ms) else { return Vec::new() };
     let due = group.by_time().iter().take_while(|(at_ms, _)| *at_ms <= last_ms);
-    // What is deleted cannot be processed any more.
-    let there = due.map(|(_, id)| *id).filter(|id| entries.get(*id).is_some());
-    let ids: Vec<StreamId> = there.take(count).collect();
+    let (mut ids, mut deleted) = (Vec::new(), Vec::new());
+    for &(at_ms, id) in due {
+        match entries.get(id) {
+            _ if ids.len() == count => break,
+            Some(_) => ids.push(id),
+            None => deleted.push((at_ms, id)),
+        }
+    }
+    // What is deleted cannot be processed any more, and stays pending for ever.
+    group.pass_over(&deleted);
     ids.into_iter().map(|id| (id, group.pending()[&id])).collect()
 }
 

@@ -130,6 +130,13 @@ impl Group {
         })
     }
 
+    /// Leaves pending entries out of [`Group::by_time`] that are deleted from the stream, unless that may be undone.
+    pub fn pass_over(&mut self, deleted: &[(u64, StreamId)]) {
+        if let Some(by_time) = self.by_time.as_mut().filter(|_| !self.journal.is_on()) {
+            deleted.iter().for_each(|place| _ = by_time.remove(place));
+        }
+    }
+
     /// How many entries the group has still to read, if that can be told.
     pub fn lag(&self, entries: &Entries) -> Option<i64> {
         let Summary { len, added, max_deleted_id, .. } = entries.summary();

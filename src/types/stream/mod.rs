@@ -30,8 +30,8 @@ pub use self::showing::StreamPart;
 use super::table::prefetch_all;
 use super::thin::size_class;
 
-/// A stream of one node with no more than this pending is copied rather than recorded.
-const PENDING_COPIED_MAX: usize = 64;
+/// A stream of one node with no more consumers and pending entries than this is copied rather than recorded.
+const GROUP_PARTS_COPIED_MAX: usize = 64;
 
 /// See the module documentation. Unlike other collections, an empty one stays.
 #[derive(Debug, Clone, Default)]
@@ -137,11 +137,12 @@ impl Stream {
     /// How many separate allocations freeing it takes, roughly.
     pub fn free_effort(&self) -> usize {
         let producers = self.producers().map_or(0, Producers::len);
-        self.entries.node_count() + self.pending_len() + producers
+        self.entries.node_count() + self.group_parts() + producers
     }
 
-    fn pending_len(&self) -> usize {
-        self.groups.iter().map(|(_, group)| group.pending().len()).sum()
+    /// Consumers and pending entries of all groups.
+    fn group_parts(&self) -> usize {
+        self.groups.iter().map(|(_, group)| group.consumers().len() + group.pending().len()).sum()
     }
 
     /// Heap bytes, estimated from the first `samples` nodes.
@@ -172,7 +173,8 @@ impl Stream {
     /// Begins to keep what undoes each change, if the stream is large; `false` for a small one, of which
     /// the caller keeps a copy. While it records, this changes nothing and answers true.
     pub fn record(&mut self) -> bool {
-        let is_small = self.entries.node_count() <= 1 && self.pending_len() <= PENDING_COPIED_MAX;
+        let is_small =
+            self.entries.node_count() <= 1 && self.group_parts() <= GROUP_PARTS_COPIED_MAX;
         if is_small && !self.is_recording() {
             return false;
         }
