@@ -11,6 +11,7 @@
 
 use smallvec::SmallVec;
 
+use super::super::size_class;
 use super::{Corrupt, HEADER_BYTES, REGISTERS, mark_stale};
 
 const LONG_ZEROS: u8 = 0x40;
@@ -149,6 +150,8 @@ pub(super) fn raise(
     if more > 0 && value.len() + more > bytes_max {
         return Ok(None);
     }
+    // It grows by a byte or two: twice the room would mostly stay empty.
+    value.reserve_exact(size_class(value.len() + more) - value.len());
     drop(value.splice(at..at + run.bytes, codes));
     merge_runs(value, before);
     mark_stale(value);
