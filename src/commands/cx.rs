@@ -46,6 +46,8 @@ pub struct Cx<'a> {
     pub core: usize,
     /// Not inside MULTI or a script: the client may be made to wait.
     pub can_block: bool,
+    /// It may run on a thread of its own, if it says that it is heavy.
+    pub can_go_apart: bool,
     /// Set by [`Cx::block`]; dispatch does the rest.
     pub blocked: Option<BlockRequest>,
 }
@@ -53,7 +55,29 @@ pub struct Cx<'a> {
 /// What an element of a reply takes at least.
 const ELEMENT_BYTES_MIN: u64 = 6;
 
-impl Cx<'_> {
+impl<'a> Cx<'a> {
+    /// For a heavy command on its own thread: it runs to its end.
+    pub fn apart(
+        ks: Keyspace<'a>,
+        reply: Reply<'a>,
+        client: &'a mut Client,
+        server: &'a Server,
+        spec: &'static CommandSpec,
+        core: usize,
+    ) -> Self {
+        Self {
+            ks,
+            reply,
+            client,
+            server,
+            spec,
+            core,
+            can_block: false,
+            can_go_apart: false,
+            blocked: None,
+        }
+    }
+
     /// Makes the client wait for one of `keys`: the command is run again when one of them gets a
     /// value of `kind`. Where nobody may wait it answers as if the time was up.
     pub fn block<'k>(

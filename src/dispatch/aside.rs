@@ -3,11 +3,15 @@
 //!
 //! It goes on in a store of its own, as heavy commands do ([`crate::keyspace::Loan`]), and is still one step: nobody gets
 //! at its keys, and what it has to tell is told when it has come back. It comes back at its end, or when it calls
-//! a command that needs more than the keys that it has declared.
+//! a command that needs more than the keys that it has declared. A transaction steps aside for each of its heavy commands
+//! ([`super::heavy_part`]).
 
 use super::core::Core;
 use crate::keyspace::{Key, Keyspace, Store};
 use crate::shard::{Held, Release, ShardSet};
+
+/// Who has more keys stays: whatever others want meanwhile is compared with all of them.
+pub(super) const ASIDE_KEYS_MAX: usize = 64;
 
 /// What a script has to itself.
 pub(super) struct Aside {
@@ -29,6 +33,7 @@ impl Core {
         let loan = self.keyspace(0).lend(names);
         let (effects, stats) = (&mut self.effects, &self.stats);
         let names = Keyspace::new(&store, &mut held, effects, stats, 0, self.now_ms).unpack(loan);
+        self.server.scripting.running.note_aside(self.id, !names.is_empty());
         self.aside = Some(Box::new(Aside { store, held, names }));
         self.release();
     }
@@ -38,6 +43,7 @@ impl Core {
     pub(super) fn come_back(&mut self, author: u64) {
         let Some(aside) = self.aside.take() else { return };
         let Aside { store, mut held, names } = *aside;
+        self.server.scripting.running.note_aside(self.id, false);
         let (effects, stats) = (&mut self.effects, &self.stats);
         let loan = Keyspace::new(&store, &mut held, effects, stats, 0, self.now_ms).pack(names);
         let mut set = ShardSet::EMPTY;
@@ -45,12 +51,7 @@ impl Core {
         slots.for_each(|slot| set.insert(self.server.store.shards.of_slot(slot)));
         while !self.take_again(&set) {
             // Who has one of them may need this thread to go on, or the processor.
-            let now = self.ticks();
-            if let Some(neighbours) = &mut self.neighbours {
-                let counts = self.stats.of_keyspace();
-                neighbours.take_turn(now);
-                self.unit_counts.keyspace.skip(counts, self.stats.of_keyspace());
-            }
+            self.serve_neighbours(self.ticks(), false);
             std::thread::yield_now();
         }
         let saved = self.effects.undo.saved_keys(loan.names());
@@ -60,6 +61,16 @@ impl Core {
         // Who follows the keys, or waits for them, is known in their shards alone.
         saved.iter().for_each(|(db, name)| ks.nested(*db).touched(&Key::new(name)));
         self.server.tell(Release::ALL);
+    }
+
+    /// Serves the other clients of this core, if it is time to. `is_in_lua`: they may stop what runs here.
+    pub(super) fn serve_neighbours(&mut self, now: u64, is_in_lua: bool) {
+        if let Some(neighbours) = &mut self.neighbours {
+            let counts = self.stats.of_keyspace();
+            neighbours.take_turn(now, is_in_lua);
+            // What they count stays counted if the script is undone.
+            self.unit_counts.keyspace.skip(counts, self.stats.of_keyspace());
+        }
     }
 
     /// Takes the shards of the running script's keys without waiting, and those that serving its waiters may need.

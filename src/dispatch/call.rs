@@ -144,6 +144,7 @@ pub(super) fn execute(
         ks.author = client.id;
         ks.expired = server.expired(client, *now_ms);
     }
+    let can_block = !is_nested && origin != Origin::Log;
     let mut cx = Cx {
         ks,
         reply,
@@ -151,7 +152,8 @@ pub(super) fn execute(
         server,
         spec: command.spec,
         core: *id,
-        can_block: !is_nested && origin != Origin::Log,
+        can_block,
+        can_go_apart: can_block || core.weighs_part,
         blocked: None,
     };
     let result = run(&mut cx, args);

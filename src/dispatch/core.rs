@@ -75,6 +75,8 @@ pub struct Core {
     pub(super) unit_counts: UnitCounts,
     /// The command that runs next was found to be heavy when it ran in a window.
     pub is_heavy: bool,
+    /// The part of a transaction or script that runs now may say that it is heavy.
+    pub(super) weighs_part: bool,
     /// Nesting of locked sections: the outermost takes and releases.
     depth: u32,
     /// Between [`Core::enter`] and [`Core::leave`].
@@ -88,7 +90,7 @@ pub struct Core {
     pub(super) volatile: Vec<Volatile>,
     /// Memory, as far as it matters to commands.
     pub ceiling: Ceiling,
-    /// What the running script has taken along.
+    /// What the running script or transaction has taken along.
     pub(super) aside: Option<Box<Aside>>,
     /// The other clients, while a script runs here; lent by the event loop.
     pub neighbours: Option<Box<dyn Neighbours>>,
@@ -140,6 +142,7 @@ impl Core {
             lack: None,
             unit_counts: UnitCounts::default(),
             is_heavy: false,
+            weighs_part: false,
             depth: 0,
             entered: false,
             is_alone: false,

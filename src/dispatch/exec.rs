@@ -1,18 +1,20 @@
 //! EXEC: running what MULTI has queued, under all the locks that it needs.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use super::aside::ASIDE_KEYS_MAX;
 use super::call::{Origin, call, write_error};
 use super::core::Core;
 use super::flow::OwnLocks;
 use super::unit::Lack;
-use super::{access, monitor, routing};
+use super::{access, heavy_part, monitor, routing};
 use crate::acl::Context;
 use crate::commands::transactions::{discard_all, end_multi};
 use crate::commands::{Command, CommandError, CommandResult, Flags, Run};
 use crate::keyspace::{Key, KeyHint, WatchFlag};
 use crate::protocol::Reply;
-use crate::session::{Client, ClientFlags, Watched};
+use crate::session::{Client, ClientFlags, QueuedCommand, Watched};
 
 /// Runs the client's transaction and writes its reply.
 pub(super) fn exec(locks: &mut OwnLocks<'_>, out: &mut Vec<u8>) -> CommandResult {
@@ -90,9 +92,15 @@ fn run(
                 }
                 continue;
             }
-            let ended = core.run_part(queued.command, |core| {
-                call(core, client, queued.command, &args, out, Origin::Transaction)
-            });
+            let (command, origin) = (queued.command, Origin::Transaction);
+            let names = |client: &Client| names_of(&multi.queue, client);
+            // One that may have to be undone finds out on its way which keys it has.
+            let ended = match core.effects.undo.is_on() {
+                true => {
+                    core.run_part(command, |core| call(core, client, command, &args, out, origin))
+                }
+                false => heavy_part::call(core, client, command, &args, out, origin, names),
+            };
             if ended.is_err() {
                 out.truncate(start);
                 client.select(db);
@@ -112,6 +120,22 @@ fn run(
     client.info.watched.store(0, Ordering::Relaxed);
     end_multi(client);
     Ok(())
+}
+
+/// The keys that a transaction names or watches, unless they are too many to be taken along.
+fn names_of(queue: &[QueuedCommand], client: &Client) -> Option<Vec<Box<[u8]>>> {
+    let named = queue.iter().flat_map(|queued| {
+        let args = queued.args.view();
+        let keys = queued.command.routing_keys(&args).unwrap_or_default();
+        keys.into_iter().map(move |key| args.at(key.index))
+    });
+    let mut names = BTreeSet::new();
+    for name in named.chain(client.watched.iter().map(|watched| &*watched.key)) {
+        if names.insert(name) && names.len() > ASIDE_KEYS_MAX {
+            return None;
+        }
+    }
+    Some(names.into_iter().map(Box::from).collect())
 }
 
 /// Whether a watched key was touched, or has expired since it was watched.

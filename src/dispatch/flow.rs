@@ -184,10 +184,11 @@ pub(super) fn admit(
     is_own: bool,
 ) -> Result<(), Stopped> {
     if is_own {
-        redirect::check(core, client, command, args, true).map_err(Stopped::Refused)?;
+        // First, since nobody can tell yet whether a key that is lent will be there.
         if departure::holds_up(core, command) {
             return Err(Stopped::Busy);
         }
+        redirect::check(core, client, command, args, true).map_err(Stopped::Refused)?;
     }
     Ok(())
 }

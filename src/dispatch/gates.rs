@@ -4,7 +4,7 @@ use super::access;
 use super::core::Core;
 use super::script;
 use crate::acl::Context;
-use crate::commands::{Command, CommandError, CommandResult, CommandTable, Flags};
+use crate::commands::{Command, CommandError, CommandResult, CommandTable, Flags, Run};
 use crate::persistence::Obstacle;
 use crate::protocol::{Args, shown};
 use crate::server::Server;
@@ -51,6 +51,16 @@ fn unknown(args: &Args<'_>) -> CommandError {
 /// ends in the peers; line ends are blanked by the writer.
 fn printable(bytes: &[u8], max: usize) -> String {
     shown(&bytes[..bytes.len().min(max)])
+}
+
+/// Whether a command, whose keys are noted, wants none that a busy script has. What has no keys is told BUSY, as in
+/// Valkey: PING is how tools find out.
+fn passes_by_scripts(core: &Core, client: &Client, command: &Command) -> bool {
+    matches!(command.spec.run, Run::OnShard(_))
+        && client.multi.is_none()
+        && core.server.scripting.running.are_busy_ones_aside()
+        && !core.keys.is_empty()
+        && !core.keys.iter().any(|key| core.server.store.leaving.has(key.hash))
 }
 
 /// What a client is told while a script or function runs for too long.
@@ -109,7 +119,10 @@ pub(super) fn check(
             command.full_name
         )));
     }
-    if core.server.scripting.running.is_busy() && !may_interrupt_script(command, args) {
+    if core.server.scripting.running.is_busy()
+        && !may_interrupt_script(command, args)
+        && !passes_by_scripts(core, client, command)
+    {
         return Err(busy_script(&core.server));
     }
     if core.server.persistence.has_obstacles() {

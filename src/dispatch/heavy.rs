@@ -12,8 +12,8 @@ use std::sync::mpsc::{Sender, channel};
 use super::call::{self, Origin, await_changes, call, log};
 use super::core::{Busy, Core};
 use super::work::Work;
-use super::{hot_keys, routing};
-use crate::commands::{Answer, Awaited, Command, CommandError, Cx, Ending, Run};
+use super::{hot_keys, routing, tracking};
+use crate::commands::{Answer, Awaited, Command, CommandError, Cx, Ending, Flags, Run};
 use crate::keyspace::{Effects, Expired, Key, KeyHint, Keyspace, Loan};
 use crate::oplog::Changed;
 use crate::protocol::{Args, OwnedArgs, Reply, RespVersion, SharedPart};
@@ -72,8 +72,8 @@ pub(super) fn begin(
     if is_late && !leaving.is_sending() || core.server.line.goes_first(now_ms) || is_full {
         return Err(Busy);
     }
-    // Another server may take its time to answer MIGRATE. And what a client with tracking on reads is noted where it is.
-    let stays = client.flags.has(ClientFlags::TRACKING) || is_late;
+    // Another server may take its time to answer MIGRATE. And a reply that may be cached has to come before its invalidation.
+    let stays = is_late || command.flags.has(Flags::READONLY) && tracking::may_cache(client);
     let thread = if stays { None } else { new_thread(core) };
     let Some(to_thread) = thread else {
         // As a part of something it is not put off.
@@ -141,16 +141,8 @@ impl Errand {
         (ks.expired, ks.no_touch, ks.author) = (self.expired, self.no_touch, author);
         let names = ks.unpack(self.loan);
         let mut reply = Vec::new();
-        let mut cx = Cx {
-            ks,
-            reply: Reply::new(&mut reply, resp),
-            client: &mut client,
-            server,
-            spec: command.spec,
-            core,
-            can_block: false,
-            blocked: None,
-        };
+        let to = Reply::new(&mut reply, resp);
+        let mut cx = Cx::apart(ks, to, &mut client, server, command.spec, core);
         let result = run(&mut cx, &args);
         if cx.ks.effects.log.is_due() {
             log(&mut cx.ks, &args, false);

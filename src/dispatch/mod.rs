@@ -21,6 +21,7 @@ mod flow;
 mod gates;
 mod hearing;
 mod heavy;
+mod heavy_part;
 mod hot_keys;
 mod listing;
 mod memory;

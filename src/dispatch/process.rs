@@ -163,7 +163,7 @@ fn step(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>
         Reply::new(out, client.resp).simple("QUEUED");
         return Next::Continue;
     }
-    client.info.last_command.store(command.id as u32 + 1, std::sync::atomic::Ordering::Relaxed);
+    note_last(client, Some(command));
     let queued_bytes = client.multi.as_ref().map_or(0, |multi| multi.wire_bytes);
     let before = out.len();
     core.script_slot = None;
@@ -228,8 +228,10 @@ fn run(
             let set = routing::shards_of_keys(core);
             // The slot may have gone since it was looked at, or be on its way.
             let run = |core: &mut Core| {
+                if departure::holds_up(core, command) {
+                    return Err(Busy);
+                }
                 match redirect::check(core, client, command, args, true) {
-                    Ok(_) if departure::holds_up(core, command) => return Err(Busy),
                     Ok(_) => {
                         routing::prefetch_keys(core, command, client.db);
                         if is_heavy || run_here(core, client, out) == Err(Stopped::Heavy) {
@@ -290,8 +292,15 @@ fn needs_interpreter(client: &Client, command: &Command) -> bool {
     }
 }
 
+/// Has CLIENT LIST tell what a client has asked for last; `None` for what is no command.
+fn note_last(client: &Client, command: Option<&Command>) {
+    let id = command.map_or(0, |command| command.id as u32 + 1);
+    client.info.last_command.store(id, std::sync::atomic::Ordering::Relaxed);
+}
+
 /// Puts a command into the open transaction.
 fn queue(client: &mut Client, command: &'static Command, args: &Args<'_>) {
+    note_last(client, Some(command));
     let owned = OwnedArgs::copy(args);
     if let Some(multi) = &mut client.multi {
         multi.bytes += owned.heap_bytes() + size_of::<QueuedCommand>();
@@ -310,6 +319,7 @@ fn reject(
     error: &CommandError,
     out: &mut Vec<u8>,
 ) {
+    note_last(client, command);
     if let Some(multi) = &mut client.multi {
         multi.is_dirty = true;
         client.set_flag(ClientFlags::DIRTY_EXEC, true);

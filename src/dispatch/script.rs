@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
+use super::aside::ASIDE_KEYS_MAX;
 use super::call::{Origin, call};
 use super::core::Core;
 use super::flow::OwnLocks;
 use super::unit::Lack;
-use super::{access, departure, gates, monitor, redirect, routing};
+use super::{access, departure, gates, heavy_part, monitor, redirect, routing, tracking};
 use crate::acl::Context;
 use crate::commands::{
     Command, CommandError, CommandResult, CommandTable, FindScriptFn, Flags, Group, Run,
@@ -42,9 +43,6 @@ const INHERITED: ClientFlags = ClientFlags::NO_TOUCH
 
 /// How long a script runs before it steps aside: many times as long as that takes.
 const ASIDE_AFTER_US: u64 = 500;
-
-/// A script with more keys stays: each of its calls would be compared with all of them.
-const ASIDE_KEYS_MAX: usize = 64;
 
 /// How long a function runs before FUNCTION STATS tells of it. Nobody else could ask any sooner on one core.
 const SLOW: Duration = Duration::from_millis(1);
@@ -77,6 +75,12 @@ struct ScriptRun<'a> {
     command: &'a Args<'a>,
     /// EVAL_RO, EVALSHA_RO and FCALL_RO.
     read_only: bool,
+}
+
+impl ScriptRun<'_> {
+    fn names(&self) -> Vec<Box<[u8]>> {
+        self.keys.iter().map(|key| Box::from(*key)).collect()
+    }
 }
 
 /// The command that stops it.
@@ -200,7 +204,8 @@ fn run_locked(
     let flags = run.callee.flags();
     let is_short_of_memory = core.ceiling.is_out && !flags.allow_oom;
     // What a client with tracking on reads is noted in the keys' shards, and who holds all of these is alone anyway.
-    let stays = client.flags.has(ClientFlags::LOG.or(ClientFlags::TRACKING))
+    let stays = client.flags.has(ClientFlags::LOG)
+        || tracking::may_cache(client)
         || core.held.holds_all()
         || !core.effects.undo.is_on();
     let may_step_aside = !stays && core.is_outermost() && run.keys.len() <= ASIDE_KEYS_MAX;
@@ -313,14 +318,9 @@ impl ScriptHost for Host<'_> {
         if self.may_step_aside && self.core.micros(now.wrapping_sub(self.started)) >= ASIDE_AFTER_US
         {
             self.may_step_aside = false;
-            self.core.step_aside(self.run.keys.iter().map(|key| Box::from(*key)).collect());
+            self.core.step_aside(self.run.names());
         }
-        if let Some(neighbours) = &mut self.core.neighbours {
-            let counts = self.core.stats.of_keyspace();
-            neighbours.take_turn(now);
-            // What they count stays counted if the script is undone.
-            self.core.unit_counts.keyspace.skip(counts, self.core.stats.of_keyspace());
-        }
+        self.core.serve_neighbours(now, true);
         let server = &self.core.server;
         let elapsed_ms = self.core.micros(now.wrapping_sub(self.started)) / 1000;
         let running = &server.scripting.running;
@@ -356,8 +356,8 @@ impl ScriptHost for Host<'_> {
 
 /// The other clients of a core, while a script keeps the core from them.
 pub trait Neighbours: Any {
-    /// Serves them, if it is time to. Called now and then, at the tick `now`.
-    fn take_turn(&mut self, now: u64);
+    /// Serves them, if it is time to. Called now and then, at the tick `now`. `is_in_lua`: they may stop the script.
+    fn take_turn(&mut self, now: u64, is_in_lua: bool);
 }
 
 /// Why a command of a script is refused.
@@ -455,10 +455,14 @@ impl Host<'_> {
             self.has_written = true;
         }
         monitor::feed(self.core, &self.client, command, args);
-        let client = &mut self.client;
-        let ended = self
-            .core
-            .run_part(command, |core| call(core, client, command, args, reply, Origin::Script));
+        let (client, run, origin) = (&mut self.client, self.run, Origin::Script);
+        let ended = self.core.run_part(command, |core| match is_aside || self.may_step_aside {
+            true => {
+                heavy_part::call(core, client, command, args, reply, origin, |_| Some(run.names()))
+            }
+            false => call(core, client, command, args, reply, origin),
+        });
+        self.may_step_aside &= self.core.aside.is_none();
         if ended.is_err() {
             self.lack = Some(self.core.take_lack());
             return CallEnd::Abandoned;

@@ -15,6 +15,11 @@ fn notes_reads(client: &Client) -> bool {
     client.tracking.as_ref().is_some_and(|tracker| tracker.notes_reads(is_told))
 }
 
+/// Whether a client may keep what it reads now, until it is told of a change.
+pub(super) fn may_cache(client: &Client) -> bool {
+    notes_reads(client) || client.tracking.as_ref().is_some_and(|tracker| tracker.is_broadcast())
+}
+
 /// Notes the keys that a client with tracking on has just read, while their shards are held.
 #[cold]
 pub(super) fn note_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {

@@ -21,6 +21,8 @@ const WRITTEN: u8 = 1 << 1;
 const KILLED: u8 = 1 << 2;
 /// It is a function's.
 const FUNCTION: u8 = 1 << 4;
+/// It has declared keys, and holds nothing but these.
+const ASIDE: u8 = 1 << 5;
 
 impl Slot {
     fn has(&self, flag: u8) -> bool {
@@ -86,6 +88,19 @@ impl Running {
     pub fn is_busy_with_functions(&self) -> bool {
         let mut busy = self.slots.iter().filter(|slot| slot.has(BUSY)).peekable();
         busy.peek().is_some() && busy.all(|slot| slot.has(FUNCTION))
+    }
+
+    /// Whether all that have been running for too long are in the way of their declared keys alone.
+    pub fn are_busy_ones_aside(&self) -> bool {
+        self.slots.iter().all(|slot| !slot.has(BUSY) || slot.has(ASIDE))
+    }
+
+    /// The script of this core holds nothing but keys that it has declared, or does so no more.
+    pub fn note_aside(&self, core: usize, is_aside: bool) {
+        match is_aside {
+            true => self.slots[core].0.fetch_or(ASIDE, Ordering::SeqCst),
+            false => self.slots[core].0.fetch_and(!ASIDE, Ordering::SeqCst),
+        };
     }
 
     /// Others are served beside the script of this core.

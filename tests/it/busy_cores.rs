@@ -223,6 +223,23 @@ fn a_long_script_is_in_the_way_of_its_keys_alone() {
 }
 
 #[test]
+fn a_busy_script_has_only_those_refused_who_may_want_its_keys() {
+    let server = start("2");
+    let mut clients = clients(&server);
+    call(&mut clients[0], "CONFIG SET busy-reply-threshold 5");
+    let mut runner = server.client();
+    for (declared, other) in [(&["1", "held"][..], "+OK"), (&["0"], "-BUSY")] {
+        runner.send(&[&["EVAL", "while true do end"], declared].concat()).expect("sent");
+        wait_until("it is busy", || call(&mut clients[0], "PING").starts_with("-BUSY"));
+        for client in &mut clients {
+            assert!(call(client, "SET {held}other 1").starts_with(other));
+            assert!(call(client, "MGET other held").starts_with("-BUSY"));
+        }
+        end_script(&server, &mut runner);
+    }
+}
+
+#[test]
 fn a_long_script_is_one_step() {
     let server = start("2");
     let [watching, waiting, listening, runner] = &mut [(); 4].map(|()| server.client());

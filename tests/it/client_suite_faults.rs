@@ -209,3 +209,15 @@ fn scan_reads_cursors_as_the_scans_of_values_do() {
         play(client, &[(&fields, r#"["0", ["f", "v"]]"#)]);
     }
 }
+
+#[test]
+fn the_last_command_of_a_client_may_be_one_that_was_refused_or_queued() {
+    let server = Server::start(&[]);
+    let (mut client, mut other) = (server.client(), server.client());
+    let list = format!("CLIENT LIST ID {}", &call(&mut client, "CLIENT ID")[1..]);
+    for (line, shown) in [("GET", "get"), ("NONE", "NULL"), ("MULTI", "multi"), ("DEL a", "del")] {
+        call(&mut client, line);
+        let listed = call(&mut other, &list);
+        assert!(listed.contains(&format!(" cmd={shown} ")), "{listed}");
+    }
+}

@@ -141,7 +141,118 @@ fn all_that_follows_from_a_change_follows() {
     play(&mut client, &after);
 }
 
-/// A transaction or script with a heavy command runs it in its place.
+/// What has little to do in a large value is not heavy: a thread for it would take a hundred times as long.
+#[test]
+fn commands_are_weighed_by_what_they_go_through() {
+    let (_server, mut client) = start(&[]);
+    let fill = "local many = {} for n = 1, 1000 do many[n] = 'x' end \
+        for n = 1, 300 do redis.call('RPUSH', 'list', unpack(many)) end \
+        for n = 1, 45000 do \
+            redis.call('XADD', 'stream', n, 'a', 'b') \
+            redis.call('GEOADD', 'geo', n % 300 / 10, n / 1000, n) \
+        end \
+        return redis.call('SETBIT', 'bits', 100000000, 1)";
+    assert_eq!(client.call(&["EVAL", fill, "0"]), Reply::Int(0));
+    let mut is_heavy = |command: &str| {
+        let put_aside = |client: &mut Client| {
+            let line = info(client, "threads", "thread_0");
+            line.split(',').find(|field| field.starts_with("put_aside=")).map(str::to_owned)
+        };
+        let before = put_aside(&mut client);
+        assert!(!call(&mut client, command).starts_with('-'), "{command}");
+        put_aside(&mut client) != before
+    };
+    let all = "GEOSEARCH geo FROMMEMBER 7 BYRADIUS 9000 km COUNT 3";
+    for (light, heavy) in [
+        ("GEOSEARCH geo FROMMEMBER 7 BYRADIUS 50 km", all),
+        (&format!("{all} ANY"), all),
+        ("XRANGE stream 30000 30005", "XRANGE stream 20000 +"),
+        ("XREVRANGE stream + 44000", "XREVRANGE stream 25000 -"),
+        ("BITCOUNT bits 5 900", "BITCOUNT bits"),
+        ("BITPOS bits 0", "BITPOS bits 1"),
+        ("LPOS list m5", "LPOS list m5 COUNT 2"),
+        ("LPOS list none MAXLEN 100", "LPOS list m5 RANK -1"),
+        ("LINSERT list AFTER m5 new", "LINSERT list AFTER none new"),
+        ("LREM list -2 x", "LREM list 0 new"),
+        ("SINTERCARD 2 set set LIMIT 5", "SINTERCARD 2 set set"),
+        ("ZINTERCARD 2 set zset LIMIT 5", "ZINTERCARD 2 set zset"),
+    ] {
+        assert_eq!((is_heavy(light), is_heavy(heavy)), (false, true), "{light}, {heavy}");
+    }
+    play(
+        &mut client,
+        &[("BITPOS bits 1", ":100000000"), ("ZINTERCARD 2 set zset LIMIT 1500", ":1500")],
+    );
+}
+
+/// A transaction and a script that do the same: something heavy between two changes.
+const STEPS: [&[&[&str]]; 2] = [
+    &[
+        &["MULTI"],
+        &["INCRBY", "steps", "1"],
+        &["ZUNIONSTORE", "to", "2", "zset", "set"],
+        &["INCR", "steps"],
+        &["EXEC"],
+    ],
+    &[&[
+        "EVAL",
+        "redis.call('INCRBY', 'steps', 1) redis.call('ZUNIONSTORE', 'to', 2, 'zset', 'set') \
+         return redis.call('INCR', 'steps')",
+        "4",
+        "steps",
+        "to",
+        "zset",
+        "set",
+    ]],
+];
+
+/// On every core, and with keys of the same shards.
+#[test]
+fn others_are_served_in_the_middle_of_a_transaction_or_script() {
+    let (server, mut client) = start(&["--threads", "2"]);
+    let mut neighbours = [(); 6].map(|()| server.client());
+    let mut reader = server.client();
+    for step in STEPS {
+        let mut are_served = || {
+            call(&mut client, "CONFIG RESETSTAT");
+            step.iter().for_each(|words| client.send(words).expect("sent"));
+            let mut has_run = |name| call(&mut reader, "INFO commandstats").contains(name);
+            wait_until("it has begun", || has_run("cmdstat_incrby:"));
+            for neighbour in &mut neighbours {
+                play(neighbour, &[("MSET {to}other 1 {steps}other 1", "+OK")]);
+            }
+            let is_over = has_run("cmdstat_zunionstore:");
+            let steps = reader.call(&["DECRBY", "steps", "2"]);
+            assert_eq!(steps, Reply::Int(0), "half of it was seen");
+            step.iter().for_each(|_| drop(client.read().expect("a reply")));
+            !is_over
+        };
+        assert!((0..20).any(|_| are_served()), "{step:?}: others had to wait");
+    }
+}
+
+#[test]
+fn all_that_follows_from_a_heavy_part_follows() {
+    let (server, mut client) = start(&["--threads", "2", "--appendonly", "yes"]);
+    let [waiter, watcher, of_source] = &mut [(); 3].map(|()| server.client());
+    for step in STEPS {
+        call(&mut client, "DEL to steps");
+        play(watcher, &[("WATCH to", "+OK"), ("MULTI", "+OK")]);
+        play(of_source, &[("WATCH zset", "+OK"), ("MULTI", "+OK")]);
+        waiter.send(&["BZPOPMIN", "to", "0"]).expect("sent");
+        wait_for_blocked(&mut client, "1");
+        call(&mut client, "WATCH elsewhere");
+        step.iter().for_each(|words| drop(client.call(words)));
+        assert_eq!(waiter.read().expect("served").to_string(), r#"["to", "m0", "1"]"#);
+        assert_eq!([call(watcher, "EXEC"), call(of_source, "EXEC")], ["*-1", "[]"]);
+        play(
+            &mut client,
+            &[("DEBUG LOADAOF", "+OK"), ("ZCARD to", ":59999"), ("INCR steps", ":3")],
+        );
+    }
+}
+
+/// With one thread, a transaction or script with a heavy command runs it in its place.
 #[test]
 fn it_is_a_step_of_a_transaction_as_any_other() {
     let (server, mut client) = start(&[]);

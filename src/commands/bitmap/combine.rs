@@ -71,7 +71,7 @@ fn bitop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let keys: SmallVec<[Key<'_>; 8]> = names.iter().map(|name| cx.ks.key(name)).collect();
     cx.ks.expire_all(keys.as_slice(), &[ObjType::String]);
-    let result = combined(&cx.ks, &keys, operation, cx.can_block)?;
+    let result = combined(&cx.ks, &keys, operation, cx.can_go_apart)?;
     let (destination, len) = (cx.ks.key(args.at(2)), result.len());
     if len > 0 {
         cx.ks.set_raw(&destination, result);

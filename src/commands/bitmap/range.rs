@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::commands::weight::{BYTES, weigh};
+use crate::commands::weight::{BYTES, TRIED, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
     int_arg,
@@ -97,11 +97,16 @@ impl Part {
     }
 }
 
+/// Steps that it takes to go through these bits.
+fn steps(bits: &Range<u64>) -> usize {
+    ((bits.end - bits.start) / 8) as usize / BYTES
+}
+
 fn bitcount(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let part = Part::parse(&args.from(2))?;
     let key = cx.ks.key(args.at(1));
     let value = cx.ks.read_string(&key)?;
-    weigh(value.as_ref().map_or(0, |value| value.len()) / BYTES, cx.can_block)?;
+    weigh(value.map_or(0, |value| steps(&part.of(value.len()))), cx.can_go_apart)?;
     // Also where both ends lie before the string, and would both become its start.
     let is_backwards = part.start < 0 && part.end.is_some_and(|end| end < part.start);
     let count = value
@@ -124,14 +129,16 @@ fn bitpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.int(if wanted { -1 } else { 0 });
         return Ok(());
     };
-    weigh(value.len() / BYTES, cx.can_block)?;
-    let found = value.with(|bytes| {
-        let range = part.of(bytes.len());
+    let range = part.of(value.len());
+    let near = range.end.min(range.start + (TRIED * BYTES * 8) as u64);
+    let find = |range| value.with(|bytes| bits::find(bytes, range, wanted));
+    let mut found = find(range.start..near);
+    if found.is_none() {
+        weigh(steps(&range), cx.can_go_apart)?;
         let is_open = part.end.is_none() && !range.is_empty();
         // Without an end the string is continued by zeros.
-        let behind = (!wanted && is_open).then_some(range.end);
-        bits::find(bytes, range, wanted).or(behind)
-    });
+        found = find(near..range.end).or((!wanted && is_open).then_some(range.end));
+    }
     cx.reply.int(found.map_or(-1, |at| at as i64));
     Ok(())
 }

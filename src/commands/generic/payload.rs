@@ -81,7 +81,7 @@ fn dump(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match cx.ks.read_entry(&key) {
         None => cx.reply.null(),
         Some(found) => {
-            weigh(to_copy(found), cx.can_block)?;
+            weigh(to_copy(found), cx.can_go_apart)?;
             let encoder = Encoder { format: Format::Valkey80, compress };
             let payload = rdb::dump(&encoder, found.value())
                 .map_err(|error| CommandError::text(error.to_string()))?;

@@ -151,7 +151,7 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let found = cx.ks.read_entry(&from);
     // What it is told to travel with is one database only.
-    let may_wait = cx.can_block && db == cx.client.db;
+    let may_wait = cx.can_go_apart && db == cx.client.db;
     weigh(found.map_or(0, to_copy), may_wait)?;
     let copied = found.map(|found| found.duplicate(to.bytes, found.deadline()));
     let Some(entry) = copied else {

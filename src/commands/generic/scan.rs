@@ -291,7 +291,7 @@ pub(in crate::commands) fn pattern_slot(pattern: &[u8]) -> Option<u16> {
 
 fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let pattern = args.at(1);
-    weigh(cx.ks.db_len(cx.ks.db), cx.can_block)?;
+    weigh(cx.ks.db_len(cx.ks.db), cx.can_go_apart)?;
     let len_max = cx.reply_len_max();
     let mark = cx.reply.begin();
     let mut count = 0;

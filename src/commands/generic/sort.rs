@@ -408,7 +408,7 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let reaches = !request.get.is_empty() || request.by.is_some() && !request.is_unsorted;
     if !reaches {
-        weigh(if request.is_unsorted { len } else { len * MADE }, cx.can_block)?;
+        weigh(if request.is_unsorted { len } else { len * MADE }, cx.can_go_apart)?;
     }
     let range = request.range(len);
     let (wanted, is_reversed) =

@@ -2,10 +2,12 @@
 
 use std::cmp::Ordering;
 
+use smallvec::SmallVec;
+
 use super::area::Wanted;
 use super::{write_distance, write_place};
 use crate::commands::sorted_set::{limits, write_member};
-use crate::commands::weight::weigh;
+use crate::commands::weight::{TRIED, weigh};
 use crate::commands::{CommandError, CommandResult, Cx, int_arg};
 use crate::keyspace::{NotifyClass, Obj};
 use crate::protocol::{Args, Reply};
@@ -83,23 +85,34 @@ impl<'a> Options<'a> {
     }
 
     /// The members of the area, as many as are wanted and in the order that is.
-    fn find<'s>(&self, set: &'s Zset, area: &Area) -> Vec<Found<'s>> {
+    fn find<'s>(
+        &self,
+        set: &'s Zset,
+        area: &Area,
+        can_wait: bool,
+    ) -> Result<Vec<Found<'s>>, CommandError> {
         let frame = area.frame();
         let enough = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
-        let mut found: Vec<Found<'s>> = area
-            .scores()
-            .flat_map(|(from, to)| {
-                let (from, to) = (ScoreBound::inclusive(from), ScoreBound::exclusive(to));
-                set.iter(set.score_range(from, to))
-            })
-            .filter(|(_, score)| frame.may_hold(*score))
-            .filter_map(|(member, score)| {
-                let place = Place::of_score(score);
-                let distance = area.distance_within(place)?;
-                Some(Found { member, score, place, distance, rank: 0 })
-            })
-            .take(enough)
-            .collect();
+        let ranks =
+            |(from, to)| set.score_range(ScoreBound::inclusive(from), ScoreBound::exclusive(to));
+        let cells: SmallVec<[_; 9]> = area.scores().map(ranks).collect();
+        let mut found = Vec::new();
+        for (tried, (member, score)) in
+            cells.iter().flat_map(|cell| set.iter(cell.clone())).enumerate()
+        {
+            if tried == TRIED {
+                weigh(cells.iter().map(|cell| cell.len()).sum::<usize>() / 2, can_wait)?;
+            }
+            if !frame.may_hold(score) {
+                continue;
+            }
+            let place = Place::of_score(score);
+            let Some(distance) = area.distance_within(place) else { continue };
+            found.push(Found { member, score, place, distance, rank: 0 });
+            if found.len() == enough {
+                break;
+            }
+        }
         let count = self.count.unwrap_or(usize::MAX);
         // A count means the nearest ones, unless any will do.
         let implied = self.count.filter(|_| !self.any).map(|_| Order::Nearest);
@@ -114,7 +127,7 @@ impl<'a> Options<'a> {
             found.sort_unstable_by(compare);
         }
         found.truncate(count);
-        found
+        Ok(found)
     }
 
     fn write(&self, reply: &mut Reply<'_>, found: &[Found<'_>], unit_m: f64) {
@@ -228,9 +241,8 @@ pub(super) fn search(cx: &mut Cx<'_>, args: &Args<'_>, form: Form) -> CommandRes
         return Err(CommandError::err("the ANY argument requires COUNT argument"));
     }
     let unit_m = wanted.unit_m;
-    weigh(set.map_or(0, Zset::len) / 2, cx.can_block)?;
     let found = match (set, wanted.area()) {
-        (Some(set), Some(area)) => options.find(set, &area),
+        (Some(set), Some(area)) => options.find(set, &area, cx.can_go_apart)?,
         _ => Vec::new(),
     };
     let Some(destination) = options.store else {

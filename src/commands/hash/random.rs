@@ -61,7 +61,7 @@ fn hrandfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     };
-    weigh(drawn(count, hash.len()), cx.can_block)?;
+    weigh(drawn(count, hash.len()), cx.can_go_apart)?;
     match count {
         None => bulk_or_null(&mut cx.reply, Some(first.0)),
         Some(count @ 0..) => {

@@ -163,7 +163,7 @@ fn hgetall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.map(0);
         return Ok(());
     };
-    weigh(hash.len(), cx.can_block)?;
+    weigh(hash.len(), cx.can_go_apart)?;
     cx.reply.map(live_len(hash, horizon_ms));
     for (name, value) in hash.iter(horizon_ms) {
         bulk_or_null(&mut cx.reply, Some(name));
@@ -190,7 +190,7 @@ fn list(
         cx.reply.array(0);
         return Ok(());
     };
-    weigh(hash.len(), cx.can_block)?;
+    weigh(hash.len(), cx.can_go_apart)?;
     cx.reply.array(live_len(hash, horizon_ms));
     hash.iter(horizon_ms).for_each(|pair| bulk_or_null(&mut cx.reply, Some(part(pair))));
     Ok(())

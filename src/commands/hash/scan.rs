@@ -38,7 +38,7 @@ fn hscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let options = ScanArgs::parse(&args.from(3), Words::NOVALUES)?;
-    weigh(options.count.min(hash.len()), cx.can_block)?;
+    weigh(options.count.min(hash.len()), cx.can_go_apart)?;
     let mut items = scan_args::Items::default();
     let mut digits = itoa::Buffer::new();
     let next = hash.scan(cursor, options.count, horizon_ms, |name, value| {

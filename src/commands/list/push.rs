@@ -1,7 +1,7 @@
 //! Commands that add or replace elements: LPUSH, RPUSH, LPUSHX, RPUSHX, LINSERT, LSET.
 
 use super::node_limit;
-use crate::commands::weight::{PASSED, weigh};
+use crate::commands::weight::{to_find, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -162,7 +162,7 @@ fn linsert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.int(0);
         return Ok(());
     };
-    weigh(list.len() / PASSED, cx.can_block)?;
+    weigh(to_find(list, args.at(3), 1), cx.can_go_apart)?;
     if !list.insert(args.at(3), args.at(4), after, limit) {
         cx.reply.int(-1);
         return Ok(());

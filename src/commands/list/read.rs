@@ -1,7 +1,7 @@
 //! Commands that read lists: LINDEX, LLEN, LPOS, LRANGE.
 
 use super::bulk_value;
-use crate::commands::weight::{PASSED, weigh};
+use crate::commands::weight::{PASSED, to_find, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -106,7 +106,7 @@ fn lrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match index_range(start, stop, list.len()) {
         None => cx.reply.array(0),
         Some((start, count)) => {
-            weigh(count / 2, cx.can_block)?;
+            weigh(count / 2, cx.can_go_apart)?;
             cx.reply.array(count);
             let values = list.iter_from(start).take(count);
             values.for_each(|value| bulk_value(&mut cx.reply, value));
@@ -154,7 +154,15 @@ fn lpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let positions = match cx.ks.read::<List>(&key)? {
         Some(list) => {
-            weigh(list.len() / PASSED, cx.can_block)?;
+            let last = match count.unwrap_or(1) as i64 {
+                0 => 0,
+                count => rank.saturating_add((count - 1) * rank.signum()),
+            };
+            let steps = match maxlen {
+                0 => to_find(list, args.at(2), last),
+                maxlen => maxlen.min(list.len()) / PASSED,
+            };
+            weigh(steps, cx.can_go_apart)?;
             list.positions(args.at(2), rank, count.unwrap_or(1), maxlen)
         }
         None => Vec::new(),

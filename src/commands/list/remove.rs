@@ -2,7 +2,7 @@
 
 use super::node_limit;
 use super::read::{index_range, signed};
-use crate::commands::weight::{PASSED, weigh};
+use crate::commands::weight::{PASSED, to_find, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run, int_arg,
 };
@@ -50,7 +50,7 @@ fn lrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.int(0);
         return Ok(());
     };
-    weigh(list.len() / PASSED, cx.can_block)?;
+    weigh(to_find(list, args.at(3), count), cx.can_go_apart)?;
     let removed = list.remove(args.at(3), max, from, limit);
     let is_empty = list.is_empty();
     if removed > 0 {
@@ -70,7 +70,7 @@ fn ltrim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let before = list.len();
     let (start, count) = index_range(start, stop, before).unwrap_or((0, 0));
-    weigh((before - count) / PASSED, cx.can_block)?;
+    weigh((before - count) / PASSED, cx.can_go_apart)?;
     list.trim(start, count, limit);
     cx.ks.reduced(&key, NotifyClass::LIST, "ltrim", before - count, count == 0);
     cx.reply.ok();

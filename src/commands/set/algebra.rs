@@ -63,7 +63,7 @@ static SDIFF: CommandSpec = CommandSpec {
 fn sinter(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let keys = Keys::of(cx, args.from(1).iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(to_intersect(&operands), cx.can_block)?;
+    weigh(to_intersect(&operands), cx.can_go_apart)?;
     let (mark, mut len, mut digits) = (cx.reply.begin(), 0, itoa::Buffer::new());
     intersect(&operands, |member| {
         cx.reply.bulk(member.bytes(&mut digits));
@@ -77,7 +77,7 @@ fn sinter(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn sunion(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let keys = Keys::of(cx, args.from(1).iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(to_unite(&operands), cx.can_block)?;
+    weigh(to_unite(&operands), cx.can_go_apart)?;
     let mut digits = itoa::Buffer::new();
     if operands.iter().flatten().all(|set| matches!(set, Set::Intset(_))) {
         // In their order, as few as they are.
@@ -99,7 +99,7 @@ fn sunion(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn sdiff(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let keys = Keys::of(cx, args.from(1).iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(to_subtract(&operands), cx.can_block)?;
+    weigh(to_subtract(&operands), cx.can_go_apart)?;
     let (mark, mut len, mut digits) = (cx.reply.begin(), 0, itoa::Buffer::new());
     subtract(&operands, |member| {
         cx.reply.bulk(member.bytes(&mut digits));
@@ -144,20 +144,23 @@ pub(super) fn to_unite(operands: &[Option<&Set>]) -> usize {
     operands.iter().flatten().map(|set| set.len()).sum::<usize>() * MADE
 }
 
+/// The members of the smallest set, each with whether all others have it.
+pub(super) fn candidates<'a>(
+    operands: &[Option<&'a Set>],
+) -> impl Iterator<Item = (Value<'a>, bool)> {
+    let mut sets = operands.iter().copied().collect::<Option<Vec<&Set>>>().unwrap_or_default();
+    // Smaller ones are asked first: they rule out more.
+    sets.sort_by_key(|set| set.len());
+    let members = sets.first().copied().into_iter().flat_map(Set::iter);
+    members.map(move |member| (member, sets[1..].iter().all(|set| set.contains_value(member))))
+}
+
 /// Calls `visit` with what all sets have in common, until it says false.
 pub(super) fn intersect<'a>(
     operands: &[Option<&'a Set>],
     mut visit: impl FnMut(Value<'a>) -> bool,
 ) {
-    let Some(mut sets) = operands.iter().copied().collect::<Option<Vec<&Set>>>() else { return };
-    // Look for the members of the smallest in the others, smaller ones first: they rule out more.
-    sets.sort_by_key(|set| set.len());
-    let Some((smallest, others)) = sets.split_first() else { return };
-    for member in smallest.iter() {
-        if others.iter().all(|set| set.contains_value(member)) && !visit(member) {
-            return;
-        }
-    }
+    candidates(operands).all(|(member, is_common)| !is_common || visit(member));
 }
 
 /// Calls `visit` with what is in the first set and in no other, until it says false.

@@ -1,7 +1,7 @@
 //! Commands that count what combined sets have: SINTERCARD, and SUNIONCARD and SDIFFCARD of Redis 8.10.
 
 use super::algebra::{self, Keys};
-use crate::commands::weight::weigh;
+use crate::commands::weight::{count_up_to, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -100,12 +100,9 @@ fn sintercard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let request = Request::parse(args, false)?;
     let keys = Keys::of(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_intersect(&operands), cx.can_block)?;
-    let mut common = 0;
-    algebra::intersect(&operands, |_| {
-        common += 1;
-        common < request.limit
-    });
+    let found = algebra::candidates(&operands).map(|(_, is_common)| is_common);
+    let common =
+        count_up_to(found, request.limit, algebra::to_intersect(&operands), cx.can_go_apart)?;
     cx.reply.len_int(common);
     Ok(())
 }
@@ -114,7 +111,7 @@ fn sdiffcard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let request = Request::parse(args, false)?;
     let keys = Keys::of(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_subtract(&operands), cx.can_block)?;
+    weigh(algebra::to_subtract(&operands), cx.can_go_apart)?;
     let mut left = 0;
     algebra::subtract(&operands, |_| {
         left += 1;
@@ -128,7 +125,7 @@ fn sunioncard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let request = Request::parse(args, true)?;
     let keys = Keys::of(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_unite(&operands), cx.can_block)?;
+    weigh(algebra::to_unite(&operands), cx.can_go_apart)?;
     let sets = || operands.iter().flatten();
     let count = match sets().collect::<Vec<_>>()[..] {
         [] => 0,

@@ -176,7 +176,7 @@ fn smembers(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.set(0);
         return Ok(());
     };
-    weigh(set.len(), cx.can_block)?;
+    weigh(set.len(), cx.can_go_apart)?;
     cx.reply.set(set.len());
     let mut digits = itoa::Buffer::new();
     set.iter().for_each(|member| cx.reply.bulk(member.bytes(&mut digits)));

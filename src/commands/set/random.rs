@@ -65,7 +65,7 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let wanted = count.unwrap_or(1).min(set.len());
-    weigh(wanted * MADE, cx.can_block)?;
+    weigh(wanted * MADE, cx.can_go_apart)?;
     if count.is_some() {
         cx.reply.set(wanted);
     }
@@ -120,7 +120,7 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     };
-    weigh(drawn(count, set.len()), cx.can_block)?;
+    weigh(drawn(count, set.len()), cx.can_go_apart)?;
     let mut rng = rand::rng();
     match count {
         None => {

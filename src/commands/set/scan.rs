@@ -37,7 +37,7 @@ fn sscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let options = ScanArgs::parse(&args.from(3), Words::NONE)?;
-    weigh(options.count.min(set.len()), cx.can_block)?;
+    weigh(options.count.min(set.len()), cx.can_go_apart)?;
     let mut members = scan_args::Items::default();
     let mut digits = itoa::Buffer::new();
     let next = set.scan(cursor, options.count, |member| {

@@ -67,7 +67,7 @@ static SDIFFSTORE: CommandSpec = CommandSpec {
 fn sinterstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (keys, limits) = (Keys::of(cx, args.from(2).iter()), super::limits(cx));
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_intersect(&operands), cx.can_block)?;
+    weigh(algebra::to_intersect(&operands), cx.can_go_apart)?;
     let smallest = operands.iter().flatten().min_by_key(|set| set.len());
     let mut common = match smallest {
         Some(Set::Intset(_)) => Set::new(),
@@ -84,7 +84,7 @@ fn sinterstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn sunionstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (keys, limits) = (Keys::of(cx, args.from(2).iter()), super::limits(cx));
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_unite(&operands), cx.can_block)?;
+    weigh(algebra::to_unite(&operands), cx.can_go_apart)?;
     let all = algebra::united(&operands, &limits);
     store(cx, args.at(1), all, "sunionstore")
 }
@@ -92,7 +92,7 @@ fn sunionstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn sdiffstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (keys, limits) = (Keys::of(cx, args.from(2).iter()), super::limits(cx));
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_subtract(&operands), cx.can_block)?;
+    weigh(algebra::to_subtract(&operands), cx.can_go_apart)?;
     let mut left = Set::new();
     algebra::subtract(&operands, |member| {
         left.add_distinct(member, &limits);

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use super::range::store;
 use super::{begin_members, limits, write_entry};
-use crate::commands::weight::{MADE, weigh};
+use crate::commands::weight::{MADE, count_up_to, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -382,15 +382,15 @@ fn combine(cx: &mut Cx<'_>, args: &Args<'_>, operation: Operation, form: Form) -
         // Each member of the first is looked for in the others.
         _ => weighted[0].0.len() * weighted.len(),
     };
-    weigh(steps, cx.can_block)?;
     if form == Form::Count {
         let all_have = |member| weighted[1..].iter().all(|(set, _)| set.score(member).is_some());
         let most = if options.limit == 0 { usize::MAX } else { options.limit };
-        let common = weighted[0].0.entries().filter(|&(member, _)| all_have(member));
-        let count = common.take(most).count();
+        let common = weighted[0].0.entries().map(|(member, _)| all_have(member));
+        let count = count_up_to(common, most, steps, cx.can_go_apart)?;
         cx.reply.len_int(count);
         return Ok(());
     }
+    weigh(steps, cx.can_go_apart)?;
     let entries = match operation {
         Operation::Union => union(&weighted, options.aggregate),
         Operation::Intersection => intersection(&weighted, options.aggregate),

@@ -174,7 +174,7 @@ fn pop(
         return Ok(false);
     }
     // Nobody puts off a command that waited already.
-    weigh(count * MADE, cx.can_block && !cx.spec.flags.has(Flags::BLOCKING))?;
+    weigh(count * MADE, cx.can_go_apart && !cx.spec.flags.has(Flags::BLOCKING))?;
     let (ranks, entries) = match end {
         End::Min => (0..count, set.iter(0..count)),
         End::Max => (len - count..len, set.iter_rev(len - count..len)),

@@ -55,7 +55,7 @@ fn zrandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let (len, wanted) = (set.len(), count.unsigned_abs() as usize);
-    weigh(drawn(Some(count), len), cx.can_block)?;
+    weigh(drawn(Some(count), len), cx.can_go_apart)?;
     if count >= 0 && wanted >= len {
         begin_members(&mut cx.reply, len, with_scores);
         for entry in set.iter(0..len) {

@@ -345,7 +345,7 @@ fn reply_range(
         return Ok(());
     };
     let ranks = query.ranks(set);
-    weigh(ranks.len(), cx.can_block)?;
+    weigh(ranks.len(), cx.can_go_apart)?;
     let entries = if query.reverse { set.iter_rev(ranks) } else { set.iter(ranks) };
     begin_members(&mut cx.reply, entries.len(), query.with_scores);
     for entry in entries {
@@ -361,7 +361,7 @@ fn zrangestore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let mut result = Zset::new();
     if let Some(set) = cx.ks.read::<Zset>(&source)? {
         let entries = set.iter(query.ranks(set));
-        weigh(entries.len() * MADE, cx.can_block)?;
+        weigh(entries.len() * MADE, cx.can_go_apart)?;
         result.expect_growth(entries.len(), 0, limits);
         for (member, score) in entries {
             result.insert(score, member.bytes(&mut itoa::Buffer::new()), limits);

@@ -101,7 +101,7 @@ fn remove_ranks(
     event: &'static str,
     ranks: impl FnOnce(&Zset) -> Range<usize>,
 ) -> CommandResult {
-    let can_wait = cx.can_block;
+    let can_wait = cx.can_go_apart;
     remove(cx, args, event, |set| {
         let ranks = ranks(set);
         weigh(ranks.len() * MADE, can_wait)?;

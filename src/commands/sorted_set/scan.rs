@@ -41,7 +41,7 @@ fn zscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let options = ScanArgs::parse(&args.from(3), Words::NOSCORES)?;
     let is_small = set.as_listpack().is_some();
-    weigh(options.count.min(set.len()), cx.can_block)?;
+    weigh(options.count.min(set.len()), cx.can_go_apart)?;
     let mut items = scan_args::Items::default();
     let next = set.scan(cursor, options.count, |member, score| {
         if !options.matches(member) {

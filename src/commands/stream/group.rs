@@ -249,7 +249,7 @@ fn create_consumer(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn delete_consumer(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (key, can_wait) = (cx.ks.key(args.at(2)), cx.can_block);
+    let (key, can_wait) = (cx.ks.key(args.at(2)), cx.can_go_apart);
     let group = group_of(cx, &key, args.at(3))?;
     let consumer = group.find(args.at(4));
     weigh(consumer.map_or(0, |id| group.consumer(id).pending().len() * MADE), can_wait)?;

@@ -131,7 +131,7 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let summary = stream.entries.summary();
     if let Some(count) = full {
         let pending = stream.groups.iter().map(|(_, group)| 2 * group.pending().len().min(count));
-        weigh(count.min(summary.len as usize) + pending.sum::<usize>(), cx.can_block)?;
+        weigh(count.min(summary.len as usize) + pending.sum::<usize>(), cx.can_go_apart)?;
     }
     let reply = &mut cx.reply;
     let producers = stream.producers();

@@ -2,7 +2,7 @@
 
 use super::ids::{parse_end, parse_start};
 use super::write_entries;
-use crate::commands::weight::weigh;
+use crate::commands::weight::{HEAVY, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -97,7 +97,9 @@ fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
         cx.reply.array(0);
         return Ok(());
     };
-    weigh(count.min(stream.entries.summary().len as usize), cx.can_block)?;
+    if count >= HEAVY {
+        weigh(stream.entries.count_roughly(from, to, HEAVY), cx.can_go_apart)?;
+    }
     if count == 0 {
         // Of a stream that is there, none of the entries are no entries.
         cx.reply.null_array();

@@ -66,7 +66,7 @@ fn lcs(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             "If you want both the length and indexes, please just use IDX.",
         ));
     }
-    weigh(a.len().saturating_mul(b.len()) / PASSED, cx.can_block)?;
+    weigh(a.len().saturating_mul(b.len()) / PASSED, cx.can_go_apart)?;
     let lengths = table(&a, &b, cx.server.config.proto_max_bulk_len.get())?;
     let total = lengths[a.len() * (b.len() + 1) + b.len()] as usize;
     if wants_len {

@@ -161,12 +161,14 @@ impl EventLoop {
 }
 
 impl Neighbours for EventLoop {
-    fn take_turn(&mut self, now: u64) {
+    fn take_turn(&mut self, now: u64, is_in_lua: bool) {
         if self.core.micros(now.wrapping_sub(self.beside.since)) < self.beside.rest_us {
             return;
         }
-        // Those who are served from now on may want to stop it.
-        self.core.server.scripting.running.note_slow(self.core.id);
+        if is_in_lua {
+            // Those who are served from now on may want to stop it.
+            self.core.server.scripting.running.note_slow(self.core.id);
+        }
         if !self.beside.is_open {
             self.begin_beside();
         }

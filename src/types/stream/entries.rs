@@ -137,6 +137,18 @@ impl Entries {
             .take_while(move |entry| entry.id >= from)
     }
 
+    /// How many entries the nodes have that this range lies in, counted until they are `enough`.
+    pub fn count_roughly(&self, from: StreamId, to: StreamId, enough: usize) -> usize {
+        let mut count = 0;
+        for (first, node) in self.nodes.range(..=to).rev() {
+            count += node.live();
+            if *first <= from || count >= enough {
+                break;
+            }
+        }
+        count
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = Entry<'_>> {
         self.range(StreamId::ZERO, StreamId::MAX)
     }

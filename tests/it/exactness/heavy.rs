@@ -17,6 +17,9 @@ const CLIENTS: usize = 6;
 /// How often each client does something in a round.
 const STEPS: usize = 60;
 
+const WITH_EXTRA: &str = "redis.call('SADD', 'left', 'extra') \
+    return redis.call('SUNIONSTORE', unpack(KEYS)) - redis.call('SREM', 'left', 'extra')";
+
 fn fill(round: &Round<'_>, commands: impl Fn(std::ops::Range<usize>) -> Command + Sync, to: usize) {
     round.clients(1, |actor, _| {
         for from in (0..to).step_by(1000) {
@@ -28,12 +31,24 @@ fn fill(round: &Round<'_>, commands: impl Fn(std::ops::Range<usize>) -> Command 
 /// Members go from one set to the other, and copies are made of both together.
 fn move_members(actor: &mut Actor<'_>, random: &mut StdRng) {
     for _ in actor.steps(STEPS) {
-        let command = match random.random_range(0..10) {
+        let command = match random.random_range(0..12) {
             0 => command!["SUNION", "left", "right"],
             1 => command!["SUNIONSTORE", "both", "left", "right"],
             2 => command!["SINTERCARD", 2, "left", "right"],
             3 => command!["ZUNIONSTORE", "both", 2, "left", "right"],
             4 => command!["DEL", "both"],
+            // In the middle of these there is a member too many.
+            5 => {
+                actor.go(vec![
+                    command!["MULTI"],
+                    command!["SADD", "left", "extra"],
+                    command!["SUNIONSTORE", "both", "left", "right"],
+                    command!["SREM", "left", "extra"],
+                    command!["EXEC"],
+                ]);
+                continue;
+            }
+            6 => command!["EVAL", WITH_EXTRA, 3, "both", "left", "right"],
             _ => {
                 let member = random.random_range(0..MEMBERS).to_string();
                 let (from, to) =
@@ -65,7 +80,9 @@ fn members_on_their_way_are_in_one_of_the_sets() {
         for call in &history {
             let (found, expected) = match (call.words[0].as_str(), &call.reply) {
                 ("SUNION", reply) => (texts(reply).len(), MEMBERS),
-                ("SUNIONSTORE" | "ZUNIONSTORE", Reply::Int(count)) => (*count as usize, MEMBERS),
+                ("SUNIONSTORE" | "ZUNIONSTORE" | "EVAL", Reply::Int(count)) => {
+                    (*count as usize, MEMBERS)
+                }
                 ("SINTERCARD", Reply::Int(count)) => (*count as usize, 0),
                 _ => continue,
             };
