@@ -44,7 +44,7 @@ impl IntoResponse for Refused {
                 (StatusCode::UNAUTHORIZED, ask, "log in as a user of the ACL\n").into_response()
             }
             Self::Protected => {
-                let why = "protected mode: the default user has no password, so only this machine is let in\n";
+                let why = "protected mode: this user or the default one has no password, so only this machine is let in\n";
                 (StatusCode::FORBIDDEN, why).into_response()
             }
             Self::StrangeHost => {
@@ -62,28 +62,35 @@ impl FromRequestParts<Arc<Admin>> for Login {
         let server = &admin.server;
         let peer = parts.extensions.get::<Peer>().copied();
         let peer = peer.expect("each connection notes its peer");
-        if let Some(value) = parts.headers.get(header::AUTHORIZATION) {
-            let credentials = basic(value.as_bytes()).ok_or(Refused::WrongPassword)?;
-            return match server.users.log_in(&credentials.0, &credentials.1) {
-                Some(account) => {
-                    Ok(Self { user: account.user().clone(), credentials: Some(credentials) })
-                }
-                None => {
-                    note_refusal(server, peer, &credentials.0);
-                    Err(Refused::WrongPassword)
-                }
-            };
-        }
-        if !server.users.is_open() {
-            return Err(Refused::WrongPassword);
-        }
-        if server.config.protected_mode.get() && !peer.0.is_loopback() {
+        let is_kept_out = server.config.protected_mode.get() && !peer.0.is_loopback();
+        // Also who has a password, as on the other ports: AUTH or RESET would make him the default user.
+        if is_kept_out && server.users.default_needs_no_password() {
             return Err(Refused::Protected);
         }
-        if !names_this_machine(parts) {
-            return Err(Refused::StrangeHost);
+        let mut credentials = None;
+        let account = if let Some(value) = parts.headers.get(header::AUTHORIZATION) {
+            let (name, password) = basic(value.as_bytes()).ok_or(Refused::WrongPassword)?;
+            let Some(account) = server.users.log_in(&name, &password) else {
+                note_refusal(server, peer, &name);
+                return Err(Refused::WrongPassword);
+            };
+            credentials = Some((name, password));
+            account
+        } else if server.users.is_open() {
+            server.users.default_account()
+        } else {
+            return Err(Refused::WrongPassword);
+        };
+        // Where any password does, showing one proves nothing.
+        if account.user().needs_no_password() {
+            if is_kept_out {
+                return Err(Refused::Protected);
+            }
+            if !names_this_machine(parts) {
+                return Err(Refused::StrangeHost);
+            }
         }
-        Ok(Self { user: server.users.default_account().user().clone(), credentials: None })
+        Ok(Self { user: account.user().clone(), credentials })
     }
 }
 

@@ -3,13 +3,19 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::process::Command;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
 use crate::busy_cores::{begin_script, end_script};
 use crate::suite_faults::{call, info, play};
-use crate::support::{Client, Server, free_port, wait_until};
+use crate::support::{Client, PATIENCE, Server, free_port, wait_until};
+
+pub(crate) const JSON: (&str, &str) = ("Content-Type", "application/json");
+
+/// An address that is not of the loopback network: see [`has_own_network`].
+const ELSEWHERE: &str = "192.0.2.1";
 
 /// A server with an admin port.
 pub(crate) struct Admin {
@@ -33,6 +39,14 @@ impl Admin {
     pub(crate) fn get_as(&self, user: &str, path: &str) -> Answer {
         let login = format!("Basic {}", BASE64_STANDARD.encode(user));
         self.ask("GET", path, &[("Host", "tsubame.example"), ("Authorization", &login)], "")
+    }
+
+    /// Has commands run for a user who calls from an address, which is the server's as well.
+    fn run_from(&self, address: &str, user: &str, commands: &str) -> Answer {
+        let login = format!("Basic {}", BASE64_STANDARD.encode(user));
+        let headers = [("Host", address), ("Authorization", &login), JSON];
+        let socket = connect(address, self.port).expect("it listens");
+        ask_over(socket, "POST", "/api/commands", &headers, commands).expect("it answers")
     }
 
     /// Metrics that are as new as this line. Cores that are busy may need another scrape.
@@ -64,7 +78,22 @@ fn ask(
     headers: &[(&str, &str)],
     body: &str,
 ) -> io::Result<Answer> {
-    let mut socket = TcpStream::connect(("127.0.0.1", port))?;
+    ask_over(connect("127.0.0.1", port)?, method, path, headers, body)
+}
+
+pub(crate) fn connect(address: &str, port: u16) -> io::Result<TcpStream> {
+    let socket = TcpStream::connect((address, port))?;
+    socket.set_read_timeout(Some(PATIENCE))?;
+    Ok(socket)
+}
+
+pub(crate) fn ask_over(
+    mut socket: impl Read + Write,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> io::Result<Answer> {
     let length = body.len();
     let mut text = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     headers.iter().for_each(|(name, value)| text.push_str(&format!("{name}: {value}\r\n")));
@@ -264,4 +293,55 @@ fn metrics_do_not_wait_for_a_busy_core() {
     end_script(&admin.server, &mut runner);
     play(&mut admin.server.client(), &[("DEL a", ":1")]);
     admin.metrics_with("redis_db_keys{db=\"db0\"} 2");
+}
+
+/// Whether this test runs in a network of its own, which has [`ELSEWHERE`]. If not, it is run again in one.
+fn has_own_network(test: &str) -> bool {
+    const INSIDE: &str = "TSUBAME_TEST_OWN_NETWORK";
+    if std::env::var_os(INSIDE).is_some() {
+        return true;
+    }
+    let inside = || {
+        let script = format!("ip link set lo up && ip address add {ELSEWHERE} dev lo && \"$@\"");
+        let mut command = Command::new("unshare");
+        command.args(["-rn", "sh", "-c", &script, "sh"]).env(INSIDE, "1");
+        command
+    };
+    if !inside().arg("true").output().is_ok_and(|output| output.status.success()) {
+        println!("skipped: {test} needs unshare, ip and network namespaces");
+        return false;
+    }
+    let program = std::env::current_exe().expect("the tests are a program");
+    let output = inside().arg(program).args(["--exact", &format!("admin::{test}")]).output();
+    let told = String::from_utf8_lossy(&output.expect("it ran before").stdout).into_owned();
+    assert!(told.contains("ok. 1 passed"), "{told}");
+    false
+}
+
+#[test]
+fn a_made_up_password_lets_no_strange_host_in() {
+    let admin = Admin::start(&["--user", "guest", "on", "nopass", "+info"]);
+    for user in ["default:any", ":", "guest:any"] {
+        assert_eq!(admin.get_as(user, "/metrics").status, 403, "{user}");
+        assert_eq!(admin.run_from("127.0.0.1", user, "[]").status, 200, "{user}");
+    }
+}
+
+#[test]
+fn protected_mode_holds_whatever_password_is_shown() {
+    if !has_own_network("protected_mode_holds_whatever_password_is_shown") {
+        return;
+    }
+    let admin = Admin::start(&["--admin-bind", ELSEWHERE]);
+    let client = &mut admin.server.client();
+    play(client, &[("ACL SETUSER guest on nopass", "+OK"), ("ACL SETUSER ada on >a", "+OK")]);
+    let statuses = || {
+        ["default:pw", "guest:any", "ada:a"]
+            .map(|user| admin.run_from(ELSEWHERE, user, "[]").status)
+    };
+    assert_eq!(statuses(), [403, 403, 403]);
+    play(client, &[("CONFIG SET requirepass pw", "+OK")]);
+    assert_eq!(statuses(), [200, 403, 200]);
+    play(client, &[("CONFIG SET protected-mode no", "+OK")]);
+    assert_eq!(statuses(), [200, 200, 200]);
 }
