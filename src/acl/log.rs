@@ -13,6 +13,9 @@ const SAME_WITHIN_MS: u64 = 60_000;
 /// How many of the newest entries are looked at for that.
 const LOOKED_AT: usize = 10;
 
+/// What is kept of the name in a login that failed: anybody can make one up.
+const NAME_BYTES_MAX: usize = 256;
+
 /// Where a command was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Context {
@@ -116,7 +119,11 @@ pub struct Log {
 
 impl Log {
     /// Adds a refusal to a log that holds no more than `len_max` entries afterwards.
-    pub fn add(&self, refusal: Refusal, len_max: usize) {
+    pub fn add(&self, mut refusal: Refusal, len_max: usize) {
+        if matches!(refusal.refused, RefusedFor::Auth | RefusedFor::Certificate) {
+            refusal.user.truncate(NAME_BYTES_MAX);
+            refusal.user.shrink_to_fit();
+        }
         self.counts[refusal.refused as usize].fetch_add(1, Ordering::Relaxed);
         let mut entries = self.entries.lock();
         if len_max > 0 {

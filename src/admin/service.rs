@@ -31,6 +31,9 @@ const CONNECTIONS_MAX: usize = 256;
 /// How long a client may take to say what it wants.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What is kept of a request before anybody has logged in.
+const HEADER_BYTES_MAX: usize = 16 * 1024;
+
 /// The other end of a connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Peer(pub(super) IpAddr);
@@ -147,6 +150,7 @@ async fn serve(
     http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), answer)
         .await
         .map_err(io::Error::other)

@@ -345,3 +345,21 @@ fn protected_mode_holds_whatever_password_is_shown() {
     play(client, &[("CONFIG SET protected-mode no", "+OK")]);
     assert_eq!(statuses(), [200, 200, 200]);
 }
+
+#[test]
+fn strangers_leave_little_behind_on_either_port() {
+    let admin = Admin::start(&["--requirepass", "secret"]);
+    let long = |letter: &str| letter.repeat(10_000);
+    assert_eq!(admin.get_as(&format!("{}:x", long("a")), "/").status, 401);
+    let client = &mut admin.server.client();
+    call(client, &format!("HELLO 2 SETNAME {}", long("b")));
+    call(client, &format!("CLIENT SETINFO LIB-NAME {}", long("c")));
+    call(client, &format!("HELLO 2 SETNAME {0} AUTH {0} x", long("d")));
+    call(client, &format!("AUTH {} x", long("e")));
+    play(client, &[("AUTH secret", "+OK")]);
+    let log = call(client, "ACL LOG");
+    assert!(log.matches("username").count() == 3 && log.len() < 5_000, "{log}");
+    // The connection may be reset before the answer is read.
+    let answer = ask(admin.port, "GET", "/health", &[("Padding", &long("12345678"))], "");
+    assert_eq!(answer.map_or(431, |answer| answer.status), 431);
+}
