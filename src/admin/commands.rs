@@ -69,14 +69,10 @@ pub(super) async fn run(
 
 /// Sends commands as the user and reads as many replies.
 async fn call(admin: &Admin, login: &Login, wire: &[u8], count: usize) -> io::Result<Vec<Value>> {
-    let mut hello: Vec<&[u8]> = vec![b"HELLO", b"3"];
-    if let Some((name, password)) = &login.credentials {
-        hello.extend([&b"AUTH"[..], name, password]);
-    }
-    hello.extend([&b"SETNAME"[..], b"dashboard"]);
+    let hello = ["HELLO", "3", "SETNAME", "dashboard"].map(str::as_bytes);
     let mut greeting = Vec::new();
     write_command(&mut greeting, hello.into_iter());
-    let (from, mut to) = link::open(&admin.server)?.into_split();
+    let (from, mut to) = link::open(&admin.server, login.0.clone())?.into_split();
     let mut from = BufReader::new(from.take(REPLIES_BYTES_MAX));
     let send = async {
         to.write_all(&greeting).await?;

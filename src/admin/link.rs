@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 
 use crate::net::Socket;
 use crate::server::Server;
-use crate::session::Message;
+use crate::session::{Caller, Message};
 
 /// The least loaded event loop; one that is in the middle of something is the last choice.
 pub(super) fn idlest_core(server: &Server) -> usize {
@@ -18,13 +18,14 @@ pub(super) fn idlest_core(server: &Server) -> usize {
     (0..server.cores()).min_by_key(load).unwrap_or(0)
 }
 
-/// Opens one to the idlest event loop.
-pub(super) fn open(server: &Server) -> io::Result<UnixStream> {
+/// Opens one to the idlest event loop, which takes it for that of `caller`.
+pub(super) fn open(server: &Server, caller: Caller) -> io::Result<UnixStream> {
     let (ours, theirs) = StdUnixStream::pair()?;
     ours.set_nonblocking(true)?;
     theirs.set_nonblocking(true)?;
     let core = idlest_core(server);
     server.loads[core].fetch_add(1, Ordering::Relaxed);
-    server.post(core, Message::Accepted(Socket::Unix(mio::net::UnixStream::from_std(theirs))));
+    let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
+    server.post(core, Message::Relayed(socket, Box::new(caller)));
     UnixStream::from_std(ours)
 }

@@ -11,18 +11,15 @@ use base64::prelude::BASE64_STANDARD;
 
 use super::Admin;
 use super::service::Peer;
-use crate::acl::{Context, DEFAULT_USER, Refusal, RefusedFor, User};
+use crate::acl::{Context, DEFAULT_USER, Refusal, RefusedFor};
 use crate::protocol::OwnedArgs;
 use crate::server::Server;
+use crate::session::Caller;
 use crate::sys::unix_ms;
 
 /// A user who has shown a password, or needs none.
 #[derive(Debug, Clone)]
-pub(super) struct Login {
-    pub(super) user: Arc<User>,
-    /// Name and password, if they were given.
-    pub(super) credentials: Option<(Vec<u8>, Vec<u8>)>,
-}
+pub(super) struct Login(pub(super) Caller);
 
 /// Why somebody is not let in.
 #[derive(Debug, Clone, Copy)]
@@ -60,21 +57,19 @@ impl FromRequestParts<Arc<Admin>> for Login {
 
     async fn from_request_parts(parts: &mut Parts, admin: &Arc<Admin>) -> Result<Self, Refused> {
         let server = &admin.server;
-        let peer = parts.extensions.get::<Peer>().copied();
+        let peer = parts.extensions.get::<Arc<Peer>>();
         let peer = peer.expect("each connection notes its peer");
-        let is_kept_out = server.config.protected_mode.get() && !peer.0.is_loopback();
+        let is_kept_out = server.config.protected_mode.get() && !peer.addr.ip().is_loopback();
         // Also who has a password, as on the other ports: AUTH or RESET would make him the default user.
         if is_kept_out && server.users.default_needs_no_password() {
             return Err(Refused::Protected);
         }
-        let mut credentials = None;
         let account = if let Some(value) = parts.headers.get(header::AUTHORIZATION) {
             let (name, password) = basic(value.as_bytes()).ok_or(Refused::WrongPassword)?;
             let Some(account) = server.users.log_in(&name, &password) else {
                 note_refusal(server, peer, &name);
                 return Err(Refused::WrongPassword);
             };
-            credentials = Some((name, password));
             account
         } else if server.users.is_open() {
             server.users.default_account()
@@ -90,7 +85,7 @@ impl FromRequestParts<Arc<Admin>> for Login {
                 return Err(Refused::StrangeHost);
             }
         }
-        Ok(Self { user: account.user().clone(), credentials })
+        Ok(Self(Caller { addr: peer.addr, laddr: peer.laddr, account }))
     }
 }
 
@@ -100,7 +95,7 @@ impl Login {
         let args = OwnedArgs::of(words.iter().map(|word| word.as_bytes()));
         let args = args.view();
         let Some(command) = server.commands.find_called(&args) else { return false };
-        self.user.check(&command.demand(&args, 0, server.store.databases())).is_ok()
+        self.0.account.user().check(&command.demand(&args, 0, server.store.databases())).is_ok()
     }
 }
 
@@ -128,13 +123,13 @@ fn names_this_machine(parts: &Parts) -> bool {
 }
 
 /// Has ACL LOG tell of a login that failed.
-fn note_refusal(server: &Server, peer: Peer, user: &[u8]) {
+fn note_refusal(server: &Server, peer: &Peer, user: &[u8]) {
     let refusal = Refusal {
         refused: RefusedFor::Auth,
         context: Context::Toplevel,
         object: b"HTTP".to_vec(),
         user: user.to_vec(),
-        client: format!("addr={} name=admin-port", peer.0),
+        client: format!("addr={} name=admin-port", peer.addr),
         at_ms: unix_ms(),
     };
     server.users.log.add(refusal, server.config.acllog_max_len.get() as usize);

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -35,8 +35,12 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_BYTES_MAX: usize = 16 * 1024;
 
 /// The other end of a connection.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Peer(pub(super) IpAddr);
+#[derive(Debug)]
+pub(super) struct Peer {
+    pub(super) addr: SocketAddr,
+    /// Where it has called.
+    pub(super) laddr: SocketAddr,
+}
 
 /// The running thread.
 #[derive(Debug)]
@@ -139,12 +143,14 @@ async fn serve(
     routes: Router,
 ) -> io::Result<()> {
     let _ = socket.set_nodelay(true);
+    let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
+    let (addr, laddr) = (canonical(peer), canonical(socket.local_addr()?));
     let tls = server.tls.wanted(server.config.admin_tls.get())?;
     let stream = timeout(HEADER_TIMEOUT, Stream::called_by_client(socket, tls)).await??;
-    let peer = Peer(peer.ip().to_canonical());
+    let peer = Arc::new(Peer { addr, laddr });
     let answer = service_fn(move |request: Request<Incoming>| {
         let mut request = request.map(Body::new);
-        request.extensions_mut().insert(peer);
+        request.extensions_mut().insert(peer.clone());
         tower_service::Service::call(&mut routes.clone(), request)
     });
     http1::Builder::new()

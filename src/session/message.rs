@@ -1,7 +1,9 @@
 //! What cores tell each other.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::acl::Account;
 use crate::dispatch::{SharedReplay, Work};
 use crate::protocol::RespVersion;
 use crate::shard::Ticket;
@@ -69,11 +71,22 @@ impl Letter {
     }
 }
 
+/// Somebody who has logged in at another door than the socket that his commands come by.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    pub addr: SocketAddr,
+    /// Our end of his connection.
+    pub laddr: SocketAddr,
+    pub account: Arc<Account>,
+}
+
 /// A message for a core.
 #[derive(Debug)]
 pub enum Message {
     /// A new connection that was accepted elsewhere.
     Accepted(crate::net::Socket),
+    /// A connection of the process to itself, which stands for somebody else's.
+    Relayed(crate::net::Socket, Box<Caller>),
     /// A shard or the gate that a connection of this core was put aside for may be free, or the
     /// pause over that held one back.
     Retry,

@@ -12,5 +12,5 @@ pub use client::{
     Blocked, Client, Multi, Prefixes, QueuedCommand, ReplyMode, Subscriptions, WaitEnd, Watched,
 };
 pub use info::{ClientFlags, ClientInfo, ClientNames, REPLY_ROOM_MAX, Trace};
-pub use message::{ConnId, Ear, Letter, Message};
+pub use message::{Caller, ConnId, Ear, Letter, Message};
 pub use registry::Registry;

@@ -363,3 +363,27 @@ fn strangers_leave_little_behind_on_either_port() {
     let answer = ask(admin.port, "GET", "/health", &[("Padding", &long("12345678"))], "");
     assert_eq!(answer.map_or(431, |answer| answer.status), 431);
 }
+
+#[test]
+fn commands_run_with_the_address_of_their_caller() {
+    let admin = Admin::start(&["--requirepass", "pw", "--user", "ada", "on", ">a", "+client"]);
+    let told = admin.run_from("127.0.0.1", "ada:a", r#"[["CLIENT", "INFO"], ["GET", "a"]]"#).body;
+    let laddr = format!(" laddr=127.0.0.1:{} ", admin.port);
+    for part in [" addr=127.0.0.1:", &laddr, " flags=N ", " user=ada ", "NOPERM"] {
+        assert!(told.contains(part), "{part}: {told}");
+    }
+}
+
+#[test]
+fn callers_from_elsewhere_are_not_local() {
+    if !has_own_network("callers_from_elsewhere_are_not_local") {
+        return;
+    }
+    let local = ["--enable-debug-command", "local", "--enable-protected-configs", "local"];
+    let open = ["--requirepass", "pw", "--admin-bind", "127.0.0.1", ELSEWHERE];
+    let admin = Admin::start(&[&local[..], &open].concat());
+    let commands = r#"[["DEBUG", "SLEEP", 0], ["CONFIG", "SET", "dbfilename", "other"]]"#;
+    admin.run_from("127.0.0.1", ":pw", commands).check(200, r#"["OK","OK"]"#);
+    let told = admin.run_from(ELSEWHERE, ":pw", commands).body;
+    assert!(told.contains("not allowed") && told.contains("protected config"), "{told}");
+}

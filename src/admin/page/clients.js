@@ -65,7 +65,7 @@ export function Clients() {
             title: 'Address',
             of: client => client.addr,
             show: client =>
-              html`${client.addr === ':0' ? 'from inside' : client.addr} ${client.name && html`<span class="chip">${client.name}</span>`}`,
+              html`${client.addr} ${client.name && html`<span class="chip">${client.name}</span>`}`,
           },
           {
             name: 'command',

@@ -13,7 +13,7 @@ use crate::net::conn::{Conn, Standing};
 use crate::net::socket::{Listener, Socket};
 use crate::replication::NewReplica;
 use crate::server::Server;
-use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
+use crate::session::{Caller, Client, ClientFlags, ClientInfo, ConnId, Message};
 use crate::sys::{lazy_free, unix_ms};
 
 /// A core whose round takes longer than this gets no new connections, in microseconds.
@@ -81,14 +81,14 @@ impl EventLoop {
         let core = if load(b) < load(a) { b } else { a };
         server.loads[core].fetch_add(1, Ordering::Relaxed);
         if core == self.core.id {
-            self.adopt(socket);
+            self.adopt(socket, None);
         } else {
             server.post(core, Message::Accepted(socket));
         }
     }
 
-    /// Takes a connection over that was accepted: gives it its place and its client.
-    pub(super) fn adopt(&mut self, mut socket: Socket) {
+    /// Takes a connection over that was accepted: gives it its place and its client, who is `caller` if there is one.
+    pub(super) fn adopt(&mut self, mut socket: Socket, caller: Option<Caller>) {
         let Self { core, conns, .. } = self;
         let server = &core.server;
         let slot = conns.vacant_slot();
@@ -100,16 +100,23 @@ impl EventLoop {
         set_keepalive(&socket, server.config.tcp_keepalive.get());
         let client = server.clients.next_id();
         let conn = ConnId { core: core.id as u16, slot: slot as u32, client };
-        let (addr, laddr) = socket.addresses(&server.config.unixsocket.string());
+        let (addr, laddr) = match &caller {
+            Some(caller) => (caller.addr.to_string(), caller.laddr.to_string()),
+            None => socket.addresses(&server.config.unixsocket.string()),
+        };
         let fd = i64::from(socket.fd());
         let info = Arc::new(ClientInfo::new(conn, addr, laddr, fd, unix_ms()));
         server.clients.add(info.clone());
         core.stats.connections_received.add(1);
         let mut client = Client::new(info, Some(server.users.default_account()));
         let is_encrypted = matches!(socket, Socket::Tls(_));
-        client.set_flag(ClientFlags::UNIX_SOCKET, matches!(socket, Socket::Unix(_)));
         client.set_flag(ClientFlags::TLS, is_encrypted);
-        client.set_flag(ClientFlags::UNAUTHENTICATED, !server.users.is_open());
+        if let Some(caller) = caller {
+            client.log_in(caller.account);
+        } else {
+            client.set_flag(ClientFlags::UNIX_SOCKET, matches!(socket, Socket::Unix(_)));
+            client.set_flag(ClientFlags::UNAUTHENTICATED, !server.users.is_open());
+        }
         conns.insert(Conn::new(socket, client));
         if is_encrypted {
             // The peer speaks first, of which an event will tell.

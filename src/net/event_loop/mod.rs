@@ -329,7 +329,8 @@ impl EventLoop {
     fn receive(&mut self, message: Message) {
         let Some(message) = self.beside.hold_back(message) else { return };
         match message {
-            Message::Accepted(socket) => self.adopt(socket),
+            Message::Accepted(socket) => self.adopt(socket, None),
+            Message::Relayed(socket, caller) => self.adopt(socket, Some(*caller)),
             Message::Retry => self.retry(),
             Message::Help(replay) => self.core.help(&replay),
             Message::Unblocked { conn, ticket, served } => {
