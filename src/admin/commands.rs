@@ -8,9 +8,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
-use axum::extract::State;
+use axum::extract::{FromRequest, Request, State};
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
@@ -19,10 +19,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 use super::login::Login;
+use super::service::Peer;
 use super::{Admin, answer, link};
 use crate::oplog::write_command;
 
-/// Who waits longer, for a key that nobody writes, say, is sent home.
+/// Who waits longer, for a key that nobody writes, say, is sent home. So is who takes longer to send his commands.
 const TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A browser has no use for more.
@@ -50,8 +51,12 @@ impl Word {
 pub(super) async fn run(
     State(admin): State<Arc<Admin>>,
     login: Login,
-    Json(commands): Json<Vec<Vec<Word>>>,
+    Extension(peer): Extension<Arc<Peer>>,
+    request: Request,
 ) -> Result<Json<Vec<Value>>, (StatusCode, String)> {
+    let body = timeout(TIME_MAX, Json::<Vec<Vec<Word>>>::from_request(request, &())).await;
+    let body = body.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is late".to_owned()))?;
+    let Json(commands) = body.map_err(|error| (error.status(), error.body_text()))?;
     let mut wire = Vec::new();
     for command in &commands {
         let words: Option<Vec<Vec<u8>>> = command.iter().map(Word::bytes).collect();
@@ -59,6 +64,7 @@ pub(super) async fn run(
         let words = words.ok_or((StatusCode::BAD_REQUEST, "not a command".to_owned()))?;
         write_command(&mut wire, words.iter().map(Vec::as_slice));
     }
+    let _hold = admin.room.hold(&peer.place).await;
     let replies = timeout(TIME_MAX, call(&admin, &login, &wire, commands.len())).await;
     match replies {
         Ok(Ok(replies)) => Ok(Json(replies)),

@@ -15,6 +15,7 @@ mod login;
 mod metrics;
 mod page;
 mod probes;
+mod room;
 mod service;
 
 pub use service::{Running, StartError, start};
@@ -31,4 +32,5 @@ struct Admin {
     pulse: Pulse,
     keys: metrics::Keys,
     past: Mutex<page::Past>,
+    room: room::Room,
 }

@@ -17,16 +17,14 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::page::{self, Past};
+use super::room::{Place, Room};
 use super::{Admin, commands, metrics, probes};
 use crate::net::{ListenError, Stream, bind_admin};
 use crate::server::{Pulse, Server};
-
-/// Connections at a time. Whoever comes beyond that waits.
-const CONNECTIONS_MAX: usize = 256;
 
 /// How long a client may take to say what it wants.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,6 +38,7 @@ pub(super) struct Peer {
     pub(super) addr: SocketAddr,
     /// Where it has called.
     pub(super) laddr: SocketAddr,
+    pub(super) place: Arc<Place>,
 }
 
 /// The running thread.
@@ -76,15 +75,13 @@ pub fn start(server: Arc<Server>) -> Result<Option<Running>, StartError> {
                 pulse: Pulse::default(),
                 keys: metrics::Keys::default(),
                 past: Mutex::new(Past::new(&server)),
+                room: Room::new(),
             });
             tokio::spawn(page::remember(admin.clone()));
-            let routes = routes(admin);
-            let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+            let routes = routes(admin.clone());
             for listener in listeners {
                 match TcpListener::from_std(listener) {
-                    Ok(listener) => {
-                        tokio::spawn(accept(listener, server.clone(), routes.clone(), room.clone()))
-                    }
+                    Ok(listener) => tokio::spawn(accept(listener, admin.clone(), routes.clone())),
                     Err(error) => return tracing::error!("The admin port is not served: {error}"),
                 };
             }
@@ -115,17 +112,17 @@ fn routes(admin: Arc<Admin>) -> Router {
         .with_state(admin)
 }
 
-async fn accept(listener: TcpListener, server: Arc<Server>, routes: Router, room: Arc<Semaphore>) {
+async fn accept(listener: TcpListener, admin: Arc<Admin>, routes: Router) {
     loop {
-        let Ok(place) = room.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((socket, peer)) => {
-                let (server, routes) = (server.clone(), routes.clone());
-                tokio::spawn(async move {
+                admin.room.admit(|place| {
                     // Whoever hangs up or speaks something else is no matter for the log.
-                    let _ = serve(socket, peer, &server, routes).await;
-                    drop(place);
+                    let served = serve(socket, peer, place, admin.server.clone(), routes.clone());
+                    tokio::spawn(served).abort_handle()
                 });
+                // Who is here is answered before a crowd can push him out.
+                tokio::task::yield_now().await;
             }
             Err(error) => {
                 // Out of files, say: it is tried again when some may have been closed.
@@ -139,7 +136,8 @@ async fn accept(listener: TcpListener, server: Arc<Server>, routes: Router, room
 async fn serve(
     socket: TcpStream,
     peer: SocketAddr,
-    server: &Server,
+    place: Arc<Place>,
+    server: Arc<Server>,
     routes: Router,
 ) -> io::Result<()> {
     let _ = socket.set_nodelay(true);
@@ -147,8 +145,9 @@ async fn serve(
     let (addr, laddr) = (canonical(peer), canonical(socket.local_addr()?));
     let tls = server.tls.wanted(server.config.admin_tls.get())?;
     let stream = timeout(HEADER_TIMEOUT, Stream::called_by_client(socket, tls)).await??;
-    let peer = Arc::new(Peer { addr, laddr });
+    let peer = Arc::new(Peer { addr, laddr, place });
     let answer = service_fn(move |request: Request<Incoming>| {
+        peer.place.renew();
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(peer.clone());
         tower_service::Service::call(&mut routes.clone(), request)

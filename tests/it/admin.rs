@@ -387,3 +387,34 @@ fn callers_from_elsewhere_are_not_local() {
     let told = admin.run_from(ELSEWHERE, ":pw", commands).body;
     assert!(told.contains("not allowed") && told.contains("protected config"), "{told}");
 }
+
+#[test]
+fn a_crowd_keeps_no_probe_out_and_cuts_no_command_short() {
+    let admin = Admin::start(&[]);
+    let client = &mut admin.server.client();
+    let unfinished = "POST /api/commands HTTP/1.1\r\nHost: localhost\r\n\
+                      Content-Type: application/json\r\nContent-Length: 9\r\n\r\n[";
+    let mut last = None;
+    for said in ["", "GET /health HTTP/1.1\r\n\r\n", unfinished] {
+        std::thread::scope(|scope| {
+            // It would be sent home before any of the crowd is, so its reply shows that the probe has not waited for that.
+            let waiter = scope.spawn(|| admin.run_from("127.0.0.1", ":", r#"[["BLPOP", "a", 0]]"#));
+            wait_until("it waits", || info(client, "clients", "blocked_clients") == "1");
+            let come = |_| {
+                let mut socket = connect("127.0.0.1", admin.port).expect("it listens");
+                socket.write_all(said.as_bytes()).expect("there is room");
+                socket
+            };
+            let mut crowd: Vec<_> = (0..270).map(come).collect();
+            admin.get("/health").check(200, "ok\n");
+            // The first has had to go, by a reset or in order.
+            let _ = crowd[0].read_to_end(&mut Vec::new());
+            play(client, &[("RPUSH a b", ":1")]);
+            waiter.join().expect("it is answered").check(200, r#"[["a","b"]]"#);
+            last = crowd.pop();
+        });
+    }
+    let mut told = String::new();
+    last.expect("one has stayed").read_to_string(&mut told).expect("it is sent home");
+    assert!(told.starts_with("HTTP/1.1 408"), "{told}");
+}
