@@ -1,6 +1,7 @@
 //! What a certificate says of itself, beyond what rustls looks at.
 
-use rustls::pki_types::CertificateDer;
+use rustls::CertificateError;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_cert::Certificate;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::der::{Decode, Encode};
@@ -35,6 +36,21 @@ impl Identity {
     pub(super) fn first_to_expire(all: &[CertificateDer<'_>]) -> Option<Self> {
         all.iter().filter_map(Self::of).min_by_key(|identity| identity.expires)
     }
+}
+
+/// Whether a moment is within the time that a certificate was made for.
+pub(super) fn check_validity(
+    certificate: &Certificate,
+    now: UnixTime,
+) -> Result<(), CertificateError> {
+    let validity = &certificate.tbs_certificate.validity;
+    if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
+        return Err(CertificateError::NotValidYet);
+    }
+    if now.as_secs() > validity.not_after.to_unix_duration().as_secs() {
+        return Err(CertificateError::Expired);
+    }
+    Ok(())
 }
 
 /// The public key as the certificate has it.

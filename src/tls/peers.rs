@@ -6,6 +6,9 @@
 //! rustls refuses certificates of X.509's first version. But OpenSSL makes such ones where nobody asks for more, also by the
 //! script that the guides of the peers begin with. They are taken where one of our authorities has signed them itself: they can
 //! vouch for nobody else, and have nothing in them that would have to be heeded.
+//!
+//! rustls also refuses a peer whose own certificate is an authority's, as those of `openssl req -x509` are. One that is byte for
+//! byte among the trusted ones needs nobody to vouch for it; that the peer has its key, the handshake shows.
 
 use std::sync::Arc;
 
@@ -29,11 +32,14 @@ use x509_cert::der::{Decode, Encode};
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 use x509_cert::{Certificate, Version};
 
+use super::certificate::check_validity;
+
 /// What all peers are looked at with.
 #[derive(Debug)]
 pub(super) struct Judge {
     roots: Arc<RootCertStore>,
-    authorities: Vec<Certificate>,
+    /// As they were written, and as they are read.
+    authorities: Vec<(Vec<u8>, Certificate)>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -67,24 +73,33 @@ impl Judge {
         authorities: &[CertificateDer<'_>],
         provider: &CryptoProvider,
     ) -> Self {
-        let authorities = authorities.iter().filter_map(|der| Certificate::from_der(der).ok());
+        let authorities = authorities
+            .iter()
+            .filter_map(|der| Some((der.to_vec(), Certificate::from_der(der).ok()?)));
         let algorithms = provider.signature_verification_algorithms;
         Self { roots, authorities: authorities.collect(), algorithms }
+    }
+
+    /// Looks at a peer's own certificate; `usual` does so as rustls does.
+    fn check(
+        &self,
+        own: &CertificateDer<'_>,
+        now: UnixTime,
+        usual: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        if let Some((_, trusted)) = self.authorities.iter().find(|(der, _)| der == own.as_ref()) {
+            return Ok(check_validity(trusted, now)?);
+        }
+        first_version(own).map_or_else(usual, |own| self.check_first_version(&own, now))
     }
 
     /// Looks at a certificate of the first version.
     fn check_first_version(&self, certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
         let body = &certificate.tbs_certificate;
-        let now = now.as_secs();
-        if now < body.validity.not_before.to_unix_duration().as_secs() {
-            return Err(CertificateError::NotValidYet.into());
-        }
-        if now > body.validity.not_after.to_unix_duration().as_secs() {
-            return Err(CertificateError::Expired.into());
-        }
+        check_validity(certificate, now)?;
         let message = body.to_der().map_err(|_| CertificateError::BadEncoding)?;
         let name = contents(&certificate.signature_algorithm);
-        let issuers = self.authorities.iter().map(|authority| &authority.tbs_certificate);
+        let issuers = self.authorities.iter().map(|(_, authority)| &authority.tbs_certificate);
         let mut issuers = issuers.filter(|authority| authority.subject == body.issuer);
         let is_vouched_for = issuers.any(|issuer| {
             let mut algorithms = self.algorithms.all.iter();
@@ -149,19 +164,10 @@ impl ServerCertVerifier for Called {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Judge { roots, algorithms, .. } = &*self.0;
-        match first_version(own) {
-            Some(own) => self.0.check_first_version(&own, now)?,
-            None => {
-                let own = ParsedCertificate::try_from(own)?;
-                verify_server_cert_signed_by_trust_anchor(
-                    &own,
-                    roots,
-                    others,
-                    now,
-                    algorithms.all,
-                )?;
-            }
-        }
+        self.0.check(own, now, || {
+            let own = ParsedCertificate::try_from(own)?;
+            verify_server_cert_signed_by_trust_anchor(&own, roots, others, now, algorithms.all)
+        })?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -188,7 +194,7 @@ impl ServerCertVerifier for Called {
     }
 }
 
-/// Who calls us. What is said of certificates of later versions, and of none, is rustls's own.
+/// Who calls us. What is said of usual certificates, and of none, is rustls's own.
 #[derive(Debug)]
 pub(super) struct Callers {
     pub(super) judge: Arc<Judge>,
@@ -210,10 +216,7 @@ impl ClientCertVerifier for Callers {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let Some(own) = first_version(own) else {
-            return self.usual.verify_client_cert(own, others, now);
-        };
-        self.judge.check_first_version(&own, now)?;
+        self.judge.check(own, now, || self.usual.verify_client_cert(own, others, now).map(drop))?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -237,5 +240,33 @@ impl ClientCertVerifier for Callers {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.usual.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_trusted_certificate_is_taken_within_its_time_only() {
+        let mut params = rcgen::CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(1970, 1, 2);
+        params.not_after = rcgen::date_time_ymd(1970, 1, 4);
+        let made = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let provider = rustls::crypto::ring::default_provider();
+        let judge = Judge::new(
+            Arc::new(RootCertStore::empty()),
+            std::slice::from_ref(made.der()),
+            &provider,
+        );
+        let check = |day: u64| {
+            let now = UnixTime::since_unix_epoch(Duration::from_secs(day * 86_400));
+            judge.check(made.der(), now, || Err(CertificateError::UnknownIssuer.into()))
+        };
+        assert_eq!(check(0), Err(CertificateError::NotValidYet.into()));
+        assert_eq!(check(2), Ok(()));
+        assert_eq!(check(4), Err(CertificateError::Expired.into()));
     }
 }

@@ -89,6 +89,28 @@ impl Papers {
         });
     }
 
+    /// Makes `file.crt` and `file.key` as `openssl req -x509` does, valid from one year to another.
+    fn sign_itself(&self, file: &str, from: i32, until: i32) {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_before = rcgen::date_time_ymd(from, 1, 1);
+        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        let key = KeyPair::generate().expect("a key");
+        self.write(&format!("{file}.key"), &key.serialize_pem());
+        self.write(&format!("{file}.crt"), &params.self_signed(&key).expect("a certificate").pem());
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.folder.join(name)).expect("it was written")
+    }
+
+    /// Whether a client is served that shows the certificate in `file`.
+    fn is_served(&self, port: u16, file: &str) -> bool {
+        self.connect(port, Some(file)).is_ok_and(|mut client| {
+            client.send(&["PING"]).is_ok() && client.read().is_ok_and(|r| r.to_string() == "+PONG")
+        })
+    }
+
     /// What a server needs to speak TLS, on a port that is answered, too.
     fn options(&self) -> (u16, Vec<String>) {
         let port = free_port();
@@ -324,16 +346,11 @@ fn certificates_of_the_first_version_are_taken() {
     papers.issue_first_version("server", "server", papers.authority.key());
     papers.issue_first_version("client", "alice", papers.authority.key());
     papers.issue_first_version("forged", "alice", strangers.authority.key());
-    let greets = |port, file| {
-        papers.connect(port, Some(file)).is_ok_and(|mut client| {
-            client.send(&["PING"]).is_ok() && client.read().is_ok_and(|r| r.to_string() == "+PONG")
-        })
-    };
     for protocols in ["TLSv1.3", "TLSv1.2"] {
         let options = [&["--tls-protocols", protocols], REPLICATION].concat();
         let (primary, replica) = (papers.start(&options), papers.start(&options));
-        assert!(greets(primary.port, "client"), "{protocols}");
-        assert!(!greets(primary.port, "forged"), "{protocols}");
+        assert!(papers.is_served(primary.port, "client"), "{protocols}");
+        assert!(!papers.is_served(primary.port, "forged"), "{protocols}");
         let mut client = replica.server.client();
         call(&mut client, &format!("REPLICAOF 127.0.0.1 {}", primary.port));
         wait_for_replica(&replica.server, &primary.server);
@@ -630,4 +647,27 @@ fn redis_cli_and_redis_benchmark_speak_to_it() {
         told.status.success() && String::from_utf8_lossy(&told.stdout).contains("GET: "),
         "{told:?}"
     );
+}
+
+#[test]
+fn one_certificate_may_be_everybodys_and_its_own_authority() {
+    let papers = Papers::new();
+    papers.sign_itself("server", 2000, 3000);
+    papers.write("ca.crt", &papers.read("server.crt"));
+    papers.sign_itself("namesake", 2000, 3000);
+    papers.write("thief.crt", &papers.read("server.crt"));
+    papers.write("thief.key", &papers.read("namesake.key"));
+    for protocols in ["TLSv1.3", "TLSv1.2"] {
+        let cluster = ["--cluster-enabled", "yes", "--tls-cluster", "yes"];
+        let options = [&["--tls-protocols", protocols], REPLICATION, &cluster].concat();
+        let (primary, replica) = (papers.start(&options), papers.start(&options));
+        let served =
+            ["server", "namesake", "thief"].map(|file| papers.is_served(primary.port, file));
+        assert_eq!(served, [true, false, false], "{protocols}");
+        let client = &mut replica.server.client();
+        call(client, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port));
+        let follow = format!("CLUSTER REPLICATE {}", text(&primary.server, "CLUSTER MYID"));
+        wait_until("they have met", || call(client, &follow) == "+OK");
+        wait_until("it follows", || info(client, "master_link_status") == "up");
+    }
 }

@@ -9,6 +9,8 @@ mod resolve;
 mod stream;
 #[cfg(feature = "tls")]
 mod tls;
+#[cfg(feature = "tls")]
+mod trust;
 
 pub(crate) use dial::{Connection, Purpose, dial};
 pub(crate) use failure::Failure;

@@ -10,6 +10,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
+use super::trust::Trust;
 use crate::error::{Error, Result};
 use crate::protocol::text;
 
@@ -45,14 +46,15 @@ impl Tls {
     pub fn system() -> Result<Self> {
         let mut roots = RootCertStore::empty();
         let found = rustls_native_certs::load_native_certs();
-        let (added, _) = roots.add_parsable_certificates(found.certs);
+        let (added, _) = roots.add_parsable_certificates(found.certs.iter().cloned());
         if added == 0 {
             return Err(Error::Config("the system has no trusted certificates".to_owned()));
         }
-        Self::new(roots, None)
+        Self::new(roots, found.certs, None)
     }
 
-    /// Trusts these authorities, given as PEM, and no other.
+    /// Trusts these authorities, given as PEM, and no other. A server may also show one of these
+    /// very certificates, if that has its name as a `subjectAltName`.
     ///
     /// ```
     /// # let ca = std::env::temp_dir().join(format!("ca-{}.crt", std::process::id()));
@@ -66,7 +68,8 @@ impl Tls {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn trusting(authorities_pem: &[u8]) -> Result<Self> {
-        Self::new(roots(authorities_pem)?, None)
+        let trusted = certificates(authorities_pem)?;
+        Self::new(roots(&trusted)?, trusted, None)
     }
 
     /// Like [`Tls::trusting`], and shows the server a certificate of ours: its chain and its key,
@@ -74,7 +77,8 @@ impl Tls {
     pub fn mutual(authorities_pem: &[u8], chain_pem: &[u8], key_pem: &[u8]) -> Result<Self> {
         let chain = certificates(chain_pem)?;
         let key = PrivateKeyDer::from_pem_slice(key_pem).map_err(bad)?;
-        Self::new(roots(authorities_pem)?, Some((chain, key)))
+        let trusted = certificates(authorities_pem)?;
+        Self::new(roots(&trusted)?, trusted, Some((chain, key)))
     }
 
     /// Uses rustls with settings of your own.
@@ -96,14 +100,17 @@ impl Tls {
 
     fn new(
         roots: RootCertStore,
+        trusted: Vec<CertificateDer<'static>>,
         identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
     ) -> Result<Self> {
         // Named, because a process may have several providers and no default.
         let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
+        let trust = Trust::new(roots, trusted, provider.clone()).map_err(bad)?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(bad)?
-            .with_root_certificates(roots);
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(trust));
         let config = match identity {
             None => builder.with_no_client_auth(),
             Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(bad)?,
@@ -122,10 +129,10 @@ impl Tls {
     }
 }
 
-fn roots(pem: &[u8]) -> Result<RootCertStore> {
+fn roots(trusted: &[CertificateDer<'_>]) -> Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(pem)? {
-        roots.add(certificate).map_err(bad)?;
+    for certificate in trusted {
+        roots.add(certificate.clone()).map_err(bad)?;
     }
     Ok(roots)
 }
