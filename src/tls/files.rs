@@ -7,13 +7,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pkcs8::{EncryptedPrivateKeyInfo, SecretDocument};
+use rustls::CertificateError;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
 
 use super::TlsError;
-use super::certificate::public_key;
+use super::certificate::{check_validity, public_key};
 use crate::config::Config;
 
 /// Reads a certificate, with those that vouch for it, and its key.
@@ -27,6 +30,9 @@ pub(super) fn read_pair(
     let Some(own) = chain.first() else {
         return Err(failure(certificate, "there is no certificate in it"));
     };
+    if let Some((_, reason)) = untimely(own) {
+        return Err(failure(certificate, reason));
+    }
     let signing = provider.key_provider.load_private_key(read_key(key, password)?)?;
     // rustls compares them, too, but not for the first version of certificates.
     let expected = public_key(own).ok_or_else(|| failure(certificate, "it cannot be read"))?;
@@ -34,6 +40,18 @@ pub(super) fn read_pair(
         return Err(failure(key, "it is not the key of the certificate"));
     }
     Ok(Arc::new(CertifiedKey::new(chain, signing)))
+}
+
+/// Why a certificate is not for now, also in words.
+fn untimely(certificate: &CertificateDer<'_>) -> Option<(CertificateError, String)> {
+    let read = Certificate::from_der(certificate).ok()?;
+    let error = check_validity(&read, UnixTime::now()).err()?;
+    let (name, validity) = (&read.tbs_certificate.subject, read.tbs_certificate.validity);
+    let when = match error {
+        CertificateError::Expired => format!("expired at {}", validity.not_after),
+        _ => format!("is not valid before {}", validity.not_before),
+    };
+    Some((error, format!("the certificate of '{name}' {when}")))
 }
 
 fn failure(path: &Path, reason: impl ToString) -> TlsError {
@@ -92,7 +110,24 @@ pub(super) fn authorities(config: &Config) -> Result<Vec<CertificateDer<'static>
             }
         }
     }
-    Ok(found)
+    without_expired(found)
+}
+
+/// rustls never looks at the dates of an authority. Valkey refuses all for one that is not valid; but bundles of systems often have
+/// such a one, so here one that is valid is enough.
+fn without_expired(
+    mut authorities: Vec<CertificateDer<'static>>,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let mut is_usable = authorities.is_empty();
+    authorities.retain(|authority| {
+        let Some((error, reason)) = untimely(authority) else {
+            is_usable = true;
+            return true;
+        };
+        tracing::warn!("Among the authorities, {reason}");
+        error != CertificateError::Expired
+    });
+    if is_usable { Ok(authorities) } else { Err(TlsError::NoValidAuthority) }
 }
 
 /// What tells that files have changed: where and when each was written, and how long it is.

@@ -40,6 +40,8 @@ pub enum TlsError {
          tls-replication or tls-auth-clients are enabled!"
     )]
     NoAuthority,
+    #[error("no certificate of tls-ca-cert-file and tls-ca-cert-dir is valid now")]
+    NoValidAuthority,
     #[error("{path}: {reason}")]
     File { path: String, reason: String },
     #[error(

@@ -131,6 +131,13 @@ impl Papers {
         TlsServer { server: Server::start(&options), port }
     }
 
+    /// What a server says that does not start.
+    fn refused(&self, more: &[&str]) -> String {
+        let (_, options) = self.options();
+        let options = options.iter().map(String::as_str).chain(more.iter().copied());
+        Server::refused(&options.collect::<Vec<_>>())
+    }
+
     /// A client that shows the certificate in `file`, if any.
     fn connect(&self, port: u16, file: Option<&str>) -> io::Result<Client> {
         let config = self.client_config(file);
@@ -446,11 +453,8 @@ fn the_plain_port_can_be_closed_and_opened() {
 #[test]
 fn what_cannot_be_had_is_told_or_refuses_the_start() {
     let papers = Papers::new();
-    let (_, options) = papers.options();
     let refused = |more: &[&str], reason: &str| {
-        let all: Vec<&str> =
-            options.iter().map(String::as_str).chain(more.iter().copied()).collect();
-        let told = Server::refused(&all);
+        let told = papers.refused(more);
         assert!(told.contains(reason), "{more:?}: {told}");
     };
     refused(&["--tls-protocols", "TLSv1.1"], "nothing that this server can speak is left");
@@ -670,4 +674,42 @@ fn one_certificate_may_be_everybodys_and_its_own_authority() {
         wait_until("they have met", || call(client, &follow) == "+OK");
         wait_until("it follows", || info(client, "master_link_status") == "up");
     }
+}
+
+#[test]
+fn a_certificate_out_of_its_time_replaces_none_and_refuses_the_start() {
+    let papers = Papers::new();
+    let TlsServer { server, .. } = papers.start(&["--tls-auto-reload-interval", "1"]);
+    let admin = &mut server.client();
+    let serial = info(admin, "tls_server_cert_serial");
+    let (certificate, key) = (papers.path("bad.crt"), papers.path("bad.key"));
+    for (year, reason) in [(2000, "expired at 2001-01-01"), (3000, "not valid before 3000-01-01")] {
+        papers.sign_itself("bad", year, year + 1);
+        for options in [
+            &["--tls-cert-file", &certificate, "--tls-key-file", &key][..],
+            &["--tls-client-cert-file", &certificate, "--tls-client-key-file", &key],
+            &["--tls-ca-cert-file", &certificate],
+        ] {
+            let words = ["CONFIG", "SET"].iter().chain(options);
+            let words: Vec<_> = words.map(|word| word.trim_start_matches("--")).collect();
+            assert!(admin.call(&words).to_string().contains("Unable to update"), "{options:?}");
+            let told = papers.refused(options);
+            assert!(told.contains(reason), "{told}");
+        }
+    }
+    papers.sign_itself("server", 2000, 2002);
+    wait_until("the files are read again", || server.log().contains("expired at 2002-01-01"));
+    assert_eq!(info(admin, "tls_server_cert_serial"), serial);
+}
+
+#[test]
+fn an_expired_authority_among_others_is_told_and_vouches_for_nobody() {
+    let (papers, old) = (Papers::new(), Papers::new());
+    let mut params = CertificateParams::default();
+    params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let expired = params.self_signed(old.authority.key()).expect("a certificate");
+    papers.write("ca.crt", &(papers.read("ca.crt") + &expired.pem()));
+    let TlsServer { server, port } = papers.start(&[]);
+    assert!(papers.is_served(port, "client") && !old.is_served(port, "client"));
+    assert!(server.log().contains("expired at 2001-01-01"));
 }
