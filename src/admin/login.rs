@@ -1,4 +1,4 @@
-//! Who asks: an ACL user, by HTTP's basic authentication, or the default user where that one needs no password.
+//! Who asks: an ACL user, by HTTP's basic authentication or by a certificate, or the default user where that one needs no password.
 
 use std::sync::Arc;
 
@@ -11,13 +11,14 @@ use base64::prelude::BASE64_STANDARD;
 
 use super::Admin;
 use super::service::Peer;
-use crate::acl::{Context, DEFAULT_USER, Refusal, RefusedFor};
+use crate::acl::{Account, Context, DEFAULT_USER, Refusal, RefusedFor};
+use crate::config::TlsAuthClients;
 use crate::protocol::OwnedArgs;
 use crate::server::Server;
 use crate::session::Caller;
 use crate::sys::unix_ms;
 
-/// A user who has shown a password, or needs none.
+/// A user who has shown a password or a certificate, or needs none.
 #[derive(Debug, Clone)]
 pub(super) struct Login(pub(super) Caller);
 
@@ -30,6 +31,8 @@ pub(super) enum Refused {
     Protected,
     /// Some page may have a browser call this port by a name of its own (DNS rebinding).
     StrangeHost,
+    /// `tls-auth-clients yes`.
+    NoCertificate,
 }
 
 impl IntoResponse for Refused {
@@ -42,6 +45,11 @@ impl IntoResponse for Refused {
             }
             Self::Protected => {
                 let why = "protected mode: this user or the default one has no password, so only this machine is let in\n";
+                (StatusCode::FORBIDDEN, why).into_response()
+            }
+            Self::NoCertificate => {
+                let why =
+                    "all but /health and /ready needs a client certificate (tls-auth-clients)\n";
                 (StatusCode::FORBIDDEN, why).into_response()
             }
             Self::StrangeHost => {
@@ -59,6 +67,12 @@ impl FromRequestParts<Arc<Admin>> for Login {
         let server = &admin.server;
         let peer = parts.extensions.get::<Arc<Peer>>();
         let peer = peer.expect("each connection notes its peer");
+        let login = |account| Self(Caller { addr: peer.addr, laddr: peer.laddr, account });
+        let needs_certificate = server.config.admin_tls.get()
+            && server.config.tls_auth_clients.get() == TlsAuthClients::Yes;
+        if needs_certificate && peer.certified.is_none() {
+            return Err(Refused::NoCertificate);
+        }
         let is_kept_out = server.config.protected_mode.get() && !peer.addr.ip().is_loopback();
         // Also who has a password, as on the other ports: AUTH or RESET would make him the default user.
         if is_kept_out && server.users.default_needs_no_password() {
@@ -67,10 +81,12 @@ impl FromRequestParts<Arc<Admin>> for Login {
         let account = if let Some(value) = parts.headers.get(header::AUTHORIZATION) {
             let (name, password) = basic(value.as_bytes()).ok_or(Refused::WrongPassword)?;
             let Some(account) = server.users.log_in(&name, &password) else {
-                note_refusal(server, peer, &name);
+                note_refusal(server, peer, RefusedFor::Auth, &name);
                 return Err(Refused::WrongPassword);
             };
             account
+        } else if let Some(account) = certified(server, peer) {
+            return Ok(login(account));
         } else if server.users.is_open() {
             server.users.default_account()
         } else {
@@ -85,7 +101,7 @@ impl FromRequestParts<Arc<Admin>> for Login {
                 return Err(Refused::StrangeHost);
             }
         }
-        Ok(Self(Caller { addr: peer.addr, laddr: peer.laddr, account }))
+        Ok(login(account))
     }
 }
 
@@ -97,6 +113,16 @@ impl Login {
         let Some(command) = server.commands.find_called(&args) else { return false };
         self.0.account.user().check(&command.demand(&args, 0, server.store.databases())).is_ok()
     }
+}
+
+/// `tls-auth-clients-user`: whom the peer's certificate names, if there is such a user.
+fn certified(server: &Server, peer: &Peer) -> Option<Arc<Account>> {
+    let names = peer.certified.as_ref()?;
+    let account = names.iter().find_map(|name| server.users.vouched(name));
+    if account.is_none() {
+        note_refusal(server, peer, RefusedFor::Certificate, names.first()?);
+    }
+    account
 }
 
 /// Name and password out of `Basic …`.
@@ -123,9 +149,9 @@ fn names_this_machine(parts: &Parts) -> bool {
 }
 
 /// Has ACL LOG tell of a login that failed.
-fn note_refusal(server: &Server, peer: &Peer, user: &[u8]) {
+fn note_refusal(server: &Server, peer: &Peer, refused: RefusedFor, user: &[u8]) {
     let refusal = Refusal {
-        refused: RefusedFor::Auth,
+        refused,
         context: Context::Toplevel,
         object: b"HTTP".to_vec(),
         user: user.to_vec(),

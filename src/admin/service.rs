@@ -25,6 +25,7 @@ use super::room::{Place, Room};
 use super::{Admin, commands, metrics, probes};
 use crate::net::{ListenError, Stream, bind_admin};
 use crate::server::{Pulse, Server};
+use crate::tls::user_names;
 
 /// How long a client may take to say what it wants.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,6 +39,8 @@ pub(super) struct Peer {
     pub(super) addr: SocketAddr,
     /// Where it has called.
     pub(super) laddr: SocketAddr,
+    /// The users whom its certificate may mean. `None`: it has shown none.
+    pub(super) certified: Option<Vec<Vec<u8>>>,
     pub(super) place: Arc<Place>,
 }
 
@@ -144,8 +147,10 @@ async fn serve(
     let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
     let (addr, laddr) = (canonical(peer), canonical(socket.local_addr()?));
     let tls = server.tls.wanted(server.config.admin_tls.get())?;
-    let stream = timeout(HEADER_TIMEOUT, Stream::called_by_client(socket, tls)).await??;
-    let peer = Arc::new(Peer { addr, laddr, place });
+    let stream = timeout(HEADER_TIMEOUT, Stream::called_by_admin(socket, tls)).await??;
+    let shown = stream.session().filter(|session| !session.peer_certificates().is_empty());
+    let certified = shown.map(|shown| user_names(shown, server.config.tls_auth_clients_user.get()));
+    let peer = Arc::new(Peer { addr, laddr, certified, place });
     let answer = service_fn(move |request: Request<Incoming>| {
         peer.place.renew();
         let mut request = request.map(Body::new);

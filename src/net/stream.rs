@@ -64,19 +64,24 @@ impl Stream {
         TlsStream::new(socket, tls.calling(host).map_err(io::Error::other)?).greet().await
     }
 
-    /// As [`Stream::calling`], for the called end of a client's connection.
-    pub async fn called_by_client(
-        socket: TcpStream,
-        tls: Option<Arc<Context>>,
-    ) -> io::Result<Self> {
+    /// As [`Stream::calling`], for the called end on the admin port.
+    pub async fn called_by_admin(socket: TcpStream, tls: Option<Arc<Context>>) -> io::Result<Self> {
         let Some(tls) = tls else { return Ok(Self::Tcp(socket)) };
-        TlsStream::new(socket, tls.for_client().map_err(io::Error::other)?).greet().await
+        TlsStream::new(socket, tls.for_admin().map_err(io::Error::other)?).greet().await
     }
 
     /// As [`Stream::calling`], for the called end on the cluster bus.
     pub async fn called_by_node(socket: TcpStream, tls: Option<Arc<Context>>) -> io::Result<Self> {
         let Some(tls) = tls else { return Ok(Self::Tcp(socket)) };
         TlsStream::new(socket, tls.for_node().map_err(io::Error::other)?).greet().await
+    }
+
+    /// What encrypts it, if anything does.
+    pub fn session(&self) -> Option<&Session> {
+        match self {
+            Self::Tcp(_) | Self::Unix(_) => None,
+            Self::Tls(socket) => Some(&socket.session),
+        }
     }
 
     /// The socket of TCP, if it is one.

@@ -62,6 +62,9 @@ pub enum TlsError {
 #[derive(Debug)]
 pub struct Context {
     clients: Arc<ServerConfig>,
+    /// Probes have no certificate, so the admin port lets in who shows none, and looks at that for each request. It shares no
+    /// tickets with the others, where a session without a certificate must not go on.
+    admin: Arc<ServerConfig>,
     /// Who calls on the cluster bus has to show a certificate, whatever clients have to. `None`: nobody could.
     nodes: Option<Arc<ServerConfig>>,
     /// For connections that we open.
@@ -161,6 +164,8 @@ impl Context {
             Ok(Arc::new(settings))
         };
         let clients = serve(auth)?;
+        let admin =
+            serve(if auth == TlsAuthClients::Yes { TlsAuthClients::Optional } else { auth })?;
         let nodes = if has_authority { Some(serve(TlsAuthClients::Yes)?) } else { None };
         let shown = calling.as_ref().unwrap_or(&own);
         let calls = ClientConfig::builder_with_provider(provider.clone())
@@ -170,12 +175,17 @@ impl Context {
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown.clone())));
         let (server, client) = (identity(&own), calling.as_ref().and_then(identity));
         let authority = Identity::first_to_expire(&authorities);
-        Ok(Self { clients, nodes, calls: Arc::new(calls), server, client, authority, files })
+        Ok(Self { clients, admin, nodes, calls: Arc::new(calls), server, client, authority, files })
     }
 
     /// The server's end of a client's connection.
     pub fn for_client(&self) -> Result<Session, rustls::Error> {
         Session::server(self.clients.clone())
+    }
+
+    /// The server's end of a connection to the admin port, whose peer need not have shown a certificate.
+    pub fn for_admin(&self) -> Result<Session, rustls::Error> {
+        Session::server(self.admin.clone())
     }
 
     /// The called end of a connection on the cluster bus.

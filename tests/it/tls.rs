@@ -16,6 +16,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
+use crate::admin;
 use crate::cluster::{text, wait_for};
 use crate::replication::{check_same, fill, info, wait_for as wait_for_replica};
 use crate::support::{Client, PATIENCE, Reply, Server, encode, free_port, wait_until};
@@ -712,4 +713,42 @@ fn an_expired_authority_among_others_is_told_and_vouches_for_nobody() {
     let TlsServer { server, port } = papers.start(&[]);
     assert!(papers.is_served(port, "client") && !old.is_served(port, "client"));
     assert!(server.log().contains("expired at 2001-01-01"));
+}
+
+#[test]
+fn on_the_admin_port_all_but_probes_need_a_certificate_which_names_its_user() {
+    let (papers, strangers, port) = (Papers::new(), Papers::new(), free_port());
+    let options = ["--admin-port", &port.to_string(), "--admin-tls", "yes"];
+    let TlsServer { server, .. } = papers.start(&options);
+    let ask = |papers: &Papers, file, path: &str, login: &[(&str, &str)]| {
+        let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
+        let conn = ClientConnection::new(papers.client_config(file), name).expect("a connection");
+        let stream = StreamOwned::new(conn, admin::connect("127.0.0.1", port)?);
+        let (method, body) =
+            if path == "/api/commands" { ("POST", r#"[["ACL", "WHOAMI"]]"#) } else { ("GET", "") };
+        let headers = [&[("Host", "localhost"), admin::JSON], login].concat();
+        admin::ask_over(stream, method, path, &headers, body)
+    };
+    let status = |file, path| ask(&papers, file, path, &[]).expect("it answers").status;
+    assert_eq!([status(None, "/health"), status(None, "/ready")], [200, 200]);
+    for path in ["/", "/app.js", "/metrics", "/api/past/1/0", "/api/commands"] {
+        assert_eq!([status(None, path), status(Some("client"), path)], [403, 200], "{path}");
+    }
+    assert!(ask(&strangers, Some("client"), "/metrics", &[]).is_err());
+
+    let client = &mut server.client();
+    call(client, "ACL SETUSER alice on +acl");
+    call(client, "CONFIG SET requirepass secret tls-auth-clients-user CN");
+    let who = |file, login| ask(&papers, file, "/api/commands", login).expect("it answers").body;
+    // default:secret
+    let password = [("Authorization", "Basic ZGVmYXVsdDpzZWNyZXQ=")];
+    assert_eq!(who(Some("client"), &[]), r#"["alice"]"#);
+    assert_eq!(who(Some("client"), &password), r#"["default"]"#);
+    assert!(who(None, &password).contains("needs a client certificate"));
+    assert_eq!(status(Some("client"), "/metrics"), 403);
+    call(client, "ACL SETUSER alice off");
+    assert_eq!(status(Some("client"), "/"), 401);
+    assert_eq!(info(client, "acl_access_denied_tls_cert"), "1");
+    call(client, "CONFIG SET tls-auth-clients optional");
+    assert_eq!(who(None, &password), r#"["default"]"#);
 }
