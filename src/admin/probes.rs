@@ -27,7 +27,7 @@ pub(super) async fn health(State(admin): State<Arc<Admin>>) -> Answer {
 }
 
 /// Whether clients can be sent here: the data are loaded and, on a replica, have all come from the primary. A replica that
-/// has lost its primary stays ready, since it is the one that takes over.
+/// has lost its primary stays ready, since it is the one that takes over; but not if it refuses its readers meanwhile.
 pub(super) async fn ready(State(admin): State<Arc<Admin>>) -> Answer {
     let server = &admin.server;
     if server.is_stopping() || server.shutdown.deadline_ms().is_some() {
@@ -39,6 +39,7 @@ pub(super) async fn ready(State(admin): State<Arc<Admin>>) -> Answer {
     match server.replication.primary() {
         Some(primary) if matches!(primary.link, LinkState::Sync { .. }) => no("synchronizing\n"),
         Some(primary) if !primary.was_in_sync => no("not in sync with the primary yet\n"),
+        _ if server.is_stale() => no("the primary is lost, and stale data are not served\n"),
         _ => (StatusCode::OK, "ready\n"),
     }
 }

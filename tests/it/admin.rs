@@ -145,6 +145,9 @@ fn probes_follow_a_replica_through_its_life() {
         info(client, "replication", "master_link_status") == "down"
     });
     replica.get("/ready").check(200, "ready\n");
+    play(client, &[("CONFIG SET replica-serve-stale-data no", "+OK")]);
+    assert!(call(client, "GET a").starts_with("-MASTERDOWN"));
+    replica.get("/ready").check(503, "the primary is lost, and stale data are not served\n");
 }
 
 #[test]
