@@ -15,8 +15,8 @@ use rustls::sign::CertifiedKey;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-use super::TlsError;
 use super::certificate::{check_validity, public_key};
+use super::{SUPPORTED, TlsError};
 use crate::config::Config;
 
 /// Reads a certificate, with those that vouch for it, and its key.
@@ -33,7 +33,9 @@ pub(super) fn read_pair(
     if let Some((_, reason)) = untimely(own) {
         return Err(failure(certificate, reason));
     }
-    let signing = provider.key_provider.load_private_key(read_key(key, password)?)?;
+    let signing = provider.key_provider.load_private_key(read_key(key, password)?);
+    let signing =
+        signing.map_err(|_| failure(key, format!("this key cannot be used: {SUPPORTED}")))?;
     // rustls compares them, too, but not for the first version of certificates.
     let expected = public_key(own).ok_or_else(|| failure(certificate, "it cannot be read"))?;
     if signing.public_key().is_some_and(|public| public.as_ref() != expected) {

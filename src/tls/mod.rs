@@ -30,6 +30,10 @@ use crate::config::{Config, TlsAuthClients, TlsAuthClientsUser};
 pub use certificate::Identity;
 pub use session::{RECEIVED_BYTES_MAX, RECORD_BYTES_MAX, SESSION_BYTES, Session, Wire};
 
+/// What ring can do, for who has brought something else.
+const SUPPORTED: &str = "supported are RSA of 2048 to 4096 bits, Ed25519, and ECDSA on P-256 or P-384 \
+                         with SHA-256 or SHA-384; not P-521, nor ECDSA with SHA-512";
+
 /// Why connections cannot be encrypted as the directives say.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -54,6 +58,11 @@ pub enum TlsError {
          tls-ciphersuites: it has TLS 1.2 and 1.3, with AES-GCM and ChaCha20-Poly1305"
     )]
     NothingLeft,
+    #[error(
+        "none of tls-ciphers goes with the {0:?} key of tls-key-file, and TLS 1.3 is off: RSA keys \
+         need ECDHE-RSA ciphers, others ECDHE-ECDSA"
+    )]
+    NoCipherForKey(rustls::SignatureAlgorithm),
     #[error(transparent)]
     Library(#[from] rustls::Error),
 }
@@ -104,6 +113,10 @@ impl Context {
             &config.tls_key_file_pass.get(),
             &provider,
         )?;
+        let kind = own.key.algorithm();
+        if !provider.cipher_suites.iter().any(|suite| suite.usable_for_signature_algorithm(kind)) {
+            return Err(TlsError::NoCipherForKey(kind));
+        }
         let has_other =
             !config.tls_client_cert_file.is_empty() && !config.tls_client_key_file.is_empty();
         let read_other = || {
@@ -133,6 +146,7 @@ impl Context {
         }
         let roots = Arc::new(roots);
         let judge = Arc::new(Judge::new(roots.clone(), &authorities, &provider));
+        judge.warn_of_unsupported(calling.iter().chain([&own]).flat_map(|pair| &pair.cert));
         let identity = |pair: &Arc<CertifiedKey>| pair.cert.first().and_then(Identity::of);
         let serve = |auth: TlsAuthClients| -> Result<Arc<ServerConfig>, TlsError> {
             let builder = ServerConfig::builder_with_provider(provider.clone())

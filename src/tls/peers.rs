@@ -24,7 +24,7 @@ use rustls::pki_types::{
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
     SignatureScheme,
 };
 use x509_cert::der::asn1::Any;
@@ -32,6 +32,7 @@ use x509_cert::der::{Decode, Encode};
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
 use x509_cert::{Certificate, Version};
 
+use super::SUPPORTED;
 use super::certificate::check_validity;
 
 /// What all peers are looked at with.
@@ -90,7 +91,43 @@ impl Judge {
         if let Some((_, trusted)) = self.authorities.iter().find(|(der, _)| der == own.as_ref()) {
             return Ok(check_validity(trusted, now)?);
         }
-        first_version(own).map_or_else(usual, |own| self.check_first_version(&own, now))
+        let checked =
+            first_version(own).map_or_else(usual, |own| self.check_first_version(&own, now));
+        checked.map_err(|error| match Certificate::from_der(own) {
+            Ok(own) if !self.knows_signature(&own) => {
+                let why = format!("the peer's certificate cannot be checked: {SUPPORTED}");
+                OtherError(Arc::new(std::io::Error::other(why))).into()
+            }
+            _ => error,
+        })
+    }
+
+    /// Tells the log of authorities that can vouch for nobody here, and of what we show that our like would refuse. Clients
+    /// with another library may take it.
+    pub(super) fn warn_of_unsupported<'a>(
+        &self,
+        shown: impl Iterator<Item = &'a CertificateDer<'a>>,
+    ) {
+        let authorities = || self.authorities.iter().map(|(_, authority)| authority);
+        let shown: Vec<_> = shown.filter_map(|der| Certificate::from_der(der).ok()).collect();
+        let shown = shown.iter().filter(|own| !authorities().any(|trusted| trusted == *own));
+        let shown = shown.filter(|own| !self.knows_signature(own));
+        for certificate in authorities().filter(|one| !self.knows_key(one)).chain(shown) {
+            let name = &certificate.tbs_certificate.subject;
+            tracing::warn!(
+                "Tsubame cannot check peers by the certificate of '{name}': {SUPPORTED}"
+            );
+        }
+    }
+
+    fn knows_signature(&self, certificate: &Certificate) -> bool {
+        let name = contents(&certificate.signature_algorithm);
+        self.algorithms.all.iter().any(|known| known.signature_alg_id().as_ref() == name)
+    }
+
+    fn knows_key(&self, certificate: &Certificate) -> bool {
+        let name = contents(&certificate.tbs_certificate.subject_public_key_info.algorithm);
+        self.algorithms.all.iter().any(|known| known.public_key_alg_id().as_ref() == name)
     }
 
     /// Looks at a certificate of the first version.

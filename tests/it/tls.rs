@@ -752,3 +752,44 @@ fn on_the_admin_port_all_but_probes_need_a_certificate_which_names_its_user() {
     call(client, "CONFIG SET tls-auth-clients optional");
     assert_eq!(who(None, &password), r#"["default"]"#);
 }
+
+#[test]
+fn ciphers_have_to_go_with_the_key() {
+    let papers = Papers::new();
+    let TlsServer { server, port } = papers.start(&["--tls-ciphers", "aRSA"]);
+    assert!(call(&mut server.client(), "CONFIG SET tls-protocols TLSv1.2").contains("Unable"));
+    assert!(papers.is_served(port, "client"));
+    let told = papers.refused(&["--tls-ciphers", "aRSA", "--tls-protocols", "TLSv1.2"]);
+    assert!(told.contains("none of tls-ciphers goes with the ECDSA key"), "{told}");
+}
+
+#[test]
+fn keys_and_signatures_that_are_not_supported_are_named() {
+    let papers = Papers::new();
+    for (name, kind) in [("p521", "P-521"), ("sha512", "P-256 -sha512")] {
+        let words = format!(
+            "req -x509 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt \
+             -newkey ec -pkeyopt ec_paramgen_curve:{kind}"
+        );
+        let mut openssl = std::process::Command::new("openssl");
+        let Ok(made) = openssl.args(words.split(' ')).current_dir(&papers.folder).output() else {
+            return println!("skipped: there is no openssl");
+        };
+        assert!(made.status.success(), "{made:?}");
+    }
+    let [p521, p521_key, sha512, sha512_key] =
+        ["p521.crt", "p521.key", "sha512.crt", "sha512.key"].map(|name| papers.path(name));
+    let told = papers.refused(&["--tls-cert-file", &p521, "--tls-key-file", &p521_key]);
+    assert!(told.contains("p521.key: this key cannot be") && told.contains("not P-521"), "{told}");
+    let own = ["--tls-cert-file", &sha512, "--tls-key-file", &sha512_key];
+    let primary = papers.start(&[&own[..], &["--tls-ca-cert-file", &p521]].concat());
+    let log = primary.server.log();
+    assert!(
+        log.contains("'CN=p521': supported") && log.contains("'CN=sha512': supported"),
+        "{log}"
+    );
+    let replica = papers.start(REPLICATION).server;
+    assert!(!replica.log().contains("SHA-512"));
+    call(&mut replica.client(), &format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    wait_until("it says why", || replica.log().contains("nor ECDSA with SHA-512"));
+}
