@@ -10,12 +10,14 @@ use std::time::Duration;
 
 use axum::extract::{FromRequest, Request, State};
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::login::Login;
@@ -28,6 +30,9 @@ const TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A browser has no use for more.
 const REPLIES_BYTES_MAX: u64 = 32 << 20;
+
+/// Stands for the reply that goes beyond that, and for all after it. The page knows the first word, and asks for less.
+const TOO_LONG: &str = "TOOLONG The dashboard reads 32 MiB at a time, and this is more";
 
 /// A part of a command.
 #[derive(Debug, Deserialize)]
@@ -53,6 +58,21 @@ pub(super) async fn run(
     login: Login,
     Extension(peer): Extension<Arc<Peer>>,
     request: Request,
+) -> Response {
+    // It ends its task when the caller is gone.
+    let mut task = JoinSet::new();
+    let thread = admin.commands.clone();
+    let work = async move { replies(&admin, &login, &peer, request).await.into_response() };
+    task.spawn_on(work, &thread);
+    let answer = task.join_next().await.and_then(Result::ok);
+    answer.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response())
+}
+
+async fn replies(
+    admin: &Admin,
+    login: &Login,
+    peer: &Peer,
+    request: Request,
 ) -> Result<Json<Vec<Value>>, (StatusCode, String)> {
     let body = timeout(TIME_MAX, Json::<Vec<Vec<Word>>>::from_request(request, &())).await;
     let body = body.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is late".to_owned()))?;
@@ -65,7 +85,7 @@ pub(super) async fn run(
         write_command(&mut wire, words.iter().map(Vec::as_slice));
     }
     let _hold = admin.room.hold(&peer.place).await;
-    let replies = timeout(TIME_MAX, call(&admin, &login, &wire, commands.len())).await;
+    let replies = timeout(TIME_MAX, call(admin, login, &wire, commands.len())).await;
     match replies {
         Ok(Ok(replies)) => Ok(Json(replies)),
         Ok(Err(error)) => Err((StatusCode::BAD_GATEWAY, error.to_string())),
@@ -89,8 +109,13 @@ async fn call(admin: &Admin, login: &Login, wire: &[u8], count: usize) -> io::Re
             return Err(io::Error::other(error.to_string()));
         }
         let mut replies = Vec::with_capacity(count);
-        for _ in 0..count {
-            replies.push(answer::read(&mut from).await?);
+        while replies.len() < count {
+            match answer::read(&mut from).await {
+                Err(_) if from.get_ref().limit() == 0 => {
+                    replies.resize(count, json!({ "error": TOO_LONG }));
+                }
+                reply => replies.push(reply?),
+            }
         }
         Ok(replies)
     };

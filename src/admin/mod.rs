@@ -33,4 +33,6 @@ struct Admin {
     keys: metrics::Keys,
     past: Mutex<page::Past>,
     room: room::Room,
+    /// The thread that turns JSON into commands and replies into JSON, which may take longer than a probe can wait.
+    commands: tokio::runtime::Handle,
 }

@@ -17,6 +17,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -44,56 +45,59 @@ pub(super) struct Peer {
     pub(super) place: Arc<Place>,
 }
 
-/// The running thread.
+/// The running threads, each with what is dropped to end it.
 #[derive(Debug)]
-pub struct Running {
-    thread: JoinHandle<()>,
-    /// Dropped to end it.
-    end: oneshot::Sender<Infallible>,
-}
+pub struct Running(Vec<(JoinHandle<()>, oneshot::Sender<Infallible>)>);
 
 impl Running {
-    /// Ends the thread, whatever it is doing.
+    /// Ends the threads, whatever they are doing.
     pub fn stop(self) {
-        drop(self.end);
-        if self.thread.join().is_err() {
-            tracing::error!("The thread of the admin port ended by a panic");
+        for (thread, end) in self.0 {
+            drop(end);
+            if thread.join().is_err() {
+                tracing::error!("A thread of the admin port ended by a panic");
+            }
         }
+    }
+
+    /// Starts another, which runs the tasks that it is given.
+    fn add(&mut self, name: &str) -> io::Result<Handle> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let tasks = runtime.handle().clone();
+        let (end, ended) = oneshot::channel();
+        let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
+            // There is nothing that could be sent, so this is the sender's end.
+            let _ = runtime.block_on(ended);
+        })?;
+        self.0.push((thread, end));
+        Ok(tasks)
     }
 }
 
-/// Starts the thread, if `admin-port` asks for it.
+/// Starts the threads, if `admin-port` asks for it.
 pub fn start(server: Arc<Server>) -> Result<Option<Running>, StartError> {
     let listeners = bind_admin(&server.config)?;
     if listeners.is_empty() {
         return Ok(None);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (end, ended) = oneshot::channel::<Infallible>();
-    let thread = std::thread::Builder::new().name("admin".into()).spawn(move || {
-        runtime.block_on(async {
-            let port = server.config.admin_port.get();
-            let admin = Arc::new(Admin {
-                server: server.clone(),
-                pulse: Pulse::default(),
-                keys: metrics::Keys::default(),
-                past: Mutex::new(Past::new(&server)),
-                room: Room::new(),
-            });
-            tokio::spawn(page::remember(admin.clone()));
-            let routes = routes(admin.clone());
-            for listener in listeners {
-                match TcpListener::from_std(listener) {
-                    Ok(listener) => tokio::spawn(accept(listener, admin.clone(), routes.clone())),
-                    Err(error) => return tracing::error!("The admin port is not served: {error}"),
-                };
-            }
-            tracing::info!("Ready to accept connections admin on port {port}");
-            // There is nothing that could be sent, so this is the sender's end.
-            let _ = ended.await;
-        });
-    })?;
-    Ok(Some(Running { thread, end }))
+    let mut running = Running(Vec::new());
+    let tasks = running.add("admin")?;
+    let _within = tasks.enter();
+    let admin = Arc::new(Admin {
+        server: server.clone(),
+        pulse: Pulse::default(),
+        keys: metrics::Keys::default(),
+        past: Mutex::new(Past::new(&server)),
+        room: Room::new(),
+        commands: running.add("admin-commands")?,
+    });
+    tasks.spawn(page::remember(admin.clone()));
+    let routes = routes(admin.clone());
+    for listener in listeners {
+        tasks.spawn(accept(TcpListener::from_std(listener)?, admin.clone(), routes.clone()));
+    }
+    tracing::info!("Ready to accept connections admin on port {}", server.config.admin_port.get());
+    Ok(Some(running))
 }
 
 /// Why there is no admin port.

@@ -421,3 +421,29 @@ fn a_crowd_keeps_no_probe_out_and_cuts_no_command_short() {
     last.expect("one has stayed").read_to_string(&mut told).expect("it is sent home");
     assert!(told.starts_with("HTTP/1.1 408"), "{told}");
 }
+
+#[test]
+fn replies_beyond_the_limit_are_errors_that_say_so() {
+    let commands = r#"[["SETRANGE", "a", 34000000, "x"], ["GET", "a"], ["PING"]]"#;
+    let told = Admin::start(&[]).run_from("127.0.0.1", ":", commands).body;
+    assert!(told.starts_with("[34000001,") && told.matches("TOOLONG").count() == 2, "{told}");
+}
+
+/// Judged by processor time, which does not depend on what else the machine does.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_huge_reply_is_no_work_for_the_thread_of_the_probes() {
+    let admin = Admin::start(&[]);
+    let commands = r#"[["SETRANGE", "a", 4000000, "x"], ["GET", "a"]]"#;
+    assert_eq!(admin.run_from("127.0.0.1", ":", commands).status, 200);
+    let ticks = |name: &str| -> u64 {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", admin.server.pid()));
+        let user_time = threads.expect("it runs").flatten().find_map(|thread| {
+            let line = std::fs::read_to_string(thread.path().join("stat")).ok()?;
+            line.split_once(&format!("({name}) "))?.1.split(' ').nth(11)?.parse().ok()
+        });
+        user_time.expect("there is such a thread")
+    };
+    let (probes, commands) = (ticks("admin"), ticks("admin-commands"));
+    assert!(probes < commands, "{probes} and {commands}");
+}
