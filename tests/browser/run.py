@@ -176,8 +176,8 @@ class Tests:
         self.redis = fill(self.port)
 
     @contextmanager
-    def page(self, address=None, section="overview", **options):
-        """A page that may neither complain nor ask anybody but its server."""
+    def page(self, address=None, section="overview", expected=None, **options):
+        """A page that may neither complain nor ask anybody but its server. Complaints with `expected` in them are none."""
         address = address or self.address
         context = self.browser.new_context(**options)
         serve_from(self.folder, context)
@@ -190,6 +190,7 @@ class Tests:
         page.goto(f"{address}/#{section}")
         yield page
         context.close()
+        complaints = [text for text in complaints if not (expected and expected in text)]
         assert not complaints, complaints
 
     def test_every_section_opens_without_a_complaint(self):
@@ -323,6 +324,40 @@ class Tests:
                 page.keyboard.press("2")
                 page.get_by_role("link", name="open:1").click()
                 expect(page.get_by_role("region", name="Value", exact=True)).to_contain_text("one")
+
+    def test_a_user_without_info_browses_keys_and_is_told_no_made_up_counts(self):
+        with server(self.binary, "--requirepass", "secret") as (port, address):
+            redis = Redis(port)
+            redis("AUTH", "secret")
+            redis("ACL", "SETUSER", "reader", "on", ">pass", "+@read", "-pttl", "~*")
+            redis("SET", "note", "legible", "EX", 1000)
+            login = {"username": "reader", "password": "pass"}
+            with self.page(address, "keys", expected="403 (Forbidden)", http_credentials=login) as page:
+                main = page.get_by_role("main")
+                page.get_by_role("link", name="note").click()
+                expect(main).to_contain_text("legible")
+                expect(main).not_to_contain_text("never")
+                redis("ACL", "SETUSER", "reader", "-scan")
+                for section, command in zip(SECTIONS, ["INFO", "scan", "commandlog", "client", "INFO"]):
+                    page.goto(f"{address}/#{section}")
+                    expect(main).to_contain_text(re.compile(f"no right to this.*{command}"))
+                    expect(main).not_to_contain_text(re.compile("Nobody|0 keys|Nothing|Asking"))
+
+    def test_the_login_may_be_in_the_address(self):
+        with server(self.binary, "--requirepass", "secret") as (_, address):
+            with self.page(address.replace("//", "//default:secret@"), "clients", expected=address) as page:
+                expect(page.get_by_role("row", name="dashboard").first).to_be_visible()
+
+    def test_long_elements_come_in_shorter_pages(self):
+        adding = {"list": ["RPUSH"], "set": ["SADD"], "zset": ["ZADD", 1], "stream": ["XADD", "*", "field"]}
+        with server(self.binary) as (port, address):
+            redis = Redis(port)
+            for key, (command, *words) in adding.items():
+                for number in range(90):
+                    redis(command, key, *words, f"element {number} " + "x" * 400_000)
+                with self.page(address, f"keys/0/={key}") as page:
+                    expect(page.get_by_role("region", name="Elements")).to_contain_text(re.compile(r"element \d+ x"))
+                    expect(page.get_by_role("button", name=re.compile("Next|More|Older"))).to_be_enabled()
 
     def test_a_phone_shows_every_section(self):
         with self.page(viewport=PHONE, has_touch=True, is_mobile=True) as page:

@@ -92,6 +92,8 @@ function usePast(seconds, step) {
 
 // What somebody should know at once, whichever section is open.
 function warnings({ server, error, samples, events }) {
+  // A user who may not call INFO is told so where something is missing.
+  if (error?.status === 403 && !server) return []
   if (error) return [`No news from the server: ${error.message}.`]
   const last = samples.at(-1)
   const all = []

@@ -58,7 +58,7 @@ export function Clients() {
         keyOf=${({ id }) => id}
         sortedBy="memory"
         onRow=${setLeaving}
-        empty="Nobody."
+        empty=${clients && !error ? 'Nobody.' : null}
         columns=${[
           {
             name: 'address',

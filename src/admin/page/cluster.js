@@ -1,6 +1,7 @@
 // Who serves which slot, who follows whom, what is moving, and what happened.
 
 import {
+  Asking,
   Card,
   Choice,
   Table,
@@ -334,7 +335,7 @@ function Replication() {
     <//>`
 }
 
-export function Cluster({ server, events }) {
+export function Cluster({ server, error: refusal, events }) {
   const [answer, error] = useAnswer(
     async () => {
       if (!server?.isCluster) return null
@@ -352,7 +353,7 @@ export function Cluster({ server, events }) {
     1000,
     [server?.isCluster],
   )
-  if (!server) return html`<p class="empty">Asking the server …</p>`
+  if (!server) return html`<${Asking} error=${refusal} />`
 
   const shards = answer ? shardsOf(answer.nodes) : []
   const others =

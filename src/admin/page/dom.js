@@ -99,6 +99,10 @@ export function Trouble({ error, hash = location.hash }) {
   </p>`
 }
 
+// Stands for a section until the server has answered.
+export const Asking = ({ error }) =>
+  error?.status ? html`<${Trouble} error=${error} />` : html`<p class="empty">Asking the server …</p>`
+
 export const Card = ({ title, side, children, ...rest }) => html`
   <section class="card" ...${rest}>
     ${title && html`<header><h2>${title}</h2>${side}</header>`}
@@ -211,6 +215,6 @@ export function Table({
           )}
         </tbody>
       </table>
-      ${sorted.length === 0 && html`<p class="empty">${empty}</p>`}
+      ${sorted.length === 0 && empty && html`<p class="empty">${empty}</p>`}
     </div>`
 }

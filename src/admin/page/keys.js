@@ -1,6 +1,7 @@
 // Keys: found by name, by what they cost, or by their size; one of them is shown beside the list.
 
 import {
+  Asking,
   Card,
   Choice,
   Trouble,
@@ -153,6 +154,7 @@ function Browse({ place, chosen }) {
   }, [wish, place.db])
 
   const hasMore = !state.isBusy && state.cursor !== null && state.cursor !== '0'
+  const isCounted = state.rows.length > 0 || (state.cursor !== null && !state.error)
   const side = ({ ttl, memory }) => html`${ttl !== null && ttl >= 0 && html`<small>${ttlText(ttl)}</small>`} ${bytes(memory ?? NaN)}`
   return html`
     <form class="search" role="search" onSubmit=${event => (event.preventDefault(), search())}>
@@ -171,7 +173,7 @@ function Browse({ place, chosen }) {
     <${Trouble} error=${state.error} hash=${addressOf(place.db, wish.pattern)} />
     <${List} rows=${state.rows} db=${place.db} chosen=${chosen} side=${side} />
     <p class="end" role="status">
-      ${state.isBusy ? 'Looking …' : plural(state.rows.length, 'key')}
+      ${state.isBusy ? 'Looking …' : isCounted && plural(state.rows.length, 'key')}
       ${hasMore && html` <button type="button" onClick=${() => search(true)}>Look further</button>`}
     </p>`
 }
@@ -276,8 +278,10 @@ export function Keys({ server, rest }) {
   const db = Number(rest[0]) || 0
   const key = keyAt(rest[1])
   const [counts] = useAnswer(async () => infoOf(await run('INFO', 'keyspace')), 5000)
-  if (!server) return html`<p class="empty">Asking the server …</p>`
-  const place = { db, isCluster: server.isCluster, isLfu: server.isLfu }
+  // Every user may call HELLO, also one who is told nothing else of the server.
+  const [hello, error] = useAnswer(async () => fields(await run('HELLO')), 5000)
+  if (!server && !hello) return html`<${Asking} error=${error} />`
+  const place = { db, isCluster: server?.isCluster ?? hello.mode === 'cluster', isLfu: server?.isLfu }
   const dbs = Object.entries(counts ?? {}).map(([name, line]) => [Number(name.slice(2)), /keys=(\d+)/.exec(line)?.[1]])
   if (!dbs.some(([number]) => number === db)) dbs.unshift([db, 0])
   const Shown = LISTS.find(([name]) => name === list)[2]
@@ -289,7 +293,7 @@ export function Keys({ server, rest }) {
         (dbs.length > 1 || db > 0) &&
         html`
         <select aria-label="Database" value=${db} onChange=${event => (location.hash = `keys/${event.target.value}`)}>
-          ${dbs.map(([number, keys]) => html`<option key=${number} value=${number}>database ${number} · ${count(Number(keys))}</option>`)}
+          ${dbs.map(([number, keys]) => html`<option key=${number} value=${number}>database ${number}${counts && ` · ${count(Number(keys))}`}</option>`)}
         </select>`
       }
     </div>

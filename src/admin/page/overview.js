@@ -1,7 +1,7 @@
 // What the server does: charts, and the commands that keep it busy.
 
 import { Chart } from './charts.js'
-import { Card, Choice, Table, bytes, count, duration, html, useAnswer, useState } from './dom.js'
+import { Asking, Card, Choice, Table, bytes, count, duration, html, useAnswer, useState } from './dom.js'
 import { Events } from './cluster.js'
 import { run } from './server.js'
 
@@ -81,10 +81,10 @@ function latencySeries(samples, only) {
   return only ? all : [...all, { name: 'p99.9', hue: '--hue-4', values: of('p999'), isPlain: true }]
 }
 
-export function Overview({ server, samples, events, seconds, theme, spans, onSpan }) {
+export function Overview({ server, error, samples, events, seconds, theme, spans, onSpan }) {
   const [only, setOnly] = useState(null)
   const [keys] = useAnswer(() => run('DBSIZE'), 3000)
-  if (!server) return html`<p class="empty">Asking the server …</p>`
+  if (!server) return html`<${Asking} error=${error} />`
 
   const last = samples.at(-1) ?? {}
   const lately = samples.slice(-10)

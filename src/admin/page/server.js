@@ -11,7 +11,8 @@ export class Failure extends Error {
 async function request(path, options) {
   let response
   try {
-    response = await fetch(path, options)
+    // Browsers fetch nothing from an address with a password in it, as the page's own may be. They remember the login.
+    response = await fetch(new URL(path, location.origin + location.pathname), options)
   } catch {
     throw new Failure(0, 'the server does not answer')
   }

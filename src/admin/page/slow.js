@@ -38,7 +38,7 @@ export function Slow() {
         rows=${rows}
         keyOf=${({ id }) => id}
         sortedBy="time"
-        empty=${`Nothing was beyond ${THRESHOLDS[kind]}.`}
+        empty=${entries && !error ? `Nothing was beyond ${THRESHOLDS[kind]}.` : null}
         columns=${[
           { name: 'time', title: 'Time', of: row => row.id, number: true, show: row => clock(row.time * 1000) },
           {

@@ -18,15 +18,26 @@ function Word({ word }) {
   return html`<span class="word">${all.slice(0, SHOWN_MAX)}… ${more}</span>`
 }
 
+// How many elements a page has: `[size, shrink]`. `shrink(error)` makes them fewer if that may help, and says so.
+function usePageSize() {
+  const [size, setSize] = useState(PAGE)
+  const shrink = error => {
+    const helps = size > 1 && /^TOOLONG/.test(error.message)
+    if (helps) setSize(Math.ceil(size / 10))
+    return helps
+  }
+  return [size, shrink]
+}
+
 // Asks for the parts that `commands` names whenever `inputs` change: `[replies, error]`.
-function useParts(place, commands, inputs) {
+function useParts(place, commands, inputs, shrink) {
   const [state, setState] = useState([])
   useEffect(() => {
     let isOver = false
     if (!commands.length) return setState([])
     runIn(place, commands)
       .then(replies => !isOver && setState([replies.map(checked)]))
-      .catch(error => !isOver && setState([null, error]))
+      .catch(error => !isOver && setState(shrink?.(error) ? [] : [null, error]))
     return () => (isOver = true)
   }, inputs)
   return state
@@ -112,18 +123,20 @@ function StringValue({ place, word, total, again }) {
 
 function ListValue({ place, word, total, again }) {
   const [from, setFrom] = useState(0)
-  const [replies, error] = useParts(place, [['LRANGE', word, from, from + PAGE - 1]], [from, again])
+  const [size, shrink] = usePageSize()
+  const [replies, error] = useParts(place, [['LRANGE', word, from, from + size - 1]], [from, size, again], shrink)
   if (!replies) return html`<${Trouble} error=${error} />`
   return html`
     <${Rows} head=${['Index', 'Element']} rows=${replies[0].map((element, at) => [from + at, html`<${Word} word=${element} />`])} />
-    <${Pages} from=${from} size=${PAGE} total=${total} onChange=${setFrom} />`
+    <${Pages} from=${from} size=${size} total=${total} onChange=${setFrom} />`
 }
 
 function SortedSetValue({ place, word, total, again }) {
   const [from, setFrom] = useState(0)
   const [order, setOrder] = useState('up')
-  const command = ['ZRANGE', word, from, from + PAGE - 1, ...(order === 'down' ? ['REV'] : []), 'WITHSCORES']
-  const [replies, error] = useParts(place, [command], [from, order, again])
+  const [size, shrink] = usePageSize()
+  const command = ['ZRANGE', word, from, from + size - 1, ...(order === 'down' ? ['REV'] : []), 'WITHSCORES']
+  const [replies, error] = useParts(place, [command], [from, size, order, again], shrink)
   if (!replies) return html`<${Trouble} error=${error} />`
   const turn = order => (setOrder(order), setFrom(0))
   return html`
@@ -135,36 +148,37 @@ function SortedSetValue({ place, word, total, again }) {
       head=${['Rank', 'Score', 'Member']}
       rows=${replies[0].map(([member, score], at) => [from + at, score, html`<${Word} word=${member} />`])}
     />
-    <${Pages} from=${from} size=${PAGE} total=${total} onChange=${setFrom} />`
+    <${Pages} from=${from} size=${size} total=${total} onChange=${setFrom} />`
 }
 
 // Hashes and sets have no order: what a scan brings is shown as far as somebody wants to see it. `rowsOf` makes rows of it.
 function Scanned({ place, word, total, again, name, head, rowsOf }) {
   const [pattern, setPattern] = useState('')
   const [state, setState] = useState({ rows: [], cursor: '0' })
+  const [size, shrink] = usePageSize()
   const go = async ({ rows, cursor }, isOver) => {
-    const wanted = rows.length + PAGE
+    const wanted = rows.length + size
     const until = Date.now() + 2000
     const match = pattern ? ['MATCH', /[*?[\\]/.test(pattern) ? pattern : `*${pattern}*`] : []
     try {
       do {
-        const [reply] = await runIn(place, [[name, word, cursor, 'COUNT', PAGE, ...match]])
+        const [reply] = await runIn(place, [[name, word, cursor, 'COUNT', size, ...match]])
         const [next, part] = checked(reply)
         cursor = next
         rows = [...rows, ...(await rowsOf(part))]
       } while (cursor !== '0' && rows.length < wanted && Date.now() < until)
       if (!isOver()) setState({ rows, cursor })
     } catch (error) {
-      if (!isOver()) setState(old => ({ ...old, error }))
+      if (!isOver() && !shrink(error)) setState(old => ({ ...old, error }))
     }
   }
   useEffect(() => {
     let isOver = false
     go({ rows: [], cursor: '0' }, () => isOver)
     return () => (isOver = true)
-  }, [pattern, again])
+  }, [pattern, size, again])
   return html`
-    ${total > PAGE &&
+    ${total > size &&
     html`<input
       type="search"
       aria-label="Find elements"
@@ -201,13 +215,15 @@ const SetValue = props =>
 function StreamValue({ place, word, again }) {
   // The ids that pages begin with, the newest first.
   const [starts, setStarts] = useState(['+'])
+  const [size, shrink] = usePageSize()
   const [replies, error] = useParts(
     place,
     [
-      ['XREVRANGE', word, starts.at(-1), '-', 'COUNT', PAGE],
+      ['XREVRANGE', word, starts.at(-1), '-', 'COUNT', size],
       ['XINFO', 'GROUPS', word],
     ],
-    [starts, again],
+    [starts, size, again],
+    shrink,
   )
   if (!replies) return html`<${Trouble} error=${error} />`
   const [entries, groups] = replies
@@ -227,7 +243,7 @@ function StreamValue({ place, word, again }) {
     <${Rows} head=${['Id', 'Fields']} rows=${entries.map(cells)} />
     <nav class="pages" aria-label="Pages">
       <button type="button" disabled=${starts.length === 1} onClick=${() => setStarts(starts.slice(0, -1))}>Newer</button>
-      <button type="button" disabled=${entries.length < PAGE} onClick=${() => setStarts([...starts, `(${entries.at(-1)[0]}`])}>Older</button>
+      <button type="button" disabled=${entries.length < size} onClick=${() => setStarts([...starts, `(${entries.at(-1)[0]}`])}>Older</button>
     </nav>`
 }
 
@@ -340,7 +356,7 @@ export function Value({ place, word, back }) {
         <dl class="facts small">
           ${fact('Type', html`<span class=${`type ${facts.type}`}>${facts.type}</span>`)}
           ${fact('Length', plural(facts.total, unit, unit === 'entry' ? 'entries' : `${unit}s`))}
-          ${fact('Expires', facts.ttl >= 0 ? `in ${ttlText(facts.ttl)}` : 'never')}
+          ${fact('Expires', facts.ttl?.error ? facts.ttl : facts.ttl >= 0 ? `in ${ttlText(facts.ttl)}` : 'never')}
           ${fact('Memory', facts.memory?.error ? facts.memory : bytes(facts.memory))}
           ${fact('Encoding', facts.encoding)}
           ${place.isLfu ? fact('Uses', facts.use) : fact('Idle', facts.use?.error ? facts.use : span(facts.use))}
