@@ -20,10 +20,13 @@ Usage: tsubame form-cluster [--replicas N] [--timeout SECONDS] HOST:PORT ...
 Makes a cluster of these nodes, once all of them answer: the first are the primaries, the others their replicas,
 by default one for each. In a cluster that is there already, nodes without slots become replicas.
 Where nodes have a password, it is taken from the variable REDISCLI_AUTH.
+It speaks no TLS: for nodes that do, use `redis-cli --tls --cluster create`.
 ";
 
-/// The variable that redis-cli reads, too.
-const PASSWORD: &str = "REDISCLI_AUTH";
+/// The password in the variable that redis-cli reads, too.
+pub(crate) fn password_of_environment() -> Option<String> {
+    std::env::var("REDISCLI_AUTH").ok()
+}
 
 /// Runs the tool.
 pub fn main(args: &[String]) -> ExitCode {
@@ -85,21 +88,29 @@ fn run(options: &Options) -> io::Result<String> {
         signal_hook::flag::register(signal, interrupted.clone())?;
     }
     let patience = Patience { interrupted: &interrupted, limit: options.timeout };
+    let password = password_of_environment();
+    let password = password.as_deref();
     let mut places = Vec::new();
     for name in &options.nodes {
         // A name may be unknown as long as nothing has started there.
         patience.wait_for(&format!("{name} to answer"), || {
             let found = name.to_socket_addrs().ok().and_then(|mut found| found.next());
             let Some(place) = found else { return Ok(false) };
-            match Link::open(place).and_then(|mut link| link.call(&["CLUSTER", "MYID"])) {
+            match Link::open(place, password).and_then(|mut link| link.call(&["CLUSTER", "MYID"])) {
                 Ok(_) => places.push(place),
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    return Err(io::Error::other(format!(
+                        "{name}: {error}. If that port speaks TLS, which this tool does not, use \
+                         `redis-cli --tls --cluster create`"
+                    )));
+                }
                 Err(error) if is_refusal(&error) => return Err(error),
                 Err(_) => return Ok(false),
             }
             Ok(true)
         })?;
     }
-    let is_new = form(&places, options.primaries(), patience)?;
+    let is_new = form(&places, options.primaries(), password, patience)?;
     let was = if is_new { "is formed" } else { "was there already" };
     Ok(format!("The cluster of {} nodes {was}.", places.len()))
 }
@@ -141,9 +152,11 @@ impl Patience<'_> {
 pub(crate) fn form(
     nodes: &[SocketAddr],
     primaries: usize,
+    password: Option<&str>,
     patience: Patience<'_>,
 ) -> io::Result<bool> {
-    let mut links: Vec<Link> = nodes.iter().map(Link::open).collect::<io::Result<_>>()?;
+    let mut links: Vec<Link> =
+        nodes.iter().map(|node| Link::open(node, password)).collect::<io::Result<_>>()?;
     let mut ids = Vec::new();
     for (index, link) in links.iter_mut().enumerate() {
         ids.push(link.call(&["CLUSTER", "MYID"])?);
@@ -228,15 +241,15 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) fn open(place: impl ToSocketAddrs) -> io::Result<Self> {
+    pub(crate) fn open(place: impl ToSocketAddrs, password: Option<&str>) -> io::Result<Self> {
         let stream = TcpStream::connect(place)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         let mut link = Self { stream: BufReader::new(stream) };
-        if let Ok(password) = std::env::var(PASSWORD) {
+        match password.map(|password| link.call(&["AUTH", password])) {
+            Some(Err(error)) if error.kind() != io::ErrorKind::Other => Err(error),
             // Who wants none refuses it, and who wants another refuses what is asked next.
-            let _ = link.call(&["AUTH", &password]);
+            _ => Ok(link),
         }
-        Ok(link)
     }
 
     /// Sends a command; answers its status, integer or bulk string as text, an error as `Err`.
@@ -247,7 +260,12 @@ impl Link {
         }
         self.stream.get_mut().write_all(request.as_bytes())?;
         let mut line = String::new();
-        self.stream.read_line(&mut line)?;
+        let strange = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what);
+        match self.stream.read_line(&mut line) {
+            Ok(1..) => {}
+            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => return Err(error),
+            _ => return Err(strange("the node hangs up without a reply")),
+        }
         let line = line.trim_end();
         match line.split_at_checked(1) {
             Some(("+" | ":", text)) => Ok(text.to_owned()),
@@ -259,7 +277,7 @@ impl Link {
                 bytes.truncate(len);
                 String::from_utf8(bytes).map_err(io::Error::other)
             }
-            _ => Err(io::Error::other(format!("unexpected reply {line:?}"))),
+            _ => Err(strange(&format!("unexpected reply {line:?}"))),
         }
     }
 }

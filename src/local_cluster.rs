@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::form_cluster::{Link, Patience, form};
+use crate::form_cluster::{Link, Patience, form, password_of_environment};
 use crate::sys::process::PARENT;
 use crate::sys::{error_text, huge_pages};
 
@@ -27,7 +27,8 @@ Usage: tsubame local-cluster [--port N] [--nodes N] [--replicas N] [--kill-one] 
 
 Starts a cluster on 127.0.0.1 and stops it on Ctrl-C: by default three primaries on ports 7000 to 7002 with a
 replica each on 7003 to 7005, and their files in a temporary folder. Other options go to every node: --threads 2, say.
-Each node has a dashboard; the first address is told.
+Each node has a dashboard; the first address is told. --admin-port and --tls-port name the first node's port, and the
+others have the next ones. With --requirepass the replicas log in by that password, too.
 
 --kill-one ends a primary once the cluster is up, and shows how its replica takes over.
 ";
@@ -49,6 +50,10 @@ struct Options {
     replicas: u16,
     kill_one: bool,
     dir: Option<PathBuf>,
+    /// That of the first node, like the next; 0: none.
+    admin_port: Option<u16>,
+    tls_port: u16,
+    password: Option<String>,
     directives: Vec<String>,
 }
 
@@ -60,6 +65,9 @@ impl Options {
             replicas: 0,
             kill_one: false,
             dir: None,
+            admin_port: None,
+            tls_port: 0,
+            password: None,
             directives: Vec::new(),
         };
         let mut replicas = None;
@@ -73,6 +81,12 @@ impl Options {
                 "--port" => options.port = number("--port")?,
                 "--nodes" => options.nodes = number("--nodes")?,
                 "--replicas" => replicas = Some(number("--replicas")?),
+                "--admin-port" => options.admin_port = Some(number("--admin-port")?),
+                "--tls-port" => options.tls_port = number("--tls-port")?,
+                "--requirepass" => {
+                    options.password =
+                        Some(rest.next().ok_or("--requirepass takes a password")?.clone());
+                }
                 "--kill-one" => options.kill_one = true,
                 "--dir" => {
                     options.dir = Some(rest.next().ok_or("--dir takes a path")?.into());
@@ -84,7 +98,8 @@ impl Options {
         options.replicas = replicas.unwrap_or(u16::from(options.nodes >= 3));
         let all = u32::from(options.nodes) * (1 + u32::from(options.replicas));
         let last_bus = u32::from(options.port) + all + u32::from(BUS_OFFSET);
-        if options.nodes == 0 || options.port == 0 || last_bus > 65_536 {
+        let last_other = u32::from(options.admin_port.unwrap_or(0).max(options.tls_port)) + all;
+        if options.nodes == 0 || options.port == 0 || last_bus.max(last_other) > 65_536 {
             return Err("the ports of the nodes and of their bus must lie in 1..65535".to_owned());
         }
         if options.kill_one && (options.nodes < 3 || options.replicas == 0) {
@@ -93,16 +108,22 @@ impl Options {
         Ok(options)
     }
 
-    /// How far the admin ports are from the others. Without them, should they all be taken, the cluster works as well.
-    fn admin_offset(&self) -> Option<u16> {
-        if self.directives.iter().any(|word| word == "--admin-port") {
-            return None;
+    /// Where the admin ports begin. Without them, should they all be taken, the cluster works as well.
+    fn first_admin_port(&self) -> Option<u16> {
+        if let Some(port) = self.admin_port {
+            return (port != 0).then_some(port);
         }
         let step = (self.ports().len() as u16).next_multiple_of(ADMIN_OFFSET);
         let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
         let mut offsets = (1..10).filter_map(|times| step.checked_mul(times));
         offsets
             .find(|offset| self.ports().all(|port| port.checked_add(*offset).is_some_and(is_free)))
+            .map(|offset| self.port + offset)
+    }
+
+    /// What we log in with.
+    fn login(&self) -> Option<String> {
+        self.password.clone().or_else(password_of_environment)
     }
 
     /// The ports of all nodes, the primaries first.
@@ -136,13 +157,14 @@ struct Node {
     process: Child,
     port: u16,
     admin_port: Option<u16>,
+    password: Option<String>,
     log: PathBuf,
 }
 
 impl Node {
     /// A connection to this very process, not to another that has its port.
     fn open(&self) -> io::Result<Link> {
-        let mut link = Link::open(("127.0.0.1", self.port))?;
+        let mut link = Link::open(("127.0.0.1", self.port), self.password.as_deref())?;
         let pid = field(&link.call(&["INFO", "server"])?, "process_id");
         if pid != u64::from(self.process.id()) {
             let text = format!("port {} belongs to another server (process {pid})", self.port);
@@ -222,9 +244,9 @@ fn serve(options: &Options, dir: &Path, interrupted: &AtomicBool) -> io::Result<
         }
     }
     let mut nodes = Vec::new();
-    let admin_offset = options.admin_offset();
+    let first_admin_port = options.first_admin_port();
     for port in options.ports() {
-        let admin_port = admin_offset.map(|offset| port + offset);
+        let admin_port = first_admin_port.map(|first| first + (port - options.port));
         nodes.push(start(options, dir, port, admin_port)?);
     }
     let patience = Patience { interrupted, limit: START_LIMIT };
@@ -232,7 +254,7 @@ fn serve(options: &Options, dir: &Path, interrupted: &AtomicBool) -> io::Result<
         patience.wait_for(&format!("node {} to answer", node.port), || node.is_up())?;
     }
     let places: Vec<_> = options.ports().map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
-    form(&places, options.nodes.into(), patience)?;
+    form(&places, options.nodes.into(), options.login().as_deref(), patience)?;
     announce(options, &nodes, dir);
     if options.kill_one {
         show_failover(options, &mut nodes, dir, patience)?;
@@ -255,10 +277,16 @@ fn start(options: &Options, dir: &Path, port: u16, admin_port: Option<u16>) -> i
     if let Some(port) = admin_port {
         command.args(["--admin-port", &port.to_string()]);
     }
+    if options.tls_port != 0 {
+        command.args(["--tls-port", &(options.tls_port + (port - options.port)).to_string()]);
+    }
+    if let Some(password) = &options.password {
+        command.args(["--requirepass", password, "--primaryauth", password]);
+    }
     command.args(&options.directives);
     // The kernel watches the thread that starts a process: this one, the first, lives as long as we do.
     command.env(PARENT, std::process::id().to_string());
-    Ok(Node { process: command.spawn()?, port, admin_port, log: path })
+    Ok(Node { process: command.spawn()?, port, admin_port, password: options.login(), log: path })
 }
 
 /// Ends a primary, tells how long its slots are not served, and starts it again.

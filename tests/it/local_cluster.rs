@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Output, Stdio};
 
 use crate::suite_faults::{info, play};
-use crate::support::{Client, Server, free_port, wait_until};
+use crate::support::{Client, Server, free_port, free_ports, wait_until};
 
 fn command(port: u16, options: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tsubame"));
@@ -20,9 +20,9 @@ fn refusal(port: u16, options: &[&str]) -> String {
     String::from_utf8_lossy(&stderr).into_owned()
 }
 
-/// A cluster of one node that is up.
-fn start(port: u16) -> Child {
-    let mut cluster = command(port, &["--nodes", "1"]).spawn().expect("it runs");
+/// A cluster of one primary that is up.
+fn start(port: u16, options: &[&str]) -> Child {
+    let mut cluster = command(port, &["--nodes", "1"]).args(options).spawn().expect("it runs");
     let mut line = String::new();
     BufReader::new(cluster.stdout.as_mut().expect("it is a pipe"))
         .read_line(&mut line)
@@ -63,7 +63,7 @@ fn a_node_that_does_not_start_says_why() {
 #[test]
 fn the_nodes_end_with_the_process_that_has_started_them() {
     let port = free_port();
-    let mut cluster = start(port);
+    let mut cluster = start(port, &[]);
     play(&mut Client::connect(port).expect("the node listens"), &[("SET a 1", "+OK")]);
     // SIGKILL: it cannot say good-bye.
     cluster.kill().expect("it runs");
@@ -81,6 +81,19 @@ fn the_address_of_the_dashboard_is_told() {
     });
     let address = address.expect("it is told");
     assert!(TcpStream::connect(&address).is_ok(), "{address}");
+    cluster.kill().expect("it runs");
+    cluster.wait().expect("it was killed");
+}
+
+#[test]
+fn all_nodes_have_the_password_and_each_an_admin_port_of_its_own() {
+    let (admin, port) = (free_ports(2), free_ports(2));
+    let options = ["--replicas", "1", "--requirepass", "pw", "--admin-port", &admin.to_string()];
+    let mut cluster = start(port, &options);
+    let replica = &mut Client::connect(port + 1).expect("the node listens");
+    let ports = format!(r#"["admin-port", "{}"]"#, admin + 1);
+    play(replica, &[("AUTH pw", "+OK"), ("CONFIG GET admin-port", &ports)]);
+    assert_eq!(info(replica, "replication", "master_link_status"), "up");
     cluster.kill().expect("it runs");
     cluster.wait().expect("it was killed");
 }

@@ -793,3 +793,16 @@ fn keys_and_signatures_that_are_not_supported_are_named() {
     call(&mut replica.client(), &format!("REPLICAOF 127.0.0.1 {}", primary.port));
     wait_until("it says why", || replica.log().contains("nor ECDSA with SHA-512"));
 }
+
+#[test]
+fn form_cluster_names_the_way_out_where_nodes_speak_tls() {
+    let papers = Papers::new();
+    let node = papers.start(&["--cluster-enabled", "yes"]);
+    for password in [None, Some(("REDISCLI_AUTH", "pw"))] {
+        let mut tool = std::process::Command::new(Server::binary());
+        tool.args(["form-cluster", "--replicas", "0", "--timeout", "20"]).envs(password);
+        let output = tool.arg(format!("127.0.0.1:{}", node.port)).output().expect("it runs");
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert!(told.contains("redis-cli --tls --cluster create"), "{told}");
+    }
+}
