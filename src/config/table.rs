@@ -177,6 +177,10 @@ directives! {
     cluster_announce_tls_port: Int = int("cluster-announce-tls-port", 0, 0, 65535),
     /// Seconds for which a forgotten node is not added again.
     cluster_blacklist_ttl: Int = int("cluster-blacklist-ttl", 60, i64::MIN, i64::MAX),
+    // Of Redis 8.
+    /// The percentage of commands that are checked for whether a cluster would take them.
+    cluster_compatibility_sample_ratio: Int =
+        int("cluster-compatibility-sample-ratio", 0, 0, 100).hidden().without_effect(),
     /// Where this node keeps what it knows of the cluster; written by the server.
     cluster_config_file: Text =
         text_or("cluster-config-file", "nodes.conf").immutable().check(check::cluster_config_file),
@@ -456,6 +460,10 @@ directives! {
         int("replica-announce-port", 0, 0, 65535).alias("slave-announce-port"),
     /// Whether Sentinel tells others of this replica.
     replica_announced: Bool = yes_no("replica-announced", true),
+    // Of Redis 8.
+    /// Bytes of changes that a replica gathers while it loads a snapshot.
+    replica_full_sync_buffer_limit: Int =
+        memory("replica-full-sync-buffer-limit", 0, 0, i64::MAX).hidden().without_effect(),
     /// Whether a replica goes on when it cannot write to disk.
     replica_ignore_disk_write_errors: Bool = yes_no("replica-ignore-disk-write-errors", false).without_effect(),
     /// Whether a replica leaves eviction to its primary.
@@ -576,6 +584,10 @@ directives! {
     unixsocketperm: Int = octal("unixsocketperm", 0, 0, 0o777).immutable(),
     /// Whether a panic exits instead of aborting.
     use_exit_on_panic: Bool = yes_no("use-exit-on-panic", false).hidden().without_effect(),
+    // Of Redis 8.
+    /// Whether commands on vector sets do without threads of their own.
+    vset_force_single_threaded_execution: Bool =
+        yes_no("vset-force-single-threaded-execution", false).hidden().without_effect(),
     /// Milliseconds after which the log tells what a slow command does.
     watchdog_period: Int = int("watchdog-period", 0, 0, INT_MAX).hidden().without_effect(),
     /// Sorted sets with more members get a skip list.

@@ -102,7 +102,7 @@ fn explain(page: &mut Roff, directive: &Description) {
         text.push_str(" Cannot be changed while the server runs.");
     }
     if !directive.has_effect {
-        text.push_str(" Accepted for configuration files of Valkey; has no effect here.");
+        text.push_str(" Accepted for configuration files of Valkey or Redis; has no effect here.");
     }
     page.text(marked(&text));
 }

@@ -107,3 +107,14 @@ fn a_server_can_be_started_again_from_within() {
     assert_ne!(run_id(again), before);
     assert_eq!(info(again, "server", "process_id"), server.pid().to_string());
 }
+
+#[test]
+fn directives_that_only_redis_8_has_are_taken_and_told() {
+    let lines = [
+        ("cluster-compatibility-sample-ratio", "10"),
+        ("replica-full-sync-buffer-limit", "1gb"),
+        ("vset-force-single-threaded-execution", "yes"),
+    ];
+    let file = lines.map(|(name, value)| format!("{name} {value}\n")).concat();
+    assert_eq!(warnings(&Server::start_with_file(&file)), lines.map(|(name, _)| name));
+}
