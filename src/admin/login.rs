@@ -1,4 +1,4 @@
-//! Who asks: an ACL user, by HTTP's basic authentication, or the default user where that one needs no password.
+//! Who asks: an ACL user, by HTTP's basic authentication or by a certificate, or the default user where that one needs no password.
 
 use std::sync::Arc;
 
@@ -11,18 +11,16 @@ use base64::prelude::BASE64_STANDARD;
 
 use super::Admin;
 use super::service::Peer;
-use crate::acl::{Context, DEFAULT_USER, Refusal, RefusedFor, User};
+use crate::acl::{Account, Context, DEFAULT_USER, Refusal, RefusedFor};
+use crate::config::TlsAuthClients;
 use crate::protocol::OwnedArgs;
 use crate::server::Server;
+use crate::session::Caller;
 use crate::sys::unix_ms;
 
-/// A user who has shown a password, or needs none.
+/// A user who has shown a password or a certificate, or needs none.
 #[derive(Debug, Clone)]
-pub(super) struct Login {
-    pub(super) user: Arc<User>,
-    /// Name and password, if they were given.
-    pub(super) credentials: Option<(Vec<u8>, Vec<u8>)>,
-}
+pub(super) struct Login(pub(super) Caller);
 
 /// Why somebody is not let in.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +31,8 @@ pub(super) enum Refused {
     Protected,
     /// Some page may have a browser call this port by a name of its own (DNS rebinding).
     StrangeHost,
+    /// `tls-auth-clients yes`.
+    NoCertificate,
 }
 
 impl IntoResponse for Refused {
@@ -44,7 +44,12 @@ impl IntoResponse for Refused {
                 (StatusCode::UNAUTHORIZED, ask, "log in as a user of the ACL\n").into_response()
             }
             Self::Protected => {
-                let why = "protected mode: the default user has no password, so only this machine is let in\n";
+                let why = "protected mode: this user or the default one has no password, so only this machine is let in\n";
+                (StatusCode::FORBIDDEN, why).into_response()
+            }
+            Self::NoCertificate => {
+                let why =
+                    "all but /health and /ready needs a client certificate (tls-auth-clients)\n";
                 (StatusCode::FORBIDDEN, why).into_response()
             }
             Self::StrangeHost => {
@@ -60,30 +65,43 @@ impl FromRequestParts<Arc<Admin>> for Login {
 
     async fn from_request_parts(parts: &mut Parts, admin: &Arc<Admin>) -> Result<Self, Refused> {
         let server = &admin.server;
-        let peer = parts.extensions.get::<Peer>().copied();
+        let peer = parts.extensions.get::<Arc<Peer>>();
         let peer = peer.expect("each connection notes its peer");
-        if let Some(value) = parts.headers.get(header::AUTHORIZATION) {
-            let credentials = basic(value.as_bytes()).ok_or(Refused::WrongPassword)?;
-            return match server.users.log_in(&credentials.0, &credentials.1) {
-                Some(account) => {
-                    Ok(Self { user: account.user().clone(), credentials: Some(credentials) })
-                }
-                None => {
-                    note_refusal(server, peer, &credentials.0);
-                    Err(Refused::WrongPassword)
-                }
-            };
+        let login = |account| Self(Caller { addr: peer.addr, laddr: peer.laddr, account });
+        let needs_certificate = server.config.admin_tls.get()
+            && server.config.tls_auth_clients.get() == TlsAuthClients::Yes;
+        if needs_certificate && peer.certified.is_none() {
+            return Err(Refused::NoCertificate);
         }
-        if !server.users.is_open() {
-            return Err(Refused::WrongPassword);
-        }
-        if server.config.protected_mode.get() && !peer.0.is_loopback() {
+        let is_kept_out = server.config.protected_mode.get() && !peer.addr.ip().is_loopback();
+        // Also who has a password, as on the other ports: AUTH or RESET would make him the default user.
+        if is_kept_out && server.users.default_needs_no_password() {
             return Err(Refused::Protected);
         }
-        if !names_this_machine(parts) {
-            return Err(Refused::StrangeHost);
+        let account = if let Some(value) = parts.headers.get(header::AUTHORIZATION) {
+            let (name, password) = basic(value.as_bytes()).ok_or(Refused::WrongPassword)?;
+            let Some(account) = server.users.log_in(&name, &password) else {
+                note_refusal(server, peer, RefusedFor::Auth, &name);
+                return Err(Refused::WrongPassword);
+            };
+            account
+        } else if let Some(account) = certified(server, peer) {
+            return Ok(login(account));
+        } else if server.users.is_open() {
+            server.users.default_account()
+        } else {
+            return Err(Refused::WrongPassword);
+        };
+        // Where any password does, showing one proves nothing.
+        if account.user().needs_no_password() {
+            if is_kept_out {
+                return Err(Refused::Protected);
+            }
+            if !names_this_machine(parts) {
+                return Err(Refused::StrangeHost);
+            }
         }
-        Ok(Self { user: server.users.default_account().user().clone(), credentials: None })
+        Ok(login(account))
     }
 }
 
@@ -93,8 +111,18 @@ impl Login {
         let args = OwnedArgs::of(words.iter().map(|word| word.as_bytes()));
         let args = args.view();
         let Some(command) = server.commands.find_called(&args) else { return false };
-        self.user.check(&command.demand(&args, 0, server.store.databases())).is_ok()
+        self.0.account.user().check(&command.demand(&args, 0, server.store.databases())).is_ok()
     }
+}
+
+/// `tls-auth-clients-user`: whom the peer's certificate names, if there is such a user.
+fn certified(server: &Server, peer: &Peer) -> Option<Arc<Account>> {
+    let names = peer.certified.as_ref()?;
+    let account = names.iter().find_map(|name| server.users.vouched(name));
+    if account.is_none() {
+        note_refusal(server, peer, RefusedFor::Certificate, names.first()?);
+    }
+    account
 }
 
 /// Name and password out of `Basic …`.
@@ -121,13 +149,13 @@ fn names_this_machine(parts: &Parts) -> bool {
 }
 
 /// Has ACL LOG tell of a login that failed.
-fn note_refusal(server: &Server, peer: Peer, user: &[u8]) {
+fn note_refusal(server: &Server, peer: &Peer, refused: RefusedFor, user: &[u8]) {
     let refusal = Refusal {
-        refused: RefusedFor::Auth,
+        refused,
         context: Context::Toplevel,
         object: b"HTTP".to_vec(),
         user: user.to_vec(),
-        client: format!("addr={} name=admin-port", peer.0),
+        client: format!("addr={} name=admin-port", peer.addr),
         at_ms: unix_ms(),
     };
     server.users.log.add(refusal, server.config.acllog_max_len.get() as usize);

@@ -15,6 +15,7 @@ mod login;
 mod metrics;
 mod page;
 mod probes;
+mod room;
 mod service;
 
 pub use service::{Running, StartError, start};
@@ -31,4 +32,7 @@ struct Admin {
     pulse: Pulse,
     keys: metrics::Keys,
     past: Mutex<page::Past>,
+    room: room::Room,
+    /// The thread that turns JSON into commands and replies into JSON, which may take longer than a probe can wait.
+    commands: tokio::runtime::Handle,
 }

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -17,76 +17,87 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::page::{self, Past};
+use super::room::{Place, Room};
 use super::{Admin, commands, metrics, probes};
 use crate::net::{ListenError, Stream, bind_admin};
 use crate::server::{Pulse, Server};
-
-/// Connections at a time. Whoever comes beyond that waits.
-const CONNECTIONS_MAX: usize = 256;
+use crate::tls::user_names;
 
 /// How long a client may take to say what it wants.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The other end of a connection.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Peer(pub(super) IpAddr);
+/// What is kept of a request before anybody has logged in.
+const HEADER_BYTES_MAX: usize = 16 * 1024;
 
-/// The running thread.
+/// The other end of a connection.
 #[derive(Debug)]
-pub struct Running {
-    thread: JoinHandle<()>,
-    /// Dropped to end it.
-    end: oneshot::Sender<Infallible>,
+pub(super) struct Peer {
+    pub(super) addr: SocketAddr,
+    /// Where it has called.
+    pub(super) laddr: SocketAddr,
+    /// The users whom its certificate may mean. `None`: it has shown none.
+    pub(super) certified: Option<Vec<Vec<u8>>>,
+    pub(super) place: Arc<Place>,
 }
 
+/// The running threads, each with what is dropped to end it.
+#[derive(Debug)]
+pub struct Running(Vec<(JoinHandle<()>, oneshot::Sender<Infallible>)>);
+
 impl Running {
-    /// Ends the thread, whatever it is doing.
+    /// Ends the threads, whatever they are doing.
     pub fn stop(self) {
-        drop(self.end);
-        if self.thread.join().is_err() {
-            tracing::error!("The thread of the admin port ended by a panic");
+        for (thread, end) in self.0 {
+            drop(end);
+            if thread.join().is_err() {
+                tracing::error!("A thread of the admin port ended by a panic");
+            }
         }
+    }
+
+    /// Starts another, which runs the tasks that it is given.
+    fn add(&mut self, name: &str) -> io::Result<Handle> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let tasks = runtime.handle().clone();
+        let (end, ended) = oneshot::channel();
+        let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
+            // There is nothing that could be sent, so this is the sender's end.
+            let _ = runtime.block_on(ended);
+        })?;
+        self.0.push((thread, end));
+        Ok(tasks)
     }
 }
 
-/// Starts the thread, if `admin-port` asks for it.
+/// Starts the threads, if `admin-port` asks for it.
 pub fn start(server: Arc<Server>) -> Result<Option<Running>, StartError> {
     let listeners = bind_admin(&server.config)?;
     if listeners.is_empty() {
         return Ok(None);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (end, ended) = oneshot::channel::<Infallible>();
-    let thread = std::thread::Builder::new().name("admin".into()).spawn(move || {
-        runtime.block_on(async {
-            let port = server.config.admin_port.get();
-            let admin = Arc::new(Admin {
-                server: server.clone(),
-                pulse: Pulse::default(),
-                keys: metrics::Keys::default(),
-                past: Mutex::new(Past::new(&server)),
-            });
-            tokio::spawn(page::remember(admin.clone()));
-            let routes = routes(admin);
-            let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-            for listener in listeners {
-                match TcpListener::from_std(listener) {
-                    Ok(listener) => {
-                        tokio::spawn(accept(listener, server.clone(), routes.clone(), room.clone()))
-                    }
-                    Err(error) => return tracing::error!("The admin port is not served: {error}"),
-                };
-            }
-            tracing::info!("Ready to accept connections admin on port {port}");
-            // There is nothing that could be sent, so this is the sender's end.
-            let _ = ended.await;
-        });
-    })?;
-    Ok(Some(Running { thread, end }))
+    let mut running = Running(Vec::new());
+    let tasks = running.add("admin")?;
+    let _within = tasks.enter();
+    let admin = Arc::new(Admin {
+        server: server.clone(),
+        pulse: Pulse::default(),
+        keys: metrics::Keys::default(),
+        past: Mutex::new(Past::new(&server)),
+        room: Room::new(),
+        commands: running.add("admin-commands")?,
+    });
+    tasks.spawn(page::remember(admin.clone()));
+    let routes = routes(admin.clone());
+    for listener in listeners {
+        tasks.spawn(accept(TcpListener::from_std(listener)?, admin.clone(), routes.clone()));
+    }
+    tracing::info!("Ready to accept connections admin on port {}", server.config.admin_port.get());
+    Ok(Some(running))
 }
 
 /// Why there is no admin port.
@@ -108,17 +119,17 @@ fn routes(admin: Arc<Admin>) -> Router {
         .with_state(admin)
 }
 
-async fn accept(listener: TcpListener, server: Arc<Server>, routes: Router, room: Arc<Semaphore>) {
+async fn accept(listener: TcpListener, admin: Arc<Admin>, routes: Router) {
     loop {
-        let Ok(place) = room.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((socket, peer)) => {
-                let (server, routes) = (server.clone(), routes.clone());
-                tokio::spawn(async move {
+                admin.room.admit(|place| {
                     // Whoever hangs up or speaks something else is no matter for the log.
-                    let _ = serve(socket, peer, &server, routes).await;
-                    drop(place);
+                    let served = serve(socket, peer, place, admin.server.clone(), routes.clone());
+                    tokio::spawn(served).abort_handle()
                 });
+                // Who is here is answered before a crowd can push him out.
+                tokio::task::yield_now().await;
             }
             Err(error) => {
                 // Out of files, say: it is tried again when some may have been closed.
@@ -132,21 +143,28 @@ async fn accept(listener: TcpListener, server: Arc<Server>, routes: Router, room
 async fn serve(
     socket: TcpStream,
     peer: SocketAddr,
-    server: &Server,
+    place: Arc<Place>,
+    server: Arc<Server>,
     routes: Router,
 ) -> io::Result<()> {
     let _ = socket.set_nodelay(true);
+    let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
+    let (addr, laddr) = (canonical(peer), canonical(socket.local_addr()?));
     let tls = server.tls.wanted(server.config.admin_tls.get())?;
-    let stream = timeout(HEADER_TIMEOUT, Stream::called_by_client(socket, tls)).await??;
-    let peer = Peer(peer.ip().to_canonical());
+    let stream = timeout(HEADER_TIMEOUT, Stream::called_by_admin(socket, tls)).await??;
+    let shown = stream.session().filter(|session| !session.peer_certificates().is_empty());
+    let certified = shown.map(|shown| user_names(shown, server.config.tls_auth_clients_user.get()));
+    let peer = Arc::new(Peer { addr, laddr, certified, place });
     let answer = service_fn(move |request: Request<Incoming>| {
+        peer.place.renew();
         let mut request = request.map(Body::new);
-        request.extensions_mut().insert(peer);
+        request.extensions_mut().insert(peer.clone());
         tower_service::Service::call(&mut routes.clone(), request)
     });
     http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), answer)
         .await
         .map_err(io::Error::other)

@@ -30,6 +30,10 @@ use crate::config::{Config, TlsAuthClients, TlsAuthClientsUser};
 pub use certificate::Identity;
 pub use session::{RECEIVED_BYTES_MAX, RECORD_BYTES_MAX, SESSION_BYTES, Session, Wire};
 
+/// What ring can do, for who has brought something else.
+const SUPPORTED: &str = "supported are RSA of 2048 to 4096 bits, Ed25519, and ECDSA on P-256 or P-384 \
+                         with SHA-256 or SHA-384; not P-521, nor ECDSA with SHA-512";
+
 /// Why connections cannot be encrypted as the directives say.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
@@ -40,6 +44,8 @@ pub enum TlsError {
          tls-replication or tls-auth-clients are enabled!"
     )]
     NoAuthority,
+    #[error("no certificate of tls-ca-cert-file and tls-ca-cert-dir is valid now")]
+    NoValidAuthority,
     #[error("{path}: {reason}")]
     File { path: String, reason: String },
     #[error(
@@ -52,6 +58,11 @@ pub enum TlsError {
          tls-ciphersuites: it has TLS 1.2 and 1.3, with AES-GCM and ChaCha20-Poly1305"
     )]
     NothingLeft,
+    #[error(
+        "none of tls-ciphers goes with the {0:?} key of tls-key-file, and TLS 1.3 is off: RSA keys \
+         need ECDHE-RSA ciphers, others ECDHE-ECDSA"
+    )]
+    NoCipherForKey(rustls::SignatureAlgorithm),
     #[error(transparent)]
     Library(#[from] rustls::Error),
 }
@@ -60,6 +71,9 @@ pub enum TlsError {
 #[derive(Debug)]
 pub struct Context {
     clients: Arc<ServerConfig>,
+    /// Probes have no certificate, so the admin port lets in who shows none, and looks at that for each request. It shares no
+    /// tickets with the others, where a session without a certificate must not go on.
+    admin: Arc<ServerConfig>,
     /// Who calls on the cluster bus has to show a certificate, whatever clients have to. `None`: nobody could.
     nodes: Option<Arc<ServerConfig>>,
     /// For connections that we open.
@@ -99,6 +113,10 @@ impl Context {
             &config.tls_key_file_pass.get(),
             &provider,
         )?;
+        let kind = own.key.algorithm();
+        if !provider.cipher_suites.iter().any(|suite| suite.usable_for_signature_algorithm(kind)) {
+            return Err(TlsError::NoCipherForKey(kind));
+        }
         let has_other =
             !config.tls_client_cert_file.is_empty() && !config.tls_client_key_file.is_empty();
         let read_other = || {
@@ -128,6 +146,7 @@ impl Context {
         }
         let roots = Arc::new(roots);
         let judge = Arc::new(Judge::new(roots.clone(), &authorities, &provider));
+        judge.warn_of_unsupported(calling.iter().chain([&own]).flat_map(|pair| &pair.cert));
         let identity = |pair: &Arc<CertifiedKey>| pair.cert.first().and_then(Identity::of);
         let serve = |auth: TlsAuthClients| -> Result<Arc<ServerConfig>, TlsError> {
             let builder = ServerConfig::builder_with_provider(provider.clone())
@@ -159,6 +178,8 @@ impl Context {
             Ok(Arc::new(settings))
         };
         let clients = serve(auth)?;
+        let admin =
+            serve(if auth == TlsAuthClients::Yes { TlsAuthClients::Optional } else { auth })?;
         let nodes = if has_authority { Some(serve(TlsAuthClients::Yes)?) } else { None };
         let shown = calling.as_ref().unwrap_or(&own);
         let calls = ClientConfig::builder_with_provider(provider.clone())
@@ -168,12 +189,17 @@ impl Context {
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown.clone())));
         let (server, client) = (identity(&own), calling.as_ref().and_then(identity));
         let authority = Identity::first_to_expire(&authorities);
-        Ok(Self { clients, nodes, calls: Arc::new(calls), server, client, authority, files })
+        Ok(Self { clients, admin, nodes, calls: Arc::new(calls), server, client, authority, files })
     }
 
     /// The server's end of a client's connection.
     pub fn for_client(&self) -> Result<Session, rustls::Error> {
         Session::server(self.clients.clone())
+    }
+
+    /// The server's end of a connection to the admin port, whose peer need not have shown a certificate.
+    pub fn for_admin(&self) -> Result<Session, rustls::Error> {
+        Session::server(self.admin.clone())
     }
 
     /// The called end of a connection on the cluster bus.

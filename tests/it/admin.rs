@@ -3,13 +3,19 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::process::Command;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
 use crate::busy_cores::{begin_script, end_script};
 use crate::suite_faults::{call, info, play};
-use crate::support::{Client, Server, free_port, wait_until};
+use crate::support::{Client, PATIENCE, Server, free_port, wait_until};
+
+pub(crate) const JSON: (&str, &str) = ("Content-Type", "application/json");
+
+/// An address that is not of the loopback network: see [`has_own_network`].
+const ELSEWHERE: &str = "192.0.2.1";
 
 /// A server with an admin port.
 pub(crate) struct Admin {
@@ -33,6 +39,14 @@ impl Admin {
     pub(crate) fn get_as(&self, user: &str, path: &str) -> Answer {
         let login = format!("Basic {}", BASE64_STANDARD.encode(user));
         self.ask("GET", path, &[("Host", "tsubame.example"), ("Authorization", &login)], "")
+    }
+
+    /// Has commands run for a user who calls from an address, which is the server's as well.
+    fn run_from(&self, address: &str, user: &str, commands: &str) -> Answer {
+        let login = format!("Basic {}", BASE64_STANDARD.encode(user));
+        let headers = [("Host", address), ("Authorization", &login), JSON];
+        let socket = connect(address, self.port).expect("it listens");
+        ask_over(socket, "POST", "/api/commands", &headers, commands).expect("it answers")
     }
 
     /// Metrics that are as new as this line. Cores that are busy may need another scrape.
@@ -64,7 +78,22 @@ fn ask(
     headers: &[(&str, &str)],
     body: &str,
 ) -> io::Result<Answer> {
-    let mut socket = TcpStream::connect(("127.0.0.1", port))?;
+    ask_over(connect("127.0.0.1", port)?, method, path, headers, body)
+}
+
+pub(crate) fn connect(address: &str, port: u16) -> io::Result<TcpStream> {
+    let socket = TcpStream::connect((address, port))?;
+    socket.set_read_timeout(Some(PATIENCE))?;
+    Ok(socket)
+}
+
+pub(crate) fn ask_over(
+    mut socket: impl Read + Write,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> io::Result<Answer> {
     let length = body.len();
     let mut text = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
     headers.iter().for_each(|(name, value)| text.push_str(&format!("{name}: {value}\r\n")));
@@ -116,6 +145,9 @@ fn probes_follow_a_replica_through_its_life() {
         info(client, "replication", "master_link_status") == "down"
     });
     replica.get("/ready").check(200, "ready\n");
+    play(client, &[("CONFIG SET replica-serve-stale-data no", "+OK")]);
+    assert!(call(client, "GET a").starts_with("-MASTERDOWN"));
+    replica.get("/ready").check(503, "the primary is lost, and stale data are not served\n");
 }
 
 #[test]
@@ -264,4 +296,154 @@ fn metrics_do_not_wait_for_a_busy_core() {
     end_script(&admin.server, &mut runner);
     play(&mut admin.server.client(), &[("DEL a", ":1")]);
     admin.metrics_with("redis_db_keys{db=\"db0\"} 2");
+}
+
+/// Whether this test runs in a network of its own, which has [`ELSEWHERE`]. If not, it is run again in one.
+fn has_own_network(test: &str) -> bool {
+    const INSIDE: &str = "TSUBAME_TEST_OWN_NETWORK";
+    if std::env::var_os(INSIDE).is_some() {
+        return true;
+    }
+    let inside = || {
+        let script = format!("ip link set lo up && ip address add {ELSEWHERE} dev lo && \"$@\"");
+        let mut command = Command::new("unshare");
+        command.args(["-rn", "sh", "-c", &script, "sh"]).env(INSIDE, "1");
+        command
+    };
+    if !inside().arg("true").output().is_ok_and(|output| output.status.success()) {
+        println!("skipped: {test} needs unshare, ip and network namespaces");
+        return false;
+    }
+    let program = std::env::current_exe().expect("the tests are a program");
+    let output = inside().arg(program).args(["--exact", &format!("admin::{test}")]).output();
+    let told = String::from_utf8_lossy(&output.expect("it ran before").stdout).into_owned();
+    assert!(told.contains("ok. 1 passed"), "{told}");
+    false
+}
+
+#[test]
+fn a_made_up_password_lets_no_strange_host_in() {
+    let admin = Admin::start(&["--user", "guest", "on", "nopass", "+info"]);
+    for user in ["default:any", ":", "guest:any"] {
+        assert_eq!(admin.get_as(user, "/metrics").status, 403, "{user}");
+        assert_eq!(admin.run_from("127.0.0.1", user, "[]").status, 200, "{user}");
+    }
+}
+
+#[test]
+fn protected_mode_holds_whatever_password_is_shown() {
+    if !has_own_network("protected_mode_holds_whatever_password_is_shown") {
+        return;
+    }
+    let admin = Admin::start(&["--admin-bind", ELSEWHERE]);
+    let client = &mut admin.server.client();
+    play(client, &[("ACL SETUSER guest on nopass", "+OK"), ("ACL SETUSER ada on >a", "+OK")]);
+    let statuses = || {
+        ["default:pw", "guest:any", "ada:a"]
+            .map(|user| admin.run_from(ELSEWHERE, user, "[]").status)
+    };
+    assert_eq!(statuses(), [403, 403, 403]);
+    play(client, &[("CONFIG SET requirepass pw", "+OK")]);
+    assert_eq!(statuses(), [200, 403, 200]);
+    play(client, &[("CONFIG SET protected-mode no", "+OK")]);
+    assert_eq!(statuses(), [200, 200, 200]);
+}
+
+#[test]
+fn strangers_leave_little_behind_on_either_port() {
+    let admin = Admin::start(&["--requirepass", "secret"]);
+    let long = |letter: &str| letter.repeat(10_000);
+    assert_eq!(admin.get_as(&format!("{}:x", long("a")), "/").status, 401);
+    let client = &mut admin.server.client();
+    call(client, &format!("HELLO 2 SETNAME {}", long("b")));
+    call(client, &format!("CLIENT SETINFO LIB-NAME {}", long("c")));
+    call(client, &format!("HELLO 2 SETNAME {0} AUTH {0} x", long("d")));
+    call(client, &format!("AUTH {} x", long("e")));
+    play(client, &[("AUTH secret", "+OK")]);
+    let log = call(client, "ACL LOG");
+    assert!(log.matches("username").count() == 3 && log.len() < 5_000, "{log}");
+    // The connection may be reset before the answer is read.
+    let answer = ask(admin.port, "GET", "/health", &[("Padding", &long("12345678"))], "");
+    assert_eq!(answer.map_or(431, |answer| answer.status), 431);
+}
+
+#[test]
+fn commands_run_with_the_address_of_their_caller() {
+    let admin = Admin::start(&["--requirepass", "pw", "--user", "ada", "on", ">a", "+client"]);
+    let told = admin.run_from("127.0.0.1", "ada:a", r#"[["CLIENT", "INFO"], ["GET", "a"]]"#).body;
+    let laddr = format!(" laddr=127.0.0.1:{} ", admin.port);
+    for part in [" addr=127.0.0.1:", &laddr, " flags=N ", " user=ada ", "NOPERM"] {
+        assert!(told.contains(part), "{part}: {told}");
+    }
+}
+
+#[test]
+fn callers_from_elsewhere_are_not_local() {
+    if !has_own_network("callers_from_elsewhere_are_not_local") {
+        return;
+    }
+    let local = ["--enable-debug-command", "local", "--enable-protected-configs", "local"];
+    let open = ["--requirepass", "pw", "--admin-bind", "127.0.0.1", ELSEWHERE];
+    let admin = Admin::start(&[&local[..], &open].concat());
+    let commands = r#"[["DEBUG", "SLEEP", 0], ["CONFIG", "SET", "dbfilename", "other"]]"#;
+    admin.run_from("127.0.0.1", ":pw", commands).check(200, r#"["OK","OK"]"#);
+    let told = admin.run_from(ELSEWHERE, ":pw", commands).body;
+    assert!(told.contains("not allowed") && told.contains("protected config"), "{told}");
+}
+
+#[test]
+fn a_crowd_keeps_no_probe_out_and_cuts_no_command_short() {
+    let admin = Admin::start(&[]);
+    let client = &mut admin.server.client();
+    let unfinished = "POST /api/commands HTTP/1.1\r\nHost: localhost\r\n\
+                      Content-Type: application/json\r\nContent-Length: 9\r\n\r\n[";
+    let mut last = None;
+    for said in ["", "GET /health HTTP/1.1\r\n\r\n", unfinished] {
+        std::thread::scope(|scope| {
+            // It would be sent home before any of the crowd is, so its reply shows that the probe has not waited for that.
+            let waiter = scope.spawn(|| admin.run_from("127.0.0.1", ":", r#"[["BLPOP", "a", 0]]"#));
+            wait_until("it waits", || info(client, "clients", "blocked_clients") == "1");
+            let come = |_| {
+                let mut socket = connect("127.0.0.1", admin.port).expect("it listens");
+                socket.write_all(said.as_bytes()).expect("there is room");
+                socket
+            };
+            let mut crowd: Vec<_> = (0..270).map(come).collect();
+            admin.get("/health").check(200, "ok\n");
+            // The first has had to go, by a reset or in order.
+            let _ = crowd[0].read_to_end(&mut Vec::new());
+            play(client, &[("RPUSH a b", ":1")]);
+            waiter.join().expect("it is answered").check(200, r#"[["a","b"]]"#);
+            last = crowd.pop();
+        });
+    }
+    let mut told = String::new();
+    last.expect("one has stayed").read_to_string(&mut told).expect("it is sent home");
+    assert!(told.starts_with("HTTP/1.1 408"), "{told}");
+}
+
+#[test]
+fn replies_beyond_the_limit_are_errors_that_say_so() {
+    let commands = r#"[["SETRANGE", "a", 34000000, "x"], ["GET", "a"], ["PING"]]"#;
+    let told = Admin::start(&[]).run_from("127.0.0.1", ":", commands).body;
+    assert!(told.starts_with("[34000001,") && told.matches("TOOLONG").count() == 2, "{told}");
+}
+
+/// Judged by processor time, which does not depend on what else the machine does.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_huge_reply_is_no_work_for_the_thread_of_the_probes() {
+    let admin = Admin::start(&[]);
+    let commands = r#"[["SETRANGE", "a", 4000000, "x"], ["GET", "a"]]"#;
+    assert_eq!(admin.run_from("127.0.0.1", ":", commands).status, 200);
+    let ticks = |name: &str| -> u64 {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", admin.server.pid()));
+        let user_time = threads.expect("it runs").flatten().find_map(|thread| {
+            let line = std::fs::read_to_string(thread.path().join("stat")).ok()?;
+            line.split_once(&format!("({name}) "))?.1.split(' ').nth(11)?.parse().ok()
+        });
+        user_time.expect("there is such a thread")
+    };
+    let (probes, commands) = (ticks("admin"), ticks("admin-commands"));
+    assert!(probes < commands, "{probes} and {commands}");
 }

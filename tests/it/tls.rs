@@ -16,6 +16,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
+use crate::admin;
 use crate::cluster::{text, wait_for};
 use crate::replication::{check_same, fill, info, wait_for as wait_for_replica};
 use crate::support::{Client, PATIENCE, Reply, Server, encode, free_port, wait_until};
@@ -89,6 +90,28 @@ impl Papers {
         });
     }
 
+    /// Makes `file.crt` and `file.key` as `openssl req -x509` does, valid from one year to another.
+    fn sign_itself(&self, file: &str, from: i32, until: i32) {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_before = rcgen::date_time_ymd(from, 1, 1);
+        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        let key = KeyPair::generate().expect("a key");
+        self.write(&format!("{file}.key"), &key.serialize_pem());
+        self.write(&format!("{file}.crt"), &params.self_signed(&key).expect("a certificate").pem());
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.folder.join(name)).expect("it was written")
+    }
+
+    /// Whether a client is served that shows the certificate in `file`.
+    fn is_served(&self, port: u16, file: &str) -> bool {
+        self.connect(port, Some(file)).is_ok_and(|mut client| {
+            client.send(&["PING"]).is_ok() && client.read().is_ok_and(|r| r.to_string() == "+PONG")
+        })
+    }
+
     /// What a server needs to speak TLS, on a port that is answered, too.
     fn options(&self) -> (u16, Vec<String>) {
         let port = free_port();
@@ -107,6 +130,13 @@ impl Papers {
         let options: Vec<&str> =
             options.iter().map(String::as_str).chain(more.iter().copied()).collect();
         TlsServer { server: Server::start(&options), port }
+    }
+
+    /// What a server says that does not start.
+    fn refused(&self, more: &[&str]) -> String {
+        let (_, options) = self.options();
+        let options = options.iter().map(String::as_str).chain(more.iter().copied());
+        Server::refused(&options.collect::<Vec<_>>())
     }
 
     /// A client that shows the certificate in `file`, if any.
@@ -324,16 +354,11 @@ fn certificates_of_the_first_version_are_taken() {
     papers.issue_first_version("server", "server", papers.authority.key());
     papers.issue_first_version("client", "alice", papers.authority.key());
     papers.issue_first_version("forged", "alice", strangers.authority.key());
-    let greets = |port, file| {
-        papers.connect(port, Some(file)).is_ok_and(|mut client| {
-            client.send(&["PING"]).is_ok() && client.read().is_ok_and(|r| r.to_string() == "+PONG")
-        })
-    };
     for protocols in ["TLSv1.3", "TLSv1.2"] {
         let options = [&["--tls-protocols", protocols], REPLICATION].concat();
         let (primary, replica) = (papers.start(&options), papers.start(&options));
-        assert!(greets(primary.port, "client"), "{protocols}");
-        assert!(!greets(primary.port, "forged"), "{protocols}");
+        assert!(papers.is_served(primary.port, "client"), "{protocols}");
+        assert!(!papers.is_served(primary.port, "forged"), "{protocols}");
         let mut client = replica.server.client();
         call(&mut client, &format!("REPLICAOF 127.0.0.1 {}", primary.port));
         wait_for_replica(&replica.server, &primary.server);
@@ -429,11 +454,8 @@ fn the_plain_port_can_be_closed_and_opened() {
 #[test]
 fn what_cannot_be_had_is_told_or_refuses_the_start() {
     let papers = Papers::new();
-    let (_, options) = papers.options();
     let refused = |more: &[&str], reason: &str| {
-        let all: Vec<&str> =
-            options.iter().map(String::as_str).chain(more.iter().copied()).collect();
-        let told = Server::refused(&all);
+        let told = papers.refused(more);
         assert!(told.contains(reason), "{more:?}: {told}");
     };
     refused(&["--tls-protocols", "TLSv1.1"], "nothing that this server can speak is left");
@@ -630,4 +652,157 @@ fn redis_cli_and_redis_benchmark_speak_to_it() {
         told.status.success() && String::from_utf8_lossy(&told.stdout).contains("GET: "),
         "{told:?}"
     );
+}
+
+#[test]
+fn one_certificate_may_be_everybodys_and_its_own_authority() {
+    let papers = Papers::new();
+    papers.sign_itself("server", 2000, 3000);
+    papers.write("ca.crt", &papers.read("server.crt"));
+    papers.sign_itself("namesake", 2000, 3000);
+    papers.write("thief.crt", &papers.read("server.crt"));
+    papers.write("thief.key", &papers.read("namesake.key"));
+    for protocols in ["TLSv1.3", "TLSv1.2"] {
+        let cluster = ["--cluster-enabled", "yes", "--tls-cluster", "yes"];
+        let options = [&["--tls-protocols", protocols], REPLICATION, &cluster].concat();
+        let (primary, replica) = (papers.start(&options), papers.start(&options));
+        let served =
+            ["server", "namesake", "thief"].map(|file| papers.is_served(primary.port, file));
+        assert_eq!(served, [true, false, false], "{protocols}");
+        let client = &mut replica.server.client();
+        call(client, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port));
+        let follow = format!("CLUSTER REPLICATE {}", text(&primary.server, "CLUSTER MYID"));
+        wait_until("they have met", || call(client, &follow) == "+OK");
+        wait_until("it follows", || info(client, "master_link_status") == "up");
+    }
+}
+
+#[test]
+fn a_certificate_out_of_its_time_replaces_none_and_refuses_the_start() {
+    let papers = Papers::new();
+    let TlsServer { server, .. } = papers.start(&["--tls-auto-reload-interval", "1"]);
+    let admin = &mut server.client();
+    let serial = info(admin, "tls_server_cert_serial");
+    let (certificate, key) = (papers.path("bad.crt"), papers.path("bad.key"));
+    for (year, reason) in [(2000, "expired at 2001-01-01"), (3000, "not valid before 3000-01-01")] {
+        papers.sign_itself("bad", year, year + 1);
+        for options in [
+            &["--tls-cert-file", &certificate, "--tls-key-file", &key][..],
+            &["--tls-client-cert-file", &certificate, "--tls-client-key-file", &key],
+            &["--tls-ca-cert-file", &certificate],
+        ] {
+            let words = ["CONFIG", "SET"].iter().chain(options);
+            let words: Vec<_> = words.map(|word| word.trim_start_matches("--")).collect();
+            assert!(admin.call(&words).to_string().contains("Unable to update"), "{options:?}");
+            let told = papers.refused(options);
+            assert!(told.contains(reason), "{told}");
+        }
+    }
+    papers.sign_itself("server", 2000, 2002);
+    wait_until("the files are read again", || server.log().contains("expired at 2002-01-01"));
+    assert_eq!(info(admin, "tls_server_cert_serial"), serial);
+}
+
+#[test]
+fn an_expired_authority_among_others_is_told_and_vouches_for_nobody() {
+    let (papers, old) = (Papers::new(), Papers::new());
+    let mut params = CertificateParams::default();
+    params.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let expired = params.self_signed(old.authority.key()).expect("a certificate");
+    papers.write("ca.crt", &(papers.read("ca.crt") + &expired.pem()));
+    let TlsServer { server, port } = papers.start(&[]);
+    assert!(papers.is_served(port, "client") && !old.is_served(port, "client"));
+    assert!(server.log().contains("expired at 2001-01-01"));
+}
+
+#[test]
+fn on_the_admin_port_all_but_probes_need_a_certificate_which_names_its_user() {
+    let (papers, strangers, port) = (Papers::new(), Papers::new(), free_port());
+    let options = ["--admin-port", &port.to_string(), "--admin-tls", "yes"];
+    let TlsServer { server, .. } = papers.start(&options);
+    let ask = |papers: &Papers, file, path: &str, login: &[(&str, &str)]| {
+        let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
+        let conn = ClientConnection::new(papers.client_config(file), name).expect("a connection");
+        let stream = StreamOwned::new(conn, admin::connect("127.0.0.1", port)?);
+        let (method, body) =
+            if path == "/api/commands" { ("POST", r#"[["ACL", "WHOAMI"]]"#) } else { ("GET", "") };
+        let headers = [&[("Host", "localhost"), admin::JSON], login].concat();
+        admin::ask_over(stream, method, path, &headers, body)
+    };
+    let status = |file, path| ask(&papers, file, path, &[]).expect("it answers").status;
+    assert_eq!([status(None, "/health"), status(None, "/ready")], [200, 200]);
+    for path in ["/", "/app.js", "/metrics", "/api/past/1/0", "/api/commands"] {
+        assert_eq!([status(None, path), status(Some("client"), path)], [403, 200], "{path}");
+    }
+    assert!(ask(&strangers, Some("client"), "/metrics", &[]).is_err());
+
+    let client = &mut server.client();
+    call(client, "ACL SETUSER alice on +acl");
+    call(client, "CONFIG SET requirepass secret tls-auth-clients-user CN");
+    let who = |file, login| ask(&papers, file, "/api/commands", login).expect("it answers").body;
+    // default:secret
+    let password = [("Authorization", "Basic ZGVmYXVsdDpzZWNyZXQ=")];
+    assert_eq!(who(Some("client"), &[]), r#"["alice"]"#);
+    assert_eq!(who(Some("client"), &password), r#"["default"]"#);
+    assert!(who(None, &password).contains("needs a client certificate"));
+    assert_eq!(status(Some("client"), "/metrics"), 403);
+    call(client, "ACL SETUSER alice off");
+    assert_eq!(status(Some("client"), "/"), 401);
+    assert_eq!(info(client, "acl_access_denied_tls_cert"), "1");
+    call(client, "CONFIG SET tls-auth-clients optional");
+    assert_eq!(who(None, &password), r#"["default"]"#);
+}
+
+#[test]
+fn ciphers_have_to_go_with_the_key() {
+    let papers = Papers::new();
+    let TlsServer { server, port } = papers.start(&["--tls-ciphers", "aRSA"]);
+    assert!(call(&mut server.client(), "CONFIG SET tls-protocols TLSv1.2").contains("Unable"));
+    assert!(papers.is_served(port, "client"));
+    let told = papers.refused(&["--tls-ciphers", "aRSA", "--tls-protocols", "TLSv1.2"]);
+    assert!(told.contains("none of tls-ciphers goes with the ECDSA key"), "{told}");
+}
+
+#[test]
+fn keys_and_signatures_that_are_not_supported_are_named() {
+    let papers = Papers::new();
+    for (name, kind) in [("p521", "P-521"), ("sha512", "P-256 -sha512")] {
+        let words = format!(
+            "req -x509 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt \
+             -newkey ec -pkeyopt ec_paramgen_curve:{kind}"
+        );
+        let mut openssl = std::process::Command::new("openssl");
+        let Ok(made) = openssl.args(words.split(' ')).current_dir(&papers.folder).output() else {
+            return println!("skipped: there is no openssl");
+        };
+        assert!(made.status.success(), "{made:?}");
+    }
+    let [p521, p521_key, sha512, sha512_key] =
+        ["p521.crt", "p521.key", "sha512.crt", "sha512.key"].map(|name| papers.path(name));
+    let told = papers.refused(&["--tls-cert-file", &p521, "--tls-key-file", &p521_key]);
+    assert!(told.contains("p521.key: this key cannot be") && told.contains("not P-521"), "{told}");
+    let own = ["--tls-cert-file", &sha512, "--tls-key-file", &sha512_key];
+    let primary = papers.start(&[&own[..], &["--tls-ca-cert-file", &p521]].concat());
+    let log = primary.server.log();
+    assert!(
+        log.contains("'CN=p521': supported") && log.contains("'CN=sha512': supported"),
+        "{log}"
+    );
+    let replica = papers.start(REPLICATION).server;
+    assert!(!replica.log().contains("SHA-512"));
+    call(&mut replica.client(), &format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    wait_until("it says why", || replica.log().contains("nor ECDSA with SHA-512"));
+}
+
+#[test]
+fn form_cluster_names_the_way_out_where_nodes_speak_tls() {
+    let papers = Papers::new();
+    let node = papers.start(&["--cluster-enabled", "yes"]);
+    for password in [None, Some(("REDISCLI_AUTH", "pw"))] {
+        let mut tool = std::process::Command::new(Server::binary());
+        tool.args(["form-cluster", "--replicas", "0", "--timeout", "20"]).envs(password);
+        let output = tool.arg(format!("127.0.0.1:{}", node.port)).output().expect("it runs");
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert!(told.contains("redis-cli --tls --cluster create"), "{told}");
+    }
 }

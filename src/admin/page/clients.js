@@ -58,14 +58,14 @@ export function Clients() {
         keyOf=${({ id }) => id}
         sortedBy="memory"
         onRow=${setLeaving}
-        empty="Nobody."
+        empty=${clients && !error ? 'Nobody.' : null}
         columns=${[
           {
             name: 'address',
             title: 'Address',
             of: client => client.addr,
             show: client =>
-              html`${client.addr === ':0' ? 'from inside' : client.addr} ${client.name && html`<span class="chip">${client.name}</span>`}`,
+              html`${client.addr} ${client.name && html`<span class="chip">${client.name}</span>`}`,
           },
           {
             name: 'command',
