@@ -159,6 +159,16 @@ pub fn serve_late(core: &mut Core) {
     core.log_refusals();
 }
 
+/// Whether somebody waits for one of the noted keys who cannot be served now, since another of his keys is away. What
+/// came for him meanwhile, the next to ask would get.
+pub(super) fn is_anybody_held_up(core: &Core) -> bool {
+    let shards = &core.server.store.shards;
+    let held = core.keys.iter().filter(|key| core.held.contains(shards.of_slot(key.slot)));
+    held.flat_map(|key| shards.data(&core.held, shards.of_slot(key.slot)).waiters.of_hash(key.hash))
+        .filter_map(|waiter| waiter.call.downcast_ref::<BlockedCall>())
+        .any(|waiting| departure::holds_up_part(core, waiting.command, &waiting.args.view()))
+}
+
 /// Serves who waits for a key. `false`: somebody can be served, but not under these locks.
 fn serve_key(core: &mut Core, ready: &ReadyKey) -> bool {
     let server = core.server.clone();

@@ -178,6 +178,7 @@ impl Core {
     /// Takes over what `other` has left to do.
     pub fn take_over(&mut self, other: &mut Core) {
         self.stale_watches.append(&mut other.stale_watches);
+        self.effects.ready.append(&mut other.effects.ready);
         self.has_news |= std::mem::take(&mut other.has_news);
     }
 

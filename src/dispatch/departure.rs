@@ -3,10 +3,11 @@
 //! No loop waits for the other server. The keys are marked ([`crate::keyspace::Leaving`]), a service thread sends them,
 //! and when that has ended it hands back a [`Work`] that deletes what has arrived and takes the marks away.
 
+use super::blocking;
 use super::core::Core;
 use super::routing;
 use super::work::Work;
-use crate::commands::{Command, CommandResult, Ending, Run};
+use crate::commands::{Command, CommandResult, Ending, Flags, Run};
 use crate::keyspace::{Key, KeyHint};
 use crate::protocol::Args;
 use crate::shard::Release;
@@ -39,6 +40,9 @@ fn holds_up_now(core: &Core, command: &Command) -> bool {
     }
     command.spec.sends_keys && leaving.line.goes_first(core.now_ms)
         || core.keys.iter().any(|key| leaving.has(key.hash))
+        || leaving.is_lent()
+            && !command.flags.has(Flags::READONLY)
+            && blocking::is_anybody_held_up(core)
 }
 
 /// Whether a command may change keys that nobody knows of yet.

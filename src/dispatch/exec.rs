@@ -126,7 +126,7 @@ fn run(
 fn names_of(queue: &[QueuedCommand], client: &Client) -> Option<Vec<Box<[u8]>>> {
     let named = queue.iter().flat_map(|queued| {
         let args = queued.args.view();
-        let keys = queued.command.routing_keys(&args).unwrap_or_default();
+        let keys = queued.command.keys(&args).unwrap_or_default();
         keys.into_iter().map(move |key| args.at(key.index))
     });
     let mut names = BTreeSet::new();

@@ -118,6 +118,11 @@ impl Waiters {
         !self.is_empty() && self.keys.contains_key(&hash)
     }
 
+    /// All who wait for a key with this hash, in any database.
+    pub fn of_hash(&self, hash: u64) -> impl Iterator<Item = &Waiter> {
+        self.keys.get(&hash).into_iter().flatten().flat_map(|key| &key.queue)
+    }
+
     /// Adds a waiter; `shards` are all that its command needs.
     pub fn add(&mut self, db: u16, key: &Key<'_>, waiter: Waiter, shards: &ShardSet) {
         self.wide.add(waiter.ticket.number, shards);

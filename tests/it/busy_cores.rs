@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::suite_faults::{call, play};
+use crate::suite_faults::{call, play, wait_for_blocked};
 use crate::support::{Client, Reply, Server, wait_until};
 
 /// Looks at its key and never ends.
@@ -236,6 +236,25 @@ fn a_busy_script_has_only_those_refused_who_may_want_its_keys() {
             assert!(call(client, "MGET other held").starts_with("-BUSY"));
         }
         end_script(&server, &mut runner);
+    }
+}
+
+/// He cannot be served while the script has one of his keys, and is neither forgotten nor overtaken.
+#[test]
+fn who_waits_for_a_scripts_key_and_another_gets_what_comes_meanwhile() {
+    let server = start("2");
+    let (mut waiter, mut watcher) = (server.client(), server.client());
+    for mut writer in clients(&server).into_iter().take(4) {
+        waiter.send(&["BLPOP", "held", "other", "0"]).expect("sent");
+        wait_for_blocked(&mut watcher, "1");
+        let mut runner = begin_script(&server);
+        // Once this is answered the script has given its shard back.
+        play(&mut writer, &[("SET {held}near 1", "+OK")]);
+        writer.send_raw(b"RPUSH other x\r\nLPOP other\r\n").expect("sent");
+        end_script(&server, &mut runner);
+        play(&mut runner, &[("PING", "+PONG")]);
+        assert_eq!([(); 2].map(|()| writer.read().expect("a reply").to_string()), [":1", "$-1"]);
+        assert_eq!(waiter.read().expect("served").to_string(), r#"["other", "x"]"#);
     }
 }
 

@@ -173,6 +173,9 @@ fn commands_are_weighed_by_what_they_go_through() {
         ("LPOS list m5", "LPOS list m5 COUNT 2"),
         ("LPOS list none MAXLEN 100", "LPOS list m5 RANK -1"),
         ("LINSERT list AFTER m5 new", "LINSERT list AFTER none new"),
+        ("LPOS list m5 MAXLEN 500000", "LPOS list none MAXLEN 500000"),
+        ("SORT list BY nosort LIMIT 0 1", "SORT set BY nosort"),
+        ("COPY set zset", "COPY set copy"),
         ("LREM list -2 x", "LREM list 0 new"),
         ("SINTERCARD 2 set set LIMIT 5", "SINTERCARD 2 set set"),
         ("ZINTERCARD 2 set zset LIMIT 5", "ZINTERCARD 2 set zset"),
@@ -192,6 +195,8 @@ const STEPS: [&[&[&str]]; 2] = [
         &["INCRBY", "steps", "1"],
         &["ZUNIONSTORE", "to", "2", "zset", "set"],
         &["INCR", "steps"],
+        // It has a slot, and is no key.
+        &["SPUBLISH", "channel", "done"],
         &["EXEC"],
     ],
     &[&[

@@ -149,23 +149,16 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if from.bytes == to.bytes && db == cx.ks.db {
         return Err(same());
     }
-    let found = cx.ks.read_entry(&from);
-    // What it is told to travel with is one database only.
-    let may_wait = cx.can_go_apart && db == cx.client.db;
-    weigh(found.map_or(0, to_copy), may_wait)?;
-    let copied = found.map(|found| found.duplicate(to.bytes, found.deadline()));
-    let Some(entry) = copied else {
+    if cx.ks.read_entry(&from).is_none() || cx.ks.nested(db).exists(&to) && !replace {
         cx.reply.int(0);
         return Ok(());
-    };
-    let mut target = cx.ks.nested(db);
-    if target.exists(&to) {
-        if !replace {
-            cx.reply.int(0);
-            return Ok(());
-        }
-        target.clear(&to);
     }
+    let found = cx.ks.peek(&from).expect("it was just read");
+    // What it is told to travel with is one database only.
+    weigh(to_copy(found), cx.can_go_apart && db == cx.client.db)?;
+    let entry = found.duplicate(to.bytes, found.deadline());
+    let mut target = cx.ks.nested(db);
+    target.clear(&to);
     target.insert_entry(&to, entry);
     target.changed(&to, NotifyClass::GENERIC, "copy_to", 1);
     cx.reply.int(1);

@@ -407,10 +407,10 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         (request.is_unsorted, request.by_text, request.by) = (false, true, None);
     }
     let reaches = !request.get.is_empty() || request.by.is_some() && !request.is_unsorted;
-    if !reaches {
-        weigh(if request.is_unsorted { len } else { len * MADE }, cx.can_go_apart)?;
-    }
     let range = request.range(len);
+    if !reaches {
+        weigh(if request.is_unsorted { range.end } else { len * MADE }, cx.can_go_apart)?;
+    }
     let (wanted, is_reversed) =
         if request.is_unsorted { (range.clone(), request.is_descending) } else { (0..len, false) };
     let elements = found.map_or_else(Vec::new, |obj| elements_of(obj, wanted, is_reversed));

@@ -1,7 +1,7 @@
 //! Commands that read lists: LINDEX, LLEN, LPOS, LRANGE.
 
 use super::bulk_value;
-use crate::commands::weight::{PASSED, to_find, weigh};
+use crate::commands::weight::{HEAVY, PASSED, to_find, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -159,8 +159,8 @@ fn lpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 count => rank.saturating_add((count - 1) * rank.signum()),
             };
             let steps = match maxlen {
-                0 => to_find(list, args.at(2), last),
-                maxlen => maxlen.min(list.len()) / PASSED,
+                1.. if maxlen / PASSED < HEAVY => maxlen / PASSED,
+                _ => to_find(list, args.at(2), last),
             };
             weigh(steps, cx.can_go_apart)?;
             list.positions(args.at(2), rank, count.unwrap_or(1), maxlen)
