@@ -99,6 +99,7 @@ impl Drop for Presence {
         // Whoever finds it gone from INFO finds the memory free, too, that was kept for it.
         server.trim_log();
         replication.replicas.lock().retain(|other| !Arc::ptr_eq(other, replica));
+        replication.count_good_replicas(&server.config);
         server.clients.remove(&replica.info);
     }
 }

@@ -37,7 +37,7 @@ const PARTING: Duration = Duration::from_millis(500);
 pub fn start(server: Arc<Server>) -> io::Result<JoinHandle<()>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let server_ref = Arc::downgrade(&server);
-    server.config.on_change(&["min-replicas-max-lag"], move |config| {
+    server.config.on_change(&["min-replicas-max-lag", "min-replicas-to-write"], move |config| {
         if let Some(server) = server_ref.upgrade() {
             server.replication.count_good_replicas(config);
         }
