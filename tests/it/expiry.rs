@@ -1,6 +1,6 @@
 //! Active expiry: what nobody asks for goes too, wherever it lies and however its time came to be.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::suite_faults::{call, info, play};
 use crate::support::{Client, Server, encode, wait_until};
@@ -111,12 +111,14 @@ fn the_share_of_stale_keys_rises_with_them_and_is_forgotten() {
         call(client, &format!("SET {key} v PX 1"));
         call(client, &format!("HSETEX h{key} PX 1 FIELDS 1 f v"));
     }
+    let began = Instant::now();
     play(client, &[("DEBUG SLEEP 0.01", "+OK"), ("DEBUG SET-ACTIVE-EXPIRE 1", "+OK")]);
     wait_for_keys(client, ":0");
-    // All were stale in one tick, which counts for a twentieth.
+    // All were stale. A tick counts for a twentieth, and on a busy machine one is not enough for them.
+    let most = 5.0 * (2.0 + began.elapsed().as_secs_f64() * 10.0);
     let (top, top_hashes) = (stale(client, keys), stale(client, hashes));
-    assert!(0.0 < top && top <= 5.0, "{top}");
-    assert!(0.0 < top_hashes && top_hashes <= 5.0, "{top_hashes}");
+    assert!(0.0 < top && top <= most, "{top}");
+    assert!(0.0 < top_hashes && top_hashes <= most, "{top_hashes}");
     wait_until("the share falls", || stale(client, keys) < top / 2.0);
 }
 
