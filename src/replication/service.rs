@@ -20,7 +20,7 @@ use crate::config::ClientClass;
 use crate::dispatch::Core;
 use crate::oplog::write_command;
 use crate::server::{PauseFor, Server};
-use crate::sys::steady_ms;
+use crate::sys::{steady_ms, unix_ms};
 
 const TICK: Duration = Duration::from_millis(100);
 
@@ -119,11 +119,9 @@ impl Links {
                     Some(Order::HandOver(node)) => {
                         self.say(&["CLUSTER", "FAILOVER", "FORCE", "REPLICAID", &node.to_string()]);
                     }
-                    // What would be said now would not be in the file that is saved last.
-                    Some(Order::AskHowFar) if self.server.pause.purpose() == Some(PauseFor::Work) => {}
-                    Some(Order::AskHowFar) => self.say(&["REPLCONF", "GETACK", "*"]),
+                    Some(Order::AskHowFar) => self.ask_how_far(),
                     Some(Order::AwaitReplicas(goal, patience, ending)) => {
-                        self.say(&["REPLCONF", "GETACK", "*"]);
+                        self.ask_how_far();
                         tokio::spawn(await_replicas(self.server.clone(), goal, patience, ending));
                     }
                     Some(Order::Stop) | None => break,
@@ -156,6 +154,16 @@ impl Links {
         if let Some((host, port)) = target {
             let link = follow::run(self.server.clone(), generation, host, port);
             self.link = Some(tokio::spawn(link).abort_handle());
+        }
+    }
+
+    /// Asks replicas how far they are, unless the log is to end where it is: for the file that is saved last, or for a node that
+    /// takes over when it is exactly there. They say it once a second anyway.
+    fn ask_how_far(&self) {
+        let Server { pause, is_cluster, .. } = &*self.server;
+        let gives_way = *is_cluster && pause.is_for(PauseFor::Failover, unix_ms());
+        if !gives_way && pause.purpose() != Some(PauseFor::Work) {
+            self.say(&["REPLCONF", "GETACK", "*"]);
         }
     }
 

@@ -326,6 +326,21 @@ fn a_replica_sends_scripts_that_may_write_to_its_primary() {
     assert_eq!(call(&replica, "GET foo"), "\"1\"");
 }
 
+/// Each WAIT asked the replicas by the log, so that this was never as long as the primary had said.
+#[test]
+fn an_ordered_failover_ends_though_clients_wait_for_replicas() {
+    let nodes = with_replicas();
+    miss_nobody(&nodes);
+    for (primary, replica) in nodes.iter().zip(&nodes[3..]) {
+        let mut clients = [(); 8].map(|()| primary.client());
+        for client in &mut clients {
+            client.send_raw(&b"WAIT 2 1\r\n".repeat(1000)).expect("sent");
+        }
+        assert_eq!(call(replica, "CLUSTER FAILOVER"), "+OK");
+        wait_for("the replica leads", &[replica], || leads(replica));
+    }
+}
+
 fn digest(node: &Server) -> String {
     call(node, "DEBUG DIGEST")
 }
@@ -351,7 +366,7 @@ fn a_failover_while_slots_move_leaves_no_key_twice_and_none_behind() {
             "" => kill(&nodes[end]),
             order => assert_eq!(call(&nodes[end + 3], order), "+OK"),
         }
-        wait_for("the replica leads", &[], || leads(&nodes[end + 3]));
+        wait_for("the replica leads", &[&nodes[end + 3]], || leads(&nodes[end + 3]));
         let living = || nodes.iter().enumerate().filter(|(at, _)| !order.is_empty() || *at != end);
         let all: Vec<&Server> = living().map(|(_, node)| node).collect();
         wait_for("the cluster is up, and the move is over", &all, || {

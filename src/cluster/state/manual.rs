@@ -158,10 +158,16 @@ impl Cluster {
         if !is_paused || self.myself().replica_of != Some(sender) {
             return;
         }
-        if let Some(failover) = &mut self.manual_failover
-            && matches!(failover.part, Part::WaitsForOffset { .. })
-        {
-            let offset = header.repl_offset;
+        let (Some(failover), offset) = (&mut self.manual_failover, header.repl_offset) else {
+            return;
+        };
+        let is_news = match failover.part {
+            Part::WaitsForOffset { .. } => true,
+            // What is no write still goes into the log: that slots begin to move, say. This node may be past the first word.
+            Part::Catches(said) => offset > said,
+            Part::Ready | Part::GivesWay { .. } => false,
+        };
+        if is_news {
             tracing::info!(
                 "Received replication offset for paused primary manual failover: {offset}"
             );

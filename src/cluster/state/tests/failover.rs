@@ -639,6 +639,23 @@ fn a_replica_that_follows_a_forgetful_primary_does_not_replace_it_later() {
     });
 }
 
+/// The replica went past the offset that it was told first, and waited for it until the time was up.
+#[test]
+fn an_ordered_failover_goes_on_when_the_log_grows_while_writes_are_held() {
+    with_seeds(10, |world| {
+        let mut world = with_replicas(world, 1);
+        let now = world.now;
+        world.nodes[0].offset += 100;
+        world.nodes[3].cluster.fail_over(now, FailoverOrder::Agreed).expect("it is a replica");
+        world.settle(3);
+        for _ in 0..1000 {
+            world.run(if world.nodes[0].holds_writes { 0 } else { 1 });
+        }
+        world.nodes[0].offset += 37;
+        world.run_until(2000, |world| leads(world, 3));
+    });
+}
+
 /// Before the former primary is linked to its successor, nobody else has the data.
 #[test]
 fn a_new_primary_that_starts_again_without_its_data_is_replaced_by_the_former_one() {
