@@ -1,91 +1,161 @@
-//! A long script steps aside: it takes the values of its keys along and gives their shards back, so that only who wants
-//! the same keys waits for its end.
+//! A long step steps aside: it takes the values of its keys along, gives their shards back and leaves its batch, so that
+//! only who wants the same keys waits for its end.
 //!
 //! It goes on in a store of its own, as heavy commands do ([`crate::keyspace::Loan`]), and is still one step: nobody gets
-//! at its keys, and what it has to tell is told when it has come back. It comes back at its end, or when it calls
-//! a command that needs more than the keys that it has declared. A transaction steps aside for each of its heavy commands
-//! ([`super::heavy_part`]).
+//! at its keys, and what it has to tell is told when it has come back. A script comes back at its end, or when it calls
+//! a command that needs more than the keys that it has declared. A transaction steps aside for each of its long parts.
 
 use super::core::Core;
+use super::turns::Resume;
 use crate::keyspace::{Key, Keyspace, Store};
 use crate::shard::{Held, Release, ShardSet};
+use crate::sys::unix_ms;
 
-/// Who has more keys stays: whatever others want meanwhile is compared with all of them.
-pub(super) const ASIDE_KEYS_MAX: usize = 64;
+/// Who has more keys stays: to take them along would keep others waiting for milliseconds itself.
+pub(super) const ASIDE_KEYS_MAX: usize = 4096;
 
-/// What a script has to itself.
+/// Names of keys.
+pub(super) type Names = Vec<Box<[u8]>>;
+
+/// What a step has to itself.
 pub(super) struct Aside {
     pub store: Store,
     pub held: Held,
     /// The keys that it has declared, whether they are there or not.
-    names: Vec<Box<[u8]>>,
+    names: Names,
+    /// Their slots, if it may have made or deleted some of them before it went.
+    unsettled: Vec<u16>,
+}
+
+/// What is known of the running script or transaction, for the case that it takes long.
+#[derive(Debug, Default)]
+pub(super) struct Step {
+    /// All its keys, once somebody has listed them.
+    pub names: Option<Names>,
+    /// It has seen keys that it has not declared, or has too many.
+    pub stays: bool,
+    pub has_written: bool,
+}
+
+/// How long a step with so many keys runs before it steps aside, in microseconds: longer than that takes.
+pub(super) fn aside_after_us(keys: usize) -> u64 {
+    500 + keys as u64
 }
 
 impl Core {
-    /// Takes the values of the running script's keys along, whose shards are held and now given back.
-    pub(super) fn step_aside(&mut self, names: Vec<Box<[u8]>>) {
-        if self.server.store.leaving.line.goes_first(self.now_ms) {
-            // Somebody waits for all values of a slot: he comes to them when this script has ended.
+    /// Whether the running step has not stepped aside, and still may.
+    #[inline]
+    pub(super) fn may_step_aside(&self) -> bool {
+        self.turn.is_some() && !self.step.stays && !self.is_alone() && self.aside.is_none()
+    }
+
+    /// Takes the values of the running step's keys along, if it may. `list` names them; `None`: they are too many.
+    pub(super) fn step_aside(&mut self, list: impl FnOnce() -> Option<Names>) {
+        let (server, now_ms) = (self.server.clone(), unix_ms());
+        let leaving = &server.store.leaving;
+        // Who waits for all values, or names, comes to them when this step has ended.
+        if !self.may_step_aside()
+            || leaving.line.goes_first(now_ms)
+            || self.step.has_written && leaving.line_for_names.goes_first(now_ms)
+        {
             return;
         }
-        let store = self.server.store.annex();
+        self.step.names = self.step.names.take().or_else(list);
+        // Others know by the marks of its keys that they have to be ready to be undone, where this one is not.
+        let is_safe = |names: &Names| !names.is_empty() || !self.held.holds_all();
+        let Some(names) = self.step.names.clone().filter(is_safe) else {
+            self.step.stays = true;
+            return;
+        };
+        let store = server.store.annex();
         let mut held = store.shards.nothing_held();
         let loan = self.keyspace(0).lend(names);
         let (effects, stats) = (&mut self.effects, &self.stats);
         let names = Keyspace::new(&store, &mut held, effects, stats, 0, self.now_ms).unpack(loan);
-        self.server.scripting.running.note_aside(self.id, !names.is_empty());
-        self.aside = Some(Box::new(Aside { store, held, names }));
+        let written = names.iter().filter(|_| self.step.has_written);
+        let unsettled: Vec<u16> = written.map(|name| Key::new(name).slot).collect();
+        leaving.begin_step(&unsettled);
+        self.aside = Some(Box::new(Aside { store, held, names, unsettled }));
         self.release();
+        self.leave();
     }
 
-    /// Puts the values back, if the script has stepped aside, and holds the shards of its keys again. `author` is the
-    /// client whose script it is.
+    /// The running script is busy. If it has declared keys and is aside with them, only who wants these is told so.
+    pub(super) fn narrow_busy(&self) {
+        let running = &self.server.scripting.running;
+        if let Some(aside) = self.aside.as_ref().filter(|aside| !aside.names.is_empty())
+            && !running.is_aside(self.seat())
+        {
+            self.server.store.leaving.note_busy(aside.names.iter().map(|name| Key::new(name).hash));
+            running.note_aside(self.seat(), true);
+        }
+    }
+
+    /// The running step is about to go beyond its keys.
+    pub(super) fn stray(&mut self, author: u64) {
+        self.step.stays = true;
+        let Some(own) = self.aside.as_ref().map(|aside| aside.names.len()) else { return };
+        // With one thread a script that began while no key was away cannot be undone, so it must not meet one that is. Those
+        // that began beside it can be, and wait for nobody.
+        if !self.effects.undo.is_on() {
+            let server = self.server.clone();
+            let (leaving, mut has_waited) = (&server.store.leaving, false);
+            while self.is_beside_batch || leaving.marks() > own {
+                leaving.line.note_refusal(unix_ms());
+                has_waited = true;
+                self.pause(Resume::WhenTold);
+            }
+            if has_waited {
+                leaving.line.note_closed();
+            }
+        }
+        self.come_back(author);
+        self.server.scripting.running.note_aside(self.seat(), false);
+    }
+
+    /// Puts the values back, if the step has stepped aside, and holds the shards of its keys again. `author` is its client.
+    #[inline]
     pub(super) fn come_back(&mut self, author: u64) {
-        let Some(aside) = self.aside.take() else { return };
-        let Aside { store, mut held, names } = *aside;
-        self.server.scripting.running.note_aside(self.id, false);
+        if let Some(aside) = self.aside.take() {
+            self.bring_back(*aside, author);
+        }
+    }
+
+    #[cold]
+    fn bring_back(&mut self, Aside { store, mut held, names, unsettled }: Aside, author: u64) {
         let (effects, stats) = (&mut self.effects, &self.stats);
         let loan = Keyspace::new(&store, &mut held, effects, stats, 0, self.now_ms).pack(names);
         let mut set = ShardSet::EMPTY;
         let slots = loan.names().iter().map(|name| Key::new(name).slot);
         slots.for_each(|slot| set.insert(self.server.store.shards.of_slot(slot)));
-        while !self.take_again(&set) {
-            // Who has one of them may need this thread to go on, or the processor.
-            self.serve_neighbours(self.ticks(), false);
-            std::thread::yield_now();
+        while let Err(resume) = self.take_again(&set) {
+            self.leave();
+            self.pause(resume);
         }
-        let saved = self.effects.undo.saved_keys(loan.names());
         let mut ks = self.keyspace(0);
         ks.author = author;
+        ks.store.leaving.end_step(&unsettled);
         ks.end_loan(loan);
-        // Who follows the keys, or waits for them, is known in their shards alone.
-        saved.iter().for_each(|(db, name)| ks.nested(*db).touched(&Key::new(name)));
         self.server.tell(Release::ALL);
     }
 
-    /// Serves the other clients of this core, if it is time to. `is_in_lua`: they may stop what runs here.
-    pub(super) fn serve_neighbours(&mut self, now: u64, is_in_lua: bool) {
-        if let Some(neighbours) = &mut self.neighbours {
-            let counts = self.stats.of_keyspace();
-            neighbours.take_turn(now, is_in_lua);
-            // What they count stays counted if the script is undone.
-            self.unit_counts.keyspace.skip(counts, self.stats.of_keyspace());
+    /// Takes the shards of the running step's keys without waiting, and those that serving its waiters may need.
+    fn take_again(&mut self, set: &ShardSet) -> Result<(), Resume> {
+        if !self.pass_gate() {
+            return Err(Resume::WhenTold);
         }
-    }
-
-    /// Takes the shards of the running script's keys without waiting, and those that serving its waiters may need.
-    fn take_again(&mut self, set: &ShardSet) -> bool {
         let mut wanted = *set;
         loop {
-            if let Err((_, release)) =
-                self.server.store.shards.try_lock_all(&mut self.held, &wanted)
-            {
+            let shards = &self.server.store.shards;
+            if let Err((shard, release)) = shards.try_lock_all(&mut self.held, &wanted) {
                 self.server.tell(release);
-                return false;
+                let is_free = shards.lock_or_ask(&mut self.held, shard, self.id);
+                self.release();
+                return Err(if is_free { Resume::Soon } else { Resume::WhenTold });
             }
             let wider = self.with_waiters(&wanted);
             if wider.is_subset_of(&wanted) {
-                return true;
+                return Ok(());
             }
             self.release();
             wanted = wider;

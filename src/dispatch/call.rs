@@ -231,7 +231,8 @@ pub(super) fn finish(
     (start, reply_start): (u64, usize),
 ) {
     client.commands += 1;
-    let ticks = core.ticks().wrapping_sub(start);
+    core.last_end = core.ticks();
+    let ticks = core.last_end.wrapping_sub(start);
     core.last_ticks = ticks;
     if let Err(error) = &result {
         core.stats.commands[command.id].failed.add(1);

@@ -5,17 +5,17 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::aside::Aside;
+use super::aside::{Aside, Step};
 use super::blocking;
 use super::memory::Ceiling;
-use super::script::Neighbours;
+use super::turns::Turn;
 use super::unit::{Lack, UnitCounts};
 use crate::acl::Refusal;
 use crate::keyspace::{Effects, Flushed, KeyHint, Keyspace, Obj, ShardData, Volatile, WatchFlag};
 use crate::protocol::{OwnedArgs, SharedPart};
 use crate::server::Server;
 use crate::session::Watched;
-use crate::shard::{Held, Release, ShardSet};
+use crate::shard::{Held, Release, SEATS_PER_CORE, ShardSet};
 use crate::stats::{CoreStats, HotKeySampler};
 use crate::sys::{RoomCheck, unix_us};
 use crate::types::SharedBytes;
@@ -39,7 +39,17 @@ const GATE_PATIENCE_US_MAX: u64 = 32_000;
 /// A busy core passes on what it has changed no more often than that.
 const PASS_ON_EVERY_US: u64 = 200;
 
-/// The execution state of one event loop.
+/// What a core keeps for its event loop, and not for what it runs.
+pub struct Chores {
+    logged: u64,
+    has_news: bool,
+    is_unwritten: bool,
+    expire_next: usize,
+    volatile: Vec<Volatile>,
+    ceiling: Ceiling,
+}
+
+/// The execution state of one event loop, or of a long step beside it.
 pub struct Core {
     pub id: usize,
     /// Its place at the gate.
@@ -92,10 +102,21 @@ pub struct Core {
     pub ceiling: Ceiling,
     /// What the running script or transaction has taken along.
     pub(super) aside: Option<Box<Aside>>,
-    /// The other clients, while a script runs here; lent by the event loop.
-    pub neighbours: Option<Box<dyn Neighbours>>,
+    /// The running request was taken out of its round, as one that may take long.
+    pub is_step: bool,
+    pub(super) step: Step,
+    /// For how long the running step has the thread, if it can pause.
+    pub(super) turn: Option<Turn>,
+    /// The loop has gone on with another core.
+    pub(super) has_paused: bool,
+    /// A step of this thread has paused inside its batch, and goes on only after us.
+    pub is_beside_batch: bool,
+    /// The loop has as many long steps as it can have.
+    pub is_crowded: bool,
     /// Ticks that the last command took; of nested ones, the outermost.
     pub last_ticks: u64,
+    /// The tick at which it ended.
+    pub(super) last_end: u64,
     /// When a waiter that was just tried in vain is to be tried again by the mere time.
     pub(super) retry_ms: Option<u64>,
     /// The slot of the script that ran last, if it kept to one.
@@ -124,7 +145,7 @@ impl Core {
         let (clock_read_at, clock_us) = (server.clock.raw(), unix_us());
         Self {
             id,
-            seat: id,
+            seat: id * SEATS_PER_CORE,
             gate_patience_us: GATE_PATIENCE_US,
             server: Rc::new(server),
             stats,
@@ -150,8 +171,14 @@ impl Core {
             volatile: Vec::new(),
             ceiling: Ceiling::default(),
             aside: None,
-            neighbours: None,
+            is_step: false,
+            step: Step::default(),
+            turn: None,
+            has_paused: false,
+            is_beside_batch: false,
+            is_crowded: false,
             last_ticks: 0,
+            last_end: 0,
             retry_ms: None,
             script_slot: None,
             stale_watches: Vec::new(),
@@ -164,22 +191,54 @@ impl Core {
         }
     }
 
-    /// A second core of an event loop, for what goes on beside a script.
-    pub fn beside(id: usize, server: Arc<Server>) -> Self {
-        let seat = server.cores() + id;
-        Self { seat, ..Self::new(id, server) }
+    /// Its place at the gate, and among those that run scripts.
+    pub fn seat(&self) -> usize {
+        self.seat
     }
 
-    /// Whether a script keeps the event loop's own core, and the interpreter.
-    pub fn is_beside_script(&self) -> bool {
-        self.seat != self.id
+    /// Takes a seat of its loop that `is_free`, before its first batch.
+    pub fn take_seat(&mut self, is_free: impl Fn(usize) -> bool) {
+        let mut seats = (self.id * SEATS_PER_CORE..).take(SEATS_PER_CORE);
+        self.seat = seats.find(|seat| is_free(*seat)).expect("no step begins in a crowd");
     }
 
-    /// Takes over what `other` has left to do.
-    pub fn take_over(&mut self, other: &mut Core) {
+    /// This core stays with a long step: what the loop's next one has to go on with.
+    pub(super) fn give_chores(&mut self) -> Chores {
+        let ceiling = std::mem::take(&mut self.ceiling);
+        self.ceiling.is_out = ceiling.is_out;
+        Chores {
+            logged: self.logged,
+            has_news: std::mem::take(&mut self.has_news),
+            is_unwritten: std::mem::take(&mut self.is_unwritten),
+            expire_next: self.expire_next,
+            volatile: std::mem::take(&mut self.volatile),
+            ceiling,
+        }
+    }
+
+    /// This is the loop's core from now on.
+    pub fn take_chores(&mut self, chores: Chores) {
+        Chores {
+            logged: self.logged,
+            has_news: self.has_news,
+            is_unwritten: self.is_unwritten,
+            expire_next: self.expire_next,
+            volatile: self.volatile,
+            ceiling: self.ceiling,
+        } = chores;
+        self.read_clock();
+    }
+
+    /// Takes over what the core of a long step has left to do.
+    pub fn take_over(&mut self, mut other: Core) {
+        other.leave();
         self.stale_watches.append(&mut other.stale_watches);
         self.effects.ready.append(&mut other.effects.ready);
-        self.has_news |= std::mem::take(&mut other.has_news);
+        self.has_news |= other.has_news;
+        if other.is_unwritten {
+            // The log may have begun anew since this core wrote to it.
+            (self.logged, self.is_unwritten) = (self.server.oplog.end(), true);
+        }
     }
 
     /// Looks at the room that all buffers have, between two commands.
@@ -234,17 +293,24 @@ impl Core {
 
     /// Begins a batch; `false` while somebody is alone behind the gate, who tells us when he left.
     pub fn enter(&mut self) -> bool {
+        self.pass_gate();
+        self.look_at_log();
+        self.server.hot_keys.guide(&mut self.hot_keys);
+        self.entered
+    }
+
+    /// Likewise in the middle of a step.
+    #[inline]
+    pub(super) fn pass_gate(&mut self) -> bool {
         debug_assert!(!self.entered);
-        if self.is_beside_script() && self.server.store.shards.is_single() {
-            // Without locks nobody knows what the script is at.
+        if self.is_beside_batch && self.server.store.shards.is_single() {
+            // Without locks nobody knows what that is at.
             return false;
         }
         self.entered = self.server.gate.enter(self.seat);
         if !self.entered {
             self.server.tell(Release(self.server.gate.refuse(self.seat, self.id)));
         }
-        self.look_at_log();
-        self.server.hot_keys.guide(&mut self.hot_keys);
         self.entered
     }
 
@@ -392,8 +458,7 @@ impl Core {
             return Ok(result);
         }
         let begin = self.ticks();
-        // A script that is beside us in our own thread ends only after us.
-        let patience_us = if self.is_beside_script() { 0 } else { self.gate_patience_us };
+        let patience_us = if self.is_beside_batch { 0 } else { self.gate_patience_us };
         let may_wait = || self.micros(self.ticks().wrapping_sub(begin)) < patience_us;
         if let Err(told) = server.gate.try_close(self.seat, self.id, may_wait) {
             self.entered = false;

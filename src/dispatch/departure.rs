@@ -28,6 +28,9 @@ pub(super) fn holds_up(core: &Core, command: &Command) -> bool {
     if reaches_any(core, command) && leaving.line.note_closed() {
         core.server.tell(Release::ALL);
     }
+    if lists_names(command) {
+        leaving.line_for_names.note_closed();
+    }
     false
 }
 
@@ -38,11 +41,25 @@ fn holds_up_now(core: &Core, command: &Command) -> bool {
         leaving.line.note_refusal(core.now_ms);
         return true;
     }
+    if lists_names(command) {
+        let shards = &core.server.store.shards;
+        if leaving.is_any_unsettled(|slot| core.held.contains(shards.of_slot(slot))) {
+            leaving.line_for_names.note_refusal(core.now_ms);
+            return true;
+        }
+        leaving.line_for_names.note_closed();
+    }
     command.spec.sends_keys && leaving.line.goes_first(core.now_ms)
         || core.keys.iter().any(|key| leaving.has(key.hash))
         || leaving.is_lent()
             && !command.flags.has(Flags::READONLY)
             && blocking::is_anybody_held_up(core)
+}
+
+/// Whether a command tells which keys there are, or how many.
+#[inline]
+fn lists_names(command: &Command) -> bool {
+    matches!(command.spec.run, Run::Gated(_) | Run::Flow(_)) && command.flags.has(Flags::READONLY)
 }
 
 /// Whether a command may change keys that nobody knows of yet.

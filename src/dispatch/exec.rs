@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use super::aside::ASIDE_KEYS_MAX;
-use super::call::{Origin, call, write_error};
+use super::aside::{ASIDE_KEYS_MAX, Names, Step, aside_after_us};
+use super::call::{Origin, write_error};
 use super::core::Core;
 use super::flow::OwnLocks;
+use super::turns::Resume;
 use super::unit::Lack;
 use super::{access, heavy_part, monitor, routing};
 use crate::acl::Context;
@@ -79,7 +80,10 @@ fn run(
     } else {
         client.set_flag(ClientFlags::MULTI, false);
         Reply::new(out, client.resp).array(multi.queue.len());
-        let mut has_failed = false;
+        let (mut has_failed, mut is_listed) = (false, false);
+        core.step = Step::default();
+        // What else a transaction sets, nobody is to find half done without need.
+        let mut is_on_keys = true;
         for queued in &multi.queue {
             let args = queued.args.view();
             // Again, since the user may have fewer rights than when it was queued.
@@ -94,13 +98,19 @@ fn run(
             }
             let (command, origin) = (queued.command, Origin::Transaction);
             let names = |client: &Client| names_of(&multi.queue, client);
-            // One that may have to be undone finds out on its way which keys it has.
-            let ended = match core.effects.undo.is_on() {
-                true => {
-                    core.run_part(command, |core| call(core, client, command, &args, out, origin))
-                }
-                false => heavy_part::call(core, client, command, &args, out, origin, names),
-            };
+            if matches!(command.spec.run, Run::Script { .. })
+                && !std::mem::replace(&mut is_listed, true)
+            {
+                // It steps aside by itself, and knows only its own.
+                core.step.names = names(client);
+                core.step.stays |= core.step.names.is_none();
+            }
+            is_on_keys &=
+                !command.flags.has(Flags::NOSCRIPT) || !matches!(command.spec.run, Run::Local(_));
+            core.step.stays |= routing::reaches(command, &args);
+            let ended = core.run_part(command, |core| {
+                heavy_part::call(core, client, command, &args, out, origin, names)
+            });
             if ended.is_err() {
                 out.truncate(start);
                 client.select(db);
@@ -111,7 +121,17 @@ fn run(
                 return Err(core.take_lack());
             }
             monitor::feed(core, client, queued.command, &args);
+            if is_on_keys
+                && core.may_step_aside()
+                && core.is_turn_over(
+                    core.last_end,
+                    aside_after_us(core.keys.len().min(ASIDE_KEYS_MAX)),
+                )
+            {
+                take_a_break(core, client, &multi.queue);
+            }
         }
+        core.step.names = None;
     }
     if let Some(flag) = client.watch_flag.take() {
         end_watches(core, &client.watched, &flag);
@@ -122,8 +142,18 @@ fn run(
     Ok(())
 }
 
+/// Lets others have the thread between two parts of a long transaction.
+#[cold]
+fn take_a_break(core: &mut Core, client: &Client, queue: &[QueuedCommand]) {
+    core.step_aside(|| names_of(queue, client));
+    if core.aside.is_some() {
+        core.pause(Resume::Soon);
+        core.come_back(client.id);
+    }
+}
+
 /// The keys that a transaction names or watches, unless they are too many to be taken along.
-fn names_of(queue: &[QueuedCommand], client: &Client) -> Option<Vec<Box<[u8]>>> {
+fn names_of(queue: &[QueuedCommand], client: &Client) -> Option<Names> {
     let named = queue.iter().flat_map(|queued| {
         let args = queued.args.view();
         let keys = queued.command.keys(&args).unwrap_or_default();

@@ -121,7 +121,9 @@ impl OwnLocks<'_> {
     ) -> Result<R, CommandError> {
         let Self { core, client, command, args, is_own, .. } = self;
         let mut wider = client.wider.take();
-        let result = core.run_unit(set, &mut wider, |core| {
+        // Between its parts others may take keys along.
+        let is_undoable = matches!(command.spec.run, Run::Exec);
+        let result = core.run_unit(set, &mut wider, is_undoable, |core| {
             match admit(core, client, command, args, *is_own) {
                 Ok(()) => f(core, client).map(Ok),
                 Err(stopped) => Ok(Err(stopped)),
@@ -162,8 +164,9 @@ impl Locks for OwnLocks<'_> {
         match wanted {
             Hold::Shards(set) => self.with_shards(set, run),
             Hold::Names => {
-                let Self { core, client, .. } = self;
+                let Self { core, client, command, .. } = self;
                 let result = core.with_names(|core| {
+                    admit(core, client, command, args, is_own)?;
                     run(core, client);
                     Ok(())
                 });

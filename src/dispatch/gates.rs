@@ -5,10 +5,12 @@ use super::core::Core;
 use super::script;
 use crate::acl::Context;
 use crate::commands::{Command, CommandError, CommandResult, CommandTable, Flags, Run};
+use crate::keyspace::Key;
 use crate::persistence::Obstacle;
 use crate::protocol::{Args, shown};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags};
+use crate::shard::ShardSet;
 
 /// Finds the command, or the subcommand, that `args` name.
 pub(super) fn lookup(args: &Args<'_>) -> Result<&'static Command, CommandError> {
@@ -53,14 +55,28 @@ fn printable(bytes: &[u8], max: usize) -> String {
     shown(&bytes[..bytes.len().min(max)])
 }
 
-/// Whether a command, whose keys are noted, wants none that a busy script has. What has no keys is told BUSY, as in
-/// Valkey: PING is how tools find out.
-fn passes_by_scripts(core: &Core, client: &Client, command: &Command) -> bool {
-    matches!(command.spec.run, Run::OnShard(_))
-        && client.multi.is_none()
-        && core.server.scripting.running.are_busy_ones_aside()
-        && !core.keys.is_empty()
-        && !core.keys.iter().any(|key| core.server.store.leaving.has(key.hash))
+/// Whether a command wants keys, and none that a busy script has. What has no keys is told BUSY, as in Valkey: PING is how
+/// tools find out.
+fn passes_by_scripts(core: &Core, client: &Client, command: &Command, args: &Args<'_>) -> bool {
+    let is_busy = |name: &[u8]| core.server.store.leaving.is_busy(Key::new(name).hash);
+    let passes = |command: &Command, args: &Args<'_>| {
+        let keys = command.keys(args).unwrap_or_default();
+        matches!(command.spec.run, Run::OnShard(_) | Run::Reaching(_) | Run::Script { .. })
+            && !keys.is_empty()
+            && !keys.iter().any(|key| is_busy(args.at(key.index)))
+    };
+    // It has begun once, and found that its keys are not enough.
+    let wants_all = client.wider.as_deref() == Some(&ShardSet::ALL);
+    if wants_all || !core.server.scripting.running.are_busy_ones_aside() {
+        return false;
+    }
+    match (command.spec.run, &client.multi) {
+        (Run::Exec, Some(multi)) => {
+            multi.queue.iter().all(|queued| passes(queued.command, &queued.args.view()))
+                && !client.watched.iter().any(|watched| is_busy(&watched.key))
+        }
+        _ => passes(command, args),
+    }
 }
 
 /// What a client is told while a script or function runs for too long.
@@ -121,7 +137,7 @@ pub(super) fn check(
     }
     if core.server.scripting.running.is_busy()
         && !may_interrupt_script(command, args)
-        && !passes_by_scripts(core, client, command)
+        && !passes_by_scripts(core, client, command, args)
     {
         return Err(busy_script(&core.server));
     }

@@ -9,13 +9,13 @@
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 
-use super::call::{self, Origin, await_changes, call, log};
+use super::aside::Step;
+use super::call::{self, Origin, await_changes, log};
 use super::core::{Busy, Core};
 use super::work::Work;
-use super::{hot_keys, routing, tracking};
-use crate::commands::{Answer, Awaited, Command, CommandError, Cx, Ending, Flags, Run};
+use super::{heavy_part, hot_keys, monitor, routing, tracking};
+use crate::commands::{Answer, Awaited, Command, CommandError, Cx, Ending, Flags, Run, RunFn};
 use crate::keyspace::{Effects, Expired, Key, KeyHint, Keyspace, Loan};
-use crate::oplog::Changed;
 use crate::protocol::{Args, OwnedArgs, Reply, RespVersion, SharedPart};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, Message};
@@ -49,8 +49,7 @@ struct Return {
     author: u64,
     loan: Loan,
     effects: Effects,
-    /// The hashes of the keys that it has changed, and how many changes there were.
-    changed: Vec<u64>,
+    /// How many changes there were.
     changes: u64,
     answer: Answer,
     ending: Ending,
@@ -68,20 +67,29 @@ pub(super) fn begin(
     let is_late = leaving.line.goes_first(now_ms);
     // Who waits for all values, or for the gate, has his turn first. Run in its place, one heavy command after the other
     // would keep him from the gate for ever.
-    let is_full = leaving.loans() >= THREADS_PER_CORE * core.server.cores();
+    let is_full = leaving.heavy_commands() >= THREADS_PER_CORE * core.server.cores();
     if is_late && !leaving.is_sending() || core.server.line.goes_first(now_ms) || is_full {
         return Err(Busy);
     }
-    // Another server may take its time to answer MIGRATE. And a reply that may be cached has to come before its invalidation.
-    let stays = is_late || command.flags.has(Flags::READONLY) && tracking::may_cache(client);
-    let thread = if stays { None } else { new_thread(core) };
-    let Some(to_thread) = thread else {
-        // As a part of something it is not put off.
-        let _ = call(core, client, command, args, out, Origin::Transaction);
-        return Ok(());
-    };
     let keys = command.keys(args).unwrap_or_default();
     let names = keys.iter().map(|key| args.at(key.index).into()).collect();
+    // A reply that may be cached has to come before its invalidation: it is a step that keeps its connection.
+    let is_cached = command.flags.has(Flags::READONLY) && tracking::may_cache(client);
+    if is_cached && !core.is_step {
+        core.server.post(core.id, Message::Retry);
+        return Err(Busy);
+    }
+    // Another server may take its time to answer MIGRATE.
+    let thread = if is_late || is_cached { None } else { new_thread(core) };
+    let Some(to_thread) = thread else {
+        // As a part of something it is not put off.
+        core.step = Step::default();
+        core.step_aside(|| Some(names));
+        let (part, origin) = ((command, code_of(command)), Origin::Transaction);
+        heavy_part::call_heavy(core, client, part, args, out, origin);
+        monitor::feed(core, client, command, args);
+        return Ok(());
+    };
     let (awaited, ending) = Awaited::begin(core.id);
     let errand = Errand {
         command,
@@ -100,6 +108,13 @@ pub(super) fn begin(
     client.awaited = Some(awaited);
     to_thread.send(errand).expect("the thread waits for it");
     Err(Busy)
+}
+
+fn code_of(command: &Command) -> RunFn {
+    let (Run::OnShard(run) | Run::Reaching(run)) = command.spec.run else {
+        unreachable!("others do not weigh what they do")
+    };
+    run
 }
 
 /// A thread that runs what it is sent.
@@ -124,15 +139,12 @@ fn new_thread(core: &Core) -> Option<Sender<Errand>> {
 impl Errand {
     fn run(self, server: &Arc<Server>) {
         let Self { command, args, info, db, resp, core, now_ms, is_logged, .. } = self;
-        let (Run::OnShard(run) | Run::Reaching(run), args) = (command.spec.run, args.view()) else {
-            unreachable!("others do not weigh what they do")
-        };
+        let (run, args) = (code_of(command), args.view());
         let begin = server.clock.raw();
         let store = server.store.annex();
         let (mut held, mut effects) = (store.shards.nothing_held(), Effects::default());
         let stats = CoreStats::default();
         effects.log.is_on = is_logged;
-        effects.log.notes_keys(true);
         let author = info.id;
         let mut client = Client::proxy(info, None, db, resp);
         // The reply is the client's, whose limits hold.
@@ -148,16 +160,11 @@ impl Errand {
             log(&mut cx.ks, &args, false);
         }
         let loan = cx.ks.pack(names);
-        let mut changed = Vec::new();
-        effects.log.take_keys(|key| match key {
-            Changed::Key(hash) => changed.push(hash),
-            Changed::Everything => unreachable!("it has a few keys only"),
-        });
         let garbage = std::mem::take(&mut effects.garbage);
         let ticks = server.clock.raw().wrapping_sub(begin);
         let answer = Answer { result, reply: vec![reply.into()], ticks };
         let (changes, ending) = (stats.dirty.get(), self.ending);
-        let back = Return { db, author, loan, effects, changed, changes, answer, ending };
+        let back = Return { db, author, loan, effects, changes, answer, ending };
         server.post(core, Message::Work(back.bring_home()));
         drop(garbage);
     }
@@ -185,9 +192,7 @@ impl Return {
 
     /// Puts everything into its place, with the shards held, and tells of the changes.
     fn unpack(self, core: &mut Core) -> (Ending, Answer) {
-        let Self { db, author, loan, mut effects, changed, changes, answer, ending } = self;
-        let changed = loan.names().iter().filter(|name| changed.contains(&Key::new(name).hash));
-        let changed: Vec<Box<[u8]>> = changed.cloned().collect();
+        let Self { db, author, loan, mut effects, changes, answer, ending } = self;
         core.stats.dirty.add(changes);
         core.effects.log.adopt(std::mem::take(&mut effects.log));
         core.effects.events.append(&mut effects.events);
@@ -195,7 +200,6 @@ impl Return {
         let mut ks = core.keyspace(db);
         ks.author = author;
         ks.end_loan(loan);
-        changed.iter().for_each(|name| ks.touched(&Key::new(name)));
         (ending, answer)
     }
 }

@@ -2,29 +2,25 @@
 //!
 //! What came before it has happened, so it cannot be put off as one by itself is ([`super::heavy`]). The whole step takes
 //! the values of all its keys along instead ([`super::aside`]); a thread runs the command on them, and the core serves
-//! its other clients until that has ended.
+//! its other clients until that has ended. A step that cannot take its keys along keeps their shards meanwhile.
 
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::{TryRecvError, channel};
 use std::thread;
-use std::time::Duration;
 
-use super::aside::Aside;
+use super::aside::Names;
 use super::call::{self, Origin};
 use super::core::Core;
 use super::flow::Stopped;
-use super::hot_keys;
-use crate::commands::{Command, CommandResult, Cx, Run, RunFn};
-use crate::keyspace::{Key, Keyspace};
-use crate::oplog::Changed;
+use super::turns::Resume;
+use super::{hot_keys, tracking};
+use crate::commands::{Command, CommandResult, Cx, Flags, Run, RunFn};
+use crate::keyspace::Keyspace;
 use crate::protocol::{Args, Reply};
-use crate::session::{Client, ClientFlags};
+use crate::session::{Client, ClientFlags, Message};
 use crate::stats::CoreStats;
 
-/// How long the core rests between two looks at its other clients.
-const REST: Duration = Duration::from_micros(100);
-
-/// As [`call::call`], for a part of a step that has no other keys than `names` tells; `None`: they are too many.
+/// As [`call::call`], for a part of a step whose declared keys `names` tells; `None`: they are too many.
 #[inline]
 pub(super) fn call(
     core: &mut Core,
@@ -33,33 +29,26 @@ pub(super) fn call(
     args: &Args<'_>,
     out: &mut Vec<u8>,
     origin: Origin,
-    names: impl FnOnce(&Client) -> Option<Vec<Box<[u8]>>>,
+    names: impl FnOnce(&Client) -> Option<Names>,
 ) -> Result<(), Stopped> {
-    let can_serve = core.neighbours.is_some() && !core.held.holds_all();
-    let (Run::OnShard(run), true) = (command.spec.run, can_serve) else {
-        return call::call(core, client, command, args, out, origin);
-    };
-    core.weighs_part = true;
-    let ended = call::call(core, client, command, args, out, origin);
+    let weighs = matches!(command.spec.run, Run::OnShard(_) | Run::Reaching(_));
+    core.weighs_part = weighs && core.turn.is_some() && !core.is_alone();
+    let mut ended = call::call(core, client, command, args, out, origin);
     core.weighs_part = false;
-    if !matches!(ended, Err(Stopped::Heavy)) {
-        return ended;
-    }
-    if core.aside.is_none()
-        && let Some(names) = names(client)
+    if let (Err(Stopped::Heavy), Run::OnShard(run) | Run::Reaching(run)) =
+        (&ended, command.spec.run)
     {
-        core.step_aside(names);
+        core.step_aside(|| names(client));
+        call_heavy(core, client, (command, run), args, out, origin);
+        ended = Ok(());
     }
-    if core.aside.is_none() {
-        return call::call(core, client, command, args, out, origin);
-    }
-    call_aside(core, client, (command, run), args, out, origin);
-    Ok(())
+    core.step.has_written |= command.is_write();
+    ended
 }
 
-/// Runs and counts the command, whose step is aside. A script stays there, a transaction comes back.
+/// Runs and counts a command that was found to be heavy. A script that is aside stays there, a transaction comes back.
 #[cold]
-fn call_aside(
+pub(super) fn call_heavy(
     core: &mut Core,
     client: &mut Client,
     (command, run): (&'static Command, RunFn),
@@ -67,8 +56,13 @@ fn call_aside(
     out: &mut Vec<u8>,
     origin: Origin,
 ) {
+    if core.turn.is_none() || core.aside.is_none() && core.held.holds_all() {
+        // Nobody could be served meanwhile. It has all that it needs, so nothing stops it.
+        _ = call::call(core, client, command, args, out, origin);
+        return;
+    }
     let (start, before) = (core.ticks(), out.len());
-    let (result, changed) = execute(core, client, (command, run), args, out, origin);
+    let result = execute(core, client, (command, run), args, out, origin);
     if core.server.reach.holds_replies() {
         call::await_changes(core, command, args);
     }
@@ -80,17 +74,9 @@ fn call_aside(
         hot_keys::look_at(core, (command, args), None, out, before);
     }
     core.come_back(client.id);
-    let mut ks = core.keyspace(client.db);
-    ks.author = client.id;
-    for position in command.keys(args).unwrap_or_default() {
-        let key = Key::new(args.at(position.index));
-        if changed.contains(&Changed::Key(key.hash)) {
-            ks.touched(&key);
-        }
-    }
 }
 
-/// Has a thread call the command's code; also answers which keys that has changed.
+/// Has a thread call the command's code.
 fn execute(
     core: &mut Core,
     client: &mut Client,
@@ -98,15 +84,17 @@ fn execute(
     args: &Args<'_>,
     out: &mut Vec<u8>,
     origin: Origin,
-) -> (CommandResult, Vec<Changed>) {
-    let mut aside = core.aside.take().expect("it has stepped aside");
+) -> CommandResult {
+    let (mut aside, mut held) = (core.aside.take(), std::mem::take(&mut core.held));
     let mut effects = std::mem::take(&mut core.effects);
-    let noted = effects.log.begin_noting();
     // Hits and misses were counted when it was weighed.
     let stats = CoreStats::default();
     let (server, id, now_ms) = (Arc::clone(&core.server), core.id, core.now_ms);
     let result = beside_neighbours(core, || {
-        let Aside { store, held, .. } = &mut *aside;
+        let (store, held) = match &mut aside {
+            Some(aside) => (&aside.store, &mut aside.held),
+            None => (&server.store, &mut held),
+        };
         let mut ks = Keyspace::new(store, held, &mut effects, &stats, client.db, now_ms);
         (ks.expired, ks.author) = (server.expired(client, now_ms), client.id);
         (ks.no_touch, ks.is_script) =
@@ -114,31 +102,35 @@ fn execute(
         let reply = Reply::new(out, client.resp);
         let mut cx = Cx::apart(ks, reply, client, &server, command.spec, id);
         let result = run(&mut cx, args);
+        if command.flags.has(Flags::READONLY) {
+            tracking::note_reads(&mut cx, command, args);
+        }
         if cx.ks.effects.log.is_due() {
             call::log(&mut cx.ks, args, true);
         }
         result
     });
-    let changed = effects.log.end_noting(noted);
-    (core.aside, core.effects) = (Some(aside), effects);
+    (core.aside, core.held, core.effects) = (aside, held, effects);
     core.stats.dirty.add(stats.dirty.get());
-    (result, changed)
+    result
 }
 
 /// Has a thread do `work` while the other clients of the core are served; does it here if there is no thread to be had.
 fn beside_neighbours<R: Send>(core: &mut Core, mut work: impl FnMut() -> R + Send) -> R {
-    let server = Arc::clone(&core.server);
+    let (server, id) = (Arc::clone(&core.server), core.id);
     let (sender, results) = channel();
     let result = thread::scope(|scope| {
         let work = &mut work;
         let run = move || {
-            sender.send(work()).expect("the core waits for it");
+            let result = work();
             server.accounting.settle();
+            sender.send(result).expect("the step waits for it");
+            server.post(id, Message::Retry);
         };
         thread::Builder::new().name("heavy".into()).spawn_scoped(scope, run).ok()?;
         loop {
-            match results.recv_timeout(REST) {
-                Err(RecvTimeoutError::Timeout) => core.serve_neighbours(core.ticks(), false),
+            match results.try_recv() {
+                Err(TryRecvError::Empty) => core.pause(Resume::WhenTold),
                 ended => return ended.ok(),
             }
         }

@@ -148,7 +148,7 @@ fn step(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>
         refuse(core, client, (command, args), error, out);
         return Next::Continue;
     }
-    if core.is_beside_script() && needs_interpreter(client, command) {
+    if core.is_crowded && needs_interpreter(client, command) {
         return Next::PutAside;
     }
     if !has_begun && is_paused(core, client, command, args) {
@@ -320,6 +320,7 @@ fn reject(
     out: &mut Vec<u8>,
 ) {
     note_last(client, command);
+    client.wider = None;
     if let Some(multi) = &mut client.multi {
         multi.is_dirty = true;
         client.set_flag(ClientFlags::DIRTY_EXEC, true);

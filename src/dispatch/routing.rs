@@ -1,7 +1,7 @@
 //! Which keys a command has, and which shards it needs.
 
 use super::core::Core;
-use crate::commands::{Command, Group};
+use crate::commands::{Command, Group, Run};
 use crate::keyspace::{Key, KeyHint, ShardData, key_slot};
 use crate::protocol::Args;
 use crate::shard::{ShardSet, Shards};
@@ -69,4 +69,11 @@ pub(super) fn prefetch_keys(core: &Core, command: &Command, db: u16) {
             db.prefetch_value(key.slot, key.hash, 0, None);
         });
     }
+}
+
+/// Whether a command may come to keys that it does not name: SORT does by patterns, which have an asterisk.
+#[inline]
+pub(super) fn reaches(command: &Command, args: &Args<'_>) -> bool {
+    matches!(command.spec.run, Run::Reaching(_))
+        && args.from(2).iter().any(|arg| arg.contains(&b'*'))
 }

@@ -4,18 +4,18 @@
 //! on another key takes that key's shard too if it is free. If it is not, the script is abandoned, what it has
 //! done is undone, and it runs again.
 
-use std::any::Any;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::aside::ASIDE_KEYS_MAX;
-use super::call::{Origin, call};
+use super::aside::{ASIDE_KEYS_MAX, Names, Step, aside_after_us};
+use super::call::Origin;
 use super::core::Core;
 use super::flow::OwnLocks;
+use super::turns::Resume;
 use super::unit::Lack;
-use super::{access, departure, gates, heavy_part, monitor, redirect, routing, tracking};
+use super::{access, departure, gates, heavy_part, monitor, redirect, routing};
 use crate::acl::Context;
 use crate::commands::{
     Command, CommandError, CommandResult, CommandTable, FindScriptFn, Flags, Group, Run,
@@ -41,8 +41,8 @@ const INHERITED: ClientFlags = ClientFlags::NO_TOUCH
     .or(ClientFlags::TRACKING)
     .or(ClientFlags::CACHING);
 
-/// How long a script runs before it steps aside: many times as long as that takes.
-const ASIDE_AFTER_US: u64 = 500;
+/// Among more declared keys than these, one is searched by halves.
+const FEW_KEYS: usize = 16;
 
 /// How long a function runs before FUNCTION STATS tells of it. Nobody else could ask any sooner on one core.
 const SLOW: Duration = Duration::from_millis(1);
@@ -78,8 +78,9 @@ struct ScriptRun<'a> {
 }
 
 impl ScriptRun<'_> {
-    fn names(&self) -> Vec<Box<[u8]>> {
-        self.keys.iter().map(|key| Box::from(*key)).collect()
+    fn names(&self) -> Option<Names> {
+        let names = self.keys.iter().map(|key| Box::from(*key));
+        (names.len() <= ASIDE_KEYS_MAX).then(|| names.collect())
     }
 }
 
@@ -203,12 +204,10 @@ fn run_locked(
     let slot = keys.first().map(|key| key.slot);
     let flags = run.callee.flags();
     let is_short_of_memory = core.ceiling.is_out && !flags.allow_oom;
-    // What a client with tracking on reads is noted in the keys' shards, and who holds all of these is alone anyway.
-    let stays = client.flags.has(ClientFlags::LOG)
-        || tracking::may_cache(client)
-        || core.held.holds_all()
-        || !core.effects.undo.is_on();
-    let may_step_aside = !stays && core.is_outermost() && run.keys.len() <= ASIDE_KEYS_MAX;
+    if core.is_outermost() {
+        core.step = Step { stays: keys.len() > ASIDE_KEYS_MAX, ..Step::default() };
+    }
+    let ticks_of_others = core.turn.map_or(0, |turn| turn.ticks_of_others);
     let (args, inner_keys) = std::mem::take(&mut core.script_room);
     let mut host = Host {
         core,
@@ -222,21 +221,22 @@ fn run_locked(
         keys: inner_keys,
         started,
         is_short_of_memory,
-        may_step_aside,
+        ticks_of_others,
+        sorted_keys: Vec::new(),
         has_written: false,
         is_shown: false,
         lack: None,
     };
     let outcome = server.scripting.run(run.callee, &call, &mut host, out);
+    server.scripting.running.end(host.core.seat());
     host.core.come_back(host.client.id);
     let (lack, slot, commands) = (host.lack.take(), host.slot, host.client.commands);
     if host.is_shown {
-        *server.scripting.slow_functions[host.core.id].lock() = None;
+        *server.scripting.slow_functions[host.core.seat()].lock() = None;
     }
     client.user = host.client.user.take();
     host.core.script_room = (host.args, host.keys);
     core.effects.log.is_muted = false;
-    server.scripting.running.end(core.id);
     if let Some(lack) = lack {
         return Err(lack);
     }
@@ -263,8 +263,10 @@ struct Host<'a> {
     started: u64,
     /// The memory limit was passed when the script began.
     is_short_of_memory: bool,
-    /// It has seen no keys but those that it has declared, and may take these along.
-    may_step_aside: bool,
+    /// What had gone to other steps by then.
+    ticks_of_others: u64,
+    /// Its keys, if they are many and one was looked for.
+    sorted_keys: Vec<&'a [u8]>,
     has_written: bool,
     /// FUNCTION STATS tells of it.
     is_shown: bool,
@@ -315,16 +317,22 @@ impl ScriptHost for Host<'_> {
         if self.run.callee.is_function() && !self.is_shown {
             self.show_function(now);
         }
-        if self.may_step_aside && self.core.micros(now.wrapping_sub(self.started)) >= ASIDE_AFTER_US
-        {
-            self.may_step_aside = false;
-            self.core.step_aside(self.run.names());
+        let of_others =
+            self.core.turn.map_or(0, |turn| turn.ticks_of_others) - self.ticks_of_others;
+        let elapsed_us = self.core.micros(now.saturating_sub(self.started + of_others));
+        if self.core.may_step_aside() && elapsed_us >= aside_after_us(self.run.keys.len()) {
+            self.core.step_aside(|| self.run.names());
         }
-        self.core.serve_neighbours(now, true);
-        let server = &self.core.server;
-        let elapsed_ms = self.core.micros(now.wrapping_sub(self.started)) / 1000;
+        if self.core.is_turn_over(now, 0) || self.core.has_paused {
+            // Those who are served from now on may want to stop it.
+            self.core.server.scripting.running.note_slow(self.core.seat());
+        }
+        if self.core.is_turn_over(now, 0) {
+            self.core.pause(Resume::Soon);
+        }
+        let (server, elapsed_ms) = (&self.core.server, elapsed_us / 1000);
         let running = &server.scripting.running;
-        if running.is_killed(self.core.id) {
+        if running.is_killed(self.core.seat()) {
             let killed = killed(self.run.callee);
             tracing::info!("{killed}");
             return Interrupt::Stop(killed);
@@ -332,7 +340,8 @@ impl ScriptHost for Host<'_> {
         if elapsed_ms < server.config.busy_reply_threshold.get().max(0) as u64 {
             return Interrupt::Continue;
         }
-        if running.note_busy(self.core.id) {
+        self.core.narrow_busy();
+        if running.note_busy(self.core.seat()) {
             tracing::warn!(
                 "Slow script detected: still in execution after {elapsed_ms} milliseconds. You can \
                  try killing the script using the {} command. Script name is: {}.",
@@ -352,12 +361,6 @@ impl ScriptHost for Host<'_> {
         }
         Interrupt::Continue
     }
-}
-
-/// The other clients of a core, while a script keeps the core from them.
-pub trait Neighbours: Any {
-    /// Serves them, if it is time to. Called now and then, at the tick `now`. `is_in_lua`: they may stop the script.
-    fn take_turn(&mut self, now: u64, is_in_lua: bool);
 }
 
 /// Why a command of a script is refused.
@@ -398,14 +401,14 @@ impl Host<'_> {
     fn show_function(&mut self, now: u64) {
         let server = &self.core.server;
         // Whoever is served beside it from now on may ask.
-        server.scripting.running.note_function(self.core.id);
+        server.scripting.running.note_function(self.core.seat());
         let age = Duration::from_nanos(self.core.nanos(now.wrapping_sub(self.started)));
         if age < SLOW {
             return;
         }
         self.is_shown = true;
         let since = Instant::now();
-        *server.scripting.slow_functions[self.core.id].lock() = Some(SlowFunction {
+        *server.scripting.slow_functions[self.core.seat()].lock() = Some(SlowFunction {
             name: self.run.callee.name().into(),
             command: self.run.command.iter().map(Box::from).collect(),
             since: since.checked_sub(age).unwrap_or(since),
@@ -424,9 +427,8 @@ impl Host<'_> {
             self.refuse(Some(command), refusal, reply);
             return CallEnd::Replied;
         }
-        if (self.may_step_aside || self.core.aside.is_some()) && self.strays(command, args) {
-            self.may_step_aside = false;
-            self.core.come_back(self.client.id);
+        if (self.core.may_step_aside() || self.core.aside.is_some()) && self.strays(command, args) {
+            self.core.stray(self.client.id);
         }
         let is_aside = self.core.aside.is_some();
         if (!self.core.held.holds_all() || self.core.effects.undo.is_on())
@@ -448,7 +450,7 @@ impl Host<'_> {
             return CallEnd::Replied;
         }
         if command.is_write() {
-            if !self.core.server.scripting.running.begin_write(self.core.id) {
+            if !self.core.server.scripting.running.begin_write(self.core.seat()) {
                 self.refuse(Some(command), Refusal::Text(killed(self.run.callee)), reply);
                 return CallEnd::Replied;
             }
@@ -456,23 +458,21 @@ impl Host<'_> {
         }
         monitor::feed(self.core, &self.client, command, args);
         let (client, run, origin) = (&mut self.client, self.run, Origin::Script);
-        let ended = self.core.run_part(command, |core| match is_aside || self.may_step_aside {
-            true => {
-                heavy_part::call(core, client, command, args, reply, origin, |_| Some(run.names()))
-            }
-            false => call(core, client, command, args, reply, origin),
+        let ended = self.core.run_part(command, |core| {
+            heavy_part::call(core, client, command, args, reply, origin, |_| run.names())
         });
-        self.may_step_aside &= self.core.aside.is_none();
         if ended.is_err() {
             self.lack = Some(self.core.take_lack());
             return CallEnd::Abandoned;
         }
-        CallEnd::Replied
+        // Lua counts a command as a few instructions, however long it takes.
+        let is_due = self.core.has_paused || self.core.is_turn_over(self.core.last_end, 0);
+        if is_due { CallEnd::RepliedLate } else { CallEnd::Replied }
     }
 
     /// Whether a command needs more than the keys that the script has declared. While their slot moves, that is to know
     /// which of them are here.
-    fn strays(&self, command: &Command, args: &Args<'_>) -> bool {
+    fn strays(&mut self, command: &Command, args: &Args<'_>) -> bool {
         if let (Some(cluster), Some(key)) = (&self.core.server.cluster, self.run.keys.first())
             && cluster.map().is_open(Key::new(key).slot)
         {
@@ -480,12 +480,24 @@ impl Host<'_> {
         }
         match command.spec.run {
             Run::Local(_) | Run::Container => false,
-            Run::OnShard(_) => {
+            Run::OnShard(_) | Run::Reaching(_) => {
                 let keys = command.keys(args).unwrap_or_default();
-                !keys.iter().all(|key| self.run.keys.contains(&args.at(key.index)))
+                routing::reaches(command, args)
+                    || !keys.iter().all(|key| self.has_declared(args.at(key.index)))
             }
             _ => true,
         }
+    }
+
+    fn has_declared(&mut self, name: &[u8]) -> bool {
+        if self.run.keys.len() <= FEW_KEYS {
+            return self.run.keys.contains(&name);
+        }
+        if self.sorted_keys.is_empty() {
+            self.sorted_keys.extend(self.run.keys);
+            self.sorted_keys.sort_unstable();
+        }
+        self.sorted_keys.binary_search(&name).is_ok()
     }
 
     /// In a cluster: whether the command's keys are served here.

@@ -59,11 +59,12 @@ impl Core {
     }
 
     /// Runs `unit` as one step, with the shards of `set` at first; `wider` are those that it was found to
-    /// need when it last had to wait, and is left so if it has to wait again.
+    /// need when it last had to wait, and is left so if it has to wait again. `is_undoable`: also with one thread.
     pub fn run_unit<R>(
         &mut self,
         set: &ShardSet,
         wider: &mut Option<Box<ShardSet>>,
+        is_undoable: bool,
         mut unit: impl FnMut(&mut Core) -> Result<R, Lack>,
     ) -> Result<R, Busy> {
         if self.is_nested() {
@@ -86,9 +87,9 @@ impl Core {
         loop {
             let ended = if lacks_all || runs == RUNS_MAX {
                 *wider = Some(Box::new(ShardSet::ALL));
-                self.with_gate(|core| core.attempt(&mut unit))?
+                self.with_gate(|core| core.attempt(is_undoable, &mut unit))?
             } else {
-                self.with_shards(&wanted, |core| core.attempt(&mut unit))?
+                self.with_shards(&wanted, |core| core.attempt(is_undoable, &mut unit))?
             };
             match ended {
                 Ok(result) => {
@@ -114,10 +115,11 @@ impl Core {
     /// Runs a unit once; what it has changed is undone if it lacks something.
     fn attempt<R>(
         &mut self,
+        is_undoable: bool,
         unit: &mut impl FnMut(&mut Core) -> Result<R, Lack>,
     ) -> Result<R, Lack> {
         // With one thread a unit may still come to a key that is leaving.
-        let may_lack = self.server.store.leaving.is_any() && !self.is_alone();
+        let may_lack = (is_undoable || self.server.store.leaving.is_any()) && !self.is_alone();
         if self.held.holds_all() && !may_lack {
             return unit(self);
         }

@@ -8,6 +8,9 @@
 //!
 //! Marks are set and taken away while the keys' shards are held. Hence who holds the shard of a key sees its mark.
 
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::hash::{BuildHasherDefault, Hash};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
@@ -19,13 +22,21 @@ use crate::shard::Line;
 #[derive(Debug, Default)]
 pub struct Leaving {
     count: AtomicUsize,
-    hashes: Mutex<Vec<u64>>,
+    hashes: Mutex<Bag<u64>>,
+    /// Those of them that a busy script has.
+    busy: Mutex<Bag<u64>>,
     /// Commands that have the values of keys to themselves.
     loans: AtomicUsize,
-    /// The slots of these keys, once for each.
-    lent_slots: Mutex<Vec<u16>>,
+    /// Those of them that are scripts or transactions.
+    steps: AtomicUsize,
+    /// The slots of their keys, once for each.
+    lent_slots: Mutex<Bag<u16>>,
+    /// The same of steps that had written before: which of their keys are there is not to be seen yet.
+    unsettled_slots: Mutex<Bag<u16>>,
     /// Those who can only run while no key is leaving, so that new keys do not keep them waiting for ever.
     pub line: Line,
+    /// Likewise those who wait for slots that are unsettled.
+    pub line_for_names: Line,
 }
 
 impl Leaving {
@@ -35,19 +46,24 @@ impl Leaving {
         self.count.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the key with this hash is.
+    /// How many marks there are.
+    pub fn marks(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    /// Whether the key with this hash is leaving.
     pub fn has(&self, hash: u64) -> bool {
         self.is_any() && self.hashes.lock().contains(&hash)
     }
 
     /// Whether the values of some keys are not in their place.
     pub fn is_lent(&self) -> bool {
-        self.loans() > 0
+        self.loans.load(Ordering::Relaxed) > 0
     }
 
     /// Whether MIGRATE is sending any key away.
     pub fn is_sending(&self) -> bool {
-        self.is_any() && self.hashes.lock().len() > self.lent_slots.lock().len()
+        self.is_any() && self.hashes.lock().len > self.lent_slots.lock().len
     }
 
     /// Whether the values of all keys of a slot are in their place, for who takes or copies whatever there is in it. Its
@@ -60,9 +76,36 @@ impl Leaving {
         is_whole
     }
 
-    /// How many commands have values to themselves.
-    pub fn loans(&self) -> usize {
-        self.loans.load(Ordering::Relaxed)
+    /// How many single commands have values to themselves.
+    pub fn heavy_commands(&self) -> usize {
+        self.loans.load(Ordering::Relaxed).saturating_sub(self.steps.load(Ordering::Relaxed))
+    }
+
+    /// The loan that has just begun is a script's or transaction's, which leaves these slots unsettled.
+    pub fn begin_step(&self, unsettled: &[u16]) {
+        self.steps.fetch_add(1, Ordering::Relaxed);
+        self.unsettled_slots.lock().extend(unsettled.iter().copied());
+    }
+
+    /// Such a loan is about to end.
+    pub fn end_step(&self, unsettled: &[u16]) {
+        self.steps.fetch_sub(1, Ordering::Relaxed);
+        self.unsettled_slots.lock().take_out(unsettled.iter().copied());
+    }
+
+    /// Whether half a step would show in the names of a slot that `is_meant`.
+    pub fn is_any_unsettled(&self, is_meant: impl Fn(u16) -> bool) -> bool {
+        self.unsettled_slots.lock().counts.keys().any(|slot| is_meant(*slot))
+    }
+
+    /// The script that has these keys is busy, until the end of its loan.
+    pub fn note_busy(&self, hashes: impl Iterator<Item = u64>) {
+        self.busy.lock().extend(hashes);
+    }
+
+    /// Whether a busy script has the key with this hash.
+    pub fn is_busy(&self, hash: u64) -> bool {
+        self.busy.lock().contains(&hash)
     }
 
     /// Marks the keys of a command that takes their values, whose shards are held.
@@ -75,7 +118,8 @@ impl Leaving {
     /// Takes the marks of such a command away; the shards are held.
     pub(super) fn end_loan<'k>(&self, keys: impl Iterator<Item = Key<'k>> + Clone) {
         self.clear(keys.clone().map(|key| key.hash));
-        take_out(&mut self.lent_slots.lock(), keys.map(|key| key.slot));
+        self.busy.lock().take_out(keys.clone().map(|key| key.hash));
+        self.lent_slots.lock().take_out(keys.map(|key| key.slot));
         self.loans.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -83,22 +127,48 @@ impl Leaving {
     pub fn mark(&self, hashes: impl IntoIterator<Item = u64>) {
         let mut marked = self.hashes.lock();
         marked.extend(hashes);
-        self.count.store(marked.len(), Ordering::Relaxed);
+        self.count.store(marked.len, Ordering::Relaxed);
     }
 
     /// Takes marks away, once each; the shards are held.
     pub fn clear(&self, hashes: impl IntoIterator<Item = u64>) {
         let mut marked = self.hashes.lock();
-        take_out(&mut marked, hashes);
-        self.count.store(marked.len(), Ordering::Relaxed);
+        marked.take_out(hashes);
+        self.count.store(marked.len, Ordering::Relaxed);
     }
 }
 
-/// Takes each of `gone` out once.
-fn take_out<T: PartialEq>(all: &mut Vec<T>, gone: impl IntoIterator<Item = T>) {
-    for one in gone {
-        if let Some(at) = all.iter().position(|other| *other == one) {
-            all.swap_remove(at);
+/// A set that may have an element several times.
+#[derive(Debug, Default)]
+struct Bag<T> {
+    counts: HashMap<T, usize, BuildHasherDefault<ahash::AHasher>>,
+    len: usize,
+}
+
+impl<T: Hash + Eq> Bag<T> {
+    fn contains(&self, element: &T) -> bool {
+        self.counts.contains_key(element)
+    }
+
+    fn extend(&mut self, new: impl IntoIterator<Item = T>) {
+        for element in new {
+            *self.counts.entry(element).or_default() += 1;
+            self.len += 1;
+        }
+    }
+
+    /// Takes each of `gone` out once, if it is there.
+    fn take_out(&mut self, gone: impl IntoIterator<Item = T>) {
+        for element in gone {
+            let Entry::Occupied(mut count) = self.counts.entry(element) else { continue };
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+            self.len -= 1;
+        }
+        if self.len == 0 {
+            self.counts.shrink_to_fit();
         }
     }
 }

@@ -6,6 +6,9 @@
 //! goes through the keys finds it there. It never expires and is never evicted.
 //!
 //! A key may be in several databases. All of them are lent: the mark is one of its name.
+//!
+//! Who watches a key, waits for it or has it in a cache is known in its shard alone. So the annex notes what is changed and
+//! read in it, and all are told when the loan ends.
 
 use super::entry::Entry;
 use super::key::Key;
@@ -18,6 +21,10 @@ pub struct Loan {
     /// Each once, whether there is such a key or not.
     names: Vec<Box<[u8]>>,
     entries: Vec<Lent>,
+    /// Which of the names were changed, and in which databases.
+    changed: Vec<(usize, u16)>,
+    /// Which of them a client may have in its cache, as they are by now.
+    readers: Vec<(usize, u64)>,
 }
 
 #[derive(Debug)]
@@ -52,23 +59,42 @@ impl Keyspace<'_> {
 
     /// Puts lent entries into the store of who has them.
     pub fn unpack(&mut self, loan: Loan) -> Vec<Box<[u8]>> {
-        let Loan { names, entries } = loan;
+        let Loan { names, entries, .. } = loan;
         self.insert_all(&names, entries);
         names
     }
 
     /// Takes all out again that is there under these names.
     pub fn pack(&mut self, names: Vec<Box<[u8]>>) -> Loan {
-        self.take_entries(names, |_| None)
+        let mut loan = self.take_entries(names, |_| None);
+        let changes = self.store.changes.as_ref().expect("it is an annex").lock();
+        for (name, bytes) in loan.names.iter().enumerate() {
+            let key = Key::new(bytes);
+            let places = changes.range((key.hash, 0)..=(key.hash, u16::MAX));
+            loan.changed.extend(places.map(|(_, db)| (name, *db)));
+            loan.readers.extend(self.take_readers(&key).iter().map(|reader| (name, *reader)));
+        }
+        loan
     }
 
     /// Puts the values back into their places, as they are by now. The keys' shards are held.
     pub fn end_loan(&mut self, loan: Loan) {
         self.store.leaving.end_loan(loan.keys());
-        let Loan { names, entries } = loan;
+        let Loan { names, entries, changed, readers } = loan;
         // What stood in for them goes.
-        let names = self.pack(names).names;
+        let names = self.take_entries(names, |_| None).names;
+        let places: Vec<_> = entries.iter().map(|lent| (lent.name, lent.db)).collect();
         self.insert_all(&names, entries);
+        for (name, db) in changed {
+            self.nested(db).touched(&Key::new(&names[name]));
+        }
+        // A group may have gone that somebody waits in, which is no change of its key.
+        for (name, db) in places {
+            self.nested(db).wake(&Key::new(&names[name]));
+        }
+        for (name, reader) in readers {
+            self.note_reader(&Key::new(&names[name]), reader, |_| true);
+        }
     }
 
     fn insert_all(&mut self, names: &[Box<[u8]>], entries: Vec<Lent>) {
@@ -100,6 +126,6 @@ impl Keyspace<'_> {
                 entries.push(Lent { db, name, entry });
             }
         }
-        Loan { names, entries }
+        Loan { names, entries, changed: Vec::new(), readers: Vec::new() }
     }
 }

@@ -1,7 +1,10 @@
 //! All the data of the process.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
 
 use super::db::{Layout, TableId};
 use super::leaving::Leaving;
@@ -32,6 +35,8 @@ pub struct Store {
     /// What this server has to expire itself while it is a replica.
     pub replica_keys: ReplicaKeys,
     pub tracking: Tracking,
+    /// In an annex: the hashes and databases of the keys that were changed.
+    pub(super) changes: Option<Mutex<BTreeSet<(u64, u16)>>>,
 }
 
 impl Store {
@@ -65,6 +70,7 @@ impl Store {
             leaving,
             replica_keys,
             tracking,
+            changes: None,
         }
     }
 
@@ -72,6 +78,9 @@ impl Store {
     pub fn annex(&self) -> Self {
         let mut annex = Self::new(self.config.clone(), 1, 1, false);
         annex.databases = self.databases;
+        // It hears of changes where caches do, so that they cost nobody else a look more.
+        annex.changes = Some(Mutex::default());
+        annex.tracking.note_clients(1, 0);
         annex
     }
 

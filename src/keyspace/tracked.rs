@@ -167,6 +167,9 @@ impl Keyspace<'_> {
     /// A key has changed while somebody has tracking on.
     #[inline(never)]
     pub(super) fn note_stale(&mut self, key: &Key<'_>) {
+        if let Some(changes) = &self.store.changes {
+            changes.lock().insert((key.hash, self.db));
+        }
         let readers = self.take_readers(key);
         if !readers.is_empty() || self.store.tracking.has_listeners() {
             let (key, author) = (key.bytes.into(), Some(self.author));
@@ -174,7 +177,7 @@ impl Keyspace<'_> {
         }
     }
 
-    fn take_readers(&mut self, key: &Key<'_>) -> Box<[u64]> {
+    pub(super) fn take_readers(&mut self, key: &Key<'_>) -> Box<[u64]> {
         let shard = self.store.shards.of_slot(key.slot);
         if self.shard(shard).tracked.is_empty() {
             return Box::default();

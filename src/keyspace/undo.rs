@@ -70,18 +70,6 @@ impl Undo {
         self.saved.insert((db, key.hash))
     }
 
-    /// Which of `names` the script has changed, or was about to, with their databases.
-    pub fn saved_keys(&self, names: &[Box<[u8]>]) -> Vec<(u16, Box<[u8]>)> {
-        let mut found = Vec::new();
-        for name in names {
-            let hash = Key::new(name).hash;
-            let places =
-                self.saved.iter().chain(self.patched.keys()).filter(|(_, saved)| *saved == hash);
-            found.extend(places.map(|(db, _)| (*db, name.clone())));
-        }
-        found
-    }
-
     /// Puts off telling those who watch a key until the script has ended.
     pub(super) fn note_touched(&mut self, db: u16, key: &[u8], is_there: bool) {
         self.touched.push((db, key.into(), is_there));

@@ -141,7 +141,9 @@ impl ScriptTurn {
     pub(super) fn run(&mut self, core: &mut Core) -> Next {
         let args = Args::new(&self.bytes, &self.spans);
         core.take_until();
+        core.is_step = true;
         let next = process(core, &mut self.conn.client, &args, &mut self.replies);
+        core.is_step = false;
         self.until = core.take_until();
         next
     }
@@ -338,6 +340,8 @@ impl Round {
             let count = self.open_window(core, conns, self.next);
             if count > 0 {
                 self.next += self.run_window(core, conns, self.next, count);
+            } else if self.is_heavy_and_cached(conns, request) {
+                return Some(self.begin_script(core, conns, outcomes));
             } else {
                 self.run_single(core, conns, self.next);
                 self.next += 1;
@@ -361,6 +365,17 @@ impl Round {
         let visit = &self.visits[request.visit as usize];
         let closing = ClientFlags::CLOSE_AFTER_REPLY.or(ClientFlags::CLOSE_ASAP);
         visit.stopped.is_none() && !conns[visit.conn].client.flags.has(closing)
+    }
+
+    /// Whether a request is heavy, and its client may cache the reply: then it is a step as a script is, whose client hears
+    /// of no invalidation before its end.
+    fn is_heavy_and_cached(&self, conns: &Conns, request: Request) -> bool {
+        let client = &conns[self.visits[request.visit as usize].conn].client;
+        client.flags.has(ClientFlags::IS_HEAVY)
+            && client.flags.has(ClientFlags::TRACKING)
+            && client.awaited.is_none()
+            && request.spans > 0
+            && self.is_open(conns, request)
     }
 
     /// Takes the next request out of the round, and its connection out of the others.

@@ -89,17 +89,6 @@ impl Record {
         }
     }
 
-    /// Has keys noted in any case, until [`Record::end_noting`] is given what this answers.
-    pub fn begin_noting(&mut self) -> (bool, usize) {
-        (std::mem::replace(&mut self.notes_keys, true), self.keys.len())
-    }
-
-    /// Takes out the keys that were noted since.
-    pub fn end_noting(&mut self, (notes, count): (bool, usize)) -> Vec<Changed> {
-        self.notes_keys = notes;
-        self.keys.split_off(count)
-    }
-
     /// Forgets the keys that were noted, and tells of each.
     pub fn take_keys(&mut self, tell: impl FnMut(Changed)) {
         self.keys.drain(..).for_each(tell);

@@ -89,14 +89,14 @@ pub(super) fn add_basics(frame: &mut Frame<'_>) {
 fn call(frame: &mut Frame<'_>) -> LuaResult {
     match run_command(frame) {
         Ok(CommandOutcome::Value) => Ok(1),
-        Ok(CommandOutcome::Abandoned) => Err(frame.abandon()),
+        Ok(CommandOutcome::Stopped(raised)) => Err(raised),
         Ok(CommandOutcome::Error) | Err(Raised) => Err(Raised),
     }
 }
 
 fn pcall(frame: &mut Frame<'_>) -> LuaResult {
     match run_command(frame) {
-        Ok(CommandOutcome::Abandoned) => Err(frame.abandon()),
+        Ok(CommandOutcome::Stopped(raised)) => Err(raised),
         // An error of either kind is a table on top, which is the result.
         _ => Ok(1),
     }
@@ -107,7 +107,7 @@ enum CommandOutcome {
     /// The command replied with an error, which is on top as a table.
     Error,
     /// The script does not go on.
-    Abandoned,
+    Stopped(Raised),
 }
 
 type Argv<'a> = SmallVec<[&'a [u8]; 16]>;
@@ -125,7 +125,12 @@ fn run_command(frame: &mut Frame<'_>) -> Result<CommandOutcome, Raised> {
     let resp = context.resp.get();
     match frame.with_host(|host| host.call(&argv, resp, &mut reply)) {
         Some(CallEnd::Replied) => {}
-        Some(CallEnd::Abandoned) => return Ok(CommandOutcome::Abandoned),
+        Some(CallEnd::RepliedLate) => {
+            if let Err(raised) = frame.spend(usize::MAX) {
+                return Ok(CommandOutcome::Stopped(raised));
+            }
+        }
+        Some(CallEnd::Abandoned) => return Ok(CommandOutcome::Stopped(frame.abandon())),
         None => {
             let message = "server.call can only be called inside a script";
             return Err(raise_error(frame, message));

@@ -14,6 +14,8 @@ pub enum Interrupt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallEnd {
     Replied,
+    /// It has replied, and it is time to ask [`ScriptHost::tick`].
+    RepliedLate,
     /// The script has to begin anew: it is stopped where it is, and its result means nothing.
     /// [`ScriptHost::tick`] answers `Stop` from now on.
     Abandoned,

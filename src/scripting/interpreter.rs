@@ -263,7 +263,7 @@ pub(super) fn push_list(frame: &mut Frame<'_>, items: &[&[u8]]) {
     debug_assert!(frame.kind(-1) == Kind::Table);
 }
 
-fn write_error(out: &mut Vec<u8>, text: &[u8]) {
+pub(super) fn write_error(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'-');
     out.extend_from_slice(&errors::one_line(text));
     out.extend_from_slice(b"\r\n");

@@ -11,6 +11,8 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::shard::SEATS_PER_CORE;
+
 mod api;
 mod cache;
 mod callee;
@@ -47,9 +49,9 @@ pub struct Scripting {
     pub cache: ScriptCache,
     pub functions: Functions,
     pub running: Running,
-    /// The functions that have been running for a while, by core.
+    /// The functions that have been running for a while, by seat.
     pub slow_functions: Box<[Mutex<Option<SlowFunction>>]>,
-    /// Bytes that Lua holds, by core: for scripts, and for functions.
+    /// Bytes that Lua holds, by interpreter: for scripts, and for functions.
     interpreter_bytes: Box<[AtomicUsize]>,
     engine_bytes: Box<[AtomicUsize]>,
 }
@@ -65,13 +67,14 @@ pub struct SlowFunction {
 
 impl Scripting {
     pub fn new(cores: usize, identity: Identity) -> Scripting {
-        let counters = || (0..cores).map(|_| AtomicUsize::new(0)).collect();
+        let seats = cores * SEATS_PER_CORE;
+        let counters = || (0..seats).map(|_| AtomicUsize::new(0)).collect();
         Scripting {
             identity,
             cache: ScriptCache::default(),
             functions: Functions::default(),
-            running: Running::new(cores),
-            slow_functions: (0..cores).map(|_| Mutex::default()).collect(),
+            running: Running::new(seats),
+            slow_functions: (0..seats).map(|_| Mutex::default()).collect(),
             interpreter_bytes: counters(),
             engine_bytes: counters(),
         }

@@ -1,36 +1,74 @@
-//! The interpreters of each core: Lua never leaves its thread.
+//! The interpreters of each core: Lua never leaves its thread. A core has one for scripts and one for functions, and makes
+//! more when long ones have paused in these.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use super::functions::Engine;
 use super::{
     Callee, Interpreter, Origin, Script, ScriptCall, ScriptDigest, ScriptHost, ScriptLoadError,
     ScriptOutcome, Scripting,
 };
+use crate::shard::SEATS_PER_CORE;
 use crate::sys::RoomCheck;
 
 /// Of every second, what ticks may spend on Lua's garbage.
 const COLLECTION_MAX: Duration = Duration::from_millis(50);
 
+/// The interpreters of one kind; those that run something are borrowed.
+struct Pool<T>([RefCell<Option<Box<T>>>; SEATS_PER_CORE]);
+
 thread_local! {
-    static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
-    static ENGINE: RefCell<Option<Engine>> = const { RefCell::new(None) };
+    static INTERPRETERS: Pool<Interpreter> = const { Pool::new() };
+    static ENGINES: Pool<Engine> = const { Pool::new() };
+}
+
+impl<T> Pool<T> {
+    const fn new() -> Self {
+        Self([const { RefCell::new(None) }; SEATS_PER_CORE])
+    }
+
+    /// The places in which nothing runs, with their numbers.
+    fn free(&self) -> impl Iterator<Item = (usize, RefMut<'_, Option<Box<T>>>)> {
+        self.0.iter().enumerate().filter_map(|(at, slot)| Some((at, slot.try_borrow_mut().ok()?)))
+    }
+
+    fn lend<R>(&self, make: impl FnOnce() -> T, use_it: impl FnOnce(&mut T) -> R) -> R {
+        let (_, mut slot) = self.free().next().expect("there is one for each seat");
+        use_it(slot.get_or_insert_with(|| Box::new(make())))
+    }
+
+    /// Notes what the one holds that is lent next.
+    fn note_bytes(&self, held: &[AtomicUsize], bytes: impl FnOnce(&T) -> usize) {
+        if let Some((at, slot)) = self.free().next() {
+            held[at].store(slot.as_deref().map_or(0, bytes), Ordering::Relaxed);
+        }
+    }
+
+    /// Looks after those that run nothing: `tend` answers what one holds, or `None` if it is to go.
+    fn tend(&self, held: &[AtomicUsize], mut tend: impl FnMut(&mut T) -> Option<usize>) {
+        for (at, mut slot) in self.free() {
+            let bytes = slot.as_deref_mut().and_then(&mut tend);
+            if bytes.is_none() {
+                *slot = None;
+            }
+            held[at].store(bytes.unwrap_or(0), Ordering::Relaxed);
+        }
+    }
 }
 
 impl Scripting {
-    /// Lends the interpreter of this thread for scripts.
+    /// Lends an interpreter of this thread for scripts.
     pub fn with_interpreter<R>(&self, use_it: impl FnOnce(&mut Interpreter) -> R) -> R {
-        INTERPRETER.with_borrow_mut(|slot| {
-            use_it(slot.get_or_insert_with(|| Interpreter::new(self.identity.clone(), &self.cache)))
-        })
+        let make = || Interpreter::new(self.identity.clone(), &self.cache);
+        INTERPRETERS.with(|pool| pool.lend(make, use_it))
     }
 
-    /// Lends the interpreter of this thread for functions.
+    /// Lends an interpreter of this thread for functions.
     pub fn with_engine<R>(&self, use_it: impl FnOnce(&mut Engine) -> R) -> R {
-        ENGINE.with_borrow_mut(|slot| use_it(slot.get_or_insert_with(|| self.new_engine())))
+        ENGINES.with(|pool| pool.lend(|| self.new_engine(), use_it))
     }
 
     /// An interpreter for functions that belongs to nobody, for threads that run none.
@@ -64,48 +102,45 @@ impl Scripting {
 
     /// Notes after a call what Lua holds on this core.
     pub fn note_bytes(&self, core: usize, callee: &Callee) {
-        let (held, bytes) = match callee {
-            Callee::Script(_) => (&self.interpreter_bytes, self.with_interpreter(|it| it.bytes())),
-            Callee::Function(_) => (&self.engine_bytes, self.with_engine(|it| it.bytes())),
-        };
-        held[core].store(bytes, Ordering::Relaxed);
+        let first = core * SEATS_PER_CORE;
+        match callee {
+            Callee::Script(_) => INTERPRETERS
+                .with(|pool| pool.note_bytes(&self.interpreter_bytes[first..], Interpreter::bytes)),
+            Callee::Function(_) => {
+                ENGINES.with(|pool| pool.note_bytes(&self.engine_bytes[first..], Engine::bytes));
+            }
+        }
     }
 
     /// Looks after this thread's interpreters, between two calls. One that runs no more would neither
     /// follow SCRIPT FLUSH or FUNCTION FLUSH nor collect what was left there.
     pub fn tend(&self, core: usize, ticks_per_second: u64, check: &mut RoomCheck) {
-        let max = COLLECTION_MAX / ticks_per_second as u32;
-        INTERPRETER.with(|slot| {
-            // One that runs a script has its turn later.
-            let Ok(mut slot) = slot.try_borrow_mut() else { return };
-            if slot.as_ref().is_some_and(|interpreter| interpreter.is_flushed(&self.cache)) {
-                *slot = None;
-            }
-            let bytes = slot.as_mut().map_or(0, |interpreter| {
-                interpreter.tend(check, max);
-                interpreter.bytes()
+        let until = Instant::now() + COLLECTION_MAX / ticks_per_second as u32;
+        let left = || until.saturating_duration_since(Instant::now());
+        INTERPRETERS.with(|pool| {
+            pool.tend(&self.interpreter_bytes[core * SEATS_PER_CORE..], |interpreter| {
+                (!interpreter.is_flushed(&self.cache)).then(|| {
+                    interpreter.tend(check, left());
+                    interpreter.bytes()
+                })
             });
-            self.interpreter_bytes[core].store(bytes, Ordering::Relaxed);
         });
-        self.tend_engine(core, |engine| engine.tend(check, max));
+        self.tend_engines(core, |engine| engine.tend(check, left()));
     }
 
     /// Notes after a change of the libraries what the functions' interpreter of this core holds. One that was flushed goes.
     pub fn note_libraries(&self, core: usize) {
-        self.tend_engine(core, |_| {});
+        self.tend_engines(core, |_| {});
     }
 
-    fn tend_engine(&self, core: usize, tend: impl FnOnce(&mut Engine)) {
-        ENGINE.with(|slot| {
-            let Ok(mut slot) = slot.try_borrow_mut() else { return };
-            if slot.as_ref().is_some_and(|engine| engine.is_flushed(&self.functions)) {
-                *slot = None;
-            }
-            let bytes = slot.as_mut().map_or(0, |engine| {
-                tend(engine);
-                engine.bytes()
+    fn tend_engines(&self, core: usize, mut tend: impl FnMut(&mut Engine)) {
+        ENGINES.with(|pool| {
+            pool.tend(&self.engine_bytes[core * SEATS_PER_CORE..], |engine| {
+                (!engine.is_flushed(&self.functions)).then(|| {
+                    tend(engine);
+                    engine.bytes()
+                })
             });
-            self.engine_bytes[core].store(bytes, Ordering::Relaxed);
         });
     }
 }

@@ -1,6 +1,6 @@
 //! Which scripts run now, for how long, and whether they may be stopped.
 //!
-//! A core runs one script, or function, at a time. Once it has run for longer than `busy-reply-threshold` it is
+//! Each script, or function, has a seat. Once it has run for longer than `busy-reply-threshold` it is
 //! *busy*: other clients are told so. SCRIPT KILL, or FUNCTION KILL, may stop it before, unless it has written.
 
 #[cfg(loom)]
@@ -8,7 +8,7 @@ use loom::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 #[cfg(not(loom))]
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
-/// What there is to say of the script of one core. One word: whether it has written and whether it is
+/// What there is to say of the script of one seat. One word: whether it has written and whether it is
 /// killed exclude each other.
 #[derive(Debug)]
 struct Slot(AtomicU8);
@@ -57,9 +57,9 @@ pub struct Running {
 }
 
 impl Running {
-    pub fn new(cores: usize) -> Running {
+    pub fn new(seats: usize) -> Running {
         Running {
-            slots: (0..cores).map(|_| Slot(AtomicU8::new(0))).collect(),
+            slots: (0..seats).map(|_| Slot(AtomicU8::new(0))).collect(),
             busy_count: AtomicUsize::new(0),
         }
     }
@@ -70,17 +70,17 @@ impl Running {
         self.busy_count.load(Ordering::Relaxed) > 0
     }
 
-    /// The script of this core is about to write. `false`: it is killed, and must not.
-    pub fn begin_write(&self, core: usize) -> bool {
-        let slot = &self.slots[core];
+    /// The script of this seat is about to write. `false`: it is killed, and must not.
+    pub fn begin_write(&self, seat: usize) -> bool {
+        let slot = &self.slots[seat];
         // Written only when it changes, since this is asked at every write of a script.
         slot.has(WRITTEN) || slot.set_unless(WRITTEN, KILLED) & KILLED == 0
     }
 
-    /// What this core runs is a function; told before others are served beside it.
-    pub fn note_function(&self, core: usize) {
-        if !self.slots[core].has(FUNCTION) {
-            self.slots[core].0.fetch_or(FUNCTION, Ordering::SeqCst);
+    /// What this seat runs is a function; told before others are served beside it.
+    pub fn note_function(&self, seat: usize) {
+        if !self.slots[seat].has(FUNCTION) {
+            self.slots[seat].0.fetch_or(FUNCTION, Ordering::SeqCst);
         }
     }
 
@@ -95,51 +95,57 @@ impl Running {
         self.slots.iter().all(|slot| !slot.has(BUSY) || slot.has(ASIDE))
     }
 
-    /// The script of this core holds nothing but keys that it has declared, or does so no more.
-    pub fn note_aside(&self, core: usize, is_aside: bool) {
+    pub fn is_aside(&self, seat: usize) -> bool {
+        self.slots[seat].has(ASIDE)
+    }
+
+    /// The script of this seat holds nothing but keys that it has declared, or does so no more.
+    pub fn note_aside(&self, seat: usize, is_aside: bool) {
         match is_aside {
-            true => self.slots[core].0.fetch_or(ASIDE, Ordering::SeqCst),
-            false => self.slots[core].0.fetch_and(!ASIDE, Ordering::SeqCst),
+            true => self.slots[seat].0.fetch_or(ASIDE, Ordering::SeqCst),
+            false => self.slots[seat].0.fetch_and(!ASIDE, Ordering::SeqCst),
         };
     }
 
-    /// Others are served beside the script of this core.
-    pub fn note_slow(&self, core: usize) {
-        if !self.slots[core].has(SLOW) {
-            self.slots[core].0.fetch_or(SLOW, Ordering::SeqCst);
+    /// Others are served beside the script of this seat.
+    pub fn note_slow(&self, seat: usize) {
+        if !self.slots[seat].has(SLOW) {
+            self.slots[seat].0.fetch_or(SLOW, Ordering::SeqCst);
         }
     }
 
-    /// The script of this core has been running for too long. `true` if that is news.
-    pub fn note_busy(&self, core: usize) -> bool {
-        let news = self.slots[core].0.fetch_or(BUSY, Ordering::SeqCst) & BUSY == 0;
+    /// The script of this seat has been running for too long. `true` if that is news.
+    pub fn note_busy(&self, seat: usize) -> bool {
+        let news = self.slots[seat].0.fetch_or(BUSY, Ordering::SeqCst) & BUSY == 0;
         if news {
             self.busy_count.fetch_add(1, Ordering::SeqCst);
         }
         news
     }
 
-    /// Whether the script of this core is to stop.
-    pub fn is_killed(&self, core: usize) -> bool {
-        self.slots[core].has(KILLED)
+    /// Whether the script of this seat is to stop.
+    pub fn is_killed(&self, seat: usize) -> bool {
+        self.slots[seat].has(KILLED)
     }
 
-    /// The script of this core has ended.
-    pub fn end(&self, core: usize) {
-        let slot = &self.slots[core];
+    /// The script of this seat has ended.
+    pub fn end(&self, seat: usize) {
+        let slot = &self.slots[seat];
         if slot.0.load(Ordering::Relaxed) != 0 && slot.0.swap(0, Ordering::SeqCst) & BUSY != 0 {
             self.busy_count.fetch_sub(1, Ordering::SeqCst);
         }
     }
 
-    /// SCRIPT KILL, or FUNCTION KILL: stops the slow scripts, or functions, that have not written.
+    /// SCRIPT KILL, or FUNCTION KILL: stops the slow scripts, or functions, that have not written. While some are busy,
+    /// these are meant, and not who works beside them.
     pub fn kill(&self, functions: bool) -> KillOutcome {
         let kill = |slot: &Slot| match slot.has(FUNCTION) == functions {
             true if slot.set_unless(KILLED, WRITTEN) & WRITTEN == 0 => KillOutcome::Killed,
             false if !slot.has(WRITTEN) => KillOutcome::OfOtherKind,
             _ => KillOutcome::Unkillable,
         };
-        let slow = self.slots.iter().filter(|slot| slot.has(SLOW));
+        let meant = if self.is_busy() { BUSY } else { SLOW };
+        let slow = self.slots.iter().filter(|slot| slot.has(meant));
         slow.map(kill).max().unwrap_or(KillOutcome::NotBusy)
     }
 }
@@ -158,6 +164,8 @@ mod tests {
         assert!(running.note_busy(0) && !running.note_busy(0));
         assert_eq!(running.kill(false), KillOutcome::Unkillable);
         running.note_slow(1);
+        assert_eq!(running.kill(false), KillOutcome::Unkillable);
+        running.note_busy(1);
         assert_eq!(running.kill(false), KillOutcome::Killed);
         assert!(running.is_killed(1) && !running.is_killed(0));
         assert!(!running.begin_write(1) && running.begin_write(0));

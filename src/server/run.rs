@@ -16,6 +16,7 @@ use crate::acl::{self, ChangeError, Declared, FileError, Terms, Users};
 use crate::admin;
 use crate::commands::{self, CommandTable, SlotsReplies};
 use crate::config::{AclPubsubDefault, Config, REDIS_VERSION, VALKEY_VERSION, quote};
+use crate::dispatch::STACK_BYTES;
 use crate::keyspace::Store;
 use crate::logging;
 use crate::migration::Migration;
@@ -26,14 +27,11 @@ use crate::pubsub::{Monitors, PubSub, Trackers};
 use crate::replication::{self, Replication};
 use crate::scripting::{Identity, Scripting};
 use crate::session::Registry;
-use crate::shard::{Gate, Line};
+use crate::shard::{Gate, Line, SEATS_PER_CORE};
 use crate::stats::{Accounting, CoreStats, Journal, Overrun};
 use crate::sys::{LazyFree, affinity, huge_pages, process, title, unix_ms};
 use crate::tls::{Tls, TlsError};
 use crate::types::table::set_hash_seed;
-
-/// Stack of an event loop's thread, as large as that of the first by default: Lua's patterns nest deeply.
-const STACK_BYTES: usize = 8 << 20;
 
 /// What scripts are told of the server.
 const IDENTITY: Identity =
@@ -104,7 +102,7 @@ pub fn run(config: Arc<Config>, declared: &[Declared]) -> Result<Option<Duration
     let server = Arc::new(Server {
         store,
         // A thread alone has nobody to meet; else each has a second seat, for what goes on beside a script.
-        gate: Gate::new(if threads == 1 { 1 } else { 2 * threads }),
+        gate: Gate::new(if threads == 1 { 1 } else { SEATS_PER_CORE * threads }),
         oplog: Arc::default(),
         line: Line::default(),
         mailboxes: mailboxes.into(),

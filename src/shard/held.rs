@@ -214,11 +214,6 @@ impl<T> Shards<T> {
         Release(told)
     }
 
-    /// Notes that all shards are held if each of them is, by its own lock.
-    pub fn note_if_all(&self, held: &mut Held) {
-        held.all |= (0..self.count()).all(|shard| held.set.contains(shard));
-    }
-
     fn unlock_set(&self, held: &mut Held, set: &ShardSet) -> Release {
         let mut told = 0;
         for shard in set.iter() {

@@ -50,3 +50,6 @@ pub const SHARDS_MAX: usize = 1024;
 pub fn shard_count(threads: usize) -> usize {
     if threads == 1 { 16 } else { (threads * 512).next_power_of_two().min(SHARDS_MAX) }
 }
+
+/// Seats at the gate that an event loop has: its own, and one for each long step that may be under way beside it.
+pub const SEATS_PER_CORE: usize = 9;

@@ -111,10 +111,8 @@ fn check_what_needs_no_key(threads: &str) {
         "[\"message\", \"ch\", \"hello\"]"
     );
     assert_eq!(waiting.read().expect("its time is up").to_string(), "*-1");
-    // Another script has to wait, whoever asks for it.
-    fresh.send(&["EVAL", "return 1", "0"]).expect("sent");
+    assert_eq!(fresh.call(&["EVAL", "return 1", "0"]), Reply::Int(1));
     end_script(&server, &mut runner);
-    assert_eq!(fresh.read().expect("a reply").to_string(), ":1");
     play(&mut runner, &[("PING", "+PONG")]);
 }
 
@@ -222,6 +220,100 @@ fn a_long_script_is_in_the_way_of_its_keys_alone() {
     assert_eq!(waiting.read().expect("a reply").to_string(), ":2");
 }
 
+/// A function of a library, and a script, that add one to their key.
+const LIBRARY: &str = "#!lua name=l\n\
+    redis.register_function('add', function(keys) return redis.call('incr', keys[1]) end) \
+    redis.register_function('endless', function() while true do end end)";
+const ADD: &str = "return redis.call('incr', KEYS[1])";
+
+/// Counts a key of its own up in every way, which lies in the shard of `held`.
+fn check_served(client: &mut Client) {
+    play(client, &[("SET {held}n 0", "+OK"), ("FCALL add 1 {held}n", ":1")]);
+    assert_eq!(client.call(&["EVAL", ADD, "1", "{held}n"]), Reply::Int(2));
+    let long = format!("for i = 1, 500000 do end {ADD}");
+    assert_eq!(client.call(&["EVAL", &long, "1", "{held}n"]), Reply::Int(3));
+    play(client, &[("MULTI", "+OK"), ("FCALL add 1 {held}n", "+QUEUED"), ("EXEC", "[:4]")]);
+}
+
+#[test]
+fn scripts_and_functions_run_beside_long_ones_on_every_core() {
+    for threads in ["1", "2"] {
+        let server = start(threads);
+        let mut clients = clients(&server);
+        clients[0].call(&["FUNCTION", "LOAD", LIBRARY]);
+        let [many, function, queued] = &mut [(); 3].map(|()| server.client());
+        let head = ["EVAL", ENDLESS, "500"].map(String::from).into_iter();
+        many.send(&head.chain((0..500).map(|n| format!("{{held}}{n}"))).collect::<Vec<_>>())
+            .expect("sent");
+        function.send(&["FCALL", "endless", "1", "{held}f"]).expect("sent");
+        play(
+            queued,
+            &[("CLIENT TRACKING ON", "+OK"), ("MULTI", "+OK"), ("GET {held}q", "+QUEUED")],
+        );
+        queued.call(&["EVAL", ENDLESS, "1", "held"]);
+        queued.send(&["EXEC"]).expect("sent");
+        wait_until("all run", || {
+            let list = call(&mut clients[0], "CLIENT LIST");
+            ["cmd=eval ", "cmd=fcall ", "cmd=exec "].iter().all(|sign| list.contains(sign))
+        });
+        clients.iter_mut().for_each(check_served);
+        play(&mut clients[0], &[("DBSIZE", ":1")]);
+        play(&mut clients[0], &[("SCRIPT KILL", "+OK"), ("FUNCTION KILL", "+OK")]);
+        for runner in [many, function, queued] {
+            assert!(runner.read().expect("a reply").to_string().contains("killed by user"));
+        }
+    }
+}
+
+/// More than a core has seats for, which come to a key of another's in the end. With one thread the first cannot be undone.
+#[test]
+fn long_scripts_that_meet_at_undeclared_keys_are_one_step_each() {
+    const MOVE: &str = "#!lua name=l\nredis.register_function('move', function(keys, args) \
+        redis.call('decr', keys[1]) for i = 1, 300000 do end return redis.call('incr', args[1]) end)";
+    for threads in ["1", "2"] {
+        let server = start(threads);
+        server.client().call(&["FUNCTION", "LOAD", MOVE]);
+        let keys: Vec<String> = (0..20).map(|n| format!("k{n}")).collect();
+        std::thread::scope(|scope| {
+            for (at, own) in keys.iter().enumerate() {
+                let (mut client, keys) = (server.client(), &keys);
+                scope.spawn(move || {
+                    for round in 1..6 {
+                        let other = &keys[(at + round) % keys.len()];
+                        assert!(
+                            call(&mut client, &format!("FCALL move 1 {own} {other}"))
+                                .starts_with(':')
+                        );
+                        let all = call(&mut client, &format!("MGET {}", keys.join(" ")));
+                        let counts = all.split('"').filter_map(|word| word.parse::<i64>().ok());
+                        assert_eq!(counts.sum::<i64>(), 0, "{all}");
+                    }
+                });
+            }
+        });
+        keys.iter().for_each(|key| play(&mut server.client(), &[(&format!("GET {key}"), "\"0\"")]));
+    }
+}
+
+/// SCAN missed a key that a script had deleted to make it anew.
+#[test]
+fn nobody_lists_the_keys_of_half_a_script() {
+    const ANEW: &str = "redis.call('del', KEYS[1]) local begin = os.clock() \
+        while os.clock() - begin < 0.1 do end return redis.call('incr', KEYS[1])";
+    for threads in ["1", "2"] {
+        let server = start(threads);
+        let (mut runner, mut client) = (server.client(), server.client());
+        let scan = ("SCAN 0 COUNT 10000", r#"["0", ["k"]]"#);
+        for asked in [scan, ("KEYS *", r#"["k"]"#), ("DBSIZE", ":1"), ("RANDOMKEY", "\"k\"")] {
+            play(&mut runner, &[("SET k 1", "+OK")]);
+            runner.send(&["EVAL", ANEW, "1", "k"]).expect("sent");
+            wait_until("it runs", || call(&mut client, "CLIENT LIST").contains("cmd=eval "));
+            play(&mut client, &[("GET {k}near", "$-1"), asked]);
+            assert_eq!(runner.read().expect("a reply"), Reply::Int(1));
+        }
+    }
+}
+
 #[test]
 fn a_busy_script_has_only_those_refused_who_may_want_its_keys() {
     let server = start("2");
@@ -233,6 +325,9 @@ fn a_busy_script_has_only_those_refused_who_may_want_its_keys() {
         wait_until("it is busy", || call(&mut clients[0], "PING").starts_with("-BUSY"));
         for client in &mut clients {
             assert!(call(client, "SET {held}other 1").starts_with(other));
+            let set = "return redis.call('set', KEYS[1], 1)";
+            assert!(client.call(&["EVAL", set, "1", "other"]).to_string().starts_with(other));
+            assert!(client.call(&["EVAL", set, "1", "held"]).to_string().starts_with("-BUSY"));
             assert!(call(client, "MGET other held").starts_with("-BUSY"));
         }
         end_script(&server, &mut runner);
@@ -260,7 +355,11 @@ fn who_waits_for_a_scripts_key_and_another_gets_what_comes_meanwhile() {
 
 #[test]
 fn a_long_script_is_one_step() {
-    let server = start("2");
+    ["1", "2"].into_iter().for_each(check_one_step);
+}
+
+fn check_one_step(threads: &str) {
+    let server = start(threads);
     let [watching, waiting, listening, runner] = &mut [(); 4].map(|()| server.client());
     play(watching, &[("CONFIG SET notify-keyspace-events KA", "+OK"), ("WATCH {k}a", "+OK")]);
     waiting.send(&["BLPOP", "{k}l", "0"]).expect("sent");

@@ -188,8 +188,16 @@ fn commands_are_weighed_by_what_they_go_through() {
     );
 }
 
-/// A transaction and a script that do the same: something heavy between two changes.
-const STEPS: [&[&[&str]]; 2] = [
+/// Transactions and a script that do the same: something heavy between two changes.
+const STEPS: [&[&[&str]]; 3] = [
+    &[
+        &["MULTI"],
+        &["EVAL", "return redis.call('INCRBY', KEYS[1], 1)", "1", "steps"],
+        &["SORT", "nothing"],
+        &["ZUNIONSTORE", "to", "2", "zset", "set"],
+        &["INCR", "steps"],
+        &["EXEC"],
+    ],
     &[
         &["MULTI"],
         &["INCRBY", "steps", "1"],
@@ -214,7 +222,11 @@ const STEPS: [&[&[&str]]; 2] = [
 /// On every core, and with keys of the same shards.
 #[test]
 fn others_are_served_in_the_middle_of_a_transaction_or_script() {
-    let (server, mut client) = start(&["--threads", "2"]);
+    ["1", "2"].into_iter().for_each(check_served_in_the_middle);
+}
+
+fn check_served_in_the_middle(threads: &str) {
+    let (server, mut client) = start(&["--threads", threads]);
     let mut neighbours = [(); 6].map(|()| server.client());
     let mut reader = server.client();
     for step in STEPS {
@@ -238,7 +250,11 @@ fn others_are_served_in_the_middle_of_a_transaction_or_script() {
 
 #[test]
 fn all_that_follows_from_a_heavy_part_follows() {
-    let (server, mut client) = start(&["--threads", "2", "--appendonly", "yes"]);
+    ["1", "2"].into_iter().for_each(check_what_follows);
+}
+
+fn check_what_follows(threads: &str) {
+    let (server, mut client) = start(&["--threads", threads, "--appendonly", "yes"]);
     let [waiter, watcher, of_source] = &mut [(); 3].map(|()| server.client());
     for step in STEPS {
         call(&mut client, "DEL to steps");
@@ -257,7 +273,36 @@ fn all_that_follows_from_a_heavy_part_follows() {
     }
 }
 
-/// With one thread, a transaction or script with a heavy command runs it in its place.
+/// By itself, in a transaction or in a script: others are served, and a writer who waits has the reply invalidated after it.
+#[test]
+fn a_heavy_read_may_be_cached() {
+    const CARD: &[&str] = &["ZINTERCARD", "2", "zset", "set"];
+    const SCRIPT: &str = "return redis.call('ZINTERCARD', 2, KEYS[1], KEYS[2])";
+    let (server, mut other) = start(&[]);
+    let steps: [&[&[&str]]; 3] =
+        [&[CARD], &[&["MULTI"], CARD, &["EXEC"]], &[&["EVAL", SCRIPT, "2", "zset", "set"]]];
+    for step in steps {
+        let mut is_served = || {
+            let mut client = server.client();
+            client.call(&["HELLO", "3"]);
+            play(&mut client, &[("CLIENT TRACKING ON", "+OK"), ("CONFIG RESETSTAT", "+OK")]);
+            let (last, first) = step.split_last().expect("a command");
+            first.iter().for_each(|words| drop(client.call(words)));
+            client.send(last).expect("sent");
+            wait_until("it has begun", || info(&mut other, "stats", "keyspace_hits").trim() != "0");
+            play(&mut other, &[("SET {set}other 1", "+OK")]);
+            let is_over = call(&mut other, "INFO commandstats").contains("cmdstat_zintercard:");
+            call(&mut other, "ZINCRBY zset 1 m1");
+            assert!(client.read().expect("a reply").to_string().contains(":60000"));
+            assert!(
+                client.read().expect("a message").to_string().contains(r#""invalidate", ["zset"]"#)
+            );
+            !is_over
+        };
+        assert!((0..20).any(|_| is_served()), "{step:?}: others had to wait");
+    }
+}
+
 #[test]
 fn it_is_a_step_of_a_transaction_as_any_other() {
     let (server, mut client) = start(&[]);

@@ -1,92 +1,116 @@
-//! What goes on beside a script.
+//! What goes on beside long scripts and transactions.
 //!
-//! A script borrows the loop, all but the core that it runs on and its own connection. When it has taken
-//! long enough for others to notice, its host comes here now and then ([`Neighbours`]): the round that it was
-//! in ends for everybody else, and the loop takes turns as ever, on a second core with locks of its own.
-//! So all are served whose shards the script does not hold; the others are put aside, as behind any lock.
-//! Scripts wait for the end of this one, since a core has one interpreter.
+//! A step that has not ended when others would notice pauses ([`Stepper`]). It keeps its connection, its core, and its
+//! round, which ends for everybody else. The loop goes on with others, and after each of its turns gives one to a
+//! step. So all are served whose keys no step has; the others are put aside, as behind any lock.
 
-use std::any::Any;
-use std::time::Duration;
+use std::collections::VecDeque;
+use std::sync::Arc;
 
-use super::{EVENTS_MAX, EventLoop, Standing};
-use crate::dispatch::{Core, Neighbours};
-use crate::net::readiness::{Readiness, Ready};
+use super::{EventLoop, Standing};
+use crate::dispatch::{Core, Next, Pause, Resume, Stacks, Stepper, Turn, TurnEnd};
+use crate::net::readiness::Ready;
 use crate::net::round::{PATIENCE_US, Round, ScriptTurn};
 use crate::session::{ClientFlags, ConnId, Message};
+use crate::shard::SEATS_PER_CORE;
 use crate::sys::RoomCheck;
 
-/// What a loop needs to go on beside a script.
+/// A step has the thread for as long as the others had it, up to so many microseconds.
+const TURN_US_MAX: u64 = 2_000;
+
+/// The long steps of a loop.
 pub(super) struct Beside {
-    /// While a script runs, that of the loop and this have changed places.
-    core: Option<Box<Core>>,
-    /// Likewise once the others are served; made when that happens first.
-    round: Option<Round>,
-    readiness: Option<Readiness>,
-    /// The connection of the running script.
-    absent: Option<ConnId>,
+    /// In the order of their turns.
+    steps: VecDeque<LongStep>,
+    /// Stands in for the loop's core while a step has that, and takes its place if the step pauses.
+    spare: Option<Box<Core>>,
+    stacks: Stacks,
+    /// Rounds that nobody has.
+    rounds: Vec<Round>,
+}
+
+/// A step between two of its turns.
+struct LongStep {
+    stepper: Stepper<(ScriptTurn, Next)>,
+    pause: Pause,
+    seat: usize,
+    ticks_of_others: u64,
+    absent: Box<Absent>,
+}
+
+/// What is kept for the connection of a long step.
+struct Absent {
+    conn: ConnId,
+    /// Has the rest of its requests.
+    round: Round,
     /// What happened to its socket meanwhile.
     missed: Option<Ready>,
-    /// Messages for it.
     held_back: Vec<Message>,
-    /// The tick up to which the script had the core to itself last, or began.
-    since: u64,
-    /// How long the script has the core now, in microseconds.
-    rest_us: u64,
-    /// The others have been served in the running script.
-    is_open: bool,
 }
 
 impl Beside {
-    pub(super) fn new(core: Core) -> Self {
-        Self {
-            core: Some(Box::new(core)),
-            round: None,
-            readiness: None,
-            absent: None,
-            missed: None,
-            held_back: Vec::new(),
-            since: 0,
-            rest_us: 0,
-            is_open: false,
-        }
+    pub(super) fn new(spare: Core) -> Self {
+        let spare = Some(Box::new(spare));
+        Self { steps: VecDeque::new(), spare, stacks: Stacks::default(), rounds: Vec::new() }
     }
 
-    /// Looks at the room of the buffers that a script has left here.
+    pub(super) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// Whether no step wants a turn.
+    pub(super) fn rests(&self) -> bool {
+        self.steps.iter().all(|step| step.pause.resume == Resume::WhenTold)
+    }
+
+    /// Has those try again that wait for something.
+    pub(super) fn wake(&mut self) {
+        self.steps.iter_mut().for_each(|step| step.pause.resume = Resume::Soon);
+    }
+
+    /// Looks at the room of the buffers that steps have left here.
     pub(super) fn check_room(&mut self, check: &mut RoomCheck) {
-        if let Some(round) = &mut self.round {
-            round.check_room(check);
-        }
-        check.look(&mut self.held_back);
+        self.rounds.truncate(1);
+        self.rounds.iter_mut().for_each(|round| round.check_room(check));
     }
 
     /// Notes what happened to a socket whose connection is not there.
     pub(super) fn note_missed(&mut self, slot: usize, ready: Ready) {
-        if self.absent.is_some_and(|conn| conn.slot as usize == slot) {
-            let missed = self.missed.get_or_insert(ready);
+        let is_its = |step: &&mut LongStep| step.absent.conn.slot as usize == slot;
+        if let Some(step) = self.steps.iter_mut().find(is_its) {
+            let missed = step.absent.missed.get_or_insert(ready);
             missed.readable |= ready.readable;
             missed.writable |= ready.writable;
             missed.read_closed |= ready.read_closed;
         }
     }
 
-    /// Keeps a message, or its part, for the script's client until the script has ended.
-    pub(super) fn hold_back(&mut self, mut message: Message) -> Option<Message> {
-        let Some(absent) = self.absent else { return Some(message) };
+    /// Keeps a message, or its parts, for the clients of steps until these have ended.
+    pub(super) fn hold_back(&mut self, message: Message) -> Option<Message> {
+        self.steps.iter_mut().try_fold(message, |message, step| step.absent.hold_back(message))
+    }
+
+    fn is_any_entered(&self) -> bool {
+        self.steps.iter().any(|step| step.pause.is_entered)
+    }
+}
+
+impl Absent {
+    fn hold_back(&mut self, mut message: Message) -> Option<Message> {
         match &mut message {
             Message::Push { to, letter } => {
                 let before = to.len();
-                to.retain(|conn| *conn != absent);
+                to.retain(|conn| *conn != self.conn);
                 if to.len() < before {
                     let letter = letter.clone();
-                    self.held_back.push(Message::Push { to: vec![absent], letter });
+                    self.held_back.push(Message::Push { to: vec![self.conn], letter });
                 }
             }
             Message::Unblocked { conn, .. }
             | Message::Unblock { conn, .. }
             | Message::Kill { conn, .. }
             | Message::ShardChannelGone { conn, .. }
-                if *conn == absent =>
+                if *conn == self.conn =>
             {
                 self.held_back.push(message);
                 return None;
@@ -98,54 +122,107 @@ impl Beside {
 }
 
 impl EventLoop {
-    /// Runs a script, and what has to go on beside it.
-    pub(super) fn run_script(mut self: Box<Self>, mut script: ScriptTurn) -> Box<Self> {
-        let spare = self.beside.core.take().expect("no script runs inside another");
-        let mut core = std::mem::replace(&mut self.core, spare);
-        self.beside.absent = Some(script.conn.client.conn);
-        (self.beside.since, self.beside.rest_us) = (script.began, PATIENCE_US);
-        core.neighbours = Some(self);
-        let next = script.run(&mut core);
-        let lent: Box<dyn Any> = core.neighbours.take().expect("what was lent comes back");
-        let mut this = lent.downcast::<Self>().expect("it was lent above");
-        this.beside.core = Some(std::mem::replace(&mut this.core, core));
-        this.beside.absent = None;
-        if this.beside.is_open {
-            this.end_beside(&mut script);
+    /// Runs a request that may take long, to its end or its first pause.
+    pub(super) fn begin_step(&mut self, mut script: ScriptTurn) {
+        self.core.is_crowded |= self.stopping;
+        if self.core.is_crowded {
+            let next = script.run(&mut self.core);
+            return self.round.end_script(&self.core, &mut self.conns, script, next);
         }
-        this.round.end_script(&this.core, &mut this.conns, script, next);
-        this
+        let spare = self.beside.spare.take().expect("no step begins inside another");
+        let core = std::mem::replace(&mut self.core, spare);
+        let (conn, seat, since) = (script.conn.client.conn, core.seat(), script.began);
+        let is_beside_batch = core.is_beside_batch;
+        let turn = Turn { since, micros: PATIENCE_US, ticks_of_others: 0, is_beside_batch };
+        let step = move |core: &mut Core| {
+            let next = script.run(core);
+            (script, next)
+        };
+        match self.beside.stacks.begin(core, turn, step) {
+            TurnEnd::Done(core, (script, next)) => {
+                self.beside.spare = Some(std::mem::replace(&mut self.core, core));
+                self.round.end_script(&self.core, &mut self.conns, script, next);
+            }
+            TurnEnd::Paused(stepper, pause) => {
+                self.core.stats.busy_ticks.add(self.core.ticks().wrapping_sub(since));
+                let round = self.beside.rounds.pop().unwrap_or_default();
+                let absent = Box::new(Absent { conn, round, missed: None, held_back: Vec::new() });
+                self.go_on_beside(LongStep { stepper, pause, seat, ticks_of_others: 0, absent });
+            }
+        }
     }
 
-    /// The script takes long: from now on it is in nobody's way but by its locks.
-    fn begin_beside(&mut self) {
-        self.beside.is_open = true;
-        let Self { round, core, conns, outcomes, .. } = self;
+    /// A step takes long: from now on it is in nobody's way but by its keys or locks.
+    #[cold]
+    fn go_on_beside(&mut self, mut step: LongStep) {
+        let Self { round, core, conns, outcomes, beside, .. } = self;
+        let seats = || beside.steps.iter().chain([&step]).map(|step| step.seat);
+        core.take_seat(|seat| seats().all(|taken| taken != seat));
+        core.take_chores(*step.pause.chores.take().expect("it pauses for the first time"));
+        beside.spare = Some(Box::new(Core::new(core.id, Arc::clone(&core.server))));
         let mut returned = Vec::new();
         round.dissolve(core, conns, outcomes, |slot| returned.push(slot));
+        std::mem::swap(round, &mut step.absent.round);
+        beside.steps.push_back(step);
+        self.note_steps();
         self.settle_all();
-        for slot in returned {
-            if self.conns.get(slot).is_some_and(|conn| conn.standing != Standing::Queued) {
-                self.enqueue(slot);
+        // They keep their places: else who sends long steps all the time would go before them for ever.
+        for slot in returned.into_iter().rev() {
+            if let Some(conn) = self.conns.get_mut(slot)
+                && conn.standing != Standing::Queued
+            {
+                conn.standing = Standing::Queued;
+                self.ready.push_front(slot);
             }
         }
-        std::mem::swap(&mut self.round, self.beside.round.get_or_insert_default());
     }
 
-    /// The script is over: its connection and those that waited for it go on.
-    fn end_beside(&mut self, script: &mut ScriptTurn) {
-        self.beside.is_open = false;
-        std::mem::swap(&mut self.round, self.beside.round.get_or_insert_default());
-        if let Some(core) = &mut self.beside.core {
-            self.core.take_over(core);
+    /// Gives a step its turn, between two rounds. The others have had the thread since the tick `begin`.
+    pub(super) fn resume_step(&mut self, begin: u64) {
+        let steps = &mut self.beside.steps;
+        let next = steps.iter().position(|step| step.pause.resume == Resume::Soon);
+        let Some(step) = next.and_then(|at| steps.remove(at)) else { return };
+        let since = self.core.ticks();
+        let turn = Turn {
+            since,
+            micros: self.core.micros(since.wrapping_sub(begin)).clamp(PATIENCE_US, TURN_US_MAX),
+            ticks_of_others: step.ticks_of_others,
+            is_beside_batch: self.beside.is_any_entered(),
+        };
+        let ended = self.beside.stacks.resume(step.stepper, turn);
+        let now = self.core.ticks();
+        let took = now.wrapping_sub(since);
+        self.core.stats.busy_ticks.add(took);
+        self.beside.steps.iter_mut().for_each(|other| other.ticks_of_others += took);
+        match ended {
+            TurnEnd::Paused(stepper, pause) => {
+                if step.pause.is_entered && !pause.is_entered {
+                    self.retry();
+                }
+                self.beside.steps.push_back(LongStep { stepper, pause, ..step });
+                self.note_steps();
+            }
+            TurnEnd::Done(core, (mut script, next)) => {
+                self.core.take_over(*core);
+                self.core.refresh_clock(now);
+                script.began = now;
+                self.end_step(*step.absent, script, next);
+            }
         }
+    }
+
+    /// A long step is over: its connection and those that waited for it go on.
+    fn end_step(&mut self, absent: Absent, mut script: ScriptTurn, next: Next) {
+        self.note_steps();
+        self.retry();
+        self.beside.rounds.push(std::mem::replace(&mut self.round, absent.round));
         let conn = &mut script.conn;
-        if let Some(missed) = self.beside.missed.take() {
+        if let Some(missed) = absent.missed {
             conn.readable |= missed.readable;
             conn.read_closed |= missed.read_closed;
-            if missed.writable && conn.send_pending().is_err() {
-                conn.client.set_flag(ClientFlags::CLOSE_ASAP, true);
-            }
+        }
+        if conn.pending_bytes() > 0 && conn.send_pending().is_err() {
+            conn.client.set_flag(ClientFlags::CLOSE_ASAP, true);
         }
         // If it was queued, its turn came while it was not there.
         if conn.readable || conn.standing == Standing::Queued {
@@ -153,49 +230,16 @@ impl EventLoop {
             self.ready.push_back(script.slot);
         }
         // Its round is not over, so they come in the next.
-        for message in self.beside.held_back.drain(..) {
+        for message in absent.held_back {
             self.core.server.post(self.core.id, message);
         }
-        self.retry();
+        self.round.end_script(&self.core, &mut self.conns, script, next);
+        self.run_round();
     }
-}
 
-impl Neighbours for EventLoop {
-    fn take_turn(&mut self, now: u64, is_in_lua: bool) {
-        if self.core.micros(now.wrapping_sub(self.beside.since)) < self.beside.rest_us {
-            return;
-        }
-        if is_in_lua {
-            // Those who are served from now on may want to stop it.
-            self.core.server.scripting.running.note_slow(self.core.id);
-        }
-        if !self.beside.is_open {
-            self.begin_beside();
-        }
-        let fresh = || Readiness::with_capacity(EVENTS_MAX);
-        let mut readiness = self.beside.readiness.take().unwrap_or_else(fresh);
-        // The loop itself will fail alike, and end.
-        if readiness.wait(&self.poll, Duration::ZERO).is_ok() {
-            self.take_in(&readiness, now);
-        }
-        self.beside.readiness = Some(readiness);
-        let is_idle = self.ready.is_empty();
-        self.gather(self.ready.len());
-        while let Some(mut script) = self.run_requests() {
-            let next = script.run(&mut self.core);
-            self.round.end_script(&self.core, &mut self.conns, script, next);
-        }
-        self.end_round();
-        self.take_care();
-        self.run_errand(is_idle);
-        let end = self.core.ticks();
-        // The script has at least half of the time.
-        let took_us = self.core.micros(end.wrapping_sub(now));
-        let is_done = self.ready.is_empty()
-            && self.crowded.is_empty()
-            && self.sending.is_empty()
-            && self.greeting.is_empty();
-        self.beside.rest_us = if is_done { took_us.max(PATIENCE_US) } else { took_us };
-        self.beside.since = end;
+    /// Tells the loop's core what is beside it.
+    fn note_steps(&mut self) {
+        self.core.is_beside_batch = self.beside.is_any_entered();
+        self.core.is_crowded = self.beside.steps.len() == SEATS_PER_CORE - 1;
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::EventLoop;
-use crate::dispatch::ticks_per_second;
+use crate::dispatch::{Work, ticks_per_second};
 use crate::session::{ClientFlags, ClientInfo, Message};
 use crate::sys::RoomCheck;
 
@@ -38,10 +38,7 @@ impl EventLoop {
             }
             self.core.server.heed_save_points();
             self.core.server.heed_aof_growth();
-            // They wait for a script that has written, which its host knows.
-            if !self.core.is_beside_script() {
-                self.core.server.heed_shutdown();
-            }
+            self.heed_shutdown();
             self.core.expire_replica_keys();
         }
         self.core.expire_some();
@@ -49,6 +46,17 @@ impl EventLoop {
         self.check_room(a_second_passed);
         self.make_room();
         self.redirect_waiters();
+    }
+
+    /// A signal waits for long steps; a script that has not written sees that, and ends.
+    fn heed_shutdown(&mut self) {
+        if self.beside.is_empty() || !self.core.server.shutdown.is_asked() {
+            self.core.server.heed_shutdown();
+        } else if self.works.is_empty() {
+            self.works.push(Work::new(|core| {
+                core.with_gate(|_| ()).map(|()| core.server.heed_shutdown())
+            }));
+        }
     }
 
     /// Counts the room that buffers have beyond the usual, and has them give it back once a second: a

@@ -1,7 +1,7 @@
 //! The event loop of a core: ready connections are read, their requests run in rounds, their replies
 //! sent; between rounds come messages of other cores, blocked clients ([`waits`]), what every tick brings
 //! ([`care`]), clients who wait for the log ([`reach`]) and new connections ([`admission`]), encrypted ones with a
-//! handshake first ([`greeting`]). While a script runs, all that goes on beside it
+//! handshake first ([`greeting`]). While a long script runs, all that goes on beside it
 //! ([`beside`]).
 
 mod admission;
@@ -27,7 +27,7 @@ use self::errands::Errands;
 use super::conn::Standing;
 use super::conns::Conns;
 use super::readiness::Readiness;
-use super::round::{Outcome, Round, ScriptTurn};
+use super::round::{Outcome, Round};
 use super::socket::Listener;
 use crate::config::ClientClass;
 use crate::dispatch::{Core, Next, Work};
@@ -113,7 +113,7 @@ struct Received {
 impl EventLoop {
     /// `poll` is the one that the mailbox's waker was made from.
     pub fn new(id: usize, server: Arc<Server>, poll: Poll) -> io::Result<Self> {
-        let beside = Beside::new(Core::beside(id, server.clone()));
+        let beside = Beside::new(Core::new(id, server.clone()));
         let mut this = Self {
             core: Box::new(Core::new(id, server)),
             poll,
@@ -155,47 +155,46 @@ impl EventLoop {
     }
 
     /// Runs until the server stops.
-    pub fn run(self) -> io::Result<()> {
-        // Scripts borrow the whole loop, to have it go on beside them.
-        let mut this = Box::new(self);
+    pub fn run(mut self) -> io::Result<()> {
         let mut readiness = Readiness::with_capacity(EVENTS_MAX);
         let mut took = Duration::ZERO;
-        this.core.stats.thread.set(rustix::thread::gettid().as_raw_pid() as u64);
-        while !this.stopping {
-            this.core.server.accounting.share(this.core.id).publish();
-            let idle = this.ready.is_empty()
-                && this.crowded.is_empty()
-                && this.sending.is_empty()
-                && this.greeting.is_empty()
-                && !this.core.ceiling.is_behind
-                && (this.errands.is_empty() || this.errands.is_stuck);
-            let timeout = if !idle || !this.core.server.mailboxes[this.core.id].fall_asleep() {
+        self.core.stats.thread.set(rustix::thread::gettid().as_raw_pid() as u64);
+        while !self.stopping || !self.beside.is_empty() {
+            self.core.server.accounting.share(self.core.id).publish();
+            let idle = self.ready.is_empty()
+                && self.crowded.is_empty()
+                && self.sending.is_empty()
+                && self.greeting.is_empty()
+                && self.beside.rests()
+                && !self.core.ceiling.is_behind
+                && (self.errands.is_empty() || self.errands.is_stuck);
+            let timeout = if !idle || !self.core.server.mailboxes[self.core.id].fall_asleep() {
                 Duration::ZERO
             } else {
-                this.until_next(took)
+                self.until_next(took)
             };
-            this.wait(&mut readiness, timeout)?;
-            this.core.server.mailboxes[this.core.id].wake_up();
-            this.core.stats.loops.add(1);
-            let (begin, commands) = (this.core.ticks(), this.core.stats.commands_processed.get());
-            this.core.stats.busy_since.set(begin);
-            this.take_in(&readiness, begin);
+            self.wait(&mut readiness, timeout)?;
+            self.core.server.mailboxes[self.core.id].wake_up();
+            self.core.stats.loops.add(1);
+            let (begin, commands) = (self.core.ticks(), self.core.stats.commands_processed.get());
+            self.core.stats.busy_since.set(begin);
+            self.take_in(&readiness, begin);
             // Those who have sent more than one turn takes go on behind whoever comes meanwhile.
-            let mut turns_left = this.ready.len();
+            let mut turns_left = self.ready.len();
             let is_idle = turns_left == 0;
-            while turns_left > 0 && !this.ready.is_empty() {
-                turns_left -= this.gather(turns_left);
-                while let Some(script) = this.run_requests() {
-                    this = this.run_script(script);
-                }
-                this.end_round();
+            while turns_left > 0 && !self.ready.is_empty() {
+                turns_left -= self.gather(turns_left);
+                self.run_round();
             }
-            this.take_care();
-            this.run_errand(is_idle);
-            this.core.stats.busy_since.set(0);
-            took = this.note_round(begin, commands);
+            self.take_care();
+            self.run_errand(is_idle);
+            if !self.beside.is_empty() {
+                self.resume_step(begin);
+            }
+            self.core.stats.busy_since.set(0);
+            took = self.note_round(begin, commands);
         }
-        this.close_all();
+        self.close_all();
         Ok(())
     }
 
@@ -368,6 +367,7 @@ impl EventLoop {
     }
 
     fn retry(&mut self) {
+        self.beside.wake();
         for slot in std::mem::take(&mut self.aside) {
             if self.conns.get(slot).is_some_and(|conn| conn.standing == Standing::Aside) {
                 self.conns[slot].client.set_flag(ClientFlags::POSTPONED, false);
@@ -496,13 +496,12 @@ impl EventLoop {
         turns
     }
 
-    /// Runs the requests of the round, up to the next script.
-    fn run_requests(&mut self) -> Option<ScriptTurn> {
-        let Self { round, core, conns, outcomes, .. } = self;
-        round.run(core, conns, outcomes)
-    }
-
-    fn end_round(&mut self) {
+    /// Runs the requests of the round, and ends it.
+    fn run_round(&mut self) {
+        while let Some(script) = self.round.run(&mut self.core, &mut self.conns, &mut self.outcomes)
+        {
+            self.begin_step(script);
+        }
         self.core.leave();
         self.settle_all();
         for slot in std::mem::take(&mut self.closed) {

@@ -30,7 +30,11 @@ const NAME_BYTES: usize = 64;
 pub struct LoadedFunction {
     pub name: Box<str>,
     pub flags: ScriptFlags,
-    callback: FunctionRef,
+    library: Arc<Library>,
+    /// Which of the library's it is.
+    index: usize,
+    /// It holds for the engine with this token.
+    callback: (Rc<()>, FunctionRef),
 }
 
 /// A library whose text was run here.
@@ -43,6 +47,8 @@ struct Loaded {
 /// See the module documentation. It never leaves its thread.
 pub struct Engine {
     state: State,
+    /// Tells it from other engines.
+    token: Rc<()>,
     /// Where the registry of the interpreter has the globals that libraries see while they are loaded.
     load_globals: i32,
     epoch: u64,
@@ -71,6 +77,7 @@ impl Engine {
         state.set_error_handler(errors::handle);
         Self {
             state,
+            token: Rc::new(()),
             load_globals,
             epoch,
             era,
@@ -114,8 +121,8 @@ impl Engine {
         let (library, index) = self.registry.place(&name)?;
         let (library, function) = (library.clone(), &library.functions[index]);
         let (title, flags) = (function.name.clone(), function.flags);
-        let callback = self.callback(&library, index)?;
-        let function = Rc::new(LoadedFunction { name: title, flags, callback });
+        let callback = (self.token.clone(), self.callback(&library, index)?);
+        let function = Rc::new(LoadedFunction { name: title, flags, library, index, callback });
         self.known.insert(name.into_vec().into(), function.clone());
         Some(function)
     }
@@ -128,13 +135,21 @@ impl Engine {
         host: &mut dyn ScriptHost,
         out: &mut Vec<u8>,
     ) -> ScriptOutcome {
+        // One that begins anew after a pause may do so in another engine.
+        let (token, callback) = &function.callback;
+        let known = Rc::ptr_eq(token, &self.token).then_some(*callback);
+        let Some(callback) = known.or_else(|| self.callback(&function.library, function.index))
+        else {
+            interpreter::write_error(out, b"ERR Function not found");
+            return ScriptOutcome::Failed { counted: false };
+        };
         self.state.context().resp.set(ScriptResp::Resp2);
         let push_arguments = |frame: &mut Frame<'_>| {
             interpreter::push_list(frame, call.keys);
             interpreter::push_list(frame, call.args);
             2
         };
-        self.state.call(function.callback, host, push_arguments, |frame, result| {
+        self.state.call(callback, host, push_arguments, |frame, result| {
             interpreter::write_outcome(frame, result, call.resp, out)
         })
     }
