@@ -1,4 +1,4 @@
-//! Streams. Their nodes are listpacks that lie in memory as they do here.
+//! Streams. Their nodes are listpacks here (`types/stream/node/listed.rs`).
 //!
 //! ```text
 //! nodes    = count (first ID, listpack) …
@@ -159,7 +159,7 @@ impl Encoder {
         let kind = self.kind_of_stream(stream);
         length(out, stream.entries.node_count() as u64);
         for (first, node) in stream.entries.nodes() {
-            self.stream_node(out, first, node.as_bytes());
+            self.stream_node(out, first, &node.to_listpack());
         }
         let mut write = |part| self.stream_part(out, kind, part);
         write(StreamPart::Summary(stream.entries.summary(), stream.groups.len()));

@@ -1,7 +1,7 @@
 //! Listpack: a sequence of strings and integers packed in one buffer.
 //!
-//! The representation of small lists, hashes, sets and sorted sets, and of the nodes of big lists and
-//! streams. Byte for byte the format of Redis and Valkey, because RDB files and DUMP payloads carry it
+//! The representation of small lists, hashes, sets and sorted sets, and of the nodes of big lists.
+//! Byte for byte the format of Redis and Valkey, because RDB files and DUMP payloads carry it
 //! as it is. Ends are found in O(1), everything else is a walk; a change moves the bytes behind it.
 //! Knows nothing of what the entries mean.
 //!
@@ -35,10 +35,9 @@ mod value;
 
 use std::ops::Range;
 
-use smallvec::SmallVec;
-
 pub use self::builder::Builder;
-use self::encoding::{Encoded, count_entries, decode, entry_before, entry_size, u32_at};
+pub(super) use self::encoding::Encoded;
+use self::encoding::{count_entries, decode, entry_before, entry_size, u32_at};
 pub use self::encoding::{encoded_int_size, encoded_size};
 pub use self::iter::{Iter, Pairs};
 pub use self::validate::ListpackError;
@@ -48,6 +47,8 @@ use super::table::prefetch_line;
 use super::thin::{Format, Thin};
 
 const HEADER: usize = 6;
+/// The length of one without entries.
+pub(super) const EMPTY_BYTES: usize = HEADER + 1;
 const END: u8 = 0xFF;
 /// The count that stands for "more than fits".
 const COUNT_UNKNOWN: u16 = u16::MAX;
@@ -164,7 +165,7 @@ impl Listpack {
 
     /// Fetches the end, where appending writes; the beginning is there by now.
     #[inline]
-    pub(super) fn prefetch_end(&self) {
+    fn prefetch_end(&self) {
         prefetch_line(self.bytes.address().wrapping_add(self.end()));
     }
 
@@ -177,7 +178,7 @@ impl Listpack {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.bytes() == HEADER + 1
+        self.bytes() == EMPTY_BYTES
     }
 
     fn stored_count(&self) -> u16 {
@@ -348,17 +349,6 @@ impl Listpack {
         self.splice(old, 1, &[Encoded::new(value)]);
     }
 
-    /// Replaces the entry at `pos` by an integer.
-    pub fn replace_int(&mut self, pos: usize, value: i64) {
-        let old = pos..pos + entry_size(self.as_bytes(), pos);
-        if old.len() == 2 && (0..=127).contains(&value) {
-            // Counts mostly are such.
-            self.fill(pos, &[value as u8, 1]);
-            return;
-        }
-        self.splice(old, 1, &[Encoded::int(value)]);
-    }
-
     /// Removes the entry at `pos`; the position then is the following entry's, if there is one.
     pub fn remove(&mut self, pos: usize) -> Option<usize> {
         self.remove_at(pos, 1);
@@ -414,13 +404,6 @@ impl Listpack {
         self.make_room(at..at, tail.len());
         self.fill(at, tail);
         self.change_count(other.len() as isize);
-    }
-
-    /// Appends entries.
-    pub fn append(&mut self, values: &[Value<'_>]) {
-        let entries: SmallVec<[Encoded<'_>; 16]> = values.iter().map(|v| (*v).into()).collect();
-        let end = self.end();
-        self.splice(end..end, 0, &entries);
     }
 
     /// Keeps the first `index` entries and returns the others.

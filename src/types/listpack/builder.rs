@@ -22,12 +22,30 @@ impl Builder {
         Self { bytes: vec![0; HEADER], count: 0 }
     }
 
+    /// For a listpack of so many bytes.
+    pub fn with_capacity(capacity: usize) -> Self {
+        let mut bytes = Vec::with_capacity(capacity);
+        bytes.resize(HEADER, 0);
+        Self { bytes, count: 0 }
+    }
+
     pub fn push(&mut self, value: &[u8]) {
         self.push_encoded(&Encoded::new(value));
     }
 
+    #[inline]
     pub fn push_int(&mut self, value: i64) {
-        self.push_encoded(&Encoded::int(value));
+        match value {
+            0..=127 => self.extend_encoded(&[value as u8, 1], 1),
+            _ => self.push_encoded(&Encoded::int(value)),
+        }
+    }
+
+    /// Adds `count` whole, well-formed entries as they are encoded.
+    #[inline]
+    pub(crate) fn extend_encoded(&mut self, entries: &[u8], count: usize) {
+        self.bytes.extend_from_slice(entries);
+        self.count += count;
     }
 
     pub fn push_value(&mut self, value: Value<'_>) {
@@ -39,13 +57,18 @@ impl Builder {
         self.bytes.len() + 1
     }
 
-    pub fn finish(mut self) -> Listpack {
+    pub fn finish(self) -> Listpack {
+        Listpack { bytes: Thin::new(&self.into_bytes()) }
+    }
+
+    /// The bytes of the listpack.
+    pub fn into_bytes(mut self) -> Vec<u8> {
         self.bytes.push(END);
         let total = u32::try_from(self.bytes.len()).expect("a listpack ends at 4 GiB");
         let count = u16::try_from(self.count).unwrap_or(COUNT_UNKNOWN);
         self.bytes[..4].copy_from_slice(&total.to_le_bytes());
         self.bytes[4..6].copy_from_slice(&count.to_le_bytes());
-        Listpack { bytes: Thin::new(&self.bytes) }
+        self.bytes
     }
 
     fn push_encoded(&mut self, entry: &Encoded<'_>) {

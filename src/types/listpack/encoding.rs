@@ -9,12 +9,13 @@ pub fn encoded_size(value: &[u8]) -> usize {
 }
 
 /// Bytes that an integer will take as an entry.
+#[inline]
 pub fn encoded_int_size(value: i64) -> usize {
-    Encoded::int(value).size()
+    if (0..=127).contains(&value) { 2 } else { Encoded::int(value).size() }
 }
 
 /// An entry about to be written: encoding byte(s) or whole integer, string payload, backlen.
-pub(super) struct Encoded<'a> {
+pub(crate) struct Encoded<'a> {
     payload: &'a [u8],
     head: [u8; 9],
     head_len: u8,
@@ -32,7 +33,7 @@ impl<'a> From<Value<'a>> for Encoded<'a> {
 }
 
 impl<'a> Encoded<'a> {
-    pub(super) fn new(value: &'a [u8]) -> Self {
+    pub(crate) fn new(value: &'a [u8]) -> Self {
         if let Some(int) = canonical_int(value) {
             return Self::int(int);
         }
@@ -68,7 +69,7 @@ impl<'a> Encoded<'a> {
 
     /// Writes the entry to the beginning of `to`; answers the rest of it, which is yet to be written.
     #[inline]
-    pub(super) fn write<'t>(&self, to: &'t mut [u8]) -> &'t mut [u8] {
+    pub(crate) fn write<'t>(&self, to: &'t mut [u8]) -> &'t mut [u8] {
         let payload_at = usize::from(self.head_len);
         let tail_at = payload_at + self.payload.len();
         let end = tail_at + usize::from(self.tail_len);
@@ -89,7 +90,7 @@ impl<'a> Encoded<'a> {
         &mut to[end..]
     }
 
-    pub(super) fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         usize::from(self.head_len) + self.payload.len() + usize::from(self.tail_len)
     }
 }

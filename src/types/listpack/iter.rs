@@ -1,6 +1,6 @@
 //! Walking over entries.
 
-use super::encoding::{decode, entry_before};
+use super::encoding::{decode, entry_before, entry_size};
 use super::value::Value;
 
 /// Entries of a listpack, from both ends.
@@ -12,6 +12,19 @@ pub struct Iter<'a> {
 }
 
 impl<'a> Iter<'a> {
+    /// Over whole, well-formed entries that stand in no listpack.
+    pub(crate) fn over(bytes: &'a [u8]) -> Self {
+        Self { bytes, front: 0, back: bytes.len() }
+    }
+
+    /// The next `count` entries as they are encoded, if there are so many.
+    pub(crate) fn next_encoded(&mut self, count: usize) -> Option<&'a [u8]> {
+        let start = self.front;
+        let pass = |at, _| (at < self.back).then(|| at + entry_size(self.bytes, at));
+        self.front = (0..count).try_fold(start, pass)?;
+        Some(&self.bytes[start..self.front])
+    }
+
     /// Offset in the listpack of what `next` will return.
     pub fn offset(&self) -> usize {
         self.front

@@ -268,7 +268,7 @@ impl Op {
             }
             Op::ReplaceInt(at, value) => {
                 let pos = list.seek((at % len) as isize - len as isize).expect("in range");
-                list.replace_int(pos, value);
+                list.replace(pos, value.to_string().as_bytes());
                 model[at % len] = value.to_string().into_bytes();
             }
             Op::Remove(at) => {

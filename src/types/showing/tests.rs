@@ -203,7 +203,7 @@ fn a_stream_is_shown_as_it_was() {
     (0..NAMES).for_each(|_| push(&mut stream));
     let parts = |stream: &Stream| {
         let nodes = stream.entries.nodes();
-        nodes.map(|(id, node)| format!("{id} {}", node.as_bytes().escape_ascii())).collect()
+        nodes.map(|(id, node)| format!("{id} {}", node.to_listpack().escape_ascii())).collect()
     };
     check(&stream, Stream::keep, true, parts, |stream, rng| {
         script!(stream, rng);

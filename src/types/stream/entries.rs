@@ -207,7 +207,7 @@ impl Entries {
         };
         let last = self.nodes.last_entry().filter(|last| {
             let node = last.get();
-            node.bytes() + bytes < bytes_max
+            node.listpack_bytes() + bytes < bytes_max
                 && (limits.entries == 0 || node.total() < limits.entries)
         });
         match last {
@@ -236,7 +236,7 @@ impl Entries {
     /// Adds a node from outside behind the others; `false` if it is damaged or does not belong there. Its entries
     /// count, and the last of them gives the last id, until [`Entries::set_summary`] knows better.
     pub fn push_node(&mut self, first: StreamId, bytes: &[u8]) -> bool {
-        let Some(node) = Node::from_bytes(first, bytes) else { return false };
+        let Some(node) = Node::from_listpack(first, bytes) else { return false };
         if !self.nodes.is_empty() && first <= self.summary.last_id {
             return false;
         }

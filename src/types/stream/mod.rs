@@ -155,7 +155,7 @@ impl Stream {
     #[cfg(test)]
     pub(crate) fn shown(&self) -> String {
         let entries = &self.entries;
-        let nodes: Vec<_> = entries.nodes().map(|(id, node)| (id, node.as_bytes())).collect();
+        let nodes: Vec<_> = entries.nodes().map(|(id, node)| (id, node.to_listpack())).collect();
         let mut text = format!("{:?} {nodes:?} {:?}", entries.summary(), self.producers);
         for (name, group) in self.groups.iter() {
             text += &format!("\n{name:?} {} {:?}", group.last_id, group.read);

@@ -112,8 +112,8 @@ impl ByNode {
             let saved = self.saved.keys().next().copied();
             let Some(first) = here.into_iter().chain(saved).min() else { return true };
             match self.saved.remove(&first) {
-                Some(node) => self.viewer.see(Part::StreamNode(first, node.as_bytes())),
-                None => self.viewer.see(Part::StreamNode(first, nodes[&first].as_bytes())),
+                Some(node) => self.viewer.see(Part::StreamNode(first, &node.to_listpack())),
+                None => self.viewer.see(Part::StreamNode(first, &nodes[&first].to_listpack())),
             }
             let Some(next) = first.next() else { return true };
             self.next = next;
@@ -124,7 +124,7 @@ impl ByNode {
 
 impl Show for Stream {
     fn is_large(&self) -> bool {
-        let nodes = self.entries.nodes().map(|(_, node)| node.bytes());
+        let nodes = self.entries.nodes().map(|(_, node)| node.listpack_bytes());
         let producers = self.producers().map_or(0, Producers::len);
         are_large(self.entries.node_count().max(self.groups.weight()).max(producers), nodes)
     }
