@@ -309,27 +309,17 @@ impl ScriptHost for Host<'_> {
         self.core.effects.log.is_muted = !targets.aof && !targets.replicas;
     }
 
+    fn give_way(&mut self) {
+        if self.lack.is_none() {
+            self.take_turns();
+        }
+    }
+
     fn tick(&mut self) -> Interrupt {
         if self.lack.is_some() {
             return Interrupt::Stop("abandoned");
         }
-        let now = self.core.ticks();
-        if self.run.callee.is_function() && !self.is_shown {
-            self.show_function(now);
-        }
-        let of_others =
-            self.core.turn.map_or(0, |turn| turn.ticks_of_others) - self.ticks_of_others;
-        let elapsed_us = self.core.micros(now.saturating_sub(self.started + of_others));
-        if self.core.may_step_aside() && elapsed_us >= aside_after_us(self.run.keys.len()) {
-            self.core.step_aside(|| self.run.names());
-        }
-        if self.core.is_turn_over(now, 0) || self.core.has_paused {
-            // Those who are served from now on may want to stop it.
-            self.core.server.scripting.running.note_slow(self.core.seat());
-        }
-        if self.core.is_turn_over(now, 0) {
-            self.core.pause(Resume::Soon);
-        }
+        let elapsed_us = self.take_turns();
         let (server, elapsed_ms) = (&self.core.server, elapsed_us / 1000);
         let running = &server.scripting.running;
         if running.is_killed(self.core.seat()) {
@@ -397,6 +387,28 @@ fn lookup(args: &Args<'_>) -> Result<&'static Command, Refusal> {
 }
 
 impl Host<'_> {
+    /// Steps aside and pauses when it is time to. Answers for how many microseconds the script has run.
+    fn take_turns(&mut self) -> u64 {
+        let now = self.core.ticks();
+        if self.run.callee.is_function() && !self.is_shown {
+            self.show_function(now);
+        }
+        let of_others =
+            self.core.turn.map_or(0, |turn| turn.ticks_of_others) - self.ticks_of_others;
+        let elapsed_us = self.core.micros(now.saturating_sub(self.started + of_others));
+        if self.core.may_step_aside() && elapsed_us >= aside_after_us(self.run.keys.len()) {
+            self.core.step_aside(|| self.run.names());
+        }
+        if self.core.is_turn_over(now, 0) || self.core.has_paused {
+            // Those who are served from now on may want to stop it.
+            self.core.server.scripting.running.note_slow(self.core.seat());
+        }
+        if self.core.is_turn_over(now, 0) {
+            self.core.pause(Resume::Soon);
+        }
+        elapsed_us
+    }
+
     /// Has FUNCTION STATS tell of the function, and FUNCTION KILL stop it, once it has taken a while.
     fn show_function(&mut self, now: u64) {
         let server = &self.core.server;
@@ -477,6 +489,9 @@ impl Host<'_> {
             && cluster.map().is_open(Key::new(key).slot)
         {
             return true;
+        }
+        if let (Run::OnShard(_), Some(index)) = (command.spec.run, command.single_key(args.len())) {
+            return !self.has_declared(args.at(index));
         }
         match command.spec.run {
             Run::Local(_) | Run::Container => false,

@@ -14,17 +14,32 @@ use crate::types::double::format_double;
 #[derive(Debug)]
 pub(super) struct TooDeep;
 
+/// Counts the values of a reply, and lets the host serve others after every 256 of them.
+#[derive(Default)]
+struct Pace(u8);
+
+impl Pace {
+    #[inline]
+    fn count(&mut self, frame: &Frame<'_>) {
+        self.0 = self.0.wrapping_add(1);
+        if self.0 == 0 {
+            frame.with_host(|host| host.give_way());
+        }
+    }
+}
+
 // RESP to Lua -------------------------------------------------------------------------------------
 
 /// Pushes the value of one reply.
 pub(super) fn push_reply(frame: &mut Frame<'_>, reply: &[u8]) -> Result<(), TooDeep> {
-    let mut reader = Reader { rest: reply, depth: 0 };
+    let mut reader = Reader { rest: reply, depth: 0, pace: Pace::default() };
     reader.push_value(frame)
 }
 
 struct Reader<'r> {
     rest: &'r [u8],
     depth: u32,
+    pace: Pace,
 }
 
 impl<'r> Reader<'r> {
@@ -48,6 +63,7 @@ impl<'r> Reader<'r> {
             return Err(TooDeep);
         }
         self.depth += 1;
+        self.pace.count(frame);
         let pushed = self.push_nested(frame);
         self.depth -= 1;
         pushed
@@ -186,7 +202,14 @@ pub(super) fn write_result(
     out: &mut Vec<u8>,
 ) -> NestedErrors {
     let script = frame.context().resp.get();
-    let mut writer = Writer { client, script, out, depth: 0, errors: NestedErrors::default() };
+    let mut writer = Writer {
+        client,
+        script,
+        out,
+        depth: 0,
+        pace: Pace::default(),
+        errors: NestedErrors::default(),
+    };
     writer.value(frame);
     writer.errors
 }
@@ -198,11 +221,13 @@ struct Writer<'o> {
     script: ScriptResp,
     out: &'o mut Vec<u8>,
     depth: u32,
+    pace: Pace,
     errors: NestedErrors,
 }
 
 impl Writer<'_> {
     fn value(&mut self, frame: &mut Frame<'_>) {
+        self.pace.count(frame);
         match frame.kind(-1) {
             Kind::String => {
                 let text = frame.bytes(-1).unwrap_or_default();

@@ -68,4 +68,7 @@ pub trait ScriptHost {
     fn set_replication(&mut self, targets: ReplicationTargets);
 
     fn tick(&mut self) -> Interrupt;
+
+    /// As [`ScriptHost::tick`] where the script cannot be stopped: in the middle of a long reply.
+    fn give_way(&mut self) {}
 }

@@ -16,6 +16,7 @@ struct TestHost {
     abandons_at: Option<u32>,
     /// Ticks after which the script is stopped.
     ticks_left: Option<u32>,
+    ways_given: u32,
 }
 
 impl TestHost {
@@ -43,6 +44,7 @@ impl TestHost {
                 None if resp == ScriptResp::Resp2 => b"$-1\r\n".to_vec(),
                 None => b"_\r\n".to_vec(),
             },
+            b"smembers" => [&b"*3000\r\n"[..], &b":1\r\n".repeat(3000)].concat(),
             b"set" if argv.len() > 3 => b"-ERR syntax error\r\n".to_vec(),
             b"set" => {
                 self.strings.insert(argv[1].to_vec(), argv[2].to_vec());
@@ -81,6 +83,10 @@ impl ScriptHost for TestHost {
 
     fn set_replication(&mut self, targets: ReplicationTargets) {
         self.targets = Some(targets);
+    }
+
+    fn give_way(&mut self) {
+        self.ways_given += 1;
     }
 
     fn tick(&mut self) -> Interrupt {
@@ -402,4 +408,15 @@ fn an_abandoned_script_does_not_go_on() {
     assert!(server.eval2(script).starts_with("-ERR abandoned"));
     assert_eq!(server.host.calls, 2);
     assert_eq!(server.host.strings[&b"a"[..]], b"1");
+}
+
+#[test]
+fn others_are_served_while_a_long_reply_goes_into_lua_and_out_of_it() {
+    for (source, ways) in
+        [("return #redis.call('smembers', 'k')", 11), ("return redis.call('smembers', 'k')", 22)]
+    {
+        let mut server = Server::new();
+        server.eval(source.as_bytes(), ScriptResp::Resp2);
+        assert_eq!(server.host.ways_given, ways);
+    }
 }

@@ -161,9 +161,9 @@ impl State {
             ffi::lua_sethook(raw, None, 0, 0);
             status
         };
-        shared.host.set(outer);
         let result = if status == ffi::LUA_OK { Ok(()) } else { Err(Raised) };
         let finished = finish(&mut frame, result);
+        shared.host.set(outer);
         frame.pop_to(base);
         finished
     }
