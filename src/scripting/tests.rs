@@ -26,7 +26,7 @@ impl TestHost {
         let name = argv[0].to_ascii_lowercase();
         let arity = match name.as_slice() {
             b"ping" => 1..=2,
-            b"echo" | b"get" | b"incr" | b"raw" => 2..=2,
+            b"echo" | b"get" | b"incr" | b"raw" | b"smembers" => 2..=2,
             b"set" => 3..=9,
             b"lpush" => 3..=9,
             _ => return reply.extend_from_slice(b"-ERR Unknown command called from script\r\n"),

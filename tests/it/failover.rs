@@ -331,14 +331,12 @@ fn a_replica_sends_scripts_that_may_write_to_its_primary() {
 fn an_ordered_failover_ends_though_clients_wait_for_replicas() {
     let nodes = with_replicas();
     miss_nobody(&nodes);
-    for (primary, replica) in nodes.iter().zip(&nodes[3..]) {
-        let mut clients = [(); 8].map(|()| primary.client());
-        for client in &mut clients {
-            client.send_raw(&b"WAIT 2 1\r\n".repeat(1000)).expect("sent");
-        }
-        assert_eq!(call(replica, "CLUSTER FAILOVER"), "+OK");
-        wait_for("the replica leads", &[replica], || leads(replica));
-    }
+    let (mut waiting, mut operator) = (nodes[0].client(), nodes[3].client());
+    waiting.send_raw(&b"WAIT 2 5\r\n".repeat(1000)).expect("sent");
+    // The replica is behind when it hears the offset, and then applies much at once.
+    operator.send_raw(b"DEBUG SLEEP 0.2\r\nCLUSTER FAILOVER\r\nDEBUG SLEEP 0.5\r\n").expect("sent");
+    (0..3).for_each(|_| assert_eq!(operator.read().expect("a reply").to_string(), "+OK"));
+    wait_for("the replica leads", &[&nodes[3]], || leads(&nodes[3]));
 }
 
 fn digest(node: &Server) -> String {
