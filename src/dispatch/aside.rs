@@ -35,6 +35,8 @@ pub(super) struct Step {
     /// It has seen keys that it has not declared, or has too many.
     pub stays: bool,
     pub has_written: bool,
+    /// It is aside, and wants to come back.
+    pub is_returning: bool,
 }
 
 /// How long a step with so many keys runs before it steps aside, in microseconds: longer than that takes.
@@ -100,6 +102,7 @@ impl Core {
         if !self.effects.undo.is_on() {
             let server = self.server.clone();
             let (leaving, mut has_waited) = (&server.store.leaving, false);
+            self.step.is_returning = true;
             while self.is_beside_batch || leaving.marks() > own {
                 leaving.line.note_refusal(unix_ms());
                 has_waited = true;
@@ -128,10 +131,12 @@ impl Core {
         let mut set = ShardSet::EMPTY;
         let slots = loan.names().iter().map(|name| Key::new(name).slot);
         slots.for_each(|slot| set.insert(self.server.store.shards.of_slot(slot)));
+        self.step.is_returning = true;
         while let Err(resume) = self.take_again(&set) {
             self.leave();
             self.pause(resume);
         }
+        self.step.is_returning = false;
         let mut ks = self.keyspace(0);
         ks.author = author;
         ks.store.leaving.end_step(&unsettled);

@@ -111,8 +111,8 @@ pub struct Core {
     pub(super) has_paused: bool,
     /// A step of this thread has paused inside its batch, and goes on only after us.
     pub is_beside_batch: bool,
-    /// The loop has as many long steps as it can have.
-    pub is_crowded: bool,
+    /// New scripts wait for the long steps of this thread.
+    pub holds_scripts_back: bool,
     /// Ticks that the last command took; of nested ones, the outermost.
     pub last_ticks: u64,
     /// The tick at which it ended.
@@ -176,7 +176,7 @@ impl Core {
             turn: None,
             has_paused: false,
             is_beside_batch: false,
-            is_crowded: false,
+            holds_scripts_back: false,
             last_ticks: 0,
             last_end: 0,
             retry_ms: None,
@@ -388,11 +388,6 @@ impl Core {
     /// Whether a locked section is running, whose locks a nested command uses.
     pub fn is_nested(&self) -> bool {
         self.depth > 0
-    }
-
-    /// Whether the running section is a whole step, and no part of one.
-    pub(super) fn is_outermost(&self) -> bool {
-        self.depth == 1
     }
 
     /// Runs `f` with the shards of `set` held, and with those that serving the shards' waiters

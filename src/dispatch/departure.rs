@@ -7,7 +7,7 @@ use super::blocking;
 use super::core::Core;
 use super::routing;
 use super::work::Work;
-use crate::commands::{Command, CommandResult, Ending, Flags, Run};
+use crate::commands::{Command, CommandResult, Ending, Flags, Group, Run};
 use crate::keyspace::{Key, KeyHint};
 use crate::protocol::Args;
 use crate::shard::Release;
@@ -59,7 +59,11 @@ fn holds_up_now(core: &Core, command: &Command) -> bool {
 /// Whether a command tells which keys there are, or how many.
 #[inline]
 fn lists_names(command: &Command) -> bool {
-    matches!(command.spec.run, Run::Gated(_) | Run::Flow(_)) && command.flags.has(Flags::READONLY)
+    match command.spec.run {
+        Run::Gated(_) => command.flags.has(Flags::READONLY),
+        Run::Flow(_) => command.flags.has(Flags::READONLY) || command.spec.group == Group::Cluster,
+        _ => false,
+    }
 }
 
 /// Whether a command may change keys that nobody knows of yet.

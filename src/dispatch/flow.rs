@@ -4,7 +4,7 @@ use super::call::{Origin, execute, log};
 use super::core::{Busy, Core};
 use super::process::drop_reply;
 use super::unit::Lack;
-use super::{departure, exec, redirect, routing, script};
+use super::{claims, departure, exec, redirect, routing, script};
 use crate::commands::{Command, CommandError, CommandResult, Flags, Flow, Hold, Locks, Run, RunFn};
 use crate::keyspace::Keyspace;
 use crate::protocol::{Args, Reply};
@@ -29,7 +29,7 @@ pub(super) struct OwnLocks<'a> {
     pub command: &'static Command,
     pub args: &'a Args<'a>,
     /// A client's own command, and no part of a transaction or a script.
-    is_own: bool,
+    pub is_own: bool,
     stopped: Option<Stopped>,
 }
 
@@ -188,7 +188,7 @@ pub(super) fn admit(
 ) -> Result<(), Stopped> {
     if is_own {
         // First, since nobody can tell yet whether a key that is lent will be there.
-        if departure::holds_up(core, command) {
+        if departure::holds_up(core, command) || core.is_step && claims::goes_first(core, client) {
             return Err(Stopped::Busy);
         }
         redirect::check(core, client, command, args, true).map_err(Stopped::Refused)?;

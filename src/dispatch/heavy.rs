@@ -13,7 +13,7 @@ use super::aside::Step;
 use super::call::{self, Origin, await_changes, log};
 use super::core::{Busy, Core};
 use super::work::Work;
-use super::{heavy_part, hot_keys, monitor, routing, tracking};
+use super::{claims, heavy_part, hot_keys, monitor, routing, tracking};
 use crate::commands::{Answer, Awaited, Command, CommandError, Cx, Ending, Flags, Run, RunFn};
 use crate::keyspace::{Effects, Expired, Key, KeyHint, Keyspace, Loan};
 use crate::protocol::{Args, OwnedArgs, Reply, RespVersion, SharedPart};
@@ -68,7 +68,11 @@ pub(super) fn begin(
     // Who waits for all values, or for the gate, has his turn first. Run in its place, one heavy command after the other
     // would keep him from the gate for ever.
     let is_full = leaving.heavy_commands() >= THREADS_PER_CORE * core.server.cores();
-    if is_late && !leaving.is_sending() || core.server.line.goes_first(now_ms) || is_full {
+    if is_late && !leaving.is_sending()
+        || core.server.line.goes_first(now_ms)
+        || is_full
+        || claims::goes_first(core, client)
+    {
         return Err(Busy);
     }
     let keys = command.keys(args).unwrap_or_default();

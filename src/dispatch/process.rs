@@ -4,7 +4,8 @@ use super::call::{Origin, call, write_error};
 use super::core::{Busy, Core};
 use super::flow::{self, Stopped};
 use super::{
-    departure, gates, hearing, heavy, listing, monitor, redirect, routing, script, slot_usage,
+    claims, departure, gates, hearing, heavy, listing, monitor, redirect, routing, script,
+    slot_usage,
 };
 use crate::commands::{Command, CommandError, Flags, Group, Run, transactions};
 use crate::protocol::{Args, OwnedArgs, Reply};
@@ -38,6 +39,7 @@ pub fn process(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut 
         return next;
     }
     client.set_flag(ClientFlags::IS_HEAVY, false);
+    claims::end_wait(core, client);
     // CLIENT REPLY ON answers though it was to be skipped: it has lowered the flag.
     let is_silent = client.flags.has(ClientFlags::REPLY_OFF.or(ClientFlags::REPLY_SKIP));
     if is_silent && !is_pushed(args, &out[before..]) {
@@ -148,7 +150,7 @@ fn step(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>
         refuse(core, client, (command, args), error, out);
         return Next::Continue;
     }
-    if core.is_crowded && needs_interpreter(client, command) {
+    if core.holds_scripts_back && needs_interpreter(client, command) {
         return Next::PutAside;
     }
     if !has_begun && is_paused(core, client, command, args) {
@@ -169,6 +171,9 @@ fn step(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>
     core.script_slot = None;
     let logged = core.logged;
     if run(core, client, command, args, out).is_err() {
+        if client.awaited.is_none() {
+            claims::note_wait(core, client);
+        }
         return Next::PutAside;
     }
     if core.logged != logged || has_begun {

@@ -145,7 +145,12 @@ pub(super) fn eval(
     keys.extend(names.iter().enumerate().map(|(n, key)| routing::noted_key(locks.core, n, key)));
     let mut set = ShardSet::EMPTY;
     keys.iter().for_each(|key| set.insert(server.store.shards.of_slot(key.slot)));
+    let is_own = locks.is_own;
     let outcome = locks.run_unit(&set, |core, client| {
+        // Else its transaction is the step.
+        if is_own {
+            core.step = Step { stays: keys.len() > ASIDE_KEYS_MAX, ..Step::default() };
+        }
         let before = out.len();
         let ended = run_locked(core, client, out, run, &keys);
         if ended.is_err() {
@@ -204,9 +209,6 @@ fn run_locked(
     let slot = keys.first().map(|key| key.slot);
     let flags = run.callee.flags();
     let is_short_of_memory = core.ceiling.is_out && !flags.allow_oom;
-    if core.is_outermost() {
-        core.step = Step { stays: keys.len() > ASIDE_KEYS_MAX, ..Step::default() };
-    }
     let ticks_of_others = core.turn.map_or(0, |turn| turn.ticks_of_others);
     let (args, inner_keys) = std::mem::take(&mut core.script_room);
     let mut host = Host {
@@ -523,7 +525,8 @@ impl Host<'_> {
         // Those of the client's own command stay noted.
         std::mem::swap(&mut self.core.keys, &mut self.keys);
         routing::note_keys(self.core, command, args);
-        let checked = redirect::check(self.core, &self.client, command, args, true);
+        let is_locked = self.core.aside.is_none();
+        let checked = redirect::check(self.core, &self.client, command, args, is_locked);
         std::mem::swap(&mut self.core.keys, &mut self.keys);
         checked.map(|_| ())
     }
@@ -537,6 +540,10 @@ impl Host<'_> {
             }
             CommandError::ClusterDown("The cluster is down and only accepts read commands") => {
                 self.has_written
+            }
+            // Nobody serves its slot any more.
+            CommandError::ClusterDown(_) => {
+                self.has_written && !self.core.step.stays && self.core.has_paused
             }
             CommandError::Moved { slot, .. } => {
                 self.has_written && !self.core.effects.undo.is_on() && self.was_let_in_for(*slot)
@@ -592,7 +599,9 @@ impl Host<'_> {
         if self.read_only && command.flags.has(Flags::WRITE.or(Flags::MAY_REPLICATE)) {
             return Err(Refusal::Text("Write commands are not allowed from read-only scripts."));
         }
-        if begins && command.is_write() {
+        // So may its transaction, whatever has changed while that paused.
+        let goes_on = self.core.has_paused && self.core.step.has_written;
+        if begins && !goes_on && command.is_write() {
             if server.refuses_writes() {
                 return Err(Refusal::Error(CommandError::ReadOnly));
             }

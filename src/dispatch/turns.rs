@@ -46,6 +46,8 @@ pub struct Pause {
     pub resume: Resume,
     /// It is inside a batch, and may hold shards.
     pub is_entered: bool,
+    /// It waits for its shards: new steps would take them first, again and again.
+    pub is_returning: bool,
     /// The first time: what the loop goes on with.
     pub chores: Option<Box<Chores>>,
 }
@@ -113,12 +115,18 @@ impl Core {
     pub(super) fn pause(&mut self, resume: Resume) {
         let is_first = !std::mem::replace(&mut self.has_paused, true);
         let chores = is_first.then(|| Box::new(self.give_chores()));
+        let pause = Pause {
+            resume,
+            is_entered: self.is_entered(),
+            is_returning: self.step.is_returning,
+            chores,
+        };
         let counts = self.stats.of_keyspace();
         let yielder = YIELDER.take().expect("who has a turn runs as a coroutine");
         // SAFETY: it lives as long as its coroutine, which is the running one: the pointer is taken away whenever one
         // pauses or ends.
         let running = unsafe { yielder.as_ref() };
-        let turn = running.suspend(Pause { resume, is_entered: self.is_entered(), chores });
+        let turn = running.suspend(pause);
         YIELDER.set(Some(yielder));
         (self.turn, self.is_beside_batch) = (Some(turn), turn.is_beside_batch);
         // What others have counted stays counted if this step is undone.

@@ -56,6 +56,12 @@ impl Leaving {
         self.is_any() && self.hashes.lock().contains(&hash)
     }
 
+    /// A number for the oldest mark that one of these keys has.
+    pub fn oldest_mark(&self, hashes: impl Iterator<Item = u64>) -> Option<u32> {
+        let marked = self.is_any().then(|| self.hashes.lock())?;
+        hashes.filter_map(|hash| Some(marked.counts.get(&hash)?.1)).min()
+    }
+
     /// Whether the values of some keys are not in their place.
     pub fn is_lent(&self) -> bool {
         self.loans.load(Ordering::Relaxed) > 0
@@ -141,8 +147,10 @@ impl Leaving {
 /// A set that may have an element several times.
 #[derive(Debug, Default)]
 struct Bag<T> {
-    counts: HashMap<T, usize, BuildHasherDefault<ahash::AHasher>>,
+    /// How often each is there, and the number that it came in with.
+    counts: HashMap<T, (usize, u32), BuildHasherDefault<ahash::AHasher>>,
     len: usize,
+    last_number: u32,
 }
 
 impl<T: Hash + Eq> Bag<T> {
@@ -151,8 +159,9 @@ impl<T: Hash + Eq> Bag<T> {
     }
 
     fn extend(&mut self, new: impl IntoIterator<Item = T>) {
+        self.last_number = self.last_number.wrapping_add(1);
         for element in new {
-            *self.counts.entry(element).or_default() += 1;
+            self.counts.entry(element).or_insert((0, self.last_number)).0 += 1;
             self.len += 1;
         }
     }
@@ -161,8 +170,8 @@ impl<T: Hash + Eq> Bag<T> {
     fn take_out(&mut self, gone: impl IntoIterator<Item = T>) {
         for element in gone {
             let Entry::Occupied(mut count) = self.counts.entry(element) else { continue };
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
+            count.get_mut().0 -= 1;
+            if count.get().0 == 0 {
                 count.remove();
             }
             self.len -= 1;

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use crate::acl::{Terms, Users};
 use crate::commands::{CommandTable, SlotsReplies};
 use crate::config::{AclPubsubDefault, ClientClass, Config};
+use crate::dispatch::Claims;
 use crate::keyspace::{Expired, Store};
 use crate::migration::Migration;
 use crate::net::Listening;
@@ -76,6 +77,8 @@ pub struct Server {
     pub oplog: Arc<Oplog>,
     /// Who waits for the gate.
     pub line: Line,
+    /// Likewise who waits for keys that long steps have.
+    pub claims: Claims,
     pub mailboxes: Box<[CoreMailbox]>,
     pub stats: Box<[Arc<CoreStats>]>,
     pub clients: Registry,

@@ -16,7 +16,7 @@ use crate::acl::{self, ChangeError, Declared, FileError, Terms, Users};
 use crate::admin;
 use crate::commands::{self, CommandTable, SlotsReplies};
 use crate::config::{AclPubsubDefault, Config, REDIS_VERSION, VALKEY_VERSION, quote};
-use crate::dispatch::STACK_BYTES;
+use crate::dispatch::{Claims, STACK_BYTES};
 use crate::keyspace::Store;
 use crate::logging;
 use crate::migration::Migration;
@@ -130,6 +130,7 @@ pub fn run(config: Arc<Config>, declared: &[Declared]) -> Result<Option<Duration
         journal: Journal::default(),
         hot_keys: HotKeyHunt::new(threads),
         clock: quanta::Clock::new(),
+        claims: Claims::default(),
         scripting: Scripting::new(threads, IDENTITY),
         users,
         replication: Replication::default(),

@@ -250,6 +250,8 @@ pub struct Client {
     pub blocked: Option<Box<Blocked>>,
     /// The shards that its script was found to need before it had to wait.
     pub wider: Option<Box<ShardSet>>,
+    /// The mark of the last loan that its command has waited for, and how many there were.
+    pub loans_awaited: (u32, u8),
     /// What other threads do for it.
     pub awaited: Option<Awaited>,
     /// Commands that it has run.
@@ -286,6 +288,7 @@ impl Client {
             prefixes: None,
             blocked: None,
             wider: None,
+            loans_awaited: (0, 0),
             awaited: None,
             commands: 0,
             hello: None,

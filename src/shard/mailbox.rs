@@ -44,6 +44,14 @@ impl<M, W: Wake> Mailbox<M, W> {
         self.ring();
     }
 
+    /// The owner leaves messages that it had taken before all others again.
+    pub fn put_back(&self, messages: Vec<M>) {
+        if !messages.is_empty() {
+            with_lock(&self.queue, |queue| drop(queue.splice(..0, messages)));
+            self.ring();
+        }
+    }
+
     /// Leaves messages, sorted by mailbox, in all of them at once: of any two that are left so, the same
     /// comes first wherever both are.
     pub fn post_all(mailboxes: &[Self], messages: Vec<(usize, M)>) {

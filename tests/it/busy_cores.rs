@@ -392,3 +392,90 @@ fn check_one_step(threads: &str) {
         assert!(heard.ends_with(&wanted), "{heard}, not {wanted}");
     }
 }
+
+/// Counts its key up, works for so many seconds of processor time, and counts it up again.
+fn slow_script(seconds: f64) -> String {
+    format!(
+        "redis.call('incr', KEYS[1]) local begin = os.clock() while os.clock() - begin < {seconds} do end {ADD}"
+    )
+}
+
+/// The script took only its own keys along, and gave the shards of all back.
+#[test]
+fn a_transaction_with_a_long_script_is_one_step() {
+    for threads in ["1", "2"] {
+        let server = start(threads);
+        let (mut runner, mut other) = (server.client(), server.client());
+        let script = slow_script(0.05);
+        for meanwhile in ["GET x", "SCRIPT FLUSH", "ACL SETUSER default -set"] {
+            let digest = runner.call(&["SCRIPT", "LOAD", &script]).to_string().replace('"', "");
+            let eval = format!("EVALSHA {digest} 1 a");
+            for line in ["DEL a", "MULTI", "SET x half", &eval, &eval, "SET x whole"] {
+                call(&mut runner, line);
+            }
+            call(&mut other, "CONFIG RESETSTAT");
+            runner.send(&["EXEC"]).expect("sent");
+            wait_until("it runs", || {
+                call(&mut other, "INFO commandstats").contains("cmdstat_incr:")
+            });
+            assert!(["+OK", "\"whole\""].contains(&&*call(&mut other, meanwhile)));
+            assert_eq!(runner.read().expect("a reply").to_string(), "[+OK, :2, :4, +OK]");
+        }
+    }
+}
+
+/// Their keys were never all back at once, and one that was aside never found the shards free.
+#[test]
+fn long_scripts_that_follow_each_other_starve_nobody() {
+    const SCRIPTS_MAX: usize = 5000;
+    let declared = slow_script(0.005);
+    let undeclared = declared.replace("KEYS", "ARGV");
+    for (threads, script, keys) in
+        [("1", &declared, "1"), ("2", &declared, "1"), ("1", &undeclared, "0")]
+    {
+        let server = start(threads);
+        let (ended, is_answered) = (&AtomicUsize::new(0), &AtomicBool::new(false));
+        std::thread::scope(|scope| {
+            for key in ["a", "b", "c", "d", "e", "f"] {
+                let mut client = server.client();
+                scope.spawn(move || {
+                    while !is_answered.load(Ordering::Relaxed)
+                        && ended.fetch_add(1, Ordering::Relaxed) < SCRIPTS_MAX
+                    {
+                        client.call(&["EVAL", script, keys, key]);
+                    }
+                });
+            }
+            wait_until("scripts run", || ended.load(Ordering::Relaxed) > 30);
+            let mut client = server.client();
+            for _ in 0..3 {
+                call(&mut client, "MGET a b c d e f");
+                client.call(&["EVAL", &slow_script(0.03), "1", "own"]);
+                call(&mut client, "DBSIZE");
+                play(&mut client, &[("FLUSHALL", "+OK")]);
+            }
+            is_answered.store(true, Ordering::Relaxed);
+        });
+        assert!(
+            ended.load(Ordering::Relaxed) < SCRIPTS_MAX,
+            "only the end of the scripts let it in"
+        );
+    }
+}
+
+/// What came during a script was put behind what came at its end.
+#[test]
+fn who_runs_long_scripts_hears_messages_in_their_order() {
+    let server = start("1");
+    let (mut runner, mut other) = (server.client(), server.client());
+    runner.call(&["HELLO", "3"]);
+    call(&mut runner, "SUBSCRIBE ch");
+    let script = "redis.call('publish', 'ch', 'last') while true do end";
+    runner.send(&["EVAL", script, "1", "k"]).expect("sent");
+    wait_until("it runs", || call(&mut other, "CLIENT LIST").contains("cmd=eval "));
+    play(&mut other, &[("PUBLISH ch first", ":1"), ("PING", "+PONG")]);
+    end_script(&server, &mut runner);
+    for word in ["first", "last"] {
+        assert!(runner.read().expect("a message").to_string().contains(word));
+    }
+}

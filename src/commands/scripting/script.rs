@@ -68,7 +68,7 @@ static FLUSH: CommandSpec = CommandSpec {
         .since("6.2.0")],
     history: &[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")],
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-    run: Run::Local(flush),
+    run: Run::Gated(flush),
     ..CommandSpec::DEFAULT
 };
 

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::{EventLoop, Standing};
 use crate::dispatch::{Core, Next, Pause, Resume, Stacks, Stepper, Turn, TurnEnd};
@@ -90,6 +91,14 @@ impl Beside {
         self.steps.iter_mut().try_fold(message, |message, step| step.absent.hold_back(message))
     }
 
+    fn is_full(&self) -> bool {
+        self.steps.len() == SEATS_PER_CORE - 1
+    }
+
+    fn is_any_returning(&self) -> bool {
+        self.steps.iter().any(|step| step.pause.is_returning && step.pause.resume == Resume::Soon)
+    }
+
     fn is_any_entered(&self) -> bool {
         self.steps.iter().any(|step| step.pause.is_entered)
     }
@@ -124,8 +133,8 @@ impl Absent {
 impl EventLoop {
     /// Runs a request that may take long, to its end or its first pause.
     pub(super) fn begin_step(&mut self, mut script: ScriptTurn) {
-        self.core.is_crowded |= self.stopping;
-        if self.core.is_crowded {
+        if self.stopping || self.beside.is_full() {
+            self.core.holds_scripts_back = true;
             let next = script.run(&mut self.core);
             return self.round.end_script(&self.core, &mut self.conns, script, next);
         }
@@ -213,8 +222,10 @@ impl EventLoop {
 
     /// A long step is over: its connection and those that waited for it go on.
     fn end_step(&mut self, absent: Absent, mut script: ScriptTurn, next: Next) {
-        self.note_steps();
         self.retry();
+        self.note_steps();
+        // Who has waited for its keys, and could not be served, is before anybody else.
+        self.end_waits();
         self.beside.rounds.push(std::mem::replace(&mut self.round, absent.round));
         let conn = &mut script.conn;
         if let Some(missed) = absent.missed {
@@ -229,17 +240,22 @@ impl EventLoop {
             conn.standing = Standing::Queued;
             self.ready.push_back(script.slot);
         }
-        // Its round is not over, so they come in the next.
-        for message in absent.held_back {
-            self.core.server.post(self.core.id, message);
+        if conn.client.info.killed.load(Ordering::Relaxed) {
+            conn.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
         }
+        self.core.server.mailboxes[self.core.id].put_back(absent.held_back);
         self.round.end_script(&self.core, &mut self.conns, script, next);
         self.run_round();
     }
 
     /// Tells the loop's core what is beside it.
     fn note_steps(&mut self) {
-        self.core.is_beside_batch = self.beside.is_any_entered();
-        self.core.is_crowded = self.beside.steps.len() == SEATS_PER_CORE - 1;
+        let Self { core, beside, .. } = self;
+        core.is_beside_batch = beside.is_any_entered();
+        // Scripts that keep shards run one after the other: else who wants several of these would never find them free.
+        let holds_back = core.is_beside_batch || beside.is_full() || beside.is_any_returning();
+        if std::mem::replace(&mut core.holds_scripts_back, holds_back) && !holds_back {
+            self.retry_conns();
+        }
     }
 }

@@ -368,6 +368,10 @@ impl EventLoop {
 
     fn retry(&mut self) {
         self.beside.wake();
+        self.retry_conns();
+    }
+
+    fn retry_conns(&mut self) {
         for slot in std::mem::take(&mut self.aside) {
             if self.conns.get(slot).is_some_and(|conn| conn.standing == Standing::Aside) {
                 self.conns[slot].client.set_flag(ClientFlags::POSTPONED, false);

@@ -69,7 +69,7 @@ static ACL_DELUSER: CommandSpec = CommandSpec {
     flags: FOR_ADMINS,
     args: &[USERNAME.multiple()],
     tips: TO_ALL_NODES,
-    run: Run::Local(change::deluser),
+    run: Run::Gated(change::deluser),
     ..CommandSpec::DEFAULT
 };
 
@@ -149,7 +149,7 @@ static ACL_LOAD: CommandSpec = CommandSpec {
     group: Group::Server,
     arity: Arity::Exactly(2),
     flags: FOR_ADMINS,
-    run: Run::Local(change::load),
+    run: Run::Gated(change::load),
     ..CommandSpec::DEFAULT
 };
 
@@ -197,7 +197,7 @@ static ACL_SETUSER: CommandSpec = CommandSpec {
         ("7.0.0", "Selectors, and rules for reading and writing keys."),
         ("9.1.0", "Rules for databases."),
     ],
-    run: Run::Local(change::setuser),
+    run: Run::Gated(change::setuser),
     ..CommandSpec::DEFAULT
 };
 
