@@ -266,7 +266,8 @@ impl Feed {
         let FeedRequest::From { id, offset, .. } = request else { return None };
         let server = &self.server;
         // What has been written since the last time may have moved the backlog on.
-        server.oplog.trim(server.config.repl_backlog_size.get() as u64);
+        let kept = server.config.repl_backlog_size.get() as u64;
+        server.accounting.count(|| server.oplog.trim(kept));
         // It names the byte that it wants next, counted from 1.
         let position = u64::try_from(*offset).ok().and_then(|offset| offset.checked_sub(1));
         let found = position.and_then(|position| {

@@ -320,7 +320,7 @@ impl Links {
             let server = self.server.clone();
             self.spilling = Some(task::spawn_blocking(move || {
                 let create = || nameless_file(&server.config.dir.get());
-                server.oplog.spill(memory_max, create)
+                server.accounting.count(|| server.oplog.spill(memory_max, create))
             }));
         }
     }

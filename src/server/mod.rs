@@ -215,7 +215,8 @@ impl Server {
 
     /// Forgets what nobody reads any more of the log, but for the backlog.
     pub fn trim_log(&self) {
-        self.oplog.trim(self.backlog_bytes_max());
+        // Else keys would be evicted for what is neither in the log any more nor known to be free.
+        self.accounting.count(|| self.oplog.trim(self.backlog_bytes_max()));
     }
 
     fn backlog_bytes_max(&self) -> u64 {

@@ -4,6 +4,7 @@
 //! matter publish the difference now and then; the sum, with an offset for what the others hold, is
 //! the memory in use. One thread's number may be negative: it frees what another allocated.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -19,6 +20,10 @@ const DRIFT_MAX: i64 = 1 << 20;
 /// For so long a reading of the allocator's statistics is told again, as the peers do: one takes 60 µs.
 const READING_MS: u64 = 100;
 
+thread_local! {
+    static HAS_SHARE: Cell<bool> = const { Cell::new(false) };
+}
+
 /// One thread's share, written by it alone.
 #[derive(Debug, Default)]
 #[repr(align(128))]
@@ -28,6 +33,7 @@ impl Share {
     /// Publishes what the calling thread holds now.
     #[inline]
     pub fn publish(&self) {
+        HAS_SHARE.set(true);
         self.0.store(thread_balance(), Ordering::Relaxed);
     }
 }
@@ -84,6 +90,16 @@ impl Accounting {
     /// Adds what the calling thread holds, which has no share and ends now.
     pub fn settle(&self) {
         self.offset.fetch_add(thread_balance(), Ordering::Relaxed);
+    }
+
+    /// Counts at once what `work` takes or frees on a thread without a share.
+    pub fn count<R>(&self, work: impl FnOnce() -> R) -> R {
+        let before = thread_balance();
+        let result = work();
+        if !HAS_SHARE.get() {
+            self.offset.fetch_add(thread_balance() - before, Ordering::Relaxed);
+        }
+        result
     }
 
     /// Puts the sum right if it is far from what the allocator says: threads that do not publish
@@ -157,6 +173,26 @@ mod tests {
         assert_eq!((overrun.current_ms(9500), overrun.total_ms(9500)), (0, 0));
         overrun.note(true, 9600);
         assert_eq!((overrun.current_ms(9700), overrun.total_ms(9700)), (100, 100));
+    }
+
+    /// Keys were evicted for the parts of the log that the thread of replication had freed.
+    #[test]
+    #[cfg(feature = "jemalloc")]
+    fn what_a_thread_frees_is_counted_once_and_at_once() {
+        for has_share in [false, true] {
+            let accounting = Accounting::new(1);
+            let before = accounting.used();
+            let block = std::hint::black_box(vec![1u8; 8 << 20]);
+            accounting.share(0).publish();
+            assert!(accounting.used() >= before + (8 << 20));
+            let free = || accounting.count(|| drop(block));
+            match has_share {
+                true => free(),
+                false => std::thread::scope(|scope| drop(scope.spawn(free))),
+            }
+            accounting.share(0).publish();
+            assert!(accounting.used().abs_diff(before) < 10_000);
+        }
     }
 
     #[test]
