@@ -55,15 +55,20 @@ fn printable(bytes: &[u8], max: usize) -> String {
     shown(&bytes[..bytes.len().min(max)])
 }
 
-/// Whether a command wants keys, and none that a busy script has. What has no keys is told BUSY, as in Valkey: PING is how
-/// tools find out.
+/// Whether a command wants, for all that is known, no key that a busy script has.
 fn passes_by_scripts(core: &Core, client: &Client, command: &Command, args: &Args<'_>) -> bool {
     let is_busy = |name: &[u8]| core.server.store.leaving.is_busy(Key::new(name).hash);
     let passes = |command: &Command, args: &Args<'_>| {
         let keys = command.keys(args).unwrap_or_default();
-        matches!(command.spec.run, Run::OnShard(_) | Run::Reaching(_) | Run::Script { .. })
-            && !keys.is_empty()
-            && !keys.iter().any(|key| is_busy(args.at(key.index)))
+        match command.spec.run {
+            // PING is how tools find out, as in Valkey; and of SHUTDOWN only NOSAVE can do without the script's end.
+            _ if ["ping", "shutdown"].contains(&command.spec.name) => false,
+            Run::Local(_) => true,
+            Run::OnShard(_) | Run::Reaching(_) | Run::Script { .. } => {
+                !keys.iter().any(|key| is_busy(args.at(key.index)))
+            }
+            _ => command.full_name == "info",
+        }
     };
     // It has begun once, and found that its keys are not enough.
     let wants_all = client.wider.as_deref() == Some(&ShardSet::ALL);

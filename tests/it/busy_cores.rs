@@ -318,16 +318,21 @@ fn nobody_lists_the_keys_of_half_a_script() {
 fn a_busy_script_has_only_those_refused_who_may_want_its_keys() {
     let server = start("2");
     let mut clients = clients(&server);
-    call(&mut clients[0], "CONFIG SET busy-reply-threshold 5");
     let mut runner = server.client();
     for (declared, other) in [(&["1", "held"][..], "+OK"), (&["0"], "-BUSY")] {
+        call(&mut clients[0], "CONFIG SET busy-reply-threshold 5");
         runner.send(&[&["EVAL", "while true do end"], declared].concat()).expect("sent");
         wait_until("it is busy", || call(&mut clients[0], "PING").starts_with("-BUSY"));
+        // It stays busy, and no other script becomes so on a slow machine.
+        call(&mut clients[0], "CONFIG SET busy-reply-threshold 60000");
         for client in &mut clients {
             assert!(call(client, "SET {held}other 1").starts_with(other));
             let set = "return redis.call('set', KEYS[1], 1)";
             assert!(client.call(&["EVAL", set, "1", "other"]).to_string().starts_with(other));
             assert!(client.call(&["EVAL", set, "1", "held"]).to_string().starts_with("-BUSY"));
+            for line in ["SCRIPT LOAD return", "PUBLISH ch 1", "INFO"] {
+                assert_eq!(call(client, line).starts_with("-BUSY"), other == "-BUSY", "{line}");
+            }
             assert!(call(client, "MGET other held").starts_with("-BUSY"));
         }
         end_script(&server, &mut runner);

@@ -224,6 +224,10 @@ impl EventLoop {
             self.send_more(slot);
         }
         self.take_mail();
+        if !self.core.effects.ready.is_empty() {
+            // Who could not be served from a key goes before those who ask for it now.
+            self.end_waits();
+        }
     }
 
     /// Does what is to be done when its time has come.
