@@ -178,14 +178,23 @@ mod tests {
     /// Keys were evicted for the parts of the log that the thread of replication had freed.
     #[test]
     #[cfg(feature = "jemalloc")]
+    #[expect(unsafe_code, reason = "unit tests have another allocator than the one that counts")]
     fn what_a_thread_frees_is_counted_once_and_at_once() {
+        use std::alloc::{GlobalAlloc, Layout};
+        use std::sync::atomic::AtomicPtr;
+
+        use crate::sys::Allocator;
+        let layout = Layout::new::<[u8; 8 << 20]>();
         for has_share in [false, true] {
             let accounting = Accounting::new(1);
             let before = accounting.used();
-            let block = std::hint::black_box(vec![1u8; 8 << 20]);
+            // SAFETY: the size is not zero.
+            let block = AtomicPtr::new(unsafe { Allocator.alloc(layout) });
             accounting.share(0).publish();
             assert!(accounting.used() >= before + (8 << 20));
-            let free = || accounting.count(|| drop(block));
+            // SAFETY: allocated above with this layout.
+            let dealloc = || unsafe { Allocator.dealloc(block.into_inner(), layout) };
+            let free = || accounting.count(dealloc);
             match has_share {
                 true => free(),
                 false => std::thread::scope(|scope| drop(scope.spawn(free))),
