@@ -5,7 +5,7 @@ use super::lzf;
 use crate::keyspace::{Entry, Obj, Usage, ValueRef};
 use crate::types::hash::Hash;
 use crate::types::list::{List, NodeRef};
-use crate::types::listpack::{Value, canonical_int};
+use crate::types::listpack::{Value, canonical_int, with_wider_backlens};
 use crate::types::set::Set;
 use crate::types::zset::Zset;
 
@@ -155,12 +155,16 @@ impl Encoder {
     }
 
     pub(super) fn list_node(&self, out: &mut Vec<u8>, node: NodeRef<'_>) {
-        let (form, bytes) = match node {
-            NodeRef::Plain(element) => (NODE_PLAIN, element),
-            NodeRef::Packed(pack) => (NODE_PACKED, pack.as_bytes()),
-        };
-        out.push(form);
-        self.blob(out, bytes);
+        match node {
+            NodeRef::Plain(element) => {
+                out.push(NODE_PLAIN);
+                self.blob(out, element);
+            }
+            NodeRef::Packed(pack) => {
+                out.push(NODE_PACKED);
+                self.listpack(out, pack.as_bytes());
+            }
+        }
     }
 
     fn set(&self, out: &mut Vec<u8>, set: &Set) -> Kind {
@@ -170,7 +174,7 @@ impl Encoder {
                 Kind::SetIntset
             }
             Set::Listpack(pack) if self.format != Format::Redis10 => {
-                self.blob(out, pack.as_bytes());
+                self.listpack(out, pack.as_bytes());
                 Kind::SetListpack
             }
             Set::Listpack(_) | Set::Table(_) => {
@@ -183,7 +187,7 @@ impl Encoder {
 
     fn zset(&self, out: &mut Vec<u8>, zset: &Zset) -> Kind {
         if let Some(pack) = zset.as_listpack() {
-            self.blob(out, pack.as_bytes());
+            self.listpack(out, pack.as_bytes());
             return Kind::ZsetListpack;
         }
         length(out, zset.len() as u64);
@@ -197,7 +201,7 @@ impl Encoder {
 
     fn hash(&self, out: &mut Vec<u8>, hash: &Hash) -> Result<Kind, Unsupported> {
         if let Hash::Listpack(pack) = hash {
-            self.blob(out, pack.as_bytes());
+            self.listpack(out, pack.as_bytes());
             return Ok(Kind::HashListpack);
         }
         let kind = self.kind_of_fields(hash)?;
@@ -266,6 +270,12 @@ impl Encoder {
         if !int.is_some_and(|int| integer(out, int)) {
             self.blob(out, bytes);
         }
+    }
+
+    /// A listpack, as those frame its entries whose format this is.
+    pub(super) fn listpack(&self, out: &mut Vec<u8>, bytes: &[u8]) {
+        let wider = if self.format == Format::Valkey80 { None } else { with_wider_backlens(bytes) };
+        self.blob(out, wider.as_deref().unwrap_or(bytes));
     }
 
     /// Bytes that are no integer.

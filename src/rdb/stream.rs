@@ -205,7 +205,7 @@ impl Encoder {
 
     pub(super) fn stream_node(&self, out: &mut Vec<u8>, first: StreamId, node: &[u8]) {
         self.blob(out, &whole(first));
-        self.blob(out, node);
+        self.listpack(out, node);
     }
 
     /// Something of what comes behind the nodes.

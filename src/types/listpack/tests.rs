@@ -97,6 +97,9 @@ fn the_wider_backlen_of_redis_is_accepted_and_rewritten() {
     theirs.splice(at..at + 2, *b"\x00\xff\xff");
     let total = (theirs.len() as u32).to_le_bytes();
     theirs[..4].copy_from_slice(&total);
+    assert_eq!(with_wider_backlens(ours.as_bytes()).as_ref(), Some(&theirs));
+    let common: Listpack = (0..300).map(|len| vec![b'a'; len]).collect();
+    assert_eq!(with_wider_backlens(common.as_bytes()), None);
     assert_eq!(Listpack::from_bytes(&theirs), Ok(ours));
 }
 

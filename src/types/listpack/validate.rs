@@ -1,4 +1,4 @@
-//! Checking bytes from outside.
+//! Checking bytes from outside, and where those of Redis differ.
 
 use super::encoding::{backlen_of_size, backlen_size, decode, entry_len, u32_at};
 use super::{Builder, COUNT_UNKNOWN, END, HEADER, Listpack};
@@ -63,4 +63,30 @@ pub(super) fn validate(bytes: &[u8]) -> Result<Option<Listpack>, ListpackError> 
         return fail(0);
     }
     Ok(rewritten.map(Builder::finish))
+}
+
+/// One of our listpacks in the form of Redis (see [`validate`]), if that is another.
+pub fn with_wider_backlens(bytes: &[u8]) -> Option<Vec<u8>> {
+    // Nearly all are too short to have an entry that differs.
+    if backlen_size(bytes.len()) <= 2 {
+        return None;
+    }
+    let (mut wider, mut copied, mut pos) = (Vec::new(), 0, HEADER);
+    while pos < bytes.len() - 1 {
+        let len = entry_len(bytes, pos);
+        let size = backlen_size(len);
+        pos += len + size;
+        // Up to one byte all agree.
+        if size > 1 && backlen_size(len + 1) > size {
+            wider.extend_from_slice(&bytes[copied..pos - size]);
+            wider.extend_from_slice(&backlen_of_size(len, size + 1)[..=size]);
+            copied = pos;
+        }
+    }
+    (copied > 0).then(|| {
+        wider.extend_from_slice(&bytes[copied..]);
+        let total = (wider.len() as u32).to_le_bytes();
+        wider[..4].copy_from_slice(&total);
+        wider
+    })
 }
