@@ -52,6 +52,7 @@ impl Core {
     }
 
     /// Takes the values of the running step's keys along, if it may. `list` names them; `None`: they are too many.
+    #[cold]
     pub(super) fn step_aside(&mut self, list: impl FnOnce() -> Option<Names>) {
         let (server, now_ms) = (self.server.clone(), unix_ms());
         let leaving = &server.store.leaving;

@@ -506,10 +506,16 @@ impl Host<'_> {
         }
     }
 
+    #[inline]
     fn has_declared(&mut self, name: &[u8]) -> bool {
         if self.run.keys.len() <= FEW_KEYS {
             return self.run.keys.contains(&name);
         }
+        self.is_among_many(name)
+    }
+
+    #[cold]
+    fn is_among_many(&mut self, name: &[u8]) -> bool {
         if self.sorted_keys.is_empty() {
             self.sorted_keys.extend(self.run.keys);
             self.sorted_keys.sort_unstable();

@@ -78,11 +78,11 @@ impl Stacks {
             let result = step(&mut core);
             return TurnEnd::Done(core, result);
         };
-        let coroutine = Coroutine::with_stack(stack, move |yielder, turn| {
+        core.turn = Some(turn);
+        let coroutine = Coroutine::with_stack(stack, move |yielder, _| {
             YIELDER.set(Some(NonNull::from(yielder)));
-            let _forgets = Forgets;
-            core.turn = Some(turn);
             let result = step(&mut core);
+            YIELDER.set(None);
             core.turn = None;
             (core, result)
         });
@@ -90,7 +90,7 @@ impl Stacks {
     }
 
     /// Gives a step another turn.
-    #[inline]
+    #[inline(always)]
     pub fn resume<T>(&mut self, mut stepper: Stepper<T>, turn: Turn) -> TurnEnd<T> {
         match stepper.0.resume(turn) {
             CoroutineResult::Yield(pause) => TurnEnd::Paused(stepper, pause),
@@ -112,6 +112,7 @@ impl Core {
     }
 
     /// Leaves the thread to others for a while; for a step that has a [`Turn`].
+    #[cold]
     pub(super) fn pause(&mut self, resume: Resume) {
         let is_first = !std::mem::replace(&mut self.has_paused, true);
         let chores = is_first.then(|| Box::new(self.give_chores()));
@@ -124,22 +125,13 @@ impl Core {
         let counts = self.stats.of_keyspace();
         let yielder = YIELDER.take().expect("who has a turn runs as a coroutine");
         // SAFETY: it lives as long as its coroutine, which is the running one: the pointer is taken away whenever one
-        // pauses or ends.
+        // pauses or ends, and a panic in one ends the process.
         let running = unsafe { yielder.as_ref() };
         let turn = running.suspend(pause);
         YIELDER.set(Some(yielder));
         (self.turn, self.is_beside_batch) = (Some(turn), turn.is_beside_batch);
         // What others have counted stays counted if this step is undone.
         self.unit_counts.keyspace.skip(counts, self.stats.of_keyspace());
-    }
-}
-
-/// Forgets the running coroutine, however that ends.
-struct Forgets;
-
-impl Drop for Forgets {
-    fn drop(&mut self) {
-        YIELDER.set(None);
     }
 }
 

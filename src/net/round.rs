@@ -120,17 +120,23 @@ pub(super) struct Round {
     next: usize,
     /// The keys of scripts before this request were fetched into the cache.
     fetched: usize,
-    /// Room for what a script was sent, and answers.
-    script_bytes: (Vec<u8>, Vec<Span>, Vec<u8>),
+    script_room: Option<Box<ScriptRoom>>,
+}
+
+/// What a script was sent, and answers.
+#[derive(Default)]
+struct ScriptRoom {
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+    replies: Vec<u8>,
 }
 
 /// A request that may run a script, with all that it needs, while it is out of its round.
 pub(super) struct ScriptTurn {
     pub(super) slot: usize,
     pub(super) conn: Box<Conn>,
-    bytes: Vec<u8>,
-    spans: Vec<Span>,
-    pub(super) replies: Vec<u8>,
+    /// Boxed, since all this goes into a coroutine and comes back.
+    room: Box<ScriptRoom>,
     pub(super) began: u64,
     /// How far the log has to come before the reply may leave.
     until: u64,
@@ -139,10 +145,10 @@ pub(super) struct ScriptTurn {
 impl ScriptTurn {
     /// Runs it through every gate.
     pub(super) fn run(&mut self, core: &mut Core) -> Next {
-        let args = Args::new(&self.bytes, &self.spans);
+        let args = Args::new(&self.room.bytes, &self.room.spans);
         core.take_until();
         core.is_step = true;
-        let next = process(core, &mut self.conn.client, &args, &mut self.replies);
+        let next = process(core, &mut self.conn.client, &args, &mut self.room.replies);
         core.is_step = false;
         self.until = core.take_until();
         next
@@ -176,7 +182,7 @@ impl Default for Round {
             unsent_since: None,
             next: 0,
             fetched: 0,
-            script_bytes: Default::default(),
+            script_room: None,
         }
     }
 }
@@ -402,7 +408,8 @@ impl Round {
         if visit.replies_from == usize::MAX {
             visit.replies_from = self.out.len();
         }
-        let (mut bytes, mut spans, replies) = std::mem::take(&mut self.script_bytes);
+        let mut room = self.script_room.take().unwrap_or_default();
+        let ScriptRoom { bytes, spans, .. } = &mut *room;
         let first = request.first_span as usize;
         let of_round = &self.spans[first..first + request.spans as usize];
         if visit.buffer == 0 {
@@ -412,12 +419,12 @@ impl Round {
             spans.extend(of_round.iter().map(|s| Span::new(moved(s.start), moved(s.end))));
         } else {
             // It may be large.
-            bytes = std::mem::take(&mut self.stashes[visit.buffer - 1]);
+            *bytes = std::mem::take(&mut self.stashes[visit.buffer - 1]);
             spans.extend_from_slice(of_round);
         }
         let slot = visit.conn;
         let conn = conns.take(slot).expect("in its place");
-        ScriptTurn { slot, conn, bytes, spans, replies, began, until: 0 }
+        ScriptTurn { slot, conn, room, began, until: 0 }
     }
 
     /// Fetches into the cache what the next scripts have declared. Each runs by itself, so that each would
@@ -464,23 +471,24 @@ impl Round {
         turn: ScriptTurn,
         next: Next,
     ) {
-        let ScriptTurn { slot, conn, mut bytes, mut spans, mut replies, began, until } = turn;
+        let ScriptTurn { slot, conn, mut room, began, until } = turn;
+        let ScriptRoom { bytes, spans, replies } = &mut *room;
         core.stats.busy_ticks.add(core.ticks().wrapping_sub(began));
         conns.put_back(slot, conn);
         if self.out.is_empty() {
-            std::mem::swap(&mut self.out, &mut replies);
+            std::mem::swap(&mut self.out, replies);
         } else {
-            self.out.extend_from_slice(&replies);
+            self.out.extend_from_slice(replies);
         }
         let visit = &mut self.visits[self.requests[self.next].visit as usize];
         visit.until = visit.until.max(until);
         match visit.buffer {
             0 => bytes.clear(),
-            stash => self.stashes[stash - 1] = std::mem::take(&mut bytes),
+            stash => self.stashes[stash - 1] = std::mem::take(bytes),
         }
         spans.clear();
         replies.clear();
-        self.script_bytes = (bytes, spans, replies);
+        self.script_room = Some(room);
         self.go_on(conns, self.next, next);
         self.next += 1;
     }
@@ -522,10 +530,12 @@ impl Round {
 
     /// Looks at the room that all buffers have which grow, between two rounds.
     pub(super) fn check_room(&mut self, check: &mut RoomCheck) {
-        let Self { stashes, spans, requests, visits, window, out, script_bytes, .. } = self;
-        check.look(&mut script_bytes.0);
-        check.look(&mut script_bytes.1);
-        check.look(&mut script_bytes.2);
+        let Self { stashes, spans, requests, visits, window, out, script_room, .. } = self;
+        if let Some(room) = script_room {
+            check.look(&mut room.bytes);
+            check.look(&mut room.spans);
+            check.look(&mut room.replies);
+        }
         check.look(stashes);
         check.look(spans);
         check.look(requests);

@@ -35,6 +35,7 @@ impl<T> Pool<T> {
         self.0.iter().enumerate().filter_map(|(at, slot)| Some((at, slot.try_borrow_mut().ok()?)))
     }
 
+    #[inline]
     fn lend<R>(&self, make: impl FnOnce() -> T, use_it: impl FnOnce(&mut T) -> R) -> R {
         let (_, mut slot) = self.free().next().expect("there is one for each seat");
         use_it(slot.get_or_insert_with(|| Box::new(make())))
