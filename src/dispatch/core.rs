@@ -502,7 +502,8 @@ impl Core {
             leaving.line.note_refusal(self.now_ms);
             return false;
         }
-        if leaving.line.note_closed() {
+        // Who also waits for MIGRATE would wake himself.
+        if !leaving.is_any() && leaving.line.note_closed() {
             self.server.tell(Release::ALL);
         }
         true

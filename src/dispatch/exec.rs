@@ -16,6 +16,7 @@ use crate::commands::{Command, CommandError, CommandResult, Flags, Run};
 use crate::keyspace::{Key, KeyHint, WatchFlag};
 use crate::protocol::Reply;
 use crate::session::{Client, ClientFlags, QueuedCommand, Watched};
+use crate::shard::ShardSet;
 
 /// Runs the client's transaction and writes its reply.
 pub(super) fn exec(locks: &mut OwnLocks<'_>, out: &mut Vec<u8>) -> CommandResult {
@@ -52,10 +53,13 @@ pub(super) fn exec(locks: &mut OwnLocks<'_>, out: &mut Vec<u8>) -> CommandResult
                 run(core, client, command, out).expect("nothing is lacking");
             })
         };
-        match cluster {
+        let result = match cluster {
             Some(cluster) => cluster.with_several(act),
             None => act(),
-        }
+        };
+        // So it is told of a busy script, and does not wait for that.
+        locks.client.wider = result.is_err().then(|| Box::new(ShardSet::ALL));
+        result
     } else if may_lack {
         locks.run_unit(&set, |core, client| run(core, client, command, out))
     } else {

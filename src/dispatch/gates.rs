@@ -61,9 +61,9 @@ fn passes_by_scripts(core: &Core, client: &Client, command: &Command, args: &Arg
     let passes = |command: &Command, args: &Args<'_>| {
         let keys = command.keys(args).unwrap_or_default();
         match command.spec.run {
-            // PING is how tools find out, as in Valkey; and of SHUTDOWN only NOSAVE can do without the script's end.
-            _ if ["ping", "shutdown"].contains(&command.spec.name) => false,
-            Run::Local(_) => true,
+            // PING is how tools find out, as in Valkey. And what an operator orders may wait for the script: CLIENT PAUSE would
+            // keep him from killing it.
+            Run::Local(_) => command.spec.name != "ping" && !command.flags.has(Flags::ADMIN),
             Run::OnShard(_) | Run::Reaching(_) | Run::Script { .. } => {
                 !keys.iter().any(|key| is_busy(args.at(key.index)))
             }
@@ -85,7 +85,7 @@ fn passes_by_scripts(core: &Core, client: &Client, command: &Command, args: &Arg
 }
 
 /// What a client is told while a script or function runs for too long.
-fn busy_script(server: &Server) -> CommandError {
+pub(super) fn busy_script(server: &Server) -> CommandError {
     CommandError::busy(&server.config, server.scripting.running.is_busy_with_functions())
 }
 

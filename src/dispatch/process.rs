@@ -4,8 +4,8 @@ use super::call::{Origin, call, write_error};
 use super::core::{Busy, Core};
 use super::flow::{self, Stopped};
 use super::{
-    claims, departure, gates, hearing, heavy, listing, monitor, redirect, routing, script,
-    slot_usage,
+    blocking, claims, departure, gates, hearing, heavy, listing, monitor, redirect, routing,
+    script, slot_usage,
 };
 use crate::commands::{Command, CommandError, Flags, Group, Run, transactions};
 use crate::protocol::{Args, OwnedArgs, Reply};
@@ -234,6 +234,11 @@ fn run(
             // The slot may have gone since it was looked at, or be on its way.
             let run = |core: &mut Core| {
                 if departure::holds_up(core, command) {
+                    let is_told = command.is_write() && core.server.scripting.running.is_busy();
+                    if is_told && blocking::is_anybody_held_up(core) {
+                        reject(core, client, Some(command), &gates::busy_script(&core.server), out);
+                        return Ok(());
+                    }
                     return Err(Busy);
                 }
                 match redirect::check(core, client, command, args, true) {

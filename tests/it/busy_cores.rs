@@ -323,8 +323,6 @@ fn a_busy_script_has_only_those_refused_who_may_want_its_keys() {
         call(&mut clients[0], "CONFIG SET busy-reply-threshold 5");
         runner.send(&[&["EVAL", "while true do end"], declared].concat()).expect("sent");
         wait_until("it is busy", || call(&mut clients[0], "PING").starts_with("-BUSY"));
-        // It stays busy, and no other script becomes so on a slow machine.
-        call(&mut clients[0], "CONFIG SET busy-reply-threshold 60000");
         for client in &mut clients {
             assert!(call(client, "SET {held}other 1").starts_with(other));
             let set = "return redis.call('set', KEYS[1], 1)";
@@ -483,4 +481,23 @@ fn who_runs_long_scripts_hears_messages_in_their_order() {
     for word in ["first", "last"] {
         assert!(runner.read().expect("a message").to_string().contains(word));
     }
+}
+
+#[test]
+fn nobody_waits_for_a_busy_script_without_being_told() {
+    let server = start("2");
+    let (mut client, mut waiter) = (server.client(), server.client());
+    waiter.send(&["BLPOP", "held", "queue", "0"]).expect("sent");
+    wait_for_blocked(&mut client, "1");
+    call(&mut client, "CONFIG SET busy-reply-threshold 5");
+    let mut runner = server.client();
+    runner.send(&["EVAL", ENDLESS, "1", "held"]).expect("sent");
+    wait_until("it is busy", || call(&mut client, "PING").starts_with("-BUSY"));
+    for line in ["CLIENT PAUSE 600000", "RPUSH queue x"] {
+        assert!(call(&mut client, line).starts_with("-BUSY"), "{line}");
+    }
+    play(&mut client, &[("MULTI", "+OK"), ("INFO server", "+QUEUED")]);
+    assert!(call(&mut client, "EXEC").contains("BUSY"));
+    play(&mut client, &[("SET other 1", "+OK")]);
+    end_script(&server, &mut runner);
 }
