@@ -65,7 +65,7 @@ fn passes_by_scripts(core: &Core, client: &Client, command: &Command, args: &Arg
             // keep him from killing it.
             Run::Local(_) => command.spec.name != "ping" && !command.flags.has(Flags::ADMIN),
             Run::OnShard(_) | Run::Reaching(_) | Run::Script { .. } => {
-                !keys.iter().any(|key| is_busy(args.at(key.index)))
+                !keys.is_empty() && !keys.iter().any(|key| is_busy(args.at(key.index)))
             }
             _ => command.full_name == "info",
         }

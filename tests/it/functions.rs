@@ -261,7 +261,7 @@ fn a_busy_function_is_shown_and_can_be_killed() {
         );
         runner.send(&["fcall", "LOOP", "1", "k", "arg"]).expect("it takes requests");
         wait_until("the function is busy", || call(client, "PING") == busy);
-        play(client, &[("SCRIPT KILL", busy), ("FCALL loop 0", busy), ("FUNCTION LIST", busy)]);
+        play(client, &[("SCRIPT KILL", busy), ("FCALL loop 0", busy), ("FUNCTION FLUSH", busy)]);
         let stats = call(client, "FUNCTION STATS");
         let shown = "[\"running_script\", [\"name\", \"loop\", \"command\", [\"fcall\", \"LOOP\", \"1\", \"k\", \
             \"arg\"], \"duration_ms\", :";

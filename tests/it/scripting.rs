@@ -150,8 +150,11 @@ fn check_all_that_works_beside_a_busy_script(threads: &str) {
     play(queueing, &[("CLIENT ID", "+QUEUED"), ("SET x 1", BUSY)]);
     let refused = call(queueing, "EXEC");
     assert_eq!(refused, format!("-EXECABORT Transaction discarded because of: {}", &BUSY[1..]));
-    play(listening, &[("PUBLISH ch x", LISTENS), ("SUBSCRIBE two", BUSY)]);
-    play(fresh, &[("SHUTDOWN", BUSY), ("INFO", BUSY), ("SCRIPT KILL", "+OK")]);
+    play(
+        listening,
+        &[("PUBLISH ch x", LISTENS), ("SUBSCRIBE two", "[\"subscribe\", \"two\", :2]")],
+    );
+    play(fresh, &[("SHUTDOWN", BUSY), ("DBSIZE", BUSY), ("SCRIPT KILL", "+OK")]);
     assert_eq!(runner.read().expect("a reply").to_string(), KILLED);
     // RESP3's form of nothing.
     play(fresh, &[("CLIENT GETNAME", "\"fresh\""), ("GET x", "_")]);
