@@ -84,7 +84,7 @@ fn run(
     } else {
         client.set_flag(ClientFlags::MULTI, false);
         Reply::new(out, client.resp).array(multi.queue.len());
-        let (mut has_failed, mut is_listed) = (false, false);
+        let mut has_failed = false;
         core.step = Step::default();
         // What else a transaction sets, nobody is to find half done without need.
         let mut is_on_keys = true;
@@ -103,7 +103,8 @@ fn run(
             let (command, origin) = (queued.command, Origin::Transaction);
             let names = |client: &Client| names_of(&multi.queue, client);
             if matches!(command.spec.run, Run::Script { .. })
-                && !std::mem::replace(&mut is_listed, true)
+                && core.may_step_aside()
+                && core.step.names.is_none()
             {
                 // It steps aside by itself, and knows only its own.
                 core.step.names = names(client);

@@ -6,7 +6,7 @@
 //! anyway, a copy of it if it is small; a large collection keeps the inverse of each change itself, and of a long
 //! string the bytes are kept that are written over.
 //!
-//! Who holds every shard needs none of this, and it is off then.
+//! It is off behind the gate, and with one thread for a script that begins by itself while no key is away.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;

@@ -5,7 +5,7 @@
 //! functions themselves live in the interpreter of each core, its [`Engine`]; one that comes upon a library for the first
 //! time runs the text again, for itself alone.
 //!
-//! So variables that a library keeps for itself are each core's own. Valkey, which has one interpreter, shares them
+//! So variables that a library keeps for itself are each interpreter's own. Valkey, which has one, shares them
 //! among all calls, and tells users not to rely on it. Nor are they given back if a call has to begin anew.
 
 mod engine;
