@@ -1,5 +1,5 @@
 //! What a core needs to run commands, and how it gets the locks for them.
-#![expect(unsafe_code, reason = "marks all shards as held once the gate is closed")]
+#![expect(unsafe_code, reason = "grants access to shards according to the state of the gate")]
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -89,8 +89,6 @@ pub struct Core {
     pub(super) weighs_part: bool,
     /// Nesting of locked sections: the outermost takes and releases.
     depth: u32,
-    /// Between [`Core::enter`] and [`Core::leave`].
-    entered: bool,
     /// The gate is closed by this core, and every shard held by that. With one thread there is no gate to
     /// close, but who wants all is as alone.
     is_alone: bool,
@@ -141,7 +139,6 @@ pub struct Core {
 impl Core {
     pub fn new(id: usize, server: Arc<Server>) -> Self {
         let stats = server.stats[id].clone();
-        let held = server.store.shards.nothing_held();
         let (clock_read_at, clock_us) = (server.clock.raw(), unix_us());
         Self {
             id,
@@ -149,7 +146,7 @@ impl Core {
             gate_patience_us: GATE_PATIENCE_US,
             server: Rc::new(server),
             stats,
-            held,
+            held: Held::default(),
             effects: Effects::default(),
             logged: 0,
             has_news: false,
@@ -165,7 +162,6 @@ impl Core {
             is_heavy: false,
             weighs_part: false,
             depth: 0,
-            entered: false,
             is_alone: false,
             expire_next: 0,
             volatile: Vec::new(),
@@ -296,22 +292,25 @@ impl Core {
         self.pass_gate();
         self.look_at_log();
         self.server.hot_keys.guide(&mut self.hot_keys);
-        self.entered
+        self.is_entered()
     }
 
     /// Likewise in the middle of a step.
     #[inline]
     pub(super) fn pass_gate(&mut self) -> bool {
-        debug_assert!(!self.entered);
+        debug_assert!(!self.is_entered());
         if self.is_beside_batch && self.server.store.shards.is_single() {
             // Without locks nobody knows what that is at.
             return false;
         }
-        self.entered = self.server.gate.enter(self.seat);
-        if !self.entered {
+        if !self.server.gate.enter(self.seat) {
             self.server.tell(Release(self.server.gate.refuse(self.seat, self.id)));
+            return false;
         }
-        self.entered
+        // SAFETY: this seat has entered the gate. `leave` and `close_gate`, the only ways out, end
+        // the batch first.
+        unsafe { self.server.store.shards.begin_batch(&mut self.held) };
+        true
     }
 
     /// Whether there is a log changes only behind the gate, and so not within a batch.
@@ -321,8 +320,8 @@ impl Core {
     }
 
     pub fn leave(&mut self) {
-        if self.entered {
-            self.entered = false;
+        if self.is_entered() {
+            self.held.end_batch();
             self.server.tell(Release(self.server.gate.leave(self.seat)));
         }
         if self.has_news
@@ -381,8 +380,9 @@ impl Core {
     }
 
     /// Whether the core is still inside its batch; a lost race for the gate throws it out.
+    #[inline]
     pub fn is_entered(&self) -> bool {
-        self.entered
+        self.held.is_in_batch()
     }
 
     /// Whether a locked section is running, whose locks a nested command uses.
@@ -397,6 +397,9 @@ impl Core {
         set: &ShardSet,
         f: impl FnOnce(&mut Core) -> R,
     ) -> Result<R, Busy> {
+        if self.depth == 0 && !self.is_entered() {
+            return Err(Busy);
+        }
         if self.depth > 0 || self.server.store.shards.is_single() {
             debug_assert!(set.iter().all(|shard| self.held.contains(shard)));
             return Ok(self.section(f));
@@ -441,6 +444,9 @@ impl Core {
         wants_values: bool,
         f: impl FnOnce(&mut Core) -> R,
     ) -> Result<R, Busy> {
+        if self.depth == 0 && !self.is_entered() {
+            return Err(Busy);
+        }
         let server = self.server.clone();
         if self.depth > 0 || server.store.shards.is_single() {
             assert!(self.held.holds_all(), "a nested command found the gate open");
@@ -452,11 +458,11 @@ impl Core {
             self.is_alone = was_alone;
             return Ok(result);
         }
+        self.held.end_batch();
         let begin = self.ticks();
         let patience_us = if self.is_beside_batch { 0 } else { self.gate_patience_us };
         let may_wait = || self.micros(self.ticks().wrapping_sub(begin)) < patience_us;
         if let Err(told) = server.gate.try_close(self.seat, self.id, may_wait) {
-            self.entered = false;
             self.gate_patience_us = (self.gate_patience_us * 2).min(GATE_PATIENCE_US_MAX);
             server.line.note_refusal(self.now_ms);
             server.tell(Release(told));
@@ -468,6 +474,8 @@ impl Core {
             server.tell(Release::ALL);
         }
         self.is_alone = true;
+        // SAFETY: this thread has closed the gate, and is inside a batch again when it opens it.
+        unsafe { server.store.shards.begin_batch(&mut self.held) };
         // SAFETY: the gate was just closed by this thread; `release` opens it, after
         // `leave_exclusive`.
         unsafe { server.store.shards.enter_exclusive(&mut self.held) };
@@ -487,6 +495,21 @@ impl Core {
         // SAFETY: the gate is still closed by this thread, and who was let in has ended.
         unsafe { self.server.store.shards.enter_exclusive(&mut self.held) };
         self.is_alone = true;
+    }
+
+    /// Runs `f` on a worker that is outside a batch, while another worker shares its closed gate.
+    ///
+    /// # Safety
+    /// That worker does not return from [`Core::share_gate`] before this call has returned.
+    pub(super) unsafe fn in_shared_gate(&mut self, f: impl FnOnce(&mut Core)) {
+        if self.is_entered() {
+            // This is the worker that has closed the gate.
+            return f(self);
+        }
+        // SAFETY: the owner of the gate has left exclusive mode and waits, as the caller promises.
+        unsafe { self.server.store.shards.begin_batch(&mut self.held) };
+        f(self);
+        self.held.end_batch();
     }
 
     /// Whether this core is alone behind the gate.

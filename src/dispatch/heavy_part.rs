@@ -85,7 +85,7 @@ fn execute(
     out: &mut Vec<u8>,
     origin: Origin,
 ) -> CommandResult {
-    let (mut aside, mut held) = (core.aside.take(), std::mem::take(&mut core.held));
+    let (mut aside, mut held) = (core.aside.take(), core.held.take_locks());
     let mut effects = std::mem::take(&mut core.effects);
     // Hits and misses were counted when it was weighed.
     let stats = CoreStats::default();

@@ -283,6 +283,7 @@ impl Core {
     }
 
     /// Runs the parts that nobody has begun. Outside of a batch, or by who has closed the gate.
+    #[expect(unsafe_code, reason = "locks shards behind the gate of another worker")]
     pub fn help(&mut self, replay: &SharedReplay) {
         let mut client = None;
         while let Some(part) = replay.parts.get(replay.next.fetch_add(1, Ordering::Relaxed)) {
@@ -294,23 +295,30 @@ impl Core {
                 client.flags.set(ClientFlags::LOG, true);
                 client
             });
-            let steps = &replay.steps;
-            let mut window = Vec::with_capacity(Self::REPLAY_MAX);
-            for chunk in part.chunks(Self::REPLAY_MAX) {
-                window.clear();
-                window.extend(chunk.iter().map(|step| steps.steps[*step].0));
-                for (shard, _) in window.iter().filter_map(|logged| logged.key) {
-                    let is_free = self.server.store.shards.spin_lock(&mut self.held, shard);
-                    assert!(is_free, "only one part is about shard {shard}");
-                }
-                self.prefetch_tables(&window);
-                self.replay_window(client, &window, &|at| steps.args_of(chunk[at]), Source::Node);
-                if !self.effects.ready.is_empty() {
-                    replay.ready.lock().append(&mut self.effects.ready);
-                }
-                self.commit();
-            }
+            // SAFETY: the owner of the gate shares it until `left` is zero, and this part counts
+            // in `left` until the call has returned.
+            unsafe { self.in_shared_gate(|core| core.replay_part(client, replay, part)) };
             replay.left.fetch_sub(1, Ordering::Release);
+        }
+    }
+
+    /// Runs one part of a shared replay. No other worker uses the shards of this part.
+    fn replay_part(&mut self, client: &mut Client, replay: &SharedReplay, part: &[usize]) {
+        let steps = &replay.steps;
+        let mut window = Vec::with_capacity(Self::REPLAY_MAX);
+        for chunk in part.chunks(Self::REPLAY_MAX) {
+            window.clear();
+            window.extend(chunk.iter().map(|step| steps.steps[*step].0));
+            for (shard, _) in window.iter().filter_map(|logged| logged.key) {
+                let is_free = self.server.store.shards.spin_lock(&mut self.held, shard);
+                assert!(is_free, "only one part is about shard {shard}");
+            }
+            self.prefetch_tables(&window);
+            self.replay_window(client, &window, &|at| steps.args_of(chunk[at]), Source::Node);
+            if !self.effects.ready.is_empty() {
+                replay.ready.lock().append(&mut self.effects.ready);
+            }
+            self.commit();
         }
     }
 

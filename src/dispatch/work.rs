@@ -37,8 +37,12 @@ impl Work {
         Self { turn: Box::new(turn), is_long: true }
     }
 
-    /// Does as much as can be done now, inside of a batch.
+    /// Does as much as can be done now, inside a batch. A previous task may have left the batch by
+    /// failing to close the gate; in that case a new batch begins.
     pub fn go_on(&mut self, core: &mut Core) -> Progress {
+        if !core.is_entered() && !core.enter() {
+            return Progress::Busy;
+        }
         (self.turn)(core)
     }
 }

@@ -61,12 +61,18 @@ impl ShardSet {
     }
 }
 
-/// The proof that a thread holds certain shards. There is one per batch of a thread.
+/// The proof that a thread holds certain shards.
+///
+/// A shard lock excludes other lock holders, but not a thread that has closed the gate. Locks are
+/// therefore granted only inside a batch, which the gate waits for. The default value is outside a
+/// batch: it holds nothing and cannot lock anything.
 #[derive(Debug, Default)]
 pub struct Held {
     set: ShardSet,
     /// The gate is closed by this thread, or there is only one: every shard is held.
     all: bool,
+    /// Set between [`Shards::begin_batch`] and [`Held::end_batch`].
+    in_batch: bool,
 }
 
 impl Held {
@@ -82,6 +88,27 @@ impl Held {
     /// The shards that are held by their own locks.
     pub fn locked(&self) -> ShardSet {
         self.set
+    }
+
+    #[inline]
+    pub fn is_in_batch(&self) -> bool {
+        self.in_batch
+    }
+
+    /// Revokes all access to shards. Must be called before the thread leaves the gate.
+    ///
+    /// # Panics
+    /// If a shard is still locked.
+    #[inline]
+    pub fn end_batch(&mut self) {
+        assert!(self.set.is_empty(), "a batch ended with shards locked");
+        (self.all, self.in_batch) = (false, false);
+    }
+
+    /// Moves the locks to the returned value, for use by a helper thread. The caller stays in its
+    /// batch until it has assigned that value back.
+    pub fn take_locks(&mut self) -> Held {
+        std::mem::replace(self, Held { in_batch: self.in_batch, ..Held::default() })
     }
 }
 
@@ -138,42 +165,49 @@ impl<T> Shards<T> {
         usize::from(slot) & (self.shards.len() - 1)
     }
 
-    /// The proof of a thread that has locked nothing yet.
+    /// Returns an empty proof for shards that have no gate, such as those of a scratch store.
     pub fn nothing_held(&self) -> Held {
-        Held { set: ShardSet::EMPTY, all: self.single }
+        Held { set: ShardSet::EMPTY, all: self.single, in_batch: true }
+    }
+
+    /// Allows `held` to lock shards until [`Held::end_batch`].
+    ///
+    /// # Safety
+    /// No thread has exclusive access until then: the caller has entered the gate, or the thread
+    /// that closed the gate has left exclusive mode and waits for the caller.
+    #[inline]
+    pub unsafe fn begin_batch(&self, held: &mut Held) {
+        (held.all, held.in_batch) = (self.single, true);
     }
 
     /// Takes one more shard without waiting.
     #[inline]
     pub fn try_lock(&self, held: &mut Held, shard: usize) -> bool {
-        if held.contains(shard) {
-            return true;
-        }
-        let taken = self.shards[shard].lock.try_lock();
-        if taken {
-            held.set.insert(shard);
-        }
-        taken
+        self.lock_with(held, shard, ShardLock::try_lock)
     }
 
     /// Takes a shard, spinning for about a microsecond.
     pub fn spin_lock(&self, held: &mut Held, shard: usize) -> bool {
-        if held.contains(shard) {
-            return true;
-        }
-        let taken = self.shards[shard].lock.spin_lock();
-        if taken {
-            held.set.insert(shard);
-        }
-        taken
+        self.lock_with(held, shard, ShardLock::spin_lock)
     }
 
     /// Takes a shard or asks for `core` to be told when it is released.
     pub fn lock_or_ask(&self, held: &mut Held, shard: usize, core: usize) -> bool {
+        self.lock_with(held, shard, |lock| lock.lock_or_ask(core))
+    }
+
+    /// The only place that grants a shard lock. Outside a batch every shard counts as busy.
+    #[inline(always)]
+    fn lock_with(
+        &self,
+        held: &mut Held,
+        shard: usize,
+        lock: impl FnOnce(&ShardLock) -> bool,
+    ) -> bool {
         if held.contains(shard) {
             return true;
         }
-        let taken = self.shards[shard].lock.lock_or_ask(core);
+        let taken = held.in_batch && lock(&self.shards[shard].lock);
         if taken {
             held.set.insert(shard);
         }
@@ -228,7 +262,7 @@ impl<T> Shards<T> {
     /// # Safety
     /// The caller has closed the gate, and calls [`Shards::leave_exclusive`] before it opens it.
     pub unsafe fn enter_exclusive(&self, held: &mut Held) {
-        debug_assert!(held.set.is_empty(), "the gate is closed with no lock held");
+        assert!(held.set.is_empty(), "the gate was closed with shards locked");
         held.all = true;
     }
 
@@ -292,6 +326,19 @@ mod tests {
         *shards.data_mut(&mut mine, 7) += 1;
         assert_eq!(*shards.data(&mine, 7), 1);
         assert_eq!(shards.unlock_all(&mut mine), Release(0));
+    }
+
+    #[test]
+    fn no_shard_can_be_locked_outside_a_batch() {
+        for single in [false, true] {
+            let shards = Shards::new(16, single, |_| 0u32);
+            let mut held = shards.nothing_held();
+            held.end_batch();
+            assert!(!held.contains(3));
+            assert!(!shards.try_lock(&mut held, 3));
+            assert!(!shards.spin_lock(&mut held, 3));
+            assert!(!shards.lock_or_ask(&mut held, 3, 0));
+        }
     }
 
     #[test]
