@@ -75,6 +75,8 @@ struct ScriptRun<'a> {
     command: &'a Args<'a>,
     /// EVAL_RO, EVALSHA_RO and FCALL_RO.
     read_only: bool,
+    /// The script was queued by MULTI.
+    is_in_transaction: bool,
 }
 
 impl ScriptRun<'_> {
@@ -137,7 +139,15 @@ pub(super) fn eval(
     let mut rest = SmallVec::<[&[u8]; 16]>::new();
     rest.extend(argv.from(3).iter());
     let (names, args) = rest.split_at(key_count);
-    let run = &ScriptRun { callee: &callee, keys: names, args, command: argv, read_only };
+    let is_own = locks.is_own;
+    let run = &ScriptRun {
+        callee: &callee,
+        keys: names,
+        args,
+        command: argv,
+        read_only,
+        is_in_transaction: !is_own,
+    };
     if let Callee::Script(script) = &callee {
         server.scripting.cache.touch(script);
     }
@@ -145,7 +155,6 @@ pub(super) fn eval(
     keys.extend(names.iter().enumerate().map(|(n, key)| routing::noted_key(locks.core, n, key)));
     let mut set = ShardSet::EMPTY;
     keys.iter().for_each(|key| set.insert(server.store.shards.of_slot(key.slot)));
-    let is_own = locks.is_own;
     let outcome = locks.run_unit(&set, |core, client| {
         // Else its transaction is the step.
         if is_own {
@@ -347,8 +356,7 @@ impl ScriptHost for Host<'_> {
         }
         // Who waits for a time to come is not to wait for ever: by TIME it goes on now.
         self.core.unit_us = 0;
-        // A signal waits for a script that has written something, lest half of that be saved.
-        if server.is_stopping() || server.shutdown.is_asked() && !self.has_written {
+        if self.is_stopped_by_shutdown() {
             return Interrupt::Stop("Script killed by the shutdown of the server.");
         }
         Interrupt::Continue
@@ -389,6 +397,21 @@ fn lookup(args: &Args<'_>) -> Result<&'static Command, Refusal> {
 }
 
 impl Host<'_> {
+    /// Whether a shutdown ends this script with an error.
+    ///
+    /// A script that fails still commits its earlier writes, and its transaction continues. A
+    /// shutdown therefore fails only a script that has not written and is outside a transaction.
+    /// Any other script delays a signal, and the event loop abandons it on SHUTDOWN NOSAVE.
+    fn is_stopped_by_shutdown(&self) -> bool {
+        let server = &self.core.server;
+        if self.is_obeyed {
+            // A log holds this script as one command, so no partial effects are propagated.
+            return server.is_stopping();
+        }
+        let is_ending = server.is_stopping() || server.shutdown.is_asked();
+        is_ending && !self.has_written && !self.run.is_in_transaction
+    }
+
     /// Steps aside and pauses when it is time to. Answers for how many microseconds the script has run.
     fn take_turns(&mut self) -> u64 {
         let now = self.core.ticks();

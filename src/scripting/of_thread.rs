@@ -60,6 +60,17 @@ impl<T> Pool<T> {
     }
 }
 
+impl<T> Drop for Pool<T> {
+    /// Leaks the interpreters of scripts that were abandoned at shutdown: they are still in use.
+    fn drop(&mut self) {
+        for slot in &mut self.0 {
+            if slot.try_borrow_mut().is_err() {
+                std::mem::forget(slot.get_mut().take());
+            }
+        }
+    }
+}
+
 impl Scripting {
     /// Lends an interpreter of this thread for scripts.
     pub fn with_interpreter<R>(&self, use_it: impl FnOnce(&mut Interpreter) -> R) -> R {

@@ -59,6 +59,18 @@ impl Beside {
         self.steps.is_empty()
     }
 
+    /// Abandons the suspended scripts and transactions at shutdown.
+    ///
+    /// They are leaked on purpose. They never commit and never release their keys or locks, so no
+    /// client, snapshot, replica or AOF sees their partial writes before the process exits.
+    pub(super) fn abandon_steps(&mut self) {
+        if !self.steps.is_empty() {
+            let count = self.steps.len();
+            tracing::warn!("Discarding {count} unfinished script(s) or transaction(s) at shutdown");
+        }
+        std::mem::forget(std::mem::take(&mut self.steps));
+    }
+
     /// Whether no step wants a turn.
     pub(super) fn rests(&self) -> bool {
         self.steps.iter().all(|step| step.pause.resume == Resume::WhenTold)

@@ -156,10 +156,17 @@ impl EventLoop {
 
     /// Runs until the server stops.
     pub fn run(mut self) -> io::Result<()> {
+        let result = self.serve();
+        self.beside.abandon_steps();
+        self.close_all();
+        result
+    }
+
+    fn serve(&mut self) -> io::Result<()> {
         let mut readiness = Readiness::with_capacity(EVENTS_MAX);
         let mut took = Duration::ZERO;
         self.core.stats.thread.set(rustix::thread::gettid().as_raw_pid() as u64);
-        while !self.stopping || !self.beside.is_empty() {
+        while !self.stopping {
             self.core.server.accounting.share(self.core.id).publish();
             let idle = self.ready.is_empty()
                 && self.crowded.is_empty()
@@ -194,7 +201,6 @@ impl EventLoop {
             self.core.stats.busy_since.set(0);
             took = self.note_round(begin, commands);
         }
-        self.close_all();
         Ok(())
     }
 
