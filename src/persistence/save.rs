@@ -42,6 +42,17 @@ pub enum Reason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InProgress;
 
+/// Runs a callback when dropped: at the snapshot point, or when the save fails before it.
+struct OnDrop(Option<Box<dyn FnOnce() + Send>>);
+
+impl Drop for OnDrop {
+    fn drop(&mut self) {
+        if let Some(callback) = self.0.take() {
+            callback();
+        }
+    }
+}
+
 /// What is known of saves.
 #[derive(Debug, Default)]
 pub struct Saves(Mutex<State>);
@@ -110,10 +121,12 @@ impl Server {
         changes.saturating_sub(self.persistence.saves.facts().changes)
     }
 
-    /// Begins a save. `then` is told on another thread whether it has succeeded.
+    /// Begins a save. `at_point` is called at its snapshot point, and `then` with whether it has
+    /// succeeded, both on other threads.
     pub fn begin_save(
         &self,
         reason: Reason,
+        at_point: impl FnOnce(&Server) + Send + 'static,
         then: impl FnOnce(&Arc<Server>, bool) + Send + 'static,
     ) -> Result<(), InProgress> {
         let course = Arc::new(Course::default());
@@ -138,7 +151,11 @@ impl Server {
                 std::process::id()
             );
         }
-        self.persistence.run(move |server| then(server, save(server, reason, &course)));
+        self.persistence.run(move |server| {
+            let owned = server.clone();
+            let at_point = OnDrop(Some(Box::new(move || at_point(&owned))));
+            then(server, save(server, reason, &course, at_point));
+        });
         Ok(())
     }
 
@@ -152,7 +169,7 @@ impl Server {
         let since = Instant::now();
         state.running.get_or_insert(Running { reason, course: course.clone(), since, changes });
         drop(state);
-        save(self, reason, &course)
+        save(self, reason, &course, OnDrop(None))
     }
 
     /// Saves for the last time, while nothing is written any more. `then` is told whether it has succeeded; if
@@ -188,7 +205,7 @@ impl Server {
         self.cancel_save();
         if !self.config.save.get().is_empty() {
             // SAVE, which may be under way, has its own client.
-            let _ = self.begin_save(Reason::Flushed, |_, _| {});
+            let _ = self.begin_save(Reason::Flushed, |_| {}, |_, _| {});
         }
     }
 
@@ -205,7 +222,7 @@ impl Server {
         let (changes, age_s) = (self.unsaved_changes(), now_s.saturating_sub(facts.saved_s));
         let is_due = |point: &&SavePoint| changes >= point.changes.into() && age_s > point.seconds;
         if let Some(point) = points.iter().find(is_due)
-            && self.begin_save(Reason::Background, |_, _| {}).is_ok()
+            && self.begin_save(Reason::Background, |_| {}, |_, _| {}).is_ok()
         {
             tracing::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
         }
@@ -221,8 +238,8 @@ impl Server {
 }
 
 /// Saves, and notes how that went. Whether there is a new file.
-fn save(server: &Server, reason: Reason, course: &Arc<Course>) -> bool {
-    let result = write_file(server, course);
+fn save(server: &Server, reason: Reason, course: &Arc<Course>, at_point: OnDrop) -> bool {
+    let result = write_file(server, course, at_point);
     let is_saved = result.is_ok();
     let is_background = reason != Reason::Awaited;
     let mut state = server.persistence.saves.0.lock();
@@ -273,7 +290,7 @@ fn temporary(folder: &Path) -> PathBuf {
 }
 
 /// Writes a snapshot to the file that `dir` and `dbfilename` name.
-fn write_file(server: &Server, course: &Arc<Course>) -> Result<Cut, SaveError> {
+fn write_file(server: &Server, course: &Arc<Course>, at_point: OnDrop) -> Result<Cut, SaveError> {
     let config = &server.config;
     // The folder may be another one before the file is complete.
     let folder = config.dir.get();
@@ -283,7 +300,9 @@ fn write_file(server: &Server, course: &Arc<Course>) -> Result<Cut, SaveError> {
     let order = Order {
         encoder: server.rdb_encoder(),
         has_checksum: config.rdbchecksum.get(),
-        at_cut: Box::new(|core| {
+        at_cut: Box::new(move |core| {
+            // The gate is closed, so any write that follows the callback follows the snapshot point.
+            drop(at_point);
             let mut facts = core.server.place_in_log();
             facts.push(("aof-base", "0".to_owned()));
             facts

@@ -57,7 +57,9 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&BGSAVE, &LASTSAVE, &SAVE];
 
 const IN_PROGRESS: CommandError = CommandError::err("Background save already in progress");
 
-/// While the AOF is rewritten a save waits its turn, also without SCHEDULE: Valkey refuses it then.
+/// Replies "started" only after the snapshot point, so the file holds no write that follows the
+/// reply. Inside a transaction or during an AOF rewrite the reply is "scheduled". Valkey refuses
+/// the command during a rewrite unless SCHEDULE is given.
 fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match args.len() {
         1 => {}
@@ -79,12 +81,17 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         _ => return Err(CommandError::Syntax),
     }
-    cx.server.begin_save(Reason::Background, |_, _| {}).map_err(|_| IN_PROGRESS)?;
-    cx.reply.simple(if is_rewriting(cx) {
-        "Background saving scheduled"
-    } else {
-        "Background saving started"
-    });
+    let server = cx.server;
+    if cx.client.awaited.is_none() && (!cx.can_block || is_rewriting(cx)) {
+        server.begin_save(Reason::Background, |_| {}, |_, _| {}).map_err(|_| IN_PROGRESS)?;
+        cx.reply.simple("Background saving scheduled");
+        return Ok(());
+    }
+    Awaited::get(&mut cx.client.awaited, cx.core, |ending| {
+        let at_point = |server: &_| ending.tell(server, Ok(()));
+        server.begin_save(Reason::Background, at_point, |_, _| {}).map_err(|_| IN_PROGRESS)
+    })?;
+    cx.reply.simple("Background saving started");
     Ok(())
 }
 
@@ -102,7 +109,7 @@ fn save(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
             ending.tell(server, result);
         };
         server
-            .begin_save(Reason::Awaited, |server, is_saved| tell(server, is_saved))
+            .begin_save(Reason::Awaited, |_| {}, |server, is_saved| tell(server, is_saved))
             .map_err(|_| IN_PROGRESS)
     })?;
     cx.reply.ok();
