@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 
 use super::functions::Registered;
-use super::random::Rand48;
+use super::random::ScriptRandom;
 use crate::sys::RoomCheck;
 
 /// The RESP version in which a script sees replies and returns values.
@@ -29,8 +29,8 @@ pub struct Identity {
 #[derive(Debug)]
 pub(in crate::scripting) struct Context {
     pub(in crate::scripting) identity: Identity,
-    /// `math.random`. As in Valkey it runs on from script to script.
-    pub(in crate::scripting) random: Cell<Rand48>,
+    /// The state of `math.random`.
+    pub(in crate::scripting) random: ScriptRandom,
     /// Set by `redis.setresp`; every script starts with RESP2.
     pub(in crate::scripting) resp: Cell<ScriptResp>,
     /// Registry slot of the table that maps a protected table to the table behind it.
@@ -50,7 +50,7 @@ impl Context {
     pub(in crate::scripting) fn new(identity: Identity) -> Context {
         Context {
             identity,
-            random: Cell::new(Rand48::default()),
+            random: ScriptRandom::default(),
             resp: Cell::default(),
             protected: Cell::default(),
             shown_metatables: Cell::default(),

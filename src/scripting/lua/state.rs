@@ -164,6 +164,7 @@ impl State {
         let result = if status == ffi::LUA_OK { Ok(()) } else { Err(Raised) };
         let finished = finish(&mut frame, result);
         shared.host.set(outer);
+        frame.context().random.end_script();
         frame.pop_to(base);
         finished
     }
