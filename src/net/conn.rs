@@ -70,6 +70,16 @@ pub(super) struct Conn {
     pub(super) soft_limit_since_ms: Option<u64>,
     /// Since when the peak of replies is taken.
     reply_peak_since_ms: u64,
+    /// The progress that [`Conn::idle_ms`] saw last, and when it first saw it.
+    progress: Progress,
+    progress_ms: u64,
+}
+
+/// Changes whenever a connection receives bytes, completes a command or sends queued replies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Progress {
+    bytes_and_commands: u64,
+    pending_bytes: usize,
 }
 
 /// What a plain connection takes without any buffer.
@@ -111,6 +121,9 @@ impl Conn {
             held_until: 0,
             soft_limit_since_ms: None,
             reply_peak_since_ms: 0,
+            // Differs from any real progress, so the first check starts the idle time.
+            progress: Progress { bytes_and_commands: u64::MAX, pending_bytes: 0 },
+            progress_ms: 0,
         }
     }
 
@@ -204,6 +217,23 @@ impl Conn {
         info.net_in.store(info.net_in.load(Ordering::Relaxed) + len as u64, Ordering::Relaxed);
         info.last_active_ms.store(now_ms, Ordering::Relaxed);
         self.query_peak = self.query_peak.max(self.stash.len().max(len));
+    }
+
+    /// Returns for how long the connection has been idle, for `timeout`. Called once a second.
+    ///
+    /// A connection is not idle while it makes progress or while the server delays its command or
+    /// its reply: CLIENT PAUSE, a blocking command, a lock, an offloaded command or an fsync.
+    pub(super) fn idle_ms(&mut self, now_ms: u64) -> u64 {
+        let received = self.client.info.net_in.load(Ordering::Relaxed);
+        let progress = Progress {
+            bytes_and_commands: received + self.client.commands,
+            pending_bytes: self.pending_bytes(),
+        };
+        let waits_for_client = matches!(self.standing, Standing::Idle | Standing::Greeting { .. });
+        if progress != self.progress || !waits_for_client || self.is_held() {
+            (self.progress, self.progress_ms) = (progress, now_ms);
+        }
+        now_ms.saturating_sub(self.progress_ms)
     }
 
     // The stash -----------------------------------------------------------------------------------

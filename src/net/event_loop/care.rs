@@ -112,24 +112,19 @@ impl EventLoop {
         self.evict_clients();
     }
 
-    /// `timeout`: closes clients that said nothing for long.
+    /// Closes the clients that have been idle for longer than `timeout`.
     pub(super) fn close_idle(&mut self) {
         let timeout_ms = self.core.server.config.timeout.get() as u64 * 1000;
         if timeout_ms == 0 {
             return;
         }
         let now = self.core.now_ms;
-        let exempt =
-            ClientFlags(ClientFlags::BLOCKED.0 | ClientFlags::PUBSUB.0 | ClientFlags::MONITOR.0);
-        let idle: Vec<usize> = self
-            .conns
-            .iter()
-            .filter(|(_, conn)| {
-                let since = conn.client.info.last_active_ms.load(Ordering::Relaxed);
-                !conn.client.flags.has(exempt) && now.saturating_sub(since) > timeout_ms
-            })
-            .map(|(slot, _)| slot)
-            .collect();
+        let exempt = ClientFlags::PUBSUB.or(ClientFlags::MONITOR);
+        let mut idle: Vec<usize> = self.conns.iter().map(|(slot, _)| slot).collect();
+        idle.retain(|slot| {
+            let conn = &mut self.conns[*slot];
+            conn.idle_ms(now) >= timeout_ms && !conn.client.flags.has(exempt)
+        });
         for slot in idle {
             self.close(slot);
         }
