@@ -426,7 +426,7 @@ impl Hash {
         let mut seen = 0;
         // Most buckets have fields; the bound is for a table of which hardly any are left.
         for _ in 0..count.saturating_mul(10) {
-            cursor = fields.table.scan(cursor, |field| {
+            cursor = fields.table.scan_page(cursor, |field| {
                 if is_live(field.deadline(), now_ms) {
                     seen += 1;
                     visit(Value::Str(field.name()), Value::Str(field.value()));

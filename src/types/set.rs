@@ -361,7 +361,7 @@ impl Set {
         let mut seen = 0;
         // Most buckets have members; the bound is for a table of which hardly any are left.
         for _ in 0..count.saturating_mul(10) {
-            cursor = members.table.scan(cursor, |member| {
+            cursor = members.table.scan_page(cursor, |member| {
                 seen += 1;
                 visit(Value::Str(member.bytes()));
             });

@@ -10,7 +10,7 @@ use crate::glob;
 use crate::keyspace::{Entry, Expired, Key, Keyspace, key_slot};
 use crate::protocol::{Args, shown};
 use crate::shard::{SLOTS, ShardSet};
-use crate::types::table::Table;
+use crate::types::table::{PAGE_CURSOR_BITS, Table};
 use rand::Rng;
 use std::ops::Range;
 
@@ -67,8 +67,11 @@ static SCAN: CommandSpec = CommandSpec {
 /// A larger COUNT is one of so many, which take some milliseconds: others wait for each call.
 const COUNT_MAX: usize = 20_000;
 
-/// Bits of a SCAN cursor that say how far a table was gone through; above them is the table.
-const POSITION_BITS: u32 = 48;
+/// The low bits of a SCAN cursor are a position in a table. The bits above are the table's number.
+const POSITION_BITS: u32 = PAGE_CURSOR_BITS;
+
+// A cursor must survive conversion to a double, and Lua's formatting with 14 digits.
+const _: () = assert!((SLOTS as u64) << POSITION_BITS <= 10u64.pow(14));
 
 /// Expired keys that RANDOMKEY meets, where they are kept, before it looks no further.
 const KEPT_MET_MAX: u32 = 100;
@@ -258,7 +261,7 @@ fn scan_table(
         let (mut position, mut seen) = (position, 0);
         let mut expired = Vec::new();
         loop {
-            position = table.scan(position, |entry| {
+            position = table.scan_page(position, |entry| {
                 seen += 1;
                 if visit(entry, horizon_ms) == Visit::Expire {
                     expired.push(entry.key_bytes().to_vec());

@@ -60,7 +60,7 @@ use self::directory::{Directory, Mark};
 pub use self::guard::{Ref, RefMut};
 pub use self::hash::{hash_bytes, set_hash_seed};
 use self::resize::{Hashed, NESTED_BYTES};
-pub use self::scan::{Iter, cursor_of};
+pub use self::scan::{Iter, PAGE_CURSOR_BITS, cursor_of};
 use self::segment::{Segment, Shape, Slot, depth_of};
 pub use self::sweep::Sweep;
 

@@ -8,11 +8,14 @@ use smallvec::SmallVec;
 use super::bucket::{SLOTS, SlotMask};
 use super::directory::Directory;
 use super::guard::{Ref, RefMut};
-use super::segment::{BUCKETS_MAX, Segment, Slot};
+use super::segment::{BUCKETS_MAX, DEPTH_MAX, Segment, Slot};
 use super::{Pointer, Table};
 
 /// Bits of the hash below those that order a cursor.
 const CURSOR_SHIFT: u32 = 16;
+
+/// Bits of a cursor of [`Table::scan_page`].
+pub const PAGE_CURSOR_BITS: u32 = 32;
 
 /// The cursor from which on [`Table::scan`] comes to an entry of this hash.
 pub fn cursor_of(hash: u64) -> u64 {
@@ -39,6 +42,23 @@ impl<P: Pointer> Table<P> {
         }
         self.each_of_home(segment, home, |entry| visit(&entry));
         segment.end_of_home(hash, home).map_or(0, |end| end >> CURSOR_SHIFT)
+    }
+
+    /// As [`Table::scan`], with a cursor below 2^32, for cursors that are sent to clients.
+    ///
+    /// Many clients keep a cursor in a double, and Lua formats it with 14 digits. Together with a
+    /// slot number this cursor stays below 10^14. It resolves single buckets in tables of up to
+    /// 2^16 segments. In larger tables a call visits several buckets, at most one segment.
+    pub fn scan_page(&self, cursor: u64, mut visit: impl FnMut(&P)) -> u64 {
+        const DROPPED_BITS: u32 = u64::BITS - CURSOR_SHIFT - PAGE_CURSOR_BITS;
+        const { assert!(DEPTH_MAX <= PAGE_CURSOR_BITS, "every segment must end at a cursor") };
+        let mut exact = cursor << DROPPED_BITS;
+        loop {
+            exact = self.scan(exact, &mut visit);
+            if exact.trailing_zeros() >= DROPPED_BITS {
+                return exact >> DROPPED_BITS;
+            }
+        }
     }
 
     /// As [`Table::scan`]; `visit` may change the entries as [`Table::find_mut`] allows.

@@ -552,7 +552,7 @@ impl Zset {
         let mut seen = 0;
         // Most buckets have members; the bound is for a table of which hardly any are left.
         for _ in 0..count.saturating_mul(10) {
-            cursor = large.members.scan(cursor, |member| {
+            cursor = large.members.scan_page(cursor, |member| {
                 seen += 1;
                 visit(member.bytes(), member.score());
             });
