@@ -3,6 +3,7 @@
 use super::cx::CommandResult;
 use super::error::CommandError;
 use crate::keyspace::{KeyRef, Obj};
+use crate::sys::fault_injection;
 use crate::types::list::List;
 
 /// A command of so many steps takes about a millisecond. To read an element is one.
@@ -29,7 +30,8 @@ pub const BYTES: usize = 512;
 /// the context.
 #[inline]
 pub fn weigh(steps: usize, can_wait: bool) -> CommandResult {
-    if steps < HEAVY || !can_wait { Ok(()) } else { Err(CommandError::Heavy) }
+    let is_heavy = can_wait && (steps >= HEAVY || fault_injection::fires());
+    if is_heavy { Err(CommandError::Heavy) } else { Ok(()) }
 }
 
 /// Steps that it takes to draw some of `len` elements: a negative count is one of draws from all.

@@ -9,7 +9,7 @@ use super::core::Core;
 use super::turns::Resume;
 use crate::keyspace::{Key, Keyspace, Store};
 use crate::shard::{Held, Release, ShardSet};
-use crate::sys::unix_ms;
+use crate::sys::{fault_injection, unix_ms};
 
 /// Who has more keys stays: to take them along would keep others waiting for milliseconds itself.
 pub(super) const ASIDE_KEYS_MAX: usize = 4096;
@@ -41,7 +41,7 @@ pub(super) struct Step {
 
 /// How long a step with so many keys runs before it steps aside, in microseconds: longer than that takes.
 pub(super) fn aside_after_us(keys: usize) -> u64 {
-    500 + keys as u64
+    if fault_injection::fires() { 0 } else { 500 + keys as u64 }
 }
 
 impl Core {

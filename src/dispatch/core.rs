@@ -17,7 +17,7 @@ use crate::server::Server;
 use crate::session::Watched;
 use crate::shard::{Held, Release, SEATS_PER_CORE, ShardSet};
 use crate::stats::{CoreStats, HotKeySampler};
-use crate::sys::{RoomCheck, unix_us};
+use crate::sys::{RoomCheck, fault_injection, unix_us};
 use crate::types::SharedBytes;
 
 /// Failed attempts at a lock set after which a command takes the gate, so that it is not starved.
@@ -460,7 +460,8 @@ impl Core {
         }
         self.held.end_batch();
         let begin = self.ticks();
-        let patience_us = if self.is_beside_batch { 0 } else { self.gate_patience_us };
+        let gives_up = self.is_beside_batch || fault_injection::fires();
+        let patience_us = if gives_up { 0 } else { self.gate_patience_us };
         let may_wait = || self.micros(self.ticks().wrapping_sub(begin)) < patience_us;
         if let Err(told) = server.gate.try_close(self.seat, self.id, may_wait) {
             self.gate_patience_us = (self.gate_patience_us * 2).min(GATE_PATIENCE_US_MAX);
@@ -535,6 +536,7 @@ impl Core {
     /// A step of its own, or part of the one that it is in.
     pub(super) fn section<R>(&mut self, f: impl FnOnce(&mut Core) -> R) -> R {
         self.depth += 1;
+        fault_injection::maybe_delay();
         let result = f(self);
         if self.depth == 1 {
             self.effects.log.end_unit();

@@ -12,6 +12,7 @@ use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 
 use super::core::{Chores, Core};
+use crate::sys::fault_injection;
 
 /// Stack of an event loop and of a step, as large as that of the first thread by default: Lua's patterns nest deeply.
 pub const STACK_BYTES: usize = 8 << 20;
@@ -108,7 +109,7 @@ impl Core {
     pub(super) fn is_turn_over(&self, now: u64, more_us: u64) -> bool {
         let is_over =
             |turn: Turn| self.micros(now.saturating_sub(turn.since)) >= turn.micros + more_us;
-        self.turn.is_some_and(is_over)
+        self.turn.is_some_and(|turn| is_over(turn) || fault_injection::fires())
     }
 
     /// Leaves the thread to others for a while; for a step that has a [`Turn`].

@@ -14,6 +14,7 @@ use super::entry::Entry;
 use super::key::Key;
 use super::obj::Obj;
 use super::view::Keyspace;
+use crate::sys::fault_injection;
 
 /// The entries of some keys, on their way.
 #[derive(Debug)]
@@ -83,6 +84,7 @@ impl Keyspace<'_> {
         let Loan { names, entries, changed, readers } = loan;
         // What stood in for them goes.
         let names = self.take_entries(names, |_| None).names;
+        fault_injection::maybe_delay();
         let places: Vec<_> = entries.iter().map(|lent| (lent.name, lent.db)).collect();
         self.insert_all(&names, entries);
         for (name, db) in changed {

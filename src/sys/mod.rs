@@ -6,6 +6,7 @@ pub mod allocator;
 #[cfg(not(feature = "jemalloc"))]
 #[path = "system_allocator.rs"]
 pub mod allocator;
+pub mod fault_injection;
 mod files;
 #[cfg(feature = "jemalloc")]
 mod heap;

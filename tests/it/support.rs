@@ -94,6 +94,11 @@ impl Server {
         self.child.wait().expect("ours");
     }
 
+    pub(crate) fn signal(&self, signal: Signal) {
+        let pid = Pid::from_raw(self.pid() as i32).expect("a process");
+        kill_process(pid, signal).expect("the process has not been reaped");
+    }
+
     /// Starts one that has ended, with its files, on its port.
     pub(crate) fn start_again(&mut self, options: &[&str]) {
         self.child = spawn(&self.binary, &self.folder, self.port, options);

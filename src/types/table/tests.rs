@@ -245,6 +245,29 @@ fn equal_hashes_chain_spares() {
 }
 
 #[test]
+fn page_cursors_fit_in_32_bits_and_visit_each_entry_once() {
+    // The narrower the range of hashes, the deeper the segments, as in a very large table.
+    for shared_bits in [0, 12, 20, 28, 40] {
+        let mut table = Table::new();
+        for n in 0..5000u64 {
+            let hash = hash_bytes(&number(n)) >> shared_bits;
+            table.insert_unique(hash, item_hashed(&number(n), hash, n));
+        }
+        let (mut seen, mut cursor) = (Vec::new(), 0);
+        loop {
+            let next = table.scan_page(cursor, |entry| seen.push(entry.0.value));
+            if next == 0 {
+                break;
+            }
+            assert!(cursor < next && next < 1 << PAGE_CURSOR_BITS, "{cursor}, then {next}");
+            cursor = next;
+        }
+        seen.sort_unstable();
+        assert!(seen.into_iter().eq(0..5000), "{shared_bits} shared bits");
+    }
+}
+
+#[test]
 fn hashes_that_share_their_top_bits_do_not_explode_the_directory() {
     let mut table = Table::new();
     for n in 0..20_000u64 {

@@ -6,7 +6,7 @@ use crate::commands::{Awaited, CommandError, CommandResult, Flow};
 use crate::config::ShutdownFlags;
 use crate::protocol::{Args, parse_i64};
 use crate::server::{End, REPLY_PEAK_RESET_MS, Server};
-use crate::sys::allocator;
+use crate::sys::{allocator, fault_injection};
 
 pub(super) fn pause_cron(flow: &mut Flow<'_>, paused: &[u8]) {
     flow.server.testing.cron_paused.store(is_on(paused), Relaxed);
@@ -16,6 +16,15 @@ pub(super) fn pause_cron(flow: &mut Flow<'_>, paused: &[u8]) {
 pub(super) fn set_disable_deny_scripts(flow: &mut Flow<'_>, on: &[u8]) {
     flow.server.testing.scripts_run_all.store(is_on(on), Relaxed);
     flow.reply.ok();
+}
+
+/// FAULT-INJECTION <percent>.
+pub(super) fn fault_injection(flow: &mut Flow<'_>, percent: &[u8]) -> CommandResult {
+    let percent = parse_i64(percent).filter(|percent| (0..=100).contains(percent));
+    let percent = percent.ok_or(CommandError::err("percent must be between 0 and 100"))?;
+    fault_injection::set_percent(percent as u8);
+    flow.reply.ok();
+    Ok(())
 }
 
 /// SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>.

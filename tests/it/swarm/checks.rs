@@ -1,0 +1,195 @@
+//! What must hold once the clients have stopped.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Instant;
+
+use rand::Rng;
+use rand::rngs::StdRng;
+
+use super::deployment::{
+    Deployment, Router, ask, command, counted_memory, eventually, expect_ok, info, text,
+};
+use super::operator::shut_down;
+use super::plan::{Persistence, Plan};
+use super::workload::{ACCOUNTS, BRIEF_KEYS, History, LISTS, Outcome, SETS, sum};
+use crate::support::{Reply, Server};
+
+/// A seed stores a few megabytes. A server that reaches this has a buffer without a limit.
+const PEAK_RSS_KB_MAX: u64 = 256 * 1024;
+
+/// Allows for the memory of the connection that reads INFO.
+const MEMORY_SLACK_BYTES: u64 = 256 * 1024;
+
+/// Runs all checks. Acknowledged writes after `lost_after` may be missing.
+pub(super) fn after_phase(
+    plan: &Plan,
+    deployment: &mut Deployment<'_>,
+    history: &mut History,
+    lost_after: Option<Instant>,
+) {
+    for server in &mut deployment.servers {
+        assert!(!server.has_ended(), "the server on port {} has crashed", server.port);
+        expect_ok(server.port, "DEBUG FAULT-INJECTION 0");
+    }
+    deployment.wait_until_stable();
+    deployment.servers.iter().for_each(check_memory);
+    let mut router = Router::new(&deployment.addresses());
+    let mut found = HashMap::new();
+    for group in 0..plan.groups {
+        // No key may expire during the comparisons below.
+        router.call(group, [command!["DEL"], plan.keys(group, "brief", BRIEF_KEYS)].concat());
+        read_group(plan, &mut router, group, &mut found);
+    }
+    check_writes(history, found, lost_after);
+    for (replica, primary) in deployment.replicas() {
+        let digest = |node| ask(deployment.port(node), "DEBUG DIGEST").map(|reply| text(&reply));
+        eventually(|| match (digest(replica), digest(primary)) {
+            (Some(ours), Some(theirs)) if ours == theirs && !ours.starts_with('-') => Ok(()),
+            digests => Err(format!("replica {} differs: {digests:?}", deployment.port(replica))),
+        });
+    }
+    for node in deployment.primaries() {
+        check_tables(&deployment.servers[node]);
+    }
+}
+
+/// Stops every server and checks that the primaries load the same data from their own files.
+pub(super) fn restart_from_files(
+    plan: &Plan,
+    deployment: &mut Deployment<'_>,
+    random: &mut StdRng,
+) {
+    for (replica, _) in deployment.replicas() {
+        deployment.servers[replica].kill();
+    }
+    for node in deployment.primaries() {
+        let before = digests(&deployment.servers[node]);
+        if plan.persistence == Persistence::Rdb || random.random() {
+            shut_down(&mut deployment.servers[node], Some("SHUTDOWN NOW"));
+        } else {
+            deployment.servers[node].kill();
+        }
+        deployment.start_again(node);
+        let after = digests(&deployment.servers[node]);
+        let keys = before.keys().chain(after.keys());
+        let changed: BTreeSet<_> = keys.filter(|key| before.get(*key) != after.get(*key)).collect();
+        assert!(changed.is_empty(), "a restart changed these keys: {changed:?}");
+    }
+}
+
+/// Checks the transfers of a group, and counts how often each id occurs in it.
+fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMap<u64, usize>) {
+    let mut call = |command| items(router.call(group, command));
+    let mut lists = plan.keys(group, "list", LISTS);
+    lists.extend(["queue", "done"].map(|name| plan.key(group, name)));
+    let transfers = call(command!["LRANGE", plan.key(group, "transfers"), 0, -1]);
+    let balances = call([command!["MGET"], plan.keys(group, "account", ACCOUNTS)].concat());
+    let count = sum(&call(command!["MGET", plan.key(group, "count")]));
+    assert_eq!(sum(&balances), 0, "group {group} holds a partial transfer");
+    assert_eq!(count, transfers.len() as i64, "group {group} holds a partial transfer");
+    let mut ids = transfers;
+    for list in lists {
+        ids.extend(call(command!["LRANGE", list, 0, -1]));
+    }
+    for set in plan.keys(group, "set", SETS) {
+        ids.extend(call(command!["SMEMBERS", set]));
+    }
+    let ids = ids.iter().map(|id| text(id).parse::<u64>().expect("an id"));
+    ids.filter(|id| *id != 0).for_each(|id| *found.entry(id).or_default() += 1);
+}
+
+/// Compares the stored ids with the history, and settles the writes whose outcome was unknown.
+fn check_writes(
+    history: &mut History,
+    mut found: HashMap<u64, usize>,
+    lost_after: Option<Instant>,
+) {
+    let mut faults = Vec::new();
+    for (id, outcome) in &mut history.0 {
+        let may_be_lost = |at| lost_after.is_some_and(|limit| at >= limit);
+        *outcome = match (*outcome, found.remove(id).unwrap_or(0)) {
+            (Outcome::Acknowledged(at), 1) => Outcome::Acknowledged(at),
+            (Outcome::Acknowledged(at), 0) if may_be_lost(at) => Outcome::Refused,
+            (Outcome::Unknown, 1) => Outcome::Acknowledged(Instant::now()),
+            (Outcome::Unknown | Outcome::Refused, 0) => Outcome::Refused,
+            (outcome, times) => {
+                faults.push(format!("write {id} ({outcome:?}) is stored {times} times"));
+                outcome
+            }
+        };
+    }
+    faults.extend(found.keys().map(|id| format!("write {id} never completed, but is stored")));
+    faults.sort_unstable();
+    assert!(
+        faults.is_empty(),
+        "{} wrong writes: {:#?}",
+        faults.len(),
+        &faults[..faults.len().min(8)]
+    );
+}
+
+/// Checks that the key count, full iteration, cursors and lookups agree.
+fn check_tables(server: &Server) {
+    let mut client = server.client();
+    let mut listed: Vec<String> = items(client.call(&["KEYS", "*"])).iter().map(text).collect();
+    listed.sort_unstable();
+    assert!(listed.windows(2).all(|pair| pair[0] != pair[1]), "a key exists twice");
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(listed.len() as i64), "DBSIZE and KEYS differ");
+    let (mut scanned, mut cursor) = (Vec::new(), "0".to_owned());
+    loop {
+        let mut page = items(client.call(&["SCAN", &cursor, "COUNT", "100"]));
+        scanned.extend(items(page.remove(1)).iter().map(text));
+        cursor = text(&page[0]);
+        if cursor == "0" {
+            break;
+        }
+    }
+    scanned.sort_unstable();
+    assert_eq!(scanned, listed, "SCAN and KEYS differ");
+    let digests = digests(server);
+    let unreachable = digests.iter().find(|(_, digest)| digest.bytes().all(|digit| digit == b'0'));
+    assert_eq!(unreachable, None, "a lookup does not find a listed key");
+}
+
+/// Checks peak memory and that eviction has restored the limit, then removes the limit.
+fn check_memory(server: &Server) {
+    let port = server.port;
+    // Only Linux has this file.
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid()));
+    for peak in status.unwrap_or_default().lines().filter_map(|it| it.strip_prefix("VmHWM:")) {
+        let peak_kb: u64 = peak.trim_end_matches("kB").trim().parse().expect("a number");
+        assert!(peak_kb < PEAK_RSS_KB_MAX, "peak RSS on port {port} is {peak_kb} kB");
+    }
+    let limit: u64 = info(port, "maxmemory").parse().expect("a number");
+    if limit == 0 {
+        return;
+    }
+    eventually(|| {
+        let has_cache = || !items(server.client().call(&["KEYS", "*:cache:*"])).is_empty();
+        match counted_memory(port) {
+            used if used > limit + MEMORY_SLACK_BYTES
+                && info(port, "role") == "master"
+                && has_cache() =>
+            {
+                Err(format!("port {port} uses {used} bytes at maxmemory {limit}"))
+            }
+            _ => Ok(()),
+        }
+    });
+    expect_ok(port, "CONFIG SET maxmemory 0");
+}
+
+/// Returns the digest of each key's value.
+fn digests(server: &Server) -> BTreeMap<String, String> {
+    let mut client = server.client();
+    let keys: Vec<String> = items(client.call(&["KEYS", "*"])).iter().map(text).collect();
+    let digests = items(client.call(&[command!["DEBUG", "DIGEST-VALUE"], keys.clone()].concat()));
+    keys.into_iter().zip(digests.iter().map(text)).collect()
+}
+
+fn items(reply: Reply) -> Vec<Reply> {
+    match reply {
+        Reply::Array(items) => items,
+        other => panic!("expected an array, got {other}"),
+    }
+}

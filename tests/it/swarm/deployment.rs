@@ -1,0 +1,280 @@
+//! The servers of one seed, and connections that follow redirections and survive restarts.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
+
+use super::plan::{Feature, Plan};
+use crate::support::{Client, PATIENCE, Reply, Server, encode};
+
+/// Bytes that a primary may grow by in one phase before it evicts.
+const HEADROOM_BYTES: u64 = 400_000;
+
+pub(super) type Command = Vec<String>;
+
+/// Builds a [`Command`] from anything that can be displayed.
+macro_rules! command {
+    ($($word:expr),+ $(,)?) => { vec![$($word.to_string()),+] };
+}
+pub(super) use command;
+
+/// Sends one command on a new connection. Returns `None` if the server is down.
+pub(super) fn ask(port: u16, line: &str) -> Option<Reply> {
+    let command: Command = line.split(' ').map(str::to_owned).collect();
+    let mut client = Client::connect(port).ok()?;
+    exchange(&mut client, &[command]).ok()?.pop()
+}
+
+/// Returns a field of INFO, or an empty string if there is none.
+pub(super) fn info(port: u16, field: &str) -> String {
+    let text = ask(port, "INFO memory persistence replication").map(|reply| text(&reply));
+    let value = |line: &str| Some(line.strip_prefix(field)?.strip_prefix(':')?.to_owned());
+    text.unwrap_or_default().lines().find_map(value).unwrap_or_default()
+}
+
+pub(super) fn text(reply: &Reply) -> String {
+    match reply {
+        Reply::Bulk(bytes) | Reply::Simple(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        other => other.to_string(),
+    }
+}
+
+/// Retries `attempt` until it succeeds. Panics with its last error after the test timeout.
+pub(super) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// Sends a pipeline and reads its replies. Panics if the server hangs.
+fn exchange(client: &mut Client, commands: &[Command]) -> io::Result<Vec<Reply>> {
+    let mut request = Vec::new();
+    commands.iter().for_each(|command| encode(&mut request, command));
+    client.send_raw(&request)?;
+    let replies: io::Result<Vec<Reply>> = commands.iter().map(|_| client.read()).collect();
+    if let Err(error) = &replies {
+        let is_timeout = matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
+        assert!(!is_timeout, "no reply to {:.200}", format!("{commands:?}"));
+        assert_ne!(error.kind(), ErrorKind::InvalidData, "{error}");
+    }
+    replies
+}
+
+/// Where clients find the servers.
+#[derive(Clone)]
+pub(super) struct Addresses {
+    pub(super) ports: Vec<u16>,
+    /// The primary; in a cluster, the node to ask first.
+    primary: Arc<AtomicU16>,
+}
+
+/// The connections of one client.
+pub(super) struct Router {
+    addresses: Addresses,
+    connections: HashMap<u16, Client>,
+    /// The node that the last MOVED for each key group named.
+    owners: HashMap<usize, u16>,
+}
+
+impl Router {
+    pub(super) fn new(addresses: &Addresses) -> Self {
+        Self { addresses: addresses.clone(), connections: HashMap::new(), owners: HashMap::new() }
+    }
+
+    pub(super) fn owner(&self, group: usize) -> u16 {
+        let primary = self.addresses.primary.load(Ordering::Relaxed);
+        self.owners.get(&group).copied().unwrap_or(primary)
+    }
+
+    /// Sends a pipeline to the owner of a key group. Returns `None` if the connection failed.
+    pub(super) fn send(&mut self, group: usize, commands: &[Command]) -> Option<Vec<Reply>> {
+        let replies = self.send_to(self.owner(group), commands);
+        let moved_to = |reply: &Reply| {
+            let Reply::Error(error) = reply else { return None };
+            str::from_utf8(error.strip_prefix(b"MOVED ")?).ok()?.rsplit(':').next()?.parse().ok()
+        };
+        if let Some(port) = replies.iter().flatten().find_map(moved_to) {
+            self.owners.insert(group, port);
+        }
+        replies
+    }
+
+    pub(super) fn send_to(&mut self, port: u16, commands: &[Command]) -> Option<Vec<Reply>> {
+        let client = self.connections.remove(&port).map_or_else(|| Client::connect(port), Ok);
+        let Ok(mut client) = client else {
+            // Backs off while the server is down.
+            std::thread::sleep(Duration::from_millis(5));
+            return None;
+        };
+        let replies = exchange(&mut client, commands).ok()?;
+        self.connections.insert(port, client);
+        Some(replies)
+    }
+
+    /// Retries an idempotent command until it succeeds.
+    pub(super) fn call(&mut self, group: usize, command: Command) -> Reply {
+        let commands = [command];
+        eventually(|| match self.send(group, &commands).and_then(|mut replies| replies.pop()) {
+            Some(reply) if !matches!(reply, Reply::Error(_)) => Ok(reply),
+            reply => Err(format!("{:?} failed: {:?}", commands[0], reply.map(|it| it.to_string()))),
+        })
+    }
+}
+
+/// One or two primaries, each with an optional replica.
+pub(super) struct Deployment<'a> {
+    plan: &'a Plan,
+    pub(super) servers: Vec<Server>,
+    /// For each server, the index of its primary if it is a replica.
+    primary_of: Vec<Option<usize>>,
+    primary: Arc<AtomicU16>,
+}
+
+impl<'a> Deployment<'a> {
+    pub(super) fn start(plan: &'a Plan) -> Self {
+        let shards = if plan.is_cluster() { 2 } else { 1 };
+        let mut primary_of = vec![None; shards];
+        if plan.has(Feature::Replicas) {
+            primary_of.extend((0..shards).map(Some));
+        }
+        let mut this = Self { plan, servers: Vec::new(), primary_of, primary: Arc::default() };
+        for node in 0..this.primary_of.len() {
+            let options = this.options(node);
+            this.servers.push(Server::start(&options.iter().map(|it| &**it).collect::<Vec<_>>()));
+        }
+        this.primary.store(this.port(0), Ordering::Relaxed);
+        if plan.is_cluster() {
+            this.form_cluster();
+        }
+        this.wait_until_stable();
+        this
+    }
+
+    pub(super) fn addresses(&self) -> Addresses {
+        let ports = self.servers.iter().map(|server| server.port).collect();
+        Addresses { ports, primary: self.primary.clone() }
+    }
+
+    pub(super) fn port(&self, node: usize) -> u16 {
+        self.servers[node].port
+    }
+
+    pub(super) fn primaries(&self) -> Vec<usize> {
+        (0..self.servers.len()).filter(|node| self.primary_of[*node].is_none()).collect()
+    }
+
+    /// Returns each replica with its primary.
+    pub(super) fn replicas(&self) -> Vec<(usize, usize)> {
+        let pair = |(node, primary): (usize, &Option<usize>)| Some((node, (*primary)?));
+        self.primary_of.iter().enumerate().filter_map(pair).collect()
+    }
+
+    /// Records that FAILOVER has promoted a standalone replica.
+    pub(super) fn note_promotion(&mut self, replica: usize, primary: usize) {
+        (self.primary_of[replica], self.primary_of[primary]) = (None, Some(replica));
+        self.primary.store(self.port(replica), Ordering::Relaxed);
+    }
+
+    /// Starts a server that has stopped, from its files.
+    pub(super) fn start_again(&mut self, node: usize) {
+        let options = self.options(node);
+        self.servers[node].start_again(&options.iter().map(|it| &**it).collect::<Vec<_>>());
+    }
+
+    /// Turns on fault injection and the memory limit. The checks turn both off.
+    pub(super) fn prepare_for_load(&self) {
+        for server in &self.servers {
+            let percent = self.plan.fault_percent;
+            expect_ok(server.port, &format!("DEBUG FAULT-INJECTION {percent}"));
+        }
+        if self.plan.has(Feature::Eviction) {
+            for port in self.primaries().into_iter().map(|node| self.port(node)) {
+                let limit = counted_memory(port) + HEADROOM_BYTES;
+                expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
+            }
+        }
+    }
+
+    /// Waits until no slot is moving and every replica is linked to its primary.
+    pub(super) fn wait_until_stable(&self) {
+        for port in self.servers.iter().map(|server| server.port) {
+            if self.plan.is_cluster() {
+                eventually(|| cluster_is_stable(port));
+            }
+        }
+        for (replica, _) in self.replicas() {
+            self.wait_for_link(replica);
+        }
+    }
+
+    pub(super) fn wait_for_link(&self, replica: usize) {
+        eventually(|| match &*info(self.port(replica), "master_link_status") {
+            "up" => Ok(()),
+            status => Err(format!("the link of replica {} is {status:?}", self.port(replica))),
+        });
+    }
+
+    pub(super) fn cluster_id(&self, node: usize) -> String {
+        text(&ask(self.port(node), "CLUSTER MYID").expect("the server runs"))
+    }
+
+    fn options(&self, node: usize) -> Vec<String> {
+        let mut options = self.plan.options();
+        if let Some(primary) = self.primary_of[node].filter(|_| !self.plan.is_cluster()) {
+            options.extend(command!["--replicaof", format!("127.0.0.1 {}", self.port(primary))]);
+        }
+        options
+    }
+
+    fn form_cluster(&self) {
+        for (node, slots) in ["0 8191", "8192 16383"].into_iter().enumerate() {
+            expect_ok(self.port(node), &format!("CLUSTER SET-CONFIG-EPOCH {}", node + 1));
+            expect_ok(self.port(node), &format!("CLUSTER ADDSLOTSRANGE {slots}"));
+        }
+        for node in 0..self.servers.len() {
+            for other in 0..node {
+                expect_ok(self.port(node), &format!("CLUSTER MEET 127.0.0.1 {}", self.port(other)));
+            }
+        }
+        for (replica, primary) in self.replicas() {
+            let id = self.cluster_id(primary);
+            expect_ok(self.port(replica), &format!("CLUSTER REPLICATE {id}"));
+        }
+    }
+}
+
+/// Retries a command until the server replies OK.
+pub(super) fn expect_ok(port: u16, line: &str) {
+    eventually(|| match ask(port, line).map(|reply| text(&reply)) {
+        Some(reply) if reply == "OK" => Ok(()),
+        reply => Err(format!("{line} on port {port}: {reply:?}")),
+    });
+}
+
+/// Returns the bytes that count towards `maxmemory`.
+pub(super) fn counted_memory(port: u16) -> u64 {
+    let bytes =
+        |field| eventually(|| info(port, field).parse::<u64>().map_err(|it| it.to_string()));
+    bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict"))
+}
+
+fn cluster_is_stable(port: u16) -> Result<(), String> {
+    let reply = |line| ask(port, line).map(|reply| reply.to_string()).unwrap_or_default();
+    let state = reply("CLUSTER INFO");
+    if !state.contains("cluster_state:ok") {
+        return Err(format!("the cluster is down on port {port}: {state}"));
+    }
+    let jobs = reply("CLUSTER GETSLOTMIGRATIONS");
+    let count = |state: &str| jobs.matches(&format!("\"state\", \"{state}")).count();
+    if count("") > count("success") + count("failed") + count("cancelled") {
+        return Err(format!("a slot migration does not end on port {port}: {jobs}"));
+    }
+    Ok(())
+}

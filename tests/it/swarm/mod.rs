@@ -1,0 +1,101 @@
+//! The swarm test: each seed enables a random subset of features and runs them together.
+//!
+//! A seed runs several phases. In each phase clients read and write ([`workload`]) while an
+//! operator saves, pauses, resynchronizes, migrates and stops servers ([`operator`]). After each
+//! phase the data is compared with the replies that the clients received ([`checks`]). See
+//! `docs/internals/testing.md`.
+//!
+//! * `TSUBAME_SWARM_SECONDS`: starts new seeds for this long. By default one seed runs.
+//! * `TSUBAME_SWARM_SEED`: the first seed (default 1). A seed fixes the features and the random
+//!   choices, but not the interleaving of threads.
+
+mod checks;
+mod deployment;
+mod operator;
+mod plan;
+mod workload;
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use self::deployment::Deployment;
+use self::operator::Operator;
+use self::plan::Plan;
+use self::workload::{History, Workload};
+
+const CLIENTS: usize = 6;
+const PHASES: usize = 3;
+
+#[test]
+fn features_in_random_combination_lose_no_data() {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
+    let seconds = number("TSUBAME_SWARM_SECONDS").unwrap_or(0);
+    let deadline = Instant::now() + Duration::from_secs(seconds);
+    for seed in number("TSUBAME_SWARM_SEED").unwrap_or(1).. {
+        run_seed(seed);
+        if Instant::now() >= deadline {
+            break;
+        }
+    }
+}
+
+fn run_seed(seed: u64) {
+    let random = &mut StdRng::seed_from_u64(seed);
+    let plan = Plan::random(random);
+    println!("seed {seed}: {plan:?}");
+    let began = Instant::now();
+    let mut deployment = Deployment::start(&plan);
+    let mut operator = Operator::new(&plan, random.random());
+    let mut history = History::default();
+    // A slow machine gets more phases, so that no seed passes without a write.
+    let mut phase = 0;
+    while phase < PHASES || history.acknowledged() == 0 {
+        assert!(phase < 20 * PHASES, "no write was acknowledged");
+        deployment.prepare_for_load();
+        history.extend(run_phase(&plan, &mut deployment, &mut operator, random));
+        let lost_after = operator.recover(&mut deployment);
+        checks::after_phase(&plan, &mut deployment, &mut history, lost_after);
+        operator.note_checked();
+        phase += 1;
+    }
+    checks::restart_from_files(&plan, &mut deployment, random);
+    println!("seed {seed}: {} writes kept, {:.1?}", history.acknowledged(), began.elapsed());
+}
+
+/// Runs the clients for as long as the operator works, and returns their writes.
+fn run_phase(
+    plan: &Plan,
+    deployment: &mut Deployment<'_>,
+    operator: &mut Operator<'_>,
+    random: &mut StdRng,
+) -> History {
+    let (addresses, is_over) = (deployment.addresses(), AtomicBool::new(false));
+    let acknowledged = &AtomicUsize::new(0);
+    std::thread::scope(|scope| {
+        let start = |_| {
+            let mut workload = Workload::new(plan, &addresses, acknowledged, random.random());
+            let is_over = &is_over;
+            scope.spawn(move || {
+                while !is_over.load(Ordering::Relaxed) {
+                    workload.step();
+                }
+                workload.into_history()
+            })
+        };
+        let clients: Vec<_> = (0..CLIENTS).map(start).collect();
+        let operated =
+            catch_unwind(AssertUnwindSafe(|| operator.run_phase(deployment, acknowledged)));
+        is_over.store(true, Ordering::Relaxed);
+        let histories: Vec<_> = clients.into_iter().map(|client| client.join()).collect();
+        operated.unwrap_or_else(|panic| resume_unwind(panic));
+        let histories = histories.into_iter().map(|it| it.unwrap_or_else(|p| resume_unwind(p)));
+        histories.fold(History::default(), |mut all, history| {
+            all.extend(history);
+            all
+        })
+    })
+}

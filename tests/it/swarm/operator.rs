@@ -1,0 +1,242 @@
+//! The operator: administrative commands under load, and one way to stop a server per phase.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use rustix::process::Signal;
+
+use super::deployment::{Deployment, Router, ask, command, eventually, info, text};
+use super::plan::{Feature, Persistence, Plan};
+use super::workload::transfer_script;
+use crate::slot_moves::crc16;
+use crate::support::{Client, Server};
+
+/// Ends a phase whose features slow the clients down.
+const PHASE_MAX: Duration = Duration::from_secs(2);
+
+/// How a phase ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    Nothing,
+    Shutdown,
+    Sigterm,
+    /// SHUTDOWN NOSAVE while a script that has written runs forever.
+    ShutdownDuringScript,
+    Kill,
+    /// A replica without files synchronizes, is promoted, and is killed.
+    KillAfterPromotion,
+}
+
+pub(super) struct Operator<'a> {
+    plan: &'a Plan,
+    random: StdRng,
+    /// The primary that the last phase stopped, and whether it had no chance to save.
+    stopped: Option<(usize, bool)>,
+    /// The primary's snapshot file holds every write that was acknowledged before this time.
+    saved_until: Instant,
+    /// When the running BGSAVE of the primary was requested.
+    saving_since: Option<Instant>,
+}
+
+impl<'a> Operator<'a> {
+    pub(super) fn new(plan: &'a Plan, seed: u64) -> Self {
+        let random = StdRng::seed_from_u64(seed);
+        Self { plan, random, stopped: None, saved_until: Instant::now(), saving_since: None }
+    }
+
+    /// Operates until enough writes are `acknowledged`, then ends the phase under load.
+    pub(super) fn run_phase(
+        &mut self,
+        deployment: &mut Deployment<'_>,
+        acknowledged: &AtomicUsize,
+    ) {
+        let ending = self.choose_ending();
+        let (wanted, deadline) = (self.random.random_range(500..4000), Instant::now() + PHASE_MAX);
+        while acknowledged.load(Ordering::Relaxed) < wanted && Instant::now() < deadline {
+            self.operate(deployment);
+            self.let_clients_run(8);
+        }
+        for server in &mut deployment.servers {
+            assert!(!server.has_ended(), "the server on port {} has crashed", server.port);
+        }
+        self.end_phase(deployment, ending);
+    }
+
+    /// Restarts the stopped server. Returns the time after which acknowledged writes may be lost.
+    pub(super) fn recover(&mut self, deployment: &mut Deployment<'_>) -> Option<Instant> {
+        let (node, has_crashed) = self.stopped?;
+        deployment.start_again(node);
+        (has_crashed && self.plan.persistence == Persistence::Rdb).then_some(self.saved_until)
+    }
+
+    /// Notes that the data was checked. After a restart, all of it came from the files.
+    pub(super) fn note_checked(&mut self) {
+        if self.stopped.take().is_some() {
+            (self.saved_until, self.saving_since) = (Instant::now(), None);
+        }
+    }
+
+    fn choose_ending(&mut self) -> Ending {
+        let has = |feature| self.plan.has(feature);
+        let may_crash = self.plan.allows_crash();
+        let may_promote = has(Feature::Replicas) && !self.plan.is_cluster();
+        let endings = [
+            (Ending::Nothing, true),
+            (Ending::Shutdown, has(Feature::Shutdown)),
+            (Ending::Sigterm, has(Feature::Shutdown)),
+            (
+                Ending::ShutdownDuringScript,
+                has(Feature::Shutdown) && has(Feature::Scripts) && may_crash,
+            ),
+            (Ending::Kill, has(Feature::Kill) && may_crash),
+            (Ending::KillAfterPromotion, has(Feature::Kill) && may_promote),
+        ];
+        let enabled: Vec<Ending> = endings.iter().filter(|it| it.1).map(|it| it.0).collect();
+        *enabled.choose(&mut self.random).expect("one is always enabled")
+    }
+
+    /// Starts one random operation, if the plan enables it. A server may refuse it.
+    fn operate(&mut self, deployment: &mut Deployment<'_>) {
+        let node = self.random.random_range(0..deployment.servers.len());
+        let port = deployment.port(node);
+        let has = |feature| self.plan.has(feature);
+        match self.random.random_range(0..100) {
+            0..45 if has(Feature::Bgsave) => self.bgsave(port, deployment.primaries() == [node]),
+            45..65 if has(Feature::AofRewrite) => _ = ask(port, "BGREWRITEAOF"),
+            65..75 if has(Feature::Pause) => {
+                let mode = ["WRITE", "ALL"].choose(&mut self.random).expect("some");
+                ask(port, &format!("CLIENT PAUSE {} {mode}", self.random.random_range(1..5)));
+            }
+            75..77 if has(Feature::Replicas) => _ = ask(port, "CLIENT KILL TYPE replica"),
+            77..80 if has(Feature::Replicas) => {
+                let (replica, _) = *deployment.replicas().choose(&mut self.random).expect("some");
+                restart_replica(deployment, replica, self.random.random());
+            }
+            80..100 if has(Feature::SlotMigration) => self.migrate_slot(deployment),
+            _ => {}
+        }
+    }
+
+    fn bgsave(&mut self, port: u16, is_only_primary: bool) {
+        let is_saved = || {
+            info(port, "rdb_bgsave_in_progress") == "0"
+                && info(port, "rdb_last_bgsave_status") == "ok"
+        };
+        if is_only_primary && let Some(since) = self.saving_since.take_if(|_| is_saved()) {
+            self.saved_until = since;
+        }
+        let now = Instant::now();
+        let reply = ask(port, "BGSAVE").map(|reply| text(&reply));
+        if is_only_primary && reply.is_some_and(|reply| reply.starts_with("Background saving")) {
+            self.saving_since = Some(now);
+        }
+    }
+
+    fn migrate_slot(&mut self, deployment: &Deployment<'_>) {
+        let group = self.random.random_range(0..self.plan.groups);
+        let slot = crc16(format!("g{group}").as_bytes()) % 16384;
+        let source = self.random.random_range(0..2);
+        let target = deployment.cluster_id(1 - source);
+        let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}");
+        ask(deployment.port(source), &line);
+    }
+
+    fn end_phase(&mut self, deployment: &mut Deployment<'_>, ending: Ending) {
+        let mut node = *deployment.primaries().choose(&mut self.random).expect("some");
+        println!("  {ending:?} (port {})", deployment.port(node));
+        match ending {
+            Ending::Nothing => return,
+            Ending::Shutdown => shut_down(&mut deployment.servers[node], Some("SHUTDOWN")),
+            Ending::Sigterm => shut_down(&mut deployment.servers[node], None),
+            Ending::ShutdownDuringScript => node = self.shut_down_during_script(deployment),
+            Ending::Kill => deployment.servers[node].kill(),
+            Ending::KillAfterPromotion => {
+                node = self.promote_new_replica(deployment);
+                self.let_clients_run(30);
+                deployment.servers[node].kill();
+            }
+        }
+        self.stopped = Some((node, !matches!(ending, Ending::Shutdown | Ending::Sigterm)));
+    }
+
+    /// Returns the node that was stopped.
+    fn shut_down_during_script(&mut self, deployment: &mut Deployment<'_>) -> usize {
+        let addresses = deployment.addresses();
+        let mut router = Router::new(&addresses);
+        router.call(0, command!["EXISTS", self.plan.key(0, "count")]);
+        let port = router.owner(0);
+        // The id is in no history, so the checks reject any trace of this script.
+        let (_, script) = transfer_script(self.plan, 0, 1 << 50, &mut self.random);
+        let mut client = Client::connect(port).expect("the server runs");
+        client.send(&script).expect("the server runs");
+        // The server may refuse the script, so this wait is bounded and may be in vain.
+        let deadline = Instant::now() + Duration::from_secs(1);
+        let is_busy = || ask(port, "PING").is_some_and(|reply| text(&reply).starts_with("-BUSY"));
+        while Instant::now() < deadline && !is_busy() {
+            self.let_clients_run(20);
+        }
+        let node = addresses.ports.iter().position(|it| *it == port).expect("a known port");
+        let line =
+            *["SHUTDOWN NOSAVE", "SHUTDOWN NOSAVE NOW"].choose(&mut self.random).expect("some");
+        shut_down(&mut deployment.servers[node], Some(line));
+        node
+    }
+
+    /// Returns the new primary. FAILOVER loses no write.
+    fn promote_new_replica(&mut self, deployment: &mut Deployment<'_>) -> usize {
+        let (replica, primary) = deployment.replicas()[0];
+        (self.saved_until, self.saving_since) = (Instant::now(), None);
+        restart_replica(deployment, replica, true);
+        deployment.wait_for_link(replica);
+        eventually(|| {
+            if info(deployment.port(replica), "role") == "master" {
+                return Ok(());
+            }
+            Err(format!(
+                "FAILOVER: {:?}",
+                ask(deployment.port(primary), "FAILOVER").map(|it| text(&it))
+            ))
+        });
+        // If the new primary died before its reply to PSYNC, the old one would remain a primary.
+        eventually(|| match &*info(deployment.port(primary), "master_failover_state") {
+            "no-failover" => Ok(()),
+            state => Err(format!("the failover is stuck in state {state:?}")),
+        });
+        deployment.note_promotion(replica, primary);
+        replica
+    }
+
+    /// Varies the timing of operations. No check depends on it.
+    fn let_clients_run(&mut self, millis_max: u64) {
+        std::thread::sleep(Duration::from_millis(self.random.random_range(0..millis_max)));
+    }
+}
+
+/// Stops a server with a command or with SIGTERM, again if it refuses.
+pub(super) fn shut_down(server: &mut Server, line: Option<&str>) {
+    eventually(|| {
+        if server.has_ended() {
+            return Ok(());
+        }
+        match line {
+            Some(line) => _ = ask(server.port, line),
+            None => server.signal(Signal::TERM),
+        }
+        Err(format!("the server on port {} does not stop", server.port))
+    });
+}
+
+fn restart_replica(deployment: &mut Deployment<'_>, replica: usize, loses_files: bool) {
+    let server = &mut deployment.servers[replica];
+    assert!(!server.has_ended(), "the replica on port {} has crashed", server.port);
+    server.kill();
+    if loses_files {
+        // Either may be missing.
+        _ = std::fs::remove_file(server.folder().join("dump.rdb"));
+        _ = std::fs::remove_dir_all(server.folder().join("appendonlydir"));
+    }
+    deployment.start_again(replica);
+}

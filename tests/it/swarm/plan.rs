@@ -1,0 +1,150 @@
+//! The features and settings of one seed, and the names of its keys.
+
+use std::collections::BTreeSet;
+
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Feature {
+    /// Commands that fault injection moves to other threads, such as SUNION.
+    Offload,
+    Scripts,
+    Multi,
+    /// Commands and transactions that need the whole keyspace, such as DBSIZE.
+    KeyspaceWide,
+    Blocking,
+    Expiry,
+    Eviction,
+    Bgsave,
+    AofRewrite,
+    /// Replicas that lose their link, restart and resynchronize.
+    Replicas,
+    Pause,
+    /// A cluster of two shards whose slots move.
+    SlotMigration,
+    Shutdown,
+    Kill,
+}
+
+use Feature::*;
+
+const FEATURES: [Feature; 14] = [
+    Offload,
+    Scripts,
+    Multi,
+    KeyspaceWide,
+    Blocking,
+    Expiry,
+    Eviction,
+    Bgsave,
+    AofRewrite,
+    Replicas,
+    Pause,
+    SlotMigration,
+    Shutdown,
+    Kill,
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Persistence {
+    /// Snapshots only: a crash may lose the writes after the last one.
+    Rdb,
+    /// The AOF with this `appendfsync`. The end of a process loses no acknowledged write.
+    Aof(&'static str),
+}
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    features: BTreeSet<Feature>,
+    pub(super) persistence: Persistence,
+    pub(super) fault_percent: u8,
+    /// The number of key groups. A command uses keys of one group only.
+    pub(super) groups: usize,
+    /// Whether the keys of a group share a hash tag, and so a slot and a shard.
+    has_tags: bool,
+    settings: Vec<(&'static str, &'static str)>,
+}
+
+impl Plan {
+    pub(super) fn random(random: &mut StdRng) -> Self {
+        let is_on = |feature: &Feature| random.random_bool(feature.probability());
+        let features: BTreeSet<Feature> = FEATURES.into_iter().filter(is_on).collect();
+        let is_cluster = features.contains(&SlotMigration);
+        let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
+        let choices: [(&str, &[&str]); 7] = [
+            ("threads", &["1", "2", "2", "4", "4"]),
+            ("repl-backlog-size", &["16kb", "10mb"]),
+            ("repl-diskless-sync", &["yes", "no"]),
+            ("rdb-key-save-delay", &["0", "0", "200"]),
+            ("aof-use-rdb-preamble", &["yes", "no"]),
+            ("set-max-listpack-entries", &["4", "128"]),
+            ("maxmemory-policy", &["volatile-lru", "volatile-lfu", "volatile-ttl"]),
+        ];
+        let settings = choices.map(|(name, values)| (name, *values.choose(random).expect("some")));
+        Self {
+            features,
+            persistence: *kinds.choose(random).expect("some"),
+            fault_percent: *[0, 5, 20, 50].choose(random).expect("some"),
+            groups: *[1, 2, 5].choose(random).expect("some"),
+            has_tags: random.random_bool(0.3) || is_cluster,
+            settings: settings.into(),
+        }
+    }
+
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    pub(super) fn is_cluster(&self) -> bool {
+        self.has(SlotMigration)
+    }
+
+    /// Whether a server may stop without saving. In a cluster without an AOF, the snapshots of
+    /// different nodes need not add up to a consistent data set.
+    pub(super) fn allows_crash(&self) -> bool {
+        !self.is_cluster() || self.persistence != Persistence::Rdb
+    }
+
+    /// The command-line options of every server.
+    pub(super) fn options(&self) -> Vec<String> {
+        let mut settings = vec![
+            ("enable-debug-command", "yes"),
+            ("repl-diskless-sync-delay", "0"),
+            ("busy-reply-threshold", "300"),
+            ("shutdown-timeout", "2"),
+            // Paused clients resume at a tick.
+            ("hz", "100"),
+        ];
+        settings.extend(&self.settings);
+        match self.persistence {
+            // The save point is never reached. It makes a shutdown save.
+            Persistence::Rdb => settings.push(("save", "3600 1")),
+            Persistence::Aof(fsync) => {
+                settings.extend([("appendonly", "yes"), ("appendfsync", fsync)])
+            }
+        }
+        if self.is_cluster() {
+            // An automatic failover may lose acknowledged writes. The `faults` test covers it.
+            settings.extend([("cluster-enabled", "yes"), ("cluster-replica-no-failover", "yes")]);
+        }
+        settings.iter().flat_map(|(name, value)| [format!("--{name}"), value.to_string()]).collect()
+    }
+
+    pub(super) fn key(&self, group: usize, name: &str) -> String {
+        if self.has_tags { format!("{{g{group}}}:{name}") } else { format!("g{group}:{name}") }
+    }
+
+    /// The keys `name:0` to `name:(count - 1)` of a group.
+    pub(super) fn keys(&self, group: usize, name: &str, count: usize) -> Vec<String> {
+        (0..count).map(|number| self.key(group, &format!("{name}:{number}"))).collect()
+    }
+}
+
+impl Feature {
+    fn probability(self) -> f64 {
+        // A cluster is slow to start.
+        if self == SlotMigration { 0.25 } else { 0.6 }
+    }
+}

@@ -1,0 +1,300 @@
+//! The clients. Every tracked write stores a unique id, so the data shows which writes happened.
+//!
+//! The keys of a group:
+//!
+//! | key | content |
+//! | --- | --- |
+//! | `list:N`, `set:N` | ids of single-command writes |
+//! | `queue`, `done` | ids that blocked clients move from the first list to the second |
+//! | `transfers` | ids of scripts and transactions |
+//! | `account:N` | balances that each transfer changes; their sum is zero |
+//! | `count` | the number of transfers |
+//! | `cache:N`, `brief:N` | untracked strings with a TTL, for eviction and expiry |
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use super::deployment::{Addresses, Command, Router, command, text};
+use super::plan::{Feature, Plan};
+use crate::support::Reply;
+
+pub(super) const LISTS: usize = 8;
+pub(super) const SETS: usize = 24;
+pub(super) const ACCOUNTS: usize = 6;
+pub(super) const BRIEF_KEYS: usize = 20;
+const CACHE_KEYS: usize = 2000;
+
+/// Errors with which a server may refuse a command. The command must then have no effect.
+const REFUSALS: [&str; 11] = [
+    "BUSY",
+    "CLUSTERDOWN",
+    "ERR Script killed by the shutdown",
+    "EXECABORT",
+    "LOADING",
+    "MASTERDOWN",
+    "MOVED",
+    "OOM",
+    "READONLY",
+    "TRYAGAIN",
+    "UNBLOCKED",
+];
+
+/// Arguments: two accounts, `transfers`, `count`, the id, and loop iterations in the middle.
+const TRANSFER_SCRIPT: &str = "redis.call('DECRBY', ARGV[1], ARGV[5]) \
+    redis.call('RPUSH', ARGV[3], ARGV[5]) for _ = 1, tonumber(ARGV[6]) do end \
+    redis.call('INCRBY', ARGV[2], ARGV[5]) return redis.call('INCR', ARGV[4])";
+
+/// What a client knows about one of its writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Acknowledged(Instant),
+    Refused,
+    /// The connection failed before the reply.
+    Unknown,
+}
+
+/// The tracked writes, by id.
+#[derive(Debug, Default)]
+pub(super) struct History(pub(super) HashMap<u64, Outcome>);
+
+impl History {
+    pub(super) fn extend(&mut self, other: History) {
+        self.0.extend(other.0);
+    }
+
+    pub(super) fn acknowledged(&self) -> usize {
+        self.0.values().filter(|outcome| matches!(outcome, Outcome::Acknowledged(_))).count()
+    }
+}
+
+/// One client.
+pub(super) struct Workload<'a> {
+    plan: &'a Plan,
+    ports: Vec<u16>,
+    router: Router,
+    random: StdRng,
+    history: History,
+    /// Counts the acknowledged writes of all clients.
+    acknowledged: &'a AtomicUsize,
+}
+
+impl<'a> Workload<'a> {
+    pub(super) fn new(
+        plan: &'a Plan,
+        addresses: &Addresses,
+        acknowledged: &'a AtomicUsize,
+        seed: u64,
+    ) -> Self {
+        Self {
+            plan,
+            ports: addresses.ports.clone(),
+            router: Router::new(addresses),
+            random: StdRng::seed_from_u64(seed),
+            history: History::default(),
+            acknowledged,
+        }
+    }
+
+    pub(super) fn into_history(self) -> History {
+        self.history
+    }
+
+    /// Performs one random action, if the plan enables it.
+    pub(super) fn step(&mut self) {
+        let group = self.random.random_range(0..self.plan.groups);
+        let has = |feature| self.plan.has(feature);
+        match self.random.random_range(0..11) {
+            0 => self.write_pipeline(group),
+            1 => self.read_balances(group),
+            2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
+            4 | 5 if has(Feature::Multi) => self.transfer_by_multi(group),
+            6 if has(Feature::Scripts) => self.transfer_by_script(group),
+            7 if has(Feature::Blocking) => self.use_queue(group),
+            8 if has(Feature::Eviction) => self.fill_cache(group),
+            9 if has(Feature::Expiry) => self.set_brief_key(group),
+            10 if has(Feature::KeyspaceWide) => self.read_keyspace(group),
+            _ => {}
+        }
+    }
+
+    fn write_pipeline(&mut self, group: usize) {
+        let ids: Vec<u64> = (0..self.random.random_range(1..8)).map(|_| new_id()).collect();
+        let write = |id: &u64| match self.random.random() {
+            true => command!["RPUSH", self.any_key(group, "list", LISTS), id],
+            false => command!["SADD", self.any_key(group, "set", SETS), id],
+        };
+        let commands: Vec<Command> = ids.iter().map(write).collect();
+        let replies = self.send(group, &commands);
+        for (index, id) in ids.into_iter().enumerate() {
+            self.record(id, replies.as_ref().map(|replies| &replies[index]));
+        }
+    }
+
+    /// Checks the sum of the accounts on any server, replicas included.
+    fn read_balances(&mut self, group: usize) {
+        let port = *self.ports.choose(&mut self.random).expect("a server");
+        let mget = [command!["MGET"], self.plan.keys(group, "account", ACCOUNTS)].concat();
+        let commands = [command!["READONLY"], mget, command!["READWRITE"]];
+        if let Some([_, Reply::Array(balances), _]) =
+            self.router.send_to(port, &commands).as_deref()
+        {
+            assert_eq!(sum(balances), 0, "port {port} shows a partial transfer: {balances:?}");
+        }
+    }
+
+    /// Adds a member through an offloaded write, and reads it back through an offloaded read.
+    fn add_and_read_union(&mut self, group: usize) {
+        let (id, set) = (new_id(), self.any_key(group, "set", SETS));
+        let commands = [command!["SADD", set, id], command!["SUNIONSTORE", set, set]];
+        let replies = self.send(group, &commands);
+        if !self.record(id, replies.as_ref().map(|replies| &replies[0])) {
+            return;
+        }
+        let others = (0..4).map(|_| self.any_key(group, "set", SETS)).collect();
+        let union = [command!["SUNION", set], others].concat();
+        if let Some([Reply::Array(members)]) = self.send(group, &[union]).as_deref() {
+            let member = Reply::Bulk(id.to_string().into_bytes());
+            assert!(members.contains(&member), "{set} lacks the acknowledged member {id}");
+        }
+    }
+
+    fn transfer_by_multi(&mut self, group: usize) {
+        let (id, [from, to, transfers, count]) =
+            (new_id(), transfer_keys(self.plan, group, &mut self.random));
+        let mut commands = vec![command!["MULTI"], command!["DECRBY", from, id]];
+        if self.plan.has(Feature::KeyspaceWide) && self.random.random() {
+            commands.push(command!["DBSIZE"]);
+        }
+        // The sets are those that offloaded commands use. Member 0 is not an id.
+        for _ in 0..self.random.random_range(0..4) {
+            commands.push(command!["SADD", self.any_key(group, "set", SETS), 0]);
+        }
+        if self.plan.has(Feature::Offload) && self.random.random() {
+            commands.push(command!["SUNION", self.any_key(group, "set", SETS)]);
+        }
+        commands.push(command!["RPUSH", transfers, id]);
+        if self.plan.has(Feature::Scripts) && self.random.random() {
+            let script = "for _ = 1, 20000 do end return redis.call('INCRBY', KEYS[1], ARGV[1])";
+            commands.push(command!["EVAL", script, 1, to, id]);
+        } else {
+            commands.push(command!["INCRBY", to, id]);
+        }
+        commands.extend([command!["INCR", count], command!["EXEC"]]);
+        // If MULTI itself were refused, the other commands would run one by one.
+        if self.send(group, &commands[..1]).is_some_and(|replies| text(&replies[0]) == "OK") {
+            let replies = self.send(group, &commands[1..]);
+            self.record(id, replies.as_ref().and_then(|replies| replies.last()));
+        }
+    }
+
+    fn transfer_by_script(&mut self, group: usize) {
+        let iterations = *[0, 0, 10_000, 300_000].choose(&mut self.random).expect("some");
+        let (id, script) = transfer_script(self.plan, group, iterations, &mut self.random);
+        let replies = self.send(group, &[script]);
+        self.record(id, replies.as_ref().map(|replies| &replies[0]));
+    }
+
+    fn use_queue(&mut self, group: usize) {
+        let (queue, done) = (self.plan.key(group, "queue"), self.plan.key(group, "done"));
+        if self.random.random_bool(0.45) {
+            let id = new_id();
+            let replies = self.send(group, &[command!["LPUSH", queue, id]]);
+            self.record(id, replies.as_ref().map(|replies| &replies[0]));
+        } else {
+            self.send(group, &[command!["BLMOVE", queue, done, "RIGHT", "LEFT", 0.02]]);
+        }
+    }
+
+    fn fill_cache(&mut self, group: usize) {
+        let value = "v".repeat(*[100, 5_000, 40_000].choose(&mut self.random).expect("some"));
+        let set = |_| command!["SET", self.any_key(group, "cache", CACHE_KEYS), value, "EX", 9999];
+        let commands: Vec<Command> = (0..4).map(set).collect();
+        self.send(group, &commands);
+    }
+
+    fn set_brief_key(&mut self, group: usize) {
+        let (key, ttl_ms) =
+            (self.any_key(group, "brief", BRIEF_KEYS), self.random.random_range(1..50));
+        self.send(group, &[command!["SET", key, "v", "PX", ttl_ms], command!["APPEND", key, "w"]]);
+    }
+
+    fn read_keyspace(&mut self, group: usize) {
+        let commands = [command!["DBSIZE"], command!["RANDOMKEY"], command!["KEYS", "*:set:*"]];
+        if let Some([_, _, Reply::Array(keys)]) = self.send(group, &commands).as_deref() {
+            let mut names: Vec<&Reply> = keys.iter().collect();
+            names.sort_unstable();
+            assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "KEYS lists a key twice");
+        }
+    }
+
+    fn any_key(&mut self, group: usize, name: &str, count: usize) -> String {
+        self.plan.key(group, &format!("{name}:{}", self.random.random_range(0..count)))
+    }
+
+    /// Sends a pipeline, and panics at any error other than a refusal of a whole command.
+    fn send(&mut self, group: usize, commands: &[Command]) -> Option<Vec<Reply>> {
+        let replies = self.router.send(group, commands)?;
+        for (command, reply) in commands.iter().zip(&replies) {
+            let is_expected = match reply {
+                Reply::Error(error) => REFUSALS.iter().any(|it| error.starts_with(it.as_bytes())),
+                Reply::Array(items) => !items.iter().any(|item| matches!(item, Reply::Error(_))),
+                _ => true,
+            };
+            assert!(is_expected, "{:.200} failed: {reply}", command.join(" "));
+        }
+        Some(replies)
+    }
+
+    /// Records the outcome of a write. Returns whether it was acknowledged.
+    fn record(&mut self, id: u64, reply: Option<&Reply>) -> bool {
+        let outcome = match reply {
+            None => Outcome::Unknown,
+            Some(Reply::Error(_)) => Outcome::Refused,
+            Some(_) => Outcome::Acknowledged(Instant::now()),
+        };
+        self.history.0.insert(id, outcome);
+        let is_acknowledged = matches!(outcome, Outcome::Acknowledged(_));
+        self.acknowledged.fetch_add(usize::from(is_acknowledged), Ordering::Relaxed);
+        is_acknowledged
+    }
+}
+
+/// Returns an id and a script that transfers it, with all, one or none of its keys declared.
+pub(super) fn transfer_script(
+    plan: &Plan,
+    group: usize,
+    iterations: u64,
+    random: &mut StdRng,
+) -> (u64, Command) {
+    let (id, keys) = (new_id(), transfer_keys(plan, group, random));
+    let declared = *[4, 4, 1, 0].choose(random).expect("some");
+    // A cluster routes a script by its declared keys.
+    let declared = declared.max(usize::from(plan.is_cluster()));
+    let head = command!["EVAL", TRANSFER_SCRIPT, declared];
+    (id, [&head, &keys[..declared], &keys, &command![id, iterations]].concat())
+}
+
+fn transfer_keys(plan: &Plan, group: usize, random: &mut StdRng) -> [String; 4] {
+    let accounts = plan.keys(group, "account", ACCOUNTS);
+    let [from, to] = accounts.choose_multiple_array(random).expect("two accounts");
+    [from, to, plan.key(group, "transfers"), plan.key(group, "count")]
+}
+
+/// Adds integers that are stored as strings. A missing key counts as zero.
+pub(super) fn sum(values: &[Reply]) -> i64 {
+    let number = |value: &Reply| match value {
+        Reply::NullBulk => 0,
+        value => text(value).parse::<i64>().unwrap_or_else(|_| panic!("{value} is no number")),
+    };
+    values.iter().map(number).sum()
+}
+
+fn new_id() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
