@@ -154,6 +154,9 @@ fn take_a_break(core: &mut Core, client: &Client, queue: &[QueuedCommand]) {
     if core.aside.is_some() {
         core.pause(Resume::Soon);
         core.come_back(client.id);
+        // Reattaching many keys can use up the time slice. The transaction would then pay for
+        // detaching and reattaching them after every single command.
+        core.restart_turn();
     }
 }
 

@@ -112,6 +112,12 @@ impl Core {
         self.turn.is_some_and(|turn| is_over(turn) || fault_injection::fires())
     }
 
+    /// Starts the time slice of the running step again.
+    pub(super) fn restart_turn(&mut self) {
+        let since = self.ticks();
+        self.turn = self.turn.map(|turn| Turn { since, ..turn });
+    }
+
     /// Leaves the thread to others for a while; for a step that has a [`Turn`].
     #[cold]
     pub(super) fn pause(&mut self, resume: Resume) {
