@@ -424,11 +424,12 @@ impl Host<'_> {
         if self.core.may_step_aside() && elapsed_us >= aside_after_us(self.run.keys.len()) {
             self.core.step_aside(|| self.run.names());
         }
-        if self.core.is_turn_over(now, 0) || self.core.has_paused {
+        let is_turn_over = self.core.is_turn_over(now, 0);
+        if is_turn_over || self.core.has_paused {
             // Those who are served from now on may want to stop it.
             self.core.server.scripting.running.note_slow(self.core.seat());
         }
-        if self.core.is_turn_over(now, 0) {
+        if is_turn_over {
             self.core.pause(Resume::Soon);
         }
         elapsed_us

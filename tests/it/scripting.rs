@@ -211,7 +211,8 @@ fn a_reply_does_not_wait_for_the_end_of_somebody_elses_script() {
         early.send(&["PING"]).expect("it takes requests");
     });
     assert_eq!(early.read().expect("a reply").to_string(), "+PONG");
-    assert_eq!(early.call(&["SCRIPT", "KILL"]).to_string(), "+OK");
+    // The kernel may deliver the two requests in either order, so the script may not have begun.
+    wait_until("the script is killed", || early.call(&["SCRIPT", "KILL"]).to_string() == "+OK");
     assert_eq!(runner.read().expect("a reply").to_string(), KILLED);
 }
 
