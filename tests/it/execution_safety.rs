@@ -29,13 +29,16 @@ fn wait_until_busy(server: &Server) {
 /// A task that failed to close the gate used to let the next task lock shards outside a batch.
 /// That task returned the values of an offloaded command while another worker owned all shards.
 #[test]
-fn offloaded_commands_do_not_race_with_keyspace_wide_transactions() {
-    let server = start("4", &[]);
+fn offloaded_commands_do_not_race_with_keyspace_wide_commands() {
+    let server = start("2", &[]);
     let client = &mut server.client();
-    play(client, &[("SADD a 1", ":1"), ("SADD b 1", ":1"), ("DEBUG FAULT-INJECTION 60", "+OK")]);
+    ["a", "b", "c", "d"].iter().for_each(|key| _ = client.call(&["SADD", key, "1"]));
+    play(client, &[("DEBUG FAULT-INJECTION 100", "+OK")]);
     let is_over = AtomicBool::new(false);
     let wrong = std::thread::scope(|scope| {
-        for line in ["SUNION a", "SUNION b", "SUNION a b", "CLIENT PAUSE 0 WRITE", "BGSAVE"] {
+        // Consecutive connections go to different workers. CLIENT PAUSE posts a task for the gate.
+        let pause = "CLIENT PAUSE 0 WRITE";
+        for line in ["SUNION a", "SUNION b", "SUNION c", "SUNION d", pause, pause] {
             let (mut client, is_over) = (server.client(), &is_over);
             scope.spawn(move || {
                 while !is_over.load(Ordering::Relaxed) {
@@ -43,13 +46,10 @@ fn offloaded_commands_do_not_race_with_keyspace_wide_transactions() {
                 }
             });
         }
-        let check = || {
-            let client = &mut server.client();
-            let lines = ["MULTI", "DBSIZE", "SADD a 1", "SADD b 1", "EXEC"];
-            (0..150).map(|_| pipeline(client, &lines)).find(|reply| reply != "[:2, :0, :0]")
-        };
-        let checkers: Vec<_> = (0..3).map(|_| scope.spawn(check)).collect();
-        let results: Vec<_> = checkers.into_iter().map(|checker| checker.join()).collect();
+        let checkers = [server.client(), server.client()].map(|mut client| {
+            scope.spawn(move || (0..200).map(|_| call(&mut client, "DBSIZE")).find(|it| it != ":4"))
+        });
+        let results = checkers.map(|checker| checker.join());
         is_over.store(true, Ordering::Relaxed);
         results.into_iter().find_map(|result| result.expect("the server replies"))
     });

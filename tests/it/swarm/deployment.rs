@@ -93,9 +93,15 @@ impl Router {
         self.owners.get(&group).copied().unwrap_or(primary)
     }
 
-    /// Sends a pipeline to the owner of a key group. Returns `None` if the connection failed.
-    pub(super) fn send(&mut self, group: usize, commands: &[Command]) -> Option<Vec<Reply>> {
-        let replies = self.send_to(self.owner(group), commands);
+    /// Sends a pipeline and notes any redirection of the key group. Returns `None` if the
+    /// connection failed.
+    pub(super) fn send(
+        &mut self,
+        port: u16,
+        group: usize,
+        commands: &[Command],
+    ) -> Option<Vec<Reply>> {
+        let replies = self.send_to(port, commands);
         let moved_to = |reply: &Reply| {
             let Reply::Error(error) = reply else { return None };
             str::from_utf8(error.strip_prefix(b"MOVED ")?).ok()?.rsplit(':').next()?.parse().ok()
@@ -121,9 +127,16 @@ impl Router {
     /// Retries an idempotent command until it succeeds.
     pub(super) fn call(&mut self, group: usize, command: Command) -> Reply {
         let commands = [command];
-        eventually(|| match self.send(group, &commands).and_then(|mut replies| replies.pop()) {
-            Some(reply) if !matches!(reply, Reply::Error(_)) => Ok(reply),
-            reply => Err(format!("{:?} failed: {:?}", commands[0], reply.map(|it| it.to_string()))),
+        eventually(|| {
+            match self
+                .send(self.owner(group), group, &commands)
+                .and_then(|mut replies| replies.pop())
+            {
+                Some(reply) if !matches!(reply, Reply::Error(_)) => Ok(reply),
+                reply => {
+                    Err(format!("{:?} failed: {:?}", commands[0], reply.map(|it| it.to_string())))
+                }
+            }
         })
     }
 }

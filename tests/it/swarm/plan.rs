@@ -86,7 +86,7 @@ impl Plan {
         Self {
             features,
             persistence: *kinds.choose(random).expect("some"),
-            fault_percent: *[0, 5, 20, 50].choose(random).expect("some"),
+            fault_percent: *[0, 5, 30, 70, 95].choose(random).expect("some"),
             groups: *[1, 2, 5].choose(random).expect("some"),
             has_tags: random.random_bool(0.3) || is_cluster,
             settings: settings.into(),

@@ -108,7 +108,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.random.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.random.random_range(0..11) {
+        match self.random.random_range(0..13) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -118,6 +118,9 @@ impl<'a> Workload<'a> {
             8 if has(Feature::Eviction) => self.fill_cache(group),
             9 if has(Feature::Expiry) => self.set_brief_key(group),
             10 if has(Feature::KeyspaceWide) => self.read_keyspace(group),
+            11 if has(Feature::KeyspaceWide) => self.write_with_whole_keyspace(group),
+            // Pauses no client, but waits for all running commands like a snapshot does.
+            12 if has(Feature::Pause) => _ = self.send(group, &[command!["CLIENT", "PAUSE", 0]]),
             _ => {}
         }
     }
@@ -166,13 +169,9 @@ impl<'a> Workload<'a> {
     fn transfer_by_multi(&mut self, group: usize) {
         let (id, [from, to, transfers, count]) =
             (new_id(), transfer_keys(self.plan, group, &mut self.random));
-        let mut commands = vec![command!["MULTI"], command!["DECRBY", from, id]];
+        let mut commands = vec![command!["DECRBY", from, id]];
         if self.plan.has(Feature::KeyspaceWide) && self.random.random() {
             commands.push(command!["DBSIZE"]);
-        }
-        // The sets are those that offloaded commands use. Member 0 is not an id.
-        for _ in 0..self.random.random_range(0..4) {
-            commands.push(command!["SADD", self.any_key(group, "set", SETS), 0]);
         }
         if self.plan.has(Feature::Offload) && self.random.random() {
             commands.push(command!["SUNION", self.any_key(group, "set", SETS)]);
@@ -184,12 +183,9 @@ impl<'a> Workload<'a> {
         } else {
             commands.push(command!["INCRBY", to, id]);
         }
-        commands.extend([command!["INCR", count], command!["EXEC"]]);
-        // If MULTI itself were refused, the other commands would run one by one.
-        if self.send(group, &commands[..1]).is_some_and(|replies| text(&replies[0]) == "OK") {
-            let replies = self.send(group, &commands[1..]);
-            self.record(id, replies.as_ref().and_then(|replies| replies.last()));
-        }
+        commands.push(command!["INCR", count]);
+        let reply = self.transaction(group, commands);
+        self.record(id, reply.as_ref());
     }
 
     fn transfer_by_script(&mut self, group: usize) {
@@ -232,13 +228,38 @@ impl<'a> Workload<'a> {
         }
     }
 
+    /// Writes to the sets of offloaded commands while DBSIZE makes the transaction hold all shards.
+    fn write_with_whole_keyspace(&mut self, group: usize) {
+        // Member 0 is not an id.
+        let add = |_| command!["SADD", self.any_key(group, "set", SETS), 0];
+        let mut commands: Vec<Command> = (0..8).map(add).collect();
+        commands.push(command!["DBSIZE"]);
+        self.transaction(group, commands);
+    }
+
+    /// Runs commands in MULTI and returns the reply of EXEC, or `None` if the connection failed.
+    fn transaction(&mut self, group: usize, mut commands: Vec<Command>) -> Option<Reply> {
+        // MULTI is not pipelined: if it were refused, the commands would run one by one.
+        let port = self.router.owner(group);
+        let reply = self.send_via(port, group, &[command!["MULTI"]])?.pop()?;
+        if matches!(reply, Reply::Error(_)) {
+            return Some(reply);
+        }
+        commands.push(command!["EXEC"]);
+        self.send_via(port, group, &commands)?.pop()
+    }
+
     fn any_key(&mut self, group: usize, name: &str, count: usize) -> String {
         self.plan.key(group, &format!("{name}:{}", self.random.random_range(0..count)))
     }
 
     /// Sends a pipeline, and panics at any error other than a refusal of a whole command.
     fn send(&mut self, group: usize, commands: &[Command]) -> Option<Vec<Reply>> {
-        let replies = self.router.send(group, commands)?;
+        self.send_via(self.router.owner(group), group, commands)
+    }
+
+    fn send_via(&mut self, port: u16, group: usize, commands: &[Command]) -> Option<Vec<Reply>> {
+        let replies = self.router.send(port, group, commands)?;
         for (command, reply) in commands.iter().zip(&replies) {
             let is_expected = match reply {
                 Reply::Error(error) => REFUSALS.iter().any(|it| error.starts_with(it.as_bytes())),
