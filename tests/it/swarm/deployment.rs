@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use super::plan::{Feature, Plan};
 use crate::support::{Client, PATIENCE, Reply, Server, encode};
 
-/// Bytes that a primary may grow by in one phase before it evicts.
-const HEADROOM_BYTES: u64 = 400_000;
+/// Bytes that a primary may grow by in one phase before it evicts. Connections and scripts need
+/// most of this.
+const HEADROOM_BYTES: u64 = 1_500_000;
 
 pub(super) type Command = Vec<String>;
 

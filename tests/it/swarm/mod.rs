@@ -49,6 +49,7 @@ fn run_seed(seed: u64) {
     println!("seed {seed}: {plan:?}");
     let began = Instant::now();
     let mut deployment = Deployment::start(&plan);
+    workload::prefill_cache(&plan, &deployment.addresses());
     let mut operator = Operator::new(&plan, random.random());
     let mut history = History::default();
     // A slow machine gets more phases, so that no seed passes without a write.
@@ -63,7 +64,8 @@ fn run_seed(seed: u64) {
         phase += 1;
     }
     checks::restart_from_files(&plan, &mut deployment, random);
-    println!("seed {seed}: {} writes kept, {:.1?}", history.acknowledged(), began.elapsed());
+    let (kept, sent) = (history.acknowledged(), history.0.len());
+    println!("seed {seed}: {kept} of {sent} writes kept, {:.1?}", began.elapsed());
 }
 
 /// Runs the clients for as long as the operator works, and returns their writes.

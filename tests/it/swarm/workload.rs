@@ -119,8 +119,10 @@ impl<'a> Workload<'a> {
             9 if has(Feature::Expiry) => self.set_brief_key(group),
             10 if has(Feature::KeyspaceWide) => self.read_keyspace(group),
             11 if has(Feature::KeyspaceWide) => self.write_with_whole_keyspace(group),
-            // Pauses no client, but waits for all running commands like a snapshot does.
-            12 if has(Feature::Pause) => _ = self.send(group, &[command!["CLIENT", "PAUSE", 0]]),
+            // Pauses writes for at most a tick, and waits for all running commands like a snapshot does.
+            12 if has(Feature::Pause) && self.random.random_bool(0.3) => {
+                _ = self.send(group, &[command!["CLIENT", "PAUSE", 0, "WRITE"]])
+            }
             _ => {}
         }
     }
@@ -282,6 +284,16 @@ impl<'a> Workload<'a> {
         let is_acknowledged = matches!(outcome, Outcome::Acknowledged(_));
         self.acknowledged.fetch_add(usize::from(is_acknowledged), Ordering::Relaxed);
         is_acknowledged
+    }
+}
+
+/// Stores 2 MB of evictable keys, so that a server at its limit evicts instead of refusing writes.
+pub(super) fn prefill_cache(plan: &Plan, addresses: &Addresses) {
+    let (mut router, value) = (Router::new(addresses), "v".repeat(40_000));
+    for number in (0..50).filter(|_| plan.has(Feature::Eviction)) {
+        let group = number % plan.groups;
+        let key = plan.key(group, &format!("cache:{number}"));
+        router.call(group, command!["SET", key, value, "EX", 9999]);
     }
 }
 
