@@ -214,7 +214,7 @@ pub enum Error {
         /// What came.
         got: String,
     },
-    /// The server broke the protocol; the connection was replaced.
+    /// The server sent an unexpected reply to `WATCH` or `EXEC`.
     #[error("protocol error: {0}")]
     Protocol(&'static str),
     /// A setting or address can't be used.

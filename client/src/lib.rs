@@ -16,8 +16,8 @@
 //!   no pool. Concurrent commands share a connection to each node and leave in common writes.
 //! * Commands are values: `client.set(k, v).ex(30).nx()`; awaiting one sends it.
 //! * What it asks the servers besides your commands is bounded by construction: at most 15 topology
-//!   requests in any minute whatever the servers answer, and never `COMMAND`. Routing knowledge is
-//!   compiled in. [`Client::stats`] counts what was asked.
+//!   requests in any minute once connected, whatever the servers answer, and never `COMMAND`.
+//!   Routing knowledge is compiled in. [`Client::stats`] counts what was asked.
 //! * A command that may have been executed is never sent again unless that does no harm; every
 //!   [`Error`] says whether the command [may have been executed](Error::executed).
 //! * Dropping a future never shifts replies: the reply of a dropped command is read and thrown away.

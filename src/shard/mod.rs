@@ -14,10 +14,8 @@
 //!
 //! With one thread, locks and the gate cost a predicted branch.
 //!
-//! # Who may wait while holding
-//! Only a script that has already written and then touches a shard it does not hold (see
-//! `dispatch::script`), and only one of those at a time: everybody else who holds a lock finishes
-//! without waiting for another, so the one waiter is always let through.
+//! Shard locks are granted only inside a batch ([`Held`]). A script that cannot lock another shard
+//! rolls back and retries (`dispatch::unit`).
 //!
 //! This module knows nothing of keys or clients: the data of a shard is a type parameter.
 
