@@ -89,7 +89,13 @@ fn check(
                     return Err(RdbError::Malformed("no server would load this library"));
                 }
             }
-            Item::ModuleAux { module } => tell(out, *at, &format!("data of module type {module}")),
+            Item::ModuleAux { module, is_empty: true } => {
+                tell(out, *at, &format!("an empty record of module type {module}"));
+            }
+            Item::ModuleAux { module, is_empty: false } => {
+                let text = format!("data of module type {module}: needs rdb-skip-module-aux yes");
+                tell(out, *at, &text);
+            }
             Item::SlotImport { .. } => tell(out, *at, "slots that were on their way to the writer"),
             Item::Sizes { .. } | Item::SlotSizes { .. } => {}
             Item::Key(record) => {

@@ -417,6 +417,9 @@ directives! {
     rdb_key_save_delay: Int = int("rdb-key-save-delay", 0, INT_MIN, INT_MAX).hidden(),
     /// Whether a snapshot is synced bit by bit instead of once at the end.
     rdb_save_incremental_fsync: Bool = yes_no("rdb-save-incremental-fsync", true),
+    // Ours.
+    /// Whether a snapshot is loaded without the module data outside its keys, such as search indexes.
+    rdb_skip_module_aux: Bool = yes_no("rdb-skip-module-aux", false),
     /// Whether snapshots and values of versions that are not known yet are refused, or read as far as all in them is known.
     rdb_version_check: Enum<RdbVersionCheck> = choice("rdb-version-check", RdbVersionCheck::Strict),
     /// Whether snapshots have a checksum.

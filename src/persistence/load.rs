@@ -124,8 +124,17 @@ pub enum LoadError {
     Duplicate { db: u16, key: String },
     #[error("The data are of a server with more than {0} databases")]
     Databases(u16),
-    #[error("The data need the module '{0}', which is not there")]
-    Module(String),
+    #[error(
+        "The snapshot contains data of module type '{0}' outside its keys, such as a search index, \
+         and modules are not supported. Delete that data on the source, or set \
+         rdb-skip-module-aux yes to load the keys without it"
+    )]
+    ModuleAux(String),
+    #[error(
+        "The snapshot contains a key of module type '{module}', and modules are not supported. \
+         Delete or convert such keys on the source{key}"
+    )]
+    ModuleKey { module: String, key: String },
     #[error("Failed loading library, {0}")]
     Library(#[from] LibraryError),
     #[error("Nobody wants them any more")]
@@ -298,7 +307,10 @@ impl Shared {
 
     fn damaged(&self, record: &Record, error: RdbError) -> LoadError {
         let key = record.key().map_or(String::new(), |key| self.shown(&key));
-        LoadError::Record { encoding: record.encoding_name(), error, key }
+        match error {
+            RdbError::Module(module) => LoadError::ModuleKey { module, key },
+            error => LoadError::Record { encoding: record.encoding_name(), error, key },
+        }
     }
 }
 
@@ -381,7 +393,7 @@ impl<'a> Loader<'a> {
                     }
                 }
                 Item::Function(code) => self.add_library(&code)?,
-                Item::ModuleAux { module } => return Err(LoadError::Module(module)),
+                Item::ModuleAux { module, is_empty } => self.skip_module_aux(module, is_empty)?,
                 Item::SlotImport { job, ranges } => {
                     let slot = |slot| u16::try_from(slot).ok().filter(|slot| *slot < SLOTS);
                     let range = |(first, last)| Some((slot(first)?, slot(last)?));
@@ -397,6 +409,18 @@ impl<'a> Loader<'a> {
             }
             self.server.persistence.loading.bytes.store(parser.position(), Ordering::Relaxed);
         }
+    }
+
+    /// Skips an aux record of a module. Dropping real data requires `rdb-skip-module-aux`.
+    fn skip_module_aux(&self, module: String, is_empty: bool) -> Result<(), LoadError> {
+        if is_empty {
+            tracing::info!("Skipping an empty aux record of module type '{module}'");
+        } else if self.server.config.rdb_skip_module_aux.get() {
+            tracing::warn!("Discarding data of module type '{module}': rdb-skip-module-aux is set");
+        } else {
+            return Err(LoadError::ModuleAux(module));
+        }
+        Ok(())
     }
 
     /// How many of so many keys each table gets. A stream can't have more keys than its bytes are enough for.
@@ -528,7 +552,7 @@ pub fn replace_all(
 }
 
 /// Runs something on a core, with every shard held, and waits for it.
-pub(super) fn behind_gate(
+pub(crate) fn behind_gate(
     server: &Server,
     f: impl FnOnce(&mut Core) + Send + 'static,
 ) -> Result<(), LoadError> {

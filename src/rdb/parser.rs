@@ -14,7 +14,7 @@ use super::code::{Dialect, Kind, op};
 use super::decode::{self, Decoded, module_name};
 use super::error::RdbError;
 use super::reader::{Flaw, Reader};
-use super::shape::{Part, Walk, parts_of, parts_of_operation};
+use super::shape::{Part, Walk, are_items_empty, parts_of, parts_of_operation};
 use crate::keyspace::Usage;
 use crate::types::Limits;
 
@@ -59,6 +59,8 @@ pub enum Item {
     /// What a module keeps beside the keys. Peers without the module refuse to load the file.
     ModuleAux {
         module: String,
+        /// The record holds nothing but zeros and empty strings, as those of an unused module do.
+        is_empty: bool,
     },
     /// The checksum was right, or there is none.
     End,
@@ -379,7 +381,12 @@ fn parse_operation(
             Item::SlotImport { job, ranges: ranges.collect::<Result<_, Flaw>>()? }
         }
         op::FUNCTION => Item::Function(reader.string()?.into_owned()),
-        op::MODULE_AUX => Item::ModuleAux { module: module_name(reader.length()?) },
+        op::MODULE_AUX => {
+            let module = module_name(reader.length()?);
+            // The first item says whether the record precedes or follows the keys.
+            let _when = (reader.length()?, reader.length()?);
+            Item::ModuleAux { module, is_empty: are_items_empty(reader)? }
+        }
         _ => {
             // The last item. Zero stands for no checksum.
             if let (Some(checksum), Ok(stored)) = (checksum, reader.array()) {

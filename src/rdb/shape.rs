@@ -4,7 +4,7 @@
 //! of gigabytes that arrives in pieces is gone through once.
 
 use super::code::{Kind, op};
-use super::reader::{Flaw, Reader};
+use super::reader::{Flaw, Reader, Text};
 
 /// A part of a value.
 #[derive(Debug)]
@@ -154,7 +154,7 @@ impl Walk {
                     let left = ahead.length()?;
                     inner = (left > 0).then_some(Level { parts, next: 0, left });
                 }
-                Items => is_done = !pass_item(&mut ahead)?,
+                Items => is_done = read_item(&mut ahead)?.is_none(),
             }
             *reader = ahead;
             level.next += usize::from(is_done);
@@ -164,15 +164,25 @@ impl Walk {
     }
 }
 
-/// Passes an item of a module; false if that was the end of them.
-fn pass_item(reader: &mut Reader<'_>) -> Result<bool, Flaw> {
-    match reader.length()? {
-        0 => return Ok(false),
-        1 | 2 => _ = reader.length()?,
-        3 => _ = reader.take(4)?,
-        4 => _ = reader.take(8)?,
-        5 => _ = reader.text()?,
-        _ => return Err(Flaw::Malformed("a module's value is damaged")),
+/// Whether all remaining items of a module are zero or an empty string.
+pub(super) fn are_items_empty(reader: &mut Reader<'_>) -> Result<bool, Flaw> {
+    loop {
+        match read_item(reader)? {
+            Some(true) => {}
+            Some(false) => return Ok(false),
+            None => return Ok(true),
+        }
     }
-    Ok(true)
+}
+
+/// Reads one item of a module. Returns whether it is zero or an empty string, or `None` at the end.
+fn read_item(reader: &mut Reader<'_>) -> Result<Option<bool>, Flaw> {
+    Ok(Some(match reader.length()? {
+        0 => return Ok(None),
+        1 | 2 => reader.length()? == 0,
+        3 => reader.array()? == [0; 4],
+        4 => reader.array()? == [0; 8],
+        5 => reader.text()? == Text::Bytes(b""),
+        _ => return Err(Flaw::Malformed("a module's value is damaged")),
+    }))
 }

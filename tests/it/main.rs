@@ -33,6 +33,7 @@ mod long_strings;
 mod lookups;
 mod memory;
 mod migrate;
+mod module_data;
 mod moving;
 mod oplog;
 mod order;
