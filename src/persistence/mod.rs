@@ -12,6 +12,7 @@ pub mod load;
 pub mod save;
 pub mod snapshot;
 mod start;
+pub mod temp_files;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

@@ -17,7 +17,7 @@ use crate::config::SavePoint;
 use crate::rdb::{Encoder, Format};
 use crate::server::{PauseFor, PauseKind, Server};
 use crate::shard::Release;
-use crate::sys::{error_text, unix_ms};
+use crate::sys::{create_temp_file, error_text, unix_ms};
 
 /// How long after a failure the save points try again, in seconds.
 const RETRY_S: u64 = 5;
@@ -296,7 +296,7 @@ fn write_file(server: &Server, course: &Arc<Course>, at_point: OnDrop) -> Result
     let folder = config.dir.get();
     let (temporary, path) = (temporary(&folder), folder.join(config.dbfilename.path()));
     let file =
-        File::create(&temporary).map_err(|error| SaveError::Open(temporary.clone(), error))?;
+        create_temp_file(&temporary).map_err(|error| SaveError::Open(temporary.clone(), error))?;
     let order = Order {
         encoder: server.rdb_encoder(),
         has_checksum: config.rdbchecksum.get(),

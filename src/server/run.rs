@@ -76,6 +76,7 @@ pub fn run(config: Arc<Config>, declared: &[Declared]) -> Result<Option<Duration
     };
     huge_pages::follow(&config);
     let is_cluster = config.cluster_enabled.get();
+    persistence::temp_files::remove_stale(&config);
     let prepared = if is_cluster { Some(cluster::prepare(&config)?) } else { None };
     banner::show(&config, is_cluster);
     let tls = Tls::default();

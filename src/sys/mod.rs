@@ -21,7 +21,7 @@ pub mod title;
 
 #[cfg(not(feature = "jemalloc"))]
 pub use allocator::Allocator;
-pub use files::{replace_file, sync_folder};
+pub use files::{create_temp_file, replace_file, sync_folder};
 #[cfg(feature = "jemalloc")]
 pub use heap::Allocator;
 pub use lazy_free::LazyFree;

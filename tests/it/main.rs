@@ -52,6 +52,7 @@ mod streams;
 mod suite_faults;
 mod support;
 mod swarm;
+mod temp_files;
 mod tls;
 mod transactions;
 mod users;

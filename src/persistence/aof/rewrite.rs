@@ -28,7 +28,7 @@ use crate::persistence::save::Synced;
 use crate::persistence::snapshot::{self, AtCut, Course, SnapshotError, Turn};
 use crate::rdb::{Encoder, Format};
 use crate::server::Server;
-use crate::sys::{error_text, unix_ms};
+use crate::sys::{create_temp_file, error_text, unix_ms};
 use crate::types::Limits;
 
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -299,7 +299,7 @@ fn write_base(
     };
     let steady = config.aof_rewrite_incremental_fsync.get();
     let create = |path: &Path| {
-        let file = Synced::new(File::create(path)?, steady);
+        let file = Synced::new(create_temp_file(path)?, steady);
         io::Result::Ok(BufWriter::with_capacity(BUFFER_BYTES, file))
     };
     let mut out = create(path)?;
