@@ -508,6 +508,9 @@ directives! {
         memory_or_none("slot-migration-max-failover-repl-bytes", 0, -1, i64::MAX),
     /// A mark on all packets, for firewalls.
     socket_mark_id: Int = int("socket-mark-id", 0, 0, UINT_MAX).immutable().without_effect(),
+    // Ours.
+    /// Free disk space that spill files leave for the append-only file, beyond room for a snapshot.
+    spill_disk_reserve: Int = memory("spill-disk-reserve", 128 * MB, 0, i64::MAX),
     /// Whether writes are refused after a snapshot could not be saved.
     stop_writes_on_bgsave_error: Bool = yes_no("stop-writes-on-bgsave-error", true),
     /// The size of a stream's nodes; 0: no limit.

@@ -88,6 +88,14 @@ impl Db {
     pub fn volatile_hashes(&self) -> usize {
         self.field_deadlines.len()
     }
+
+    /// Whether any hash field has a TTL. Unlike the count, this ignores stale index entries.
+    pub fn has_field_ttls(&self) -> bool {
+        self.field_deadlines.0.iter().any(|noted| {
+            let entry = self.find(&Key::new(noted.name()));
+            entry.is_some_and(|entry| hash_of(&entry).is_some_and(|hash| hash.volatile_len() > 0))
+        })
+    }
 }
 
 impl Keyspace<'_> {

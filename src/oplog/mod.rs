@@ -27,6 +27,7 @@ pub use reach::Reach;
 pub use reader::Reader;
 pub use record::{Changed, Mark, Record, Words, write_command};
 
+use crate::sys::SpillWriter;
 use crate::types::SharedBytes;
 use reader::Seat;
 use spill::Bytes;
@@ -50,6 +51,7 @@ pub struct Oplog {
     heap_bytes: AtomicU64,
     tail: Mutex<Tail>,
     readers: Mutex<Vec<Arc<Seat>>>,
+    spill_writer: Mutex<SpillWriter>,
 }
 
 /// The part of the log that is kept.
@@ -63,6 +65,8 @@ struct Tail {
     start: u64,
     /// Before it nobody begins to read any more, though a chunk may reach further back.
     trimmed: u64,
+    /// Chunks that end at or before this offset are in spill files.
+    spilled_end: u64,
     open: Vec<u8>,
     /// Behind the last closed chunk.
     closed_end: u64,
@@ -252,6 +256,26 @@ impl Oplog {
         tail.forget(limit);
         tail.trimmed = tail.trimmed.max(limit);
         self.publish(&tail);
+    }
+
+    /// Frees the chunks before `offset`, and cuts off the readers that have not reached it.
+    pub fn discard_before(&self, offset: u64) {
+        let mut readers = self.readers.lock();
+        let mut tail = self.tail.lock();
+        let is_behind = |seat: &mut Arc<Seat>| seat.position.load(Ordering::Acquire) < offset;
+        let behind: Vec<_> = readers.extract_if(.., is_behind).collect();
+        behind.iter().for_each(|seat| seat.is_cut_off.store(true, Ordering::Release));
+        tail.forget(offset);
+        self.publish(&tail);
+        drop(tail);
+        behind.iter().for_each(|seat| (seat.call)());
+    }
+
+    /// The positions of the slowest and the fastest reader, if there are readers.
+    pub fn reader_positions(&self) -> Option<(u64, u64)> {
+        let readers = self.readers.lock();
+        let positions = readers.iter().map(|seat| seat.position.load(Ordering::Acquire));
+        positions.map(|at| (at, at)).reduce(|(min, max), (at, _)| (min.min(at), max.max(at)))
     }
 
     /// Whether anybody reads it.

@@ -1,33 +1,25 @@
-//! The part of the log that lies on the disk: what a slow reader makes pile up beyond what is kept in memory anyway.
+//! Moves the oldest part of the log to spill files while a slow reader still needs it.
+//!
+//! Spilled chunks always form a prefix of the retained log, which ends at `Tail::spilled_end`.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
-use std::sync::Arc;
+use std::io;
 
-use super::Oplog;
+use super::{Oplog, Tail};
+use crate::sys::{Extent, SpillArea};
 use crate::types::SharedBytes;
 
-/// What is written at once at the most: it is in memory until then.
-const SPILL_BYTES: usize = 64 << 20;
-
-/// Bytes of the log, wherever they are.
+/// A chunk of the log, in memory or in a spill file.
 #[derive(Debug, Clone)]
 pub(super) enum Bytes {
     Memory(SharedBytes),
-    /// A part of a file that goes with the last of its parts.
-    Disk {
-        file: Arc<File>,
-        at: u64,
-        len: usize,
-    },
+    Disk(Extent),
 }
 
 impl Bytes {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.len(),
-            Self::Disk { len, .. } => *len,
+            Self::Disk(extent) => extent.size(),
         }
     }
 
@@ -35,7 +27,7 @@ impl Bytes {
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.heap_bytes(),
-            Self::Disk { .. } => 0,
+            Self::Disk(_) => 0,
         }
     }
 
@@ -43,9 +35,7 @@ impl Bytes {
     pub(super) fn part(&self, from: usize, max: usize) -> Self {
         match self {
             Self::Memory(bytes) => Self::Memory(bytes.slice(from..bytes.len())),
-            Self::Disk { file, at, len } => {
-                Self::Disk { file: file.clone(), at: at + from as u64, len: (len - from).min(max) }
-            }
+            Self::Disk(extent) => Self::Disk(extent.slice(from, max)),
         }
     }
 
@@ -53,11 +43,23 @@ impl Bytes {
     pub(super) fn fetch(self) -> io::Result<SharedBytes> {
         match self {
             Self::Memory(bytes) => Ok(bytes),
-            Self::Disk { file, at, len } => {
-                let mut bytes = vec![0; len];
-                file.read_exact_at(&mut bytes, at)?;
-                Ok(bytes.into())
-            }
+            Self::Disk(extent) => Ok(extent.read()?.into()),
+        }
+    }
+}
+
+impl Tail {
+    fn sizes(&self) -> (u64, u64) {
+        let on_disk = self.spilled_end.saturating_sub(self.start);
+        (self.end() - self.start - on_disk, on_disk)
+    }
+
+    /// The index, end offset and bytes of the oldest closed chunk that is in memory.
+    fn oldest_in_memory(&self) -> Option<(usize, u64, SharedBytes)> {
+        let index = self.chunks.partition_point(|(end, _)| *end <= self.spilled_end);
+        match self.chunks.get(index)? {
+            (end, Bytes::Memory(bytes)) => Some((index, *end, bytes.clone())),
+            (_, Bytes::Disk(_)) => None,
         }
     }
 }
@@ -65,71 +67,46 @@ impl Bytes {
 impl Oplog {
     /// Bytes that are kept in memory, and on the disk.
     pub fn sizes(&self) -> (u64, u64) {
-        let tail = self.tail.lock();
-        let mut sizes = (tail.open.len() as u64, 0);
-        for (_, chunk) in &tail.chunks {
-            match chunk {
-                Bytes::Memory(bytes) => sizes.0 += bytes.len() as u64,
-                Bytes::Disk { len, .. } => sizes.1 += *len as u64,
-            }
-        }
-        sizes
+        self.tail.lock().sizes()
     }
 
-    /// Puts the oldest bytes on the disk while there are more than `memory_max` in memory. `create` makes a file that
-    /// goes when it is closed. Nobody who changes data waits for it.
-    pub fn spill(
-        &self,
-        memory_max: u64,
-        create: impl FnOnce() -> io::Result<File>,
-    ) -> io::Result<()> {
-        let excess = self.sizes().0.saturating_sub(memory_max) as usize;
-        let (mut chosen, mut bytes) = (Vec::new(), 0);
-        for (end, chunk) in &self.tail.lock().chunks {
-            if bytes >= excess.min(SPILL_BYTES) {
-                break;
-            }
-            if let Bytes::Memory(part) = chunk {
-                bytes += part.len();
-                chosen.push((*end, part.clone()));
-            }
-        }
-        if chosen.is_empty() {
-            return Ok(());
-        }
-        let mut file = create()?;
-        for (_, part) in &chosen {
-            file.write_all(part)?;
-        }
-        let (file, mut at) = (Arc::new(file), 0);
-        let mut tail = self.tail.lock();
-        for (end, part) in chosen {
-            let len = part.len();
-            let index = tail.chunks.partition_point(|(other, _)| *other < end);
-            // It may have been forgotten meanwhile, with the log that it was in.
-            if let Some((_, chunk)) = tail.chunks.get_mut(index)
-                && matches!(chunk, Bytes::Memory(now) if now.as_ptr() == part.as_ptr())
+    /// Moves the oldest chunks to disk until at most `memory_max` bytes are left in memory. Chunks
+    /// that end after `offset_max` stay in memory. Appends do not wait for the disk.
+    pub fn spill(&self, memory_max: u64, offset_max: u64, area: &SpillArea) -> io::Result<()> {
+        let mut writer = self.spill_writer.lock();
+        loop {
+            let tail = self.tail.lock();
+            let oldest = tail.oldest_in_memory().filter(|_| tail.sizes().0 > memory_max);
+            drop(tail);
+            let Some((_, _, bytes)) = oldest.filter(|(_, end, _)| *end <= offset_max) else {
+                return Ok(());
+            };
+            let extent = writer.append(area, &bytes)?;
+            let mut tail = self.tail.lock();
+            // The chunk may have been trimmed during the write, or the log restarted.
+            if let Some((index, end, current)) = tail.oldest_in_memory()
+                && current.as_ptr() == bytes.as_ptr()
             {
-                *chunk = Bytes::Disk { file: file.clone(), at, len };
-                tail.chunk_bytes -= part.heap_bytes();
+                tail.chunks[index].1 = Bytes::Disk(extent);
+                tail.chunk_bytes -= bytes.heap_bytes();
+                tail.spilled_end = end;
+                self.publish(&tail);
             }
-            at += len as u64;
         }
-        self.publish(&tail);
-        Ok(())
+    }
+
+    /// Frees the spill files, and cuts off the readers that still need them.
+    pub fn discard_spilled(&self) {
+        let spilled_end = self.tail.lock().spilled_end;
+        self.discard_before(spilled_end);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::sync::Arc;
 
-    fn file() -> io::Result<File> {
-        let path = std::env::temp_dir().join(format!("spill-{}", rand::random::<u64>()));
-        let file = File::options().read(true).write(true).create_new(true).open(&path)?;
-        std::fs::remove_file(path)?;
-        Ok(file)
-    }
+    use super::*;
 
     /// Wherever the bytes lie, and however little is read at a time, a reader reads all of them in their order.
     #[test]
@@ -141,7 +118,7 @@ mod tests {
             oplog.append_raw(&n.to_le_bytes().repeat(10));
             expected.extend(n.to_le_bytes().repeat(10));
             if n % 10_000 == 0 {
-                oplog.spill(1 << 20, file).expect("the disk takes it");
+                oplog.spill(1 << 20, u64::MAX, &SpillArea::for_test(0)).expect("the disk takes it");
                 reader.read(100_000).iter().for_each(|part| seen.extend_from_slice(part));
             }
         }
@@ -158,5 +135,23 @@ mod tests {
         assert!(seen == expected, "{} of {} bytes", seen.len(), expected.len());
         oplog.trim(0);
         assert_eq!(oplog.sizes().1, 0, "nobody needs it any more");
+    }
+
+    /// The AOF writer is a reader at `offset_max`: it must never depend on a spill file.
+    #[test]
+    fn discarding_spill_files_cuts_off_only_the_readers_that_need_them() {
+        let oplog = Arc::new(Oplog::default());
+        let mut replica = oplog.read_from(0, || {}).expect("the log starts there");
+        oplog.append_raw(&vec![1; 1_000_000]);
+        let mut aof = oplog.read_from(1_000_000, || {}).expect("the log ends there");
+        oplog.append_raw(&vec![2; 1_000_000]);
+        oplog.spill(0, aof.position(), &SpillArea::for_test(0)).expect("the disk has room");
+        assert!((500_000..=1_000_000).contains(&oplog.sizes().1), "{:?}", oplog.sizes());
+
+        oplog.discard_spilled();
+        assert_eq!(oplog.sizes().1, 0);
+        assert!(replica.is_cut_off() && replica.read(usize::MAX).is_empty());
+        let parts = aof.read(usize::MAX);
+        assert!(parts.iter().flat_map(|part| part.iter()).eq(&vec![2; 1_000_000]));
     }
 }

@@ -11,11 +11,12 @@ pub mod aof;
 pub mod load;
 pub mod save;
 pub mod snapshot;
+mod spill;
 mod start;
 pub mod temp_files;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use parking_lot::Mutex;
@@ -34,6 +35,10 @@ type Job = Box<dyn FnOnce(&Arc<Server>) + Send>;
 pub struct Persistence {
     /// Held while a snapshot is taken: one at a time.
     snapshots: Mutex<()>,
+    /// The number of snapshots that wait for the running one.
+    waiting_snapshots: AtomicUsize,
+    /// Memory that holds the unwritten part of the running snapshot.
+    snapshot_buffer_bytes: Arc<AtomicUsize>,
     /// Held while data arrive: one load at a time.
     loads: Mutex<()>,
     jobs: Sender<Job>,
@@ -66,6 +71,8 @@ impl Default for Persistence {
         let (jobs, first_jobs) = channel();
         Self {
             snapshots: Mutex::new(()),
+            waiting_snapshots: AtomicUsize::new(0),
+            snapshot_buffer_bytes: Arc::default(),
             loads: Mutex::new(()),
             jobs,
             first_jobs: Mutex::new(Some(first_jobs)),
@@ -113,6 +120,16 @@ impl Persistence {
     /// Whether a snapshot is being taken.
     fn is_snapshotting(&self) -> bool {
         self.snapshots.is_locked()
+    }
+
+    /// Whether a snapshot waits for the running one to end.
+    pub fn has_waiting_snapshot(&self) -> bool {
+        self.waiting_snapshots.load(Ordering::Relaxed) > 0
+    }
+
+    /// Memory that holds the unwritten part of the running snapshot.
+    pub fn snapshot_buffer_bytes(&self) -> u64 {
+        self.snapshot_buffer_bytes.load(Ordering::Relaxed) as u64
     }
 
     /// Why the append-only file takes nothing.

@@ -23,6 +23,7 @@ use super::LinkState;
 use super::follow::{LinkError, Wire, note_received, repl_timeout};
 use crate::acl::Account;
 use crate::dispatch::{Busy, Core, Logged, Steps, Work, feed_monitors};
+use crate::persistence::Obstacle;
 use crate::protocol::{
     Args, Limits, Progress, RespVersion, Resume, Span, parse_i64, parse_request,
 };
@@ -38,6 +39,9 @@ const BATCH_BYTES_MAX: usize = 512 * 1024;
 
 /// Bytes that may wait for the core; then the primary waits.
 const WAITING_BYTES_MAX: u64 = 2 << 20;
+
+/// The replica stops applying the stream while its AOF is further behind than this.
+const AOF_LAG_BYTES_MAX: u64 = 32 << 20;
 
 /// A core that has run batches for so many microseconds looks after its clients before it goes on.
 const ROUND_US: u64 = 500;
@@ -356,7 +360,8 @@ impl Applier {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
             }
             // What the primary sends would write here, too.
-            let is_paused = self.server.pause.of_client(unix_ms()).is_some();
+            let is_paused =
+                self.server.pause.of_client(unix_ms()).is_some() || self.is_aof_behind();
             while !is_paused && let Some(batch) = cutter.cut(&mut wire.bytes)? {
                 handed = self.lane.hand_over(batch).await?;
             }
@@ -371,8 +376,10 @@ impl Applier {
             }
             let next_look =
                 if is_paused { next_ack.min(Instant::now() + PAUSE_LOOK) } else { next_ack };
+            // Backpressure: the rest stays with the primary, whose output buffer limit bounds it.
+            let is_full = is_paused && wire.bytes.len() as u64 >= WAITING_BYTES_MAX;
             tokio::select! {
-                received = wire.receive() => {
+                received = wire.receive(), if !is_full => {
                     note_received(&self.server, self.generation, received?);
                     heard = Instant::now();
                 }
@@ -384,10 +391,20 @@ impl Applier {
                 }
             }
             // It says something now and then even if nothing changes.
-            if heard.elapsed() > repl_timeout(&self.server) {
+            if is_full {
+                heard = Instant::now();
+            } else if heard.elapsed() > repl_timeout(&self.server) {
                 return Err(LinkError::Silence);
             }
         }
+    }
+
+    /// Whether applying more of the stream would only add to what the AOF cannot write.
+    fn is_aof_behind(&self) -> bool {
+        let Server { persistence, oplog, .. } = &*self.server;
+        let lag = || oplog.end().saturating_sub(persistence.aof.written());
+        persistence.aof.is_on()
+            && (persistence.refuses(Obstacle::Unwritten) || lag() > AOF_LAG_BYTES_MAX)
     }
 
     async fn acknowledge(&self, wire: &mut Wire) -> Result<(), LinkError> {

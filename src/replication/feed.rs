@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::Rng;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
@@ -13,11 +14,13 @@ use tokio::task::JoinHandle;
 
 use super::apply::with_all_held;
 use super::line::{Ended, Line, Shown};
-use super::snapshots::Snapshots;
+use super::snapshots::{SnapshotKind, Snapshots, StartedSnapshot};
+use super::transfer::{TransferError, TransferReader};
 use super::{FeedRequest, NewReplica, ReplId, Replica, ReplicaHello, ReplicaState};
 use crate::net::Stream;
 use crate::oplog::Reader;
 use crate::protocol::{Args, Limits, Progress, parse_request, parse_u64};
+use crate::rdb::Format;
 use crate::server::Server;
 use crate::session::Message;
 use crate::sys::{steady_ms, unix_ms};
@@ -39,6 +42,10 @@ pub(super) fn begin(
         let host = info.addr.rsplit_once(':').map_or("", |(host, _)| host);
         host.trim_matches(['[', ']']).to_owned()
     });
+    // Tools announce no port.
+    if hello.port != 0 && hello.format() == Format::Redis10 {
+        server.replication.has_fed_redis_7.store(true, Ordering::Relaxed);
+    }
     let now_ms = steady_ms();
     let replica = Arc::new(Replica {
         info,
@@ -49,7 +56,9 @@ pub(super) fn begin(
         acked: AtomicU64::new(0),
         acked_file: AtomicU64::new(0),
         acked_ms: AtomicU64::new(now_ms),
-        moved_ms: AtomicU64::new(now_ms),
+        write_started_ms: AtomicU64::new(0),
+        is_loading: AtomicBool::new(false),
+        retains_log: AtomicBool::new(false),
         sent: AtomicU64::new(0),
         acknowledges: request != FeedRequest::Everything,
         is_hopeless: AtomicBool::new(false),
@@ -63,6 +72,7 @@ pub(super) fn begin(
         replica: replica.clone(),
         hello,
         socket: socket.plain().map(Arc::new),
+        full_sync: Mutex::new(FullSync::NotStarted),
     };
     let task = tokio::spawn(async move {
         let name = format!("{}:{}", feed.replica.ip, feed.replica.port);
@@ -111,6 +121,32 @@ struct Feed {
     hello: ReplicaHello,
     /// Where cores may write to.
     socket: Option<Arc<OwnedFd>>,
+    full_sync: Mutex<FullSync>,
+}
+
+/// The state of a link's full sync. When the link ends, it decides about the backoff.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FullSync {
+    NotStarted,
+    /// The replica has not acknowledged the snapshot yet.
+    Started,
+    /// The primary could not produce the snapshot.
+    Failed,
+    Succeeded,
+}
+
+impl Drop for Feed {
+    fn drop(&mut self) {
+        let Replica { ip, port, info, .. } = &*self.replica;
+        let (failures, address) = (&self.snapshots.failures, (ip.clone(), *port));
+        match *self.full_sync.get_mut() {
+            FullSync::NotStarted => {}
+            // Tools announce no port, so one that gives up cannot be told from the next.
+            FullSync::Started if *port == 0 || info.killed.load(Ordering::Relaxed) => {}
+            FullSync::Started | FullSync::Failed => failures.record(address, steady_ms()),
+            FullSync::Succeeded => failures.reset(&address),
+        }
+    }
 }
 
 /// A place in the log, with the name under which the replica knows it.
@@ -167,15 +203,31 @@ impl Feed {
             replica.acked_file.fetch_max(offset, Ordering::AcqRel);
         }
         replica.info.last_active_ms.store(unix_ms(), Ordering::Relaxed);
+        self.note_synced();
         acked.notify_one();
         self.server.replication.heard.notify_waiters();
         self.server.post_to(self.server.reach.look_again(), || Message::Reached);
     }
 
+    fn note_synced(&self) {
+        let mut full_sync = self.full_sync.lock();
+        if *full_sync == FullSync::Started {
+            *full_sync = FullSync::Succeeded;
+        }
+    }
+
+    /// From now on the replica has to send something within every `repl-timeout`.
+    fn note_loading(&self) {
+        self.replica.acked_ms.store(steady_ms(), Ordering::Relaxed);
+        self.replica.is_loading.store(true, Ordering::Relaxed);
+    }
+
     /// Sends bytes, and notes whenever the replica takes some.
     async fn send(&self, to: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
+            self.replica.write_started_ms.store(steady_ms().max(1), Ordering::Relaxed);
             let len = to.write(bytes).await?;
+            self.replica.write_started_ms.store(0, Ordering::Relaxed);
             if len == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
@@ -197,12 +249,16 @@ impl Feed {
         let notify = Arc::new(Notify::new());
         if let Some(filter) = self.hello.filter {
             let place = self.begin_log(&notify).await?;
-            let at = (&place.id, place.reader.position());
-            super::filtered::send(&self.server, &self.hello, filter, &request, at, &mut to).await?;
-            if self.hello.rdb_only {
-                // It hangs up when it has seen enough.
-                return std::future::pending().await;
+            let (id, offset) = (place.id, place.reader.position());
+            let place = (!self.hello.rdb_only).then_some(place);
+            if place.is_some() {
+                self.replica.retain_log_from(offset);
             }
+            self.note_loading();
+            let at = (&id, offset);
+            super::filtered::send(&self.server, &self.hello, filter, &request, at, &mut to).await?;
+            // A client that wants only the snapshot closes the connection itself.
+            let Some(place) = place else { return std::future::pending().await };
             if self.hello.takes_eof {
                 acked.notified().await;
             }
@@ -224,14 +280,15 @@ impl Feed {
                     false => "+CONTINUE\r\n".to_owned(),
                 };
                 self.send(&mut to, answer.as_bytes()).await?;
-                place
+                (!self.hello.rdb_only).then_some(place)
             }
             None => self.send_snapshot(&mut to, &request, &notify, acked).await?,
         };
-        if self.hello.rdb_only {
-            // It hangs up when it has seen enough.
+        let Some(place) = place else {
+            // A client that wants only the snapshot closes the connection itself.
+            self.note_loading();
             return std::future::pending().await;
-        }
+        };
         self.send_log(to, place, &notify).await
     }
 
@@ -286,66 +343,119 @@ impl Feed {
         found.map(|(id, reader)| Place { id, reader })
     }
 
-    /// Sends everything that there is at one moment. Answers the log from then on.
+    /// Performs a full sync. Returns the log from the snapshot point on, if the replica wants it.
     async fn send_snapshot(
         &self,
         to: &mut (impl AsyncWrite + Unpin),
         request: &FeedRequest,
         notify: &Arc<Notify>,
         acked: &Notify,
-    ) -> io::Result<Place> {
+    ) -> io::Result<Option<Place>> {
         let (server, replica) = (&self.server, &self.replica);
         server.replication.counts.full_syncs.fetch_add(1, Ordering::Relaxed);
         tracing::info!("Full resync requested by replica {}:{}", replica.ip, replica.port);
-        // Otherwise it is told how long the snapshot is, and so gets it when it is complete.
-        let is_streamed = self.hello.takes_eof && server.config.repl_diskless_sync.get();
-        let mut expected = self.snapshots.take(self.hello.format(), is_streamed);
-        let cut = loop {
-            if let Some(cut) = expected.borrow().as_ref().map(Arc::clone) {
-                break cut;
-            }
-            match tokio::time::timeout(SIGN_OF_LIFE, expected.changed()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(io::Error::other("the snapshot could not be made")),
-                // An empty line tells it that we are there.
-                Err(_) => self.send(to, b"\n").await?,
-            }
-        };
-        drop(expected);
-        let reader = server.oplog.read_from(cut.offset, caller(notify));
-        let reader = reader.map_err(|_| io::Error::other("the log has been cut off"))?;
+        let is_diskless = self.hello.takes_eof && server.config.repl_diskless_sync.get();
+        let StartedSnapshot { id, offset, mut data, log } =
+            self.await_snapshot(to, is_diskless, notify).await?;
+        *self.full_sync.lock() = FullSync::Started;
         if matches!(request, FeedRequest::From { .. }) {
-            let answer = format!("+FULLRESYNC {} {}\r\n", cut.id, cut.offset);
-            self.send(to, answer.as_bytes()).await?;
+            self.send(to, format!("+FULLRESYNC {id} {offset}\r\n").as_bytes()).await?;
         }
         replica.set_state(ReplicaState::TakesSnapshot);
         let mark = random_mark();
-        if is_streamed {
+        if is_diskless {
             self.send(to, format!("$EOF:{mark}\r\n").as_bytes()).await?;
         } else {
-            let len = loop {
-                match tokio::time::timeout(SIGN_OF_LIFE, cut.len()).await {
-                    Ok(len) => break len?,
-                    Err(_) => self.send(to, b"\n").await?,
-                }
-            };
+            let len = self.keep_alive(to, data.total_len()).await?;
+            let len = len.map_err(|error| self.transfer_failed(error))?;
             replica.set_state(ReplicaState::TakesFile);
             self.send(to, format!("${len}\r\n").as_bytes()).await?;
         }
-        let mut at = 0;
-        while let Some(part) = cut.part(at).await? {
-            self.send(to, &part).await?;
-            at += part.len() as u64;
-        }
-        if is_streamed {
+        self.send_snapshot_data(to, data, log.as_ref()).await?;
+        if is_diskless {
             self.send(to, mark.as_bytes()).await?;
-            // It looks for the mark at the end of what has come, so nothing may follow until it has found it.
-            if !self.hello.rdb_only {
-                acked.notified().await;
-            }
+        }
+        if log.is_none() || !replica.acknowledges {
+            self.note_synced();
+        }
+        // The replica looks for the mark at the end of its input, so nothing may follow it yet.
+        if is_diskless && log.is_some() {
+            self.note_loading();
+            acked.notified().await;
         }
         tracing::info!("Synchronization with replica {}:{} succeeded", replica.ip, replica.port);
-        Ok(Place { id: cut.id, reader })
+        Ok(log.map(|reader| Place { id, reader }))
+    }
+
+    /// Waits out the backoff of earlier failures, and then for the start of a snapshot.
+    async fn await_snapshot(
+        &self,
+        to: &mut (impl AsyncWrite + Unpin),
+        is_diskless: bool,
+        notify: &Arc<Notify>,
+    ) -> io::Result<StartedSnapshot> {
+        let Replica { ip, port, .. } = &*self.replica;
+        let delay = self.snapshots.failures.remaining_delay(&(ip.clone(), *port), steady_ms());
+        if !delay.is_zero() {
+            let seconds = delay.as_millis().div_ceil(1000);
+            tracing::warn!(
+                "Delaying the full sync of replica {ip}:{port} by {seconds} s after repeated failures"
+            );
+            self.keep_alive(to, tokio::time::sleep(delay)).await?;
+        }
+        let formats = self.hello.formats(self.server.rdb_encoder().format);
+        let kind = SnapshotKind { formats, is_diskless };
+        let log_notify = (!self.hello.rdb_only).then(|| notify.clone());
+        let started = self.snapshots.request(kind, self.replica.clone(), log_notify);
+        let reason = match self.keep_alive(to, started).await? {
+            Ok(Ok(started)) => return Ok(started),
+            Ok(Err(reason)) => reason,
+            Err(_) => "the server is stopping".to_owned(),
+        };
+        *self.full_sync.lock() = FullSync::Failed;
+        let text = format!("cannot create a snapshot for this replica: {reason}");
+        self.send(to, format!("-ERR {text}\r\n").as_bytes()).await?;
+        Err(io::Error::other(text))
+    }
+
+    async fn send_snapshot_data(
+        &self,
+        to: &mut (impl AsyncWrite + Unpin),
+        mut data: TransferReader,
+        log: Option<&Reader>,
+    ) -> io::Result<()> {
+        loop {
+            if log.is_some_and(Reader::is_cut_off) {
+                return Err(io::Error::other("the log after its snapshot is no longer retained"));
+            }
+            let parts = data.read().await.map_err(|error| self.transfer_failed(error))?;
+            if parts.is_empty() {
+                return Ok(());
+            }
+            for part in parts {
+                self.send(to, &part).await?;
+            }
+        }
+    }
+
+    fn transfer_failed(&self, error: TransferError) -> io::Error {
+        *self.full_sync.lock() = FullSync::Failed;
+        io::Error::other(error)
+    }
+
+    /// Waits for `event`, and sends empty lines meanwhile so that the replica does not time out.
+    async fn keep_alive<T>(
+        &self,
+        to: &mut (impl AsyncWrite + Unpin),
+        event: impl Future<Output = T>,
+    ) -> io::Result<T> {
+        let mut event = std::pin::pin!(event);
+        loop {
+            match tokio::time::timeout(SIGN_OF_LIFE, &mut event).await {
+                Ok(output) => return Ok(output),
+                Err(_) => self.send(to, b"\n").await?,
+            }
+        }
     }
 
     async fn send_log(
@@ -356,7 +466,8 @@ impl Feed {
     ) -> io::Result<()> {
         let replica = &self.replica;
         replica.acked.fetch_max(reader.position(), Ordering::AcqRel);
-        replica.sent.store(reader.position(), Ordering::Relaxed);
+        replica.retain_log_from(reader.position());
+        replica.is_loading.store(false, Ordering::Relaxed);
         replica.acked_ms.store(steady_ms(), Ordering::Relaxed);
         replica.set_state(ReplicaState::Online);
         let line = Line::new(replica.clone(), id, reader, self.socket.clone(), notify.clone());

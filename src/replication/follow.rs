@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::apply::{Applier, with_all_held};
-use super::{LinkState, ReplId};
+use super::{LinkState, ReplId, backoff};
 use crate::config::{DisklessLoad, VALKEY_VERSION};
 use crate::dispatch::Core;
 use crate::net::Stream;
@@ -82,12 +82,19 @@ pub(super) fn repl_timeout(server: &Server) -> Duration {
 pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port: u16) {
     let (wants_all, has_asked) = (false, false);
     let mut link = Follower { server: server.clone(), generation, wants_all, has_asked };
+    let mut failed_syncs = 0;
     loop {
         let Err(error) = link.follow(&host, port).await else { return };
         if matches!(error, LinkError::Replaced) || !server.replication.is_current(generation) {
             return;
         }
         let was_up = server.replication.is_link_up();
+        let is_failed_sync = is_failed_sync(&server, &error);
+        if is_failed_sync {
+            failed_syncs += 1;
+        } else if was_up {
+            failed_syncs = 0;
+        }
         link.note(LinkState::Connect);
         let is_asked_again = match &error {
             // The last answer may have been lost after it has begun to lead.
@@ -118,7 +125,24 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
             }
             _ => tracing::warn!("Error condition on socket for SYNC: {error}"),
         }
-        tokio::time::sleep(RETRY_AFTER).await;
+        if is_failed_sync {
+            let delay = backoff::delay_after(failed_syncs);
+            tracing::warn!("Retrying the failed sync in {} s", delay.as_secs());
+            tokio::time::sleep(delay).await;
+        } else {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+}
+
+/// Whether the link ended in a way that makes the primary produce a snapshot for the retry. Other
+/// failures, such as a refused connection, are cheap to retry and must not delay recovery.
+fn is_failed_sync(server: &Server, error: &LinkError) -> bool {
+    let link = server.replication.primary().map(|primary| primary.link);
+    match error {
+        LinkError::Refused { command: "PSYNC", answer } => answer.starts_with("-ERR"),
+        LinkError::Log(_) => true,
+        _ => matches!(link, Some(LinkState::Sync { .. })),
     }
 }
 

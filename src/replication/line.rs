@@ -13,7 +13,6 @@ use tokio::sync::Notify;
 use super::{ReplId, Replica};
 use crate::oplog::Reader;
 use crate::server::Server;
-use crate::sys::steady_ms;
 use crate::types::SharedBytes;
 
 /// More than this is not sent by a core, whose clients wait meanwhile.
@@ -81,8 +80,10 @@ impl Line {
         if self.replica.info.killed.load(Ordering::Acquire) {
             return Err(Ended("it was to be closed"));
         }
-        let is_same = server.replication.is_known_as(&self.id, reader.position());
-        if reader.is_cut_off() || !is_same {
+        if reader.is_cut_off() {
+            return Err(Ended("the part of the log that it needs is no longer retained"));
+        }
+        if !server.replication.is_known_as(&self.id, reader.position()) {
             // It asks again at once, and then hears how the log goes on.
             return Err(Ended("the log goes on under another name"));
         }
@@ -139,7 +140,6 @@ impl Replica {
 
     /// Notes that it has taken so many bytes.
     pub(super) fn note_taken(&self, server: &Server, len: u64) {
-        self.moved_ms.store(steady_ms(), Ordering::Relaxed);
         self.info.net_out.fetch_add(len, Ordering::Relaxed);
         server.replication.counts.sent_bytes.fetch_add(len, Ordering::Relaxed);
     }

@@ -9,6 +9,7 @@
 //! asked to be fed.
 
 mod apply;
+mod backoff;
 mod failover;
 mod feed;
 mod filtered;
@@ -17,6 +18,7 @@ mod history;
 mod line;
 mod service;
 mod snapshots;
+mod transfer;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
@@ -65,6 +67,14 @@ pub struct ReplicaHello {
     pub filter: Option<Filter>,
 }
 
+/// The RDB formats in which a replica is sent its snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Formats {
+    usual: Format,
+    /// The format if the data has hash field TTLs. `None` if the replica cannot read them.
+    with_field_ttls: Option<Format>,
+}
+
 impl ReplicaHello {
     /// The newest format that it reads, so far as it can be told.
     pub fn format(&self) -> Format {
@@ -76,6 +86,22 @@ impl ReplicaHello {
             None if self.rdb_only => Format::Redis11,
             None => Format::Redis10,
         }
+    }
+
+    /// `configured` is `rdb-format`. It decides where the handshake does not identify the peer.
+    fn formats(&self, configured: Format) -> Formats {
+        let usual = self.format();
+        let with_field_ttls = match (usual, configured) {
+            (Format::Valkey80 | Format::Redis12, _) => Some(usual),
+            // Valkey before 9 has no field TTLs.
+            _ if self.version.is_some() => None,
+            (_, Format::Redis11 | Format::Redis10) => None,
+            // `redis-cli --rdb` gets the format of the server's own RDB file.
+            _ if self.rdb_only => Some(configured),
+            // Redis 7.4 has the same handshake as older versions, which cannot load this data.
+            _ => Some(Format::Redis12),
+        };
+        Formats { usual, with_field_ttls }
     }
 }
 
@@ -145,13 +171,17 @@ pub struct Replica {
     acked_file: AtomicU64,
     /// By [`steady_ms`].
     acked_ms: AtomicU64,
-    /// When it last took something of what it is sent, by the same clock.
-    moved_ms: AtomicU64,
+    /// When the pending write to its socket started, by the same clock; 0 if there is none.
+    write_started_ms: AtomicU64,
+    /// It has been sent its snapshot, and the primary waits for it to acknowledge or disconnect.
+    is_loading: AtomicBool,
+    /// The log from `sent` on is retained for it.
+    retains_log: AtomicBool,
     /// How far it was sent the log.
     sent: AtomicU64,
     /// It says how far it is. Who asks by SYNC does not.
     acknowledges: bool,
-    /// It is so far behind that all data are less.
+    /// It was disconnected for being too far behind, so the log is not retained for its return.
     is_hopeless: AtomicBool,
     task: OnceLock<AbortHandle>,
 }
@@ -176,6 +206,12 @@ impl Replica {
     /// How far it was sent the log.
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
+    }
+
+    /// Counts the log from `offset` on towards this replica's output buffer limit.
+    fn retain_log_from(&self, offset: u64) {
+        self.sent.store(offset, Ordering::Relaxed);
+        self.retains_log.store(true, Ordering::Release);
     }
 
     fn tell_end(&self, reason: &str) {
@@ -269,6 +305,10 @@ pub struct Replication {
     pub loads_beside: AtomicBool,
     /// Snapshots for replicas that are being taken.
     pub snapshots: AtomicUsize,
+    /// Memory that holds the unsent parts of snapshots.
+    transfer_bytes: AtomicU64,
+    /// A replica with the handshake of Redis 7 has connected since the start.
+    has_fed_redis_7: AtomicBool,
     orders: OnceLock<UnboundedSender<Order>>,
     failover: Mutex<Option<Failover>>,
     /// Links begin when the data are loaded that this server starts with.
@@ -320,6 +360,8 @@ impl Default for Replication {
             received: AtomicU64::new(0),
             loads_beside: AtomicBool::new(false),
             snapshots: AtomicUsize::new(0),
+            transfer_bytes: AtomicU64::new(0),
+            has_fed_redis_7: AtomicBool::new(false),
             orders: OnceLock::new(),
             failover: Mutex::default(),
             is_open: AtomicBool::new(false),
@@ -339,6 +381,16 @@ impl Replication {
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.is_replica.load(Ordering::Relaxed)
+    }
+
+    /// Memory that holds the unsent parts of snapshots.
+    pub fn transfer_bytes(&self) -> u64 {
+        self.transfer_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether a replica with the handshake of Redis 7 has connected since the start.
+    pub fn has_fed_redis_7(&self) -> bool {
+        self.has_fed_redis_7.load(Ordering::Relaxed)
     }
 
     /// Our primary has changed nothing in this part of the log.

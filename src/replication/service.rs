@@ -13,12 +13,13 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::apply::with_all_held;
 use super::failover::Successor;
-use super::snapshots::{Snapshots, nameless_file};
+use super::snapshots::Snapshots;
 use super::{Order, Replica, ReplicaState, feed, follow};
 use crate::commands::{CommandError, Ending, LogGoal};
 use crate::config::ClientClass;
 use crate::dispatch::Core;
 use crate::oplog::write_command;
+use crate::persistence::Obstacle;
 use crate::server::{PauseFor, Server};
 use crate::sys::{steady_ms, unix_ms};
 
@@ -29,6 +30,9 @@ const SLACK_BYTES: u64 = 32 << 20;
 
 /// How soon that is tried again if it has failed.
 const SPILL_RETRY_MS: u64 = 10_000;
+
+/// While the AOF cannot be written, published messages are logged until it is this far behind.
+const UNWRITTEN_BYTES_MAX: u64 = 32 << 20;
 
 /// When the server ends, replicas are sent what there is for so long at the most.
 const PARTING: Duration = Duration::from_millis(500);
@@ -188,12 +192,20 @@ impl Links {
         self.choose_messages();
         self.ping(now_ms);
         self.heed_backlog(now_ms);
+        self.release_disk_if_full();
         self.keep_memory_small().await;
     }
 
     /// Who listens to a replica hears what is published here; in a cluster the bus tells it.
     fn choose_messages(&self) {
-        self.server.oplog.carry_messages(!self.feeds.is_empty() && !self.server.is_cluster);
+        let Server { oplog, persistence, is_cluster, .. } = &*self.server;
+        // A failing AOF makes the server refuse writes, but messages would still fill its queue.
+        let is_aof_full = persistence.refuses(Obstacle::Unwritten)
+            && oplog.end().saturating_sub(persistence.aof.written()) > UNWRITTEN_BYTES_MAX;
+        if is_aof_full && oplog.has_messages() {
+            tracing::warn!("Not sending published messages to replicas until the AOF is writable");
+        }
+        oplog.carry_messages(!self.feeds.is_empty() && !is_cluster && !is_aof_full);
     }
 
     /// Ends links that are not worth going on with.
@@ -204,16 +216,20 @@ impl Links {
         // Less than the backlog takes no memory of its own.
         let least = server.config.repl_backlog_size.get() as u64;
         let (end, (in_memory, _)) = (server.oplog.end(), server.oplog.sizes());
-        let data_bytes = server.accounting.used();
+        let data_bytes = server.snapshot_size_estimate();
         self.feeds.retain_mut(|Fed { replica, task, behind_since_ms }| {
             if task.is_finished() {
                 return false;
             }
             let is_online = replica.state() == ReplicaState::Online;
-            let silent_ms = |since: u64| now_ms.saturating_sub(since);
-            let acked_ms = silent_ms(replica.acked_ms.load(Ordering::Relaxed));
-            let moved_ms = silent_ms(replica.moved_ms.load(Ordering::Relaxed)).min(acked_ms);
-            let behind = if is_online { end.saturating_sub(replica.sent()) } else { 0 };
+            let is_overdue = |since_ms: u64| now_ms.saturating_sub(since_ms) > timeout_ms;
+            let is_silent = is_overdue(replica.acked_ms.load(Ordering::Relaxed));
+            let write_started_ms = replica.write_started_ms.load(Ordering::Relaxed);
+            let is_stalled = write_started_ms > 0 && is_overdue(write_started_ms);
+            // Such a replica may apply backpressure for as long as the buffer limits allow.
+            let sends_acks = is_online && replica.acknowledges;
+            let retains_log = replica.retains_log.load(Ordering::Acquire);
+            let behind = if retains_log { end.saturating_sub(replica.sent()) } else { 0 };
             // What lies on the disk burdens nobody.
             let burden = behind.min(in_memory);
             let is_over = |limit: u64| limit > 0 && burden > limit.max(least);
@@ -226,16 +242,14 @@ impl Links {
             let is_hopeless = limit.hard > 0 && behind > data_bytes.max(limit.hard).max(least);
             let reason = if replica.info.killed.load(Ordering::Relaxed) {
                 "it was to be closed"
-            } else if is_over(limit.hard) || is_late {
+            } else if is_over(limit.hard) || is_late || is_hopeless {
                 server.stats[0].client_output_buffer_limit_disconnections.add(1);
-                "it is further behind than client-output-buffer-limit allows"
-            } else if is_hopeless {
                 replica.is_hopeless.store(true, Ordering::Relaxed);
-                "it lacks more than all data take"
-            } else if is_online && replica.acknowledges && acked_ms > timeout_ms {
+                "it is further behind than client-output-buffer-limit allows"
+            } else if is_silent && (sends_acks || replica.is_loading.load(Ordering::Relaxed)) {
                 "it has not answered for repl-timeout"
-            } else if replica.state().has_begun() && !is_online && moved_ms > timeout_ms {
-                "it has taken nothing of its snapshot for repl-timeout"
+            } else if is_stalled && !sends_acks {
+                "it has not read anything for repl-timeout"
             } else {
                 return true;
             };
@@ -285,10 +299,15 @@ impl Links {
     fn heed_backlog(&mut self, now_ms: u64) {
         let (server, replication) = (&self.server, &self.server.replication);
         let timeout_ms = server.config.repl_timeout.get() as u64 * 1000;
-        let (end, data_bytes) = (server.oplog.end(), server.accounting.used());
+        let (end, (in_memory, _)) = (server.oplog.end(), server.oplog.sizes());
+        // Beyond these sizes a full sync is cheaper, or a connected replica would be disconnected.
+        let bytes_max = server.snapshot_size_estimate().max(SLACK_BYTES);
+        let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica).hard;
         replication.lost.lock().retain(|(lacking, since_ms)| {
             let is_recent = now_ms.saturating_sub(*since_ms) <= timeout_ms;
-            is_recent && !lacking.is_cut_off() && end - lacking.position() <= data_bytes
+            let behind = end.saturating_sub(lacking.position());
+            let is_over_limit = limit > 0 && behind.min(in_memory) > limit;
+            is_recent && !lacking.is_cut_off() && behind <= bytes_max && !is_over_limit
         });
         if !self.feeds.is_empty() || replication.is_replica() {
             self.alone_ms = now_ms;
@@ -300,6 +319,16 @@ impl Links {
             self.act(|core| core.server.clone().end_feeding(&mut core.effects.log));
         }
         server.trim_log();
+    }
+
+    /// Gives the space of spill files back before the AOF or a save runs out of it.
+    fn release_disk_if_full(&self) {
+        let server = &self.server;
+        if server.oplog.sizes().1 > 0 && server.spill_area().must_release() {
+            tracing::warn!("The disk is nearly full: discarding the spilled replication log");
+            server.oplog.discard_spilled();
+        }
+        self.snapshots.release_disk_if_full();
     }
 
     /// Puts on the disk what slow replicas make pile up.
@@ -319,8 +348,11 @@ impl Links {
         if may_spill && self.server.oplog.sizes().0 > memory_max {
             let server = self.server.clone();
             self.spilling = Some(task::spawn_blocking(move || {
-                let create = || nameless_file(&server.config.dir.get());
-                server.accounting.count(|| server.oplog.spill(memory_max, create))
+                // Spill files can be discarded, so the AOF must never have to read from one.
+                let (end, aof) = (server.oplog.end(), &server.persistence.aof);
+                let offset_max = if aof.is_on() { aof.written() } else { end };
+                let area = server.spill_area();
+                server.accounting.count(|| server.oplog.spill(memory_max, offset_max, &area))
             }));
         }
     }

@@ -1,179 +1,119 @@
-//! Snapshots for replicas.
+//! Schedules the snapshots of full syncs.
 //!
-//! One goes into a file without a name, from which each replica reads at its own pace while it still grows. So
-//! replicas that come together share one, and none holds up another, or memory.
+//! Replicas that ask for the same kind of snapshot before it starts share it. Each snapshot is
+//! written by a thread of its own into a [`Transfer`].
 
-use std::fs::File;
-use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::channel;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::ReplId;
+use super::backoff::SyncFailures;
+use super::transfer::{Transfer, TransferReader};
+use super::{Formats, ReplId, Replica};
 use crate::cluster::nodes_conf::{OPEN_SLOTS_FACT, open_slots_word};
 use crate::dispatch::Core;
+use crate::keyspace::Db;
 use crate::oplog::Reader;
-use crate::persistence::snapshot::{self, Course, Order, SnapshotError};
-use crate::rdb::{Encoder, Format};
+use crate::persistence::load::behind_gate;
+use crate::persistence::snapshot::{self, Order, SnapshotError};
+use crate::rdb::{Encoder, Format, Unsupported};
 use crate::server::Server;
 
-const PART_BYTES: usize = 256 * 1024;
+/// How often a delayed snapshot checks whether `repl-diskless-sync-delay` has changed.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often it is looked for how long a snapshot is to wait for more replicas.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-
-/// How far a snapshot is.
+/// Replicas can share a snapshot if they agree on this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Written {
-    /// So many bytes are there, and more will come.
-    Some(u64),
-    All(u64),
-    Failed,
+pub(super) struct SnapshotKind {
+    pub(super) formats: Formats,
+    /// The snapshot is sent while it is written, without its length.
+    pub(super) is_diskless: bool,
 }
 
-/// A snapshot that has begun.
-#[derive(Debug)]
-pub(super) struct Cut {
-    /// The history, and the log's offset, whose state it shows.
+/// What a replica receives at the snapshot point.
+pub(super) struct StartedSnapshot {
+    /// The replication ID and offset of the snapshot point.
     pub(super) id: ReplId,
     pub(super) offset: u64,
-    file: File,
-    written: watch::Receiver<Written>,
-    /// Keeps the log from there on until the replicas read it themselves.
-    _log: Reader,
-    course: Arc<Course>,
+    pub(super) data: TransferReader,
+    /// The log from the snapshot point on, unless the replica wants only the snapshot.
+    pub(super) log: Option<Reader>,
 }
 
-impl Drop for Cut {
-    /// Nobody waits for the rest.
-    fn drop(&mut self) {
-        self.course.cancel();
-    }
+/// The started snapshot, or the reason why it could not start.
+pub(super) type SnapshotReceiver = oneshot::Receiver<Result<StartedSnapshot, String>>;
+
+/// A replica that waits for a snapshot to start.
+struct Waiter {
+    replica: Arc<Replica>,
+    /// Wakes the replica's task when the log grows. `None` if it does not want the log.
+    log_notify: Option<Arc<Notify>>,
+    reply: oneshot::Sender<Result<StartedSnapshot, String>>,
 }
 
-impl Cut {
-    /// Its length, once it is known.
-    pub(super) async fn len(&self) -> io::Result<u64> {
-        let mut written = self.written.clone();
-        loop {
-            match *written.borrow_and_update() {
-                Written::All(len) => return Ok(len),
-                Written::Failed => return Err(failure()),
-                Written::Some(_) => {}
-            }
-            written.changed().await.map_err(|_| failure())?;
-        }
-    }
-
-    /// The next bytes from `at` on, as soon as there are some; `None` at the end.
-    pub(super) async fn part(&self, at: u64) -> io::Result<Option<Vec<u8>>> {
-        let mut written = self.written.clone();
-        loop {
-            let (there, is_all) = match *written.borrow_and_update() {
-                Written::Some(len) => (len, false),
-                Written::All(len) => (len, true),
-                Written::Failed => return Err(failure()),
-            };
-            if at < there {
-                let mut part = vec![0; PART_BYTES.min((there - at) as usize)];
-                self.file.read_exact_at(&mut part, at)?;
-                return Ok(Some(part));
-            }
-            if is_all {
-                return Ok(None);
-            }
-            written.changed().await.map_err(|_| failure())?;
-        }
-    }
-}
-
-fn failure() -> io::Error {
-    io::Error::other("the snapshot could not be written")
-}
-
-/// The writing end of the file.
-struct Spool {
-    file: File,
-    len: u64,
-    written: watch::Sender<Written>,
-}
-
-impl Write for Spool {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let len = self.file.write(bytes)?;
-        self.len += len as u64;
-        self.written.send_replace(Written::Some(self.len));
-        Ok(len)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// A file that goes with whoever has it open.
-pub(super) fn nameless_file(folder: &Path) -> io::Result<File> {
-    let path =
-        folder.join(format!("temp-sync-{}-{}.rdb", std::process::id(), rand::random::<u32>()));
-    let file = File::options().read(true).write(true).create_new(true).open(&path)?;
-    std::fs::remove_file(&path)?;
-    Ok(file)
-}
-
-/// What a replica waits for: the snapshot, from its cut on.
-pub(super) type Expected = watch::Receiver<Option<Arc<Cut>>>;
-
-/// A snapshot that has not begun.
-struct Wanted {
-    format: Format,
-    expected: Expected,
-    replicas: i64,
-    /// It need not wait for more replicas.
+/// A snapshot that has not started. There is at most one of each kind.
+struct Pending {
+    kind: SnapshotKind,
+    waiters: Vec<Waiter>,
+    /// Ends the wait for more replicas. It also identifies this snapshot.
     is_due: Arc<Notify>,
 }
 
-/// The snapshots that are wanted and have not begun.
+/// See the module documentation.
 pub(super) struct Snapshots {
     server: Arc<Server>,
-    wanted: Mutex<Vec<Wanted>>,
+    pending: Mutex<Vec<Pending>>,
+    transfers: Mutex<Vec<Weak<Transfer>>>,
+    pub(super) failures: SyncFailures,
 }
 
 impl Snapshots {
     pub(super) fn new(server: Arc<Server>) -> Self {
-        Self { server, wanted: Mutex::default() }
+        let (pending, transfers, failures) = Default::default();
+        Self { server, pending, transfers, failures }
     }
 
-    /// The next snapshot of a format, which all share who ask for it before it begins. Whoever takes it as it grows
-    /// waits for others for a while.
-    pub(super) fn take(self: &Arc<Self>, format: Format, is_streamed: bool) -> Expected {
-        let config = &self.server.config;
-        let replicas_max = config.repl_diskless_sync_max_replicas.get();
-        let mut wanted = self.wanted.lock();
-        if let Some(wanted) = wanted.iter_mut().find(|wanted| wanted.format == format) {
-            wanted.replicas += 1;
-            if !is_streamed || replicas_max > 0 && wanted.replicas >= replicas_max {
-                wanted.is_due.notify_one();
+    /// Adds a replica to the next snapshot of a kind. A diskless one first waits for more replicas.
+    pub(super) fn request(
+        self: &Arc<Self>,
+        kind: SnapshotKind,
+        replica: Arc<Replica>,
+        log_notify: Option<Arc<Notify>>,
+    ) -> SnapshotReceiver {
+        let (reply, receiver) = oneshot::channel();
+        let waiter = Waiter { replica, log_notify, reply };
+        let replicas_max = self.server.config.repl_diskless_sync_max_replicas.get() as usize;
+        let mut pending = self.pending.lock();
+        if let Some(pending) = pending.iter_mut().find(|pending| pending.kind == kind) {
+            pending.waiters.retain(|waiter| !waiter.reply.is_closed());
+            pending.waiters.push(waiter);
+            if replicas_max > 0 && pending.waiters.len() >= replicas_max {
+                pending.is_due.notify_one();
             }
-            return wanted.expected.clone();
+            return receiver;
         }
-        let (found, expected) = watch::channel(None);
         let is_due = Arc::new(Notify::new());
-        let (replicas, other) = (1, expected.clone());
-        wanted.push(Wanted { format, expected: other, replicas, is_due: is_due.clone() });
+        pending.push(Pending { kind, waiters: vec![waiter], is_due: is_due.clone() });
         let this = self.clone();
         tokio::spawn(async move {
-            if is_streamed && replicas_max != 1 {
+            if kind.is_diskless && replicas_max != 1 {
                 this.await_others(&is_due).await;
             }
-            this.begin(format, found, is_due);
+            this.spawn_writer(kind, is_due);
         });
-        expected
+        receiver
+    }
+
+    /// Frees the spill files of transfers if the disk is nearly full.
+    pub(super) fn release_disk_if_full(&self) {
+        self.transfers.lock().retain(|transfer| {
+            transfer.upgrade().inspect(|transfer| transfer.release_disk_if_full()).is_some()
+        });
     }
 
     /// `repl-diskless-sync-delay`, which may be changed meanwhile, unless enough replicas come before.
@@ -188,94 +128,126 @@ impl Snapshots {
             if !std::mem::replace(&mut is_told, true) {
                 tracing::info!("Delay next BGSAVE for diskless SYNC");
             }
-            if timeout(left.min(LOOK_EVERY), is_due.notified()).await.is_ok() {
+            if timeout(left.min(POLL_INTERVAL), is_due.notified()).await.is_ok() {
                 return;
             }
         }
     }
 
-    /// `number` is what tells this one from others.
-    fn begin(
-        self: Arc<Self>,
-        format: Format,
-        found: watch::Sender<Option<Arc<Cut>>>,
-        number: Arc<Notify>,
-    ) {
+    fn spawn_writer(self: Arc<Self>, kind: SnapshotKind, key: Arc<Notify>) {
+        let (this, thread_key) = (self.clone(), key.clone());
         let thread = std::thread::Builder::new().name("full-sync".into());
-        let begun = thread.spawn(move || {
-            let server = self.server.clone();
-            server.replication.snapshots.fetch_add(1, Ordering::Relaxed);
-            match self.write(format, found, &number) {
-                Ok(()) => {}
-                Err(SnapshotError::Cancelled) => {
-                    tracing::info!("The snapshot for replicas is not needed any more");
-                }
-                Err(error) => tracing::warn!("The snapshot for replicas failed: {error}"),
+        let spawned = thread.spawn(move || {
+            let running = &this.server.replication.snapshots;
+            running.fetch_add(1, Ordering::Relaxed);
+            if let Err(error) = this.write(kind, &thread_key) {
+                this.fail(&thread_key, &error);
             }
-            // Whoever waits for it in vain hears of it by now.
-            self.forget(&number);
-            server.replication.snapshots.fetch_sub(1, Ordering::Relaxed);
+            running.fetch_sub(1, Ordering::Relaxed);
         });
-        if let Err(error) = begun {
-            tracing::warn!("No thread for a snapshot: {error}");
+        if let Err(error) = spawned {
+            self.fail(&key, &error.into());
         }
     }
 
-    /// From now on who asks gets another snapshot.
-    fn forget(&self, number: &Arc<Notify>) {
-        self.wanted.lock().retain(|wanted| !Arc::ptr_eq(&wanted.is_due, number));
+    /// Logs the error and reports it to the replicas, if the snapshot had not started yet.
+    fn fail(&self, key: &Arc<Notify>, error: &SnapshotError) {
+        match error {
+            SnapshotError::Cancelled => {
+                tracing::info!("The snapshot for replicas is not needed any more");
+            }
+            error => tracing::warn!("The snapshot for replicas failed: {error}"),
+        }
+        for waiter in self.take_waiters(key) {
+            // The replica may have disconnected.
+            let _ = waiter.reply.send(Err(error.to_string()));
+        }
     }
 
-    fn write(
-        self: &Arc<Self>,
-        format: Format,
-        found: watch::Sender<Option<Arc<Cut>>>,
-        number: &Arc<Notify>,
-    ) -> Result<(), SnapshotError> {
-        let (server, this) = (&self.server, self.clone());
-        tracing::info!("Starting BGSAVE for SYNC with target: replicas sockets");
-        let file = nameless_file(&server.config.dir.get())?;
-        let shown = file.try_clone()?;
-        let (sender, written) = watch::channel(Written::Some(0));
-        let mut spool = Spool { file, len: 0, written: sender };
-        let (number, course) = (number.clone(), Arc::<Course>::default());
-        let watched = course.clone();
-        let at_cut = move |core: &mut Core| {
-            this.forget(&number);
-            let (id, offset, db) = core.server.clone().begin_feeding(&mut core.effects.log);
-            if let Ok(log) = core.server.oplog.read_from(offset, || {}) {
-                found.send_replace(Some(Arc::new(Cut {
-                    id,
-                    offset,
-                    file: shown,
-                    written,
-                    _log: log,
-                    course: watched,
-                })));
-            }
-            let mut facts = vec![
-                ("repl-stream-db", db.to_string()),
-                ("repl-id", id.to_string()),
-                ("repl-offset", offset.to_string()),
-            ];
-            let cluster = core.server.cluster.as_ref();
-            let open = cluster.map_or(Vec::new(), |it| it.with(|cluster, _| cluster.open_slots()));
-            if !open.is_empty() {
-                facts.push((OPEN_SLOTS_FACT, open_slots_word(&open)));
-            }
-            facts
-        };
+    /// Closes a pending snapshot to further replicas, and returns those that are still connected.
+    fn take_waiters(&self, key: &Arc<Notify>) -> Vec<Waiter> {
+        let mut pending = self.pending.lock();
+        let taken = pending.extract_if(.., |pending| Arc::ptr_eq(&pending.is_due, key));
+        taken.flat_map(|pending| pending.waiters).filter(|it| !it.reply.is_closed()).collect()
+    }
+
+    fn write(self: &Arc<Self>, kind: SnapshotKind, key: &Arc<Notify>) -> Result<(), SnapshotError> {
+        let server = &self.server;
+        let target = if kind.is_diskless { "replicas sockets" } else { "disk" };
+        tracing::info!("Starting BGSAVE for SYNC with target: {target}");
+        let turn = snapshot::await_turn(server);
+        let format = choose_format(server, kind.formats)?;
+        let transfer = Transfer::new(server.clone(), kind.is_diskless);
+        self.transfers.lock().push(Arc::downgrade(&transfer));
+        let (this, key, started) = (self.clone(), key.clone(), transfer.clone());
         let order = Order {
             encoder: Encoder { format, compress: server.config.rdbcompression.get() },
             has_checksum: server.config.rdbchecksum.get(),
-            at_cut: Box::new(at_cut),
-            course,
+            at_cut: Box::new(move |core| start(core, &started, this.take_waiters(&key))),
+            course: transfer.course.clone(),
         };
-        let mut out = BufWriter::with_capacity(PART_BYTES, &mut spool);
-        let result = snapshot::take(server, order, &mut out);
-        drop(out);
-        let end = if result.is_ok() { Written::All(spool.len) } else { Written::Failed };
-        spool.written.send_replace(end);
-        result.map(drop)
+        let result = snapshot::take_in_turn(server, turn, order, &mut transfer.writer());
+        let is_cancelled = transfer.course.is_cancelled();
+        transfer.finish(result.is_ok());
+        result
+            .map(drop)
+            .map_err(|error| if is_cancelled { SnapshotError::Cancelled } else { error })
     }
+}
+
+/// Chooses the format from the current data. If the first hash field TTL is set between this check
+/// and the snapshot point, the snapshot fails and the replica's retry gets the newer format.
+fn choose_format(server: &Server, formats: Formats) -> Result<Format, SnapshotError> {
+    if formats.with_field_ttls == Some(formats.usual) {
+        return Ok(formats.usual);
+    }
+    let (sender, receiver) = channel();
+    let checked = behind_gate(server, move |core| {
+        let server = core.server.clone();
+        let shards = &server.store.shards;
+        let has_field_ttls = (0..shards.count()).any(|shard| {
+            shards.data_mut(&mut core.held, shard).dbs().iter().any(Db::has_field_ttls)
+        });
+        // The receiver is gone only if the server is stopping.
+        let _ = sender.send(has_field_ttls);
+    });
+    match checked.ok().and_then(|()| receiver.recv().ok()) {
+        Some(true) => Ok(formats.with_field_ttls.ok_or(Unsupported)?),
+        Some(false) => Ok(formats.usual),
+        None => Err(SnapshotError::Cancelled),
+    }
+}
+
+/// Runs at the snapshot point with every shard held. Hands each replica its readers and returns the
+/// aux fields of the snapshot.
+fn start(
+    core: &mut Core,
+    transfer: &Arc<Transfer>,
+    waiters: Vec<Waiter>,
+) -> Vec<(&'static str, String)> {
+    let server = core.server.clone();
+    let (id, offset, db) = server.begin_feeding(&mut core.effects.log);
+    for (data, waiter) in transfer.readers(waiters.len()).into_iter().zip(waiters) {
+        let log = waiter.log_notify.map(|notify| {
+            waiter.replica.retain_log_from(offset);
+            server.oplog.read_from(offset, move || notify.notify_one())
+        });
+        let started = match log.transpose() {
+            Ok(log) => Ok(StartedSnapshot { id, offset, data, log }),
+            Err(_) => Err("the log has been cut off".to_owned()),
+        };
+        // The replica may have disconnected.
+        let _ = waiter.reply.send(started);
+    }
+    let mut facts = vec![
+        ("repl-stream-db", db.to_string()),
+        ("repl-id", id.to_string()),
+        ("repl-offset", offset.to_string()),
+    ];
+    let cluster = server.cluster.as_ref();
+    let open = cluster.map_or(Vec::new(), |it| it.with(|cluster, _| cluster.open_slots()));
+    if !open.is_empty() {
+        facts.push((OPEN_SLOTS_FACT, open_slots_word(&open)));
+    }
+    facts
 }

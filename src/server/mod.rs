@@ -201,7 +201,7 @@ impl Server {
         } + self.clients.leaving();
         // Neither does what buffers of cores have grown to lately, which they give back within a second.
         let spare = self.total(|core| core.spare_room.get());
-        let leaving = leaving + spare + self.log_memory().beyond_backlog;
+        let leaving = leaving + spare + self.log_memory().beyond_backlog + self.snapshot_memory();
         self.accounting.used().saturating_sub(leaving) > max
     }
 
@@ -211,6 +211,12 @@ impl Server {
         let (bytes, kept) = (self.oplog.heap_bytes(), self.backlog_bytes_max());
         let backlog = bytes.min(kept);
         LogMemory { backlog, beyond_backlog: bytes - backlog }
+    }
+
+    /// Memory that buffers snapshots for a disk or for replicas. It is temporary and does not count
+    /// towards `maxmemory`: evicting a key would only copy it into these buffers.
+    pub fn snapshot_memory(&self) -> u64 {
+        self.persistence.snapshot_buffer_bytes() + self.replication.transfer_bytes()
     }
 
     /// Forgets what nobody reads any more of the log, but for the backlog.

@@ -3,6 +3,7 @@
 //! Everything here is done with every shard held, by a core whose record of changes is `log`.
 
 use super::Server;
+use crate::config::RdbFormat;
 use crate::logging::{self, Role};
 use crate::oplog::Record;
 use crate::replication::ReplId;
@@ -102,6 +103,12 @@ impl Server {
             ("repl-id", name.to_string()),
             ("repl-offset", offset.to_string()),
         ]
+    }
+
+    /// Whether Redis 7 may read the log, as a replica or from the AOF. Commands that it knows must
+    /// then not be propagated as commands that it does not know.
+    pub fn propagates_for_redis_7(&self) -> bool {
+        self.replication.has_fed_redis_7() || self.config.rdb_format.get() != RdbFormat::Valkey80
     }
 
     /// Logs changes if anybody is to read them.

@@ -16,6 +16,7 @@ pub mod limits;
 pub mod process;
 pub mod program_pages;
 mod room;
+mod spill;
 mod time;
 pub mod title;
 
@@ -26,6 +27,7 @@ pub use files::{create_temp_file, replace_file, sync_folder};
 pub use heap::Allocator;
 pub use lazy_free::LazyFree;
 pub use room::RoomCheck;
+pub use spill::{Extent, SpillArea, SpillWriter};
 pub use time::{cpu_seconds, steady_ms, thread_cpu_seconds, unix_ms, unix_us};
 
 /// What strerror says: the standard library's text without its "(os error N)".

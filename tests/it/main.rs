@@ -5,6 +5,7 @@ mod acl;
 mod admin;
 mod aof;
 mod bad_input;
+mod buffers;
 mod busy_cores;
 mod changes;
 mod client_suite_faults;

@@ -207,7 +207,8 @@ fn what_a_slow_replica_lacks_is_on_the_disk() {
         &["--repl-backlog-size", "1mb", "--client-output-buffer-limit", "replica 256mb 0 0"];
     // However long it takes, the link is given up by neither.
     let patience = &["--repl-timeout", "3600"];
-    let [primary, replica] = pair(&[&limits[..], patience].concat(), patience);
+    let reserve = &["--spill-disk-reserve", "1mb"];
+    let [primary, replica] = pair(&[&limits[..], patience, reserve].concat(), patience);
     signal(&replica, "-STOP");
     let mut client = primary.client();
     let before: u64 = info(&mut client, "used_memory").parse().expect("a number");

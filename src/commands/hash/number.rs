@@ -99,7 +99,13 @@ fn store(
     changes.end(hash);
     let (_, deadline) = hash.get_with_deadline(name, horizon_ms).expect("it was just set");
     super::changed(cx, key, event, changes);
-    if let Some(at) = deadline {
+    if let Some(at) = deadline.filter(|_| cx.server.propagates_for_redis_7()) {
+        // Redis 7.4 has field TTLs but no HSETEX.
+        cx.ks.travels_as(|words| words.word("HSET").word(key.bytes).word(name).word(sum));
+        cx.ks.travels_as(|words| {
+            words.word("HPEXPIREAT").word(key.bytes).number(at).word("FIELDS").word("1").word(name)
+        });
+    } else if let Some(at) = deadline {
         cx.ks.travels_as(|words| {
             let words = words.word("HSETEX").word(key.bytes).word("PXAT").number(at);
             words.word("FIELDS").word("1").word(name).word(sum)

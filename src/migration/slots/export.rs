@@ -404,6 +404,9 @@ impl Export {
                     filter.pass(&part, &mut out)?;
                 }
             }
+            if reader.is_cut_off() {
+                return Err(io::Error::other("the unsent part of the log was discarded").into());
+            }
             // It is another log once this node follows somebody.
             let end = self.server.oplog.end();
             let unread = end.checked_sub(filter.offset()).ok_or(Failure::Gone)?;

@@ -572,7 +572,9 @@ impl EventLoop {
         let conn = &mut self.conns[slot];
         let limits = conn.limits(&self.core.server);
         let limit = self.core.server.config.client_query_buffer_limit.get() as usize;
-        if conn.stash.len() > limit {
+        // As in Valkey, the commands that MULTI has queued count towards the limit.
+        let queued = conn.client.multi.as_ref().map_or(0, |multi| multi.bytes);
+        if conn.stash.len() + queued > limit {
             self.core.stats.client_query_buffer_limit_disconnections.add(1);
             tracing::warn!(
                 "Closing client that reached max query buffer length: id={} addr={}",

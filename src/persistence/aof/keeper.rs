@@ -342,6 +342,8 @@ impl Keeper {
         tracing::info!("Calling fsync() on the AOF file.");
         self.sync();
         *self.server.persistence.aof.writer.lock() = None;
+        // The next writer knows nothing of this one's failure and would never clear it.
+        self.server.persistence.note_aof_failure(None);
         if let Some(provisional) = &self.provisional {
             // Nobody could load it.
             let _ = fs::remove_file(self.place.folder.join(provisional));

@@ -24,6 +24,8 @@ pub(super) struct Feed {
     /// Bytes that are yet to be put in line, and those that are and have yet to be written.
     pub(super) waiting: AtomicUsize,
     pub(super) unwritten: AtomicUsize,
+    /// How many of both are in memory. Shared with `Persistence::snapshot_buffer_bytes`.
+    pub(super) memory_bytes: Arc<AtomicUsize>,
     /// A key that cannot be written.
     pub(super) flaw: OnceLock<Unsupported>,
     pub(super) course: Arc<Course>,
@@ -45,6 +47,13 @@ impl Feed {
     /// Whether the disk is so far behind that large values wait, too.
     pub(super) fn is_crowded(&self) -> bool {
         self.unwritten.load(Ordering::Relaxed) > WAITING_BYTES_MAX
+    }
+
+    /// Updates `memory_bytes`.
+    pub(super) fn publish_memory(&self) {
+        let bytes = self.waiting.load(Ordering::Relaxed) + self.unwritten.load(Ordering::Relaxed);
+        let in_memory = bytes.saturating_sub(self.course.spilled_bytes());
+        self.memory_bytes.store(in_memory, Ordering::Relaxed);
     }
 
     /// Whether there is enough to be written for now.

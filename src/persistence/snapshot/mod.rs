@@ -16,7 +16,6 @@ mod stream;
 mod walker;
 
 use std::io::{self, Write};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -65,6 +64,7 @@ pub struct Course {
     is_cancelled: AtomicBool,
     keys: AtomicUsize,
     keys_total: AtomicUsize,
+    spilled_bytes: AtomicUsize,
 }
 
 impl Course {
@@ -73,8 +73,13 @@ impl Course {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_cancelled(&self) -> bool {
+    pub fn is_cancelled(&self) -> bool {
         self.is_cancelled.load(Ordering::Relaxed)
+    }
+
+    /// How much of the unwritten part is in spill files.
+    pub fn spilled_bytes(&self) -> usize {
+        self.spilled_bytes.load(Ordering::Relaxed)
     }
 
     /// Keys that are written, and that there are.
@@ -108,11 +113,15 @@ pub struct Cut {
 }
 
 /// The right to take a snapshot: there is one at a time.
-pub(super) struct Turn<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, ()>);
+pub(crate) struct Turn<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, ()>);
 
 /// Waits until no other snapshot is being taken.
-pub(super) fn await_turn(server: &Server) -> Turn<'_> {
-    Turn(server.persistence.snapshots.lock())
+pub(crate) fn await_turn(server: &Server) -> Turn<'_> {
+    let persistence = &server.persistence;
+    persistence.waiting_snapshots.fetch_add(1, Ordering::Relaxed);
+    let turn = Turn(persistence.snapshots.lock());
+    persistence.waiting_snapshots.fetch_sub(1, Ordering::Relaxed);
+    turn
 }
 
 /// Takes a snapshot and writes it to `out`. Another that is being taken is waited for.
@@ -121,7 +130,7 @@ pub fn take(server: &Server, order: Order, out: &mut dyn Write) -> Result<Cut, S
 }
 
 /// As [`take`], for who has waited already.
-pub(super) fn take_in_turn(
+pub(crate) fn take_in_turn(
     server: &Server,
     _turn: Turn<'_>,
     order: Order,
@@ -129,11 +138,12 @@ pub(super) fn take_in_turn(
 ) -> Result<Cut, SnapshotError> {
     let Order { encoder, has_checksum, at_cut, course } = order;
     let (sender, pieces) = channel();
-    let feed = Arc::new(Feed { course, ..Feed::default() });
+    let memory_bytes = server.persistence.snapshot_buffer_bytes.clone();
+    let feed = Arc::new(Feed { course, memory_bytes, ..Feed::default() });
     let config = server.config.clone();
     let copier = Copier { encoder, config, now_ms: unix_ms(), feed: feed.clone(), sender };
     let cut = cut(server, copier, at_cut)?;
-    let spool = Spool::new(&spool_path(server), MEMORY_BYTES_MAX, &feed.unwritten);
+    let spool = Spool::new(server.spill_area(), MEMORY_BYTES_MAX, &feed);
     let (result, pieces) = std::thread::scope(|scope| {
         let (feed, cut, mut inlet) = (&*feed, &cut, spool.inlet());
         let checksum = has_checksum.then(Checksum::new);
@@ -151,6 +161,8 @@ pub(super) fn take_in_turn(
         feed.end();
         await_walks(server, &feed, &pieces);
     }
+    feed.course.spilled_bytes.store(0, Ordering::Relaxed);
+    feed.memory_bytes.store(0, Ordering::Relaxed);
     result.map(|()| cut)
 }
 
@@ -163,11 +175,6 @@ fn await_walks(server: &Server, feed: &Feed, pieces: &Receiver<Piece>) {
             large.end(&mut *value);
         }
     }
-}
-
-fn spool_path(server: &Server) -> PathBuf {
-    let name = format!("temp-{}-{:08x}.spool", std::process::id(), rand::random::<u32>());
-    server.config.dir.get().join(name)
 }
 
 /// Has a core make the cut.

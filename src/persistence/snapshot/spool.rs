@@ -1,17 +1,18 @@
-//! A way from a thread that must not fall behind to one that writes to a slow disk.
+//! The queue between the thread that orders a snapshot and the one that writes it to a slow target.
 //!
-//! What waits in between is kept in memory up to a bound, and beyond that in a file that has no name. Where there can
-//! be none, it stays in memory: it consists of what the server's clients change, and they do not wait.
+//! Walkers pause before the queue is full, so only the values that clients overwrite can exceed its
+//! memory limit. The excess goes to spill files, or stays in memory if the disk has no room. Each
+//! value is copied once, so the queue never holds more than one snapshot.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
 use std::io::{self, Write};
 use std::mem;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use parking_lot::{Condvar, Mutex};
+
+use super::copier::Feed;
+use crate::sys::{Extent, SpillArea, SpillWriter};
 
 /// What is handed over at once.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -21,17 +22,15 @@ pub(super) struct Spool<'a> {
     state: Mutex<State>,
     changed: Condvar,
     memory_bytes_max: usize,
-    /// How much waits, for others to see.
-    waiting: &'a AtomicUsize,
-    file: Option<File>,
+    /// Publishes how much is queued.
+    feed: &'a Feed,
+    area: SpillArea,
 }
 
 #[derive(Default)]
 struct State {
     chunks: VecDeque<Chunk>,
     memory_bytes: usize,
-    /// Behind the last chunk in the file.
-    file_end: u64,
     is_over: bool,
     /// Whoever takes out has given up.
     is_blocked: bool,
@@ -39,21 +38,18 @@ struct State {
 
 enum Chunk {
     Here(Vec<u8>),
-    InFile { at: u64, len: usize },
+    InFile(Extent),
 }
 
 impl<'a> Spool<'a> {
-    /// `path` is where the file is made, which loses its name at once.
-    pub(super) fn new(path: &Path, memory_bytes_max: usize, waiting: &'a AtomicUsize) -> Self {
-        let file = File::options().read(true).write(true).create_new(true).open(path);
-        let file = file.and_then(|file| fs::remove_file(path).map(|()| file)).ok();
+    pub(super) fn new(area: SpillArea, memory_bytes_max: usize, feed: &'a Feed) -> Self {
         let (state, changed) = (Mutex::default(), Condvar::new());
-        Self { state, changed, memory_bytes_max, waiting, file }
+        Self { state, changed, memory_bytes_max, feed, area }
     }
 
     /// The end where bytes are put in. There is one.
     pub(super) fn inlet(&self) -> Inlet<'_, 'a> {
-        Inlet { spool: self, bytes: Vec::with_capacity(CHUNK_BYTES) }
+        Inlet { spool: self, bytes: Vec::with_capacity(CHUNK_BYTES), spill: SpillWriter::default() }
     }
 
     /// Writes everything to `out`, until the other end is gone.
@@ -68,56 +64,44 @@ impl<'a> Spool<'a> {
     fn try_drain(&self, out: &mut dyn Write) -> io::Result<()> {
         while let Some(bytes) = self.take()? {
             out.write_all(&bytes)?;
-            self.waiting.fetch_sub(bytes.len(), Ordering::Relaxed);
+            self.feed.unwritten.fetch_sub(bytes.len(), Ordering::Relaxed);
+            self.feed.publish_memory();
         }
         Ok(())
     }
 
     fn take(&self) -> io::Result<Option<Vec<u8>>> {
         let mut state = self.state.lock();
-        let (at, len) = loop {
-            match state.chunks.front_mut() {
+        loop {
+            match state.chunks.pop_front() {
                 Some(Chunk::Here(bytes)) => {
-                    let bytes = mem::take(bytes);
                     state.memory_bytes -= bytes.len();
-                    state.chunks.pop_front();
                     return Ok(Some(bytes));
                 }
-                Some(Chunk::InFile { at, len }) => break (*at, *len),
-                None => {
-                    if state.is_over {
-                        return Ok(None);
-                    }
-                    self.changed.wait(&mut state);
+                Some(Chunk::InFile(extent)) => {
+                    drop(state);
+                    self.feed.course.spilled_bytes.fetch_sub(extent.size(), Ordering::Relaxed);
+                    return extent.read().map(Some);
                 }
+                None if state.is_over => return Ok(None),
+                None => self.changed.wait(&mut state),
             }
-        };
-        drop(state);
-        let mut bytes = vec![0; len];
-        self.file.as_ref().expect("it has the chunk").read_exact_at(&mut bytes, at)?;
-        // Only now may its place be written to.
-        self.state.lock().chunks.pop_front();
-        Ok(Some(bytes))
+        }
     }
 
-    fn put(&self, bytes: Vec<u8>) -> io::Result<()> {
-        let (len, mut state) = (bytes.len(), self.state.lock());
+    fn put(&self, bytes: Vec<u8>, spill: &mut SpillWriter) -> io::Result<()> {
+        let (len, state) = (bytes.len(), self.state.lock());
         if state.is_blocked {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        self.waiting.fetch_add(len, Ordering::Relaxed);
-        if state.chunks.is_empty() {
-            state.file_end = 0;
-        }
-        let at = state.file_end;
+        self.feed.unwritten.fetch_add(len, Ordering::Relaxed);
         let is_full = state.memory_bytes + len > self.memory_bytes_max;
         drop(state);
-        let is_in_file =
-            is_full && self.file.as_ref().is_some_and(|file| file.write_all_at(&bytes, at).is_ok());
+        let extent = if is_full { spill.append(&self.area, &bytes).ok() } else { None };
         let mut state = self.state.lock();
-        if is_in_file {
-            state.file_end = at + len as u64;
-            state.chunks.push_back(Chunk::InFile { at, len });
+        if let Some(extent) = extent {
+            self.feed.course.spilled_bytes.fetch_add(len, Ordering::Relaxed);
+            state.chunks.push_back(Chunk::InFile(extent));
         } else {
             state.memory_bytes += len;
             state.chunks.push_back(Chunk::Here(bytes));
@@ -131,6 +115,7 @@ impl<'a> Spool<'a> {
 pub(super) struct Inlet<'s, 'a> {
     spool: &'s Spool<'a>,
     bytes: Vec<u8>,
+    spill: SpillWriter,
 }
 
 impl Write for Inlet<'_, '_> {
@@ -145,7 +130,7 @@ impl Write for Inlet<'_, '_> {
 
     fn flush(&mut self) -> io::Result<()> {
         let bytes = mem::replace(&mut self.bytes, Vec::with_capacity(CHUNK_BYTES));
-        if bytes.is_empty() { Ok(()) } else { self.spool.put(bytes) }
+        if bytes.is_empty() { Ok(()) } else { self.spool.put(bytes, &mut self.spill) }
     }
 }
 
@@ -180,11 +165,10 @@ mod tests {
     /// Whatever is in memory and whatever in the file, it comes out in its order, and memory stays within bounds.
     #[test]
     fn everything_comes_out_in_its_order_however_slow_the_disk() {
-        let path = std::env::temp_dir().join(format!("tsubame-spool-{}", std::process::id()));
         for memory_chunks in [0, 3] {
-            let waiting = AtomicUsize::new(0);
-            let spool = Spool::new(&path, memory_chunks * CHUNK_BYTES, &waiting);
-            assert!(!path.exists());
+            let feed = Feed::default();
+            let waiting = &feed.unwritten;
+            let spool = Spool::new(SpillArea::for_test(0), memory_chunks * CHUNK_BYTES, &feed);
             let (go_on, told) = channel();
             let mut disk = Slow(told, Vec::new());
             let mut all = Vec::new();

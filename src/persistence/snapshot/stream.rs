@@ -61,15 +61,16 @@ impl Stream<'_> {
             if self.feed.is_over() || self.server.is_stopping() {
                 return Err(SnapshotError::Cancelled);
             }
+            if let Some(flaw) = self.feed.flaw.get() {
+                return Err((*flaw).into());
+            }
+            self.feed.publish_memory();
             match piece {
                 Ok(piece) => self.add(piece)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
             self.show_inherited(pieces)?;
-        }
-        if let Some(flaw) = self.feed.flaw.get() {
-            return Err((*flaw).into());
         }
         let mut end = Vec::new();
         self.encoder.end(&mut end);

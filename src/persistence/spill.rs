@@ -1,0 +1,37 @@
+//! How much free disk space spill files must leave for the AOF and the RDB file.
+
+use crate::server::Server;
+use crate::sys::SpillArea;
+
+impl Server {
+    /// The area for spill files that the server can work without. They leave room for one snapshot
+    /// of the data plus `spill-disk-reserve`. They stop growing one reserve earlier, so that a
+    /// file is not released as soon as it has been written.
+    pub fn spill_area(&self) -> SpillArea {
+        let reserve = self.config.spill_disk_reserve.get() as u64;
+        let keep_reserve_bytes = self.snapshot_size_estimate().saturating_add(reserve);
+        SpillArea {
+            dir: self.config.dir.get(),
+            write_reserve_bytes: keep_reserve_bytes.saturating_add(reserve),
+            keep_reserve_bytes,
+        }
+    }
+
+    /// The area for the snapshot of a disk-based full sync, which fails without its file. It only
+    /// leaves room for the AOF to grow, and less of it on a small disk.
+    pub fn sync_file_area(&self) -> SpillArea {
+        let dir = self.config.dir.get();
+        let mut area = SpillArea { dir, write_reserve_bytes: 0, keep_reserve_bytes: 0 };
+        if self.persistence.aof.is_on() {
+            let reserve = self.config.spill_disk_reserve.get() as u64;
+            area.keep_reserve_bytes = reserve.min(area.capacity_bytes() / 8);
+            area.write_reserve_bytes = 2 * area.keep_reserve_bytes;
+        }
+        area
+    }
+
+    /// An upper estimate of the size of a snapshot: the memory in use without the log.
+    pub fn snapshot_size_estimate(&self) -> u64 {
+        self.accounting.used().saturating_sub(self.oplog.heap_bytes())
+    }
+}

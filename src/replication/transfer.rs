@@ -1,0 +1,243 @@
+//! Carries one snapshot from the thread that writes it to the replicas that share it.
+//!
+//! The buffer is a private [`Oplog`] with one reader for each replica. A diskless transfer keeps a
+//! small window in memory and blocks the writer when the window is full, so it needs no disk. It
+//! uses spill files only to keep a slow replica from delaying other work, and only if the disk has
+//! room. A disk-based transfer spills everything, because its length must be sent first.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::Thread;
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+use super::follow::repl_timeout;
+use crate::oplog::{Oplog, Reader};
+use crate::persistence::snapshot::Course;
+use crate::server::{PauseFor, Server};
+use crate::sys::{SpillArea, unix_ms};
+use crate::types::SharedBytes;
+
+/// The writer waits, or spills, while this much is buffered in memory.
+const WINDOW_BYTES: u64 = 4 << 20;
+
+/// The size of one read.
+const PART_BYTES: usize = 256 * 1024;
+
+/// How long one replica may hold up the others before the transfer spills.
+const SPILL_AFTER: Duration = Duration::from_secs(1);
+
+/// How often a blocked writer checks for cancellation and for waiting snapshots.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Writing,
+    Complete,
+    Failed,
+}
+
+/// The state that the writer and the readers share.
+pub(super) struct Transfer {
+    server: Arc<Server>,
+    buffer: Arc<Oplog>,
+    is_diskless: bool,
+    pub(super) course: Arc<Course>,
+    progress: watch::Sender<Progress>,
+    writer_thread: Thread,
+    /// This transfer's share of `Replication::transfer_bytes`.
+    counted_bytes: AtomicU64,
+}
+
+impl Transfer {
+    /// Creates a transfer that the calling thread writes.
+    pub(super) fn new(server: Arc<Server>, is_diskless: bool) -> Arc<Self> {
+        Arc::new(Self {
+            server,
+            buffer: Arc::default(),
+            is_diskless,
+            course: Arc::default(),
+            progress: watch::Sender::new(Progress::Writing),
+            writer_thread: std::thread::current(),
+            counted_bytes: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn writer(&self) -> TransferWriter<'_> {
+        TransferWriter { transfer: self, has_slow_reader: false }
+    }
+
+    /// Creates the readers, before the first write. Dropping the last one cancels the snapshot.
+    pub(super) fn readers(self: &Arc<Self>, count: usize) -> Vec<TransferReader> {
+        let cancel = Arc::new(CancelOnDrop(self.course.clone()));
+        let reader = |_| TransferReader {
+            transfer: self.clone(),
+            reader: self.buffer.read_from(0, || {}).expect("nothing has been written yet"),
+            progress: self.progress.subscribe(),
+            _cancel: cancel.clone(),
+        };
+        (0..count).map(reader).collect()
+    }
+
+    pub(super) fn finish(&self, is_complete: bool) {
+        self.progress.send_replace(if is_complete { Progress::Complete } else { Progress::Failed });
+    }
+
+    /// Frees the spill files if the disk is nearly full. The replicas that need them fail.
+    pub(super) fn release_disk_if_full(&self) {
+        let has_spilled = self.buffer.sizes().1 > 0;
+        if has_spilled && self.spill_area().must_release() {
+            tracing::warn!("The disk is nearly full: discarding a spilled snapshot for replicas");
+            self.buffer.discard_spilled();
+        }
+        if self.course.spilled_bytes() > 0 && self.server.spill_area().must_release() {
+            tracing::warn!("The disk is nearly full: cancelling the snapshot for replicas");
+            self.course.cancel();
+        }
+    }
+
+    fn spill_area(&self) -> SpillArea {
+        if self.is_diskless { self.server.spill_area() } else { self.server.sync_file_area() }
+    }
+
+    fn spill(&self) -> io::Result<()> {
+        self.buffer.spill(WINDOW_BYTES / 2, u64::MAX, &self.spill_area())
+    }
+
+    /// Frees what all readers have read.
+    fn trim(&self) {
+        self.buffer.trim(0);
+        self.count_memory(self.buffer.heap_bytes());
+    }
+
+    fn count_memory(&self, bytes: u64) {
+        // Adding first keeps the total from wrapping when two threads update it.
+        let total = &self.server.replication.transfer_bytes;
+        total.fetch_add(bytes, Ordering::AcqRel);
+        total.fetch_sub(self.counted_bytes.swap(bytes, Ordering::AcqRel), Ordering::AcqRel);
+    }
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.count_memory(0);
+    }
+}
+
+/// The writing end. A write blocks while the window is full.
+pub(super) struct TransferWriter<'a> {
+    transfer: &'a Transfer,
+    /// One replica has held up the others for [`SPILL_AFTER`].
+    has_slow_reader: bool,
+}
+
+impl TransferWriter<'_> {
+    fn wait_for_room(&mut self) -> io::Result<()> {
+        let transfer = self.transfer;
+        let Transfer { server, buffer, course, .. } = transfer;
+        let started = Instant::now();
+        loop {
+            transfer.trim();
+            let is_wanted = !course.is_cancelled() && !server.is_stopping();
+            let Some((slowest, fastest)) = buffer.reader_positions().filter(|_| is_wanted) else {
+                course.cancel();
+                return Err(io::Error::other("the snapshot was cancelled"));
+            };
+            if buffer.sizes().0 < WINDOW_BYTES {
+                return Ok(());
+            }
+            if !transfer.is_diskless {
+                return transfer.spill();
+            }
+            let delays_replica = fastest == buffer.end() && fastest - slowest >= WINDOW_BYTES / 2;
+            let delays_snapshot = server.persistence.has_waiting_snapshot();
+            self.has_slow_reader |= delays_replica && started.elapsed() >= SPILL_AFTER;
+            let should_spill = delays_snapshot || delays_replica && self.has_slow_reader;
+            if should_spill && transfer.spill().is_ok() {
+                return Ok(());
+            }
+            if delays_snapshot && server.pause.is_for(PauseFor::Work, unix_ms()) {
+                // Clients are paused until that snapshot is written, as in a shutdown.
+                tracing::warn!("Cancelling the snapshot for replicas: a blocking save is waiting");
+                course.cancel();
+            } else if delays_replica && started.elapsed() >= repl_timeout(server) / 2 {
+                // The other replicas would give up on this primary after a whole timeout.
+                tracing::warn!("Removing a stalled replica from a shared snapshot");
+                buffer.discard_before(slowest + 1);
+            } else {
+                std::thread::park_timeout(POLL_INTERVAL);
+            }
+        }
+    }
+}
+
+impl Write for TransferWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.wait_for_room()?;
+        self.transfer.buffer.append_raw(bytes);
+        self.transfer.progress.send_replace(Progress::Writing);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Why a replica cannot read the rest of its snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum TransferError {
+    #[error("the snapshot could not be written")]
+    Failed,
+    #[error("the unsent part of its snapshot was discarded")]
+    Discarded,
+}
+
+/// One replica's reading end.
+pub(super) struct TransferReader {
+    transfer: Arc<Transfer>,
+    reader: Reader,
+    progress: watch::Receiver<Progress>,
+    _cancel: Arc<CancelOnDrop>,
+}
+
+impl TransferReader {
+    /// Waits until the snapshot is complete and returns its length.
+    pub(super) async fn total_len(&mut self) -> Result<u64, TransferError> {
+        let progress = self.progress.wait_for(|progress| *progress != Progress::Writing).await;
+        match progress.as_deref() {
+            Ok(Progress::Complete) => Ok(self.transfer.buffer.end()),
+            _ => Err(TransferError::Failed),
+        }
+    }
+
+    /// Waits for the next bytes. Returns no parts at the end of the snapshot.
+    pub(super) async fn read(&mut self) -> Result<Vec<SharedBytes>, TransferError> {
+        loop {
+            let progress = *self.progress.borrow_and_update();
+            if progress == Progress::Failed {
+                return Err(TransferError::Failed);
+            }
+            let parts = self.reader.read(PART_BYTES);
+            if self.reader.is_cut_off() {
+                return Err(TransferError::Discarded);
+            }
+            if !parts.is_empty() || progress == Progress::Complete {
+                self.transfer.trim();
+                self.transfer.writer_thread.unpark();
+                return Ok(parts);
+            }
+            self.progress.changed().await.map_err(|_| TransferError::Failed)?;
+        }
+    }
+}
+
+struct CancelOnDrop(Arc<Course>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}
