@@ -417,6 +417,9 @@ directives! {
     rdb_key_save_delay: Int = int("rdb-key-save-delay", 0, INT_MIN, INT_MAX).hidden(),
     /// Whether a snapshot is synced bit by bit instead of once at the end.
     rdb_save_incremental_fsync: Bool = yes_no("rdb-save-incremental-fsync", true),
+    // Ours.
+    /// Whether a snapshot is loaded without the module data outside its keys, such as search indexes.
+    rdb_skip_module_aux: Bool = yes_no("rdb-skip-module-aux", false),
     /// Whether snapshots and values of versions that are not known yet are refused, or read as far as all in them is known.
     rdb_version_check: Enum<RdbVersionCheck> = choice("rdb-version-check", RdbVersionCheck::Strict),
     /// Whether snapshots have a checksum.
@@ -505,6 +508,9 @@ directives! {
         memory_or_none("slot-migration-max-failover-repl-bytes", 0, -1, i64::MAX),
     /// A mark on all packets, for firewalls.
     socket_mark_id: Int = int("socket-mark-id", 0, 0, UINT_MAX).immutable().without_effect(),
+    // Ours.
+    /// Free disk space that spill files leave for the append-only file, beyond room for a snapshot.
+    spill_disk_reserve: Int = memory("spill-disk-reserve", 128 * MB, 0, i64::MAX),
     /// Whether writes are refused after a snapshot could not be saved.
     stop_writes_on_bgsave_error: Bool = yes_no("stop-writes-on-bgsave-error", true),
     /// The size of a stream's nodes; 0: no limit.
