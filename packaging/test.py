@@ -241,8 +241,22 @@ class Pod:
 
     def start(self, ip: str) -> None:
         self.ip = ip
-        values = {"POD_IP": ip, "POD_NAME": self.name, "POD_NAMESPACE": "default", "PASSWORD": PASSWORD}
-        args = [re.sub(r"\$\((\w+)\)", lambda name: values[name[1]], arg) for arg in self.container["args"]]
+        fields = {"status.podIP": ip, "metadata.name": self.name, "metadata.namespace": "default"}
+        secret = {"password": PASSWORD, "bus-secret": "0123456789abcdef" * 3}
+        values: dict[str, str] = {}
+
+        def expand(text: str) -> str:
+            return re.sub(r"\$\((\w+)\)", lambda name: values[name[1]], text)
+
+        for variable in self.container["env"]:
+            source = variable.get("valueFrom", {})
+            if "fieldRef" in source:
+                values[variable["name"]] = fields[source["fieldRef"]["fieldPath"]]
+            elif "secretKeyRef" in source:
+                values[variable["name"]] = secret[source["secretKeyRef"]["key"]]
+            else:
+                values[variable["name"]] = expand(variable["value"])
+        args = [expand(arg) for arg in self.container["args"]]
         # They share a network here, so each listens on its own address only.
         args += ["--bind", ip, "--admin-bind", ip]
         log = (self.volume / "log").open("ab")
@@ -374,6 +388,11 @@ def check_pods(server: Path, work: Path) -> None:
     wait_for("all pods to be ready", lambda: all(pod.is_ready() for pod in pods))
     roles = [re.search(r"role:(\w+)", pod.client().call("INFO", "replication"))[1] for pod in pods]
     assert roles == ["master"] * 3 + ["slave"] * 3, roles
+    for pod in pods:
+        assert "accepts unauthenticated connections" not in (pod.volume / "log").read_text()
+        with socket.create_connection((pod.ip, 16379), timeout=60) as intruder:
+            intruder.sendall(b"RCmb\0\0\x08\xd0")  # The start of a message. An open bus waits for the rest.
+            assert intruder.recv(1) == b"", f"{pod.name} answers an unauthenticated peer"
 
     # All go and come back at once, and most have an address that was another's.
     writer = Writer(pods)

@@ -3,29 +3,50 @@
 //! It goes from what it finds to what is wanted, so it may be run again at any time: after it was interrupted, when nodes
 //! were added, which become replicas, or when there is nothing to do.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+use crate::config::{Config, SetContext};
 use crate::shard::SLOTS;
 
 const USAGE: &str = "\
-Usage: tsubame form-cluster [--replicas N] [--timeout SECONDS] HOST:PORT ...
+Usage: tsubame form-cluster [--replicas N] [--timeout SECONDS]
+                            [--tls --cacert FILE [--cert FILE --key FILE]] HOST:PORT ...
 
 Makes a cluster of these nodes, once all of them answer: the first are the primaries, the others their replicas,
 by default one for each. In a cluster that is there already, nodes without slots become replicas.
 Where nodes have a password, it is taken from the variable REDISCLI_AUTH.
-It speaks no TLS: for nodes that do, use `redis-cli --tls --cluster create`.
+With --tls, each PORT is a TLS port. --cacert names the trusted authority; --cert and --key name the
+client certificate. If the nodes use cluster-bus-secret, start all of them with the same value.
 ";
 
 /// The password in the variable that redis-cli reads, too.
 pub(crate) fn password_of_environment() -> Option<String> {
     std::env::var("REDISCLI_AUTH").ok()
+}
+
+/// How a tool connects and authenticates to nodes.
+#[derive(Clone)]
+pub(crate) struct Credentials {
+    pub(crate) password: Option<String>,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+}
+
+/// Builds the TLS settings of a tool from the names and values of `tls-*` directives.
+pub(crate) fn tls_settings(directives: &[(String, String)]) -> Result<Arc<ClientConfig>, String> {
+    let config = Config::default();
+    for (name, value) in directives {
+        let set = config.set(&[(name.as_bytes(), value.as_bytes())], SetContext::default());
+        set.map_err(|error| error.to_string())?;
+    }
+    crate::tls::client_config(&config).map_err(|error| error.to_string())
 }
 
 /// Runs the tool.
@@ -52,12 +73,15 @@ struct Options {
     replicas: usize,
     timeout: Duration,
     nodes: Vec<String>,
+    credentials: Credentials,
 }
 
 impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {
+        let credentials = Credentials { password: password_of_environment(), tls: None };
         let mut options =
-            Self { replicas: 1, timeout: Duration::from_secs(300), nodes: Vec::new() };
+            Self { replicas: 1, timeout: Duration::from_secs(300), nodes: Vec::new(), credentials };
+        let (mut uses_tls, mut files) = (false, Vec::new());
         let mut rest = args.iter();
         while let Some(word) = rest.next() {
             let mut number = || {
@@ -67,9 +91,25 @@ impl Options {
             match word.as_str() {
                 "--replicas" => options.replicas = number()? as usize,
                 "--timeout" => options.timeout = Duration::from_secs(number()?.into()),
+                "--tls" => uses_tls = true,
+                "--cacert" | "--cert" | "--key" => {
+                    let directive = match word.as_str() {
+                        "--cacert" => "tls-ca-cert-file",
+                        "--cert" => "tls-cert-file",
+                        _ => "tls-key-file",
+                    };
+                    let path = rest.next().ok_or_else(|| format!("{word} takes a path"))?;
+                    files.push((directive.to_owned(), path.clone()));
+                }
                 option if option.starts_with('-') => return Err(format!("no option {option}")),
                 node => options.nodes.push(node.to_owned()),
             }
+        }
+        let has = |name: &str| files.iter().any(|(directive, _)| directive == name);
+        if uses_tls && has("tls-ca-cert-file") && has("tls-cert-file") == has("tls-key-file") {
+            options.credentials.tls = Some(tls_settings(&files)?);
+        } else if uses_tls || !files.is_empty() {
+            return Err("the TLS options are --tls --cacert FILE [--cert FILE --key FILE]".into());
         }
         match options.primaries() {
             0 => Err(format!("too few nodes\n{USAGE}")),
@@ -88,21 +128,21 @@ fn run(options: &Options) -> io::Result<String> {
         signal_hook::flag::register(signal, interrupted.clone())?;
     }
     let patience = Patience { interrupted: &interrupted, limit: options.timeout };
-    let password = password_of_environment();
-    let password = password.as_deref();
+    let credentials = &options.credentials;
     let mut places = Vec::new();
     for name in &options.nodes {
         // A name may be unknown as long as nothing has started there.
         patience.wait_for(&format!("{name} to answer"), || {
             let found = name.to_socket_addrs().ok().and_then(|mut found| found.next());
             let Some(place) = found else { return Ok(false) };
-            match Link::open(place, password).and_then(|mut link| link.call(&["CLUSTER", "MYID"])) {
+            match Link::open(place, credentials).and_then(|mut link| link.call(&["CLUSTER", "MYID"])) {
                 Ok(_) => places.push(place),
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    return Err(io::Error::other(format!(
-                        "{name}: {error}. If that port speaks TLS, which this tool does not, use \
-                         `redis-cli --tls --cluster create`"
-                    )));
+                    let hint = match credentials.tls {
+                        Some(_) => "Check that this is a TLS port, and check the certificates",
+                        None => "If this is a TLS port, use --tls",
+                    };
+                    return Err(io::Error::other(format!("{name}: {error}. {hint}")));
                 }
                 Err(error) if is_refusal(&error) => return Err(error),
                 Err(_) => return Ok(false),
@@ -110,7 +150,7 @@ fn run(options: &Options) -> io::Result<String> {
             Ok(true)
         })?;
     }
-    let is_new = form(&places, options.primaries(), password, patience)?;
+    let is_new = form(&places, options.primaries(), credentials, patience)?;
     let was = if is_new { "is formed" } else { "was there already" };
     Ok(format!("The cluster of {} nodes {was}.", places.len()))
 }
@@ -152,11 +192,11 @@ impl Patience<'_> {
 pub(crate) fn form(
     nodes: &[SocketAddr],
     primaries: usize,
-    password: Option<&str>,
+    credentials: &Credentials,
     patience: Patience<'_>,
 ) -> io::Result<bool> {
     let mut links: Vec<Link> =
-        nodes.iter().map(|node| Link::open(node, password)).collect::<io::Result<_>>()?;
+        nodes.iter().map(|node| Link::open(node, credentials)).collect::<io::Result<_>>()?;
     let mut ids = Vec::new();
     for (index, link) in links.iter_mut().enumerate() {
         ids.push(link.call(&["CLUSTER", "MYID"])?);
@@ -170,13 +210,20 @@ pub(crate) fn form(
     }
     let guide = (0..nodes.len()).rev().max_by_key(|index| known[*index].lines().count());
     let guide = guide.ok_or_else(|| io::Error::other("no nodes"))?;
-    for (place, id) in nodes.iter().zip(&ids).filter(|(_, id)| !known[guide].contains(*id)) {
+    for ((place, id), view) in nodes.iter().zip(&ids).zip(&known) {
+        if known[guide].contains(id) {
+            continue;
+        }
         let (ip, port) = (place.ip().to_string(), place.port().to_string());
-        links[guide].call(&["CLUSTER", "MEET", &ip, &port]).map_err(|error| {
+        let bus_port = bus_port(view)
+            .ok_or_else(|| io::Error::other(format!("{place} does not report its bus port")))?;
+        links[guide].call(&["CLUSTER", "MEET", &ip, &port, bus_port]).map_err(|error| {
             io::Error::other(format!("{place} ({id}) cannot be introduced: {error}"))
         })?;
     }
-    patience.wait_for("the nodes to know each other", || {
+    let goal = "the nodes to know each other (check that their bus ports are reachable, and that \
+                cluster-bus-secret and tls-cluster are the same on all of them)";
+    patience.wait_for(goal, || {
         links.iter_mut().try_fold(true, |all, link| {
             let known = link.call(&["CLUSTER", "NODES"])?;
             Ok(all && ids.iter().all(|id| known.contains(id)) && !known.contains("handshake"))
@@ -212,6 +259,14 @@ pub(crate) fn form(
     Ok(is_new)
 }
 
+/// The bus port of the node that returned this CLUSTER NODES reply. It depends on `cluster-port` and
+/// `tls-cluster`, so it cannot be derived from the port that the tool connects to.
+fn bus_port(nodes: &str) -> Option<&str> {
+    let is_own = |line: &&str| line.split(' ').nth(2).is_some_and(|it| it.contains("myself"));
+    let address = nodes.lines().find(is_own)?.split(' ').nth(1)?;
+    address.split_once('@')?.1.split(',').next()
+}
+
 /// Has each node without slots follow the primary with the fewest replicas.
 fn follow(links: &mut [Link], ids: &[String], guide: usize) -> io::Result<()> {
     let nodes = links[guide].call(&["CLUSTER", "NODES"])?;
@@ -235,17 +290,28 @@ fn follow(links: &mut [Link], ids: &[String], guide: usize) -> io::Result<()> {
     Ok(())
 }
 
+trait Transport: Read + Write {}
+
+impl<T: Read + Write> Transport for T {}
+
 /// A blocking connection that asks one thing at a time.
 pub(crate) struct Link {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Transport>>,
 }
 
 impl Link {
-    pub(crate) fn open(place: impl ToSocketAddrs, password: Option<&str>) -> io::Result<Self> {
-        let stream = TcpStream::connect(place)?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    pub(crate) fn open(place: impl ToSocketAddrs, credentials: &Credentials) -> io::Result<Self> {
+        let socket = TcpStream::connect(place)?;
+        socket.set_read_timeout(Some(Duration::from_secs(5)))?;
+        let stream: Box<dyn Transport> = match &credentials.tls {
+            Some(tls) => {
+                let session = ClientConnection::new(tls.clone(), socket.peer_addr()?.ip().into());
+                Box::new(StreamOwned::new(session.map_err(io::Error::other)?, socket))
+            }
+            None => Box::new(socket),
+        };
         let mut link = Self { stream: BufReader::new(stream) };
-        match password.map(|password| link.call(&["AUTH", password])) {
+        match credentials.password.as_deref().map(|password| link.call(&["AUTH", password])) {
             Some(Err(error)) if error.kind() != io::ErrorKind::Other => Err(error),
             // Who wants none refuses it, and who wants another refuses what is asked next.
             _ => Ok(link),
@@ -273,7 +339,7 @@ impl Link {
             Some(("$", len)) => {
                 let len: usize = len.parse().map_err(io::Error::other)?;
                 let mut bytes = vec![0; len + 2];
-                io::Read::read_exact(&mut self.stream, &mut bytes)?;
+                self.stream.read_exact(&mut bytes)?;
                 bytes.truncate(len);
                 String::from_utf8(bytes).map_err(io::Error::other)
             }

@@ -18,17 +18,21 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::form_cluster::{Link, Patience, form, password_of_environment};
+use crate::form_cluster::{Credentials, Link, Patience, form, password_of_environment, tls_settings};
 use crate::sys::process::PARENT;
 use crate::sys::{error_text, huge_pages};
 
 const USAGE: &str = "\
-Usage: tsubame local-cluster [--port N] [--nodes N] [--replicas N] [--kill-one] [--dir PATH] [directives for every node]
+Usage: tsubame local-cluster [--port N] [--nodes N] [--replicas N] [--kill-one] [--tls] [--dir PATH] [directives for every node]
 
 Starts a cluster on 127.0.0.1 and stops it on Ctrl-C: by default three primaries on ports 7000 to 7002 with a
 replica each on 7003 to 7005, and their files in a temporary folder. Other options go to every node: --threads 2, say.
 Each node has a dashboard; the first address is told. --admin-port and --tls-port name the first node's port, and the
 others have the next ones. With --requirepass the replicas log in by that password, too.
+
+--tls encrypts all traffic: the nodes' ports become TLS ports, and the cluster bus and replication use
+TLS. It needs --tls-cert-file, --tls-key-file and --tls-ca-cert-file.
+--cluster-bus-secret authenticates the cluster bus without TLS.
 
 --kill-one ends a primary once the cluster is up, and shows how its replica takes over.
 ";
@@ -54,6 +58,10 @@ struct Options {
     admin_port: Option<u16>,
     tls_port: u16,
     password: Option<String>,
+    /// How this tool connects to the nodes. With TLS, the nodes have no plain port.
+    credentials: Credentials,
+    /// The names and values of the `tls-*` directives among the options.
+    tls_directives: Vec<(String, String)>,
     directives: Vec<String>,
 }
 
@@ -68,9 +76,11 @@ impl Options {
             admin_port: None,
             tls_port: 0,
             password: None,
+            credentials: Credentials { password: None, tls: None },
+            tls_directives: Vec::new(),
             directives: Vec::new(),
         };
-        let mut replicas = None;
+        let (mut replicas, mut uses_tls) = (None, false);
         let mut rest = args.iter();
         while let Some(word) = rest.next() {
             let mut number = |what: &str| {
@@ -91,9 +101,28 @@ impl Options {
                 "--dir" => {
                     options.dir = Some(rest.next().ok_or("--dir takes a path")?.into());
                 }
+                "--tls" => uses_tls = true,
+                option if option.starts_with("--tls-") => {
+                    let mut value = rest.next().ok_or(format!("{option} takes a value"))?.clone();
+                    // Each node runs in its own directory.
+                    if (option.ends_with("-file") || option.ends_with("-dir"))
+                        && let Ok(path) = std::path::absolute(&value)
+                    {
+                        value = path.to_string_lossy().into_owned();
+                    }
+                    options.tls_directives.push((option[2..].to_owned(), value));
+                }
                 other => options.directives.push(other.to_owned()),
             }
         }
+        // The server's own spelling of "TLS only".
+        if options.port == 0 || uses_tls && options.tls_port != 0 {
+            (options.port, uses_tls) = (std::mem::take(&mut options.tls_port), true);
+        }
+        options.credentials = Credentials {
+            password: options.password.clone().or_else(password_of_environment),
+            tls: uses_tls.then(|| tls_settings(&options.tls_directives)).transpose()?,
+        };
         // Of less than three primaries the rest is no majority, without which no replica takes over.
         options.replicas = replicas.unwrap_or(u16::from(options.nodes >= 3));
         let all = u32::from(options.nodes) * (1 + u32::from(options.replicas));
@@ -119,11 +148,6 @@ impl Options {
         offsets
             .find(|offset| self.ports().all(|port| port.checked_add(*offset).is_some_and(is_free)))
             .map(|offset| self.port + offset)
-    }
-
-    /// What we log in with.
-    fn login(&self) -> Option<String> {
-        self.password.clone().or_else(password_of_environment)
     }
 
     /// The ports of all nodes, the primaries first.
@@ -157,14 +181,14 @@ struct Node {
     process: Child,
     port: u16,
     admin_port: Option<u16>,
-    password: Option<String>,
+    credentials: Credentials,
     log: PathBuf,
 }
 
 impl Node {
     /// A connection to this very process, not to another that has its port.
     fn open(&self) -> io::Result<Link> {
-        let mut link = Link::open(("127.0.0.1", self.port), self.password.as_deref())?;
+        let mut link = Link::open(("127.0.0.1", self.port), &self.credentials)?;
         let pid = field(&link.call(&["INFO", "server"])?, "process_id");
         if pid != u64::from(self.process.id()) {
             let text = format!("port {} belongs to another server (process {pid})", self.port);
@@ -186,6 +210,8 @@ impl Node {
         }
         match self.open() {
             Ok(_) => Ok(true),
+            // A failed TLS handshake.
+            Err(error) if error.get_ref().is_some_and(|it| it.is::<rustls::Error>()) => Err(error),
             // What a node replies to the first question it will not take back.
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::Other) =>
@@ -254,7 +280,7 @@ fn serve(options: &Options, dir: &Path, interrupted: &AtomicBool) -> io::Result<
         patience.wait_for(&format!("node {} to answer", node.port), || node.is_up())?;
     }
     let places: Vec<_> = options.ports().map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
-    form(&places, options.nodes.into(), options.login().as_deref(), patience)?;
+    form(&places, options.nodes.into(), &options.credentials, patience)?;
     announce(options, &nodes, dir);
     if options.kill_one {
         show_failover(options, &mut nodes, dir, patience)?;
@@ -271,7 +297,13 @@ fn start(options: &Options, dir: &Path, port: u16, admin_port: Option<u16>) -> i
     let log = fs::File::options().create(true).append(true).open(&path)?;
     let mut command = Command::new(std::env::current_exe()?);
     command.current_dir(dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    command.args(["--port", &port.to_string(), "--bind", "127.0.0.1"]);
+    if options.credentials.tls.is_some() {
+        command.args(["--port", "0", "--tls-port", &port.to_string()]);
+        command.args(["--tls-cluster", "yes", "--tls-replication", "yes"]);
+    } else {
+        command.args(["--port", &port.to_string()]);
+    }
+    command.args(["--bind", "127.0.0.1"]);
     command.args(["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"]);
     command.args(["--save", "", "--appendonly", "no"]);
     if let Some(port) = admin_port {
@@ -283,10 +315,14 @@ fn start(options: &Options, dir: &Path, port: u16, admin_port: Option<u16>) -> i
     if let Some(password) = &options.password {
         command.args(["--requirepass", password, "--primaryauth", password]);
     }
+    for (name, value) in &options.tls_directives {
+        command.arg(format!("--{name}")).arg(value);
+    }
     command.args(&options.directives);
     // The kernel watches the thread that starts a process: this one, the first, lives as long as we do.
     command.env(PARENT, std::process::id().to_string());
-    Ok(Node { process: command.spawn()?, port, admin_port, password: options.login(), log: path })
+    let credentials = options.credentials.clone();
+    Ok(Node { process: command.spawn()?, port, admin_port, credentials, log: path })
 }
 
 /// Ends a primary, tells how long its slots are not served, and starts it again.
@@ -324,12 +360,13 @@ fn announce(options: &Options, nodes: &[Node], dir: &Path) {
     let dashboard = nodes[0].admin_port.map_or_else(String::new, |port| {
         format!("    http://127.0.0.1:{port}/#cluster    to watch it\n")
     });
+    let tls = tls_flags(options);
     say(
         &format!(
             "The cluster is up: {} nodes on 127.0.0.1, ports {}.\n\n{dashboard}    \
-             redis-cli -c -p {}\n    \
-             redis-benchmark -p {} --cluster -t get,set -P 16 -q\n    \
-             redis-cli --cluster check 127.0.0.1:{}\n\n\
+             redis-cli{tls} -c -p {}\n    \
+             redis-benchmark{tls} -p {} --cluster -t get,set -P 16 -q\n    \
+             redis-cli{tls} --cluster check 127.0.0.1:{}\n\n\
              Files and logs are in {}. Ctrl-C stops it.\n\n",
             nodes.len(),
             ports.join(", "),
@@ -340,6 +377,21 @@ fn announce(options: &Options, nodes: &[Node], dir: &Path) {
         ),
         ExitCode::SUCCESS,
     );
+}
+
+/// The options that redis-cli needs to connect to the nodes.
+fn tls_flags(options: &Options) -> String {
+    if options.credentials.tls.is_none() {
+        return String::new();
+    }
+    let flags = options.tls_directives.iter().filter_map(|(name, path)| match name.as_str() {
+        "tls-ca-cert-file" => Some(format!(" --cacert {path}")),
+        "tls-ca-cert-dir" => Some(format!(" --cacertdir {path}")),
+        "tls-cert-file" => Some(format!(" --cert {path}")),
+        "tls-key-file" => Some(format!(" --key {path}")),
+        _ => None,
+    });
+    format!(" --tls{}", flags.collect::<String>())
 }
 
 /// Rewrites one line about every second until the interrupt; a line each where nobody watches.

@@ -1,7 +1,11 @@
 # A cluster of Tsubame: three primaries with a replica each.
 #
-#   kubectl create secret generic tsubame --from-literal=password="$(openssl rand -hex 24)"
+#   kubectl create secret generic tsubame --from-literal=password="$(openssl rand -hex 24)" \
+#     --from-literal=bus-secret="$(openssl rand -hex 24)"
 #   kubectl apply -f packaging/kubernetes/cluster.yaml
+#
+# `bus-secret` authenticates the cluster bus. Before you change it in a running cluster, or add it to
+# one, read "The cluster bus" in docs/security.md.
 #
 # More replicas: raise `replicas` and add the new names to the job `tsubame-form`, delete it and apply it again.
 # More primaries: the same, and then `redis-cli --cluster rebalance --cluster-use-empty-masters`.
@@ -106,6 +110,10 @@ spec:
             - $(PASSWORD)
             - --primaryauth
             - $(PASSWORD)
+            - --cluster-bus-secret
+            - $(BUS_SECRET)
+            - --cluster-bus-previous-secret
+            - $(BUS_PREVIOUS_SECRET)
           env:
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
@@ -115,6 +123,12 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: PASSWORD
               valueFrom: { secretKeyRef: { name: tsubame, key: password } }
+            - name: BUS_SECRET
+              valueFrom: { secretKeyRef: { name: tsubame, key: bus-secret } }
+            # To rotate: make this refer to a key with the old secret, put the new secret in
+            # `bus-secret`, and apply. When all pods are replaced, restore this line and apply again.
+            - name: BUS_PREVIOUS_SECRET
+              value: $(BUS_SECRET)
           ports:
             - { name: clients, containerPort: 6379 }
             - { name: bus, containerPort: 16379 }

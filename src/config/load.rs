@@ -111,7 +111,7 @@ impl Loader<'_> {
             }
             self.line(line, depth).map_err(|error| match error {
                 LineError::Reason(reason) => LoadError::Fatal {
-                    line: Some((index + 1, String::from_utf8_lossy(line).into_owned())),
+                    line: Some((index + 1, shown_line(line))),
                     reason,
                 },
                 LineError::Included(error) => error,
@@ -259,6 +259,15 @@ impl From<&str> for LineError {
 impl From<String> for LineError {
     fn from(reason: String) -> Self {
         Self::Reason(reason)
+    }
+}
+
+/// A line for an error report, without the value of a sensitive directive.
+fn shown_line(line: &[u8]) -> String {
+    let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    match Config::is_sensitive(name) {
+        true => format!("{} (redacted)", String::from_utf8_lossy(name)),
+        false => String::from_utf8_lossy(line).into_owned(),
     }
 }
 

@@ -177,6 +177,15 @@ directives! {
     cluster_announce_tls_port: Int = int("cluster-announce-tls-port", 0, 0, 65535),
     /// Seconds for which a forgotten node is not added again.
     cluster_blacklist_ttl: Int = int("cluster-blacklist-ttl", 60, i64::MIN, i64::MAX),
+    // Ours, like the two below.
+    /// Whether a node that has `cluster-bus-secret` refuses peers without it. Set it to `no` only
+    /// while adding the secret to a running cluster.
+    cluster_bus_auth_required: Bool = yes_no("cluster-bus-auth-required", true),
+    /// A second secret that is valid on the cluster bus while `cluster-bus-secret` is rotated.
+    cluster_bus_previous_secret: Text = text("cluster-bus-previous-secret").sensitive(),
+    /// The secret that authenticates nodes on the cluster bus. Leave it unset in a cluster that has
+    /// Valkey or Redis nodes.
+    cluster_bus_secret: Text = text("cluster-bus-secret").sensitive(),
     // Of Redis 8.
     /// The percentage of commands that are checked for whether a cluster would take them.
     cluster_compatibility_sample_ratio: Int =

@@ -6,7 +6,7 @@ use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use crate::cluster::bus::{self, BusHost};
+use crate::cluster::bus::{self, BusHost, PolicyWatch};
 use crate::cluster::nodes_conf::{NodesConfError, NodesFile};
 use crate::cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
 use crate::cluster::state::{Cluster, Engine, Role};
@@ -77,7 +77,9 @@ pub(super) fn prepare(config: &Config) -> Result<Prepared, ClusterStartError> {
 pub(super) fn start(server: Arc<Server>, prepared: Prepared) -> io::Result<JoinHandle<()>> {
     let source = server.config.bind_source_addr.string().parse::<IpAddr>().ok();
     let Prepared { handle, listeners } = prepared;
-    bus::start(handle, Arc::new(Host { server, pulse: Pulse::default() }), listeners, source)
+    let auth_policy = super::bus_auth::follow(&server);
+    let host = Host { server, pulse: Pulse::default(), auth_policy };
+    bus::start(handle, Arc::new(host), listeners, source)
 }
 
 impl Server {
@@ -213,6 +215,7 @@ fn settings(config: &Config) -> ClusterSettings {
 struct Host {
     server: Arc<Server>,
     pulse: Pulse,
+    auth_policy: PolicyWatch,
 }
 
 impl Host {
@@ -229,6 +232,10 @@ impl BusHost for Host {
 
     fn tls(&self) -> io::Result<Option<Arc<Context>>> {
         self.server.tls.wanted(self.server.config.tls_cluster.get())
+    }
+
+    fn auth_policy(&self) -> PolicyWatch {
+        self.auth_policy.clone()
     }
 
     fn goes_on_without_saving(&self) -> bool {

@@ -2,6 +2,7 @@
 
 mod announce;
 mod banner;
+mod bus_auth;
 mod cluster;
 mod hot_keys;
 mod pause;

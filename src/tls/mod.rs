@@ -217,6 +217,34 @@ impl Context {
     }
 }
 
+/// Client settings for the command-line tools, from the `tls-*` directives. As between nodes, the
+/// server's certificate must come from a trusted authority but need not name the host.
+pub fn client_config(config: &Config) -> Result<Arc<ClientConfig>, TlsError> {
+    if config.tls_ca_cert_file.is_empty() && config.tls_ca_cert_dir.is_empty() {
+        return Err(TlsError::Missing("tls-ca-cert-file"));
+    }
+    let (provider, versions) = provider(config)?;
+    let authorities = files::authorities(config)?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(authorities.iter().cloned());
+    let judge = Arc::new(Judge::new(Arc::new(roots), &authorities, &provider));
+    let builder = ClientConfig::builder_with_provider(provider.clone())
+        .with_protocol_versions(&versions)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Called(judge)));
+    let identities = [
+        (&config.tls_client_cert_file, &config.tls_client_key_file, &config.tls_client_key_file_pass),
+        (&config.tls_cert_file, &config.tls_key_file, &config.tls_key_file_pass),
+    ];
+    Ok(Arc::new(match identities.into_iter().find(|(cert, ..)| !cert.is_empty()) {
+        Some((cert, key, password)) => {
+            let pair = files::read_pair(&cert.path(), &key.path(), &password.get(), &provider)?;
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair)))
+        }
+        None => builder.with_no_client_auth(),
+    }))
+}
+
 /// What the server encrypts new connections with at the moment.
 #[derive(Debug, Default)]
 pub struct Tls {

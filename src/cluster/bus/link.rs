@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpSocket;
 use tokio::sync::mpsc::{Sender, UnboundedReceiver};
 use tokio::time::timeout;
 
 use super::Event;
+use super::auth::AuthError;
+use super::channel::{Channel, PolicyWatch, Reader, log_failure};
 use crate::cluster::handle::ClusterHandle;
 use crate::cluster::message::{
     DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, kind_of,
@@ -29,7 +30,9 @@ enum LinkError {
     #[error("connection closed")]
     Closed,
     #[error(transparent)]
-    Io(#[from] io::Error),
+    Channel(#[from] AuthError),
+    #[error("authentication is required now")]
+    Unauthenticated,
     #[error("Bad message length or signature received on the Cluster bus: {0}")]
     Frame(#[from] FrameError),
     #[error("Message not understood on the Cluster bus: {0}")]
@@ -87,6 +90,7 @@ pub(super) struct Target {
     pub(super) timeout: Duration,
     /// What the connection is encrypted with, if it is.
     pub(super) tls: io::Result<Option<Arc<Context>>>,
+    pub(super) policy: PolicyWatch,
 }
 
 /// Connects, and then serves.
@@ -97,24 +101,32 @@ pub(super) async fn connect(
     handle: Arc<ClusterHandle>,
     inbox: Inbox,
 ) {
-    let (ip, port) = (target.ip.clone(), target.port);
-    let connected = timeout(target.timeout, open(target)).await;
-    let stream = match connected.map_err(io::Error::from).flatten() {
-        Ok(stream) => stream,
+    let opening = Channel::open(|| open(&target), target.policy.clone());
+    let channel = match timeout(target.timeout, opening).await {
+        Ok(channel) => channel,
+        Err(elapsed) => Err(AuthError::Io(elapsed.into())),
+    };
+    let channel = match channel {
+        Ok(channel) => channel,
         Err(error) => {
-            tracing::debug!("Unable to connect to Cluster Node [{ip}]:{port} -> {error}");
+            let Target { ip, port, .. } = &target;
+            if matches!(error, AuthError::Io(_)) {
+                tracing::debug!("Unable to connect to Cluster Node [{ip}]:{port} -> {error}");
+            } else {
+                log_failure(Some(format!("{ip}:{port}")), &error);
+            }
             // The loop has ended if nobody listens.
             let _ = events.send(Event::Closed(link)).await;
             return;
         }
     };
     if events.send(Event::Connected(link)).await.is_ok() {
-        serve(link, stream, events, handle, inbox).await;
+        serve(link, channel, events, handle, inbox).await;
     }
 }
 
-async fn open(target: Target) -> io::Result<Stream> {
-    let tls = target.tls?;
+async fn open(target: &Target) -> io::Result<Stream> {
+    let tls = target.tls.as_ref().map_err(|error| io::Error::other(error.to_string()))?.clone();
     let name = (target.ip.as_str(), target.port);
     let address = match target.ip.parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, target.port),
@@ -134,44 +146,23 @@ async fn open(target: Target) -> io::Result<Stream> {
     Stream::calling(socket, &target.ip, tls).await
 }
 
-/// Greets who has connected, and then serves.
-pub(super) async fn welcome(
-    link: LinkId,
-    stream: TcpStream,
-    tls: io::Result<Option<Arc<Context>>>,
-    patience: Duration,
-    events: Sender<Event>,
-    handle: Arc<ClusterHandle>,
-    inbox: Inbox,
-) {
-    let _ = stream.set_nodelay(true);
-    let greeting = async { Stream::called_by_node(stream, tls?).await };
-    match timeout(patience, greeting).await.map_err(io::Error::from).flatten() {
-        Ok(stream) => serve(link, stream, events, handle, inbox).await,
-        Err(error) => {
-            tracing::debug!(?link, "Error accepting cluster node connection: {error}");
-            let _ = events.send(Event::Closed(link)).await;
-        }
-    }
-}
-
 /// Reads and writes until the connection ends or the task is aborted.
-async fn serve(
+pub(super) async fn serve(
     link: LinkId,
-    stream: Stream,
+    channel: Channel,
     events: Sender<Event>,
     handle: Arc<ClusterHandle>,
     mut inbox: Inbox,
 ) {
-    let peer = stream.tcp().and_then(|tcp| tcp.peer_addr().ok());
+    let (peer, forbidden) = (channel.peer(), channel.forbidden());
     let queued = handle.with(|cluster, _| cluster.queued(link)).unwrap_or_default();
-    let (mut reader, mut writer) = tokio::io::split(stream);
+    let (mut reader, mut writer) = channel.split();
     let write = async {
         let mut batch = Vec::new();
         while inbox.gather(&mut batch).await {
             let written = writer.write_all(&batch).await;
             handle.note_room(queued.fetch_sub(batch.len(), Ordering::Relaxed) - batch.len());
-            written?;
+            written.map_err(AuthError::Io)?;
         }
         Err::<(), LinkError>(LinkError::Closed)
     };
@@ -184,13 +175,21 @@ async fn serve(
             }
         }
     };
+    let transfer = async {
+        tokio::select! {
+            ended = read => ended,
+            ended = write => ended,
+        }
+    };
     let ended = tokio::select! {
-        ended = read => ended,
-        ended = write => ended,
+        biased;
+        () = forbidden => Err(LinkError::Unauthenticated),
+        ended = transfer => ended,
     };
     if let Err(error) = ended {
         match (&error, peer) {
-            (LinkError::Closed | LinkError::Io(_), _) => {
+            (LinkError::Channel(error), _) => log_failure(peer, error),
+            (LinkError::Closed | LinkError::Unauthenticated, _) => {
                 tracing::debug!(?link, "Cluster link ended: {error}");
             }
             (_, Some(peer)) => tracing::warn!("{error} (from {peer}); the link is closed"),
@@ -204,30 +203,19 @@ async fn serve(
 /// The next message and its length, `None` if it is to be passed over.
 async fn read_message(
     link: LinkId,
-    reader: &mut (impl AsyncReadExt + Unpin),
+    reader: &mut Reader,
     handle: &ClusterHandle,
 ) -> Result<(usize, Option<Message>), LinkError> {
-    let mut start = [0; LIGHT_HEADER_LEN];
-    match reader.read_exact(&mut start).await {
-        Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            return Err(LinkError::Closed);
-        }
-        Err(error) => return Err(error.into()),
-    }
+    let mut bytes = Vec::new();
+    reader.fill(&mut bytes, LIGHT_HEADER_LEN).await?;
+    let start = *bytes.first_chunk().expect("the header was read");
     let len = frame_len(&start)?;
     let is_stranger =
         || handle.with(|cluster, _| cluster.link(link).is_none_or(|link| link.node.is_none()));
     if len > STRANGER_MESSAGE_MAX && is_stranger() {
         return Err(LinkError::StrangerTooLong(len));
     }
-    // Grows with what comes in, not with what was announced.
-    let mut bytes = start.to_vec();
-    let rest = (len - LIGHT_HEADER_LEN) as u64;
-    reader.take(rest).read_to_end(&mut bytes).await?;
-    if bytes.len() < len {
-        return Err(LinkError::Closed);
-    }
+    reader.fill(&mut bytes, len).await?;
     match Message::decode(&bytes) {
         Ok(message) => Ok((len, Some(message))),
         Err(error) => {

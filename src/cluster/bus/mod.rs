@@ -5,35 +5,43 @@
 //! runs here and the loop waits for nothing but the disk, so heartbeats go out however busy the
 //! cores are. The disk it must wait for: what was promised to others has to be safe first.
 
+mod auth;
+mod channel;
 mod link;
 mod listen;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
+pub use auth::AuthPolicy;
+pub use channel::PolicyWatch;
 pub use listen::bind;
 
+use self::auth::AuthError;
+use self::channel::Channel;
 use super::SlotSet;
 use super::handle::ClusterHandle;
 use super::message::Message;
 use super::node::LinkId;
 use super::settings::{ClusterSettings, Millis};
 use super::state::{Engine, Output, TICK};
+use crate::net::Stream;
 use crate::tls::Context;
 
 /// Messages and connections that may wait for the loop; then their tasks wait.
 const EVENTS_MAX: usize = 1024;
 /// At most so many are handled before something is sent.
 const EVENTS_PER_ROUND: usize = 256;
+/// Inbound connections per listener that may be in their handshake. Beyond that the oldest is closed.
+const HANDSHAKES_MAX: usize = 256;
 /// A disk that cannot be written is complained of this often.
 const SAVE_COMPLAINT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -44,6 +52,9 @@ pub trait BusHost: Send + Sync + 'static {
 
     /// What new connections of the bus are encrypted with, if they are.
     fn tls(&self) -> io::Result<Option<Arc<Context>>>;
+
+    /// How connections of the bus are authenticated.
+    fn auth_policy(&self) -> PolicyWatch;
 
     /// `cluster-config-save-behavior best-effort`: go on when `nodes.conf` cannot be written.
     fn goes_on_without_saving(&self) -> bool;
@@ -76,7 +87,7 @@ pub trait BusHost: Send + Sync + 'static {
 }
 
 enum Event {
-    Accepted { stream: TcpStream, peer: SocketAddr, local: SocketAddr },
+    Accepted { channel: Box<Channel>, peer: SocketAddr, local: SocketAddr },
     Connected(LinkId),
     Message { link: LinkId, len: usize, message: Message },
     Closed(LinkId),
@@ -134,7 +145,7 @@ impl Bus {
 
     async fn run(mut self, listeners: Vec<tokio::net::TcpListener>) {
         for listener in listeners {
-            tokio::spawn(accept(listener, self.events.clone()));
+            tokio::spawn(accept(listener, self.host.clone(), self.events.clone()));
         }
         let mut ticks = interval(Duration::from_millis(TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -180,9 +191,9 @@ impl Bus {
             cluster.set_engine(engine);
             for event in events {
                 match event {
-                    Event::Accepted { stream, peer, local } => {
+                    Event::Accepted { channel, peer, local } => {
                         let link = cluster.accepted(now, plain_ip(peer.ip()), plain_ip(local.ip()));
-                        accepted.push((link, stream));
+                        accepted.push((link, *channel));
                     }
                     Event::Connected(link) => cluster.connected(now, link),
                     Event::Message { link, len, message } => {
@@ -197,11 +208,9 @@ impl Bus {
                 cluster.tick(now);
             }
         });
-        for (link, stream) in accepted {
-            let (tls, patience) = (self.host.tls(), self.connect_timeout());
+        for (link, channel) in accepted {
             self.open(link, |events, handle, inbox| {
-                let served = link::welcome(link, stream, tls, patience, events, handle, inbox);
-                tokio::spawn(served).abort_handle()
+                tokio::spawn(link::serve(link, channel, events, handle, inbox)).abort_handle()
             });
         }
         for output in outputs {
@@ -217,10 +226,10 @@ impl Bus {
         match output {
             Output::Save { fsync } => self.save(fsync).await,
             Output::Connect { link, ip, port } => {
-                let (source, timeout) = (self.source, self.connect_timeout());
-                let tls = self.host.tls();
+                let (source, timeout) = (self.source, connect_timeout(&*self.host));
+                let (tls, policy) = (self.host.tls(), self.host.auth_policy());
                 self.open(link, |events, handle, inbox| {
-                    let target = link::Target { ip, port, source, timeout, tls };
+                    let target = link::Target { ip, port, source, timeout, tls, policy };
                     tokio::spawn(link::connect(link, target, events, handle, inbox)).abort_handle()
                 });
             }
@@ -243,10 +252,6 @@ impl Bus {
             Output::HoldWrites { most } => self.host.hold_writes(most),
             Output::ReleaseWrites => self.host.release_writes(),
         }
-    }
-
-    fn connect_timeout(&self) -> Duration {
-        Duration::from_millis(self.host.settings().node_timeout.max(1000))
     }
 
     fn open(
@@ -290,15 +295,41 @@ fn plain_ip(ip: IpAddr) -> String {
     ip.to_canonical().to_string()
 }
 
-async fn accept(listener: tokio::net::TcpListener, events: mpsc::Sender<Event>) {
+fn connect_timeout(host: &dyn BusHost) -> Duration {
+    Duration::from_millis(host.settings().node_timeout.max(1000))
+}
+
+/// Accepts connections. The state machine learns of one only after its handshakes have succeeded.
+async fn accept(
+    listener: tokio::net::TcpListener,
+    host: Arc<dyn BusHost>,
+    events: mpsc::Sender<Event>,
+) {
+    let mut handshakes = VecDeque::<AbortHandle>::new();
     loop {
         match listener.accept().await {
-            Ok((stream, peer)) => {
-                let Ok(local) = stream.local_addr() else { continue };
+            Ok((socket, peer)) => {
+                let Ok(local) = socket.local_addr() else { continue };
                 tracing::debug!("Accepting cluster node connection from {peer}");
-                if events.send(Event::Accepted { stream, peer, local }).await.is_err() {
-                    return;
+                handshakes.retain(|task| !task.is_finished());
+                if handshakes.len() == HANDSHAKES_MAX
+                    && let Some(oldest) = handshakes.pop_front()
+                {
+                    oldest.abort();
                 }
+                let (host, events) = (host.clone(), events.clone());
+                let task = tokio::spawn(async move {
+                    match handshake(socket, &*host).await.map(Box::new) {
+                        // Sending fails only after the loop has ended.
+                        Ok(channel) => {
+                            drop(events.send(Event::Accepted { channel, peer, local }).await);
+                        }
+                        Err(error) => channel::log_failure(Some(peer), &error),
+                    }
+                });
+                handshakes.push_back(task.abort_handle());
+                // Lets pending handshakes advance before a flood of connections displaces them.
+                tokio::task::yield_now().await;
             }
             Err(error) => {
                 // Most likely no descriptor is free; the next try would fail at once again.
@@ -307,4 +338,14 @@ async fn accept(listener: tokio::net::TcpListener, events: mpsc::Sender<Event>) 
             }
         }
     }
+}
+
+async fn handshake(socket: tokio::net::TcpStream, host: &dyn BusHost) -> Result<Channel, AuthError> {
+    // Only latency depends on it.
+    let _ = socket.set_nodelay(true);
+    let handshakes = async {
+        let stream = Stream::called_by_node(socket, host.tls()?).await?;
+        Channel::accept(stream, host.auth_policy()).await
+    };
+    timeout(connect_timeout(host), handshakes).await.map_err(io::Error::from)?
 }

@@ -1,0 +1,305 @@
+//! Authentication of bus connections with a shared secret.
+//!
+//! After an exchange of nonces, all bytes travel in records. Each record carries an HMAC for every
+//! secret of its sender. The first record in each direction is empty and completes the handshake.
+//!
+//! ```text
+//! hello   | "TSBAUTH1" | nonce (32) |
+//! record  | payload length (u32, big endian) | tag count (u8) | payload | tags (32 each) |
+//! ```
+//!
+//! The design is in `docs/internals/bus-authentication.md`. This module does not know the messages
+//! that the records contain.
+
+use std::io;
+
+use ring::hmac;
+use ring::rand::{SecureRandom, SystemRandom};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+/// The largest payload of a record, and so the most that is buffered before it is verified.
+pub(super) const PAYLOAD_BYTES_MAX: usize = 64 << 10;
+
+/// The first bytes of an authenticated connection. An unauthenticated one starts with `RCmb`.
+pub(super) const MAGIC: [u8; 8] = *b"TSBAUTH1";
+
+const NONCE_BYTES: usize = 32;
+const HEADER_BYTES: usize = 5;
+const TAG_BYTES: usize = 32;
+/// One tag for the current secret and one for the previous secret.
+const TAGS_MAX: usize = 2;
+
+/// The secrets of this node, and whether peers must prove that they know one.
+pub struct AuthPolicy {
+    keys: Vec<hmac::Key>,
+    is_required: bool,
+}
+
+impl AuthPolicy {
+    /// Empty secrets are ignored. Without any secret, authentication is off.
+    pub fn new(secrets: [&[u8]; TAGS_MAX], is_required: bool) -> Self {
+        let secrets = secrets.into_iter().filter(|secret| !secret.is_empty());
+        let keys: Vec<_> = secrets.map(|key| hmac::Key::new(hmac::HMAC_SHA256, key)).collect();
+        Self { is_required: is_required && !keys.is_empty(), keys }
+    }
+
+    /// Whether this node can authenticate connections.
+    pub fn is_enabled(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    /// Whether this node refuses unauthenticated connections.
+    pub fn is_required(&self) -> bool {
+        self.is_required
+    }
+}
+
+/// Why a connection was not authenticated, or no longer is.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AuthError {
+    #[error("the peer does not use cluster-bus-secret")]
+    NotOffered,
+    #[error("the peer closed the connection; its cluster-bus-secret may be different or unset")]
+    Rejected,
+    #[error("the peer has a different cluster-bus-secret, or its data was modified in transit")]
+    BadTag,
+    #[error("the peer sent a malformed record")]
+    Malformed,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// The end of the connection that sends a record. It is part of the tag, so that a record cannot be
+/// reflected to its sender.
+#[derive(Clone, Copy)]
+enum Role {
+    Initiator = 0,
+    Responder = 1,
+}
+
+/// One direction of an authenticated connection.
+pub(super) struct Direction {
+    sender: Role,
+    /// The nonce of the initiator, then that of the responder.
+    nonces: [[u8; NONCE_BYTES]; 2],
+    /// The number of the next record.
+    sequence: u64,
+}
+
+/// Both directions of an authenticated connection.
+pub(super) struct Session {
+    pub(super) outgoing: Direction,
+    pub(super) incoming: Direction,
+}
+
+/// Runs the handshake on a connection that this node has opened.
+pub(super) async fn initiate(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    policy: &AuthPolicy,
+) -> Result<Session, AuthError> {
+    let handshake = async {
+        let ours = send_hello(stream).await?;
+        if read_array(stream).await? != MAGIC {
+            return Err(AuthError::NotOffered);
+        }
+        let nonces = [ours, read_array(stream).await?];
+        let mut outgoing = Direction::new(Role::Initiator, nonces);
+        let mut incoming = Direction::new(Role::Responder, nonces);
+        stream.write_all(&outgoing.seal(policy, &[])).await?;
+        incoming.open(policy, Record::read(stream, 0).await?)?;
+        Ok(Session { outgoing, incoming })
+    };
+    handshake.await.map_err(|error| match error {
+        AuthError::Io(_) => AuthError::Rejected,
+        other => other,
+    })
+}
+
+/// Runs the handshake on an accepted connection from which [`MAGIC`] has been read.
+pub(super) async fn respond(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    policy: &AuthPolicy,
+) -> Result<Session, AuthError> {
+    let nonces = [read_array(stream).await?, send_hello(stream).await?];
+    let mut outgoing = Direction::new(Role::Responder, nonces);
+    let mut incoming = Direction::new(Role::Initiator, nonces);
+    // The initiator proves itself first: a port scan must not yield a tag to guess secrets against.
+    incoming.open(policy, Record::read(stream, 0).await?)?;
+    stream.write_all(&outgoing.seal(policy, &[])).await?;
+    Ok(Session { outgoing, incoming })
+}
+
+/// A received record that has not been verified.
+pub(super) struct Record {
+    header: [u8; HEADER_BYTES],
+    /// The payload, followed by the tags.
+    body: Vec<u8>,
+    payload_len: usize,
+}
+
+impl Record {
+    /// Reads a record whose payload is no longer than `payload_max`.
+    pub(super) async fn read(
+        from: &mut (impl AsyncRead + Unpin),
+        payload_max: usize,
+    ) -> Result<Self, AuthError> {
+        let header: [u8; HEADER_BYTES] = read_array(from).await?;
+        let [len @ .., tags] = header;
+        let (payload_len, tags) = (u32::from_be_bytes(len) as usize, usize::from(tags));
+        if payload_len > payload_max || tags > TAGS_MAX {
+            return Err(AuthError::Malformed);
+        }
+        let mut body = vec![0; payload_len + tags * TAG_BYTES];
+        from.read_exact(&mut body).await?;
+        Ok(Self { header, body, payload_len })
+    }
+}
+
+impl Direction {
+    fn new(sender: Role, nonces: [[u8; NONCE_BYTES]; 2]) -> Self {
+        Self { sender, nonces, sequence: 0 }
+    }
+
+    /// Encodes the next record.
+    pub(super) fn seal(&mut self, policy: &AuthPolicy, payload: &[u8]) -> Vec<u8> {
+        assert!(payload.len() <= PAYLOAD_BYTES_MAX, "the caller splits long payloads");
+        let mut record = Vec::with_capacity(HEADER_BYTES + payload.len() + TAGS_MAX * TAG_BYTES);
+        record.extend((payload.len() as u32).to_be_bytes());
+        record.push(policy.keys.len() as u8);
+        let input = self.next_tag_input(&record, payload);
+        record.extend_from_slice(payload);
+        for key in &policy.keys {
+            record.extend_from_slice(hmac::sign(key, &input).as_ref());
+        }
+        record
+    }
+
+    /// Verifies the next record and returns its payload.
+    pub(super) fn open(
+        &mut self,
+        policy: &AuthPolicy,
+        mut record: Record,
+    ) -> Result<Vec<u8>, AuthError> {
+        let (payload, tags) = record.body.split_at(record.payload_len);
+        let input = self.next_tag_input(&record.header, payload);
+        // `hmac::verify` compares in constant time.
+        let is_valid = |tag| policy.keys.iter().any(|key| hmac::verify(key, &input, tag).is_ok());
+        if !tags.chunks(TAG_BYTES).any(is_valid) {
+            return Err(AuthError::BadTag);
+        }
+        record.body.truncate(record.payload_len);
+        Ok(record.body)
+    }
+
+    /// The bytes that the tags of the next record cover. The payload enters as its digest, so it is
+    /// hashed once however many secrets there are.
+    fn next_tag_input(&mut self, header: &[u8], payload: &[u8]) -> Vec<u8> {
+        let sequence = self.sequence.to_be_bytes();
+        self.sequence += 1;
+        let digest = ring::digest::digest(&ring::digest::SHA256, payload);
+        let (sender, nonces) = ([self.sender as u8], self.nonces.as_flattened());
+        [&MAGIC[..], &sender, nonces, &sequence, header, digest.as_ref()].concat()
+    }
+}
+
+/// Sends a fresh nonce and returns it.
+async fn send_hello(to: &mut (impl AsyncWrite + Unpin)) -> io::Result<[u8; NONCE_BYTES]> {
+    let mut nonce = [0; NONCE_BYTES];
+    let filled = SystemRandom::new().fill(&mut nonce);
+    filled.map_err(|_| io::Error::other("the system's random number generator failed"))?;
+    to.write_all(&[&MAGIC[..], &nonce].concat()).await?;
+    Ok(nonce)
+}
+
+pub(super) async fn read_array<const N: usize>(
+    from: &mut (impl AsyncRead + Unpin),
+) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    from.read_exact(&mut bytes).await?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NONCES: [[u8; NONCE_BYTES]; 2] = [[1; NONCE_BYTES], [2; NONCE_BYTES]];
+
+    fn policy([current, previous]: [&str; 2]) -> AuthPolicy {
+        AuthPolicy::new([current.as_bytes(), previous.as_bytes()], true)
+    }
+
+    fn block_on<T>(future: impl Future<Output = T>) -> T {
+        tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(future)
+    }
+
+    /// Whether the initiator and the responder complete the handshake.
+    fn handshake(initiator: [&str; 2], responder: [&str; 2]) -> (bool, bool) {
+        let (mut near, mut far) = tokio::io::duplex(1024);
+        let initiator = async move { initiate(&mut near, &policy(initiator)).await.is_ok() };
+        let responder = async move {
+            assert_eq!(read_array(&mut far).await.expect("a hello"), MAGIC);
+            respond(&mut far, &policy(responder)).await.is_ok()
+        };
+        block_on(async { tokio::join!(initiator, responder) })
+    }
+
+    fn open(direction: &mut Direction, mut bytes: &[u8]) -> Result<Vec<u8>, AuthError> {
+        let record = block_on(Record::read(&mut bytes, PAYLOAD_BYTES_MAX))?;
+        direction.open(&policy(["a", ""]), record)
+    }
+
+    #[test]
+    fn the_handshake_needs_one_common_secret() {
+        assert_eq!(handshake(["a", ""], ["a", ""]), (true, true));
+        assert_eq!(handshake(["b", "a"], ["a", ""]), (true, true));
+        assert_eq!(handshake(["a", ""], ["b", "a"]), (true, true));
+        assert_eq!(handshake(["a", ""], ["b", ""]), (false, false));
+        assert_eq!(handshake(["a", "b"], ["c", "d"]), (false, false));
+        assert_eq!(handshake(["", ""], ["a", ""]), (false, false));
+    }
+
+    #[test]
+    fn an_initiator_rejects_the_echo_of_its_own_handshake() {
+        let (mut near, far) = tokio::io::duplex(1024);
+        let (mut from, mut to) = tokio::io::split(far);
+        let initiator = async move { initiate(&mut near, &policy(["a", ""])).await };
+        let (result, _) =
+            block_on(async { tokio::join!(initiator, tokio::io::copy(&mut from, &mut to)) });
+        assert!(matches!(result, Err(AuthError::BadTag)));
+    }
+
+    #[test]
+    fn a_record_is_valid_once_and_only_in_its_place() {
+        let mut sender = Direction::new(Role::Initiator, NONCES);
+        let first = sender.seal(&policy(["a", ""]), b"one");
+        let second = sender.seal(&policy(["a", ""]), b"two");
+        let receiver = || Direction::new(Role::Initiator, NONCES);
+
+        let mut in_order = receiver();
+        assert_eq!(open(&mut in_order, &first).expect("valid"), b"one");
+        assert_eq!(open(&mut in_order, &second).expect("valid"), b"two");
+        assert!(open(&mut in_order, &second).is_err(), "replayed");
+        assert!(open(&mut receiver(), &second).is_err(), "reordered");
+        assert!(open(&mut Direction::new(Role::Responder, NONCES), &first).is_err(), "reflected");
+        for changed in 0..2 {
+            let mut nonces = NONCES;
+            nonces[changed][0] ^= 1;
+            let mut other = Direction::new(Role::Initiator, nonces);
+            assert!(open(&mut other, &first).is_err(), "from another connection");
+        }
+        for at in 0..first.len() {
+            let mut modified = first.clone();
+            modified[at] ^= 1;
+            assert!(open(&mut receiver(), &modified).is_err(), "byte {at} modified");
+        }
+    }
+
+    #[test]
+    fn an_oversized_record_is_refused_by_its_header() {
+        for header in [[0, 1, 0, 1, 1], [0, 0, 0, 0, 3]] {
+            let result = open(&mut Direction::new(Role::Initiator, NONCES), &header);
+            assert!(matches!(result, Err(AuthError::Malformed)), "{header:?}");
+        }
+    }
+}

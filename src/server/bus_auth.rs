@@ -1,0 +1,69 @@
+//! Derives the authentication policy of the cluster bus from the configuration.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::Server;
+use crate::cluster::bus::{AuthPolicy, PolicyWatch};
+use crate::config::Config;
+
+/// A shorter secret can be guessed offline from recorded bus traffic.
+const SECRET_BYTES_ADVISED: usize = 16;
+
+/// Returns the policy, which follows CONFIG SET from now on.
+pub(super) fn follow(server: &Arc<Server>) -> PolicyWatch {
+    let (sender, receiver) = watch::channel(Arc::new(policy(&server.config)));
+    warn_if_weak(server);
+    let names = [
+        "cluster-bus-auth-required",
+        "cluster-bus-previous-secret",
+        "cluster-bus-secret",
+        "requirepass",
+        "tls-cluster",
+    ];
+    let server_ref = Arc::downgrade(server);
+    // A hook runs after all values of one CONFIG SET are stored, so the bus never sees half of a
+    // rotation step.
+    server.config.on_change(&names, move |config| {
+        sender.send_replace(Arc::new(policy(config)));
+        if let Some(server) = server_ref.upgrade() {
+            warn_if_weak(&server);
+        }
+        Ok(())
+    });
+    receiver
+}
+
+fn policy(config: &Config) -> AuthPolicy {
+    let secrets = [config.cluster_bus_secret.get(), config.cluster_bus_previous_secret.get()];
+    AuthPolicy::new([&secrets[0], &secrets[1]], config.cluster_bus_auth_required.get())
+}
+
+fn warn_if_weak(server: &Server) {
+    let config = &server.config;
+    if (1..SECRET_BYTES_ADVISED).contains(&config.cluster_bus_secret.get().len()) {
+        tracing::warn!(
+            "cluster-bus-secret is shorter than {SECRET_BYTES_ADVISED} bytes. Use a long random \
+             value, such as the output of `openssl rand -hex 24`."
+        );
+    }
+    let policy = policy(config);
+    if policy.is_required() || config.tls_cluster.get() {
+        return;
+    }
+    let has_passwords = !server.users.is_open()
+        || server.users.all().iter().any(|user| user.passwords().len() > 0);
+    if policy.is_enabled() {
+        tracing::warn!(
+            "WARNING: The cluster bus accepts unauthenticated connections. Set \
+             cluster-bus-auth-required to yes once every node has cluster-bus-secret."
+        );
+    } else if has_passwords {
+        tracing::warn!(
+            "WARNING: Passwords are set, but the cluster bus accepts unauthenticated connections. \
+             Any host that can reach the bus port can take over slots and delete their keys. Set \
+             cluster-bus-secret or tls-cluster on every node."
+        );
+    }
+}
