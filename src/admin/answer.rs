@@ -3,109 +3,186 @@
 //! Strings that are no UTF-8 are `{"base64": …}`, maps `{"map": [[key, value], …]}`, since their keys may be anything, and
 //! errors `{"error": …}`. Numbers that a script would not keep exact are strings.
 
-use std::io;
+use std::io::{self, Write};
 
-use base64::Engine as _;
+use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
-use serde_json::{Number, Value, json};
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
+use serde_json::Number;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 
 /// Up to here every integer is a number of JavaScript's.
 const EXACT_MAX: u64 = 1 << 53;
 
-/// A reply that has parts yet to come.
+/// A buffer that the translation writes to. A write fails when the buffer reaches its limit.
+pub(super) trait Output: Write + AsRef<[u8]> {
+    fn truncate(&mut self, len: usize);
+}
+
+impl Output for super::buffer::Buffer {
+    fn truncate(&mut self, len: usize) {
+        self.truncate(len);
+    }
+}
+
+/// An aggregate whose elements are being read.
 struct Open {
     kind: u8,
-    left: usize,
-    parts: Vec<Value>,
+    len: usize,
+    done: usize,
+    /// The length of the output before the aggregate and its separator.
+    start: usize,
 }
 
 impl Open {
-    fn close(self) -> Value {
-        if self.kind != b'%' {
-            return self.parts.into();
+    /// What precedes the next element.
+    fn separator(&self) -> &'static [u8] {
+        match (self.kind, self.done) {
+            (b'%', 0) => b"[",
+            (b'%', done) if done.is_multiple_of(2) => b"],[",
+            (_, 0) => b"",
+            _ => b",",
         }
-        let mut parts = self.parts.into_iter();
-        let mut pairs = Vec::new();
-        while let (Some(key), Some(value)) = (parts.next(), parts.next()) {
-            pairs.push(json!([key, value]));
+    }
+
+    fn end(&self) -> &'static [u8] {
+        match (self.kind, self.len) {
+            (b'%', 0) => b"]}",
+            (b'%', _) => b"]]}",
+            _ => b"]",
         }
-        json!({ "map": pairs })
     }
 }
 
-/// Reads a reply. What comes unasked (messages, invalidations) is passed over.
-pub(super) async fn read(from: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Value> {
+/// Reads one reply and appends its JSON to `out`. Push messages and attributes are skipped.
+/// `scratch` holds one line or string at a time.
+pub(super) async fn translate(
+    from: &mut (impl AsyncBufRead + Unpin),
+    scratch: &mut impl Output,
+    out: &mut impl Output,
+) -> io::Result<()> {
     let mut open: Vec<Open> = Vec::new();
-    let mut line = Vec::new();
     loop {
-        line.clear();
-        from.read_until(b'\n', &mut line).await?;
-        let text = line.strip_suffix(b"\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-        let (&kind, text) = text.split_first().ok_or(io::ErrorKind::InvalidData)?;
-        let text = std::str::from_utf8(text).unwrap_or_default();
-        let number = || text.parse::<i64>().map_err(io::Error::other);
-        let mut value = match kind {
+        let start = out.as_ref().len();
+        out.write_all(open.last().map_or(b"", Open::separator))?;
+        read_into(from, scratch, None).await?;
+        let line = scratch.as_ref().strip_suffix(b"\r\n").ok_or(io::ErrorKind::InvalidData)?;
+        let (&kind, text) = line.split_first().ok_or(io::ErrorKind::InvalidData)?;
+        let text = valid_prefix(text);
+        let length = || text.parse::<i64>().map(|len| len.max(0) as usize).map_err(io::Error::other);
+        let mut is_complete = true;
+        match kind {
             b'*' | b'~' | b'>' | b'%' | b'|' => {
-                let len = number()?.max(0) as usize;
-                let left = if matches!(kind, b'%' | b'|') { 2 * len } else { len };
-                open.push(Open { kind, left, parts: Vec::new() });
-                None
+                let len = if matches!(kind, b'%' | b'|') { 2 * length()? } else { length()? };
+                out.write_all(if kind == b'%' { br#"{"map":["# } else { b"[" })?;
+                open.push(Open { kind, len, done: 0, start });
+                is_complete = false;
             }
             b'$' | b'=' | b'!' => {
-                let mut bytes = Vec::new();
-                let len = number()?.max(0) as u64;
-                if (&mut *from).take(len + 2).read_to_end(&mut bytes).await? as u64 != len + 2 {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
+                let len = length()?;
+                read_into(from, scratch, Some(len + 2)).await?;
+                let bytes = &scratch.as_ref()[..len];
+                match kind {
+                    b'!' => write_error(out, valid_prefix(bytes))?,
+                    // A verbatim string starts with "txt:".
+                    b'=' => write_string(out, &bytes[len.min(4)..])?,
+                    _ => write_string(out, bytes)?,
                 }
-                bytes.truncate(len as usize);
-                Some(match kind {
-                    b'!' => json!({ "error": String::from_utf8_lossy(&bytes) }),
-                    // "txt:" is before the text.
-                    b'=' => word(bytes.split_off(4.min(bytes.len()))),
-                    _ => word(bytes),
-                })
             }
-            b':' => Some(match number()? {
-                number if number.unsigned_abs() <= EXACT_MAX => number.into(),
-                _ => text.into(),
-            }),
-            b',' => {
-                let number = text.parse().ok().and_then(Number::from_f64);
-                Some(number.map_or_else(|| text.into(), Value::Number))
-            }
-            b'#' => Some((text == "t").into()),
-            b'_' => Some(Value::Null),
-            b'-' => Some(json!({ "error": text })),
-            _ => Some(text.into()),
-        };
-        // A part that is complete may complete what it is a part of.
+            _ => write_scalar(out, kind, text)?,
+        }
+        // A complete element may complete the aggregates that contain it.
         loop {
-            if let Some(part) = value.take() {
-                match open.last_mut() {
-                    None => return Ok(part),
-                    Some(whole) => (whole.left, _) = (whole.left - 1, whole.parts.push(part)),
-                }
+            if is_complete {
+                let Some(parent) = open.last_mut() else { return Ok(()) };
+                parent.done += 1;
             }
-            match open.pop_if(|whole| whole.left == 0) {
-                Some(unasked) if matches!(unasked.kind, b'>' | b'|') => {}
-                Some(whole) => value = Some(whole.close()),
-                None => break,
+            let Some(full) = open.pop_if(|it| it.done == it.len) else { break };
+            is_complete = !matches!(full.kind, b'>' | b'|');
+            if is_complete {
+                out.write_all(full.end())?;
+            } else {
+                out.truncate(full.start);
             }
         }
     }
 }
 
-fn word(bytes: Vec<u8>) -> Value {
-    match String::from_utf8(bytes) {
-        Ok(text) => text.into(),
-        Err(error) => json!({ "base64": BASE64_STANDARD.encode(error.into_bytes()) }),
+/// Replaces the content of `to` with the next `len` bytes, or with the next line.
+async fn read_into(
+    from: &mut (impl AsyncBufRead + Unpin),
+    to: &mut impl Output,
+    len: Option<usize>,
+) -> io::Result<()> {
+    to.truncate(0);
+    loop {
+        let available = from.fill_buf().await?;
+        if available.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let end = match len {
+            Some(len) => Some(len - to.as_ref().len()).filter(|end| *end <= available.len()),
+            None => memchr::memchr(b'\n', available).map(|at| at + 1),
+        };
+        let taken = end.unwrap_or(available.len());
+        to.write_all(&available[..taken])?;
+        from.consume(taken);
+        if end.is_some() {
+            return Ok(());
+        }
     }
+}
+
+fn write_scalar(out: &mut impl Write, kind: u8, text: &str) -> io::Result<()> {
+    match kind {
+        b':' if text.parse::<i64>().is_ok_and(|it| it.unsigned_abs() <= EXACT_MAX) => {
+            out.write_all(text.as_bytes())
+        }
+        b',' => match text.parse().ok().and_then(Number::from_f64) {
+            Some(number) => write!(out, "{number}"),
+            None => write_string(out, text.as_bytes()),
+        },
+        b'#' => write!(out, "{}", text == "t"),
+        b'_' => out.write_all(b"null"),
+        b'-' => write_error(out, text),
+        _ => write_string(out, text.as_bytes()),
+    }
+}
+
+fn write_string(out: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => Ok(serde_json::to_writer(out, text)?),
+        Err(_) => write!(out, r#"{{"base64":"{}"}}"#, Base64Display::new(bytes, &BASE64_STANDARD)),
+    }
+}
+
+fn write_error(out: &mut impl Write, text: &str) -> io::Result<()> {
+    out.write_all(br#"{"error":"#)?;
+    write_string(out, text.as_bytes())?;
+    out.write_all(b"}")
+}
+
+fn valid_prefix(bytes: &[u8]) -> &str {
+    bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+
+    impl Output for Vec<u8> {
+        fn truncate(&mut self, len: usize) {
+            self.truncate(len);
+        }
+    }
+
+    async fn read(from: &mut &[u8]) -> io::Result<Value> {
+        // A small buffer splits lines and strings.
+        let (mut from, mut out) = (tokio::io::BufReader::with_capacity(3, from), Vec::new());
+        translate(&mut from, &mut Vec::new(), &mut out).await?;
+        Ok(serde_json::from_slice(&out).expect("valid JSON"))
+    }
 
     fn check(wire: &[u8], expected: &Value) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
@@ -131,6 +208,7 @@ mod tests {
         check(b"*0\r\n", &json!([]));
         check(b"*2\r\n*1\r\n:1\r\n~1\r\n*0\r\n", &json!([[1], [[]]]));
         check(b"%1\r\n+a\r\n*1\r\n+b\r\n", &json!({ "map": [["a", ["b"]]] }));
+        check(b"%2\r\n+a\r\n%0\r\n:1\r\n_\r\n", &json!({ "map": [["a", { "map": [] }], [1, null]] }));
     }
 
     #[test]

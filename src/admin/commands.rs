@@ -4,54 +4,48 @@
 //! connection, which ends with the request. Browsers send JSON to other sites only if those permit it, and this one does not,
 //! so no page of somebody else's can use the login of whoever looks at it.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{FromRequest, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
-use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::batch::{Batch, PARSING_FACTOR};
+use super::buffer::{Buffer, Charge};
 use super::login::Login;
 use super::service::Peer;
 use super::{Admin, answer, link};
 use crate::oplog::write_command;
+use crate::server::Server;
+use crate::session::{ADMIN_REPLY_BYTES_MAX, Relay};
 
-/// Who waits longer, for a key that nobody writes, say, is sent home. So is who takes longer to send his commands.
+/// The time limit for receiving the body, and again for running its commands.
 const TIME_MAX: Duration = Duration::from_secs(10);
 
-/// A browser has no use for more.
-const REPLIES_BYTES_MAX: u64 = 32 << 20;
+const BODY_BYTES_MAX: usize = 2 << 20;
 
-/// Stands for the reply that goes beyond that, and for all after it. The page knows the first word, and asks for less.
-const TOO_LONG: &str = "TOOLONG The dashboard reads 32 MiB at a time, and this is more";
+/// A batch is sent in at most this many groups, each after the replies to the previous one. This
+/// applies backpressure to the event loop and stops the batch soon after a limit is reached.
+const GROUPS_MAX: usize = 64;
 
-/// A part of a command.
-#[derive(Debug, Deserialize)]
-#[serde(untagged)]
-pub(super) enum Word {
-    Text(String),
-    Number(i64),
-    Bytes { base64: String },
-}
+/// Replaces the first reply that exceeds a limit. The page recognizes the code and asks for less.
+const TOO_LONG: &[u8] =
+    br#"{"error":"TOOLONG The replies exceed 32 MiB, or the admin port's buffers are full"}"#;
 
-impl Word {
-    fn bytes(&self) -> Option<Vec<u8>> {
-        match self {
-            Self::Text(text) => Some(text.as_bytes().to_vec()),
-            Self::Number(number) => Some(number.to_string().into_bytes()),
-            Self::Bytes { base64 } => BASE64_STANDARD.decode(base64).ok(),
-        }
-    }
-}
+/// Replaces each reply after that one.
+const TOO_LONG_AGAIN: &[u8] = br#",{"error":"TOOLONG"}"#;
+
+type Failure = (StatusCode, String);
 
 pub(super) async fn run(
     State(admin): State<Arc<Admin>>,
@@ -62,7 +56,10 @@ pub(super) async fn run(
     // It ends its task when the caller is gone.
     let mut task = JoinSet::new();
     let thread = admin.commands.clone();
-    let work = async move { replies(&admin, &login, &peer, request).await.into_response() };
+    let work = async move {
+        let replies = replies(&admin, &login, &peer, request).await;
+        replies.map(|json| json.into_response("application/json", &peer)).into_response()
+    };
     task.spawn_on(work, &thread);
     let answer = task.join_next().await.and_then(Result::ok);
     answer.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response())
@@ -73,53 +70,116 @@ async fn replies(
     login: &Login,
     peer: &Peer,
     request: Request,
-) -> Result<Json<Vec<Value>>, (StatusCode, String)> {
-    let body = timeout(TIME_MAX, Json::<Vec<Vec<Word>>>::from_request(request, &())).await;
-    let body = body.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is late".to_owned()))?;
-    let Json(commands) = body.map_err(|error| (error.status(), error.body_text()))?;
-    let mut wire = Vec::new();
-    for command in &commands {
-        let words: Option<Vec<Vec<u8>>> = command.iter().map(Word::bytes).collect();
-        let words = words.filter(|words| !words.is_empty());
-        let words = words.ok_or((StatusCode::BAD_REQUEST, "not a command".to_owned()))?;
-        write_command(&mut wire, words.iter().map(Vec::as_slice));
-    }
+) -> Result<Buffer, Failure> {
+    let server = &admin.server;
+    let mut charge = Charge::new(server);
+    let batch = timeout(TIME_MAX, read_batch(server, request, &mut charge)).await;
+    let batch = batch.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is late".to_owned()))??;
+    // Reserved now, so that a request whose commands have run can always be answered.
+    charge.try_resize(batch.heap_bytes() + batch.len() * TOO_LONG_AGAIN.len())?;
     let _hold = admin.room.hold(&peer.place).await;
-    let replies = timeout(TIME_MAX, call(admin, login, &wire, commands.len())).await;
-    match replies {
-        Ok(Ok(replies)) => Ok(Json(replies)),
-        Ok(Err(error)) => Err((StatusCode::BAD_GATEWAY, error.to_string())),
-        Err(_) => Err((StatusCode::GATEWAY_TIMEOUT, "no reply within 10 seconds".to_owned())),
+    let mut replies = Replies { json: Buffer::new(server, ADMIN_REPLY_BYTES_MAX), count: 0, end: 0 };
+    replies.json.push(b"[")?;
+    let relay = Arc::new(Relay::default());
+    match timeout(TIME_MAX, call(server, login, &relay, &batch, &mut replies)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error))
+            if error.kind() == io::ErrorKind::OutOfMemory
+                || relay.is_over_limit.load(Ordering::Acquire) => {}
+        Ok(Err(error)) => return Err((StatusCode::BAD_GATEWAY, error.to_string())),
+        Err(_) => return Err((StatusCode::GATEWAY_TIMEOUT, "no reply within 10 seconds".into())),
+    }
+    Ok(replies.finish(batch.len()))
+}
+
+/// Receives and parses the body. `charge` covers the result.
+async fn read_batch(
+    server: &Arc<Server>,
+    request: Request,
+    charge: &mut Charge,
+) -> Result<Batch, Failure> {
+    let (head, mut body) = request.into_parts();
+    let mut json = Buffer::new(server, BODY_BYTES_MAX);
+    while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+        let frame = frame.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
+        let Some(data) = frame.data_ref() else { continue };
+        if json.as_ref().len() + data.len() > BODY_BYTES_MAX {
+            return Err((StatusCode::PAYLOAD_TOO_LARGE, "the body exceeds 2 MiB".to_owned()));
+        }
+        json.push(data)?;
+    }
+    charge.try_resize(json.as_ref().len() * PARSING_FACTOR)?;
+    // The extractor also checks the content type, which prevents cross-site requests.
+    let request = Request::from_parts(head, Body::from(Bytes::from_owner(json)));
+    let parsed = Json::<Batch>::from_request(request, &()).await;
+    let Json(batch) = parsed.map_err(|error| (error.status(), error.body_text()))?;
+    if batch.is_invalid {
+        return Err((StatusCode::BAD_REQUEST, "not a command".to_owned()));
+    }
+    Ok(batch)
+}
+
+/// The JSON list of replies while it is written.
+struct Replies {
+    json: Buffer,
+    /// How many replies are complete.
+    count: usize,
+    /// The length of `json` after the last complete reply.
+    end: usize,
+}
+
+impl Replies {
+    /// Ends the list, with an error in place of each of the `total` replies that is missing.
+    fn finish(mut self, total: usize) -> Buffer {
+        self.json.truncate(self.end.max(1));
+        let missing = total - self.count;
+        let comma: &[u8] = if self.count > 0 { b"," } else { b"" };
+        let first = (missing > 0).then_some([comma, TOO_LONG]).into_iter().flatten();
+        let others = std::iter::repeat_n(TOO_LONG_AGAIN, missing.saturating_sub(1));
+        let parts = first.chain(others).chain([&b"]"[..]]);
+        self.json.push_unlimited(parts.clone().map(<[u8]>::len).sum(), parts);
+        self.json
     }
 }
 
-/// Sends commands as the user and reads as many replies.
-async fn call(admin: &Admin, login: &Login, wire: &[u8], count: usize) -> io::Result<Vec<Value>> {
-    let hello = ["HELLO", "3", "SETNAME", "dashboard"].map(str::as_bytes);
-    let mut greeting = Vec::new();
-    write_command(&mut greeting, hello.into_iter());
-    let (from, mut to) = link::open(&admin.server, login.0.clone())?.into_split();
-    let mut from = BufReader::new(from.take(REPLIES_BYTES_MAX));
-    let send = async {
-        to.write_all(&greeting).await?;
-        to.write_all(wire).await
-    };
-    let receive = async {
-        if let Some(error) = answer::read(&mut from).await?.get("error") {
-            return Err(io::Error::other(error.to_string()));
-        }
-        let mut replies = Vec::with_capacity(count);
-        while replies.len() < count {
-            match answer::read(&mut from).await {
-                Err(_) if from.get_ref().limit() == 0 => {
-                    replies.resize(count, json!({ "error": TOO_LONG }));
+/// Runs the commands as the user. Fails with `OutOfMemory` when a limit is reached.
+async fn call(
+    server: &Arc<Server>,
+    login: &Login,
+    relay: &Arc<Relay>,
+    batch: &Batch,
+    replies: &mut Replies,
+) -> io::Result<()> {
+    let (from, mut to) = link::open(server, login.0.clone(), relay.clone())?.into_split();
+    let mut from = BufReader::new(from.take(ADMIN_REPLY_BYTES_MAX as u64));
+    let mut scratch = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
+
+    let mut hello = Vec::new();
+    write_command(&mut hello, ["HELLO", "3", "SETNAME", "dashboard"].into_iter().map(str::as_bytes));
+    to.write_all(&hello).await?;
+    let mut greeting = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
+    answer::translate(&mut from, &mut scratch, &mut greeting).await?;
+    if greeting.as_ref().starts_with(br#"{"error":"#) {
+        return Err(io::Error::other(String::from_utf8_lossy(greeting.as_ref())));
+    }
+
+    for (count, wire) in batch.groups(batch.len().div_ceil(GROUPS_MAX).max(1)) {
+        let receive = async {
+            for _ in 0..count {
+                if replies.count > 0 {
+                    replies.json.push(b",")?;
                 }
-                reply => replies.push(reply?),
+                answer::translate(&mut from, &mut scratch, &mut replies.json).await?;
+                (replies.count, replies.end) = (replies.count + 1, replies.json.as_ref().len());
             }
+            Ok(())
+        };
+        // A long group may not fit into the socket before replies are read.
+        let done = tokio::try_join!(to.write_all(wire), receive);
+        if done.is_err() && from.get_ref().limit() == 0 {
+            return Err(io::ErrorKind::OutOfMemory.into());
         }
-        Ok(replies)
-    };
-    // A long request may not fit into the socket before replies are read.
-    let ((), replies) = tokio::try_join!(send, receive)?;
-    Ok(replies)
+        done?;
+    }
+    Ok(())
 }

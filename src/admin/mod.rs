@@ -7,6 +7,8 @@
 //! Knows nothing of shards, and of commands only how they are called.
 
 mod answer;
+mod batch;
+mod buffer;
 mod commands;
 mod events;
 mod history;

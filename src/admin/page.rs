@@ -17,12 +17,15 @@ use tokio::time::{MissedTickBehavior, interval};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Admin;
+use super::buffer::{Buffer, Full};
 use super::events::{Event, Events};
 use super::history::{FIELDS, History, Sample};
 use super::login::Login;
+use super::service::Peer;
 use crate::config::{TSUBAME_VERSION, VALKEY_VERSION};
 use crate::persistence::Obstacle;
 use crate::server::Server;
+use crate::session::ADMIN_REPLY_BYTES_MAX;
 use crate::sys::unix_ms;
 
 /// How often it is looked what has happened, as often as the cluster does anything.
@@ -140,6 +143,7 @@ struct Answer<'a> {
 pub(super) async fn past(
     State(admin): State<Arc<Admin>>,
     login: Login,
+    axum::Extension(peer): axum::Extension<Arc<Peer>>,
     Path((step, since)): Path<(u64, u64)>,
 ) -> Response {
     let server = &admin.server;
@@ -170,7 +174,11 @@ pub(super) async fn past(
         samples,
         events: past.events.since(since).collect(),
     };
-    axum::Json(answer).into_response()
+    let mut json = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
+    match serde_json::to_writer(&mut json, &answer) {
+        Ok(()) => json.into_response("application/json", &peer),
+        Err(_) => <(StatusCode, String)>::from(Full).into_response(),
+    }
 }
 
 #[cfg(test)]

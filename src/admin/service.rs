@@ -18,9 +18,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
+use super::buffer::Charge;
 use super::page::{self, Past};
 use super::room::{Place, Room};
 use super::{Admin, commands, metrics, probes};
@@ -34,6 +35,9 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// What is kept of a request before anybody has logged in.
 const HEADER_BYTES_MAX: usize = 16 * 1024;
 
+/// An estimate of what a connection takes without request and response bodies.
+const CONNECTION_BYTES: usize = 48 * 1024;
+
 /// The other end of a connection.
 #[derive(Debug)]
 pub(super) struct Peer {
@@ -43,6 +47,8 @@ pub(super) struct Peer {
     /// The users whom its certificate may mean. `None`: it has shown none.
     pub(super) certified: Option<Vec<Vec<u8>>>,
     pub(super) place: Arc<Place>,
+    /// Closes the connection when it is notified.
+    pub(super) close: Notify,
 }
 
 /// The running threads, each with what is dropped to end it.
@@ -147,6 +153,8 @@ async fn serve(
     server: Arc<Server>,
     routes: Router,
 ) -> io::Result<()> {
+    let mut charge = Charge::new(&server);
+    charge.resize(CONNECTION_BYTES);
     let _ = socket.set_nodelay(true);
     let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
     let (addr, laddr) = (canonical(peer), canonical(socket.local_addr()?));
@@ -154,18 +162,22 @@ async fn serve(
     let stream = timeout(HEADER_TIMEOUT, Stream::called_by_admin(socket, tls)).await??;
     let shown = stream.session().filter(|session| !session.peer_certificates().is_empty());
     let certified = shown.map(|shown| user_names(shown, server.config.tls_auth_clients_user.get()));
-    let peer = Arc::new(Peer { addr, laddr, certified, place });
-    let answer = service_fn(move |request: Request<Incoming>| {
+    let peer = Arc::new(Peer { addr, laddr, certified, place, close: Notify::new() });
+    let answer = service_fn(|request: Request<Incoming>| {
         peer.place.renew();
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(peer.clone());
         tower_service::Service::call(&mut routes.clone(), request)
     });
-    http1::Builder::new()
+    let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), answer)
-        .await
-        .map_err(io::Error::other)
+        // Otherwise hyper copies each body into a buffer of its own, which is not charged.
+        .writev(true)
+        .serve_connection(TokioIo::new(stream), answer);
+    tokio::select! {
+        served = connection => served.map_err(io::Error::other),
+        () = peer.close.notified() => Err(io::ErrorKind::TimedOut.into()),
+    }
 }

@@ -111,7 +111,7 @@ impl<'a> Cx<'a> {
         if self.client.flags.has(ClientFlags::PROXY) {
             return usize::MAX;
         }
-        match self.server.config.client_output_buffer_limit.get(ClientClass::Normal).hard {
+        match self.server.output_bytes_max(&self.client.info, ClientClass::Normal) {
             0 => usize::MAX,
             hard => self.reply.len() + hard as usize + 2 * REPLY_ROOM_MAX as usize,
         }

@@ -75,7 +75,7 @@ struct Walker {
 pub(super) fn begin(core: &mut Core, client: &mut Client, args: &Args<'_>) -> Result<(), Busy> {
     let (server, now_ms) = (core.server.clone(), core.now_ms);
     let cores = server.cores();
-    let hard = server.config.client_output_buffer_limit.get(ClientClass::Normal).hard;
+    let hard = server.output_bytes_max(&client.info, ClientClass::Normal);
     let (awaited, ending) = Awaited::begin(core.id);
     let state = State {
         parts: Vec::new(),

@@ -352,7 +352,7 @@ impl Conn {
     /// How many bytes of replies the client may have at once; 0 for any number. Who is not
     /// authenticated may have what the room of a client holds, as in Valkey, and nothing behind it.
     fn hard_limit(&self, core: &Core) -> u64 {
-        let limit = core.server.config.client_output_buffer_limit.get(self.class()).hard;
+        let limit = core.server.output_bytes_max(&self.client.info, self.class());
         if !core.server.is_stranger(&self.client) {
             return limit;
         }
@@ -409,6 +409,9 @@ impl Conn {
     }
 
     pub(super) fn report_over_limit(&self, core: &Core) {
+        if let Some(relay) = &self.client.info.relay {
+            relay.is_over_limit.store(true, Ordering::Release);
+        }
         core.stats.client_output_buffer_limit_disconnections.add(1);
         tracing::warn!(
             "Client id={} addr={} closed for overcoming of output buffer limits.",

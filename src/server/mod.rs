@@ -28,7 +28,7 @@ use crate::persistence::{Obstacle, Persistence};
 use crate::pubsub::{Mail, Monitors, PubSub, Trackers};
 use crate::replication::Replication;
 use crate::scripting::Scripting;
-use crate::session::{Client, ClientFlags, ClientInfo, Message, Registry};
+use crate::session::{ADMIN_REPLY_BYTES_MAX, ClientInfo, REPLY_ROOM_MAX, Client, ClientFlags, ClientInfo, Message, Registry};
 use crate::shard::{Gate, Line, Mailbox, Release};
 use crate::stats::{Accounting, CommandStats, CoreStats, Counter, Journal, Measure, Overrun};
 use crate::sys::{allocator, huge_pages, program_pages};
@@ -189,6 +189,24 @@ impl Server {
         if max == 0 { 0 } else { max.max(CLIENT_MEMORY_MIN) }
     }
 
+    /// How many more bytes the admin port may buffer.
+    pub fn admin_memory_available(&self) -> u64 {
+        self.clients.admin.available(self.client_memory_max())
+    }
+
+    /// The hard limit of a client's output buffer, or 0 if it has none. A connection that carries a
+    /// request of the admin port always has one.
+    pub fn output_bytes_max(&self, client: &ClientInfo, class: ClientClass) -> u64 {
+        let configured = self.config.client_output_buffer_limit.get(class).hard;
+        if client.relay.is_none() {
+            return configured;
+        }
+        let buffered = client.output_bytes.load(Ordering::Relaxed);
+        let limit = (buffered + self.admin_memory_available())
+            .clamp(REPLY_ROOM_MAX.into(), ADMIN_REPLY_BYTES_MAX as u64);
+        if configured == 0 { limit } else { limit.min(configured) }
+    }
+
     /// Whether more memory is in use than `maxmemory` allows. What clients take above
     /// `maxmemory-clients` does not count: they go, rather than keys.
     pub fn is_over_maxmemory(&self) -> bool {
@@ -199,7 +217,8 @@ impl Server {
         let leaving = match self.client_memory_max() {
             0 => 0,
             clients_max => self.clients.memory().saturating_sub(clients_max),
-        } + self.clients.leaving();
+        } + self.clients.leaving()
+            + self.clients.admin.exempt_bytes();
         // Neither does what buffers of cores have grown to lately, which they give back within a second.
         let spare = self.total(|core| core.spare_room.get());
         let leaving = leaving + spare + self.log_memory().beyond_backlog;
@@ -246,6 +265,7 @@ impl Server {
     /// or free some. Asking the allocator is dear, the more so for what it pushes out of the caches.
     pub fn correct_accounting(&self) {
         self.accounting.correct(allocator::usage()[0]);
+        self.clients.admin.end_period();
     }
 
     /// Lets go of what only the start needed, a second after it or after the data have come.
@@ -259,7 +279,7 @@ impl Server {
     /// buffers that have grown for a giant command.
     pub fn memory_beside_data(&self) -> u64 {
         self.journal.memory_at_start()
-            + self.clients.memory()
+            + self.clients.memory_with_admin()
             + self.scripting.bytes()
             + self.oplog.heap_bytes()
             + self.total(|core| core.spare_room.get())

@@ -1,9 +1,11 @@
 //! What anybody may know of a client.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::Relay;
 use super::message::ConnId;
 use crate::acl::DEFAULT_USER;
 
@@ -131,6 +133,8 @@ pub struct ClientInfo {
     pub addr: String,
     pub laddr: String,
     pub fd: i64,
+    /// Set if the connection carries a request of the admin port.
+    pub relay: Option<Arc<Relay>>,
     /// Unix milliseconds.
     pub created_ms: u64,
     pub names: Mutex<ClientNames>,
@@ -197,6 +201,7 @@ impl ClientInfo {
             addr,
             laddr,
             fd,
+            relay: None,
             created_ms: now_ms,
             names: Mutex::new(ClientNames { user: DEFAULT_USER.into(), ..ClientNames::default() }),
             last_active_ms: AtomicU64::new(now_ms),

@@ -86,7 +86,7 @@ pub enum Message {
     /// A new connection that was accepted elsewhere.
     Accepted(crate::net::Socket),
     /// A connection of the process to itself, which stands for somebody else's.
-    Relayed(crate::net::Socket, Box<Caller>),
+    Relayed(crate::net::Socket, Box<(Caller, Arc<super::Relay>)>),
     /// A shard or the gate that a connection of this core was put aside for may be free, or the
     /// pause over that held one back.
     Retry,

@@ -3,11 +3,13 @@
 //! A [`Client`] belongs to the core of its connection, which alone changes it. What others may
 //! look at (CLIENT LIST, CLIENT KILL) is in its [`ClientInfo`]. Knows no sockets.
 
+mod admin_memory;
 mod client;
 mod info;
 mod message;
 mod registry;
 
+pub use admin_memory::{ADMIN_REPLY_BYTES_MAX, Relay};
 pub use client::{
     Blocked, Client, Multi, Prefixes, QueuedCommand, ReplyMode, Subscriptions, WaitEnd, Watched,
 };

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
+use super::admin_memory::AdminMemory;
 use super::info::{ClientFlags, ClientInfo};
 
 /// Clients in the order of their ids, which is the order in which they came.
@@ -18,6 +19,8 @@ pub struct Registry {
     memory: AtomicI64,
     /// What those take who are out, though their connections are yet to be closed.
     leaving: AtomicU64,
+    /// The memory of the admin port's clients.
+    pub admin: AdminMemory,
 }
 
 impl Registry {
@@ -77,6 +80,14 @@ impl Registry {
     pub fn note_memory(&self, info: &ClientInfo, bytes: u64) {
         let before = info.memory.swap(bytes, Ordering::Relaxed);
         self.memory.fetch_add(bytes as i64 - before as i64, Ordering::Relaxed);
+        if info.relay.is_some() {
+            self.admin.resize(before, bytes);
+        }
+    }
+
+    /// Client memory as INFO reports it: connections of the event loops and of the admin port.
+    pub fn memory_with_admin(&self) -> u64 {
+        self.memory() + self.admin.http_bytes()
     }
 
     /// Bytes that all clients take together.

@@ -12,13 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::buffer::Buffer;
 use super::login::Login;
+use super::service::Peer;
 use super::{Admin, link};
 use crate::commands::server::Counts;
 use crate::dispatch::Work;
@@ -33,6 +36,7 @@ const PATIENCE: Duration = Duration::from_millis(2);
 pub(super) async fn metrics(
     State(admin): State<Arc<Admin>>,
     login: Login,
+    Extension(peer): Extension<Arc<Peer>>,
     headers: HeaderMap,
 ) -> Response {
     if !login.may(&admin.server, &["INFO"]) {
@@ -45,7 +49,10 @@ pub(super) async fn metrics(
     };
     let counts = admin.keys.count(&admin.server).await;
     let text = page::write(&admin.server, counts.as_deref(), format);
-    ([(header::CONTENT_TYPE, format.content_type())], text).into_response()
+    // Never refused: monitoring must work while other requests fill the buffers.
+    let mut body = Buffer::new(&admin.server, text.len());
+    body.push_unlimited(text.len(), std::iter::once(text.as_bytes()));
+    body.into_response(format.content_type(), &peer)
 }
 
 /// What is known of the keys.

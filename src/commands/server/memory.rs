@@ -208,7 +208,7 @@ fn stats(flow: &mut Flow<'_>, _args: &Args<'_>) -> CommandResult {
     int("replication.backlog", log.backlog);
     int("replicas.repl.buffer", 0);
     int("clients.slaves", log.replicas);
-    int("clients.normal", server.clients.memory());
+    int("clients.normal", server.clients.memory_with_admin());
     for name in ["cluster.links", "cluster.slot_import", "cluster.slot_export"] {
         int(name, 0);
     }

@@ -13,7 +13,7 @@ use crate::net::conn::{Conn, Standing};
 use crate::net::socket::{Listener, Socket};
 use crate::replication::NewReplica;
 use crate::server::Server;
-use crate::session::{Caller, Client, ClientFlags, ClientInfo, ConnId, Message};
+use crate::session::{Caller, Client, ClientFlags, ClientInfo, ConnId, Message, Relay};
 use crate::sys::{lazy_free, unix_ms};
 
 /// A core whose round takes longer than this gets no new connections, in microseconds.
@@ -88,7 +88,8 @@ impl EventLoop {
     }
 
     /// Takes a connection over that was accepted: gives it its place and its client, who is `caller` if there is one.
-    pub(super) fn adopt(&mut self, mut socket: Socket, caller: Option<Caller>) {
+    pub(super) fn adopt(&mut self, mut socket: Socket, relayed: Option<(Caller, Arc<Relay>)>) {
+        let (caller, relay) = relayed.unzip();
         let Self { core, conns, .. } = self;
         let server = &core.server;
         let slot = conns.vacant_slot();
@@ -105,7 +106,9 @@ impl EventLoop {
             None => socket.addresses(&server.config.unixsocket.string()),
         };
         let fd = i64::from(socket.fd());
-        let info = Arc::new(ClientInfo::new(conn, addr, laddr, fd, unix_ms()));
+        let mut info = ClientInfo::new(conn, addr, laddr, fd, unix_ms());
+        info.relay = relay;
+        let info = Arc::new(info);
         server.clients.add(info.clone());
         core.stats.connections_received.add(1);
         let mut client = Client::new(info, Some(server.users.default_account()));

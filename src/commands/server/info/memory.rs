@@ -55,7 +55,7 @@ pub(super) fn memory(page: &mut Page<'_>) {
     page.line("mem_total_replication_buffers", log.backlog + log.replicas);
     page.line("mem_replicas_repl_buffer", 0);
     page.line("mem_clients_slaves", log.replicas);
-    page.line("mem_clients_normal", server.clients.memory());
+    page.line("mem_clients_normal", server.clients.memory_with_admin());
     let cluster = server.cluster.as_ref();
     let links = cluster.map_or(0, |cluster| cluster.with(|cluster, _| cluster.links_bytes()));
     page.line("mem_cluster_links", links);
