@@ -33,7 +33,6 @@ impl Bool {
 #[derive(Clone, Copy)]
 pub(super) struct BoolSpec {
     pub(super) default: bool,
-    pub(super) check: Option<Check<bool>>,
 }
 
 impl Cell for Bool {
@@ -43,15 +42,12 @@ impl Cell for Bool {
         Self(AtomicBool::new(spec.default))
     }
 
-    fn set(&self, spec: &BoolSpec, words: &[&[u8]], _: Source) -> Result<bool, String> {
+    fn set(&self, _: &BoolSpec, words: &[&[u8]], _: Source) -> Result<bool, String> {
         let value = match words {
             [word] if word.eq_ignore_ascii_case(b"yes") => true,
             [word] if word.eq_ignore_ascii_case(b"no") => false,
             _ => return Err("argument must be 'yes' or 'no'".to_owned()),
         };
-        if let Some(check) = spec.check {
-            check(value)?;
-        }
         Ok(self.0.swap(value, Relaxed) != value)
     }
 

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use super::cell::Text;
 use super::enums::ShutdownFlags;
 
 /// Why a value is refused.
@@ -11,15 +12,14 @@ pub(super) type Check<T> = fn(T) -> Result<(), Refusal>;
 /// A condition on a text.
 pub(super) type TextCheck = fn(&[u8]) -> Result<(), Refusal>;
 
-pub(super) fn active_defrag(on: bool) -> Result<(), Refusal> {
-    if on {
-        return Err(
-            "Active defragmentation cannot be enabled: it requires a server compiled with \
-                    a modified Jemalloc like the one shipped by default with the source \
-                    distribution",
-        );
+/// Scripts see the version as one number, with a byte for each part.
+pub(super) fn redis_version(value: &[u8]) -> Result<(), Refusal> {
+    let parts: Vec<&[u8]> = value.split(|byte| *byte == b'.').collect();
+    let is_number = |part: &&[u8]| part.first().is_some_and(u8::is_ascii_digit) && parse::<u8>(part);
+    match parts.len() == 3 && parts.iter().all(is_number) {
+        true => Ok(()),
+        false => Err("redis-version must be three numbers from 0 to 255, such as 7.4.0"),
     }
-    Ok(())
 }
 
 pub(super) fn shutdown_flags(bits: u32) -> Result<(), Refusal> {
@@ -121,12 +121,24 @@ pub(super) fn hash_seed(value: &[u8]) -> Result<(), Refusal> {
     }
 }
 
-/// The C locale is the only one the server sorts by.
+/// Accepts the C locale and names such as `en_US.UTF-8`.
 pub(super) fn locale(value: &[u8]) -> Result<(), Refusal> {
-    match value {
-        b"" | b"C" | b"POSIX" | b"C.UTF-8" | b"C.utf8" => Ok(()),
-        _ => Err("Invalid locale name"),
-    }
+    let name = value.split(|byte| b".@".contains(byte)).next().unwrap_or_default();
+    let is_named = matches!(
+        name,
+        [b'a'..=b'z', b'a'..=b'z', b'_', b'A'..=b'Z', b'A'..=b'Z']
+            | [b'a'..=b'z', b'a'..=b'z', b'a'..=b'z', b'_', b'A'..=b'Z', b'A'..=b'Z']
+    );
+    if is_named || is_c_locale(value) { Ok(()) } else { Err("Invalid locale name") }
+}
+
+/// The server sorts by the C locale only.
+pub(super) fn ignored_locale(locale: &Text) -> Option<String> {
+    (!is_c_locale(&locale.get())).then(|| locale.string())
+}
+
+fn is_c_locale(value: &[u8]) -> bool {
+    matches!(value, b"" | b"C" | b"POSIX" | b"C.UTF-8" | b"C.utf8")
 }
 
 /// Braces must pair, and only these names may stand between them.

@@ -99,6 +99,8 @@ pub(super) struct Declaration<C: Cell> {
     alias: Option<&'static str>,
     properties: Properties,
     pub(super) spec: C::Spec,
+    /// Returns the part of the value that is accepted but has no effect.
+    ignored_part: fn(&C) -> Option<String>,
 }
 
 impl<C: Cell> Declaration<C> {
@@ -113,7 +115,7 @@ impl<C: Cell> Declaration<C> {
             volatile: false,
             without_effect: false,
         };
-        Self { name, alias: None, properties, spec }
+        Self { name, alias: None, properties, spec, ignored_part: |_| None }
     }
 
     pub(super) const fn alias(mut self, alias: &'static str) -> Self {
@@ -162,11 +164,10 @@ impl<C: Cell> Declaration<C> {
         self.properties.without_effect = true;
         self
     }
-}
 
-impl Declaration<Bool> {
-    pub(super) const fn check(mut self, check: Check<bool>) -> Self {
-        self.spec.check = Some(check);
+    /// For a directive of which only some values are implemented.
+    pub(super) const fn partly_without_effect(mut self, part: fn(&C) -> Option<String>) -> Self {
+        self.ignored_part = part;
         self
     }
 }
@@ -179,7 +180,7 @@ impl Declaration<Text> {
 }
 
 pub(super) const fn yes_no(name: &'static str, default: bool) -> Declaration<Bool> {
-    Declaration::new(name, BoolSpec { default, check: None })
+    Declaration::new(name, BoolSpec { default })
 }
 
 pub(super) const fn int(name: &'static str, default: i64, min: i64, max: i64) -> Declaration<Int> {
@@ -286,6 +287,8 @@ pub(super) trait Directive: Sync {
     fn rewrite(&self, config: &Config) -> Rewrite;
     /// Whether somebody wants something by it that the server does not do.
     fn is_unheeded(&self, config: &Config) -> bool;
+    /// The part of the value that has no effect, if the rest has one.
+    fn ignored_part(&self, config: &Config) -> Option<String>;
     fn describe(&self) -> Description;
 }
 
@@ -320,8 +323,12 @@ impl<C: Cell> Directive for Bound<C> {
             && (self.cell)(config).is_changed(&self.declaration.spec)
     }
 
+    fn ignored_part(&self, config: &Config) -> Option<String> {
+        (self.declaration.ignored_part)((self.cell)(config))
+    }
+
     fn describe(&self) -> Description {
-        let Declaration { name, alias, properties, spec } = &self.declaration;
+        let Declaration { name, alias, properties, spec, .. } = &self.declaration;
         Description {
             name,
             alias: *alias,

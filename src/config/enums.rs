@@ -63,8 +63,10 @@ choices! {
     /// How a replica loads a snapshot that comes over the socket.
     DisklessLoad {
         Disabled = "disabled", OnEmptyDb = "on-empty-db", Swapdb = "swapdb",
-        FlushBeforeLoad = "flush-before-load",
+        FlushBeforeLoad = "flush-before-load" | "flushdb",
     }
+    /// Which payloads Redis validates in depth.
+    SanitizePayload { No = "no", Yes = "yes", Clients = "clients" }
     /// Whether TLS clients must show a certificate.
     TlsAuthClients { No = "no", Yes = "yes", Optional = "optional" }
     /// Which field of a client's certificate names its user.

@@ -13,14 +13,12 @@ use crate::glob;
 use crate::sys::error_text;
 
 /// Directives of the past, which are read (with one value) and have no effect.
-const DEPRECATED: [&str; 7] = [
+const DEPRECATED: [&str; 5] = [
     "list-max-ziplist-entries",
     "list-max-ziplist-value",
     "lua-replicate-commands",
     "io-threads-do-reads",
-    "dynamic-hz",
     "events-per-io-thread",
-    "sanitize-dump-payload",
 ];
 
 /// An include of an include of an include … of itself ends here instead of on the stack's end.

@@ -32,14 +32,12 @@ pub use rewrite::RewriteError;
 pub use set::{SetContext, SetError};
 pub use special::{
     Bind, BufferLimit, ClientClass, Dir, KeyspaceEventClasses, OomScoreAdjValues,
-    OutputBufferLimits, Percentiles, RdmaBind, ReplicaOf, SavePoint, SavePoints,
+    OutputBufferLimits, Percentiles, RdmaBind, ReplicaOf, SavePoint, SavePoints, SlotStatsEnabled,
 };
 pub use table::Config;
 pub use words::{quote, split_words};
 
 /// The version of Valkey whose behaviour the server has, for `valkey_version` and error texts.
 pub const VALKEY_VERSION: &str = "9.1.2";
-/// The version of Redis that Valkey declares itself compatible with (`redis_version`).
-pub const REDIS_VERSION: &str = "7.2.4";
 /// Our own version.
 pub const TSUBAME_VERSION: &str = env!("CARGO_PKG_VERSION");

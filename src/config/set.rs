@@ -144,16 +144,22 @@ impl Config {
         }
         self.normalize();
         self.run_hooks(&directives, &old, &changed)?;
-        for directive in directives.iter().filter(|directive| directive.is_unheeded(self)) {
-            tracing::warn!("{}", without_effect(directive.name()));
-        }
+        self.warn_of_ignored(&directives);
         Ok(())
     }
 
     /// Has every directive named in the log that somebody has set and that nothing follows yet.
     pub fn tell_unheeded(&self) {
-        for directive in DIRECTIVES.iter().filter(|directive| directive.is_unheeded(self)) {
-            tracing::warn!("{}", without_effect(directive.name()));
+        self.warn_of_ignored(DIRECTIVES);
+    }
+
+    fn warn_of_ignored(&self, directives: &[&dyn Directive]) {
+        for directive in directives {
+            if directive.is_unheeded(self) {
+                tracing::warn!("{}", without_effect(directive.name()));
+            } else if let Some(part) = directive.ignored_part(self) {
+                tracing::warn!("{}", without_effect(&format!("{} {part}", directive.name())));
+            }
         }
     }
 
@@ -410,7 +416,7 @@ mod tests {
             let expected = if is_marked { &[directive.name()][..] } else { &[] };
             assert_eq!(unheeded(&config), expected, "{}", directive.name());
         }
-        assert_eq!(unchangeable, ["activedefrag", "rdb-format"]);
+        assert_eq!(unchangeable, ["rdb-format", "redis-version"]);
     }
 
     #[test]

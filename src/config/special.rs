@@ -351,8 +351,11 @@ impl KeyspaceEventClasses {
         | Self::STREAM
         | Self::MODULE;
 
-    /// In the order in which CONFIG GET shows them. The last three stand beside `A`.
-    const LETTERS: [(u8, u32); 14] = [
+    /// The classes of Redis 8.8 that are accepted but never published.
+    const UNSUPPORTED: u32 = 0x7f << 24;
+
+    /// In the order in which CONFIG GET shows them. Those from `K` on stand beside `A`.
+    const LETTERS: [(u8, u32); 21] = [
         (b'g', Self::GENERIC),
         (b'$', Self::STRING),
         (b'l', Self::LIST),
@@ -367,7 +370,20 @@ impl KeyspaceEventClasses {
         (b'K', Self::KEYSPACE),
         (b'E', Self::KEYEVENT),
         (b'm', Self::KEY_MISS),
+        (b'a', 1 << 24),
+        (b'o', 1 << 25),
+        (b'c', 1 << 26),
+        (b'S', 1 << 27),
+        (b'T', 1 << 28),
+        (b'I', 1 << 29),
+        (b'V', 1 << 30),
     ];
+
+    /// The letters that are set but have no effect.
+    pub(super) fn ignored(&self) -> Option<String> {
+        let letters = Self::letters(self.get() & Self::UNSUPPORTED);
+        (!letters.is_empty()).then(|| String::from_utf8_lossy(&letters).into_owned())
+    }
 
     /// The bits of the classes that are on; zero when nothing is published.
     #[inline]
@@ -421,6 +437,62 @@ impl Cell for KeyspaceEventClasses {
 
     fn syntax((): &()) -> Syntax {
         Syntax::form("letters")
+    }
+}
+
+/// `cluster-slot-stats-enabled`: `yes` or `no` as in Valkey, or a list of metrics as in Redis 8.
+#[derive(Debug)]
+pub struct SlotStatsEnabled(AtomicU32);
+
+impl SlotStatsEnabled {
+    const CPU: u32 = 1;
+    const NET: u32 = 1 << 1;
+    const MEM: u32 = 1 << 2;
+    const YES: u32 = 1 << 3;
+    const WORDS: [(&str, u32); 5] =
+        [("yes", Self::YES), ("no", 0), ("cpu", Self::CPU), ("net", Self::NET), ("mem", Self::MEM)];
+
+    /// Whether CPU time and traffic are counted. Either word enables both.
+    #[inline]
+    pub fn get(&self) -> bool {
+        self.0.load(Relaxed) & !Self::MEM != 0
+    }
+
+    /// Memory is not counted per slot.
+    pub(super) fn ignored(&self) -> Option<String> {
+        (self.0.load(Relaxed) & Self::MEM != 0).then(|| "mem".to_owned())
+    }
+}
+
+impl Cell for SlotStatsEnabled {
+    type Spec = ();
+
+    fn new((): &()) -> Self {
+        Self(AtomicU32::new(0))
+    }
+
+    fn set(&self, (): &(), words: &[&[u8]], _: Source) -> Result<bool, String> {
+        let bits = words.iter().try_fold(0, |bits, word| {
+            let known = Self::WORDS.iter().find(|it| word.eq_ignore_ascii_case(it.0.as_bytes()));
+            known.map(|(_, bit)| bits | bit)
+        });
+        let bits = bits.filter(|_| !words.is_empty());
+        let bits = bits.ok_or("argument must be 'yes' or 'no', or a list of cpu, net and mem")?;
+        Ok(self.0.swap(bits, Relaxed) != bits)
+    }
+
+    fn show(&self, (): &()) -> Vec<u8> {
+        let bits = self.0.load(Relaxed);
+        let set = Self::WORDS.iter().filter(|(_, bit)| bits & bit != 0 || bits == *bit);
+        set.map(|(word, _)| *word).collect::<Vec<_>>().join(" ").into_bytes()
+    }
+
+    fn rewrite(&self, (): &()) -> Rewrite {
+        Rewrite::line(self.show(&()), self.0.load(Relaxed) != 0)
+    }
+
+    fn syntax((): &()) -> Syntax {
+        Syntax::some_of(Self::WORDS.map(|(word, _)| word).into())
     }
 }
 

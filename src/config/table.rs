@@ -16,7 +16,7 @@ use super::enums::*;
 use super::set::Runtime;
 use super::special::{
     Bind, Dir, KeyspaceEventClasses, OomScoreAdjValues, OutputBufferLimits, Percentiles, RdmaBind,
-    ReplicaOf, SavePoints,
+    ReplicaOf, SavePoints, SlotStatsEnabled,
 };
 
 const KB: i64 = 1 << 10;
@@ -90,7 +90,7 @@ directives! {
     /// How eagerly expired keys are looked for; more takes more CPU.
     active_expire_effort: Int = int("active-expire-effort", 1, 1, 10),
     /// Whether memory is defragmented while the server runs.
-    activedefrag: Bool = yes_no("activedefrag", false).check(check::active_defrag).without_effect(),
+    activedefrag: Bool = yes_no("activedefrag", false).without_effect(),
     /// Whether hash tables grow in idle time, too.
     activerehashing: Bool = yes_no("activerehashing", true).without_effect(),
     // Ours, like the two below.
@@ -104,6 +104,10 @@ directives! {
     always_show_logo: Bool = yes_no("always-show-logo", false).immutable(),
     /// Keeps append-only files that are no longer needed.
     aof_disable_auto_gc: Bool = yes_no("aof-disable-auto-gc", false).hidden(),
+    // Of Redis 8.
+    /// How many corrupt bytes at the end of the append-only file are dropped at startup.
+    aof_load_corrupt_tail_max_size: Int =
+        int("aof-load-corrupt-tail-max-size", 0, 0, i64::MAX).hidden().without_effect(),
     /// Whether an append-only file whose end is cut off is loaded up to there.
     aof_load_truncated: Bool = yes_no("aof-load-truncated", true),
     /// CPUs for rewriting the append-only file.
@@ -125,6 +129,15 @@ directives! {
     appendfsync: Enum<AppendFsync> = choice("appendfsync", AppendFsync::EverySec),
     /// Whether every change is logged to a file, from which the data are loaded at the start.
     appendonly: Bool = yes_no("appendonly", false).deny_loading(),
+    // Of Redis 8.
+    /// The number of elements in a slice of an array.
+    array_slice_size: Int = int("array-slice-size", 4096, 256, 65536).hidden().without_effect(),
+    // Of Redis 8.
+    /// A sparse slice of an array with more elements becomes dense.
+    array_sparse_kmax: Int = int("array-sparse-kmax", 10, 0, 256).hidden().without_effect(),
+    // Of Redis 8.
+    /// A dense slice of an array with fewer elements becomes sparse.
+    array_sparse_kmin: Int = int("array-sparse-kmin", 5, 0, 256).hidden().without_effect(),
     /// Up to this size the append-only file is not rewritten by itself.
     auto_aof_rewrite_min_size: Int = memory("auto-aof-rewrite-min-size", 64 * MB, 0, i64::MAX),
     /// The append-only file is rewritten when it has grown by so many percent; 0: never by itself.
@@ -226,11 +239,34 @@ directives! {
             .alias("cluster-slave-validity-factor"),
     /// Whether nothing is served while some slots have no node.
     cluster_require_full_coverage: Bool = yes_no("cluster-require-full-coverage", true),
+    // Of Redis 8.
+    /// The lag below which a slot migration pauses writes and hands the slots over.
+    cluster_slot_migration_handoff_max_lag_bytes: Int =
+        memory("cluster-slot-migration-handoff-max-lag-bytes", MB, 0, i64::MAX)
+            .hidden()
+            .without_effect(),
     /// How many finished slot migrations are remembered.
     cluster_slot_migration_log_max_len: Int =
         int("cluster-slot-migration-log-max-len", 1000, 0, i64::MAX),
+    // Of Redis 8.
+    /// How many finished slot migrations are kept.
+    cluster_slot_migration_max_archived_tasks: Int =
+        int("cluster-slot-migration-max-archived-tasks", 32, 1, INT_MAX).hidden().without_effect(),
+    // Of Redis 8.
+    /// Milliseconds that the target of a slot migration may take to catch up.
+    cluster_slot_migration_sync_buffer_drain_timeout: Int =
+        int("cluster-slot-migration-sync-buffer-drain-timeout", 60000, 0, i64::MAX)
+            .hidden()
+            .without_effect(),
+    // Of Redis 8.
+    /// Milliseconds for which a slot migration may pause writes.
+    cluster_slot_migration_write_pause_timeout: Int =
+        int("cluster-slot-migration-write-pause-timeout", 10000, 0, i64::MAX)
+            .hidden()
+            .without_effect(),
     /// Whether CPU time and traffic are counted for each slot.
-    cluster_slot_stats_enabled: Bool = yes_no("cluster-slot-stats-enabled", false),
+    cluster_slot_stats_enabled: SlotStatsEnabled =
+        special("cluster-slot-stats-enabled").multi().partly_without_effect(SlotStatsEnabled::ignored),
     /// Microseconds from which on a command goes to the slow log; -1: none does.
     commandlog_execution_slower_than: Int =
         int("commandlog-execution-slower-than", 10000, -1, i64::MAX)
@@ -265,6 +301,9 @@ directives! {
     disable_thp: Bool = yes_no("disable-thp", true).immutable().without_effect(),
     /// Whether a full synchronisation has a connection of its own.
     dual_channel_replication_enabled: Bool = yes_no("dual-channel-replication-enabled", false).without_effect(),
+    // Of Redis 8.
+    /// Whether `hz` rises with the number of clients.
+    dynamic_hz: Bool = yes_no("dynamic-hz", true).hidden().without_effect(),
     /// Whether costly checks are made.
     enable_debug_assert: Bool = yes_no("enable-debug-assert", false).immutable().hidden().without_effect(),
     /// Who may use `DEBUG`: nobody, everybody, or clients on this machine.
@@ -307,6 +346,9 @@ directives! {
     jemalloc_bg_thread: Bool = yes_no("jemalloc-bg-thread", true).without_effect(),
     /// Microseconds to wait for each key that is loaded, for tests.
     key_load_delay: Int = int("key-load-delay", 0, INT_MIN, INT_MAX).hidden(),
+    // Of Redis 8.
+    /// Whether histograms of the memory of keys are collected.
+    key_memory_histograms: Bool = yes_no("key-memory-histograms", false).hidden().without_effect(),
     /// Milliseconds from which on `LATENCY` remembers what took long; 0: off.
     latency_monitor_threshold: Int = int("latency-monitor-threshold", 0, 0, i64::MAX),
     /// Whether the latency of each command is counted.
@@ -314,6 +356,10 @@ directives! {
     /// Which percentiles of it `INFO latencystats` shows.
     latency_tracking_info_percentiles: Percentiles =
         special("latency-tracking-info-percentiles").multi(),
+    // Of Redis 8.
+    /// Whether SCAN and RANDOMKEY delete expired keys inside a transaction or script.
+    lazyexpire_nested_arbitrary_keys: Bool =
+        yes_no("lazyexpire-nested-arbitrary-keys", true).hidden().without_effect(),
     /// Whether evicted values are freed in the background.
     lazyfree_lazy_eviction: Bool = yes_no("lazyfree-lazy-eviction", true),
     /// Whether expired values are freed in the background.
@@ -337,7 +383,8 @@ directives! {
     loading_process_events_interval_bytes: Int =
         int("loading-process-events-interval-bytes", 2 * MB, 1024, INT_MAX).hidden().without_effect(),
     /// The locale by which `SORT ALPHA` compares.
-    locale_collate: Text = text_or("locale-collate", "").check(check::locale),
+    locale_collate: Text =
+        text_or("locale-collate", "").check(check::locale).partly_without_effect(check::ignored_locale),
     /// How lines of the log look.
     log_format: Enum<LogFormat> = choice("log-format", LogFormat::Legacy),
     /// How times in the log look.
@@ -347,6 +394,9 @@ directives! {
     logfile: Text = text_or("logfile", "").immutable(),
     /// The least important lines that are logged.
     loglevel: Enum<LogLevel> = choice("loglevel", LogLevel::Notice),
+    // Of Redis 8.
+    /// How many pipelined commands are parsed ahead.
+    lookahead: Int = int("lookahead", 16, 1, INT_MAX).hidden().without_effect(),
     /// Whether scripts have functions of Lua that are not safe.
     lua_enable_insecure_api: Bool =
         yes_no("lua-enable-insecure-api", false)
@@ -391,7 +441,8 @@ directives! {
     /// Whether the append-only file is not synced while a snapshot or rewrite is written.
     no_appendfsync_on_rewrite: Bool = yes_no("no-appendfsync-on-rewrite", false),
     /// Which events of keys are published: `K` or `E` with the letters of their classes, `A` for most of them.
-    notify_keyspace_events: KeyspaceEventClasses = special("notify-keyspace-events"),
+    notify_keyspace_events: KeyspaceEventClasses =
+        special("notify-keyspace-events").partly_without_effect(KeyspaceEventClasses::ignored),
     /// Whether the kernel is told whom to end first when memory runs out.
     oom_score_adj: Enum<OomScoreAdj> = choice("oom-score-adj", OomScoreAdj::No),
     /// What it is told: for a primary, a replica, and a process that saves.
@@ -440,6 +491,10 @@ directives! {
     rdma_port: Int = int("rdma-port", 0, 0, 65535).without_effect(),
     /// The receive buffer of an RDMA connection.
     rdma_rx_size: Int = int("rdma-rx-size", MB, 64 * KB, 16 * MB).immutable().without_effect(),
+    // Ours.
+    /// The version of Redis that the server reports as `redis_version`. Clients enable features by it.
+    redis_version: Text =
+        text_or("redis-version", "7.4.0").immutable().check(check::redis_version),
     /// How much of the latest changes is kept for replicas that were away for a while.
     repl_backlog_size: Int = memory("repl-backlog-size", 10 * MB, 1, i64::MAX),
     /// Seconds after which it is freed when there is no replica; 0: never.
@@ -460,6 +515,9 @@ directives! {
     /// Seconds between signs of life to replicas.
     repl_ping_replica_period: Int =
         int("repl-ping-replica-period", 10, 1, INT_MAX).alias("repl-ping-slave-period"),
+    // Of Redis 8.
+    /// Whether a full sync sends the snapshot on a separate connection.
+    repl_rdb_channel: Bool = yes_no("repl-rdb-channel", true).hidden().without_effect(),
     /// Seconds after which a silent replica or primary is given up.
     repl_timeout: Int = int("repl-timeout", 60, 1, INT_MAX),
     /// The address that this replica tells its primary.
@@ -491,6 +549,10 @@ directives! {
     replicaof: ReplicaOf = special("replicaof").alias("slaveof").multi().immutable(),
     /// The password of the user `default`.
     requirepass: Text = text("requirepass").sensitive(),
+    // Of Redis 8.
+    /// Whether snapshots and RESTORE payloads are validated in depth.
+    sanitize_dump_payload: Enum<SanitizePayload> =
+        choice("sanitize-dump-payload", SanitizePayload::No).hidden().without_effect(),
     /// Snapshots are written after so many seconds if there were so many changes; an empty text: never by itself.
     save: SavePoints = special("save").multi(),
     /// CPUs for the threads that serve clients, such as `0-7:2`.
@@ -512,10 +574,23 @@ directives! {
     /// A slot moves once no more than this is left to send.
     slot_migration_max_failover_repl_bytes: Int =
         memory_or_none("slot-migration-max-failover-repl-bytes", 0, -1, i64::MAX),
+    // Of Redis 8.
+    /// How many arguments an entry of the command log keeps.
+    slowlog_entry_max_argc: Int = int("slowlog-entry-max-argc", 32, 2, INT_MAX).hidden(),
+    // Of Redis 8.
+    /// How many bytes of each argument an entry of the command log keeps.
+    slowlog_entry_max_string_len: Int =
+        int("slowlog-entry-max-string-len", 128, 1, i64::MAX).hidden(),
     /// A mark on all packets, for firewalls.
     socket_mark_id: Int = int("socket-mark-id", 0, 0, UINT_MAX).immutable().without_effect(),
     /// Whether writes are refused after a snapshot could not be saved.
     stop_writes_on_bgsave_error: Bool = yes_no("stop-writes-on-bgsave-error", true),
+    // Of Redis 8.
+    /// Seconds for which a stream remembers idempotent ids, unless XCFGSET says otherwise.
+    stream_idmp_duration: Int = int("stream-idmp-duration", 100, 1, 86400).hidden(),
+    // Of Redis 8.
+    /// How many idempotent ids a stream remembers per producer, unless XCFGSET says otherwise.
+    stream_idmp_maxsize: Int = int("stream-idmp-maxsize", 100, 1, 10000).hidden(),
     /// The size of a stream's nodes; 0: no limit.
     stream_node_max_bytes: Int = memory("stream-node-max-bytes", 4 * KB, 0, i64::MAX),
     /// How many entries a stream's node has; 0: no limit.

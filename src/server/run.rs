@@ -15,7 +15,7 @@ use super::{CoreMailbox, HotKeyHunt, Pause, Server, Shutdown, Testing, shutdown}
 use crate::acl::{self, ChangeError, Declared, FileError, Terms, Users};
 use crate::admin;
 use crate::commands::{self, CommandTable, SlotsReplies};
-use crate::config::{AclPubsubDefault, Config, REDIS_VERSION, VALKEY_VERSION, quote};
+use crate::config::{AclPubsubDefault, Config, VALKEY_VERSION, quote};
 use crate::dispatch::{Claims, STACK_BYTES};
 use crate::keyspace::Store;
 use crate::logging;
@@ -32,10 +32,6 @@ use crate::stats::{Accounting, CoreStats, Journal, Overrun};
 use crate::sys::{LazyFree, affinity, huge_pages, process, title, unix_ms};
 use crate::tls::{Tls, TlsError};
 use crate::types::table::set_hash_seed;
-
-/// What scripts are told of the server.
-const IDENTITY: Identity =
-    Identity { server_name: "valkey", version: VALKEY_VERSION, redis_version: REDIS_VERSION };
 
 /// Why the server did not start, or ended.
 #[derive(Debug, thiserror::Error)]
@@ -131,7 +127,7 @@ pub fn run(config: Arc<Config>, declared: &[Declared]) -> Result<Option<Duration
         hot_keys: HotKeyHunt::new(threads),
         clock: quanta::Clock::new(),
         claims: Claims::default(),
-        scripting: Scripting::new(threads, IDENTITY),
+        scripting: Scripting::new(threads, identity(&config)),
         users,
         replication: Replication::default(),
         migration: Migration::default(),
@@ -223,6 +219,13 @@ pub fn run(config: Arc<Config>, declared: &[Declared]) -> Result<Option<Duration
             Ok(server.testing.restarts_after_ms.lock().map(Duration::from_millis))
         }
     }
+}
+
+/// The names and versions that scripts see.
+fn identity(config: &Config) -> Identity {
+    // Leaked once per process; the directive is immutable.
+    let redis_version = config.redis_version.string().leak();
+    Identity { server_name: "valkey", version: VALKEY_VERSION, redis_version }
 }
 
 /// The data are there: clients are served from now on.

@@ -8,11 +8,6 @@ use parking_lot::Mutex;
 use crate::config::Config;
 use crate::protocol::Args;
 
-/// Arguments kept of a command; the last then tells how many more there were.
-const ARGS_MAX: usize = 32;
-/// Bytes kept of an argument.
-const ARG_BYTES_MAX: usize = 128;
-
 /// Which log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogKind {
@@ -96,14 +91,16 @@ impl CommandLog {
 
 /// The arguments as a log keeps them: not too many, and not too long. `redacted` tells which are
 /// secrets.
-pub(super) fn shorten(args: &Args<'_>, redacted: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
-    let kept = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
+pub(super) fn shorten(config: &Config, args: &Args<'_>, redacted: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
+    let args_max = config.slowlog_entry_max_argc.get_usize();
+    let arg_bytes_max = config.slowlog_entry_max_string_len.get_usize();
+    let kept = if args.len() > args_max { args_max - 1 } else { args.len() };
     let mut short: Vec<Vec<u8>> = (0..kept)
         .map(|index| match args.at(index) {
             _ if redacted(index) => b"(redacted)".to_vec(),
-            arg if arg.len() > ARG_BYTES_MAX => {
-                let more = format!("... ({} more bytes)", arg.len() - ARG_BYTES_MAX);
-                [&arg[..ARG_BYTES_MAX], more.as_bytes()].concat()
+            arg if arg.len() > arg_bytes_max => {
+                let more = format!("... ({} more bytes)", arg.len() - arg_bytes_max);
+                [&arg[..arg_bytes_max], more.as_bytes()].concat()
             }
             arg => arg.to_vec(),
         })
@@ -153,7 +150,7 @@ mod tests {
     fn long_commands_are_shortened() {
         let words: Vec<Vec<u8>> = (0..40).map(|n| vec![b'x'; 100 + n]).collect();
         let owned = OwnedArgs::of(words.iter().map(Vec::as_slice));
-        let short = shorten(&owned.view(), |index| index == 1);
+        let short = shorten(&Config::default(), &owned.view(), |index| index == 1);
         assert_eq!(short.len(), 32);
         assert_eq!(short[1], b"(redacted)");
         assert!(short[30].ends_with(b"... (2 more bytes)"));

@@ -116,7 +116,7 @@ impl Journal {
             return;
         }
         let names = client.names.lock();
-        let mut args = shorten(args, |index| is_secret(command, args, index));
+        let mut args = shorten(config, args, |index| is_secret(command, args, index));
         // Among the arguments, as other remarks are: clients read entries by their length.
         if let Some(trace) = &names.trace {
             args.push([&b"(trace "[..], &trace.parent, b")"].concat());

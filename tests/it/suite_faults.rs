@@ -846,7 +846,7 @@ fn with_extended_compatibility_the_server_says_it_is_redis() {
         assert!(drawn.contains(&format!("{name} ver. {version}")), "{drawn}");
         assert_eq!(info(client, "server", there), "standalone");
         assert_eq!(info(client, "server", not_there), "");
-        assert_eq!(info(client, "server", "redis_version"), "7.2.4");
+        assert_eq!(info(client, "server", "redis_version"), "7.4.0");
         other.send(&["EVAL", "while true do end", "0"]).expect("it is sent");
         let busy = format!("-BUSY {name} is busy running a script.");
         wait_until("the script is busy", || call(client, "PING").starts_with(&busy));
@@ -854,7 +854,7 @@ fn with_extended_compatibility_the_server_says_it_is_redis() {
         other.read().expect("the script is answered");
     };
     check("no", ["Valkey", "9.1.2", "server_mode", "redis_mode"]);
-    check("yes", ["Redis", "7.2.4", "redis_mode", "server_mode"]);
+    check("yes", ["Redis", "7.4.0", "redis_mode", "server_mode"]);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
     describe_client,
 };
-use crate::config::{REDIS_VERSION, TSUBAME_VERSION, VALKEY_VERSION};
+use crate::config::{TSUBAME_VERSION, VALKEY_VERSION};
 use crate::protocol::{Args, Reply, RespVersion, parse_i64, shown};
 use crate::server::Server;
 use crate::session::ClientFlags;
@@ -176,8 +176,9 @@ fn describe(reply: &mut Reply<'_>, server: &Server, id: u64) {
     let mode = if server.is_cluster { "cluster" } else { "standalone" };
     let zone = server.config.availability_zone.get();
     reply.map(if zone.is_empty() { 7 } else { 8 });
+    let redis_version = server.config.redis_version.string();
     let (name, version) = match server.config.extended_redis_compatibility.get() {
-        true => ("redis", REDIS_VERSION),
+        true => ("redis", redis_version.as_str()),
         false => ("valkey", VALKEY_VERSION),
     };
     for (field, value) in [("server", name), ("version", version)] {

@@ -3,7 +3,7 @@
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg};
 use rand::Rng;
 
-use crate::config::{REDIS_VERSION, TSUBAME_VERSION, VALKEY_VERSION};
+use crate::config::{TSUBAME_VERSION, VALKEY_VERSION};
 use crate::protocol::Args;
 
 static LOLWUT: CommandSpec = CommandSpec {
@@ -31,8 +31,8 @@ fn lolwut(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let mut picture = draw(&mut rand::rng());
     let (name, version) = match cx.server.config.extended_redis_compatibility.get() {
-        true => ("Redis", REDIS_VERSION),
-        false => ("Valkey", VALKEY_VERSION),
+        true => ("Redis", cx.server.config.redis_version.string()),
+        false => ("Valkey", VALKEY_VERSION.to_owned()),
     };
     picture.push_str(&format!(
         "\nSwallows fly low: rain is coming. Tsubame ver. {TSUBAME_VERSION} ({name} ver. \

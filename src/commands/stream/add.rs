@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::producer::{adopt_limits, configured_limits, propagate_limits};
 use super::ids::{NewId, parse_id};
 use super::trim::{Options, REFERENCES, TRIM_ARGS};
 use super::{node_limits, write_id};
@@ -105,6 +106,7 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         (args.at(producer), name)
     });
     let (limits, now_ms) = (node_limits(cx), cx.ks.now_ms);
+    let configured = mark.as_ref().and_then(|_| configured_limits(cx));
     let key = cx.ks.key(args.at(1));
     let stream = if options.must_exist {
         let Some(stream) = cx.ks.write::<Stream>(&key)? else {
@@ -124,6 +126,7 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let id = choose_id(&stream.entries, wanted, now_ms)?;
     stream.entries.push(id, &fields, limits);
+    let adopted = adopt_limits(stream, configured);
     if let Some((producer, name)) = &mark {
         stream.producers_mut().mark(producer, name, id, now_ms);
     }
@@ -141,6 +144,9 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             }
             words.word(&*id.text()).words(fields.iter().flat_map(|(name, value)| [*name, *value]))
         });
+    }
+    if let Some(limits) = adopted {
+        propagate_limits(cx, key.bytes, limits);
     }
     if let Some((producer, name)) = &mark {
         cx.ks.travels_as(|words| {

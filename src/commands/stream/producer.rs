@@ -8,7 +8,7 @@ use crate::commands::{
 };
 use crate::protocol::Args;
 use crate::session::ClientFlags;
-use crate::types::stream::Stream;
+use crate::types::stream::{MarkLimits, Stream};
 
 /// IDMP and IDMPAUTO of XADD.
 pub(super) const MARK: Arg = Arg::one_of(
@@ -71,6 +71,32 @@ fn option(
     }
 }
 
+/// The limits that a stream gets when it first tracks producers, if `stream-idmp-duration` or
+/// `stream-idmp-maxsize` changes them. Replayed commands get theirs from the log.
+pub(super) fn configured_limits(cx: &Cx<'_>) -> Option<MarkLimits> {
+    let config = &cx.server.config;
+    let limits = MarkLimits {
+        duration_s: config.stream_idmp_duration.get() as u64,
+        marks: config.stream_idmp_maxsize.get() as u64,
+    };
+    (limits != MarkLimits::default() && !cx.client.flags.has(ClientFlags::LOG)).then_some(limits)
+}
+
+/// Gives a stream that tracks no producers yet the configured limits, and returns them.
+pub(super) fn adopt_limits(stream: &mut Stream, limits: Option<MarkLimits>) -> Option<MarkLimits> {
+    let limits = limits.filter(|_| stream.producers().is_none())?;
+    stream.producers_mut().set_limits(limits);
+    Some(limits)
+}
+
+/// Propagates a stream's limits, so that replicas and the AOF do not depend on the configuration.
+pub(super) fn propagate_limits(cx: &mut Cx<'_>, key: &[u8], limits: MarkLimits) {
+    cx.ks.travels_as(|words| {
+        let words = words.word("XCFGSET").word(key);
+        words.word("IDMP-DURATION").number(limits.duration_s).word("IDMP-MAXSIZE").number(limits.marks)
+    });
+}
+
 fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (mut duration_s, mut marks) = (None, None);
     let mut index = 2;
@@ -88,13 +114,17 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if duration_s.is_none() && marks.is_none() {
         return Err(CommandError::err("At least one parameter must be specified"));
     }
-    let key = cx.ks.key(args.at(1));
+    let (key, configured) = (cx.ks.key(args.at(1)), configured_limits(cx));
     let stream = cx.ks.write::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let adopted = adopt_limits(stream, configured);
     let producers = stream.producers_mut();
     let mut limits = producers.limits;
     limits.duration_s = duration_s.unwrap_or(limits.duration_s);
     limits.marks = marks.unwrap_or(limits.marks);
     producers.set_limits(limits);
+    if adopted.is_some() {
+        propagate_limits(cx, key.bytes, limits);
+    }
     cx.ks.annotated(1);
     cx.reply.ok();
     Ok(())
@@ -105,11 +135,17 @@ fn xidmprecord(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
     // An entry may have been trimmed by the command that added it.
     let must_exist = !cx.client.flags.has(ClientFlags::LOG);
+    let configured = configured_limits(cx);
     let stream = cx.ks.write::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     if must_exist && stream.entries.get(id).is_none() {
         return Err(CommandError::err("No such message in stream"));
     }
+    let adopted = adopt_limits(stream, configured);
     stream.producers_mut().mark(args.at(2), args.at(3), id, now_ms);
+    if let Some(limits) = adopted {
+        propagate_limits(cx, key.bytes, limits);
+        cx.ks.travels_as(|words| words.words(args.iter()));
+    }
     cx.ks.annotated(1);
     cx.reply.ok();
     Ok(())

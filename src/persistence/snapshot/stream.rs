@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::copier::{Feed, Piece};
 use super::{Course, Cut, LOOK_EVERY, SnapshotError};
-use crate::config::{Config, REDIS_VERSION, VALKEY_VERSION};
+use crate::config::{Config, VALKEY_VERSION};
 use crate::keyspace::Block;
 use crate::rdb::{Checksum, Encoder, Format};
 use crate::server::Server;
@@ -158,13 +158,13 @@ impl Stream<'_> {
 
     fn write_head(&mut self) -> io::Result<()> {
         let version = match self.encoder.format {
-            Format::Valkey80 => ("valkey-ver", VALKEY_VERSION),
-            _ => ("redis-ver", REDIS_VERSION),
+            Format::Valkey80 => ("valkey-ver", VALKEY_VERSION.to_owned()),
+            _ => ("redis-ver", self.server.config.redis_version.string()),
         };
         let mut head = Vec::new();
         self.encoder.header(&mut head);
         let facts = [
-            (version.0, version.1.to_owned()),
+            (version.0, version.1),
             ("redis-bits", usize::BITS.to_string()),
             ("ctime", (unix_ms() / 1000).to_string()),
             ("used-mem", self.server.accounting.used().to_string()),

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Page;
 use crate::config::{
-    Choice, MaxmemoryPolicy, REDIS_VERSION, Supervised, TSUBAME_VERSION, VALKEY_VERSION,
+    Choice, MaxmemoryPolicy, Supervised, TSUBAME_VERSION, VALKEY_VERSION,
 };
 use crate::persistence::Obstacle;
 use crate::replication::{LinkState, Primary, ReplId};
@@ -28,7 +28,7 @@ pub(super) fn server(page: &mut Page<'_>) {
     let config = &server.config;
     let uptime = page.now_ms.saturating_sub(server.started_ms) / 1000;
     page.title("Server");
-    page.line("redis_version", REDIS_VERSION);
+    page.line("redis_version", config.redis_version.string());
     page.line("server_name", "valkey");
     page.line("valkey_version", VALKEY_VERSION);
     page.line("valkey_release_stage", "ga");
