@@ -135,7 +135,9 @@ fn run(options: &Options) -> io::Result<String> {
         patience.wait_for(&format!("{name} to answer"), || {
             let found = name.to_socket_addrs().ok().and_then(|mut found| found.next());
             let Some(place) = found else { return Ok(false) };
-            match Link::open(place, credentials).and_then(|mut link| link.call(&["CLUSTER", "MYID"])) {
+            match Link::open(place, credentials)
+                .and_then(|mut link| link.call(&["CLUSTER", "MYID"]))
+            {
                 Ok(_) => places.push(place),
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     let hint = match credentials.tls {

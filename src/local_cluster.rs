@@ -18,7 +18,9 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::form_cluster::{Credentials, Link, Patience, form, password_of_environment, tls_settings};
+use crate::form_cluster::{
+    Credentials, Link, Patience, form, password_of_environment, tls_settings,
+};
 use crate::sys::process::PARENT;
 use crate::sys::{error_text, huge_pages};
 

@@ -68,7 +68,8 @@ pub(super) async fn translate(
         let line = scratch.as_ref().strip_suffix(b"\r\n").ok_or(io::ErrorKind::InvalidData)?;
         let (&kind, text) = line.split_first().ok_or(io::ErrorKind::InvalidData)?;
         let text = valid_prefix(text);
-        let length = || text.parse::<i64>().map(|len| len.max(0) as usize).map_err(io::Error::other);
+        let length =
+            || text.parse::<i64>().map(|len| len.max(0) as usize).map_err(io::Error::other);
         let mut is_complete = true;
         match kind {
             b'*' | b'~' | b'>' | b'%' | b'|' => {
@@ -208,7 +209,10 @@ mod tests {
         check(b"*0\r\n", &json!([]));
         check(b"*2\r\n*1\r\n:1\r\n~1\r\n*0\r\n", &json!([[1], [[]]]));
         check(b"%1\r\n+a\r\n*1\r\n+b\r\n", &json!({ "map": [["a", ["b"]]] }));
-        check(b"%2\r\n+a\r\n%0\r\n:1\r\n_\r\n", &json!({ "map": [["a", { "map": [] }], [1, null]] }));
+        check(
+            b"%2\r\n+a\r\n%0\r\n:1\r\n_\r\n",
+            &json!({ "map": [["a", { "map": [] }], [1, null]] }),
+        );
     }
 
     #[test]

@@ -74,11 +74,13 @@ async fn replies(
     let server = &admin.server;
     let mut charge = Charge::new(server);
     let batch = timeout(TIME_MAX, read_batch(server, request, &mut charge)).await;
-    let batch = batch.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is late".to_owned()))??;
+    let batch =
+        batch.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is late".to_owned()))??;
     // Reserved now, so that a request whose commands have run can always be answered.
     charge.try_resize(batch.heap_bytes() + batch.len() * TOO_LONG_AGAIN.len())?;
     let _hold = admin.room.hold(&peer.place).await;
-    let mut replies = Replies { json: Buffer::new(server, ADMIN_REPLY_BYTES_MAX), count: 0, end: 0 };
+    let mut replies =
+        Replies { json: Buffer::new(server, ADMIN_REPLY_BYTES_MAX), count: 0, end: 0 };
     replies.json.push(b"[")?;
     let relay = Arc::new(Relay::default());
     match timeout(TIME_MAX, call(server, login, &relay, &batch, &mut replies)).await {
@@ -155,7 +157,10 @@ async fn call(
     let mut scratch = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
 
     let mut hello = Vec::new();
-    write_command(&mut hello, ["HELLO", "3", "SETNAME", "dashboard"].into_iter().map(str::as_bytes));
+    write_command(
+        &mut hello,
+        ["HELLO", "3", "SETNAME", "dashboard"].into_iter().map(str::as_bytes),
+    );
     to.write_all(&hello).await?;
     let mut greeting = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
     answer::translate(&mut from, &mut scratch, &mut greeting).await?;

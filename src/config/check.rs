@@ -15,7 +15,8 @@ pub(super) type TextCheck = fn(&[u8]) -> Result<(), Refusal>;
 /// Scripts see the version as one number, with a byte for each part.
 pub(super) fn redis_version(value: &[u8]) -> Result<(), Refusal> {
     let parts: Vec<&[u8]> = value.split(|byte| *byte == b'.').collect();
-    let is_number = |part: &&[u8]| part.first().is_some_and(u8::is_ascii_digit) && parse::<u8>(part);
+    let is_number =
+        |part: &&[u8]| part.first().is_some_and(u8::is_ascii_digit) && parse::<u8>(part);
     match parts.len() == 3 && parts.iter().all(is_number) {
         true => Ok(()),
         false => Err("redis-version must be three numbers from 0 to 255, such as 7.4.0"),

@@ -108,10 +108,9 @@ impl Loader<'_> {
                 continue;
             }
             self.line(line, depth).map_err(|error| match error {
-                LineError::Reason(reason) => LoadError::Fatal {
-                    line: Some((index + 1, shown_line(line))),
-                    reason,
-                },
+                LineError::Reason(reason) => {
+                    LoadError::Fatal { line: Some((index + 1, shown_line(line))), reason }
+                }
                 LineError::Included(error) => error,
             })?;
         }

@@ -52,8 +52,8 @@ fn warn_if_weak(server: &Server) {
     if policy.is_required() || config.tls_cluster.get() {
         return;
     }
-    let has_passwords = !server.users.is_open()
-        || server.users.all().iter().any(|user| user.passwords().len() > 0);
+    let has_passwords =
+        !server.users.is_open() || server.users.all().iter().any(|user| user.passwords().len() > 0);
     if policy.is_enabled() {
         tracing::warn!(
             "WARNING: The cluster bus accepts unauthenticated connections. Set \

@@ -28,7 +28,9 @@ use crate::persistence::{Obstacle, Persistence};
 use crate::pubsub::{Mail, Monitors, PubSub, Trackers};
 use crate::replication::Replication;
 use crate::scripting::Scripting;
-use crate::session::{ADMIN_REPLY_BYTES_MAX, ClientInfo, REPLY_ROOM_MAX, Client, ClientFlags, ClientInfo, Message, Registry};
+use crate::session::{
+    ADMIN_REPLY_BYTES_MAX, Client, ClientFlags, ClientInfo, Message, REPLY_ROOM_MAX, Registry,
+};
 use crate::shard::{Gate, Line, Mailbox, Release};
 use crate::stats::{Accounting, CommandStats, CoreStats, Counter, Journal, Measure, Overrun};
 use crate::sys::{allocator, huge_pages, program_pages};

@@ -91,7 +91,11 @@ impl CommandLog {
 
 /// The arguments as a log keeps them: not too many, and not too long. `redacted` tells which are
 /// secrets.
-pub(super) fn shorten(config: &Config, args: &Args<'_>, redacted: impl Fn(usize) -> bool) -> Vec<Vec<u8>> {
+pub(super) fn shorten(
+    config: &Config,
+    args: &Args<'_>,
+    redacted: impl Fn(usize) -> bool,
+) -> Vec<Vec<u8>> {
     let args_max = config.slowlog_entry_max_argc.get_usize();
     let arg_bytes_max = config.slowlog_entry_max_string_len.get_usize();
     let kept = if args.len() > args_max { args_max - 1 } else { args.len() };

@@ -233,7 +233,11 @@ pub fn client_config(config: &Config) -> Result<Arc<ClientConfig>, TlsError> {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Called(judge)));
     let identities = [
-        (&config.tls_client_cert_file, &config.tls_client_key_file, &config.tls_client_key_file_pass),
+        (
+            &config.tls_client_cert_file,
+            &config.tls_client_key_file,
+            &config.tls_client_key_file_pass,
+        ),
         (&config.tls_cert_file, &config.tls_key_file, &config.tls_key_file_pass),
     ];
     Ok(Arc::new(match identities.into_iter().find(|(cert, ..)| !cert.is_empty()) {

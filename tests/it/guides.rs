@@ -2,6 +2,9 @@
 //!
 //! Each guide is a session of bash in a folder of its own. `# => text` behind a command has to be in its answer; for `# soon:` it
 //! is asked again until it is. The ports that guides name are replaced by free ones.
+//!
+//! A line `<!-- test: COMMAND -->` is a command that readers do not see. Such lines check the outcome
+//! of a recipe, such as the data after `kill -9`, with the functions of `data/guide-checks.sh`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -17,10 +20,12 @@ redis-cli() { # the port that it asks by default is replaced as well
   [[ " $* " =~ " -p "|" --cluster " ]] || set -- -p 6379 "$@"
   command redis-cli "$@"
 }
-fail() { echo "$1"; tail -c 2000 answer servers.log; exit 1; }
+exec 4>&1 # `fail` may be called while the output goes to `answer`
+fail() { { echo "$1"; tail -c 2000 answer servers.log; } >&4; exit 1; }
 listens() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null && ! redis-cli -p "$1" ping 2>&1 | grep -q LOADING; }
 begin() { # COMMAND PORT TEXT: starts a server and waits until it can be talked to, and has said so
   eval "$1" >>servers.log 2>&1
+  pids[$2]=$! starts[$2]=$1
   for ((end = SECONDS + 60; SECONDS < end; )); do listens "$2" && grep -qF -- "$3" servers.log && return; sleep 0.1; done
   fail "nobody listens after: $1"
 }
@@ -50,6 +55,8 @@ fn commands(guide: &str) -> Vec<String> {
             until = (line != end).then_some(end);
         } else if line.starts_with("```") {
             is_inside = line == "```sh";
+        } else if let Some(hidden) = line.strip_prefix("<!-- test: ") {
+            commands.push(hidden.strip_suffix(" -->").expect("one line").to_owned());
         } else if is_inside && !line.is_empty() {
             commands.push(line.to_owned());
             until = line.contains("<<'EOF'").then_some("EOF");
@@ -72,7 +79,7 @@ fn port_of(command: &str) -> &str {
 }
 
 fn script(guide: &str) -> String {
-    let mut script = PRELUDE.to_owned();
+    let mut script = PRELUDE.to_owned() + include_str!("../data/guide-checks.sh");
     for line in commands(guide) {
         let split = |mark| line.split_once(mark).map(|(command, text)| (command.trim(), text));
         let (command, when, text) = match (split("# => "), split("# soon: ")) {
@@ -126,7 +133,7 @@ fn program(name: &str) -> Option<PathBuf> {
 }
 
 /// A Valkey server: the one that `scripts/test` has installed, or the system's.
-fn valkey() -> Option<PathBuf> {
+pub(crate) fn valkey() -> Option<PathBuf> {
     let cache = std::env::var_os("TSUBAME_TEST_CACHE").unwrap_or_default();
     let installed = Path::new(&cache).join("peers/valkey-server");
     if installed.is_file() { Some(installed) } else { program("valkey-server") }

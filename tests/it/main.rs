@@ -3,8 +3,10 @@
 
 mod acl;
 mod admin;
+mod admin_memory;
 mod aof;
 mod bad_input;
+mod bus_auth;
 mod busy_cores;
 mod changes;
 mod client_suite_faults;

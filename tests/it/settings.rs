@@ -118,3 +118,94 @@ fn directives_that_only_redis_8_has_are_taken_and_told() {
     let file = lines.map(|(name, value)| format!("{name} {value}\n")).concat();
     assert_eq!(warnings(&Server::start_with_file(&file)), lines.map(|(name, _)| name));
 }
+
+#[test]
+fn the_directives_and_values_of_redis_8_8_are_accepted_with_a_warning() {
+    // Each line, and how the warning names it.
+    let lines = [
+        ("activedefrag yes", "activedefrag"),
+        ("aof-load-corrupt-tail-max-size 4096", "aof-load-corrupt-tail-max-size"),
+        ("array-slice-size 1024", "array-slice-size"),
+        ("array-sparse-kmax 20", "array-sparse-kmax"),
+        ("array-sparse-kmin 0", "array-sparse-kmin"),
+        ("cluster-slot-stats-enabled \"cpu net mem\"", "cluster-slot-stats-enabled mem"),
+        ("dynamic-hz no", "dynamic-hz"),
+        ("key-memory-histograms yes", "key-memory-histograms"),
+        ("lazyexpire-nested-arbitrary-keys no", "lazyexpire-nested-arbitrary-keys"),
+        ("locale-collate en_US.UTF-8", "locale-collate en_US.UTF-8"),
+        ("lookahead 1", "lookahead"),
+        ("notify-keyspace-events KEAaocSTIV", "notify-keyspace-events aocSTIV"),
+        ("repl-rdb-channel no", "repl-rdb-channel"),
+        ("sanitize-dump-payload clients", "sanitize-dump-payload"),
+    ];
+    let migration = [
+        "handoff-max-lag-bytes",
+        "max-archived-tasks",
+        "sync-buffer-drain-timeout",
+        "write-pause-timeout",
+    ];
+    let mut expected = migration.map(|name| format!("cluster-slot-migration-{name}")).to_vec();
+    let file = expected.join(" 7\n") + " 7\nrepl-diskless-load flushdb\n";
+    let mut server = Server::start_with_file(&(file + &lines.map(|(line, _)| line).join("\n")));
+    expected.extend(lines.map(|(_, name)| name.to_owned()));
+    expected.sort();
+    assert_eq!(warnings(&server), expected);
+
+    play(&mut server.client(), &[("CONFIG REWRITE", "+OK")]);
+    server.restart(&[]);
+    assert_eq!(warnings(&server)[expected.len()..], expected);
+}
+
+#[test]
+fn slow_log_entries_are_shortened_as_configured() {
+    let server = Server::start_with_file(
+        "slowlog-log-slower-than 0\nslowlog-entry-max-argc 3\nslowlog-entry-max-string-len 4\n",
+    );
+    let client = &mut server.client();
+    call(client, "MGET abcdef b c");
+    let entry = call(client, "SLOWLOG GET 1");
+    let args = r#"["MGET", "abcd... (2 more bytes)", "... (2 more arguments)"]"#;
+    assert!(entry.contains(args), "{entry}");
+}
+
+#[test]
+fn configured_idempotency_limits_apply_and_survive_a_restart_without_them() {
+    let limits = ["--stream-idmp-duration", "3600", "--stream-idmp-maxsize", "5"];
+    let mut server = Server::start(&[&limits[..], &["--appendonly", "yes"]].concat());
+    let client = &mut server.client();
+    let id = call(client, "XADD added IDMP producer one * f v");
+    for line in ["XADD set 1-1 f v", "XCFGSET set IDMP-MAXSIZE 5"] {
+        call(client, line);
+    }
+    for line in ["XADD recorded 1-1 f v", "XIDMPRECORD recorded producer one 1-1"] {
+        call(client, line);
+    }
+    let check = |client: &mut Client| {
+        for key in ["added", "set", "recorded"] {
+            let info = call(client, &format!("XINFO STREAM {key}"));
+            assert!(info.contains(r#""idmp-duration", :3600, "idmp-maxsize", :5"#), "{info}");
+        }
+        assert_eq!(call(client, "XADD added IDMP producer one * f v"), id);
+    };
+    check(client);
+    server.restart(&["--appendonly", "yes"]);
+    check(&mut server.client());
+}
+
+#[test]
+fn the_redis_version_is_7_4_unless_configured() {
+    let check = |options: &[&str], version: &str, number: u32| {
+        let server = Server::start(&[options, &["--extended-redis-compatibility", "yes"]].concat());
+        let client = &mut server.client();
+        assert_eq!(info(client, "server", "redis_version"), version);
+        let script = ["EVAL", "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}", "0"];
+        assert_eq!(client.call(&script).to_string(), format!("[\"{version}\", :{number}]"));
+        assert!(call(client, "HELLO 2").contains(version));
+        assert!(call(client, "LOLWUT").contains(version));
+    };
+    check(&[], "7.4.0", 0x07_04_00);
+    check(&["--redis-version", "7.2.4"], "7.2.4", 0x07_02_04);
+    for wrong in ["7.4", "7.4.256", "7..0", "7.4.0\r\nrole:x"] {
+        assert!(Server::refused(&["--redis-version", wrong]).contains("three numbers"), "{wrong}");
+    }
+}

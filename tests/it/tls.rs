@@ -803,6 +803,48 @@ fn form_cluster_names_the_way_out_where_nodes_speak_tls() {
         tool.args(["form-cluster", "--replicas", "0", "--timeout", "20"]).envs(password);
         let output = tool.arg(format!("127.0.0.1:{}", node.port)).output().expect("it runs");
         let told = String::from_utf8_lossy(&output.stderr);
-        assert!(told.contains("redis-cli --tls --cluster create"), "{told}");
+        assert!(told.contains("use --tls"), "{told}");
     }
+}
+
+#[test]
+fn form_cluster_connects_with_tls_and_verifies_the_nodes() {
+    let papers = Papers::new();
+    // The bus port follows the TLS port only with `tls-cluster`.
+    for tls_cluster in ["yes", "no"] {
+        let options = ["--cluster-enabled", "yes", "--tls-cluster", tls_cluster];
+        let nodes = [papers.start(&options), papers.start(&options)];
+        let run = |authority: &Papers| {
+            let mut tool = std::process::Command::new(Server::binary());
+            tool.args(["form-cluster", "--replicas", "0", "--timeout", "60", "--tls"]);
+            tool.args(["--cacert", &authority.path("ca.crt")]);
+            tool.args(["--cert", &papers.path("client.crt"), "--key", &papers.path("client.key")]);
+            tool.args(nodes.iter().map(|node| format!("127.0.0.1:{}", node.port)));
+            let output = tool.output().expect("it runs");
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+        };
+        let told = run(&Papers::new());
+        assert!(told.contains("invalid peer certificate"), "{told}");
+        let told = run(&papers);
+        assert!(told.contains("is formed"), "{told}");
+    }
+}
+
+#[test]
+fn local_cluster_runs_with_tls_and_a_bus_secret() {
+    let (papers, port) = (Papers::new(), crate::support::free_ports(2));
+    let mut tool = std::process::Command::new(Server::binary());
+    tool.args(["local-cluster", "--nodes", "1", "--replicas", "1", "--port", &port.to_string()]);
+    tool.args(["--threads", "1", "--repl-diskless-sync-delay", "0", "--admin-port", "0"]);
+    tool.args(["--tls", "--tls-cert-file", "server.crt", "--tls-key-file", "server.key"]);
+    tool.args(["--tls-ca-cert-file", "ca.crt", "--cluster-bus-secret", "a-secret-for-the-bus"]);
+    tool.args(["--dir", "nodes"]).current_dir(&papers.folder).stdout(std::process::Stdio::piped());
+    let mut cluster = tool.spawn().expect("it runs");
+    let mut start = [0; 17];
+    let read = cluster.stdout.as_mut().expect("a pipe").read_exact(&mut start);
+    let replica = papers.connect(port + 1, Some("client"));
+    let replication = replica.map(|mut replica| call(&mut replica, "INFO replication"));
+    cluster.kill().and_then(|()| cluster.wait()).expect("it is ours");
+    assert!(read.is_ok() && &start == b"The cluster is up");
+    assert!(replication.expect("it speaks TLS").contains("master_link_status:up"));
 }

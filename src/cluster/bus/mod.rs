@@ -340,7 +340,10 @@ async fn accept(
     }
 }
 
-async fn handshake(socket: tokio::net::TcpStream, host: &dyn BusHost) -> Result<Channel, AuthError> {
+async fn handshake(
+    socket: tokio::net::TcpStream,
+    host: &dyn BusHost,
+) -> Result<Channel, AuthError> {
     // Only latency depends on it.
     let _ = socket.set_nodelay(true);
     let handshakes = async {

@@ -3,8 +3,8 @@
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::producer::{adopt_limits, configured_limits, propagate_limits};
 use super::ids::{NewId, parse_id};
+use super::producer::{adopt_limits, configured_limits, propagate_limits};
 use super::trim::{Options, REFERENCES, TRIM_ARGS};
 use super::{node_limits, write_id};
 use crate::commands::{

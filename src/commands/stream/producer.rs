@@ -93,7 +93,11 @@ pub(super) fn adopt_limits(stream: &mut Stream, limits: Option<MarkLimits>) -> O
 pub(super) fn propagate_limits(cx: &mut Cx<'_>, key: &[u8], limits: MarkLimits) {
     cx.ks.travels_as(|words| {
         let words = words.word("XCFGSET").word(key);
-        words.word("IDMP-DURATION").number(limits.duration_s).word("IDMP-MAXSIZE").number(limits.marks)
+        words
+            .word("IDMP-DURATION")
+            .number(limits.duration_s)
+            .word("IDMP-MAXSIZE")
+            .number(limits.marks)
     });
 }
 

@@ -5,9 +5,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Page;
-use crate::config::{
-    Choice, MaxmemoryPolicy, Supervised, TSUBAME_VERSION, VALKEY_VERSION,
-};
+use crate::config::{Choice, MaxmemoryPolicy, Supervised, TSUBAME_VERSION, VALKEY_VERSION};
 use crate::persistence::Obstacle;
 use crate::replication::{LinkState, Primary, ReplId};
 use crate::server::PauseKind;

@@ -1,0 +1,128 @@
+//! The admin port's buffers are bounded, count as client memory, and never cause eviction.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::{Value, json};
+
+use crate::admin::{Admin, JSON, connect};
+use crate::suite_faults::{info, play};
+use crate::support::{Client, wait_until};
+
+const MIB: u64 = 1 << 20;
+
+fn number(client: &mut Client, section: &str, field: &str) -> u64 {
+    info(client, section, field).parse().expect("a number")
+}
+
+/// A cache with 4 MiB to spare, a value `big` of 1 MiB, and a user without permissions.
+fn nearly_full_cache() -> (Admin, Client) {
+    let admin = Admin::start(&["--threads", "2", "--maxmemory-policy", "allkeys-lru"]);
+    let mut client = admin.server.client();
+    play(&mut client, &[("ACL SETUSER guest on >pw -@all", "+OK")]);
+    client.call(&["SET", "big", &"x".repeat(MIB as usize)]);
+    client.call(&["EVAL", "for i = 1, 1000 do redis.call('SET', i, i) end", "0"]);
+    let max = number(&mut client, "memory", "used_memory") + 4 * MIB;
+    client.call(&["CONFIG", "SET", "maxmemory", &max.to_string()]);
+    (admin, client)
+}
+
+fn batch(command: &str, count: usize) -> String {
+    format!("[{}]", vec![command; count].join(","))
+}
+
+/// Sends a request and reads only the status of the response.
+fn post_without_reading(admin: &Admin, user: &str, body: &str) -> (u16, TcpStream) {
+    let mut socket = connect("127.0.0.1", admin.port).expect("it listens");
+    let (login, len) = (BASE64_STANDARD.encode(user), body.len());
+    let head = format!(
+        "POST /api/commands HTTP/1.1\r\nHost: localhost\r\nAuthorization: Basic {login}\r\n\
+         Content-Type: application/json\r\nContent-Length: {len}\r\n\r\n"
+    );
+    socket.write_all((head + body).as_bytes()).expect("it reads");
+    let mut start = [0; 12];
+    socket.read_exact(&mut start).expect("it answers");
+    (String::from_utf8_lossy(&start[9..]).parse().expect("a status"), socket)
+}
+
+fn run(admin: &Admin, body: &str) -> Value {
+    let answer = admin.ask("POST", "/api/commands", &[("Host", "localhost"), JSON], body);
+    assert_eq!(answer.status, 200, "{}", answer.body);
+    serde_json::from_str(&answer.body).expect("JSON")
+}
+
+/// Waits until the buffers are freed and no longer exempt, then checks that no key was evicted.
+fn check_no_eviction(client: &mut Client) {
+    let max = number(client, "memory", "maxmemory");
+    wait_until("the buffers are freed", || {
+        number(client, "memory", "mem_clients_normal") < MIB
+            && number(client, "memory", "used_memory") < max
+    });
+    assert_eq!(number(client, "stats", "evicted_keys"), 0);
+}
+
+#[test]
+fn errors_for_a_user_without_permissions_evict_no_keys() {
+    let (admin, mut client) = nearly_full_cache();
+    let (status, socket) = post_without_reading(&admin, "guest:pw", &batch(r#"["a"]"#, 30_000));
+    // An overloaded machine may reach the time limit first.
+    assert!(matches!(status, 200 | 504), "{status}");
+    drop(socket);
+    check_no_eviction(&mut client);
+}
+
+#[test]
+fn unread_responses_are_bounded_client_memory() {
+    let (admin, mut client) = nearly_full_cache();
+    play(&mut client, &[("CONFIG SET maxmemory-clients 24mb", "+OK")]);
+    let body = batch(r#"["GET", "big"]"#, 7);
+    let unread: Vec<_> = (0..8).map(|_| post_without_reading(&admin, ":", &body)).collect();
+    let held = number(&mut client, "memory", "mem_clients_normal");
+    assert!((8 * MIB..26 * MIB).contains(&held), "{held}");
+    assert_eq!(run(&admin, r#"[["PING"]]"#), json!(["PONG"]));
+    assert_eq!(admin.get("/metrics").status, 200);
+    drop(unread);
+    check_no_eviction(&mut client);
+}
+
+#[test]
+fn the_event_loop_buffers_no_more_than_the_limit_of_a_request() {
+    let (admin, mut client) = nearly_full_cache();
+    let keys = vec![r#""big""#; 40].join(",");
+    let replies = run(&admin, &format!(r#"[["PING"], ["MGET", {keys}], ["SET", "late", 1]]"#));
+    assert_eq!(replies[0], "PONG");
+    for reply in [&replies[1], &replies[2]] {
+        assert!(reply["error"].as_str().is_some_and(|it| it.starts_with("TOOLONG")), "{reply}");
+    }
+    play(&mut client, &[("EXISTS late", ":0")]);
+    assert_eq!(number(&mut client, "stats", "client_output_buffer_limit_disconnections"), 1);
+    check_no_eviction(&mut client);
+}
+
+#[test]
+fn unfinished_requests_are_client_memory() {
+    let (admin, mut client) = nearly_full_cache();
+    let head = "POST /api/commands HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2000000\r\n\r\n";
+    let request = head.to_owned() + &" ".repeat(1_500_000);
+    let send = |_| {
+        let mut socket = connect("127.0.0.1", admin.port).expect("it listens");
+        socket.write_all(request.as_bytes()).expect("it reads");
+        socket
+    };
+    let unfinished: Vec<_> = (0..8).map(send).collect();
+    wait_until("the bodies are counted", || {
+        number(&mut client, "memory", "mem_clients_normal") > 8 * MIB
+    });
+    drop(unfinished);
+    check_no_eviction(&mut client);
+}
+
+#[test]
+fn a_batch_that_is_sent_in_groups_keeps_its_order() {
+    let admin = Admin::start(&[]);
+    let expected: Vec<u64> = (1..=1000).collect();
+    assert_eq!(run(&admin, &batch(r#"["INCRBY", {"base64": "/w=="}, 1]"#, 1000)), json!(expected));
+    assert_eq!(run(&admin, "[]"), json!([]));
+}
