@@ -89,8 +89,8 @@ fn only_nodes_with_the_secret_join() {
     for outsider in [&wrong, &unset] {
         call(outsider, &format!("CLUSTER MEET 127.0.0.1 {}", member.port));
     }
-    for (node, line) in [(&member, "authentication with"), (&wrong, "authentication with")] {
-        wait_until("the failure is logged", || node.log().contains(line));
+    for node in [&member, &wrong] {
+        wait_until("the failure is logged", || node.log().contains("authentication with"));
     }
     form(&[&member, &other]);
     for outsider in [&wrong, &unset] {
