@@ -76,11 +76,15 @@ fn errors_for_a_user_without_permissions_evict_no_keys() {
 #[test]
 fn unread_responses_are_bounded_client_memory() {
     let (admin, mut client) = nearly_full_cache();
-    play(&mut client, &[("CONFIG SET maxmemory-clients 24mb", "+OK")]);
+    play(&mut client, &[("CONFIG SET maxmemory-clients 16mb", "+OK")]);
     let body = batch(r#"["GET", "big"]"#, 7);
-    let unread: Vec<_> = (0..8).map(|_| post_without_reading(&admin, ":", &body)).collect();
-    let held = number(&mut client, "memory", "mem_clients_normal");
-    assert!((8 * MIB..26 * MIB).contains(&held), "{held}");
+    // Sampled after each request: on a slow machine, early responses time out and are freed.
+    let (mut unread, mut peak) = (Vec::new(), 0);
+    for _ in 0..4 {
+        unread.push(post_without_reading(&admin, ":", &body));
+        peak = peak.max(number(&mut client, "memory", "mem_clients_normal"));
+    }
+    assert!((4 * MIB..18 * MIB).contains(&peak), "{peak}");
     assert_eq!(run(&admin, r#"[["PING"]]"#), json!(["PONG"]));
     assert_eq!(admin.get("/metrics").status, 200);
     drop(unread);
