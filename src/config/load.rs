@@ -13,14 +13,12 @@ use crate::glob;
 use crate::sys::error_text;
 
 /// Directives of the past, which are read (with one value) and have no effect.
-const DEPRECATED: [&str; 7] = [
+const DEPRECATED: [&str; 5] = [
     "list-max-ziplist-entries",
     "list-max-ziplist-value",
     "lua-replicate-commands",
     "io-threads-do-reads",
-    "dynamic-hz",
     "events-per-io-thread",
-    "sanitize-dump-payload",
 ];
 
 /// An include of an include of an include … of itself ends here instead of on the stack's end.
@@ -110,10 +108,9 @@ impl Loader<'_> {
                 continue;
             }
             self.line(line, depth).map_err(|error| match error {
-                LineError::Reason(reason) => LoadError::Fatal {
-                    line: Some((index + 1, String::from_utf8_lossy(line).into_owned())),
-                    reason,
-                },
+                LineError::Reason(reason) => {
+                    LoadError::Fatal { line: Some((index + 1, shown_line(line))), reason }
+                }
                 LineError::Included(error) => error,
             })?;
         }
@@ -259,6 +256,15 @@ impl From<&str> for LineError {
 impl From<String> for LineError {
     fn from(reason: String) -> Self {
         Self::Reason(reason)
+    }
+}
+
+/// A line for an error report, without the value of a sensitive directive.
+fn shown_line(line: &[u8]) -> String {
+    let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    match Config::is_sensitive(name) {
+        true => format!("{} (redacted)", String::from_utf8_lossy(name)),
+        false => String::from_utf8_lossy(line).into_owned(),
     }
 }
 

@@ -144,16 +144,22 @@ impl Config {
         }
         self.normalize();
         self.run_hooks(&directives, &old, &changed)?;
-        for directive in directives.iter().filter(|directive| directive.is_unheeded(self)) {
-            tracing::warn!("{}", without_effect(directive.name()));
-        }
+        self.warn_of_ignored(&directives);
         Ok(())
     }
 
     /// Has every directive named in the log that somebody has set and that nothing follows yet.
     pub fn tell_unheeded(&self) {
-        for directive in DIRECTIVES.iter().filter(|directive| directive.is_unheeded(self)) {
-            tracing::warn!("{}", without_effect(directive.name()));
+        self.warn_of_ignored(DIRECTIVES);
+    }
+
+    fn warn_of_ignored(&self, directives: &[&dyn Directive]) {
+        for directive in directives {
+            if directive.is_unheeded(self) {
+                tracing::warn!("{}", without_effect(directive.name()));
+            } else if let Some(part) = directive.ignored_part(self) {
+                tracing::warn!("{}", without_effect(&format!("{} {part}", directive.name())));
+            }
         }
     }
 
@@ -386,7 +392,7 @@ mod tests {
     fn change(config: &Config, directive: &dyn Directive) -> bool {
         const VALUES: &str = "yes,no,7,70000,70000000,1 2,1 2 3,h 1,127.0.0.1,::1,C,x,normal 1 1 1,\
                               debug,json,iso8601,local1,systemd,now,hostname,allchannels,\
-                              allkeys-lru,always,best-effort,panic,relaxed,swapdb,URI";
+                              allkeys-lru,always,best-effort,panic,relaxed,swapdb,URI,1024";
         VALUES.split(',').any(|value| {
             let set = config.set_one(directive, value.as_bytes()).is_ok();
             set && directive.show(config) != directive.show(&Config::default())
@@ -410,7 +416,7 @@ mod tests {
             let expected = if is_marked { &[directive.name()][..] } else { &[] };
             assert_eq!(unheeded(&config), expected, "{}", directive.name());
         }
-        assert_eq!(unchangeable, ["activedefrag", "rdb-format"]);
+        assert_eq!(unchangeable, ["rdb-format", "redis-version"]);
     }
 
     #[test]

@@ -3,9 +3,11 @@
 
 mod acl;
 mod admin;
+mod admin_memory;
 mod aof;
 mod bad_input;
 mod buffers;
+mod bus_auth;
 mod busy_cores;
 mod changes;
 mod client_suite_faults;
