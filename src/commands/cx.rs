@@ -56,6 +56,14 @@ pub struct Cx<'a> {
 const ELEMENT_BYTES_MIN: u64 = 6;
 
 impl<'a> Cx<'a> {
+    /// As [`Keyspace::untouched`], for code that needs the whole context.
+    pub fn untouched<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
+        let before = std::mem::replace(&mut self.ks.no_touch, true);
+        let result = f(self);
+        self.ks.no_touch = before;
+        result
+    }
+
     /// For a heavy command on its own thread: it runs to its end.
     pub fn apart(
         ks: Keyspace<'a>,

@@ -41,8 +41,9 @@ choices! {
     MaxmemoryPolicy {
         VolatileLru = "volatile-lru", VolatileLfu = "volatile-lfu",
         VolatileRandom = "volatile-random", VolatileTtl = "volatile-ttl",
+        VolatileLrm = "volatile-lrm",
         AllkeysLru = "allkeys-lru", AllkeysLfu = "allkeys-lfu",
-        AllkeysRandom = "allkeys-random", NoEviction = "noeviction",
+        AllkeysRandom = "allkeys-random", AllkeysLrm = "allkeys-lrm", NoEviction = "noeviction",
     }
     /// The facility of lines sent to syslog.
     SyslogFacility {
@@ -159,5 +160,27 @@ impl MaxmemoryPolicy {
     /// Whether keys are evicted by how long ago they were used.
     pub fn is_lru(self) -> bool {
         matches!(self, Self::AllkeysLru | Self::VolatileLru)
+    }
+
+    /// Whether keys are evicted by how long ago they were modified.
+    pub fn is_lrm(self) -> bool {
+        matches!(self, Self::AllkeysLrm | Self::VolatileLrm)
+    }
+
+    /// Whether keys are evicted at random.
+    pub fn is_random(self) -> bool {
+        matches!(self, Self::AllkeysRandom | Self::VolatileRandom)
+    }
+
+    /// Whether only keys with an expiry time may be evicted.
+    pub fn is_volatile(self) -> bool {
+        matches!(
+            self,
+            Self::VolatileLru
+                | Self::VolatileLfu
+                | Self::VolatileLrm
+                | Self::VolatileRandom
+                | Self::VolatileTtl
+        )
     }
 }

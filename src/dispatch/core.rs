@@ -17,7 +17,7 @@ use crate::server::Server;
 use crate::session::Watched;
 use crate::shard::{Held, Release, SEATS_PER_CORE, ShardSet};
 use crate::stats::{CoreStats, HotKeySampler};
-use crate::sys::{RoomCheck, fault_injection, unix_us};
+use crate::sys::{RoomCheck, Temporary, fault_injection, unix_us};
 use crate::types::SharedBytes;
 
 /// Failed attempts at a lock set after which a command takes the gate, so that it is not starved.
@@ -134,6 +134,8 @@ pub struct Core {
     until: u64,
     /// Buffers for what a script's commands are made of.
     pub(super) script_room: (OwnedArgs, Vec<KeyHint>),
+    /// The spare capacity of this core's buffers.
+    spare: Temporary,
 }
 
 impl Core {
@@ -184,6 +186,7 @@ impl Core {
             shared: Vec::new(),
             until: 0,
             script_room: Default::default(),
+            spare: Temporary::default(),
         }
     }
 
@@ -239,16 +242,18 @@ impl Core {
 
     /// Looks at the room that all buffers have, between two commands.
     pub fn check_room(&mut self, check: &mut RoomCheck) {
-        self.keys.clear();
-        check.look(&mut self.keys);
-        check.look(&mut self.stale_watches);
-        let (args, keys) = &mut self.script_room;
-        let (bytes, spans) = args.room();
-        check.look(bytes);
-        check.look(spans);
-        keys.clear();
-        check.look(keys);
-        self.effects.check_room(check);
+        check.exclude(&self.spare, |check| {
+            self.keys.clear();
+            check.look(&mut self.keys);
+            check.look(&mut self.stale_watches);
+            let (args, keys) = &mut self.script_room;
+            let (bytes, spans) = args.room();
+            check.look(bytes);
+            check.look(spans);
+            keys.clear();
+            check.look(keys);
+            self.effects.check_room(check);
+        });
     }
 
     /// Ticks of the clock that durations are measured with.

@@ -21,6 +21,7 @@ use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, Message};
 use crate::shard::Release;
 use crate::stats::CoreStats;
+use crate::sys::Temporary;
 use crate::types::{LONG_BYTES, SharedBytes};
 
 /// So many of them run at a time for each core: more would only take the processors from who is served meanwhile.
@@ -128,8 +129,11 @@ fn new_thread(core: &Core) -> Option<Sender<Errand>> {
     let thread = std::thread::Builder::new().name("heavy".into());
     let spawned = thread.spawn(move || {
         if let Ok(errand) = errands.recv() {
-            errand.run(&server);
-            server.accounting.settle();
+            let (allocated, core) = (Temporary::default(), errand.core);
+            let scratch = server.accounting.scratch_thread(&allocated);
+            let back = errand.run(&server);
+            drop(scratch);
+            server.post(core, Message::Work(back.bring_home(allocated)));
         }
     });
     if let Err(error) = &spawned {
@@ -141,7 +145,7 @@ fn new_thread(core: &Core) -> Option<Sender<Errand>> {
 }
 
 impl Errand {
-    fn run(self, server: &Arc<Server>) {
+    fn run(self, server: &Arc<Server>) -> Return {
         let Self { command, args, info, db, resp, core, now_ms, is_logged, .. } = self;
         let (run, args) = (code_of(command), args.view());
         let begin = server.clock.raw();
@@ -164,18 +168,17 @@ impl Errand {
             log(&mut cx.ks, &args, false);
         }
         let loan = cx.ks.pack(names);
-        let garbage = std::mem::take(&mut effects.garbage);
         let ticks = server.clock.raw().wrapping_sub(begin);
-        let answer = Answer { result, reply: vec![reply.into()], ticks };
+        let answer = Answer { result, reply: vec![SharedBytes::temporary(reply)], ticks };
         let (changes, ending) = (stats.dirty.get(), self.ending);
-        let back = Return { db, author, loan, effects, changes, answer, ending };
-        server.post(core, Message::Work(back.bring_home()));
-        drop(garbage);
+        Return { db, author, loan, effects, changes, answer, ending }
     }
 }
 
 impl Return {
-    fn bring_home(self) -> Work {
+    /// `allocated` is what the thread has left allocated. It counts once the values are back.
+    fn bring_home(self, allocated: Temporary) -> Work {
+        let mut allocated = Some(allocated);
         let mut this = Some(self);
         Work::new(move |core| {
             let Some(Self { loan, .. }) = &this else { return Ok(()) };
@@ -188,6 +191,7 @@ impl Return {
             });
             core.keys.clear();
             let (ending, answer) = ended?;
+            drop(allocated.take());
             core.server.tell(Release::ALL);
             ending.answer(&core.server, answer);
             Ok(())
@@ -200,6 +204,7 @@ impl Return {
         core.stats.dirty.add(changes);
         core.effects.log.adopt(std::mem::take(&mut effects.log));
         core.effects.events.append(&mut effects.events);
+        core.effects.garbage.append(&mut effects.garbage);
         core.effects.delays.append(&mut effects.delays);
         let mut ks = core.keyspace(db);
         ks.author = author;

@@ -19,6 +19,7 @@ use crate::keyspace::Keyspace;
 use crate::protocol::{Args, Reply};
 use crate::session::{Client, ClientFlags, Message};
 use crate::stats::CoreStats;
+use crate::sys::Temporary;
 
 /// As [`call::call`], for a part of a step whose declared keys `names` tells; `None`: they are too many.
 #[inline]
@@ -119,11 +120,14 @@ fn execute(
 fn beside_neighbours<R: Send>(core: &mut Core, mut work: impl FnMut() -> R + Send) -> R {
     let (server, id) = (Arc::clone(&core.server), core.id);
     let (sender, results) = channel();
+    // What the thread leaves allocated belongs to the step once this function returns.
+    let allocated = &Temporary::default();
     let result = thread::scope(|scope| {
         let work = &mut work;
         let run = move || {
+            let scratch = server.accounting.scratch_thread(allocated);
             let result = work();
-            server.accounting.settle();
+            drop(scratch);
             sender.send(result).expect("the step waits for it");
             server.post(id, Message::Retry);
         };

@@ -14,6 +14,7 @@ use crate::keyspace::{Lister, Names, key_slot};
 use crate::protocol::{Args, Reply, RespVersion};
 use crate::session::{Client, ClientFlags, Message};
 use crate::shard::SlotMarks;
+use crate::sys::Temporary;
 use crate::types::SharedBytes;
 
 /// Buckets that are looked into between two looks at the clock.
@@ -68,6 +69,8 @@ struct Walker {
     shards: Vec<usize>,
     next: usize,
     names: Names,
+    /// The capacity of `names`.
+    temporary: Temporary,
     ticks: u64,
 }
 
@@ -112,6 +115,7 @@ pub(super) fn begin(core: &mut Core, client: &mut Client, args: &Args<'_>) -> Re
             shards,
             next: 0,
             names: Names::default(),
+            temporary: Temporary::default(),
             ticks: 0,
         };
         server.post(id, Message::Work(Work::in_turns(move |core| walker.go_on(core))));
@@ -139,6 +143,7 @@ impl Walker {
         if progress == Progress::Done {
             self.end(core);
         }
+        self.temporary.set(self.names.bytes.capacity());
         progress
     }
 
@@ -188,7 +193,7 @@ impl Walker {
         let mut state = self.wanted.state.lock();
         state.count += count;
         if before <= self.wanted.bytes_max && !bytes.is_empty() {
-            state.parts.push(bytes.into());
+            state.parts.push(SharedBytes::temporary(bytes));
         }
     }
 

@@ -4,8 +4,8 @@ use super::call::{Origin, call, write_error};
 use super::core::{Busy, Core};
 use super::flow::{self, Stopped};
 use super::{
-    blocking, claims, departure, gates, hearing, heavy, listing, monitor, redirect, routing,
-    script, slot_usage,
+    blocking, claims, departure, gates, hearing, heavy, listing, memory, monitor, redirect,
+    routing, script, slot_usage,
 };
 use crate::commands::{Command, CommandError, Flags, Group, Run, transactions};
 use crate::protocol::{Args, OwnedArgs, Reply};
@@ -119,6 +119,10 @@ fn step(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>
         refuse(core, client, (command, args), error, out);
         return Next::Continue;
     }
+    let waits_for_memory = core.ceiling.limits_writes()
+        && !has_begun
+        && memory::may_allocate(core, client, command, args)
+        && core.must_wait_for_memory();
     routing::note_keys(core, command, args);
     let slot = match redirect::check(core, client, command, args, false) {
         Ok(slot) => slot,
@@ -155,6 +159,15 @@ fn step(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>
     }
     if !has_begun && is_paused(core, client, command, args) {
         return Next::Paused;
+    }
+    if waits_for_memory {
+        if !core.server.scripting.running.is_busy() {
+            return Next::PutAside;
+        }
+        // The busy script may hold the keys that have to be evicted.
+        let error = gates::busy_script(&core.server);
+        refuse(core, client, (command, args), error, out);
+        return Next::Continue;
     }
     if client.multi.is_none() && publishes_into_crowd(core, command) {
         return Next::PutAside;

@@ -12,7 +12,7 @@ use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 
 use super::core::{Chores, Core};
-use crate::sys::fault_injection;
+use crate::sys::{Temporary, fault_injection, temporary};
 
 /// Stack of an event loop and of a step, as large as that of the first thread by default: Lua's patterns nest deeply.
 pub const STACK_BYTES: usize = 8 << 20;
@@ -60,7 +60,11 @@ pub enum TurnEnd<T> {
 }
 
 /// A step that has begun. It is to be run to its end.
-pub struct Stepper<T>(Coroutine<Turn, Pause, (Box<Core>, T)>);
+pub struct Stepper<T> {
+    coroutine: Coroutine<Turn, Pause, (Box<Core>, T)>,
+    /// What the step has allocated. It may free that again, so it counts only when the step ends.
+    allocated: Temporary,
+}
 
 /// Stacks that no step runs on.
 #[derive(Default)]
@@ -87,16 +91,20 @@ impl Stacks {
             core.turn = None;
             (core, result)
         });
-        self.resume(Stepper(coroutine), turn)
+        self.resume(Stepper { coroutine, allocated: Temporary::default() }, turn)
     }
 
     /// Gives a step another turn.
     #[inline(always)]
     pub fn resume<T>(&mut self, mut stepper: Stepper<T>, turn: Turn) -> TurnEnd<T> {
-        match stepper.0.resume(turn) {
-            CoroutineResult::Yield(pause) => TurnEnd::Paused(stepper, pause),
+        let before = temporary::counted_balance();
+        match stepper.coroutine.resume(turn) {
+            CoroutineResult::Yield(pause) => {
+                stepper.allocated.add(temporary::counted_balance() - before);
+                TurnEnd::Paused(stepper, pause)
+            }
             CoroutineResult::Return((core, result)) => {
-                self.0.push(stepper.0.into_stack());
+                self.0.push(stepper.coroutine.into_stack());
                 TurnEnd::Done(core, result)
             }
         }

@@ -3,6 +3,8 @@
 //! LFU: 16 bits of minutes at which the counter was last lowered, 8 bits of counter. The counter
 //! grows by chance, the less likely the larger it is, and is lowered by one for every
 //! `lfu-decay-time` minutes without use.
+//!
+//! The LRM policies use the clock too, but only a modification sets it.
 
 use rand::Rng;
 
@@ -20,7 +22,7 @@ impl Usage {
         if policy.is_lfu() {
             Some(Self::Frequency(access.frequency(bits) as u8))
         } else {
-            policy.is_lru().then(|| Self::Idle(access.idle_s(bits).into()))
+            (policy.is_lru() || policy.is_lrm()).then(|| Self::Idle(access.idle_s(bits).into()))
         }
     }
 
@@ -43,6 +45,8 @@ impl Usage {
 pub(super) struct Access {
     now_s: u64,
     lfu: Option<Lfu>,
+    /// A lookup leaves the bits as they are.
+    ignores_lookups: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -54,11 +58,23 @@ struct Lfu {
 impl Access {
     #[inline]
     pub(super) fn at(now_ms: u64, config: &Config) -> Self {
-        let lfu = config.maxmemory_policy.get().is_lfu().then(|| Lfu {
+        let policy = config.maxmemory_policy.get();
+        let lfu = policy.is_lfu().then(|| Lfu {
             log_factor: config.lfu_log_factor.get(),
             decay_minutes: config.lfu_decay_time.get(),
         });
-        Self { now_s: now_ms / 1000, lfu }
+        Self { now_s: now_ms / 1000, lfu, ignores_lookups: policy.is_lrm() }
+    }
+
+    /// The same for a client that may have sent CLIENT NO-TOUCH.
+    #[inline]
+    pub(super) fn with_no_touch(self, no_touch: bool) -> Self {
+        Self { ignores_lookups: self.ignores_lookups || no_touch, ..self }
+    }
+
+    /// The time of the last use in Unix seconds. Unlike the idle time, it is constant.
+    pub(super) fn last_used_s(self, bits: u32) -> u64 {
+        self.now_s.saturating_sub(self.idle_s(bits).into())
     }
 
     /// The bits of a new entry.
@@ -72,6 +88,9 @@ impl Access {
     /// The bits after one more use.
     #[inline]
     pub(super) fn used(self, old: u32) -> u32 {
+        if self.ignores_lookups {
+            return old;
+        }
         let Some(lfu) = self.lfu else { return self.now_s as u32 & CLOCK_MASK };
         let mut counter = self.decayed(old, lfu);
         let base = counter.saturating_sub(LFU_START) as f64;

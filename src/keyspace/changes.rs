@@ -81,6 +81,7 @@ impl Keyspace<'_> {
         count: usize,
     ) {
         self.count_changes(count as u64);
+        self.note_modified(key);
         self.notify(class, event, key);
         self.touched(key);
     }
@@ -95,14 +96,18 @@ impl Keyspace<'_> {
         count: usize,
     ) {
         self.count_changes(count as u64);
+        self.note_modified(key);
         self.notify(class, event, key);
         self.tell_followers(key);
     }
 
     /// Counts changes of what the consumer groups of a stream remember. These are none of the key to those who
     /// watch it.
-    pub fn annotated(&mut self, count: usize) {
+    pub fn annotated(&mut self, key: &Key<'_>, count: usize) {
         self.count_changes(count as u64);
+        if count > 0 {
+            self.note_modified(key);
+        }
     }
 
     /// As [`Keyspace::changed`] where a collection may have lost its last element: if it `is_empty`,
@@ -117,6 +122,7 @@ impl Keyspace<'_> {
         count: usize,
         is_empty: bool,
     ) {
+        self.note_modified(key);
         self.notify(class, event, key);
         if is_empty {
             self.clear(key);

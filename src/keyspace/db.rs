@@ -1,5 +1,8 @@
 //! One database of one shard: its tables.
 
+use std::sync::Arc;
+
+use super::counts::{KeyCounts, ShardCount};
 use super::entry::Entry;
 use super::fields::FieldDeadlines;
 use super::key::Key;
@@ -11,7 +14,7 @@ use crate::types::table::{Pointer, Ref, RefMut, Table, prefetch_line};
 ///
 /// A cluster needs to list and count the keys of a slot, and to move them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Layout {
+pub(super) enum Layout {
     Whole,
     /// Slots are dealt to shards in turn, so slot `s` is table `s >> shard_bits` of its shard.
     PerSlot {
@@ -55,6 +58,8 @@ pub struct Db {
     pub(super) tables: Box<[Table<Entry>]>,
     keys: usize,
     deadlines: Deadlines,
+    /// The same numbers by table and for the whole shard, for eviction.
+    pub(super) counts: KeyCounts,
     pub(super) field_deadlines: FieldDeadlines,
     /// What the mark of entries says that the last snapshot has seen, or that came after its cut.
     pub(super) shown: bool,
@@ -65,12 +70,14 @@ pub struct Db {
 }
 
 impl Db {
-    pub fn new(layout: Layout) -> Self {
+    /// `shard` is where its keys are counted.
+    pub(super) fn new(layout: Layout, shard: Arc<ShardCount>) -> Self {
         Self {
             layout,
             tables: Box::default(),
             keys: 0,
             deadlines: Deadlines::default(),
+            counts: KeyCounts::new(shard),
             field_deadlines: FieldDeadlines::default(),
             shown: false,
             walk: None,
@@ -184,6 +191,7 @@ impl Db {
         self.keys += 1;
         let deadline = entry.deadline();
         self.deadlines.add(deadline);
+        self.counts.add(self.id_of(key.slot), 1, deadline.is_some().into());
         let of_fields = self.field_deadlines.entered(key, &entry);
         let table = self.table_of_mut(key.slot).expect("tables were just allocated");
         table.insert_unique(key.hash, entry);
@@ -205,6 +213,7 @@ impl Db {
     fn allocate(&mut self) {
         if self.tables.is_empty() {
             self.tables = (0..self.table_count()).map(|_| Table::new()).collect();
+            self.counts.reset(self.tables.len());
         }
     }
 
@@ -215,14 +224,15 @@ impl Db {
             self.list_gone(self.id_of(key.slot), key.hash, &entry);
         }
         self.keys -= 1;
+        self.counts.add(self.id_of(key.slot), -1, -i64::from(entry.deadline().is_some()));
         self.deadlines.remove(entry.deadline());
         self.field_deadlines.left(&entry);
         Some(entry)
     }
 
-    /// The name of the key with this hash.
-    pub fn key_by_hash(&self, slot: u16, hash: u64) -> Option<Box<[u8]>> {
-        Some(self.table_of(slot)?.find_hash(hash)?.key_bytes().into())
+    /// The entry of the key with this hash.
+    pub fn find_hash(&self, slot: u16, hash: u64) -> Option<Ref<'_, Entry>> {
+        self.table_of(slot)?.find_hash(hash)
     }
 
     /// Sets or clears the deadline of a key that is there.
@@ -236,6 +246,10 @@ impl Db {
         if let Some(at) = deadline {
             table.note_deadline(key.hash, at);
         }
+        let more = i64::from(deadline.is_some()) - i64::from(old.is_some());
+        if more != 0 {
+            self.counts.add(self.id_of(key.slot), 0, more);
+        }
         self.deadlines.remove(old);
         self.deadlines.add(deadline);
     }
@@ -243,6 +257,7 @@ impl Db {
     /// Takes everything out, to be dropped elsewhere, with what a snapshot has yet to see of it.
     pub fn take(&mut self) -> Emptied {
         self.keys = 0;
+        self.counts.reset(0);
         self.deadlines = Deadlines::default();
         self.field_deadlines.clear();
         self.listings.clear();
@@ -255,6 +270,7 @@ impl Db {
         self.listings.clear();
         let id = self.id_of(slot);
         self.keys -= table.len();
+        self.counts.clear_table(id);
         for entry in table.iter() {
             self.deadlines.remove(entry.deadline());
             self.field_deadlines.left(&entry);
@@ -287,6 +303,7 @@ impl Db {
             removed(entry);
         });
         self.keys -= gone;
+        self.counts.add(id, -(gone as i64), -(gone as i64));
         next.cursor
     }
 

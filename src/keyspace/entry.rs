@@ -525,6 +525,11 @@ impl Entry {
         }
     }
 
+    /// The address of the allocation, for prefetching.
+    pub(super) fn address(&self) -> *const u8 {
+        self.0.as_ptr()
+    }
+
     /// Bytes of the allocation.
     pub fn size(&self) -> usize {
         let (_, key_len) = self.key_span();

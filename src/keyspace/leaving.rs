@@ -25,6 +25,8 @@ pub struct Leaving {
     hashes: Mutex<Bag<u64>>,
     /// Those of them that a busy script has.
     busy: Mutex<Bag<u64>>,
+    /// Those of them that are lent and had an expiry time.
+    volatile: Mutex<Bag<u64>>,
     /// Commands that have the values of keys to themselves.
     loans: AtomicUsize,
     /// Those of them that are scripts or transactions.
@@ -121,10 +123,21 @@ impl Leaving {
         self.mark(keys.map(|key| key.hash));
     }
 
+    /// Notes which of the keys that were just lent have an expiry time. Each hash comes once.
+    pub(super) fn note_volatile(&self, hashes: impl Iterator<Item = u64>) {
+        self.volatile.lock().extend(hashes);
+    }
+
+    /// How many lent keys had an expiry time. Their placeholders have none.
+    pub(super) fn lent_volatile(&self) -> usize {
+        if self.is_lent() { self.volatile.lock().len } else { 0 }
+    }
+
     /// Takes the marks of such a command away; the shards are held.
     pub(super) fn end_loan<'k>(&self, keys: impl Iterator<Item = Key<'k>> + Clone) {
         self.clear(keys.clone().map(|key| key.hash));
         self.busy.lock().take_out(keys.clone().map(|key| key.hash));
+        self.volatile.lock().take_out(keys.clone().map(|key| key.hash));
         self.lent_slots.lock().take_out(keys.map(|key| key.slot));
         self.loans.fetch_sub(1, Ordering::Relaxed);
     }

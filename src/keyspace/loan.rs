@@ -55,6 +55,10 @@ impl Keyspace<'_> {
             Some(Entry::object(entry.key_bytes(), Obj::empty(entry.kind()), None))
         });
         self.store.leaving.lend(loan.keys());
+        let by_name = loan.entries.chunk_by(|a, b| a.name == b.name);
+        let volatile = by_name.filter(|all| all.iter().any(|lent| lent.entry.deadline().is_some()));
+        let hashes = volatile.map(|all| Key::new(&loan.names[all[0].name]).hash);
+        self.store.leaving.note_volatile(hashes);
         loan
     }
 
@@ -80,13 +84,14 @@ impl Keyspace<'_> {
 
     /// Puts the values back into their places, as they are by now. The keys' shards are held.
     pub fn end_loan(&mut self, loan: Loan) {
-        self.store.leaving.end_loan(loan.keys());
         let Loan { names, entries, changed, readers } = loan;
         // What stood in for them goes.
         let names = self.take_entries(names, |_| None).names;
         fault_injection::maybe_delay();
         let places: Vec<_> = entries.iter().map(|lent| (lent.name, lent.db)).collect();
         self.insert_all(&names, entries);
+        // Only now, so that eviction always counts the keys as either lent or present.
+        self.store.leaving.end_loan(names.iter().map(|name| Key::new(name)));
         for (name, db) in changed {
             self.nested(db).touched(&Key::new(&names[name]));
         }

@@ -11,6 +11,9 @@ use crate::types::table::prefetch_line;
 use crate::types::zset::Zset;
 use crate::types::{LONG_BYTES, SharedBytes};
 
+/// Elements that are measured to estimate the size of a value that only a snapshot still needs.
+const INHERITED_SAMPLES: usize = 256;
+
 /// What TYPE answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ObjType {
@@ -108,6 +111,21 @@ impl Obj {
             Self::Zset(zset) => zset.len(),
             Self::Hash(hash) => hash.free_effort(),
             Self::Stream(stream) => stream.free_effort(),
+        }
+    }
+
+    /// The bytes that it holds outside of its entry. Of a collection, `samples` elements are
+    /// measured.
+    pub fn heap_bytes(&self, samples: usize) -> usize {
+        match self {
+            Self::Int(_) => 0,
+            Self::Raw(bytes) => bytes.capacity(),
+            Self::Long(bytes) => bytes.heap_bytes(),
+            Self::List(list) => list.heap_bytes(samples),
+            Self::Set(set) => set.heap_bytes(samples),
+            Self::Zset(zset) => zset.heap_bytes(),
+            Self::Hash(hash) => hash.heap_bytes(samples),
+            Self::Stream(stream) => stream.heap_bytes(samples),
         }
     }
 
@@ -218,7 +236,8 @@ impl Obj {
         if let Some(viewer) = self.viewer().cloned() {
             // It may have gone in a script, whose changes stay.
             self.keep();
-            viewer.inherit(Box::new(self));
+            let bytes = self.heap_bytes(INHERITED_SAMPLES);
+            viewer.inherit(Box::new(self), bytes);
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::blocked::Waiters;
+use super::counts::ShardCount;
 use super::db::{Db, Layout};
 use super::entry::obj_of;
 use super::key::Key;
@@ -21,6 +22,8 @@ pub struct ShardData {
     /// What the others are like.
     unused: Db,
     layout: Layout,
+    /// The keys of `dbs`, for threads that do not hold the shard.
+    count: Arc<ShardCount>,
     pub waiters: Waiters,
     pub watchers: Watchers,
     pub(super) tracked: Tracked,
@@ -29,12 +32,13 @@ pub struct ShardData {
 }
 
 impl ShardData {
-    pub fn new(layout: Layout) -> Self {
+    pub(super) fn new(layout: Layout, count: Arc<ShardCount>) -> Self {
         Self {
             dbs: Vec::new(),
             arriving: Vec::new(),
-            unused: Db::new(layout),
+            unused: Db::new(layout, count.clone()),
             layout,
+            count,
             waiters: Waiters::default(),
             watchers: Watchers::default(),
             tracked: Tracked::default(),
@@ -51,7 +55,7 @@ impl ShardData {
     pub fn db_mut(&mut self, index: u16) -> &mut Db {
         let index = usize::from(index);
         if index >= self.dbs.len() {
-            make_database(&mut self.dbs, index, self.layout);
+            make_database(&mut self.dbs, index, self.layout, &self.count);
         }
         &mut self.dbs[index]
     }
@@ -60,7 +64,8 @@ impl ShardData {
     pub fn arriving_mut(&mut self, index: u16) -> &mut Db {
         let index = usize::from(index);
         if index >= self.arriving.len() {
-            make_database(&mut self.arriving, index, self.layout);
+            // Their keys cannot be evicted yet.
+            make_database(&mut self.arriving, index, self.layout, &Arc::default());
         }
         &mut self.arriving[index]
     }
@@ -73,7 +78,9 @@ impl ShardData {
     /// Has the databases that were loaded take the place of the others, which it answers.
     pub(super) fn replace(&mut self) -> Vec<Db> {
         self.sweep = (0, 0, 0);
-        let arrived = self.take_arriving();
+        let mut arrived = self.take_arriving();
+        arrived.iter_mut().for_each(|db| db.counts.move_to(self.count.clone()));
+        self.dbs.iter_mut().for_each(|db| db.counts.move_to(Arc::default()));
         std::mem::replace(&mut self.dbs, arrived)
     }
 
@@ -138,7 +145,7 @@ impl ShardData {
 
 /// Makes a database and those before it.
 #[cold]
-fn make_database(dbs: &mut Vec<Db>, index: usize, layout: Layout) {
+fn make_database(dbs: &mut Vec<Db>, index: usize, layout: Layout, count: &Arc<ShardCount>) {
     dbs.reserve_exact(index + 1 - dbs.len());
-    dbs.resize_with(index + 1, || Db::new(layout));
+    dbs.resize_with(index + 1, || Db::new(layout, count.clone()));
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::counts::ShardCount;
 use super::db::{Layout, TableId};
 use super::leaving::Leaving;
 use super::replica_keys::ReplicaKeys;
@@ -25,6 +26,8 @@ pub struct Store {
     /// For each shard a time before which nothing in it expires, so that active expiry need not
     /// visit it. Whoever writes holds the shard.
     deadlines: Box<[AtomicU64]>,
+    /// The number of keys in each shard, readable without its lock.
+    pub(super) counts: Box<[Arc<ShardCount>]>,
     /// Slots that are on their way here. Until they are served here their keys are counted, listed, evicted and expired by
     /// the node that they come from, and so by nobody twice. They change with every shard held, or while they have no keys.
     pub arriving: SlotMarks,
@@ -53,7 +56,9 @@ impl Store {
         } else {
             Layout::Whole
         };
-        let shards = Shards::new(count, locking == 1, |_| ShardData::new(layout));
+        let counts: Box<[Arc<ShardCount>]> = (0..count).map(|_| Arc::default()).collect();
+        let shards =
+            Shards::new(count, locking == 1, |shard| ShardData::new(layout, counts[shard].clone()));
         let deadlines = (0..count).map(|_| AtomicU64::new(u64::MAX)).collect();
         let chosen = (0..databases).map(|db| AtomicBool::new(db == 0)).collect();
         let (leaving, replica_keys) = (Leaving::default(), ReplicaKeys::default());
@@ -65,6 +70,7 @@ impl Store {
             chosen,
             per_slot: cluster,
             deadlines,
+            counts,
             arriving: SlotMarks::default(),
             leftovers: Arc::default(),
             leaving,

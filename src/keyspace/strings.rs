@@ -22,6 +22,11 @@ impl Keyspace<'_> {
         self.peek(key).map(KeyRef::string).transpose()
     }
 
+    /// As [`Keyspace::peek_string`], but counts as an access, even if the type is wrong.
+    pub fn touch_string(&mut self, key: &Key<'_>) -> Result<Option<StrRef<'_>>, WrongType> {
+        self.touch(key).map(KeyRef::string).transpose()
+    }
+
     /// Sets a key to a string, whatever it held. The expiry goes unless `keep_ttl`.
     #[inline]
     pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], keep_ttl: bool) {
@@ -48,7 +53,7 @@ impl Keyspace<'_> {
             Some((true, _)) => {}
             Some((false, deadline)) => {
                 let deadline = deadline.filter(|_| keep_ttl);
-                self.put_entry(key, fresh(deadline));
+                self.untouched(|ks| ks.put_entry(key, fresh(deadline)));
             }
         }
     }
@@ -72,7 +77,7 @@ impl Keyspace<'_> {
             (None, Some(obj)) => self.insert_entry(key, Entry::object(key.bytes, obj, None)),
             (Some(deadline), Some(obj)) => {
                 let deadline = deadline.filter(|_| keep_ttl);
-                self.put_entry(key, Entry::object(key.bytes, obj, deadline));
+                self.untouched(|ks| ks.put_entry(key, Entry::object(key.bytes, obj, deadline)));
             }
             (Some(Some(_)), None) if !keep_ttl => self.set_deadline(key, None),
             _ => {}
@@ -91,7 +96,7 @@ impl Keyspace<'_> {
         self.put_entry(key, entry);
     }
 
-    /// Writes over a string that was just seen to be there, or behind its end.
+    /// Writes over a string that was just seen to be there, or behind its end. Not an access.
     pub fn write_string_at(&mut self, key: &Key<'_>, at: usize, patch: &[u8]) {
         self.change_parts(key, iter::once(at..at + patch.len()), |entry| entry.write_at(at, patch));
     }
@@ -105,7 +110,7 @@ impl Keyspace<'_> {
         change: impl FnOnce(&mut [u8]) -> R,
     ) -> Result<(R, bool), WrongType> {
         let len = parts.clone().map(|part| part.end).max().unwrap_or(0);
-        let old_len = self.peek_string(key)?.map(StrRef::len);
+        let old_len = self.touch_string(key)?.map(StrRef::len);
         if old_len.is_none() {
             // A long one gets pages that are zero as they come.
             let zeros = if len < LONG_BYTES { Vec::new() } else { vec![0; len] };

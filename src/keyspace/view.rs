@@ -99,7 +99,7 @@ pub struct Keyspace<'a> {
     pub unit_us: Option<&'a mut u64>,
     /// A script calls: strings that it sets stay text, also if they are numbers, as in Valkey.
     pub is_script: bool,
-    /// CLIENT NO-TOUCH: reads leave the LRU and LFU bits alone.
+    /// CLIENT NO-TOUCH: lookups leave the LRU and LFU bits alone.
     pub no_touch: bool,
     /// Who changes keys, by the client's id: 0 for nobody, or for one to whom it makes no difference.
     pub author: u64,
@@ -335,7 +335,7 @@ impl<'a> Keyspace<'a> {
     /// Looks a key up to read it: expiry, hit and miss counts, access time.
     #[inline]
     pub fn read_entry(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
-        self.look_up(key, !self.no_touch, true)
+        self.look_up(key, true, true)
     }
 
     /// As [`Keyspace::read_entry`] by commands that ask about a key, not for its value: to be asked
@@ -375,6 +375,42 @@ impl<'a> Keyspace<'a> {
         self.live(key, false)
     }
 
+    /// As [`Keyspace::peek`], but counts as an access. For write commands that may not reach the
+    /// value, such as EXPIRE or a SET whose condition fails.
+    pub fn touch(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
+        let access = self.access_now();
+        let found = self.live(key, false)?;
+        // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
+        unsafe { found.set_access(access.used(found.access())) };
+        Some(found)
+    }
+
+    /// Runs `f` without counting its lookups: for keys that the command has already accessed.
+    #[inline]
+    pub fn untouched<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
+        let before = std::mem::replace(&mut self.no_touch, true);
+        let result = f(self);
+        self.no_touch = before;
+        result
+    }
+
+    /// Records the time of a modification, if the policy evicts by it.
+    #[inline]
+    pub(super) fn note_modified(&mut self, key: &Key<'_>) {
+        if self.store.config.maxmemory_policy.get().is_lrm() {
+            self.reset_access(key);
+        }
+    }
+
+    /// Gives a key the access bits of a new key.
+    #[inline(never)]
+    fn reset_access(&mut self, key: &Key<'_>) {
+        let (db, initial) = (self.db, self.access_now().initial());
+        if let Some(mut entry) = self.db_of_mut(db, key).find_mut(key) {
+            entry.set_access(initial);
+        }
+    }
+
     /// As [`Keyspace::peek`] without changing anything: an expired key is merely not there. For
     /// commands that look at several keys at once, after [`Keyspace::expire_all`].
     pub fn glance(&self, key: &Key<'_>) -> Option<KeyRef<'_>> {
@@ -403,7 +439,20 @@ impl<'a> Keyspace<'a> {
 
     /// A value of type `T`, to be changed.
     pub fn write<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>, WrongType> {
-        let access = self.access_now();
+        self.write_with(self.access_now(), key)
+    }
+
+    /// As [`Keyspace::write`] for a key that the command has already accessed.
+    pub fn rewrite<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>, WrongType> {
+        self.write_with(self.access_now().with_no_touch(true), key)
+    }
+
+    #[inline]
+    fn write_with<T: Typed>(
+        &mut self,
+        access: Access,
+        key: &Key<'_>,
+    ) -> Result<Option<&mut T>, WrongType> {
         let Some(mut entry) = self.live_mut(key) else { return Ok(None) };
         touch(access, &mut entry);
         obj_of(entry).and_then(T::of_mut).ok_or(WrongType).map(Some)
@@ -416,19 +465,37 @@ impl<'a> Keyspace<'a> {
         &mut self,
         key: &Key<'_>,
     ) -> Result<&mut T, WrongType> {
-        let access = self.access_now();
+        self.write_or_create_with(self.access_now(), key)
+    }
+
+    /// As [`Keyspace::write_or_create`] for a key that the command has already accessed.
+    pub fn rewrite_or_create<T: Typed + Default>(
+        &mut self,
+        key: &Key<'_>,
+    ) -> Result<&mut T, WrongType> {
+        self.write_or_create_with(self.access_now().with_no_touch(true), key)
+    }
+
+    #[inline]
+    fn write_or_create_with<T: Typed + Default>(
+        &mut self,
+        access: Access,
+        key: &Key<'_>,
+    ) -> Result<&mut T, WrongType> {
         // SAFETY: rebound to the borrow of `self`, as in `live_mut`; the branch that makes the
         // entry is what the borrow checker cannot see.
         let found = self.live_mut(key).map(|found| unsafe { found.unbound() });
-        let mut entry = match found {
-            Some(entry) => entry,
+        let entry = match found {
+            Some(mut entry) => {
+                touch(access, &mut entry);
+                entry
+            }
             None => {
                 self.insert_entry(key, Entry::object(key.bytes, T::default().into_obj(), None));
                 let db = self.db;
                 self.db_of_mut(db, key).find_mut(key).expect("it was just made")
             }
         };
-        touch(access, &mut entry);
         obj_of(entry).and_then(T::of_mut).ok_or(WrongType)
     }
 
@@ -466,13 +533,13 @@ impl<'a> Keyspace<'a> {
         self.put_entry(key, Entry::object(key.bytes, obj, None));
     }
 
-    /// Puts an entry under its key, whatever was there.
+    /// Puts an entry under its key, whatever was there. The key keeps its access history.
     pub fn put_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
         let db = self.db;
-        if !self.exists(key) {
+        let Some(bits) = self.peek(key).map(KeyRef::access) else {
             return self.insert_entry(key, entry);
-        }
-        entry.set_access(self.access_now().initial());
+        };
+        entry.set_access(self.access_now().used(bits));
         let part = self.db_of_mut(db, key);
         let old = part.remove(key);
         let expires = part.insert(key, entry);
@@ -502,12 +569,11 @@ impl<'a> Keyspace<'a> {
         parts: impl Iterator<Item = Range<usize>>,
         change: impl FnOnce(&mut Entry) -> R,
     ) -> R {
-        let (db, access) = (self.db, self.access_now());
+        let db = self.db;
         if self.effects.undo.is_on() {
             parts.for_each(|part| self.save_part(db, key, part));
         }
         let mut entry = self.db_of_mut(db, key).find_mut(key).expect("it was just seen");
-        touch(access, &mut entry);
         change(&mut entry)
     }
 
@@ -548,7 +614,7 @@ impl<'a> Keyspace<'a> {
 
     #[inline]
     pub(super) fn access_now(&self) -> Access {
-        Access::at(self.now_ms, &self.store.config)
+        Access::at(self.now_ms, &self.store.config).with_no_touch(self.no_touch)
     }
 
     /// Seconds since a key was used, for OBJECT IDLETIME.

@@ -25,6 +25,7 @@ use crate::commands::{CommandError, CommandResult, Ending};
 use crate::dispatch::{Busy, Core, Departure, Work, end_departure};
 use crate::server::Server;
 use crate::session::Message;
+use crate::types::SharedBytes;
 
 /// For how long a connection is kept that nobody uses.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -52,7 +53,7 @@ pub struct Shipment {
     pub from_db: u16,
     pub keys: Vec<Box<[u8]>>,
     /// A RESTORE for each key, in their order.
-    pub requests: Vec<u8>,
+    pub requests: SharedBytes,
     /// COPY: they stay here, too.
     pub stays: bool,
 }

@@ -321,6 +321,7 @@ impl Conn {
             self.stash.shrink_to(self.query_peak.max(missing).max(len));
         }
         self.query_peak = len.max(missing);
+        self.pending.age(now_ms);
         self.tend_reply_room(core);
         self.note_stash();
     }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::ops::Deref;
 
+use crate::sys::Temporary;
 use crate::types::{SharedBytes, size_class};
 
 /// The least room of a chunk.
@@ -12,10 +13,13 @@ const CHUNK_BYTES_MIN: usize = 16 * 1024;
 /// What is sent to one connection in a turn, about: it takes a millisecond.
 pub(super) const TURN_BYTES: usize = 1 << 20;
 
+/// Replies count towards `maxmemory` once the client has been behind for this long.
+const GRACE_MS: u64 = 1000;
+
 /// A piece of what waits.
 #[derive(Debug)]
 enum Chunk {
-    Own(Vec<u8>),
+    Own(Vec<u8>, Temporary),
     /// A long string that others have, too.
     Shared(SharedBytes),
 }
@@ -25,7 +29,7 @@ impl Deref for Chunk {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Own(bytes) => bytes,
+            Self::Own(bytes, _) => bytes,
             Self::Shared(bytes) => bytes,
         }
     }
@@ -34,7 +38,7 @@ impl Deref for Chunk {
 impl Chunk {
     fn capacity(&self) -> usize {
         match self {
-            Self::Own(bytes) => bytes.capacity(),
+            Self::Own(bytes, _) => bytes.capacity(),
             Self::Shared(bytes) => bytes.len(),
         }
     }
@@ -49,6 +53,8 @@ pub(super) struct Pending {
     sent: usize,
     bytes: usize,
     capacity: usize,
+    /// When [`Pending::age`] first found the queue not empty; 0 before.
+    since_ms: u64,
 }
 
 impl Pending {
@@ -73,7 +79,7 @@ impl Pending {
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.bytes += bytes.len();
         let mut rest = bytes;
-        if let Some(Chunk::Own(last)) = self.chunks.back_mut() {
+        if let Some(Chunk::Own(last, _)) = self.chunks.back_mut() {
             let fitting = rest.len().min(last.capacity() - last.len());
             last.extend_from_slice(&rest[..fitting]);
             rest = &rest[fitting..];
@@ -83,7 +89,8 @@ impl Pending {
             let mut chunk = Vec::with_capacity(size_class(rest.len().max(CHUNK_BYTES_MIN)));
             chunk.extend_from_slice(rest);
             self.capacity += chunk.capacity();
-            self.chunks.push_back(Chunk::Own(chunk));
+            let temporary = Temporary::new(chunk.capacity());
+            self.chunks.push_back(Chunk::Own(chunk, temporary));
         }
     }
 
@@ -93,6 +100,23 @@ impl Pending {
             self.bytes += bytes.len();
             self.capacity += bytes.len();
             self.chunks.push_back(Chunk::Shared(bytes));
+        }
+    }
+
+    /// Makes the replies of a slow client count towards `maxmemory`. Called periodically.
+    pub(super) fn age(&mut self, now_ms: u64) {
+        if self.is_empty() {
+            return;
+        }
+        if self.since_ms == 0 {
+            self.since_ms = now_ms;
+        } else if now_ms.abs_diff(self.since_ms) >= GRACE_MS {
+            for chunk in &self.chunks {
+                match chunk {
+                    Chunk::Own(_, temporary) => temporary.set(0),
+                    Chunk::Shared(bytes) => bytes.end_temporary(),
+                }
+            }
         }
     }
 
@@ -115,6 +139,7 @@ impl Pending {
             self.sent = 0;
         }
         self.chunks = VecDeque::new();
+        self.since_ms = 0;
         Ok(true)
     }
 }

@@ -9,7 +9,7 @@
 //! Scripts are run by the caller, who may serve others beside them: all that a script needs leaves
 //! the round ([`ScriptTurn`]).
 
-use crate::commands::Group;
+use crate::commands::{Flags, Group};
 use crate::dispatch::{Core, Fast, FastCommand, Next, fast, process, run_fast};
 use crate::keyspace::{Key, KeyHint};
 use crate::net::conn::Conn;
@@ -18,7 +18,7 @@ use crate::protocol::{
     Args, Limits, Progress, ProtocolError, Reply, SharedPart, Span, parse_request,
 };
 use crate::session::{ClientFlags, REPLY_ROOM_MAX};
-use crate::sys::RoomCheck;
+use crate::sys::{RoomCheck, Temporary};
 use crate::types::{LONG_BYTES, SharedBytes};
 
 use smallvec::SmallVec;
@@ -110,6 +110,8 @@ pub(super) struct Round {
     out: Vec<u8>,
     /// The room of `out` when it was last told as the core's spare room.
     told_room: usize,
+    /// The spare capacity of all buffers.
+    spare: Temporary,
     /// Long strings between the bytes of `out`, in their order.
     shared: Vec<SharedPart>,
     /// Visits whose replies are complete and not sent yet start here.
@@ -177,6 +179,7 @@ impl Default for Round {
             is_tracked: false,
             out: Vec::with_capacity(OUT_BYTES_SOFT_MAX),
             told_room: OUT_BYTES_SOFT_MAX,
+            spare: Temporary::default(),
             shared: Vec::new(),
             unsent: 0,
             unsent_since: None,
@@ -334,6 +337,10 @@ impl Round {
         conns: &mut Conns,
         outcomes: &mut Vec<Outcome>,
     ) -> Option<ScriptTurn> {
+        if core.server.config.maxmemory.get() != 0 {
+            // Parsing, or the last script, may have grown them.
+            self.look_at_buffers(&mut RoomCheck::new(false));
+        }
         while let Some(&request) = self.requests.get(self.next) {
             if !core.is_entered() {
                 // While somebody is alone behind the gate, what needs no lock is run all the same.
@@ -530,19 +537,25 @@ impl Round {
 
     /// Looks at the room that all buffers have which grow, between two rounds.
     pub(super) fn check_room(&mut self, check: &mut RoomCheck) {
-        let Self { stashes, spans, requests, visits, window, out, script_room, .. } = self;
-        if let Some(room) = script_room {
-            check.look(&mut room.bytes);
-            check.look(&mut room.spans);
-            check.look(&mut room.replies);
-        }
-        check.look(stashes);
-        check.look(spans);
-        check.look(requests);
-        check.look(visits);
-        check.look(window);
-        check.look(out);
+        self.look_at_buffers(check);
         self.told_room = self.out.capacity();
+    }
+
+    fn look_at_buffers(&mut self, check: &mut RoomCheck) {
+        let Self { stashes, spans, requests, visits, window, out, script_room, spare, .. } = self;
+        check.exclude(spare, |check| {
+            if let Some(room) = script_room {
+                check.look(&mut room.bytes);
+                check.look(&mut room.spans);
+                check.look(&mut room.replies);
+            }
+            check.look(stashes);
+            check.look(spans);
+            check.look(requests);
+            check.look(visits);
+            check.look(window);
+            check.look(out);
+        });
     }
 
     /// Replies that are about to leave may have made the output large: no key is to go for that.
@@ -553,6 +566,7 @@ impl Round {
             let spare = &core.stats.spare_room;
             let before = std::mem::replace(&mut self.told_room, room) as u64;
             spare.set((spare.get() + room as u64).saturating_sub(before));
+            self.look_at_buffers(&mut RoomCheck::new(false));
         }
     }
 
@@ -571,8 +585,8 @@ impl Round {
         }
         let Core { server, held, stats, now_ms, ceiling, .. } = core;
         let now_ms = *now_ms;
-        if ceiling.is_out
-            || !server.monitors.is_empty()
+        let limits_writes = ceiling.limits_writes();
+        if !server.monitors.is_empty()
             || server.pause.until(now_ms).is_some()
             || server.scripting.running.is_busy()
             || server.lacks_replicas()
@@ -595,6 +609,9 @@ impl Round {
                 break;
             }
             let Fast::Yes(command) = fast(server, client, &self.args(request)) else { break };
+            if limits_writes && command.command.flags.has(Flags::DENYOOM) {
+                break;
+            }
             if may_track {
                 let is_tracked = client.flags.has(ClientFlags::TRACKING);
                 // Who hears of changes, for itself or another, does before it is told what comes after them. And

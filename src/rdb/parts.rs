@@ -101,7 +101,7 @@ mod tests {
 
         fn follow(&self, _: &[u8]) {}
 
-        fn inherit(&self, _: Box<dyn Show + Send>) {}
+        fn inherit(&self, _: Box<dyn Show + Send>, _: usize) {}
     }
 
     fn name(rng: &mut StdRng) -> Vec<u8> {

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use super::functions::Registered;
 use super::random::ScriptRandom;
-use crate::sys::RoomCheck;
+use crate::sys::{RoomCheck, Temporary};
 
 /// The RESP version in which a script sees replies and returns values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -42,6 +42,8 @@ pub(in crate::scripting) struct Context {
     /// Buffers kept between calls of `redis.call`: the reply, and numbers turned into text.
     pub(in crate::scripting) reply: RefCell<Vec<u8>>,
     pub(in crate::scripting) numbers: RefCell<Vec<u8>>,
+    /// The spare capacity of these two.
+    spare: Temporary,
     /// While a library is loaded: what it has registered.
     pub(in crate::scripting) registered: RefCell<Option<Vec<Registered>>>,
 }
@@ -57,13 +59,16 @@ impl Context {
             globals: Cell::default(),
             reply: RefCell::default(),
             numbers: RefCell::default(),
+            spare: Temporary::default(),
             registered: RefCell::default(),
         }
     }
 
     /// Looks at the room that the buffers have, between two calls.
     pub(in crate::scripting) fn check_room(&self, check: &mut RoomCheck) {
-        check.look(&mut *self.reply.borrow_mut());
-        check.look(&mut *self.numbers.borrow_mut());
+        check.exclude(&self.spare, |check| {
+            check.look(&mut *self.reply.borrow_mut());
+            check.look(&mut *self.numbers.borrow_mut());
+        });
     }
 }

@@ -30,7 +30,7 @@ use crate::scripting::Scripting;
 use crate::session::{Client, ClientFlags, ClientInfo, Message, Registry};
 use crate::shard::{Gate, Line, Mailbox, Release};
 use crate::stats::{Accounting, CommandStats, CoreStats, Counter, Journal, Measure, Overrun};
-use crate::sys::{allocator, huge_pages, program_pages};
+use crate::sys::{huge_pages, program_pages};
 use crate::tls::Tls;
 
 pub use cluster::ClusterStartError;
@@ -188,21 +188,23 @@ impl Server {
         if max == 0 { 0 } else { max.max(CLIENT_MEMORY_MIN) }
     }
 
-    /// Whether more memory is in use than `maxmemory` allows. What clients take above
-    /// `maxmemory-clients` does not count: they go, rather than keys.
-    pub fn is_over_maxmemory(&self) -> bool {
-        let max = self.config.maxmemory.get();
-        if max == 0 {
-            return false;
+    /// By how many bytes the memory that counts exceeds `max`. What clients use above
+    /// `maxmemory-clients` does not count: they are evicted, rather than keys.
+    #[inline]
+    pub fn memory_above(&self, max: u64) -> u64 {
+        let uncounted = || {
+            let of_clients = match self.client_memory_max() {
+                0 => 0,
+                clients_max => self.clients.memory().saturating_sub(clients_max),
+            };
+            of_clients + self.clients.leaving() + self.log_memory().beyond_backlog
+        };
+        // Read on both sides, since other threads change it along with their balances.
+        let before = uncounted();
+        match self.accounting.counted().saturating_sub(max) {
+            above if above <= before => 0,
+            above => above.saturating_sub(before.max(uncounted())),
         }
-        let leaving = match self.client_memory_max() {
-            0 => 0,
-            clients_max => self.clients.memory().saturating_sub(clients_max),
-        } + self.clients.leaving();
-        // Neither does what buffers of cores have grown to lately, which they give back within a second.
-        let spare = self.total(|core| core.spare_room.get());
-        let leaving = leaving + spare + self.log_memory().beyond_backlog;
-        self.accounting.used().saturating_sub(leaving) > max
     }
 
     /// What the log takes. What is kept only since somebody has yet to read it does not count towards
@@ -244,7 +246,7 @@ impl Server {
     /// Puts the account of the memory in use right, which drifts while threads that are no cores take
     /// or free some. Asking the allocator is dear, the more so for what it pushes out of the caches.
     pub fn correct_accounting(&self) {
-        self.accounting.correct(allocator::usage()[0]);
+        self.accounting.correct();
     }
 
     /// Lets go of what only the start needed, a second after it or after the data have come.

@@ -93,8 +93,9 @@ pub fn run(config: Arc<Config>, declared: &[Declared]) -> Result<Option<Duration
     // One share more, for the thread that frees.
     let accounting = Arc::new(Accounting::new(threads + 1));
     let freeing = accounting.clone();
+    let publish = move || freeing.share(threads).publish();
     let lazy_free =
-        LazyFree::start(config.bio_cpulist.string(), move || freeing.share(threads).publish())?;
+        LazyFree::start(config.bio_cpulist.string(), accounting.frees.clone(), publish)?;
     let mut store = Store::new(config.clone(), threads, threads, is_cluster);
     if let Some(prepared) = &prepared {
         store.leftovers = prepared.handle.leftovers();

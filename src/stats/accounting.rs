@@ -1,40 +1,58 @@
-//! How much memory the program holds, exactly and at the cost of a few loads.
+//! How much memory the process holds, and how much of it counts towards `maxmemory`.
 //!
-//! The allocator counts for each thread what it has ever handed out and taken back. Threads that
-//! matter publish the difference now and then; the sum, with an offset for what the others hold, is
-//! the memory in use. One thread's number may be negative: it frees what another allocated.
+//! The allocator counts the bytes that each thread has allocated and freed. Event loops publish
+//! the difference between commands, so the scratch memory of a command is never seen. One thread's
+//! balance may be negative: it frees what another thread allocated. The share of all other threads
+//! is derived from the allocator's statistics. See `docs/internals/eviction.md`.
 
-use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
 use super::memory::MemoryUse;
-use crate::sys::allocator::thread_balance;
-use crate::sys::steady_ms;
+use crate::sys::allocator::{self, ThreadCounters, thread_balance};
+use crate::sys::lazy_free::PendingFrees;
+use crate::sys::temporary::{self, ThreadRole};
+use crate::sys::{Temporary, large_calls, steady_ms};
 
-/// A sum that is further than this from the allocator's own is put right. The allocator's own
-/// counts blocks that threads keep for reuse, so that it is no better for small differences.
+/// A sum that differs from the allocator's statistics by more than this is corrected.
 const DRIFT_MAX: i64 = 1 << 20;
 
-/// For so long a reading of the allocator's statistics is told again, as the peers do: one takes 60 µs.
+/// A reading of the allocator's statistics is reused for this long: it takes 60 µs.
 const READING_MS: u64 = 100;
 
-thread_local! {
-    static HAS_SHARE: Cell<bool> = const { Cell::new(false) };
-}
-
-/// One thread's share, written by it alone.
+/// The published balance of one thread. Only that thread writes it.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub struct Share(AtomicI64);
+pub struct Share {
+    used: AtomicI64,
+    /// Without temporary memory.
+    counted: AtomicI64,
+    counters: OnceLock<ThreadCounters>,
+}
 
 impl Share {
     /// Publishes what the calling thread holds now.
     #[inline]
     pub fn publish(&self) {
-        HAS_SHARE.set(true);
-        self.0.store(thread_balance(), Ordering::Relaxed);
+        if temporary::role() != ThreadRole::Publishing {
+            self.attach();
+        }
+        self.used.store(thread_balance(), Ordering::Relaxed);
+        self.counted.store(temporary::counted_balance(), Ordering::Release);
+    }
+
+    #[cold]
+    fn attach(&self) {
+        temporary::set_role(ThreadRole::Publishing);
+        self.counters.get_or_init(ThreadCounters::current);
+    }
+
+    /// The bytes that the thread has freed since it last published.
+    pub fn freed_since_published(&self) -> u64 {
+        let live = self.counters.get().map_or(0, |counters| balance(counters.read()));
+        (self.used.load(Ordering::Relaxed) - live).max(0) as u64
     }
 }
 
@@ -42,31 +60,94 @@ impl Share {
 #[derive(Debug)]
 pub struct Accounting {
     shares: Box<[Share]>,
-    offset: AtomicI64,
+    /// What untracked threads hold.
+    untracked: AtomicI64,
+    scratch: Mutex<ScratchThreads>,
+    /// When `untracked` was last corrected, and [`temporary::untracked_releases`] at that time.
+    corrected_ms: AtomicU64,
+    corrected_releases: AtomicU64,
     /// The last reading, and when it was taken.
     reading: Mutex<(u64, MemoryUse)>,
+    /// Memory that is being freed and is still counted.
+    pub frees: Arc<PendingFrees>,
+}
+
+#[derive(Debug, Default)]
+struct ScratchThreads {
+    running: Vec<Arc<ScratchCounters>>,
+    /// The balances of those that have finished. They count once their [`Temporary`] is dropped.
+    finished: i64,
+}
+
+#[derive(Debug)]
+struct ScratchCounters {
+    counters: ThreadCounters,
+    /// The part of the thread's balance that is untracked.
+    base: AtomicI64,
+}
+
+impl ScratchCounters {
+    fn balance(&self) -> i64 {
+        balance(self.counters.read()) - self.base.load(Ordering::Relaxed)
+    }
+}
+
+/// While this exists, nothing that its thread allocates counts towards `maxmemory`.
+#[derive(Debug)]
+#[must_use = "the thread is a scratch thread until this is dropped"]
+pub struct ScratchThread<'a> {
+    accounting: &'a Accounting,
+    counters: Arc<ScratchCounters>,
+    left: &'a Temporary,
+}
+
+impl ScratchThread<'_> {
+    /// Runs `work` as on an untracked thread: for code that passes buffers to such threads.
+    pub fn untracked<R>(&self, work: impl FnOnce() -> R) -> R {
+        let before = thread_balance();
+        let result = work();
+        self.counters.base.fetch_add(thread_balance() - before, Ordering::Relaxed);
+        result
+    }
+}
+
+impl Drop for ScratchThread<'_> {
+    fn drop(&mut self) {
+        temporary::set_role(ThreadRole::Untracked);
+        let mut threads = self.accounting.scratch.lock();
+        threads.running.retain(|other| !Arc::ptr_eq(other, &self.counters));
+        let balance = self.counters.balance();
+        threads.finished += balance;
+        self.left.adopt(balance);
+    }
 }
 
 impl Accounting {
-    /// For so many threads that publish; the calling one has the first share.
+    /// For so many publishing threads. The calling thread has the first share.
     pub fn new(threads: usize) -> Self {
         let this = Self {
             shares: (0..threads).map(|_| Share::default()).collect(),
-            offset: AtomicI64::new(0),
+            untracked: AtomicI64::new(0),
+            scratch: Mutex::default(),
+            corrected_ms: AtomicU64::new(0),
+            corrected_releases: AtomicU64::new(0),
             reading: Mutex::default(),
+            frees: Arc::default(),
         };
         this.share(0).publish();
-        this.offset.store(MemoryUse::read().allocated as i64 - this.sum(), Ordering::Relaxed);
+        this.untracked.store(allocator::usage()[0] as i64 - thread_balance(), Ordering::Relaxed);
         this
     }
 
-    /// What is in use now, beside what the allocator and the kernel said within the last 100 ms.
+    /// What is in use now, with what the allocator and the kernel reported in the last 100 ms.
     pub fn memory(&self) -> MemoryUse {
         let mut reading = self.reading.lock();
         let now_ms = steady_ms();
         if now_ms >= reading.0 + READING_MS {
-            *reading = (now_ms, MemoryUse::read());
-            self.correct(reading.1.allocated);
+            self.correct_with(|| {
+                *reading = (now_ms, MemoryUse::read());
+                reading.1.allocated
+            });
         }
         MemoryUse { allocated: self.used(), ..reading.1 }
     }
@@ -77,39 +158,99 @@ impl Accounting {
         &self.shares[thread]
     }
 
-    fn sum(&self) -> i64 {
-        self.shares.iter().map(|share| share.0.load(Ordering::Relaxed)).sum()
-    }
-
     /// Bytes in use.
-    #[inline]
     pub fn used(&self) -> u64 {
-        (self.sum() + self.offset.load(Ordering::Relaxed)).max(0) as u64
+        let threads = self.scratch.lock();
+        let scratch: i64 = threads.running.iter().map(|thread| thread.balance()).sum();
+        let shares: i64 = self.shares.iter().map(|share| share.used.load(Ordering::Relaxed)).sum();
+        (shares + scratch + threads.finished + self.untracked.load(Ordering::Relaxed)).max(0) as u64
     }
 
-    /// Adds what the calling thread holds, which has no share and ends now.
-    pub fn settle(&self) {
-        self.offset.fetch_add(thread_balance(), Ordering::Relaxed);
+    /// Bytes in use, without temporary memory.
+    #[inline]
+    pub fn counted(&self) -> u64 {
+        let shares: i64 = self.shares.iter().map(|it| it.counted.load(Ordering::Acquire)).sum();
+        let others = self.untracked.load(Ordering::Relaxed) - temporary::excluded_elsewhere();
+        (shares + others).max(0) as u64
     }
 
-    /// Counts at once what `work` takes or frees on a thread without a share.
+    /// Makes the calling thread, which is untracked, a scratch thread. What it leaves allocated
+    /// goes to `left`, and counts once that is dropped.
+    pub fn scratch_thread<'a>(&'a self, left: &'a Temporary) -> ScratchThread<'a> {
+        let before = temporary::set_role(ThreadRole::Scratch);
+        debug_assert_eq!(before, ThreadRole::Untracked);
+        let counters = ThreadCounters::current();
+        let counters = Arc::new(ScratchCounters { counters, base: thread_balance().into() });
+        self.scratch.lock().running.push(counters.clone());
+        ScratchThread { accounting: self, counters, left }
+    }
+
+    /// Runs `work`, which frees memory, on any thread. No key is evicted until that is accounted.
     pub fn count<R>(&self, work: impl FnOnce() -> R) -> R {
+        let _freeing = self.frees.begin();
         let before = thread_balance();
         let result = work();
-        if !HAS_SHARE.get() {
-            self.offset.fetch_add(thread_balance() - before, Ordering::Relaxed);
+        match temporary::role() {
+            ThreadRole::Untracked => {
+                self.untracked.fetch_add(thread_balance() - before, Ordering::Relaxed);
+            }
+            ThreadRole::Publishing => {
+                let counters = ThreadCounters::current();
+                let is_own = |share: &&Share| share.counters.get() == Some(&counters);
+                self.shares.iter().filter(is_own).for_each(Share::publish);
+            }
+            ThreadRole::Scratch => {}
         }
         result
     }
 
-    /// Puts the sum right if it is far from what the allocator says: threads that do not publish
-    /// have taken or given memory.
-    pub fn correct(&self, allocated: u64) {
-        let drift = allocated as i64 - self.used() as i64;
-        if drift.abs() > DRIFT_MAX {
-            self.offset.fetch_add(drift, Ordering::Relaxed);
+    /// Updates the share of the untracked threads from the allocator's statistics.
+    pub fn correct(&self) {
+        self.correct_with(|| allocator::usage()[0]);
+    }
+
+    /// As [`Accounting::correct`], unless that was done within `age_ms` and no untracked thread is
+    /// known to have freed memory since.
+    pub fn correct_if_older(&self, age_ms: u64) {
+        if steady_ms() >= self.corrected_ms.load(Ordering::Acquire) + age_ms
+            || temporary::untracked_releases() != self.corrected_releases.load(Ordering::Acquire)
+        {
+            self.correct();
         }
     }
+
+    /// Compares the allocator's total with the live counters of the tracked threads, not with what
+    /// they have published: otherwise the scratch memory of running commands would be counted.
+    fn correct_with(&self, read_allocated: impl FnOnce() -> u64) {
+        let threads = self.scratch.lock();
+        let releases = temporary::untracked_releases();
+        let tracked = || {
+            let shares = self.shares.iter().filter_map(|share| share.counters.get());
+            let shares = shares.map(|counters| (counters, 0));
+            let scratch = threads.running.iter();
+            let scratch = scratch.map(|it| (&it.counters, it.base.load(Ordering::Relaxed)));
+            shares.chain(scratch).fold((0, 0), |(allocated, freed), (counters, base)| {
+                let [more, less] = counters.read();
+                (allocated + more as i64 - base, freed + less as i64)
+            })
+        };
+        let before = tracked();
+        let (allocated, in_progress) = large_calls::during(read_allocated);
+        let after = tracked();
+        // The threads keep running, so their balance at the time of the reading is only bounded.
+        let rest = allocated as i64 - threads.finished - self.untracked.load(Ordering::Relaxed);
+        let (least, most) = (before.0 - after.1, after.0 - before.1 + in_progress as i64);
+        let drift = 0.max(rest - most).min(rest - least);
+        if drift.abs() > DRIFT_MAX {
+            self.untracked.fetch_add(drift, Ordering::Relaxed);
+        }
+        self.corrected_ms.store(steady_ms(), Ordering::Release);
+        self.corrected_releases.store(releases, Ordering::Release);
+    }
+}
+
+fn balance([allocated, freed]: [u64; 2]) -> i64 {
+    allocated.wrapping_sub(freed) as i64
 }
 
 /// For how long more memory was in use than `maxmemory` allows.
@@ -207,10 +348,12 @@ mod tests {
     #[test]
     fn a_thread_that_never_published_is_made_up_for() {
         let accounting = Accounting::new(2);
-        accounting.correct(100 << 20);
-        assert_eq!(accounting.used(), 100 << 20);
-        // Within what the allocator's own number is uncertain by.
-        accounting.correct((100 << 20) + 1000);
-        assert_eq!(accounting.used(), 100 << 20);
+        accounting.correct_with(|| 100 << 20);
+        accounting.share(0).publish();
+        let used = accounting.used();
+        assert!(used.abs_diff(100 << 20) < 10_000, "{used}");
+        // A small difference is within the error of the allocator's statistics.
+        accounting.correct_with(|| (100 << 20) + 100_000);
+        assert_eq!(accounting.used(), used);
     }
 }

@@ -12,7 +12,7 @@ mod memory;
 mod rates;
 mod slots;
 
-pub use accounting::{Accounting, Overrun};
+pub use accounting::{Accounting, Overrun, ScratchThread};
 pub use commandlog::{CommandLog, LogEntry, LogKind};
 pub use counter::{CommandCounts, CommandStats, CoreStats, Counter, KeyspaceCounts};
 pub use errors::ErrorStats;

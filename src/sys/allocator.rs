@@ -2,7 +2,10 @@
 #![expect(unsafe_code, reason = "jemalloc's control interface has no types")]
 
 use std::cell::OnceCell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
 use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
 
@@ -15,8 +18,10 @@ pub fn usage() -> [u64; 4] {
     // The statistics are a snapshot that this renews.
     let _ = epoch::advance();
     let read = |value: Result<usize, _>| value.unwrap_or(0) as u64;
+    // The allocator reports free blocks in the caches of threads as allocated. 4096: all arenas.
+    let cached = number(b"stats.arenas.4096.tcache_bytes").unwrap_or(0) as u64;
     [
-        read(stats::allocated::read()),
+        read(stats::allocated::read()).saturating_sub(cached),
         read(stats::active::read()),
         read(stats::resident::read()),
         read(stats::retained::read()),
@@ -36,6 +41,64 @@ pub fn thread_balance() -> i64 {
             .get_or_init(|| thread::allocatedp::read().ok().zip(thread::deallocatedp::read().ok()));
         counters.as_ref().map_or(0, |(got, gave)| got.get().wrapping_sub(gave.get()) as i64)
     })
+}
+
+/// The allocation counters of one thread, readable from any thread.
+#[derive(Debug, Clone)]
+pub struct ThreadCounters(Arc<Mutex<CounterSource>>);
+
+#[derive(Debug)]
+enum CounterSource {
+    /// The addresses of the counters, in the thread's local storage.
+    Live([usize; 2]),
+    /// Their values when the thread ended.
+    Final([u64; 2]),
+}
+
+/// Replaces the addresses by the final values before the thread's storage is freed.
+struct CounterOwner(ThreadCounters);
+
+impl Drop for CounterOwner {
+    fn drop(&mut self) {
+        let values = self.0.read();
+        *self.0.0.lock() = CounterSource::Final(values);
+    }
+}
+
+impl PartialEq for ThreadCounters {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl ThreadCounters {
+    /// The counters of the calling thread.
+    pub fn current() -> Self {
+        thread_local! {
+            static OWNER: CounterOwner = {
+                // SAFETY: the name ends with a NUL, and both settings are pointers.
+                let address = |name: &[u8]| unsafe { raw::read::<usize>(name) }.ok();
+                let source = address(b"thread.allocatedp\0")
+                    .zip(address(b"thread.deallocatedp\0"))
+                    .map_or(CounterSource::Final([0; 2]), |pair| CounterSource::Live(pair.into()));
+                CounterOwner(ThreadCounters(Arc::new(Mutex::new(source))))
+            };
+        }
+        OWNER.with(|owner| owner.0.clone())
+    }
+
+    /// The bytes that the thread has ever allocated, and ever freed.
+    pub fn read(&self) -> [u64; 2] {
+        match &*self.0.lock() {
+            CounterSource::Final(values) => *values,
+            CounterSource::Live(addresses) => addresses.map(|address| {
+                let counter = std::ptr::with_exposed_provenance_mut(address);
+                // SAFETY: the thread cannot end while the lock is held (`CounterOwner`). jemalloc
+                // updates the aligned word with single stores, so a load never sees half of one.
+                unsafe { AtomicU64::from_ptr(counter) }.load(Ordering::Relaxed)
+            }),
+        }
+    }
 }
 
 /// Gives unused pages back to the system now instead of some time later.

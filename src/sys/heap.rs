@@ -9,6 +9,8 @@ use std::alloc::{GlobalAlloc, Layout};
 
 use tikv_jemallocator::Jemalloc;
 
+use super::large_calls::large_call;
+
 /// The alignment that the binding asks jemalloc nothing for.
 const ASSUMED: usize = 16;
 
@@ -36,13 +38,13 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: by the caller; the size has not become 0.
-        unsafe { Jemalloc.alloc(widened(layout)) }
+        large_call(layout.size(), || unsafe { Jemalloc.alloc(widened(layout)) })
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
-        unsafe { Jemalloc.alloc_zeroed(widened(layout)) }
+        large_call(layout.size(), || unsafe { Jemalloc.alloc_zeroed(widened(layout)) })
     }
 
     #[inline]
@@ -55,7 +57,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         let new_size = rounded(new_size, layout.align());
         // SAFETY: as above; the new size was checked by the caller to be a layout's.
-        unsafe { Jemalloc.realloc(block, widened(layout), new_size) }
+        large_call(new_size, || unsafe { Jemalloc.realloc(block, widened(layout), new_size) })
     }
 }
 

@@ -11,11 +11,13 @@ mod files;
 #[cfg(feature = "jemalloc")]
 mod heap;
 pub mod huge_pages;
+pub mod large_calls;
 pub mod lazy_free;
 pub mod limits;
 pub mod process;
 pub mod program_pages;
 mod room;
+pub mod temporary;
 mod time;
 pub mod title;
 
@@ -26,6 +28,7 @@ pub use files::{replace_file, sync_folder};
 pub use heap::Allocator;
 pub use lazy_free::LazyFree;
 pub use room::RoomCheck;
+pub use temporary::Temporary;
 pub use time::{cpu_seconds, steady_ms, thread_cpu_seconds, unix_ms, unix_us};
 
 /// What strerror says: the standard library's text without its "(os error N)".

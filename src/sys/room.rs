@@ -4,6 +4,8 @@
 use std::collections::{BinaryHeap, HashSet, VecDeque};
 use std::hash::{BuildHasher, Hash};
 
+use super::Temporary;
+
 /// What every buffer may keep: more than ordinary rounds need.
 const KEPT_BYTES: usize = 64 * 1024;
 
@@ -67,6 +69,14 @@ impl RoomCheck {
             buffer.shrink(kept);
         }
         self.excess += buffer.room().saturating_sub(kept) * item;
+    }
+
+    /// Excludes the spare capacity of the buffers that `look` visits from `maxmemory`.
+    #[inline]
+    pub fn exclude(&mut self, spare: &Temporary, look: impl FnOnce(&mut Self)) {
+        let before = self.excess;
+        look(self);
+        spare.set(self.excess - before);
     }
 
     /// Bytes that the buffers have beyond the usual.

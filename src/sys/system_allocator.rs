@@ -20,6 +20,20 @@ pub fn thread_balance() -> i64 {
     0
 }
 
+/// The allocation counters of one thread: not available.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ThreadCounters;
+
+impl ThreadCounters {
+    pub fn current() -> Self {
+        Self
+    }
+
+    pub fn read(&self) -> [u64; 2] {
+        [0; 2]
+    }
+}
+
 /// There are no numbers to read.
 pub fn number(_name: &[u8]) -> Option<i64> {
     None

@@ -8,7 +8,7 @@ use std::ops::{Deref, Range};
 use std::sync::Arc;
 
 use super::size_class;
-use crate::sys::lazy_free;
+use crate::sys::{Temporary, lazy_free};
 
 /// From how many bytes on a string is long.
 pub const LONG_BYTES: usize = 256 * 1024;
@@ -21,7 +21,7 @@ pub struct SharedBytes {
     end: usize,
 }
 
-struct Buffer(Vec<u8>);
+struct Buffer(Vec<u8>, Temporary);
 
 impl Drop for Buffer {
     fn drop(&mut self) {
@@ -30,6 +30,18 @@ impl Drop for Buffer {
 }
 
 impl SharedBytes {
+    /// A buffer that does not count towards `maxmemory`, such as a reply.
+    pub fn temporary(bytes: Vec<u8>) -> Self {
+        let this = Self::from(bytes);
+        this.buffer.1.set(this.heap_bytes());
+        this
+    }
+
+    /// Makes a [temporary](Self::temporary) buffer count from now on.
+    pub fn end_temporary(&self) {
+        self.buffer.1.set(0);
+    }
+
     /// The part at `range` of this part.
     pub fn slice(&self, range: Range<usize>) -> Self {
         assert!(range.start <= range.end && range.end <= self.len());
@@ -99,7 +111,7 @@ pub fn write_at(bytes: &mut Vec<u8>, at: usize, patch: &[u8]) {
 impl From<Vec<u8>> for SharedBytes {
     fn from(bytes: Vec<u8>) -> Self {
         let end = bytes.len();
-        Self { buffer: Arc::new(Buffer(bytes)), start: 0, end }
+        Self { buffer: Arc::new(Buffer(bytes, Temporary::default())), start: 0, end }
     }
 }
 

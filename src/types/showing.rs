@@ -41,8 +41,9 @@ pub trait Viewer: Send + Sync {
     /// The value lies under another key from now on.
     fn follow(&self, key: &[u8]);
 
-    /// Nobody else needs the value any more: the viewer goes on with it alone.
-    fn inherit(&self, value: Box<dyn Show + Send>);
+    /// Nobody else needs the value any more: the viewer goes on with it alone. It holds about
+    /// `bytes` of memory.
+    fn inherit(&self, value: Box<dyn Show + Send>, bytes: usize);
 }
 
 /// What can be shown bit by bit.

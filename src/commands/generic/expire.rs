@@ -281,7 +281,7 @@ fn expire_in(cx: &mut Cx<'_>, args: &Args<'_>, unit: Unit) -> CommandResult {
         CommandError::text(format!("invalid expire time in '{}' command", cx.spec.name))
     })?;
     let key = cx.ks.key(args.at(1));
-    if !cx.ks.peek(&key).is_some_and(|found| conditions.hold(found.deadline(), at)) {
+    if !cx.ks.touch(&key).is_some_and(|found| conditions.hold(found.deadline(), at)) {
         cx.reply.int(0);
         return Ok(());
     }
@@ -338,7 +338,7 @@ fn tell(cx: &mut Cx<'_>, args: &Args<'_>, show: fn(u64, u64) -> u64) -> CommandR
 
 fn persist(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let had = cx.ks.peek(&key).and_then(KeyRef::deadline).is_some();
+    let had = cx.ks.touch(&key).and_then(KeyRef::deadline).is_some();
     if had {
         cx.ks.set_deadline(&key, None);
         cx.ks.changed(&key, NotifyClass::GENERIC, "persist", 1);

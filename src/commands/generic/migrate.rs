@@ -13,6 +13,7 @@ use crate::protocol::Args;
 use crate::rdb;
 use crate::server::Server;
 use crate::shard::ShardSet;
+use crate::types::SharedBytes;
 
 const TAKEN: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
 
@@ -172,7 +173,7 @@ fn migrate(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
             patience: Duration::from_millis(patience_ms),
             from_db: flow.db,
             keys,
-            requests,
+            requests: SharedBytes::temporary(requests),
             stays: options.stays,
         });
     }

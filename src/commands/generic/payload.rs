@@ -135,7 +135,7 @@ fn options(args: &Args<'_>) -> Result<Options, CommandError> {
 fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let options = options(args)?;
     let key = cx.ks.key(args.at(1));
-    if !options.replace && cx.ks.exists(&key) {
+    if !options.replace && cx.ks.touch(&key).is_some() {
         return Err(CommandError::BusyKey);
     }
     let ttl = int_arg(args, 2)?;
@@ -178,10 +178,10 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         cx.ks.clear(&key);
         cx.ks.insert_entry(&key, entry);
+        cx.ks.changed(&key, NotifyClass::GENERIC, "restore", 1);
         if let Some(usage) = options.usage {
             cx.ks.set_usage(&key, usage);
         }
-        cx.ks.changed(&key, NotifyClass::GENERIC, "restore", 1);
     }
     cx.reply.ok();
     Ok(())

@@ -115,13 +115,13 @@ fn renamenx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn change_name(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<bool, CommandError> {
     let (from, to) = (cx.ks.key(args.at(1)), cx.ks.key(args.at(2)));
-    if !cx.ks.exists(&from) {
+    if cx.ks.touch(&from).is_none() {
         return Err(CommandError::NoSuchKey);
     }
     if from.bytes == to.bytes {
         return Ok(replace);
     }
-    if cx.ks.exists(&to) && !replace {
+    if cx.ks.touch(&to).is_some() && !replace {
         return Ok(false);
     }
     cx.ks.clear(&to);
@@ -149,7 +149,7 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if from.bytes == to.bytes && db == cx.ks.db {
         return Err(same());
     }
-    if cx.ks.read_entry(&from).is_none() || cx.ks.nested(db).exists(&to) && !replace {
+    if cx.ks.read_entry(&from).is_none() || cx.ks.nested(db).touch(&to).is_some() && !replace {
         cx.reply.int(0);
         return Ok(());
     }
@@ -171,7 +171,7 @@ fn move_key(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(same());
     }
     let key = cx.ks.key(args.at(1));
-    let moved = cx.ks.exists(&key) && !cx.ks.nested(db).exists(&key);
+    let moved = cx.ks.touch(&key).is_some() && cx.ks.nested(db).touch(&key).is_none();
     if moved {
         transfer(cx, &key, db);
     }

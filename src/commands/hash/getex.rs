@@ -92,7 +92,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let is_past = deadline.is_some_and(|at| cx.ks.is_past(at));
     let is_logged = cx.ks.is_logged();
-    let mut hash = cx.ks.write::<Hash>(&key)?;
+    let mut hash = cx.ks.rewrite::<Hash>(&key)?;
     cx.reply.array(names.len());
     let mut changes = hash.as_deref().map(Changes::begin).unwrap_or_default();
     let mut changed = Vec::new();

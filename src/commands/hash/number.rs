@@ -92,7 +92,7 @@ fn store(
     event: &'static str,
 ) -> CommandResult {
     let (limits, horizon_ms) = (super::limits(cx), cx.ks.horizon_ms());
-    let hash = cx.ks.write_or_create::<Hash>(key)?;
+    let hash = cx.ks.rewrite_or_create::<Hash>(key)?;
     let mut changes = Changes { count: 1, ..Changes::begin(hash) };
     let stored = hash.set(name, sum, Ttl::Keep, &limits, horizon_ms);
     changes.expired = stored == Stored::OverExpired;

@@ -129,7 +129,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let names = || (0..pairs.len()).step_by(2).map(|index| pairs.at(index));
     if let Some(wanted) = options.fields {
-        let hash = cx.ks.write::<Hash>(&key)?;
+        let hash = cx.ks.rewrite::<Hash>(&key)?;
         let is_there = |name| hash.as_deref().is_some_and(|hash| hash.contains(name, horizon_ms));
         if names().any(|name| is_there(name) != wanted) {
             cx.reply.int(0);
@@ -138,7 +138,7 @@ fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let is_past = deadline.is_some_and(|at| cx.ks.is_past(at));
     let is_logged = cx.ks.is_logged();
-    let hash = cx.ks.write_or_create::<Hash>(&key)?;
+    let hash = cx.ks.rewrite_or_create::<Hash>(&key)?;
     let mut changes = Changes { count: pairs.len() / 2, ..Changes::begin(hash) };
     // What was there before and is not any more: for others it still is.
     let mut gone = Vec::new();

@@ -44,7 +44,7 @@ fn count_one(cx: &mut Cx<'_>, name: &[u8]) -> Result<u64, CommandError> {
         hll::keep_count(value, count);
         Ok(count)
     };
-    let count = change(cx, &key, count)?.expect("it was there");
+    let count = cx.untouched(|cx| change(cx, &key, count))?.expect("it was there");
     cx.ks.changed(&key, NotifyClass::NONE, "", 1);
     Ok(count)
 }

@@ -75,7 +75,7 @@ fn pfdebug(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 /// Makes the key's registers dense; whether they were not.
 fn to_dense(cx: &mut Cx<'_>, args: &Args<'_>) -> Result<bool, CommandError> {
     let key = cx.ks.key(args.at(2));
-    let is_changed = change(cx, &key, hll::make_dense)?.unwrap_or(false);
+    let is_changed = cx.untouched(|cx| change(cx, &key, hll::make_dense))?.unwrap_or(false);
     if is_changed {
         cx.ks.changed(&key, NotifyClass::NONE, "", 1);
     }

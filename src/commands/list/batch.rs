@@ -128,14 +128,14 @@ fn transfer(
     let (limit, Batch { from, to, .. }) = (node_limit(cx), batch);
     let (source, destination) = (cx.ks.key(source_name), cx.ks.key(destination_name));
     let Some(len) = cx.ks.write::<List>(&source)?.map(|list| list.len()) else { return Ok(false) };
-    if cx.ks.peek(&destination).is_some_and(|found| found.kind() != ObjType::List) {
+    if cx.ks.touch(&destination).is_some_and(|found| found.kind() != ObjType::List) {
         return Err(CommandError::WrongType);
     }
     if batch.is_exact && len < batch.count {
         return Ok(false);
     }
     let count = batch.count.min(len);
-    let Some(list) = cx.ks.write::<List>(&source)? else { return Ok(false) };
+    let Some(list) = cx.ks.rewrite::<List>(&source)? else { return Ok(false) };
     let start = if from == End::Head { 0 } else { len - count };
     let mut moved: Vec<Vec<u8>> =
         list.iter_from(start).take(count).map(|value| value.to_vec()).collect();
@@ -147,7 +147,7 @@ fn transfer(
     let is_empty = list.is_empty() && !is_same;
     let target = match is_same {
         true => list,
-        false => cx.ks.write_or_create::<List>(&destination)?,
+        false => cx.ks.rewrite_or_create::<List>(&destination)?,
     };
     match to {
         End::Tail => target.push(to, moved.iter().map(Vec::as_slice), limit),

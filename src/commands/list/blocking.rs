@@ -11,7 +11,7 @@ use crate::commands::timeout::deadline_arg;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::keyspace::BlockedKind;
+use crate::keyspace::{BlockedKind, ObjType};
 use crate::protocol::Args;
 use crate::types::list::End;
 
@@ -161,6 +161,11 @@ fn blocking_transfer(
     timeout_at: usize,
 ) -> CommandResult {
     let deadline_ms = deadline_arg(cx, args.at(timeout_at))?;
+    let source = cx.ks.key(args.at(1));
+    if cx.ks.peek(&source).is_some_and(|found| found.kind() == ObjType::List) {
+        // Valkey counts two accesses of the source for a blocking move.
+        cx.ks.touch(&source);
+    }
     if transfer(cx, args.at(1), args.at(2), from, to)? {
         let name = if timeout_at == 3 { "RPOPLPUSH" } else { "LMOVE" };
         let rest = args.first(timeout_at).from(1);

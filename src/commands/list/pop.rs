@@ -94,7 +94,7 @@ fn pop(cx: &mut Cx<'_>, args: &Args<'_>, end: End) -> CommandResult {
                 Some(_) if count == 0 => cx.reply.array(0),
                 Some(list) => {
                     weigh(count.min(list.len()), cx.can_go_apart)?;
-                    pop_many(cx, key_name, end, count, false)?;
+                    cx.untouched(|cx| pop_many(cx, key_name, end, count, false))?;
                 }
             }
         }

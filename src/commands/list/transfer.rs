@@ -80,16 +80,16 @@ pub(super) fn transfer(
     if cx.ks.write::<List>(&source)?.is_none() {
         return Ok(false);
     }
-    if cx.ks.peek(&destination).is_some_and(|found| found.kind() != ObjType::List) {
+    if cx.ks.touch(&destination).is_some_and(|found| found.kind() != ObjType::List) {
         return Err(CommandError::WrongType);
     }
-    let Some(list) = cx.ks.write::<List>(&source)? else { return Ok(false) };
+    let Some(list) = cx.ks.rewrite::<List>(&source)? else { return Ok(false) };
     let is_rotation = source_name == destination_name;
     let value = if is_rotation { list.rotate(from, to, limit) } else { list.pop(from, limit) };
     let Some(value) = value else { return Ok(false) };
     let is_empty = list.is_empty();
     if !is_rotation {
-        cx.ks.write_or_create::<List>(&destination)?.push(to, [&value[..]], limit);
+        cx.ks.rewrite_or_create::<List>(&destination)?.push(to, [&value[..]], limit);
     }
     let event = match to {
         End::Head => "lpush",

@@ -136,16 +136,7 @@ fn usage(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 /// What a value takes outside of its key's entry; 0 for one that is embedded there.
 fn obj_bytes(found: KeyRef<'_>, samples: usize) -> usize {
-    match found.obj() {
-        None | Some(Obj::Int(_)) => 0,
-        Some(Obj::Raw(bytes)) => bytes.capacity(),
-        Some(Obj::Long(bytes)) => bytes.heap_bytes(),
-        Some(Obj::List(list)) => list.heap_bytes(samples),
-        Some(Obj::Set(set)) => set.heap_bytes(samples),
-        Some(Obj::Zset(zset)) => zset.heap_bytes(),
-        Some(Obj::Hash(hash)) => hash.heap_bytes(samples),
-        Some(Obj::Stream(stream)) => stream.heap_bytes(samples),
-    }
+    found.obj().map_or(0, |obj| obj.heap_bytes(samples))
 }
 
 /// The bytes of a value, wherever they are.

@@ -187,22 +187,23 @@ fn smove(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (source, target, member) = (cx.ks.key(args.at(1)), cx.ks.key(args.at(2)), args.at(3));
     let limits = super::limits(cx);
     // A source that is not there is the answer, whatever the target holds.
+    cx.ks.touch(&target);
     let Some(set) = cx.ks.write::<Set>(&source)? else {
         cx.reply.int(0);
         return Ok(());
     };
     let found = set.contains(member);
-    cx.ks.write::<Set>(&target)?;
+    cx.ks.rewrite::<Set>(&target)?;
     if !found || source.bytes == target.bytes {
         cx.reply.int(i64::from(found));
         return Ok(());
     }
-    if let Some(set) = cx.ks.write::<Set>(&source)? {
+    if let Some(set) = cx.ks.rewrite::<Set>(&source)? {
         set.remove(member);
         let is_empty = set.is_empty();
         cx.ks.reduced(&source, NotifyClass::SET, "srem", 1, is_empty);
     }
-    let set = cx.ks.write_or_create::<Set>(&target)?;
+    let set = cx.ks.rewrite_or_create::<Set>(&target)?;
     set.prepare(member, 1, &limits);
     let added = set.add(member, &limits);
     if added {

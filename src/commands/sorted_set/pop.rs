@@ -211,6 +211,10 @@ fn pop(
         End::Max => ("zpopmax", "ZPOPMAX"),
     };
     cx.ks.reduced(&key, NotifyClass::ZSET, event, count, count == len);
+    if cx.spec.flags.has(Flags::BLOCKING) {
+        // Valkey counts two accesses for a blocking pop.
+        cx.ks.touch(&key);
+    }
     match shape {
         Shape::Single | Shape::Members => {}
         Shape::KeyAndSingle => cx.ks.travels_as(|words| words.word(name).word(key_name)),

@@ -50,7 +50,7 @@ fn xack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let ids = parse_ids(&args.from(3))?;
     let acknowledged = ids.iter().filter_map(|id| group.release(*id)).count();
-    cx.ks.annotated(acknowledged);
+    cx.ks.annotated(&key, acknowledged);
     cx.reply.len_int(acknowledged);
     Ok(())
 }
@@ -85,7 +85,7 @@ fn xackdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         };
         write_deletion(&mut cx.reply, deletion);
     }
-    cx.ks.annotated(acknowledged);
+    cx.ks.annotated(&key, acknowledged);
     if deleted > 0 {
         cx.ks.diminished(&key, NotifyClass::STREAM, "xdel", deleted);
     }

@@ -230,7 +230,7 @@ fn xsetid(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         summary.max_deleted_id = max_deleted_id;
     }
     stream.entries.set_summary(summary);
-    cx.ks.annotated(1);
+    cx.ks.annotated(&key, 1);
     cx.ks.notify(NotifyClass::STREAM, "xsetid", &key);
     cx.reply.ok();
     Ok(())

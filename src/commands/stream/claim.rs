@@ -233,7 +233,7 @@ fn xclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     // With an entry the progress is no change of its own.
     let changes = (released + claimed).max(usize::from(progress.0 != progress.1));
-    cx.ks.annotated(changes + usize::from(is_new));
+    cx.ks.annotated(&key, changes + usize::from(is_new));
     Ok(())
 }
 
@@ -321,7 +321,7 @@ fn xautoclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if is_new {
         cx.ks.notify(NotifyClass::STREAM, "xgroup-createconsumer", &key);
     }
-    cx.ks.annotated(changes);
+    cx.ks.annotated(&key, changes);
     Ok(())
 }
 

@@ -129,7 +129,7 @@ fn xdelex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         forgotten += usize::from(deletion == Deletion::Forgotten);
         write_deletion(&mut cx.reply, deletion);
     }
-    cx.ks.annotated(forgotten);
+    cx.ks.annotated(&key, forgotten);
     if deleted > 0 {
         cx.ks.diminished(&key, NotifyClass::STREAM, "xdel", deleted);
     }

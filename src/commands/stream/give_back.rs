@@ -119,7 +119,7 @@ fn xnack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let progress = (Progress::of(group), Progress::of(group));
     let travel = Travel { ks: &mut cx.ks, key: &key, group: args.at(2), consumer: b"" };
     travel.tell(&told, false, progress);
-    cx.ks.annotated(given_back);
+    cx.ks.annotated(&key, given_back);
     if given_back > 0 {
         cx.ks.wake(&key);
     }

@@ -182,7 +182,7 @@ fn group_of<'k>(
 }
 
 fn note(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str) {
-    cx.ks.annotated(1);
+    cx.ks.annotated(key, 1);
     cx.ks.notify(NotifyClass::STREAM, event, key);
 }
 
@@ -190,7 +190,7 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let options = Options::parse(args, true)?;
     let (key, name) = (cx.ks.key(args.at(2)), args.at(3));
     let is_missing = cx.ks.write::<Stream>(&key)?.is_none();
-    if !options.makes_stream {
+    if is_missing && !options.makes_stream {
         stream_of(cx, &key)?;
     }
     // An option said twice.
@@ -198,7 +198,7 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::misused(args));
     }
     let id = if args.at(4) == b"$" { None } else { Some(parse_id(args.at(4))?) };
-    let stream = cx.ks.write_or_create::<Stream>(&key)?;
+    let stream = cx.ks.rewrite_or_create::<Stream>(&key)?;
     let last_id = id.unwrap_or(stream.entries.summary().last_id);
     if !stream.groups.add(name, stream::Group::new(last_id, options.entries_read)) {
         return Err(CommandError::Line("BUSYGROUP Consumer Group name already exists".to_owned()));
@@ -214,8 +214,9 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn set_id(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let options = Options::parse(args, false)?;
     let key = cx.ks.key(args.at(2));
-    let last_id = stream_of(cx, &key)?.entries.summary().last_id;
-    let group = group_of(cx, &key, args.at(3))?;
+    let (stream, name) = (stream_of(cx, &key)?, args.at(3));
+    let last_id = stream.entries.summary().last_id;
+    let group = stream.groups.get_mut(name).ok_or_else(|| no_group(key.bytes, name))?;
     if args.len() > 7 {
         return Err(CommandError::misused(args));
     }

@@ -51,7 +51,7 @@ fn consult<'k>(
     key: &Key<'_>,
 ) -> Result<Option<&'k mut Stream>, WrongType> {
     match ks.read::<Stream>(key)? {
-        Some(_) => ks.write(key),
+        Some(_) => ks.rewrite(key),
         None => Ok(None),
     }
 }

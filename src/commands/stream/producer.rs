@@ -95,7 +95,7 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     limits.duration_s = duration_s.unwrap_or(limits.duration_s);
     limits.marks = marks.unwrap_or(limits.marks);
     producers.set_limits(limits);
-    cx.ks.annotated(1);
+    cx.ks.annotated(&key, 1);
     cx.reply.ok();
     Ok(())
 }
@@ -110,7 +110,7 @@ fn xidmprecord(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("No such message in stream"));
     }
     stream.producers_mut().mark(args.at(2), args.at(3), id, now_ms);
-    cx.ks.annotated(1);
+    cx.ks.annotated(&key, 1);
     cx.reply.ok();
     Ok(())
 }

@@ -466,7 +466,7 @@ fn read_as_group(
     if joined.is_some() {
         cx.ks.notify(NotifyClass::STREAM, "xgroup-createconsumer", &key);
     }
-    cx.ks.annotated(usize::from(joined.is_some()) + usize::from(has_more));
+    cx.ks.annotated(&key, usize::from(joined.is_some()) + usize::from(has_more));
     Ok((has_more, next_ms))
 }
 

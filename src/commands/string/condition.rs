@@ -139,7 +139,7 @@ fn delex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::WrongArity(cx.spec.name.to_owned()));
     }
     let key = cx.ks.key(args.at(1));
-    match cx.ks.peek(&key).map(|entry| entry.string().is_ok()) {
+    match cx.ks.touch(&key).map(|entry| entry.string().is_ok()) {
         None => {
             cx.reply.int(0);
             return Ok(());
@@ -157,6 +157,7 @@ fn delex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn delifeq(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    cx.ks.touch(&cx.ks.key(args.at(1)));
     delete_if(cx, args.at(1), Condition::Equal(args.at(2)))
 }
 

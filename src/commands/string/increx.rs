@@ -155,7 +155,7 @@ fn add_int(cx: &mut Cx<'_>, args: &Args<'_>, by: i64, options: &Options<'_>) -> 
     }
     let expiry = options.expiry(cx, args)?;
     let key = &cx.ks.key(args.at(1));
-    let old = match cx.ks.peek_string(key)? {
+    let old = match cx.ks.touch_string(key)? {
         None => 0,
         Some(StrRef::Int(old)) => old,
         Some(StrRef::Long(_)) => return Err(CommandError::NotInteger),
@@ -178,7 +178,7 @@ fn add_int(cx: &mut Cx<'_>, args: &Args<'_>, by: i64, options: &Options<'_>) -> 
     reply(bounded, applied);
     let text = bounded.to_string();
     write(cx, key, &text, "incrby", expiry, options.keeps_expiry, |cx| {
-        cx.ks.set_int(key, bounded);
+        cx.ks.untouched(|ks| ks.set_int(key, bounded));
     });
     Ok(())
 }
@@ -201,7 +201,7 @@ fn add_float(
     }
     let expiry = options.expiry(cx, args)?;
     let key = &cx.ks.key(args.at(1));
-    let old = match cx.ks.peek_string(key)? {
+    let old = match cx.ks.touch_string(key)? {
         None => LongDouble::from_int(0),
         Some(value) => value.with(LongDouble::parse).ok_or(CommandError::NotFloat)?,
     };

@@ -120,7 +120,7 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>, by: i64) -> CommandResult {
 
 fn incrbyfloat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let old = match cx.ks.peek_string(&key)? {
+    let old = match cx.ks.touch_string(&key)? {
         None => LongDouble::from_int(0),
         Some(value) => value.with(LongDouble::parse).ok_or(CommandError::NotFloat)?,
     };
@@ -139,11 +139,14 @@ fn incrbyfloat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Text even where it happens to be an integer, as OBJECT ENCODING shows. The expiry stays.
+/// The caller has counted the access.
 pub(super) fn set_float(cx: &mut Cx<'_>, key: &Key<'_>, text: &str) {
-    if cx.ks.change_entry(key, |entry| entry.set_text(text.as_bytes())).is_none() {
-        cx.ks.set_string(key, b"", false);
-        cx.ks.change_entry(key, |entry| entry.set_text(text.as_bytes()));
-    }
+    cx.ks.untouched(|ks| {
+        if ks.change_entry(key, |entry| entry.set_text(text.as_bytes())).is_none() {
+            ks.set_string(key, b"", false);
+            ks.change_entry(key, |entry| entry.set_text(text.as_bytes()));
+        }
+    });
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&DECR, &DECRBY, &INCR, &INCRBY, &INCRBYFLOAT];

@@ -313,8 +313,11 @@ fn set_if(
             None => cx.reply.null(),
         }
     }
-    let holds = condition.holds(cx, key)?;
-    if !holds {
+    let holds = condition.holds(cx, key);
+    if !matches!(holds, Ok(true)) {
+        // Storing the value would have been the access.
+        cx.ks.touch(key);
+        holds?;
         if !wants_old {
             cx.reply.null();
         }
@@ -352,7 +355,7 @@ fn store_until(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) {
 
 fn setnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let is_new = !cx.ks.exists(&key);
+    let is_new = cx.ks.touch(&key).is_none();
     if is_new {
         store(cx, &key, args.at(2), Expiry::Unsaid);
     }
@@ -397,11 +400,11 @@ fn mset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn msetnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let pairs = pairs(cx, args)?;
-    let is_free = pairs.iter().all(|(name, _)| !cx.ks.exists(&Key::new(name)));
+    let is_free = pairs.iter().all(|(name, _)| cx.ks.touch(&Key::new(name)).is_none());
     if is_free {
         for (name, value) in pairs {
             let key = cx.ks.key(name);
-            store(cx, &key, value, Expiry::Unsaid);
+            cx.untouched(|cx| store(cx, &key, value, Expiry::Unsaid));
         }
     }
     cx.reply.int(i64::from(is_free));
@@ -448,8 +451,8 @@ fn msetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (said, expiry) = (expiry, expiry.read(cx, args)?);
     let keys = || (0..count).map(|pair| (args.at(2 + pair * 2), args.at(3 + pair * 2)));
     let holds = match condition {
-        Condition::Absent => keys().all(|(name, _)| !cx.ks.exists(&Key::new(name))),
-        Condition::Present => keys().all(|(name, _)| cx.ks.exists(&Key::new(name))),
+        Condition::Absent => keys().all(|(name, _)| cx.ks.touch(&Key::new(name)).is_none()),
+        Condition::Present => keys().all(|(name, _)| cx.ks.touch(&Key::new(name)).is_some()),
         _ => true,
     };
     if holds {
@@ -477,7 +480,7 @@ fn msetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn append(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let tail = args.at(2);
-    let old_len = cx.ks.peek_string(&key)?.map(StrRef::len);
+    let old_len = cx.ks.touch_string(&key)?.map(StrRef::len);
     let len = match old_len {
         None => {
             cx.ks.set_string(&key, tail, false);
@@ -500,7 +503,7 @@ fn setrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::err("offset is out of range"));
     };
     let (key, patch) = (cx.ks.key(args.at(1)), args.at(3));
-    let old_len = cx.ks.peek_string(&key)?.map(StrRef::len);
+    let old_len = cx.ks.touch_string(&key)?.map(StrRef::len);
     if patch.is_empty() {
         cx.reply.len_int(old_len.unwrap_or(0));
         return Ok(());

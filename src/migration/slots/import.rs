@@ -357,6 +357,9 @@ impl Import {
             if core.lacks_memory() && steps.any(|command| command.flags.has(Flags::DENYOOM)) {
                 return Ok(Err(Failure::OutOfMemory));
             }
+            if next == 0 && core.ceiling.is_stalled() {
+                return Err(Busy);
+            }
             while next < steps.len()
                 && let Some(client) = &mut client
             {

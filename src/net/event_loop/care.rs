@@ -63,18 +63,20 @@ impl EventLoop {
     /// loop that needs it all the time hardly notices.
     fn check_room(&mut self, shrinks: bool) {
         let mut check = RoomCheck::new(shrinks);
-        check.look(&mut self.ready);
-        check.look(&mut self.greeting);
-        check.look(&mut self.aside);
-        check.look(&mut self.paused);
-        check.look(&mut self.held);
-        check.look(&mut self.timers);
-        check.look(&mut self.ended);
-        check.look(&mut self.unwatched);
-        check.look(&mut self.inbox);
-        check.look(&mut self.closed);
-        check.look(&mut self.received);
-        check.look(&mut self.outcomes);
+        check.exclude(&self.spare, |check| {
+            check.look(&mut self.ready);
+            check.look(&mut self.greeting);
+            check.look(&mut self.aside);
+            check.look(&mut self.paused);
+            check.look(&mut self.held);
+            check.look(&mut self.timers);
+            check.look(&mut self.ended);
+            check.look(&mut self.unwatched);
+            check.look(&mut self.inbox);
+            check.look(&mut self.closed);
+            check.look(&mut self.received);
+            check.look(&mut self.outcomes);
+        });
         self.round.check_room(&mut check);
         self.beside.check_room(&mut check);
         self.core.check_room(&mut check);
@@ -85,7 +87,10 @@ impl EventLoop {
 
     /// Evicts keys if there is too little memory, also when no client says anything.
     pub(super) fn make_room(&mut self) {
-        if self.core.server.config.maxmemory.get() != 0 && self.core.enter() {
+        if self.core.server.config.maxmemory.get() == 0 {
+            // Resets the state; no shard is accessed.
+            self.core.make_room();
+        } else if self.core.enter() {
             self.core.make_room();
             self.core.leave();
         }

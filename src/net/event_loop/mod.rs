@@ -35,6 +35,7 @@ use crate::keyspace::WatchFlag;
 use crate::protocol::Reply;
 use crate::server::Server;
 use crate::session::{Blocked, ClientFlags, ConnId, Letter, Message, Watched};
+use crate::sys::Temporary;
 
 const WAKE: Token = Token(usize::MAX);
 const LISTENERS: usize = usize::MAX / 2;
@@ -48,7 +49,7 @@ const EVENTS_MAX: usize = 512;
 /// Connections whose messages are held back while the mail is gone through.
 const TOLD_MAX: usize = 256;
 
-/// How soon long works are called again that could do nothing.
+/// How soon background work, or eviction, is retried after it could do nothing.
 const ERRAND_RETRY_MS: u64 = 1;
 
 /// A core's loop, before it runs.
@@ -98,6 +99,8 @@ pub struct EventLoop {
     /// outcomes.
     received: Vec<Received>,
     outcomes: Vec<Outcome>,
+    /// The spare capacity of the loop's own buffers.
+    spare: Temporary,
 }
 
 /// What one connection sent.
@@ -144,6 +147,7 @@ impl EventLoop {
             closed: Vec::new(),
             received: Vec::new(),
             outcomes: Vec::new(),
+            spare: Temporary::default(),
         };
         this.listen()?;
         Ok(this)
@@ -167,7 +171,7 @@ impl EventLoop {
         let mut took = Duration::ZERO;
         self.core.stats.thread.set(rustix::thread::gettid().as_raw_pid() as u64);
         while !self.stopping {
-            self.core.server.accounting.share(self.core.id).publish();
+            self.core.publish_memory();
             let idle = self.ready.is_empty()
                 && self.crowded.is_empty()
                 && self.sending.is_empty()
@@ -248,8 +252,11 @@ impl EventLoop {
             self.core.stats.cron_ticks.add(self.core.ticks().wrapping_sub(begin));
         }
         self.end_waits();
-        if self.core.ceiling.is_behind {
+        if self.core.ceiling.is_behind || self.core.ceiling.is_blocked {
             self.make_room();
+        }
+        if self.core.ceiling.take_resumable() {
+            self.retry_conns();
         }
     }
 
@@ -267,7 +274,8 @@ impl EventLoop {
     fn until_next(&self, took: Duration) -> Duration {
         let timer = self.timers.peek().map_or(u64::MAX, |Reverse((at, ..))| *at);
         let now = self.core.now_ms + took.as_millis() as u64;
-        let longest = if self.errands.is_empty() { 1000 } else { ERRAND_RETRY_MS };
+        let polls = !self.errands.is_empty() || self.core.ceiling.is_blocked;
+        let longest = if polls { ERRAND_RETRY_MS } else { 1000 };
         Duration::from_millis(self.next_tick_ms.min(timer).saturating_sub(now).min(longest))
     }
 

@@ -10,6 +10,8 @@ use super::large::{Large, Larges};
 use crate::config::Config;
 use crate::keyspace::{Block, Entry, Obj, Sink, Usage, ValueRef};
 use crate::rdb::{Encoder, Unsupported};
+use crate::sys::Temporary;
+use crate::sys::allocator::thread_balance;
 use crate::types::showing::Show;
 
 /// Walkers rest while more than this is yet to be written.
@@ -30,11 +32,23 @@ pub(super) struct Feed {
     /// Nothing more is wanted, since the snapshot has failed.
     pub(super) has_ended: AtomicBool,
     pub(super) larges: Larges,
+    /// All memory that only the snapshot needs.
+    pub(super) temporary: Temporary,
 }
 
 impl Feed {
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::Relaxed);
+    }
+
+    /// Drops the copy of a long string that has been encoded.
+    pub(super) fn release(&self, copy: Entry) {
+        if let Some(Obj::Long(shared)) = copy.obj() {
+            // If this is the last reference, the buffer has counted as data and is freed here.
+            let (bytes, before) = (shared.heap_bytes() as i64, thread_balance());
+            drop(copy);
+            self.temporary.add(before - thread_balance() - bytes);
+        }
     }
 
     /// Whether nothing more is wanted.
@@ -96,13 +110,8 @@ impl Copier {
         // If nobody listens, the snapshot has failed.
         let _ = self.sender.send(piece);
     }
-}
 
-impl Sink for Copier {
-    fn copy(&self, entry: &mut Entry, block: &mut Block) {
-        if self.feed.is_over() {
-            return;
-        }
+    fn encode(&self, entry: &mut Entry, block: &mut Block) {
         let usage = Usage::to_save(entry.access(), self.now_ms, &self.config);
         let long = match entry.obj() {
             Some(obj @ Obj::Raw(bytes)) if bytes.len() >= LONG_BYTES => Some(obj),
@@ -123,8 +132,21 @@ impl Sink for Copier {
             let _ = self.feed.flaw.set(flaw);
         }
     }
+}
+
+impl Sink for Copier {
+    fn copy(&self, entry: &mut Entry, block: &mut Block) {
+        if self.feed.is_over() {
+            return;
+        }
+        if let Some(Obj::Long(shared)) = entry.obj() {
+            // Deleting the key does not free the buffer while the snapshot shares it.
+            self.feed.temporary.add(shared.heap_bytes() as i64);
+        }
+        self.feed.temporary.measure(|| self.encode(entry, block));
+    }
 
     fn take(&self, block: Block) {
-        self.send(Piece::Block(block));
+        self.feed.temporary.measure(|| self.send(Piece::Block(block)));
     }
 }

@@ -116,17 +116,20 @@ impl Large {
 impl Viewer for Large {
     fn see(&self, part: Part<'_>) {
         let bytes = &mut self.state.lock().bytes;
-        self.parts.write(bytes, part);
-        if bytes.len() >= PART_BYTES {
-            self.hand_over(std::mem::take(bytes), false);
-        }
+        self.feed.temporary.measure(|| {
+            self.parts.write(bytes, part);
+            if bytes.len() >= PART_BYTES {
+                self.hand_over(std::mem::take(bytes), false);
+            }
+        });
     }
 
     fn follow(&self, key: &[u8]) {
         self.state.lock().key = key.into();
     }
 
-    fn inherit(&self, value: Box<dyn Show + Send>) {
+    fn inherit(&self, value: Box<dyn Show + Send>, bytes: usize) {
+        self.feed.temporary.add(bytes as i64);
         self.state.lock().value = Some(value);
     }
 }

@@ -35,6 +35,7 @@ use crate::rdb::{Checksum, Encoder, Unsupported};
 use crate::scripting::functions::Registry;
 use crate::server::Server;
 use crate::session::Message;
+use crate::stats::ScratchThread;
 use crate::sys::unix_ms;
 
 /// What waits for the disk is kept in memory up to this, and beyond it in a file. Only what writers copy can come
@@ -133,11 +134,16 @@ pub(super) fn take_in_turn(
     let config = server.config.clone();
     let copier = Copier { encoder, config, now_ms: unix_ms(), feed: feed.clone(), sender };
     let cut = cut(server, copier, at_cut)?;
+    let scratch = server.accounting.scratch_thread(&feed.temporary);
+    let out = &mut Untracked { out, scratch: &scratch };
     let spool = Spool::new(&spool_path(server), MEMORY_BYTES_MAX, &feed.unwritten);
     let (result, pieces) = std::thread::scope(|scope| {
-        let (feed, cut, mut inlet) = (&*feed, &cut, spool.inlet());
+        let (feed, cut, inlet) = (&*feed, &cut, spool.inlet());
         let checksum = has_checksum.then(Checksum::new);
         let line = scope.spawn(move || {
+            let _scratch = server.accounting.scratch_thread(&feed.temporary);
+            // Declared here so that it is dropped while the thread is a scratch thread.
+            let mut inlet = inlet;
             let (out, line) = (&mut inlet, Line::default());
             let result = Stream { out, server, feed, cut, encoder, checksum, line }.run(&pieces);
             (result, pieces)
@@ -152,6 +158,22 @@ pub(super) fn take_in_turn(
         await_walks(server, &feed, &pieces);
     }
     result.map(|()| cut)
+}
+
+/// A destination that may pass buffers to threads outside of the snapshot.
+struct Untracked<'a> {
+    out: &'a mut dyn Write,
+    scratch: &'a ScratchThread<'a>,
+}
+
+impl Write for Untracked<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.scratch.untracked(|| self.out.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.scratch.untracked(|| self.out.flush())
+    }
 }
 
 /// What is left of a walk is gone through without copying, before the next cut.

@@ -124,6 +124,7 @@ impl Stream<'_> {
             Piece::Long(db, entry, usage) => {
                 let mut bytes = Vec::new();
                 self.encoder.entry(&mut bytes, &entry, usage)?;
+                self.feed.release(entry);
                 Block { db, keys: 1, bytes }
             }
             Piece::Part { db, bytes, is_last, .. } => {

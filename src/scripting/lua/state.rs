@@ -13,6 +13,8 @@ use mlua::ffi;
 use super::frame::{Frame, LuaResult, Raised};
 use crate::scripting::context::Context;
 use crate::scripting::host::{Interrupt, ScriptHost};
+use crate::sys::{RoomCheck, temporary};
+use crate::types::size_class;
 
 /// How many virtual-machine instructions run between two looks at the clock.
 const INSTRUCTIONS_PER_TICK: c_int = 1000;
@@ -166,6 +168,7 @@ impl State {
         shared.host.set(outer);
         frame.context().random.end_script();
         frame.pop_to(base);
+        shared.context.check_room(&mut RoomCheck::new(false));
         finished
     }
 
@@ -296,6 +299,9 @@ unsafe extern "C" fn allocate(
     let bytes = unsafe { &(*data.cast::<Shared>()).bytes };
     let old_len = if block.is_null() { 0 } else { old_len };
     bytes.set(bytes.get() + new_len - old_len);
+    // Most of Lua's heap is garbage, and no eviction would shrink the rest.
+    let allocated = |len| if len == 0 { 0 } else { size_class(len) as i64 };
+    temporary::exclude(allocated(new_len) - allocated(old_len));
     if new_len == 0 {
         if old_len > 0 {
             // SAFETY: allocated below with this size.

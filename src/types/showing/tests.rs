@@ -35,7 +35,7 @@ impl Viewer for Seen {
 
     fn follow(&self, _: &[u8]) {}
 
-    fn inherit(&self, _: Box<dyn Show + Send>) {}
+    fn inherit(&self, _: Box<dyn Show + Send>, _: usize) {}
 }
 
 fn text(value: Value<'_>) -> String {

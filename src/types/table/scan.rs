@@ -119,39 +119,6 @@ impl<P: Pointer> Table<P> {
         self.random_by_count(rng)
     }
 
-    /// Calls `f` with `count` entries or more, from randomly chosen buckets, each as a whole. An
-    /// entry may come up repeatedly. Cheaper than as many calls of [`Self::random`], and as good
-    /// where only the average matters, as in eviction.
-    pub fn sample<R: RngCore + ?Sized>(
-        &self,
-        rng: &mut R,
-        count: usize,
-        mut f: impl FnMut(Ref<'_, P>),
-    ) {
-        let mut seen = 0;
-        for _ in 0..count * 8 {
-            let Some((segment, bucket)) = self.random_bucket(rng) else { break };
-            // SAFETY: in bounds of a live segment, shared under `&self`.
-            let bucket = unsafe { segment.bucket(bucket) };
-            // So the waits for memory overlap.
-            bucket.occupied().for_each(|slot| P::prefetch(bucket.pointer(slot)));
-            for slot in bucket.occupied() {
-                // SAFETY: the pointer of an occupied slot of the borrowed table.
-                f(unsafe { Ref::new(bucket.pointer(slot)) });
-                seen += 1;
-            }
-            if seen >= count {
-                return;
-            }
-        }
-        while seen < count
-            && let Some(entry) = self.random(rng)
-        {
-            f(entry);
-            seen += 1;
-        }
-    }
-
     /// A bucket, each with the same probability; `None` if the entries have so few of the hashes
     /// that throwing does not find them.
     fn random_bucket<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<(Segment, usize)> {

@@ -1,9 +1,16 @@
 //! Removing many entries at once: by predicate, and those whose deadline has passed.
 
+use std::ptr::NonNull;
+
+use rand::Rng;
+
 use super::directory::Mark;
 use super::guard::Ref;
 use super::segment::Segment;
 use super::{Place, Pointer, Table};
+
+/// Random attempts to find a segment with a deadline, before the segments are searched in order.
+const EXPIRING_THROWS: usize = 256;
 
 /// How far a sweep of expired entries came.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -83,28 +90,54 @@ impl<P: Pointer> Table<P> {
         sweep
     }
 
-    /// Calls `f` with entries that have a deadline until it answers `false`. Segments without such
-    /// entries cost next to nothing.
-    pub fn expiring(&self, mut f: impl FnMut(&P) -> bool) {
-        let mut next = self.min_deadline().map(|_| 0);
-        while let Some(hash) = next {
-            let Some(place) = self.place(hash) else { return };
-            next = place.segment.end(hash);
-            if self.mark(place).deadline() == Mark::NO_DEADLINE {
-                continue;
+    /// A random entry with a deadline, for tables in which few entries have one.
+    ///
+    /// Chooses among the segments that are marked as having a deadline, and then among the entries
+    /// of that segment. Stale marks are cleared on the way, so each costs only one visit.
+    pub fn random_expiring(&mut self, rng: &mut impl Rng) -> Option<Ref<'_, P>> {
+        // Random throws are fair, but only a search in hash order is certain to succeed.
+        let mut found = (0..EXPIRING_THROWS).find_map(|_| self.expiring_at(rng.next_u64(), rng));
+        for start in [rng.next_u64(), 0] {
+            let mut next = Some(start);
+            while let Some(hash) = next.filter(|_| found.is_none()) {
+                found = self.expiring_at(hash, rng);
+                next = self.segment(hash)?.end(hash);
             }
-            for index in 0..place.segment.shape().buckets() {
-                // SAFETY: in bounds of a live segment, shared under `&self`.
-                let bucket = unsafe { place.segment.bucket(index) };
-                for slot in bucket.occupied() {
-                    // SAFETY: the pointer of an occupied slot of the borrowed table.
-                    let entry: Ref<'_, P> = unsafe { Ref::new(bucket.pointer(slot)) };
-                    if entry.deadline().is_some() && !f(&entry) {
-                        return;
+        }
+        // SAFETY: the pointer of an occupied slot of the borrowed table.
+        found.map(|raw| unsafe { Ref::new(raw) })
+    }
+
+    /// A random entry with a deadline in the segment of `hash`.
+    fn expiring_at(&mut self, hash: u64, rng: &mut impl Rng) -> Option<NonNull<u8>> {
+        let place = self.place(hash)?;
+        if self.mark(place).deadline() == Mark::NO_DEADLINE {
+            return None;
+        }
+        let segment = place.segment;
+        let buckets = segment.shape().buckets();
+        let (mut chosen, mut seen) = (None, 0u32);
+        for index in 0..buckets {
+            if index + 1 < buckets {
+                Self::prefetch_entries(segment, index + 1);
+            }
+            // SAFETY: in bounds of a live segment of the borrowed table.
+            let bucket = unsafe { segment.bucket(index) };
+            for raw in bucket.occupied().map(|slot| bucket.pointer(slot)) {
+                // SAFETY: the pointer of an occupied slot of the borrowed table.
+                let entry: Ref<'_, P> = unsafe { Ref::new(raw) };
+                if entry.deadline().is_some() {
+                    seen += 1;
+                    if rng.random_range(0..seen) == 0 {
+                        chosen = Some(raw);
                     }
                 }
             }
         }
+        if chosen.is_none() {
+            self.set_segment_deadline(place, Mark::NO_DEADLINE);
+        }
+        chosen
     }
 
     /// Takes out the entries for which `matches` is true and hands them to `removed`.

@@ -410,17 +410,9 @@ fn random_is_fair_after_most_entries_were_removed() {
 fn sampling_reaches_everything() {
     let mut table = Table::new();
     assert!(table.random(&mut rand::rng()).is_none());
-    table.sample(&mut rand::rng(), 5, |_| unreachable!());
     (0..5000).for_each(|n| insert(&mut table, n));
-    let mut seen = HashSet::new();
-    for _ in 0..20_000 {
-        let mut count = 0;
-        table.sample(&mut rand::rng(), 5, |entry| {
-            seen.insert(entry.0.value);
-            count += 1;
-        });
-        assert!(count >= 5);
-    }
+    let draw = |_| table.random(&mut rand::rng()).unwrap().0.value;
+    let seen: HashSet<_> = (0..150_000).map(draw).collect();
     assert_eq!(seen.len(), 5000);
 }
 

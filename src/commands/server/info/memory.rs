@@ -50,7 +50,8 @@ pub(super) fn memory(page: &mut Page<'_>) {
     page.line("mem_fragmentation_ratio", format!("{fragmentation:.2}"));
     page.line("mem_fragmentation_bytes", used.rss as i64 - used.allocated as i64);
     let log = LogUse::of(server);
-    page.line("mem_not_counted_for_evict", log.replicas + log.aof);
+    let temporary = used.allocated.saturating_sub(server.accounting.counted());
+    page.line("mem_not_counted_for_evict", log.replicas + log.aof + temporary);
     page.line("mem_replication_backlog", log.backlog);
     page.line("mem_total_replication_buffers", log.backlog + log.replicas);
     page.line("mem_replicas_repl_buffer", 0);

@@ -1,0 +1,135 @@
+//! Key counts by shard and by table, which let eviction choose every key with equal probability.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::db::TableId;
+
+/// Tables are summed in groups of this size, so that finding the n-th key of 1,024 tables takes
+/// at most 64 steps.
+const GROUP: usize = 32;
+
+/// A number of keys: all of them, and those with an expiry time.
+type Count = [u64; 2];
+
+/// The keys of all databases in one shard. Only the thread that holds the shard writes it.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub(super) struct ShardCount([AtomicU64; 2]);
+
+impl ShardCount {
+    pub(super) fn get(&self, volatile: bool) -> u64 {
+        self.0[usize::from(volatile)].load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    fn add(&self, more: [i64; 2]) {
+        for (count, more) in self.0.iter().zip(more) {
+            count.store(count.load(Ordering::Relaxed).wrapping_add_signed(more), Ordering::Relaxed);
+        }
+    }
+}
+
+/// The keys of one database in one shard.
+pub(super) struct KeyCounts {
+    total: Count,
+    /// By group of tables, followed by the tables. Empty if there is only one table.
+    parts: Box<[Count]>,
+    shard: Arc<ShardCount>,
+}
+
+impl KeyCounts {
+    pub(super) fn new(shard: Arc<ShardCount>) -> Self {
+        Self { total: [0; 2], parts: Box::default(), shard }
+    }
+
+    /// Starts again with so many empty tables.
+    pub(super) fn reset(&mut self, tables: usize) {
+        self.shard.add(negated(std::mem::take(&mut self.total)));
+        let parts = if tables > 1 { tables.div_ceil(GROUP) + tables } else { 0 };
+        self.parts = vec![[0; 2]; parts].into();
+    }
+
+    /// Counts the keys in another shard total from now on.
+    pub(super) fn move_to(&mut self, shard: Arc<ShardCount>) {
+        shard.add(self.total.map(|count| count as i64));
+        std::mem::replace(&mut self.shard, shard).add(negated(self.total));
+    }
+
+    #[inline]
+    pub(super) fn add(&mut self, table: TableId, keys: i64, volatile: i64) {
+        let add = |count: &mut Count| {
+            *count = [count[0].wrapping_add_signed(keys), count[1].wrapping_add_signed(volatile)];
+        };
+        add(&mut self.total);
+        self.shard.add([keys, volatile]);
+        if !self.parts.is_empty() {
+            let groups = self.groups();
+            add(&mut self.parts[table / GROUP]);
+            add(&mut self.parts[groups + table]);
+        }
+    }
+
+    pub(super) fn clear_table(&mut self, table: TableId) {
+        let [keys, volatile] = negated([self.of_table(table, false), self.of_table(table, true)]);
+        self.add(table, keys, volatile);
+    }
+
+    pub(super) fn total(&self, volatile: bool) -> u64 {
+        self.total[usize::from(volatile)]
+    }
+
+    pub(super) fn of_table(&self, table: TableId, volatile: bool) -> u64 {
+        self.parts.get(self.groups() + table).unwrap_or(&self.total)[usize::from(volatile)]
+    }
+
+    /// The table that holds the key with this rank, which is below [`KeyCounts::total`].
+    pub(super) fn table_of_rank(&self, mut rank: u64, volatile: bool) -> TableId {
+        let (groups, tables) = self.parts.split_at(self.groups());
+        let mut find = |counts: &[Count]| {
+            let counts = counts.iter().map(|count| count[usize::from(volatile)]);
+            find_rank(counts, &mut rank).unwrap_or(0)
+        };
+        let first = find(groups) * GROUP;
+        first + find(&tables[first..])
+    }
+
+    #[inline]
+    fn groups(&self) -> usize {
+        self.parts.len().div_ceil(GROUP + 1)
+    }
+}
+
+/// The index of the part that holds the item with this rank. Leaves the rank within that part.
+pub(super) fn find_rank(mut counts: impl Iterator<Item = u64>, rank: &mut u64) -> Option<usize> {
+    counts.position(|count| rank.checked_sub(count).map(|rest| *rank = rest).is_none())
+}
+
+fn negated(count: Count) -> [i64; 2] {
+    count.map(|count| -(count as i64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_rank_maps_to_the_table_that_holds_it() {
+        for tables in [1, 16, 32, 1024] {
+            let shard = Arc::<ShardCount>::default();
+            let mut counts = KeyCounts::new(shard.clone());
+            counts.reset(tables);
+            let keys = |table: usize| (table + 1) % 3;
+            (0..tables).for_each(|table| counts.add(table, keys(table) as i64, 0));
+            let expected: Vec<_> = (0..tables).flat_map(|t| vec![t; keys(t)]).collect();
+            let found = (0..shard.get(false)).map(|rank| counts.table_of_rank(rank, false));
+            assert_eq!(found.collect::<Vec<_>>(), expected);
+            counts.add(tables - 1, 1, 1);
+            assert_eq!((counts.table_of_rank(0, true), shard.get(true)), (tables - 1, 1));
+            counts.clear_table(tables - 1);
+            assert_eq!(shard.get(true), 0);
+            counts.reset(0);
+            assert_eq!(shard.get(false), 0);
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Memory that is allocated but does not count towards `maxmemory`, because it is about to be freed.
+//!
+//! Each thread records how much of its own balance is temporary, and publishes the difference as
+//! one word (`stats::Accounting`). Other threads therefore never see an allocation without its
+//! exclusion. See `docs/internals/eviction.md`.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+use super::allocator::thread_balance;
+
+/// How the allocations of a thread enter the accounting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ThreadRole {
+    /// Through the periodic correction against the allocator's statistics.
+    Untracked,
+    /// The thread publishes its balance: an event loop, or the lazy-free thread.
+    Publishing,
+    /// Everything that the thread allocates is temporary until its job ends.
+    Scratch,
+}
+
+thread_local! {
+    static ROLE: Cell<ThreadRole> = const { Cell::new(ThreadRole::Untracked) };
+    /// Negative if this thread has freed temporary memory that another thread allocated.
+    static EXCLUDED: Cell<i64> = const { Cell::new(0) };
+}
+
+/// The exclusions made on threads that do not publish.
+static EXCLUDED_ELSEWHERE: AtomicI64 = AtomicI64::new(0);
+
+/// How often an untracked thread has released temporary memory. The accounting learns of the
+/// freed buffer only by its next correction.
+static UNTRACKED_RELEASES: AtomicU64 = AtomicU64::new(0);
+
+/// Excludes a number of bytes from `maxmemory` until it is dropped, on any thread.
+///
+/// Store it behind the buffer that it stands for. The buffer needs a limit of its own.
+#[derive(Debug, Default)]
+pub struct Temporary(AtomicI64);
+
+impl Temporary {
+    pub fn new(bytes: usize) -> Self {
+        let this = Self::default();
+        this.add(bytes as i64);
+        this
+    }
+
+    #[inline]
+    pub fn add(&self, bytes: i64) {
+        if bytes != 0 {
+            self.0.fetch_add(bytes, Ordering::Relaxed);
+            exclude(bytes);
+        }
+    }
+
+    /// Replaces the number of bytes. Only the owner may call this.
+    #[inline]
+    pub fn set(&self, bytes: usize) {
+        self.add(bytes as i64 - self.0.load(Ordering::Relaxed));
+    }
+
+    /// Takes over the final balance of a scratch thread, which has never been counted.
+    pub fn adopt(&self, balance: i64) {
+        self.0.fetch_add(balance, Ordering::Relaxed);
+    }
+
+    /// Adds what `work` allocates, minus what it frees. Does nothing on a scratch thread, whose
+    /// allocations are temporary already.
+    #[inline]
+    pub fn measure<R>(&self, work: impl FnOnce() -> R) -> R {
+        let before = counted_balance();
+        let result = work();
+        if role() == ThreadRole::Publishing {
+            self.add(counted_balance() - before);
+        }
+        result
+    }
+}
+
+impl Drop for Temporary {
+    #[inline]
+    fn drop(&mut self) {
+        let bytes = *self.0.get_mut();
+        if bytes != 0 {
+            exclude(-bytes);
+        }
+    }
+}
+
+/// Excludes `bytes` more, or fewer if negative. For allocators; other code uses [`Temporary`].
+#[inline]
+pub fn exclude(bytes: i64) {
+    if role() == ThreadRole::Publishing {
+        EXCLUDED.set(EXCLUDED.get() + bytes);
+    } else {
+        if bytes < 0 && role() == ThreadRole::Untracked {
+            UNTRACKED_RELEASES.fetch_add(1, Ordering::SeqCst);
+        }
+        EXCLUDED_ELSEWHERE.fetch_add(bytes, Ordering::SeqCst);
+    }
+}
+
+/// The balance of the calling thread without its temporary memory.
+#[inline]
+pub fn counted_balance() -> i64 {
+    thread_balance() - EXCLUDED.get()
+}
+
+#[inline]
+pub fn excluded_elsewhere() -> i64 {
+    EXCLUDED_ELSEWHERE.load(Ordering::SeqCst)
+}
+
+pub fn untracked_releases() -> u64 {
+    UNTRACKED_RELEASES.load(Ordering::SeqCst)
+}
+
+#[inline]
+pub fn role() -> ThreadRole {
+    ROLE.get()
+}
+
+/// Returns the previous role.
+pub fn set_role(role: ThreadRole) -> ThreadRole {
+    ROLE.replace(role)
+}
