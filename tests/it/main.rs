@@ -16,6 +16,7 @@ mod completeness;
 mod conversations;
 mod dashboard;
 mod differential;
+mod eviction;
 mod exactness;
 mod execution_safety;
 mod expiry;

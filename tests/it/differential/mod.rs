@@ -6,8 +6,10 @@
 //! `TSUBAME_DIFF_FAILURES` how many different commands may fail before the run stops. A failing case
 //! is shrunk to the few commands that still show the difference.
 
+mod access;
 mod compare;
 mod generate;
+mod hit_ratio;
 mod observe;
 mod shrink;
 mod stream;
