@@ -37,8 +37,6 @@ pub struct Persistence {
     snapshots: Mutex<()>,
     /// The number of snapshots that wait for the running one.
     waiting_snapshots: AtomicUsize,
-    /// Memory that holds the unwritten part of the running snapshot.
-    snapshot_buffer_bytes: Arc<AtomicUsize>,
     /// Held while data arrive: one load at a time.
     loads: Mutex<()>,
     jobs: Sender<Job>,
@@ -72,7 +70,6 @@ impl Default for Persistence {
         Self {
             snapshots: Mutex::new(()),
             waiting_snapshots: AtomicUsize::new(0),
-            snapshot_buffer_bytes: Arc::default(),
             loads: Mutex::new(()),
             jobs,
             first_jobs: Mutex::new(Some(first_jobs)),
@@ -125,11 +122,6 @@ impl Persistence {
     /// Whether a snapshot waits for the running one to end.
     pub fn has_waiting_snapshot(&self) -> bool {
         self.waiting_snapshots.load(Ordering::Relaxed) > 0
-    }
-
-    /// Memory that holds the unwritten part of the running snapshot.
-    pub fn snapshot_buffer_bytes(&self) -> u64 {
-        self.snapshot_buffer_bytes.load(Ordering::Relaxed) as u64
     }
 
     /// Why the append-only file takes nothing.

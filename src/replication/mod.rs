@@ -305,8 +305,6 @@ pub struct Replication {
     pub loads_beside: AtomicBool,
     /// Snapshots for replicas that are being taken.
     pub snapshots: AtomicUsize,
-    /// Memory that holds the unsent parts of snapshots.
-    transfer_bytes: AtomicU64,
     /// A replica with the handshake of Redis 7 has connected since the start.
     has_fed_redis_7: AtomicBool,
     orders: OnceLock<UnboundedSender<Order>>,
@@ -360,7 +358,6 @@ impl Default for Replication {
             received: AtomicU64::new(0),
             loads_beside: AtomicBool::new(false),
             snapshots: AtomicUsize::new(0),
-            transfer_bytes: AtomicU64::new(0),
             has_fed_redis_7: AtomicBool::new(false),
             orders: OnceLock::new(),
             failover: Mutex::default(),
@@ -381,11 +378,6 @@ impl Replication {
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.is_replica.load(Ordering::Relaxed)
-    }
-
-    /// Memory that holds the unsent parts of snapshots.
-    pub fn transfer_bytes(&self) -> u64 {
-        self.transfer_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether a replica with the handshake of Redis 7 has connected since the start.

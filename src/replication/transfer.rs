@@ -7,17 +7,17 @@
 
 use std::io::{self, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::follow::repl_timeout;
 use crate::oplog::{Oplog, Reader};
 use crate::persistence::snapshot::Course;
 use crate::server::{PauseFor, Server};
-use crate::sys::{SpillArea, unix_ms};
+use crate::sys::{SpillArea, Temporary, unix_ms};
 use crate::types::SharedBytes;
 
 /// The writer waits, or spills, while this much is buffered in memory.
@@ -47,8 +47,8 @@ pub(super) struct Transfer {
     pub(super) course: Arc<Course>,
     progress: watch::Sender<Progress>,
     writer_thread: Thread,
-    /// This transfer's share of `Replication::transfer_bytes`.
-    counted_bytes: AtomicU64,
+    /// Keeps the buffer from causing eviction. The writer and the readers update it.
+    temporary: Mutex<Temporary>,
 }
 
 impl Transfer {
@@ -61,7 +61,7 @@ impl Transfer {
             course: Arc::default(),
             progress: watch::Sender::new(Progress::Writing),
             writer_thread: std::thread::current(),
-            counted_bytes: AtomicU64::new(0),
+            temporary: Mutex::default(),
         })
     }
 
@@ -109,20 +109,7 @@ impl Transfer {
     /// Frees what all readers have read.
     fn trim(&self) {
         self.buffer.trim(0);
-        self.count_memory(self.buffer.heap_bytes());
-    }
-
-    fn count_memory(&self, bytes: u64) {
-        // Adding first keeps the total from wrapping when two threads update it.
-        let total = &self.server.replication.transfer_bytes;
-        total.fetch_add(bytes, Ordering::AcqRel);
-        total.fetch_sub(self.counted_bytes.swap(bytes, Ordering::AcqRel), Ordering::AcqRel);
-    }
-}
-
-impl Drop for Transfer {
-    fn drop(&mut self) {
-        self.count_memory(0);
+        self.temporary.lock().set(self.buffer.heap_bytes() as usize);
     }
 }
 

@@ -129,7 +129,7 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if adopted.is_some() {
         propagate_limits(cx, key.bytes, limits);
     }
-    cx.ks.annotated(1);
+    cx.ks.annotated(&key, 1);
     cx.reply.ok();
     Ok(())
 }
@@ -150,7 +150,7 @@ fn xidmprecord(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         propagate_limits(cx, key.bytes, limits);
         cx.ks.travels_as(|words| words.words(args.iter()));
     }
-    cx.ks.annotated(1);
+    cx.ks.annotated(&key, 1);
     cx.reply.ok();
     Ok(())
 }

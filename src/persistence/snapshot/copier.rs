@@ -10,6 +10,8 @@ use super::large::{Large, Larges};
 use crate::config::Config;
 use crate::keyspace::{Block, Entry, Obj, Sink, Usage, ValueRef};
 use crate::rdb::{Encoder, Unsupported};
+use crate::sys::Temporary;
+use crate::sys::allocator::thread_balance;
 use crate::types::showing::Show;
 
 /// Walkers rest while more than this is yet to be written.
@@ -24,19 +26,29 @@ pub(super) struct Feed {
     /// Bytes that are yet to be put in line, and those that are and have yet to be written.
     pub(super) waiting: AtomicUsize,
     pub(super) unwritten: AtomicUsize,
-    /// How many of both are in memory. Shared with `Persistence::snapshot_buffer_bytes`.
-    pub(super) memory_bytes: Arc<AtomicUsize>,
     /// A key that cannot be written.
     pub(super) flaw: OnceLock<Unsupported>,
     pub(super) course: Arc<Course>,
     /// Nothing more is wanted, since the snapshot has failed.
     pub(super) has_ended: AtomicBool,
     pub(super) larges: Larges,
+    /// All memory that only the snapshot needs.
+    pub(super) temporary: Temporary,
 }
 
 impl Feed {
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::Relaxed);
+    }
+
+    /// Drops the copy of a long string that has been encoded.
+    pub(super) fn release(&self, copy: Entry) {
+        if let Some(Obj::Long(shared)) = copy.obj() {
+            // If this is the last reference, the buffer has counted as data and is freed here.
+            let (bytes, before) = (shared.heap_bytes() as i64, thread_balance());
+            drop(copy);
+            self.temporary.add(before - thread_balance() - bytes);
+        }
     }
 
     /// Whether nothing more is wanted.
@@ -47,13 +59,6 @@ impl Feed {
     /// Whether the disk is so far behind that large values wait, too.
     pub(super) fn is_crowded(&self) -> bool {
         self.unwritten.load(Ordering::Relaxed) > WAITING_BYTES_MAX
-    }
-
-    /// Updates `memory_bytes`.
-    pub(super) fn publish_memory(&self) {
-        let bytes = self.waiting.load(Ordering::Relaxed) + self.unwritten.load(Ordering::Relaxed);
-        let in_memory = bytes.saturating_sub(self.course.spilled_bytes());
-        self.memory_bytes.store(in_memory, Ordering::Relaxed);
     }
 
     /// Whether there is enough to be written for now.
@@ -105,13 +110,8 @@ impl Copier {
         // If nobody listens, the snapshot has failed.
         let _ = self.sender.send(piece);
     }
-}
 
-impl Sink for Copier {
-    fn copy(&self, entry: &mut Entry, block: &mut Block) {
-        if self.feed.is_over() {
-            return;
-        }
+    fn encode(&self, entry: &mut Entry, block: &mut Block) {
         let usage = Usage::to_save(entry.access(), self.now_ms, &self.config);
         let long = match entry.obj() {
             Some(obj @ Obj::Raw(bytes)) if bytes.len() >= LONG_BYTES => Some(obj),
@@ -132,8 +132,21 @@ impl Sink for Copier {
             let _ = self.feed.flaw.set(flaw);
         }
     }
+}
+
+impl Sink for Copier {
+    fn copy(&self, entry: &mut Entry, block: &mut Block) {
+        if self.feed.is_over() {
+            return;
+        }
+        if let Some(Obj::Long(shared)) = entry.obj() {
+            // Deleting the key does not free the buffer while the snapshot shares it.
+            self.feed.temporary.add(shared.heap_bytes() as i64);
+        }
+        self.feed.temporary.measure(|| self.encode(entry, block));
+    }
 
     fn take(&self, block: Block) {
-        self.send(Piece::Block(block));
+        self.feed.temporary.measure(|| self.send(Piece::Block(block)));
     }
 }

@@ -65,7 +65,6 @@ impl<'a> Spool<'a> {
         while let Some(bytes) = self.take()? {
             out.write_all(&bytes)?;
             self.feed.unwritten.fetch_sub(bytes.len(), Ordering::Relaxed);
-            self.feed.publish_memory();
         }
         Ok(())
     }

@@ -64,7 +64,6 @@ impl Stream<'_> {
             if let Some(flaw) = self.feed.flaw.get() {
                 return Err((*flaw).into());
             }
-            self.feed.publish_memory();
             match piece {
                 Ok(piece) => self.add(piece)?,
                 Err(RecvTimeoutError::Timeout) => {}
@@ -125,6 +124,7 @@ impl Stream<'_> {
             Piece::Long(db, entry, usage) => {
                 let mut bytes = Vec::new();
                 self.encoder.entry(&mut bytes, &entry, usage)?;
+                self.feed.release(entry);
                 Block { db, keys: 1, bytes }
             }
             Piece::Part { db, bytes, is_last, .. } => {
