@@ -169,8 +169,8 @@ pub fn run(config: Arc<Config>, declared: &[Declared]) -> Result<Option<Duration
     let failed = failure.clone();
     persistence::start(&server, move |server, loaded| match loaded {
         Ok(()) => {
-            server.settle_slots(|_| {});
-            server.replication.open();
+            // The cluster must know which keys were loaded before it announces their offset.
+            server.settle_slots(|server| server.replication.open());
             tell_ready(&server.config);
         }
         Err(error) => {

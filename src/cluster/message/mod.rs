@@ -188,6 +188,11 @@ impl MessageFlags {
     /// The sender still reads the data that it starts with, so that its offset says nothing. The peers do not know this
     /// flag, and heed no others than theirs.
     pub const LOADING: MessageFlags = MessageFlags(1 << 7);
+    /// The sender is a restarted primary that does not serve until it knows that no replica has
+    /// more data. A Tsubame extension, like `LOADING`.
+    pub const RECOVERING: MessageFlags = MessageFlags(1 << 6);
+    /// With `RECOVERING`: the sender restarted without any data.
+    pub const EMPTY: MessageFlags = MessageFlags(1 << 5);
 
     pub const fn any(self, flags: MessageFlags) -> bool {
         self.0 & flags.0 != 0

@@ -34,9 +34,7 @@ pub enum AdminError {
     #[error("ERR I'm not the owner of hash slot {0}")]
     NotOwner(u16),
     /// Valkey gives slots away whose keys only its replicas have.
-    #[error(
-        "ERR This node has started without its data, and a replica may replace it. Try again soon."
-    )]
+    #[error("ERR This node has restarted and a replica may have more data. Try again soon.")]
     AwaitsSuccessor,
     /// Valkey has it take back what its replica has taken over, without the keys.
     #[error(
@@ -248,6 +246,9 @@ impl Cluster {
     /// another shard serves them and they are not on their way here.
     pub fn settle_populated(&mut self, populated: impl IntoIterator<Item = u16>) -> SlotSet {
         let (me, mut foreign) = (self.myself, SlotSet::new());
+        let populated: Vec<u16> = populated.into_iter().collect();
+        let primary = Some(self.primary_of(me));
+        self.has_shard_data = populated.iter().any(|slot| self.owner(*slot) == primary);
         if self.node(me).is_replica() {
             return foreign;
         }
@@ -432,7 +433,7 @@ impl Cluster {
     /// Whether this node's slots are its own, and their keys are here.
     pub fn check_data(&self) -> Result<(), AdminError> {
         match () {
-            () if self.awaits_successor() => Err(AdminError::AwaitsSuccessor),
+            () if self.is_recovering() => Err(AdminError::AwaitsSuccessor),
             () => self.check_place(),
         }
     }

@@ -34,6 +34,7 @@ impl Cluster {
                 self.watch(key);
             }
         }
+        self.ping_shard_peers();
         self.settle_votes();
         self.remind_of_pause();
         self.help_orphans();

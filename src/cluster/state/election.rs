@@ -12,7 +12,7 @@ use rand::Rng;
 use super::{Cluster, Output};
 use crate::cluster::NodeId;
 use crate::cluster::message::{Body, Header, MessageFlags, NodeFlags};
-use crate::cluster::node::{LinkId, NodeKey};
+use crate::cluster::node::NodeKey;
 use crate::cluster::settings::Millis;
 
 /// Until the other replicas have said how far they are, the one that is ahead waits for this long, and for
@@ -108,9 +108,11 @@ impl Cluster {
     pub fn set_engine(&mut self, engine: Engine) {
         if engine.is_fed {
             // This node has what its primary has, and nothing more.
-            self.forgetful_since = None;
+            self.primary_lost_data = false;
         }
+        self.has_shard_data |= self.is_ok() && self.myself().is_voting();
         self.engine = engine;
+        self.note_loaded_offset();
     }
 
     /// The part that the engine is to have; `None`: as it is, since the primary's address is not known.
@@ -129,6 +131,7 @@ impl Cluster {
     /// The engine has dropped what it had, to take everything from its primary.
     pub fn forget_data(&mut self) {
         (self.former_heard, self.handed_over) = (None, None);
+        (self.has_shard_data, self.primary_lost_data) = (false, false);
     }
 
     /// The engine follows nobody any more. If that was ordered to take over, this node claims its slots now.
@@ -152,7 +155,7 @@ impl Cluster {
         }
         let (now, timeout) = (self.now, self.election_timeout());
         let is_ordered = self.may_replace_by_order();
-        if !is_ordered && self.is_data_too_old() {
+        if !is_ordered && !self.primary_lost_data && self.is_data_too_old() {
             self.wait_for(Waiting::DataAge);
             return;
         }
@@ -200,8 +203,9 @@ impl Cluster {
             );
             self.plan_election(primary, is_ordered);
             if let Some(election) = &mut self.election {
-                // The voters may just be slow.
-                election.patience = 2 * patience;
+                // The voters may just be slow. After a restart they may return at any moment.
+                let most = if self.primary_lost_data { TIMEOUT_MIN } else { Millis::MAX };
+                election.patience = (2 * patience).min(most);
             }
         } else if is_late {
             self.wait_for(Waiting::Expired);
@@ -227,67 +231,17 @@ impl Cluster {
         (self.settings.node_timeout * 2).max(TIMEOUT_MIN)
     }
 
-    /// Our primary offers its data anew, up to `offset`. `true`: this node has more, up to `last_change` if it got that
-    /// from a primary. So that one was started again without them, and this node tries to replace it, for as long as an
-    /// ordered failover may take. Then what the primary has by now counts for more.
-    pub fn has_more_than_primary(
-        &mut self,
-        now: Millis,
-        offset: u64,
-        last_change: Option<u64>,
-    ) -> bool {
-        self.now = now;
-        last_change.or(self.handed_over).is_some_and(|own| offset < own) && self.primary_forgot()
-    }
-
-    fn primary_forgot(&mut self) -> bool {
-        if self.myself().is_primary() || self.settings.replica_no_failover {
-            return false;
-        }
-        if self.forgetful_since.is_none() {
-            tracing::warn!("My primary has lost its data. I try to replace it, since I have them.");
-        }
-        self.forgetful_since.get_or_insert(self.now);
-        self.has_forgetful_primary()
-    }
-
-    /// Our primary says how far its log is. While that does not come here, it cannot be less than what came: but for a
-    /// primary that was started again. What it said before is no matter, so the connection has to be a new one.
-    pub(super) fn note_offset_of_primary(
-        &mut self,
-        sender: NodeKey,
-        link: LinkId,
-        header: &Header,
-    ) {
-        if header.message_flags.any(MessageFlags::LOADING) {
-            return;
-        }
-        let offset = header.repl_offset;
-        let Engine { last_change, data_age, is_fed, .. } = self.engine;
-        let own = data_age.map(|_| last_change).or(self.handed_over);
-        let (Some(own), Some(heard)) = (own, self.data_heard()) else { return };
-        let is_new = self.links.get(&link).is_some_and(|link| link.created > heard);
-        if is_new && !is_fed && self.myself().replica_of == Some(sender) && offset < own {
-            self.primary_forgot();
-        }
-    }
-
-    fn has_forgetful_primary(&self) -> bool {
-        let timeout = self.settings.manual_failover_timeout;
-        self.forgetful_since.is_some_and(|since| self.now.saturating_sub(since) < timeout)
-    }
-
     /// The primary that this node is to replace, if it is to.
     fn primary_to_replace(&self) -> Option<NodeKey> {
         let primary = self.myself().replica_of?;
-        let has_failed = (self.node(primary).is(NodeFlags::FAIL) || self.has_forgetful_primary())
+        let has_failed = (self.node(primary).is(NodeFlags::FAIL) || self.primary_lost_data)
             && !self.settings.replica_no_failover;
         (has_failed || self.may_replace_by_order()).then_some(primary)
     }
 
     /// Whether too much may have been written since this node heard its primary. That this one was silent for
     /// a node timeout is the reason for all this, and no fault of the data.
-    fn is_data_too_old(&self) -> bool {
+    pub(super) fn is_data_too_old(&self) -> bool {
         let (timeout, factor) = (self.settings.node_timeout, self.settings.replica_validity_factor);
         let Some(heard) = self.data_heard() else { return factor != 0 };
         let age = self.now.saturating_sub(heard);
@@ -304,8 +258,15 @@ impl Cluster {
     /// How far this node has come in the log of its shard: 0 until it has had the data. What it has from another shard says
     /// nothing, and would have it replace its primary with them.
     pub(super) fn data_offset(&self) -> u64 {
-        let has_data = self.myself().is_primary() || self.data_heard().is_some();
-        if has_data { self.engine.offset } else { 0 }
+        match self.data_heard() {
+            _ if self.myself().is_primary() => {
+                self.recovered_offset().unwrap_or(self.engine.offset)
+            }
+            None => 0,
+            Some(_) if self.engine.is_fed => self.engine.offset,
+            // Trailing PINGs are not data: a primary that restarts from a snapshot lacks them too.
+            Some(_) => self.engine.last_change,
+        }
     }
 
     /// The other replicas of a primary that may replace it.
@@ -344,11 +305,20 @@ impl Cluster {
     /// gets a majority in this epoch though there is one.
     fn may_be_split(&self) -> bool {
         let unreachable = NodeFlags::FAIL.or(NodeFlags::PFAIL);
-        let voters = self.nodes.values().filter(|node| node.is_voting() && !node.is(unreachable));
+        // A primary that restarted keeps its FAIL flag for a while, but it votes.
+        let is_heard = |node: &super::Node| {
+            self.now.saturating_sub(node.data_received) < self.settings.node_timeout
+        };
+        let is_up =
+            |node: &super::Node| !node.is(unreachable) || self.primary_lost_data && is_heard(node);
+        let voters = self.nodes.values().filter(|node| node.is_voting() && is_up(node));
         let mine = self.myself().shard;
-        // Failovers are ordered for several shards at once, too.
-        let has_rivals =
-            || self.may_replace_by_order() || self.awaited_shards().any(|shard| shard != mine);
+        // Manual failovers and restarts also affect several shards at once.
+        let has_rivals = || {
+            self.may_replace_by_order()
+                || self.primary_lost_data
+                || self.awaited_shards().any(|shard| shard != mine)
+        };
         voters.count() >= self.quorum() && has_rivals()
     }
 
@@ -414,7 +384,7 @@ impl Cluster {
             .collect();
         let mut message = self.message(Body::FailoverAuthRequest);
         if let Some(header) = &mut message.header
-            && (self.may_replace_by_order() || self.has_forgetful_primary())
+            && (self.may_replace_by_order() || self.primary_lost_data)
         {
             header.message_flags = header.message_flags.or(MessageFlags::FORCE_ACK);
         }
@@ -452,7 +422,7 @@ impl Cluster {
         tracing::info!("configEpoch set to {epoch} after successful failover");
         self.inherit_slots(primary);
         self.keep_promises();
-        (self.forgetful_since, self.handed_over) = (None, None);
+        (self.primary_lost_data, self.handed_over) = (false, None);
         self.end_manual_failover();
         self.save(true);
         self.update_state_soon();

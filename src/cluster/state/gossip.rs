@@ -41,8 +41,10 @@ impl Cluster {
     fn message_flags(&self) -> MessageFlags {
         match () {
             () if self.engine.is_loading => MessageFlags::LOADING, // It serves nobody yet, and so has nothing to pause.
-            () if self.has_paused() => MessageFlags::PAUSED,
-            () => MessageFlags(0),
+            () if self.has_paused() => {
+                MessageFlags::PAUSED.or(self.recovery_flags().unwrap_or(MessageFlags(0)))
+            }
+            () => self.recovery_flags().unwrap_or(MessageFlags(0)),
         }
     }
 

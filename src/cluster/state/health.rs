@@ -6,7 +6,7 @@ use crate::cluster::settings::Millis;
 
 /// A primary that just started waits for this long before it serves: the others may have replaced
 /// it meanwhile.
-const WRITABLE_DELAY: Millis = 2000;
+pub(super) const WRITABLE_DELAY: Millis = 2000;
 /// A primary that comes out of a minority waits one node timeout, within these bounds.
 const REJOIN_DELAY_MIN: Millis = 500;
 const REJOIN_DELAY_MAX: Millis = 5000;
@@ -29,6 +29,9 @@ pub(super) struct Health {
     pub(super) last_cut_off: Option<Millis>,
     /// Not just started: only then does this node vote.
     pub(super) safe_to_join: bool,
+    /// Every other node of the shard has answered since the restart, so this primary would know if
+    /// it had been replaced. It may then vote before `safe_to_join` is set.
+    pub(super) is_role_confirmed: bool,
     /// It has served slots before it was started.
     pub(super) had_slots: bool,
     /// Primaries that serve slots.
@@ -59,24 +62,11 @@ impl Cluster {
         Some(*heard + self.settings.node_timeout)
     }
 
-    /// One that comes back with slots and no data, and is not alone in its shard, has lost them: the others are given the
-    /// time to replace it. It may not know yet that they are its replicas.
-    fn is_forgetful(&self) -> bool {
-        let mut others = self.nodes.keys().filter(|key| !self.is_me(**key));
-        let has_forgotten = self.health.had_slots && self.engine.offset == 0;
-        has_forgotten && others.any(|key| self.same_shard(*key, self.myself))
-    }
-
-    /// Just started, without the data that its replicas have.
-    pub(super) fn awaits_successor(&self) -> bool {
-        !self.health.safe_to_join && !self.health.ok && self.is_forgetful()
-    }
-
     /// Just started, or back from a minority, with slots that others may have taken since. With a newer epoch it would take
     /// them back, and other slots do not come to a node or leave it without one.
     pub fn may_be_replaced(&self) -> bool {
         let has_started = !self.health.safe_to_join && !self.health.ok && self.health.had_slots;
-        has_started || self.is_recent(self.health.last_cut_off)
+        has_started || self.is_recovering() || self.is_recent(self.health.last_cut_off)
     }
 
     /// Whether too little time has passed to hear from the others what has happened up to then.
@@ -132,11 +122,7 @@ impl Cluster {
         let now = self.now;
         let first_update = *self.health.first_update.get_or_insert(now);
         let primary = self.myself().is_primary();
-        let delay = match self.is_forgetful() {
-            true => self.settings.manual_failover_timeout.max(WRITABLE_DELAY),
-            false => WRITABLE_DELAY,
-        };
-        let just_started = now.saturating_sub(first_update) < delay;
+        let just_started = now.saturating_sub(first_update) < WRITABLE_DELAY;
         self.health.safe_to_join = !(primary && !self.health.ok && just_started);
         if !self.health.safe_to_join {
             return;
@@ -162,7 +148,8 @@ impl Cluster {
         }
 
         let ok = reason.is_none();
-        if ok && !self.health.ok && primary && self.is_recent(self.health.last_in_minority) {
+        let must_wait = self.is_recovering() || self.is_recent(self.health.last_in_minority);
+        if ok && !self.health.ok && primary && must_wait {
             return;
         }
         self.set_ok(ok);

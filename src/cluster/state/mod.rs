@@ -29,6 +29,7 @@ mod orphans;
 mod persist;
 mod publish;
 mod receive;
+mod restart;
 mod slots;
 mod stats;
 #[cfg(test)]
@@ -157,8 +158,14 @@ pub struct Cluster {
     handed_over: Option<u64>,
     engine: Engine,
     election: Option<election::Election>,
-    /// Since when our primary is known to have lost its data.
-    forgetful_since: Option<Millis>,
+    /// Set while this primary has restarted and may have less data than a replica.
+    recovery: Option<restart::Recovery>,
+    /// Our primary restarted with less data than this replica has.
+    primary_lost_data: bool,
+    /// Our primary reported the cluster state `ok` in its last message.
+    is_primary_serving: bool,
+    /// The engine holds keys of this shard, of whatever age.
+    has_shard_data: bool,
     /// The epoch in which this node takes over, once its engine leads.
     promotion: Option<u64>,
     /// What was last logged to keep this node from taking over.
@@ -224,7 +231,10 @@ impl Cluster {
                 is_loading: false,
             },
             election: None,
-            forgetful_since: None,
+            recovery: None,
+            primary_lost_data: false,
+            is_primary_serving: false,
+            has_shard_data: false,
             promotion: None,
             waits_for: None,
             manual_failover: None,
@@ -357,6 +367,7 @@ impl Cluster {
     /// done.
     pub fn flush(&mut self, now: Millis) -> Vec<Output> {
         self.now = now;
+        self.check_recovery();
         self.watch_manual_failover();
         self.run_election();
         if std::mem::take(&mut self.todo.update_state) {

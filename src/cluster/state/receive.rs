@@ -211,6 +211,7 @@ impl Cluster {
         if let Some(peer) = outbound
             && beat == Beat::Pong
         {
+            self.note_recovery_answer(peer, header);
             self.received_pong(peer);
         }
         let Some(sender) = sender else {

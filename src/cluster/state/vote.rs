@@ -82,7 +82,7 @@ impl Cluster {
     fn may_vote(&self, replica: NodeKey, request: &Header) -> Result<(), &'static str> {
         let node = self.node(replica);
         let forced = request.message_flags.any(MessageFlags::FORCE_ACK);
-        if !self.health.safe_to_join {
+        if !self.health.safe_to_join && !self.health.is_role_confirmed {
             return Err("it is not safe to vote in this moment");
         }
         if request.current_epoch < self.current_epoch {
@@ -99,6 +99,7 @@ impl Cluster {
         }
         match node.replica_of {
             None => Err("I don't know its primary"),
+            Some(primary) if self.is_me(primary) && self.is_recovering() => Ok(()),
             Some(primary) if !self.node(primary).is(NodeFlags::FAIL) && !forced => {
                 Err("its primary is up")
             }

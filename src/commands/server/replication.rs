@@ -324,6 +324,12 @@ fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if replication.is_replica() && !replication.is_link_up() && !is_to_lead {
         return Err(CommandError::NoPrimaryLink);
     }
+    // A replica with more data than this restarted primary must take over, not copy it.
+    let cluster = cx.server.cluster.as_ref();
+    if cluster.is_some_and(|cluster| cluster.note(|cluster, _| cluster.is_recovering())) {
+        let refusal = "NOMASTERLINK Can't SYNC until the offsets of all replicas are known";
+        return Err(CommandError::Line(refusal.to_owned()));
+    }
     let request = match args.len() {
         1 => FeedRequest::Everything,
         _ => {

@@ -623,22 +623,6 @@ fn a_primary_that_starts_again_is_not_replaced_while_it_loads_its_data() {
     });
 }
 
-/// It could not replace that one in time, and has taken what was left.
-#[test]
-fn a_replica_that_follows_a_forgetful_primary_does_not_replace_it_later() {
-    with_seeds(3, |world| {
-        let mut world = with_replicas(world, 1);
-        let now = world.now;
-        assert!(world.nodes[3].cluster.has_more_than_primary(now, 0, Some(1)));
-        // No voter hears it at first.
-        world.cut = [(1, 3), (2, 3)].into();
-        world.run(200);
-        world.cut.clear();
-        world.run(4000);
-        assert!(leads(&world, 0));
-    });
-}
-
 /// The replica went past the offset that it was told first, and waited for it until the time was up.
 #[test]
 fn an_ordered_failover_goes_on_when_the_log_grows_while_writes_are_held() {

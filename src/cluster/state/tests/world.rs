@@ -278,6 +278,7 @@ impl World {
             !self.apart(node, *of) && ![node, *of].iter().any(|end| self.mute.contains(end))
         };
         let primary = primary.filter(|of| self.nodes[*of].alive && are_linked(of));
+        let primary = primary.filter(|of| !self.nodes[*of].cluster.is_recovering());
         let offset = primary.map(|of| self.nodes[of].offset);
         let sim = &mut self.nodes[node];
         let mut is_fed = false;

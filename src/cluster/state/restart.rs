@@ -1,0 +1,230 @@
+//! Protects replicated data when a primary restarts with less data than its replicas have.
+//!
+//! The restarted primary is *recovering* until it has compared its replication offset with those
+//! of the other nodes in its shard. It serves no clients and feeds no replicas during that time,
+//! but it votes. A replica that is ahead refuses a full sync and starts an election. Neither side
+//! gives up after a timeout. See `docs/internals/primary-restart.md`.
+
+use std::collections::BTreeSet;
+
+use super::Cluster;
+use super::health::WRITABLE_DELAY;
+use crate::cluster::message::{Beat, Header, MessageFlags, NodeFlags};
+use crate::cluster::node::{LinkId, Node, NodeKey};
+use crate::cluster::settings::Millis;
+
+/// How long a primary that is behind waits before it reports itself as failed, and how often it
+/// repeats the report. Redis and Valkey replicas start an election only for a failed primary.
+const REPORT_FAILURE_INTERVAL: Millis = 1500;
+
+/// The state of a primary that restarted with slots and has other nodes in its shard.
+#[derive(Debug, Default)]
+pub(super) struct Recovery {
+    /// When loading finished, and the replication offset of the loaded data.
+    loaded: Option<(Millis, u64)>,
+    /// Nodes that answered a ping sent after loading finished.
+    answered: BTreeSet<NodeKey>,
+    /// Nodes that had already failed before the restart.
+    failed_before: BTreeSet<NodeKey>,
+    /// When to send the next FAIL message about this node.
+    report_at: Option<Millis>,
+    has_logged_wait: bool,
+}
+
+/// The primary's side.
+impl Cluster {
+    /// Whether this primary restarted and may have less data than one of its replicas.
+    pub fn is_recovering(&self) -> bool {
+        self.recovery.is_some()
+    }
+
+    /// Called once, after `nodes.conf` is loaded.
+    pub(super) fn begin_recovery(&mut self) {
+        if !self.myself().is_voting() || self.shard_peers().next().is_none() {
+            return;
+        }
+        let failed = self.shard_peers().filter(|(_, node)| node.is(NodeFlags::FAIL));
+        let failed_before = failed.map(|(key, _)| key).collect();
+        self.recovery = Some(Recovery { failed_before, ..Recovery::default() });
+    }
+
+    /// Records the offset of the loaded data as soon as the engine knows it.
+    pub(super) fn note_loaded_offset(&mut self) {
+        if let Some(recovery) = self.recovery.as_mut().filter(|_| !self.engine.is_loading) {
+            recovery.loaded.get_or_insert((self.now, self.engine.offset));
+        }
+    }
+
+    /// The offset of the loaded data, while this node is recovering.
+    pub(super) fn recovered_offset(&self) -> Option<u64> {
+        Some(self.recovery.as_ref()?.loaded?.1)
+    }
+
+    /// The flags that announce the recovery in bus messages.
+    pub(super) fn recovery_flags(&self) -> Option<MessageFlags> {
+        Some(match self.recovery.as_ref()?.loaded {
+            None => MessageFlags::LOADING,
+            Some(_) if self.restarted_empty() => MessageFlags::RECOVERING.or(MessageFlags::EMPTY),
+            Some(_) => MessageFlags::RECOVERING,
+        })
+    }
+
+    /// Records a PONG. The peer saw our offset before it replied, so its own offset is comparable.
+    pub(super) fn note_recovery_answer(&mut self, peer: NodeKey, header: &Header) {
+        let ping_sent = self.node(peer).ping_sent;
+        let Some(recovery) = &mut self.recovery else { return };
+        if header.message_flags.any(MessageFlags::LOADING) {
+            recovery.answered.remove(&peer);
+        } else if recovery.loaded.is_some_and(|(at, _)| ping_sent > at) {
+            recovery.answered.insert(peer);
+        }
+    }
+
+    /// Asks the other nodes of the shard for their current offsets.
+    pub(super) fn ping_shard_peers(&mut self) {
+        if self.recovered_offset().is_none() {
+            return;
+        }
+        let idle = self.shard_peers().filter(|(_, node)| node.ping_sent == 0);
+        for link in idle.filter_map(|(_, node)| node.link).collect::<Vec<_>>() {
+            self.send_beat(link, Beat::Ping);
+        }
+    }
+
+    /// Ends the recovery once no other node of the shard can have more data.
+    pub(super) fn check_recovery(&mut self) {
+        let Some(recovery) = &self.recovery else { return };
+        if !self.myself().is_voting() {
+            self.recovery = None;
+            return;
+        }
+        let Some((loaded_at, offset)) = recovery.loaded else { return };
+        let elapsed = self.now.saturating_sub(loaded_at);
+        let (mut is_behind, mut is_waiting, mut all_answered) = (false, false, true);
+        for (key, node) in self.shard_peers() {
+            if recovery.answered.contains(&key) {
+                is_behind |= node.repl_offset > offset;
+                continue;
+            }
+            all_answered = false;
+            // A primary with data from its own files does not depend on an unreachable replica.
+            let is_skipped = recovery.failed_before.contains(&key)
+                || node.is(NodeFlags::NOADDR)
+                || !self.restarted_empty() && node.is(NodeFlags::FAIL.or(NodeFlags::PFAIL));
+            is_waiting |= !is_skipped || elapsed < WRITABLE_DELAY;
+        }
+        self.health.is_role_confirmed |= all_answered;
+        if is_behind {
+            self.report_own_failure();
+        } else if !is_waiting {
+            self.recovery = None;
+            self.update_state_soon();
+        } else if elapsed > self.settings.node_timeout
+            && let Some(recovery) = &mut self.recovery
+            && !std::mem::replace(&mut recovery.has_logged_wait, true)
+        {
+            tracing::warn!(
+                "Not serving slots: a replica that may have more data has not answered since the \
+                 restart. If it is gone for good, remove it with CLUSTER FORGET."
+            );
+        }
+    }
+
+    fn report_own_failure(&mut self) {
+        let Some(recovery) = &mut self.recovery else { return };
+        if recovery.report_at.is_some_and(|at| self.now < at) {
+            return;
+        }
+        match recovery.report_at.replace(self.now + REPORT_FAILURE_INTERVAL) {
+            Some(_) => self.broadcast_fail(self.myself),
+            None => tracing::warn!(
+                "Not serving slots: this primary restarted with less data than a replica has. \
+                 Waiting for the replica to take over."
+            ),
+        }
+    }
+
+    fn restarted_empty(&self) -> bool {
+        self.recovered_offset() == Some(0) && !self.has_shard_data
+    }
+
+    /// The replicas of this node, including former primaries that do not follow it yet.
+    fn shard_peers(&self) -> impl Iterator<Item = (NodeKey, &Node)> {
+        self.nodes().filter(|(key, node)| {
+            !self.is_me(*key) && self.same_shard(*key, self.myself) && node.slots.is_empty()
+        })
+    }
+}
+
+/// The replica's side.
+impl Cluster {
+    /// Whether this replica must refuse a full sync at `offset` because it has more data than its
+    /// primary. `last_change` is the offset of the last write that it received from that primary.
+    pub fn has_more_than_primary(
+        &mut self,
+        now: Millis,
+        offset: u64,
+        last_change: Option<u64>,
+    ) -> bool {
+        self.now = now;
+        if last_change.or(self.handed_over).is_some_and(|own| offset < own) {
+            self.note_primary_behind();
+        }
+        self.primary_lost_data
+    }
+
+    /// Compares the offset in a message from our primary with our own.
+    pub(super) fn note_offset_of_primary(
+        &mut self,
+        sender: NodeKey,
+        link: LinkId,
+        header: &Header,
+    ) {
+        let (flags, offset) = (header.message_flags, header.repl_offset);
+        if self.myself().replica_of != Some(sender) || flags.any(MessageFlags::LOADING) {
+            return;
+        }
+        self.is_primary_serving = header.cluster_ok;
+        if self.engine.is_fed || self.engine.is_loading {
+            return;
+        }
+        if flags.any(MessageFlags::RECOVERING) {
+            if flags.any(MessageFlags::EMPTY) && self.has_shard_data && self.data_heard().is_none()
+            {
+                // Data of unknown age, from our own files for example, is better than none.
+                self.former_heard = Some(self.now);
+            }
+            // The same comparison as on the primary, so that it never waits in vain.
+            if offset < self.data_offset() {
+                self.note_primary_behind();
+            } else {
+                self.primary_lost_data = false;
+            }
+            return;
+        }
+        // Redis and Valkey do not announce a restart. A lower offset shows it, unless the message
+        // is an old one: the connection must be newer than the last data that we received.
+        let own = self.engine.data_age.map(|_| self.engine.last_change).or(self.handed_over);
+        let (Some(own), Some(heard)) = (own, self.data_heard()) else { return };
+        if offset < own && self.links.get(&link).is_some_and(|link| link.created > heard) {
+            self.note_primary_behind();
+        }
+    }
+
+    fn note_primary_behind(&mut self) {
+        // Data that is too old for a failover must not replace what the primary serves by now.
+        let is_obsolete = self.is_primary_serving && self.is_data_too_old();
+        if self.primary_lost_data || self.myself().is_primary() || is_obsolete {
+            return;
+        }
+        self.primary_lost_data = true;
+        self.election = None;
+        let remedy = match self.settings.replica_no_failover {
+            true => "cluster-replica-no-failover is set: promote it with CLUSTER FAILOVER FORCE",
+            false => "starting a failover",
+        };
+        tracing::warn!(
+            "The primary has less data than this replica. Refusing a full sync; {remedy}."
+        );
+    }
+}
