@@ -8,12 +8,14 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, interval, timeout};
 
+use super::replicas::{ReplicaWait, Unreplicated};
 use super::{SlotMove, Stage, log_end, signal};
 use crate::acl::Account;
 use crate::commands::Flags;
 use crate::dispatch::{Busy, Core, Logged, Steps};
 use crate::migration::on_core;
 use crate::net::{Socket, Stream};
+use crate::persistence::Obstacle;
 use crate::protocol::{Args, Limits, Progress, RespVersion, parse_i64, parse_request};
 use crate::server::{PauseFor, Server};
 use crate::session::{Client, ClientFlags, ClientInfo};
@@ -35,16 +37,14 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// For how long the other end is listened to once more before its slots are taken.
 const LAST_LOOK: Duration = Duration::from_millis(1);
 
-/// How long this node and its replicas may take to catch up, while writes go on where the slots are.
+/// How long this node tries to shrink the replicas' lag before it asks the source to pause writes.
+/// This only shortens the pause: the slots never move before the replicas have everything.
 const CATCH_UP: Duration = Duration::from_secs(5);
 
 /// Whoever has so little left to do has caught up.
 const REST_BYTES: u64 = 64 * 1024;
 
-/// How long replicas may take for the rest, while writes are held back.
-const REPLICAS_END: Duration = Duration::from_millis(200);
-
-/// How often they are looked at.
+/// How often the replicas' acknowledgements are checked.
 const LOOK: Duration = Duration::from_millis(1);
 
 /// Why slots do not come.
@@ -66,6 +66,12 @@ enum Failure {
     Flushed,
     #[error("Ran out of memory (OOM) during slot import")]
     OutOfMemory,
+    #[error(transparent)]
+    Unreplicated(#[from] Unreplicated),
+    #[error("Failed to persist the imported keys to the append-only file")]
+    Unpersisted,
+    #[error("Unable to apply a command from the source: {0}")]
+    Command(String),
     #[error("The slots were given too long ago")]
     Late,
     #[error("The server ends")]
@@ -92,6 +98,7 @@ pub(super) async fn run(
         granted_at: None,
         map_version: 0,
         chase: None,
+        replicas: ReplicaWait::new(&server),
     };
     let result = match Stream::from_socket(socket) {
         Ok(socket) => import.run(socket).await,
@@ -164,12 +171,14 @@ struct Import {
     map_version: u64,
     /// All keys have come; what has changed since is coming.
     chase: Option<Chase>,
+    replicas: ReplicaWait,
 }
 
 /// Replicas that catch up.
 struct Chase {
-    /// How far they are to be, and until when that is waited for.
+    /// The offset that the replicas must acknowledge next.
     offset: u64,
+    /// After this time, no later offset is chosen.
     until: Instant,
 }
 
@@ -223,7 +232,7 @@ impl Import {
                     to.write_all(&signal(answer)).await?;
                 }
             }
-            if self.chase.is_some() && came < REST_BYTES && self.has_caught_up() {
+            if self.chase.is_some() && self.has_caught_up(came)? {
                 self.chase = None;
                 self.job.enter(Stage::AwaitsPause);
                 to.write_all(&signal("REQUEST-PAUSE")).await?;
@@ -250,21 +259,23 @@ impl Import {
         Ok(())
     }
 
-    /// Whether the replicas have nearly all of what has come. What those of the source had confirmed is to outlive this
-    /// node as well, and clients wait while writes are held back.
-    fn has_caught_up(&mut self) -> bool {
-        let (replication, end) = (&self.server.replication, self.server.oplog.end());
-        let Some(chase) = &mut self.chase else { return true };
-        if Instant::now() >= chase.until {
-            return true;
+    /// Whether this node and its replicas are close enough to the source to pause writes there.
+    /// `received` is the size of the last read from the source.
+    fn has_caught_up(&mut self, received: u64) -> Result<bool, Failure> {
+        let Some(chase) = &mut self.chase else { return Ok(true) };
+        if !self.replicas.have_acked(&self.server, chase.offset)? {
+            return Ok(false);
         }
+        let end = self.server.oplog.end();
         let has_more = end.saturating_sub(chase.offset) > REST_BYTES;
-        let is_behind = replication.is_awaited_at(chase.offset);
-        if !is_behind && has_more {
-            chase.offset = end;
-            replication.ask_how_far();
+        if Instant::now() >= chase.until || !has_more && received < REST_BYTES {
+            return Ok(true);
         }
-        !is_behind && !has_more
+        if has_more {
+            chase.offset = end;
+            self.server.replication.ask_how_far();
+        }
+        Ok(false)
     }
 
     /// What is left of slots that were lost lately would mix with what comes.
@@ -309,7 +320,7 @@ impl Import {
                 bytes.drain(..done);
                 return Ok(signal);
             }
-            let steps = self.steps(Steps::new(rest[..at].to_vec(), spans), &ends);
+            let steps = self.steps(Steps::new(rest[..at].to_vec(), spans), &ends)?;
             done += at;
             self.replay(steps).await?;
             if signal.is_some() {
@@ -320,7 +331,7 @@ impl Import {
     }
 
     /// Looks up the commands whose arguments end at these spans.
-    fn steps(&mut self, mut steps: Steps, ends: &[usize]) -> Steps {
+    fn steps(&mut self, mut steps: Steps, ends: &[usize]) -> Result<Steps, Failure> {
         let mut first = 0;
         for &end in ends {
             let spans = std::mem::replace(&mut first, end)..end;
@@ -331,15 +342,14 @@ impl Import {
             if args.is(0, "select") {
                 let store = &self.server.store;
                 let chosen = args.get(1).and_then(parse_i64).and_then(|db| store.choose(db));
-                self.db = chosen.unwrap_or(self.db);
+                let unknown = || Failure::Command("SELECT: DB index is out of range".to_owned());
+                self.db = chosen.ok_or_else(unknown)?;
                 continue;
             }
-            match Logged::of(&self.server, self.db, &args) {
-                Ok(logged) => steps.push(logged, spans),
-                Err(error) => tracing::error!("A moving slot has sent '{error}'"),
-            }
+            let logged = Logged::of(&self.server, self.db, &args);
+            steps.push(logged.map_err(|error| Failure::Command(error.to_string()))?, spans);
         }
-        steps
+        Ok(steps)
     }
 
     async fn replay(&mut self, steps: Steps) -> Result<(), Failure> {
@@ -360,7 +370,12 @@ impl Import {
             while next < steps.len()
                 && let Some(client) = &mut client
             {
+                let errors = core.stats.unexpected_error_replies.get();
                 next += core.adopt(client, &steps, next)?;
+                if core.stats.unexpected_error_replies.get() != errors {
+                    let cause = "it returned an error, see the target's log".to_owned();
+                    return Ok(Err(Failure::Command(cause)));
+                }
             }
             Ok(Ok(client.take()))
         });
@@ -370,7 +385,7 @@ impl Import {
 
     /// Does what a signal asks for; answers what is to be said.
     async fn hear(&mut self, word: &str) -> Result<Option<&'static str>, Failure> {
-        let (job, stage) = (&self.job, self.job.progress().stage);
+        let (job, stage) = (self.job.clone(), self.job.progress().stage);
         job.note_ack();
         match (word, stage) {
             ("ack", Stage::AwaitsAck) => job.enter(Stage::TakesSnapshot),
@@ -381,7 +396,7 @@ impl Import {
                 self.chase = Some(Chase { offset, until: Instant::now() + CATCH_UP });
             }
             ("paused", Stage::AwaitsPause) => {
-                self.await_replicas().await;
+                self.await_durability().await?;
                 job.enter(Stage::AsksForSlots);
                 return Ok(Some("REQUEST-FAILOVER"));
             }
@@ -391,15 +406,27 @@ impl Import {
         Ok(None)
     }
 
-    /// Waits until the replicas in sync have all that has come.
-    async fn await_replicas(&self) {
-        let (replication, end) = (&self.server.replication, self.server.oplog.end());
-        let is_awaited = || replication.is_awaited_at(end);
-        let until = Instant::now() + REPLICAS_END;
-        if is_awaited() {
-            replication.ask_how_far();
-        }
-        while is_awaited() && Instant::now() < until {
+    /// Waits until the replicas and the AOF have everything that was imported. The source has
+    /// paused writes and deletes its copy after the handover.
+    async fn await_durability(&mut self) -> Result<(), Failure> {
+        let server = self.server.clone();
+        let end = server.oplog.end();
+        let timeout_ms = server.config.cluster_manual_failover_timeout.get().max(0) as u64;
+        let until = Instant::now() + Duration::from_millis(timeout_ms);
+        server.replication.ask_how_far();
+        loop {
+            self.check()?;
+            if server.persistence.refuses(Obstacle::Unwritten) {
+                return Err(Failure::Unpersisted);
+            }
+            let failure = match self.replicas.have_acked(&server, end)? {
+                true if server.log_reach() >= end => return Ok(()),
+                true => Failure::Unpersisted,
+                false => Unreplicated.into(),
+            };
+            if Instant::now() >= until {
+                return Err(failure);
+            }
             tokio::time::sleep(LOOK).await;
         }
     }

@@ -9,6 +9,7 @@
 mod export;
 mod filter;
 mod import;
+mod replicas;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,0 +1,75 @@
+//! Tracks whether the replicas of an importing node have the imported keys.
+//!
+//! A replica that lacks them would lose them all in a failover. The replicas that count are
+//! therefore those that could be elected, whether or not they are connected at the moment.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::cluster::NodeId;
+use crate::cluster::message::NodeFlags;
+use crate::replication::ReplicaState;
+use crate::server::Server;
+
+/// The shortest time without progress after which the import fails.
+const TIMEOUT_MIN: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+#[error("Timed out waiting for the target's replicas to acknowledge the imported keys")]
+pub(super) struct Unreplicated;
+
+pub(super) struct ReplicaWait {
+    /// Replicas that had failed before the import began. They do not block it while they are down.
+    failed_before: Vec<NodeId>,
+    /// While replicas lag: the lowest offset that they acknowledged, and when it last changed.
+    lag: Option<(u64, Instant)>,
+}
+
+impl ReplicaWait {
+    pub(super) fn new(server: &Server) -> Self {
+        let failed = cluster_replicas(server).into_iter().filter(|(_, has_failed)| *has_failed);
+        Self { failed_before: failed.map(|(id, _)| id).collect(), lag: None }
+    }
+
+    /// Whether every replica has acknowledged `offset`. Fails if the slowest one makes no progress
+    /// for the node timeout, or for `repl-timeout` during a full sync.
+    pub(super) fn have_acked(
+        &mut self,
+        server: &Server,
+        offset: u64,
+    ) -> Result<bool, Unreplicated> {
+        let mut required = cluster_replicas(server);
+        required.retain(|(id, has_failed)| !has_failed || !self.failed_before.contains(id));
+        let links = server.replication.replicas();
+        let online = || links.iter().filter(|link| link.state() == ReplicaState::Online);
+        let unnamed = online().filter(|link| link.node.is_none() && link.acked() >= offset).count();
+        required.retain(|(id, _)| !online().any(|link| link.node == Some(*id)));
+        // Redis replicas do not announce their node id, so they can only be counted.
+        if required.len() <= unnamed && !server.replication.is_awaited_at(offset) {
+            self.lag = None;
+            return Ok(true);
+        }
+        let behind = online().map(|link| link.acked()).filter(|acked| (1..offset).contains(acked));
+        let slowest = behind.min().unwrap_or(0);
+        let (acked, since) = self.lag.get_or_insert((slowest, Instant::now()));
+        if slowest > *acked {
+            (*acked, *since) = (slowest, Instant::now());
+        }
+        let config = &server.config;
+        let timeout = match online().count() < links.len() {
+            true => Duration::from_secs(config.repl_timeout.get() as u64),
+            false => Duration::from_millis(config.cluster_node_timeout.get().max(0) as u64),
+        };
+        if since.elapsed() > timeout.max(TIMEOUT_MIN) { Err(Unreplicated) } else { Ok(false) }
+    }
+}
+
+/// The replicas of this node according to the cluster, and whether each is marked as failed.
+fn cluster_replicas(server: &Server) -> Vec<(NodeId, bool)> {
+    let Some(cluster) = &server.cluster else { return Vec::new() };
+    cluster.note(|cluster, _| {
+        let replicas = cluster.myself().replicas.iter().map(|key| cluster.node(*key));
+        replicas.map(|node| (node.id, node.is(NodeFlags::FAIL))).collect()
+    })
+}
