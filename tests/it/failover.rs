@@ -233,6 +233,24 @@ fn a_primary_that_starts_again_without_its_data_gives_way_to_who_has_them() {
     });
 }
 
+/// The restarted primaries did not vote, and after 5 s their replicas copied the empty data sets.
+#[test]
+fn all_primaries_restart_empty_and_their_replicas_keep_the_data() {
+    let mut nodes = with_replicas();
+    miss_nobody(&nodes[3..]);
+    for (node, key) in nodes.iter().zip(["b", "c", "a"]) {
+        let mut client = node.client();
+        assert_eq!(client.call(&["SET", key, "1"]).to_string(), "+OK");
+        assert_eq!(client.call(&["WAIT", "1", "0"]).to_string(), ":1");
+    }
+    nodes[..3].iter_mut().for_each(Server::kill);
+    nodes[..3].iter_mut().for_each(|node| node.start_again(&options()));
+    let all: Vec<&Server> = nodes.iter().collect();
+    wait_for("every node has its key", &all, || {
+        nodes[3..].iter().all(leads) && nodes.iter().all(|node| call(node, "DBSIZE") == ":1")
+    });
+}
+
 /// What the event loops do for long is no failure; that they do nothing is.
 #[test]
 fn a_node_whose_event_loops_hang_is_replaced_and_one_that_is_busy_is_not() {

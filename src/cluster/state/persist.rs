@@ -32,6 +32,7 @@ impl Cluster {
         cluster.current_epoch = cluster.max_epoch();
         cluster.votes = cluster.votes_before(conf.last_vote_epoch);
         cluster.health.had_slots = !cluster.myself().slots.is_empty();
+        cluster.engine.is_loading = true; // Until the engine reports otherwise.
         cluster.begin_recovery();
         tracing::info!("Node configuration loaded, I'm {}", cluster.myself().id);
         cluster.announce_settings(None);

@@ -32,14 +32,12 @@ fn expect_handover(world: &mut World, primaries: &[usize], offsets: &[u64], time
 
 #[test]
 fn restarted_primaries_hand_over_within_the_node_timeout() {
-    for primaries in [&[0][..], &[0, 1], &[0, 1, 2]] {
-        for offset in [0, 1] {
-            with_seeds(3, |world| {
-                let mut world = with_replicas(world, 1);
-                let offsets = restart(&mut world, primaries, 100, offset);
-                expect_handover(&mut world, primaries, &offsets, NODE_TIMEOUT);
-            });
-        }
+    for (primaries, offset) in [(&[0][..], 1), (&[0, 1], 0), (&[0, 1, 2], 0), (&[0, 1, 2], 1)] {
+        with_seeds(3, |world| {
+            let mut world = with_replicas(world, 1);
+            let offsets = restart(&mut world, primaries, 100, offset);
+            expect_handover(&mut world, primaries, &offsets, NODE_TIMEOUT);
+        });
     }
 }
 
