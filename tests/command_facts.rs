@@ -23,6 +23,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("lmovem", "Redis 8.10"),
     ("sdiffcard", "Redis 8.10"),
     ("sunioncard", "Redis 8.10"),
+    ("trimslots", "Redis 8.4"),
     ("xackdel", "Redis 8.2"),
     ("xcfgset", "Redis 8.6"),
     ("xdelex", "Redis 8.2"),

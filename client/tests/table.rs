@@ -254,6 +254,7 @@ const UNTYPED: &[(&str, &str)] = &[
     ("LMOVEM", "only Redis and Tsubame have it"),
     ("SDIFFCARD", "only Redis and Tsubame have it"),
     ("SUNIONCARD", "only Redis and Tsubame have it"),
+    ("TRIMSLOTS", "between servers"),
     ("XACKDEL", "only Redis and Tsubame have it"),
     ("XCFGSET", "only Redis and Tsubame have it"),
     ("XDELEX", "only Redis and Tsubame have it"),

@@ -7,6 +7,7 @@ use super::work::{Progress, TURN_US, Work};
 use crate::cluster::SlotSet;
 use crate::config::Config;
 use crate::keyspace::{Key, Volatile};
+use crate::server::PauseFor;
 use crate::stats::CoreStats;
 
 /// What ticks may spend on expiry, in percent of the time, and how much more for each step of
@@ -152,25 +153,32 @@ impl Core {
 /// Drops the keys of slots that this node lost, so far as they lie in the home shards of the core that does
 /// it. Until then they are only in the way, since nobody is served them: clients go first.
 pub fn drop_slots(mut slots: SlotSet) -> Work {
+    let mut cursor = 0;
     Work::in_turns(move |core| {
         let (server, begin) = (core.server.clone(), core.ticks());
-        let lost: Vec<u16> = slots.iter().collect();
-        for slot in lost {
+        // Replicas are catching up with the end of the log, which must not move meanwhile.
+        let handovers = [PauseFor::Failover, PauseFor::Shutdown];
+        if handovers.iter().any(|why| server.pause.is_for(*why, core.now_ms)) {
+            return Progress::Busy;
+        }
+        let is_late = |core: &Core| core.micros(core.ticks().wrapping_sub(begin)) >= TURN_US;
+        for slot in slots.clone().iter() {
             let shard = server.store.shards.of_slot(slot);
-            if shard % server.cores() == core.id {
-                if !server.store.shards.try_lock(&mut core.held, shard) {
-                    continue;
-                }
-                // Not if it is done already, since the slot is to come back.
-                let dropped = core.drop_leftover(slot);
-                core.commit();
-                if dropped.is_err() {
-                    continue;
-                }
+            if shard % server.cores() != core.id {
+                slots.remove(slot);
+                continue;
             }
-            slots.remove(slot);
-            if core.micros(core.ticks().wrapping_sub(begin)) >= TURN_US {
-                return Progress::More;
+            while slots.contains(slot) && server.store.shards.try_lock(&mut core.held, shard) {
+                let step = core.drop_leftover_step(slot, &mut cursor);
+                core.commit();
+                match step {
+                    Ok(true) => _ = slots.remove(slot),
+                    Ok(false) => {}
+                    Err(Busy) => break,
+                }
+                if is_late(core) {
+                    return Progress::More;
+                }
             }
         }
         if slots.is_empty() { Progress::Done } else { Progress::Busy }
@@ -178,18 +186,24 @@ pub fn drop_slots(mut slots: SlotSet) -> Work {
 }
 
 impl Core {
-    /// Drops what is left of a slot that this node has lost, if it is not done yet. Its shard is held. A replica's
-    /// data change by its primary's log alone. [`Busy`]: a heavy command has some of it, and brings it back.
-    pub fn drop_leftover(&mut self, slot: u16) -> Result<(), Busy> {
-        if !self.server.store.leaving.is_slot_whole(slot, self.now_ms) {
+    /// Drops some keys of a lost slot, whose shard is locked. Returns whether nothing is left to
+    /// do, or [`Busy`] while an offloaded command has some of the keys. A replica drops nothing:
+    /// only its primary's stream changes its data.
+    fn drop_leftover_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, Busy> {
+        let server = self.server.clone();
+        // The mark is gone if the slot has been emptied because it comes back.
+        if !server.store.leftovers.has(slot) || server.replication.is_replica() {
+            return Ok(true);
+        }
+        if !server.store.leaving.is_slot_whole(slot, self.now_ms) {
             return Err(Busy);
         }
-        let cluster =
-            self.server.cluster.as_ref().filter(|_| !self.server.replication.is_replica());
-        if cluster.is_some_and(|cluster| cluster.take_leftover(slot)) {
-            self.keyspace(0).drop_slot(slot);
+        if self.keyspace(0).shrink_slot(slot, cursor) {
+            return Ok(false);
         }
-        Ok(())
+        server.store.leftovers.remove(slot);
+        self.keyspace(0).drop_slot(slot);
+        Ok(true)
     }
 }
 

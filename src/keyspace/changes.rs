@@ -158,7 +158,7 @@ impl Keyspace<'_> {
 
     /// Tells those who watch the key, and those who may have it in a cache.
     #[inline]
-    fn tell_followers(&mut self, key: &Key<'_>) {
+    pub(super) fn tell_followers(&mut self, key: &Key<'_>) {
         self.effects.log.note_key(Changed::Key(key.hash));
         if !self.shard_of_mut(key).watchers.is_empty() {
             self.tell_watchers(key);

@@ -4,7 +4,7 @@ use super::entry::Entry;
 use super::fields::FieldDeadlines;
 use super::key::Key;
 use super::listing::Listing;
-use super::walk::{Emptied, Walk};
+use super::walk::{Emptied, Polarity, Walk};
 use crate::types::table::{Pointer, Ref, RefMut, Table, prefetch_line};
 
 /// How the keys of a shard are laid out: one table, or one for each of its slots.
@@ -57,7 +57,7 @@ pub struct Db {
     deadlines: Deadlines,
     pub(super) field_deadlines: FieldDeadlines,
     /// What the mark of entries says that the last snapshot has seen, or that came after its cut.
-    pub(super) shown: bool,
+    pub(super) shown: Polarity,
     /// A snapshot that is being taken.
     pub(super) walk: Option<Box<Walk>>,
     /// Who is being told the names of all keys.
@@ -72,7 +72,7 @@ impl Db {
             keys: 0,
             deadlines: Deadlines::default(),
             field_deadlines: FieldDeadlines::default(),
-            shown: false,
+            shown: Polarity::default(),
             walk: None,
             listings: Vec::new(),
         }
@@ -113,7 +113,7 @@ impl Db {
         }
     }
 
-    fn id_of(&self, slot: u16) -> TableId {
+    pub(super) fn id_of(&self, slot: u16) -> TableId {
         match self.layout {
             Layout::Whole => 0,
             Layout::PerSlot { shard_bits } => usize::from(slot) >> shard_bits,
@@ -171,7 +171,7 @@ impl Db {
         let id = self.id_of(key.slot);
         let (Some(walk), Some(table)) = (&mut self.walk, self.tables.get_mut(id)) else { return };
         if let Some(mut entry) = table.find_mut(key.hash, key.bytes) {
-            walk.show(&mut entry);
+            walk.show(id, &mut entry);
         }
     }
 
@@ -179,7 +179,7 @@ impl Db {
     #[must_use = "active expiry must hear of it"]
     pub fn insert(&mut self, key: &Key<'_>, mut entry: Entry) -> Option<u64> {
         debug_assert_eq!(entry.key_bytes(), key.bytes);
-        entry.set_mark(self.shown);
+        entry.set_mark(self.shown.of(self.id_of(key.slot)));
         self.allocate();
         self.keys += 1;
         let deadline = entry.deadline();
@@ -255,9 +255,11 @@ impl Db {
         self.listings.clear();
         let id = self.id_of(slot);
         self.keys -= table.len();
-        for entry in table.iter() {
-            self.deadlines.remove(entry.deadline());
-            self.field_deadlines.left(&entry);
+        if self.deadlines.count > 0 || self.field_deadlines.len() > 0 {
+            for entry in table.iter() {
+                self.deadlines.remove(entry.deadline());
+                self.field_deadlines.left(&entry);
+            }
         }
         let walk = self.walk.as_ref().and_then(|walk| walk.of_table(id));
         Some(Emptied { tables: Box::new([table]), walk })
@@ -278,7 +280,7 @@ impl Db {
         let (mut gone, walk, listings) = (0, &mut self.walk, &mut self.listings);
         let next = table.sweep_expired(now_ms, budget, cursor, |mut entry| {
             if let Some(walk) = walk {
-                walk.show(&mut entry);
+                walk.show(id, &mut entry);
             }
             listings.iter_mut().for_each(|listing| listing.see_off(id, entry.hash(), &entry));
             gone += 1;

@@ -1,11 +1,16 @@
 //! Emptying and exchanging whole databases. The gate is closed: every shard is held.
 
 use super::db::Db;
-use super::key::Key;
+use super::key::{Key, key_slot};
 use super::view::{Flushed, Keyspace};
 use super::watch::Presence;
 use crate::oplog::Changed;
+use crate::shard::SLOTS;
 use crate::types::table::Table;
+
+/// A slot with more keys than this is dropped in steps of so many buckets.
+const DROP_AT_ONCE_MAX: usize = 256;
+const DROP_STEP_BUCKETS: usize = 8;
 
 impl Keyspace<'_> {
     /// Empties a database, where each key counts as a change. The tables go to `effects.flushed`; of
@@ -59,6 +64,55 @@ impl Keyspace<'_> {
                 self.effects.log.compose(db, |words| words.word("UNLINK").word(&name));
                 self.effects.log.end_unit();
             }
+        }
+    }
+
+    /// Drops a few keys of a slot that another node serves now. Returns `false` once the rest is
+    /// small enough for [`Self::drop_slot`]. `cursor` keeps the position between calls.
+    pub fn shrink_slot(&mut self, slot: u16, cursor: &mut u64) -> bool {
+        let dbs = self.shard(self.store.shards.of_slot(slot)).dbs();
+        let mut tables = (0..).zip(dbs).filter_map(|(db, part)| Some((db, part.slot_table(slot)?)));
+        let Some((db, table)) = tables.find(|(_, table)| table.len() > DROP_AT_ONCE_MAX) else {
+            return false;
+        };
+        let mut names: Vec<Box<[u8]>> = Vec::new();
+        for _ in 0..DROP_STEP_BUCKETS {
+            *cursor = table.scan(*cursor, |entry| names.push(entry.key_bytes().into()));
+        }
+        for name in &names {
+            self.nested(db).unlink_quietly(&Key::new(name));
+            self.effects.log.end_unit();
+        }
+        true
+    }
+
+    /// Deletes the keys of the slots for which `is_deleted` holds, without keyspace events.
+    pub fn delete_slots(&mut self, is_deleted: impl Fn(u16) -> bool) {
+        let len = |ks: &Self| (0..ks.store.databases()).map(|db| ks.db_len(db)).sum::<usize>();
+        let before = len(self);
+        if self.store.is_per_slot() && !self.is_logged() {
+            let slots = (0..SLOTS as u16).filter(|slot| is_deleted(*slot));
+            slots.for_each(|slot| self.drop_slot(slot));
+        } else {
+            for shard in 0..self.store.shards.count() {
+                for db in 0..self.shard(shard).dbs().len() as u16 {
+                    let entries = self.shard(shard).db(db).tables().iter().flat_map(Table::iter);
+                    let names: Vec<Box<[u8]>> = entries
+                        .filter(|entry| is_deleted(key_slot(entry.key_bytes())))
+                        .map(|entry| entry.key_bytes().into())
+                        .collect();
+                    names.iter().for_each(|name| self.nested(db).unlink_quietly(&Key::new(name)));
+                }
+            }
+        }
+        self.stats.dirty.add((before - len(self)) as u64);
+    }
+
+    /// Removes a key of a lost slot. It is logged as UNLINK, which every kind of replica knows.
+    fn unlink_quietly(&mut self, key: &Key<'_>) {
+        if self.clear(key) {
+            self.tell_followers(key);
+            self.log_removal(self.db, key, true);
         }
     }
 

@@ -84,6 +84,13 @@ impl ShardData {
         }
     }
 
+    /// Starts a snapshot of one slot, in all databases.
+    pub fn cut_slot(&mut self, slot: u16, sink: &Arc<dyn Sink>) {
+        for (number, db) in self.dbs.iter_mut().enumerate() {
+            db.cut_slot(number as u16, slot, sink);
+        }
+    }
+
     /// Goes on with the copy, for about `budget` buckets. `true`: nothing is left to be shown.
     pub fn walk_on(&mut self, budget: usize, block: &mut Block) -> bool {
         self.dbs.iter_mut().all(|db| db.walk_on(budget, block))

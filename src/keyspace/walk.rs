@@ -13,8 +13,11 @@
 //! The walk belongs to the [`Db`], and goes where it goes: SWAPDB changes a database's number, not what is
 //! copied under the number that it had. What a database is emptied of shows the rest when it is freed
 //! ([`Emptied`]).
+//!
+//! A snapshot of one slot works the same way, but inverts the bit's meaning in that table only.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::db::{Db, TableId};
@@ -57,45 +60,63 @@ impl Block {
     }
 }
 
+/// For each table of a database, the value of the mark that means "already copied".
+#[derive(Debug, Clone, Default)]
+pub(super) struct Polarity {
+    base: bool,
+    /// Tables in which the opposite of `base` applies. Empty until the first snapshot of a slot.
+    inverted: Box<[bool]>,
+}
+
+impl Polarity {
+    #[inline]
+    pub(super) fn of(&self, table: TableId) -> bool {
+        self.base != self.inverted.get(table).is_some_and(|inverted| *inverted)
+    }
+}
+
 /// The walk through one database of one shard.
 pub(super) struct Walk {
     sink: Arc<dyn Sink>,
-    /// What the mark of an entry says that was shown.
-    shown: bool,
-    /// Where to go on.
-    table: TableId,
+    shown: Polarity,
+    /// The tables that are left, and the position in the first one.
+    tables: Range<TableId>,
     cursor: u64,
     /// What writers have shown.
     block: Block,
 }
 
 impl Walk {
-    /// Shows an entry that is about to change, unless it was shown before.
+    fn new(sink: &Arc<dyn Sink>, shown: Polarity, tables: Range<TableId>, db: u16) -> Box<Self> {
+        Box::new(Self { sink: sink.clone(), shown, tables, cursor: 0, block: Block::of(db) })
+    }
+
+    /// Shows an entry that is about to change, unless it was shown before. Entries in tables that
+    /// the walk does not cover always count as shown.
     #[inline]
-    pub(super) fn show(&mut self, entry: &mut Entry) {
-        show(&*self.sink, self.shown, entry, &mut self.block);
+    pub(super) fn show(&mut self, table: TableId, entry: &mut Entry) {
+        show(&*self.sink, self.shown.of(table), entry, &mut self.block);
     }
 
     /// Shows what is left in `tables`, looking into about `budget` buckets. `true`: that was all.
     fn go_on(&mut self, tables: &mut [Table<Entry>], budget: usize, block: &mut Block) -> bool {
-        let Self { sink, shown, table: at, cursor, block: of_writers } = self;
+        let Self { sink, shown, tables: left, cursor, block: of_writers } = self;
         if block.db != of_writers.db {
             block.hand_over(&**sink, of_writers.db);
         }
         for _ in 0..budget {
-            let Some(table) = tables.get_mut(*at) else { return true };
-            *cursor = table.scan_mut(*cursor, |entry| show(&**sink, *shown, entry, block));
-            *at += usize::from(*cursor == 0);
+            let Some(table) = tables[left.clone()].first_mut() else { return true };
+            let shown = shown.of(left.start);
+            *cursor = table.scan_mut(*cursor, |entry| show(&**sink, shown, entry, block));
+            left.start += usize::from(*cursor == 0);
         }
-        *at >= tables.len()
+        left.start == left.end
     }
 
     /// The part of the walk that is about one table, if that is not done.
     pub(super) fn of_table(&self, table: TableId) -> Option<Box<Walk>> {
-        let Walk { ref sink, shown, ref block, .. } = *self;
-        let block = Block::of(block.db);
-        let rest = || Walk { sink: sink.clone(), shown, table: 0, cursor: 0, block };
-        (table >= self.table).then(|| Box::new(rest()))
+        let shown = Polarity { base: self.shown.of(table), ..Polarity::default() };
+        self.tables.contains(&table).then(|| Walk::new(&self.sink, shown, 0..1, self.block.db))
     }
 }
 
@@ -153,11 +174,24 @@ impl Db {
     /// Begins a copy of what is here now, to be shown as the database `number`.
     pub fn cut(&mut self, number: u16, sink: &Arc<dyn Sink>) {
         debug_assert!(self.walk.is_none(), "one walk at a time");
-        self.shown = !self.shown;
+        self.shown.base = !self.shown.base;
         if !self.is_empty() {
-            let (sink, shown, block) = (sink.clone(), self.shown, Block::of(number));
-            self.walk = Some(Box::new(Walk { sink, shown, table: 0, cursor: 0, block }));
+            self.walk = Some(Walk::new(sink, self.shown.clone(), 0..self.tables.len(), number));
         }
+    }
+
+    /// Like [`Db::cut`], for the keys of one slot.
+    pub fn cut_slot(&mut self, number: u16, slot: u16, sink: &Arc<dyn Sink>) {
+        assert!(self.walk.is_none(), "one walk at a time");
+        if self.slot_table(slot).is_none_or(Table::is_empty) {
+            return;
+        }
+        if self.shown.inverted.is_empty() {
+            self.shown.inverted = vec![false; self.table_count()].into();
+        }
+        let table = self.id_of(slot);
+        self.shown.inverted[table] ^= true;
+        self.walk = Some(Walk::new(sink, self.shown.clone(), table..table + 1, number));
     }
 
     /// Goes on with the copy, for about `budget` buckets. `true`: nothing is left to be shown.

@@ -18,7 +18,7 @@ use crate::cluster::{NodeId, SLOTS};
 use crate::config::Config;
 use crate::dispatch::{Core, Progress, TURN_US, Work};
 use crate::keyspace::{Duplicate, Entry, Key, Keyspace, Usage};
-use crate::migration::slots::Ranges;
+use crate::migration::slots::{Ranges, RedisImport, Stage};
 use crate::protocol::parse_u64;
 use crate::rdb::{Decoded, Item, Parser, RdbError, Record};
 use crate::replication::ReplId;
@@ -376,6 +376,12 @@ impl<'a> Loader<'a> {
                 Item::Aux { name, value } => {
                     tell_fact(&name, &value);
                     self.loaded.log.note(&name, &value);
+                    if name == RedisImport::AUX_FIELD
+                        && let Some(import) = RedisImport::parse(&value)
+                        && import.stage == Stage::OnPrimary
+                    {
+                        self.arriving.push((import.name, import.ranges));
+                    }
                     if name == OPEN_SLOTS_FACT.as_bytes() {
                         self.open_slots = read_open_slots(&String::from_utf8_lossy(&value));
                     }

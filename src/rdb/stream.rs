@@ -167,7 +167,8 @@ impl Encoder {
             let (last_id, read, pending) = (group.last_id, group.read, group.pending().len());
             write(StreamPart::Group { name, last_id, read, pending });
             for (id, delivery) in group.pending() {
-                write(StreamPart::Pending(*id, delivery.at_ms, delivery.count));
+                let owner = &group.consumer(delivery.consumer).name;
+                write(StreamPart::Pending(*id, delivery.at_ms, delivery.count, owner));
             }
             // What was given back has an owner without a name in the file: so the peers can read it. If there is one of
             // that kind, it is his.
@@ -225,7 +226,7 @@ impl Encoder {
                 length(out, read.unwrap_or(-1) as u64);
                 length(out, pending as u64);
             }
-            StreamPart::Pending(id, at_ms, count) => {
+            StreamPart::Pending(id, at_ms, count, _) => {
                 out.extend_from_slice(&whole(id));
                 out.extend_from_slice(&at_ms.to_le_bytes());
                 length(out, count);

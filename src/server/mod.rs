@@ -210,7 +210,8 @@ impl Server {
     pub fn log_memory(&self) -> LogMemory {
         let (bytes, kept) = (self.oplog.heap_bytes(), self.backlog_bytes_max());
         let backlog = bytes.min(kept);
-        LogMemory { backlog, beyond_backlog: bytes - backlog }
+        let exports = self.migration.slots.buffered_bytes.load(Ordering::Relaxed);
+        LogMemory { backlog, beyond_backlog: bytes - backlog + exports }
     }
 
     /// Forgets what nobody reads any more of the log, but for the backlog.

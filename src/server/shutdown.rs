@@ -244,6 +244,8 @@ impl Server {
             self.end();
             return End::Begun;
         }
+        // The final snapshot must not wait for the copy of a slot.
+        self.migration.slots.cancel();
         self.save_at_end(move |server, is_saved| {
             if is_saved || is_forced {
                 server.end();

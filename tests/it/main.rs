@@ -45,6 +45,7 @@ mod scripting;
 mod self_report;
 mod sentinel;
 mod settings;
+mod slot_migration;
 mod slot_moves;
 mod sorting;
 mod streams;

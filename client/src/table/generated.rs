@@ -364,6 +364,7 @@ pub(crate) mod commands {
     pub(crate) static SYNC: CommandInfo = CommandInfo { name: "SYNC", encoded: b"$4\r\nSYNC\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::CONNECTION), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TIME: CommandInfo = CommandInfo { name: "TIME", encoded: b"$4\r\nTIME\r\n", words: 1, arity: 1, keys: KeySpec::None, flags: Flags::NONE.or(Flags::IDEMPOTENT).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TOUCH: CommandInfo = CommandInfo { name: "TOUCH", encoded: b"$5\r\nTOUCH\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::MultiShard, response: ResponsePolicy::Sum };
+    pub(crate) static TRIMSLOTS: CommandInfo = CommandInfo { name: "TRIMSLOTS", encoded: b"$9\r\nTRIMSLOTS\r\n", words: 1, arity: -5, keys: KeySpec::None, flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TTL: CommandInfo = CommandInfo { name: "TTL", encoded: b"$3\r\nTTL\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY).or(Flags::CHANGING), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static TYPE: CommandInfo = CommandInfo { name: "TYPE", encoded: b"$4\r\nTYPE\r\n", words: 1, arity: 2, keys: range(1, 1, 1), flags: Flags::NONE.or(Flags::READONLY), request: RequestPolicy::One, response: ResponsePolicy::Default };
     pub(crate) static UNLINK: CommandInfo = CommandInfo { name: "UNLINK", encoded: b"$6\r\nUNLINK\r\n", words: 1, arity: -2, keys: range(1, -1, 1), flags: Flags::NONE.or(Flags::WRITE), request: RequestPolicy::MultiShard, response: ResponsePolicy::Sum };
@@ -787,6 +788,7 @@ pub(super) static TABLE: &[&CommandInfo] = &[
     &commands::SYNC,
     &commands::TIME,
     &commands::TOUCH,
+    &commands::TRIMSLOTS,
     &commands::TTL,
     &commands::TYPE,
     &commands::UNLINK,

@@ -548,7 +548,9 @@ impl Cluster {
             return;
         };
         let node = self.node(key);
-        if node.config_epoch >= epoch {
+        // The target of a migration keeps its epoch if that is the greatest one already.
+        let takes_granted = || self.granted.iter().any(|slot| slots.contains(slot));
+        if node.config_epoch > epoch || node.config_epoch == epoch && !takes_granted() {
             return;
         }
         tracing::info!("Processing UPDATE message about node {node}, new configEpoch {epoch}");

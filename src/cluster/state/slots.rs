@@ -1,9 +1,10 @@
 //! Who serves which slot, and what happens when somebody claims slots with a newer epoch.
 
-use super::{Cluster, Output};
-use crate::cluster::message::NodeFlags;
-use crate::cluster::node::NodeKey;
-use crate::cluster::{SLOTS, SlotSet};
+use super::{Cluster, Output, TICK};
+use crate::cluster::message::{Beat, NodeFlags};
+use crate::cluster::node::{Node, NodeKey};
+use crate::cluster::settings::Millis;
+use crate::cluster::{NodeId, SLOTS, SlotSet};
 
 impl Cluster {
     /// Gives an unassigned slot to a node; false if it was assigned.
@@ -106,6 +107,45 @@ impl Cluster {
         self.node_mut(self.myself).config_epoch = epoch;
         self.save(true);
         self.todo.broadcast_pong = true;
+    }
+
+    /// Returns whether this node may resume serving `slots`, which it granted to `target` over a
+    /// connection that it closed at `closed_at`. The caller repeats this until it returns `true` or
+    /// the slots have moved.
+    pub fn revoke_grant(
+        &mut self,
+        now: Millis,
+        target: &NodeId,
+        slots: impl Iterator<Item = u16>,
+        closed_at: Millis,
+    ) -> bool {
+        self.now = now;
+        if self.have_gone(slots) {
+            return false;
+        }
+        let Some(target) = self.find(target) else { return true };
+        if self.myself().is_replica() || !self.is_in_touch(now) {
+            return true; // This node accepts no writes anyway.
+        }
+        // A node that knows of the target's claim answers a ping with an UPDATE.
+        let has_answered = |node: &Node| node.data_received > closed_at + TICK;
+        let asked = self.nodes().filter(|(key, node)| *key == target || node.is_voting());
+        let silent = asked.filter(|(_, node)| !has_answered(node) && node.ping_sent == 0);
+        for link in silent.filter_map(|(_, node)| node.link).collect::<Vec<_>>() {
+            self.send_beat(link, Beat::Ping);
+        }
+        if !self.node(target).is(NodeFlags::FAIL.or(NodeFlags::PFAIL)) {
+            return has_answered(self.node(target));
+        }
+        let is_up =
+            |node: &Node| !node.is(NodeFlags::MYSELF.or(NodeFlags::FAIL).or(NodeFlags::PFAIL));
+        if self.nodes.values().any(|node| node.is_voting() && is_up(node) && !has_answered(node)) {
+            return false;
+        }
+        // The target may have claimed the slots unheard, in the next epoch. Outbid that claim.
+        self.current_epoch += 1;
+        self.take_next_epoch();
+        true
     }
 
     /// Of two primaries with one config epoch the one with the smaller id takes a new one.

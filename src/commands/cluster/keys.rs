@@ -154,7 +154,9 @@ fn flush_slot(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
     }
     let shard = flow.server.store.shards.of_slot(slot);
     // Heavy commands would bring back what they have of it.
+    let server = flow.server;
     flow.with_gate(|ks| {
+        server.migration.slots.note_flush_of(|flushed| flushed == slot);
         for db in 0..ks.store.databases() {
             let Some(table) = ks.shard(shard).db(db).slot_table(slot) else { continue };
             let names: Vec<Vec<u8>> = table.iter().map(|entry| entry.key().to_vec()).collect();

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use super::{cluster, slot_arg};
-use crate::cluster::NodeId;
 use crate::cluster::state::Cluster;
+use crate::cluster::{ClusterHandle, NodeId};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::migration::slots::{Ranges, SlotMove, Stage};
+use crate::migration::slots::{Ranges, RedisImport, SlotMove, Stage};
 use crate::protocol::{Args, parse_i64, shown};
+use crate::server::Server;
 use crate::session::ClientFlags;
 
 pub(super) static CLUSTER_CANCELSLOTMIGRATIONS: CommandSpec = CommandSpec {
@@ -228,43 +229,75 @@ fn migrate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// What our primary says by its log of slots that come to it.
+/// Follows an import of our primary, as reported in the replication stream by Valkey or Redis.
 fn heed(cx: &mut Cx<'_>, args: &Args<'_>) -> Option<()> {
-    let cluster = cx.server.cluster.as_ref().filter(|_| cx.server.replication.is_replica())?;
+    let server = cx.server;
+    let cluster = server.cluster.as_ref().filter(|_| server.replication.is_replica())?;
     let after = |word: &str| {
         let at = (3..args.len()).find(|index| args.is(*index, word))?;
         args.get(at + 1).map(|value| (at + 1, value))
     };
-    let name = NodeId::parse(after("name")?.1)?;
-    if args.is(2, "establish") {
+    if args.is(2, "conf") {
+        let RedisImport { name, source, stage, ranges } = RedisImport::parse(after("asm-task")?.1)?;
+        if stage != Stage::OnPrimary {
+            end_import(server, cluster, &name, stage, b"");
+        } else if server.migration.slots.arriving().iter().all(|open| open.name != name) {
+            begin_import(server, cluster, name, source, ranges);
+        }
+    } else if args.is(2, "establish") {
         let (source, (first, _)) = (NodeId::parse(after("source")?.1)?, after("slotsrange")?);
         let slot = |index: usize| args.get(index).and_then(|_| slot_arg(args, index).ok());
         let ranges = (first..).step_by(2).map_while(|at| Some((slot(at)?, slot(at + 1)?)));
-        let ends = (source, cluster.map().my_id().to_owned());
-        let new = SlotMove::followed(name, ranges.collect(), ends);
-        // Our primary has emptied them before.
-        new.slots().for_each(|slot| _ = cluster.take_leftover(slot));
-        cx.server.note_slot_move(Arc::new(new));
+        begin_import(server, cluster, NodeId::parse(after("name")?.1)?, source, ranges.collect());
     } else if args.is(2, "finish") {
-        let (state, message) = (after("state")?.1, after("message").map_or(&b""[..], |it| it.1));
-        let ended = cx.server.migration.slots.end_followed(&name, state, message)?;
-        cx.server.hide_arriving_slots();
-        if ended.progress().stage == Stage::Done && !cx.server.persistence.repeats_the_past() {
-            let offset = cx.server.oplog.end();
-            cluster.note(|cluster, _| cluster.primary_took(&ended.source, ended.slots(), offset));
-        }
+        let (name, state) = (NodeId::parse(after("name")?.1)?, after("state")?.1);
+        let message = after("message").map_or(&b""[..], |it| it.1);
+        end_import(server, cluster, &name, Stage::from_logged(state), message);
     }
     Some(())
 }
 
+fn begin_import(
+    server: &Server,
+    cluster: &ClusterHandle,
+    name: NodeId,
+    source: NodeId,
+    ranges: Ranges,
+) {
+    let new = SlotMove::followed(name, ranges, (source, *cluster.map().my_id()));
+    // The primary has already deleted any old keys of these slots.
+    new.slots().for_each(|slot| _ = cluster.take_leftover(slot));
+    server.note_slot_move(Arc::new(new));
+}
+
+fn end_import(
+    server: &Server,
+    cluster: &ClusterHandle,
+    name: &NodeId,
+    stage: Stage,
+    message: &[u8],
+) {
+    let Some(ended) = server.migration.slots.end_followed(name, stage, message) else { return };
+    if stage != Stage::Done {
+        // Redis deletes the partial import only afterwards. If this replica is promoted in between,
+        // it must delete the keys itself.
+        let map = cluster.map();
+        cluster.add_leftovers(&ended.slots().filter(|slot| !map.is_of_my_shard(*slot)).collect());
+    } else if !server.persistence.repeats_the_past() {
+        let offset = server.oplog.end();
+        cluster.note(|cluster, _| cluster.primary_took(&ended.source, ended.slots(), offset));
+    }
+    server.hide_arriving_slots();
+}
+
 /// The first word that another node says; the rest it says elsewhere, once its connection has left the event loop.
 fn sync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cluster = cluster(cx.server)?;
     if cx.client.flags.has(ClientFlags::LOG) {
         // What is no news of a beginning or an end is between the two nodes.
         _ = heed(cx, args);
         return Ok(());
     }
+    let cluster = cluster(cx.server)?;
     if !args.is(2, "establish") {
         let word = String::from_utf8_lossy(args.at(2)).to_uppercase();
         let is_known = [

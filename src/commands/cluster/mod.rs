@@ -8,6 +8,7 @@ mod session;
 mod slots;
 mod slots_replies;
 mod topology;
+mod trim;
 
 pub use slots_replies::SlotsReplies;
 
@@ -74,7 +75,8 @@ static CLUSTER: CommandSpec = CommandSpec {
 
 static CONTAINERS: &[&CommandSpec] = &[&CLUSTER];
 
-pub(super) static COMMANDS: &[&[&CommandSpec]] = &[CONTAINERS, scan::COMMANDS, session::COMMANDS];
+pub(super) static COMMANDS: &[&[&CommandSpec]] =
+    &[CONTAINERS, scan::COMMANDS, session::COMMANDS, trim::COMMANDS];
 
 impl From<AdminError> for CommandError {
     fn from(error: AdminError) -> Self {

@@ -8,6 +8,7 @@ use crate::commands::{
 use crate::keyspace::{NotifyClass, Usage};
 use crate::protocol::Args;
 use crate::rdb::{self, Decoded, Encoder, Format, PayloadError};
+use crate::session::ClientFlags;
 use crate::types::Limits;
 
 static DUMP: CommandSpec = CommandSpec {
@@ -149,7 +150,11 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     });
     let limits = Limits::of(&cx.server.config);
     // Fields that have expired stay, to go as they would have gone where they came from.
-    let payload = cx.server.testing.payload(args.at(3));
+    let mut payload = cx.server.testing.payload(args.at(3));
+    // Redis 8.8 omits the checksum when it migrates slots, and replicates these commands unchanged.
+    if cx.client.flags.has(ClientFlags::LOG) && payload.ends_with(&[0; 8]) {
+        payload = rdb::with_checksum(&payload).into();
+    }
     let takes_newer = cx.server.takes_newer_rdb();
     let entry = match rdb::restore(&payload, key.bytes, deadline, &limits, 0, takes_newer) {
         Ok(Decoded::Entry(entry)) => entry,

@@ -1,6 +1,7 @@
 //! Giving slots away.
 
-use std::collections::HashMap;
+use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -17,18 +19,16 @@ use tokio::time::{Instant, interval, timeout};
 use super::filter::{Broken, Filter};
 use super::{SlotMove, Stage, signal};
 use crate::config::ClientClass;
-use crate::dispatch::{Busy, Core};
 use crate::migration::on_core;
 use crate::net::Stream;
 use crate::oplog::{Reader, write_command};
-use crate::persistence::aof::commands::write_entry;
+use crate::persistence::snapshot::slots::{Copied, QUEUE_BYTES, SlotBatch, SnapshotPoints};
 use crate::protocol::{Args, Limits, Progress, parse_request};
 use crate::replication::connect;
 use crate::server::{PauseFor, PauseKind, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId};
-use crate::shard::{Release, ShardSet};
+use crate::shard::Release;
 use crate::sys::unix_ms;
-use crate::types::table::Table;
 
 /// How much of the log is looked at at a time.
 const PART_BYTES: usize = 256 * 1024;
@@ -74,6 +74,8 @@ enum Failure {
     Silence,
     #[error("Timed out before streaming completed")]
     Slow,
+    #[error("The buffered changes exceed client-output-buffer-limit for replicas")]
+    Overflow,
     #[error("Slots are no longer owned by myself")]
     Gone,
     #[error("Unpaused before migration completed (migration may have succeeded with lost writes)")]
@@ -91,17 +93,27 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMove>) {
         info: None,
         map_version: 0,
         behind_since: None,
+        buffered_bytes: 0,
+        is_granted: false,
     };
-    let result = tokio::select! {
+    let mut result = tokio::select! {
         result = export.run() => Some(result),
         () = job.cancelled.notified() => None,
     };
+    export.count_buffered(0);
+    // The connection is closed now, so the target cannot start to take the slots any more.
+    if export.is_granted && !matches!(result, Some(Ok(()))) && export.has_target_taken().await {
+        result = Some(Ok(()));
+    }
     if export.holds {
         server.pause.release(PauseFor::Slots);
         server.tell(Release::ALL);
     }
     match result {
-        // Who cancelled it has said so.
+        // The cancellation may have raced with a change of the stage.
+        None if job.progress().stage != Stage::Cancelled => {
+            job.end(Stage::Cancelled, String::new())
+        }
         None => {}
         Some(Ok(())) => job.end(Stage::Done, String::new()),
         Some(Err(failure)) => {
@@ -109,6 +121,11 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMove>) {
             job.end(Stage::Failed, failure.to_string());
         }
     }
+    // Turns the log off if the export was its only reader.
+    on_core(&server, 0, |core| {
+        core.with_gate(|core| core.server.clone().settle_log(&mut core.effects.log))
+    })
+    .await;
 }
 
 struct Export {
@@ -122,6 +139,23 @@ struct Export {
     map_version: u64,
     /// Since when the other end has been further behind than it may be for long.
     behind_since: Option<Instant>,
+    /// This export's share of [`super::SlotMoves::buffered_bytes`].
+    buffered_bytes: u64,
+    /// The target may have been told to take the slots.
+    is_granted: bool,
+}
+
+/// Changes to slots whose copy has started. They are sent once that copy is complete.
+struct Changes {
+    filter: Filter,
+    bytes: Vec<u8>,
+}
+
+/// Writes the copy of the slots to the target.
+struct CopySender<'a> {
+    server: Arc<Server>,
+    socket: &'a mut Stream,
+    acked_at: Instant,
 }
 
 /// Bytes for the other end.
@@ -199,17 +233,24 @@ impl Export {
         let news = Arc::new(Notify::new());
         let mut reader = self.begin_log(&news).await?;
         self.job.enter(Stage::SendsSnapshot);
-        let (cuts, told_db) = self.send_slots(&mut socket).await?;
-        self.send(&mut socket, &signal("SNAPSHOT-EOF")).await?;
-        let filter = Filter::new(cuts, reader.position(), told_db);
-        self.job.progress.lock().read_to = filter.offset();
+        let (points, queued) = (Arc::new(SnapshotPoints::default()), Arc::default());
+        let filter = Filter::new(points.clone(), reader.position());
+        let changes = Mutex::new(Changes { filter, bytes: Vec::new() });
+        let (server, slots) = (self.server.clone(), self.job.slots().collect());
+        let sender = CopySender { server, socket: &mut socket, acked_at: Instant::now() };
+        tokio::select! {
+            result = sender.run(slots, &points, &queued, &changes) => result?,
+            result = self.collect_changes(&mut reader, &changes, &queued) => match result? {},
+        }
+        let changes = changes.into_inner();
+        self.job.progress.lock().read_to = changes.filter.offset();
         self.job.enter(Stage::SendsLog);
         let (from, to) = tokio::io::split(socket);
         let (outbox, parts) = Outbox::new(&self.server);
         let unsent = outbox.unsent.clone();
         tokio::select! {
             error = write_parts(to, parts, &unsent) => Err(error.into()),
-            result = self.send_log(from, outbox, &mut reader, filter, &news) => result,
+            result = self.send_log(from, outbox, &mut reader, changes, &news) => result,
         }
     }
 
@@ -279,71 +320,44 @@ impl Export {
             let news = news.clone();
             core.with_gate(|core| {
                 let server = core.server.clone();
-                let (_, offset, _) = server.begin_feeding(&mut core.effects.log);
-                server.oplog.read_from(offset, move || news.notify_one())
+                // Unlike a replica, the target needs no backlog.
+                server.switch_log(&mut core.effects.log, true);
+                server.oplog.read_from(server.oplog.end(), move || news.notify_one())
             })
         });
         let reader = reader.await.ok_or(Failure::Ending)?;
         reader.map_err(|_| Failure::Broken(Broken::Unreadable))
     }
 
-    /// Sends the keys of all slots, one slot after the other. Answers from which offset on the log counts for each, and
-    /// the database that was chosen last.
-    async fn send_slots(
+    /// Reads the log while the slots are copied, so that only changes to these slots are retained.
+    /// Runs until the export must fail.
+    async fn collect_changes(
         &mut self,
-        socket: &mut Stream,
-    ) -> Result<(HashMap<u16, u64>, Option<i64>), Failure> {
-        let (mut cuts, mut told_db) = (HashMap::new(), None);
-        let (begins_at, mut acked_at) = (self.server.oplog.end(), Instant::now());
-        let job = self.job.clone();
-        for slot in job.slots() {
-            let copied = on_core(&self.server, 0, move |core| copy_slot(core, slot, told_db));
-            let copy = copied.await.ok_or(Failure::Ending)?;
-            cuts.insert(slot, copy.offset);
-            told_db = copy.db;
-            self.send(socket, &copy.commands).await?;
-            self.delay(socket, copy.keys, &mut acked_at).await?;
-            self.check(self.server.oplog.end().saturating_sub(begins_at))?;
-        }
-        Ok((cuts, told_db))
-    }
-
-    /// `rdb-key-save-delay`: holds the copy up, so that tests can look at it. Slots without keys take time, too: the other
-    /// end hears of us meanwhile.
-    async fn delay(
-        &self,
-        socket: &mut Stream,
-        keys: usize,
-        acked_at: &mut Instant,
-    ) -> Result<(), Failure> {
-        let began = Instant::now();
+        reader: &mut Reader,
+        changes: &Mutex<Changes>,
+        queued: &AtomicU64,
+    ) -> Result<Infallible, Failure> {
         loop {
-            // It may be shortened meanwhile.
-            let micros = u64::try_from(self.server.config.rdb_key_save_delay.get()).unwrap_or(0);
-            let wanted = Duration::from_micros(micros.saturating_mul(keys as u64));
-            let left = wanted.saturating_sub(began.elapsed());
-            if acked_at.elapsed() >= ACK_INTERVAL {
-                *acked_at = Instant::now();
-                self.send(socket, &signal("ACK")).await?;
+            let parts = reader.read(PART_BYTES);
+            {
+                let Changes { filter, bytes } = &mut *changes.lock();
+                parts.iter().try_for_each(|part| filter.pass(part, bytes))?;
+                let unread = self.server.oplog.end().saturating_sub(filter.offset());
+                self.check(unread, bytes.len() as u64 + queued.load(Ordering::Relaxed))?;
             }
-            if left.is_zero() {
-                return Ok(());
+            match parts.iter().map(|part| part.len()).sum::<usize>() {
+                PART_BYTES.. => tokio::task::yield_now().await,
+                _ if reader.is_cut_off() => return Err(Broken::Unreadable.into()),
+                _ => tokio::time::sleep(LOOK_EVERY).await,
             }
-            tokio::time::sleep(left.min(LOOK_EVERY)).await;
         }
     }
 
-    /// Sends a part of the copy, for as long as the other end takes any of it.
-    async fn send(&self, socket: &mut Stream, mut bytes: &[u8]) -> Result<(), Failure> {
-        self.server.migration.slots.note_sent(bytes.len());
-        while !bytes.is_empty() {
-            let written = timeout(self.patience(), socket.write(bytes)).await;
-            match written.map_err(|_| Failure::Silence)?? {
-                0 => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
-                len => bytes = &bytes[len..],
-            }
-        }
-        Ok(())
+    /// Publishes the size of this export's buffers, which must not cause eviction.
+    fn count_buffered(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.buffered_bytes, bytes);
+        let total = &self.server.migration.slots.buffered_bytes;
+        total.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// How long the other end may be silent.
@@ -351,8 +365,10 @@ impl Export {
         Duration::from_secs(self.server.config.repl_timeout.get() as u64)
     }
 
-    /// Whether it is worth going on, if the other end lacks so much of the log.
-    fn check(&mut self, left: u64) -> Result<(), Failure> {
+    /// Fails if the export cannot succeed or exceeds its limits. `unread` bytes of the log are yet
+    /// to be filtered, and `buffered` bytes wait for the target.
+    fn check(&mut self, unread: u64, buffered: u64) -> Result<(), Failure> {
+        self.count_buffered(buffered);
         let server = &self.server;
         if server.replication.is_replica() {
             return Err(Failure::Gone);
@@ -367,8 +383,8 @@ impl Export {
         }
         // As for replicas: the backlog is kept anyway, and what lies on the disk burdens nobody.
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica);
-        let least = server.config.repl_backlog_size.get() as u64;
-        let burden = left.min(server.oplog.sizes().0);
+        let least = buffer_bytes_min(server);
+        let burden = unread.min(server.oplog.sizes().0) + buffered;
         let is_over = |limit: u64| limit > 0 && burden > limit.max(least);
         let is_behind = is_over(limit.soft);
         let since = self.behind_since.filter(|_| is_behind);
@@ -376,7 +392,7 @@ impl Export {
         let is_late = since.is_some_and(|since| since.elapsed().as_secs() >= limit.soft_seconds);
         if is_over(limit.hard) || is_late {
             server.stats[0].client_output_buffer_limit_disconnections.add(1);
-            return Err(io::Error::other("client-output-buffer-limit").into());
+            return Err(Failure::Overflow);
         }
         Ok(())
     }
@@ -387,7 +403,7 @@ impl Export {
         mut from: impl AsyncRead + Unpin,
         outbox: Outbox,
         reader: &mut Reader,
-        mut filter: Filter,
+        Changes { mut filter, bytes: mut out }: Changes,
         news: &Notify,
     ) -> Result<(), Failure> {
         let config = self.server.config.clone();
@@ -396,7 +412,6 @@ impl Export {
         // Where the log ends once nothing changes any more, and until when that has to be enough.
         let mut last: Option<(u64, Instant)> = None;
         let (mut wants_pause, mut is_told) = (false, false);
-        let mut out = Vec::new();
         loop {
             // No more is read before that has gone, which can take long.
             if out.is_empty() {
@@ -413,7 +428,7 @@ impl Export {
                 (progress.read_to, progress.unsent_bytes) = (filter.offset(), unsent);
             }
             let left = unread + unsent;
-            self.check(left)?;
+            self.check(unread, unsent)?;
             let is_kept = self.server.testing.keeps_slots.load(Ordering::Relaxed);
             if wants_pause && last.is_none() && !is_kept {
                 let most = config.slot_migration_max_failover_repl_bytes.get();
@@ -452,6 +467,7 @@ impl Export {
                         }
                         Some(Wish::Slots) if is_told => {
                             self.grant().await?;
+                            self.is_granted = true;
                             outbox.take(&mut signal("FAILOVER-GRANTED")).await?;
                             return self.await_owner().await;
                         }
@@ -490,6 +506,9 @@ impl Export {
                 if gives_way || server.replication.is_replica() {
                     return Err(Failure::Gone);
                 }
+                if job.progress().stage.is_over() {
+                    return Err(Failure::Gone);
+                }
                 job.enter(Stage::Granted);
                 let cluster = server.cluster.as_ref().ok_or(Failure::Gone)?;
                 cluster.note(|cluster, _| cluster.let_go(job.slots()));
@@ -503,10 +522,7 @@ impl Export {
     async fn await_owner(&self) -> Result<(), Failure> {
         let patience = self.server.config.cluster_manual_failover_timeout.get() as u64;
         let until = Instant::now() + Duration::from_millis(patience).max(GRANT);
-        let cluster = self.server.cluster.as_ref().ok_or(Failure::Gone)?;
-        // They may be back before this looks.
-        let have_gone = || cluster.note(|cluster, _| cluster.have_gone(self.job.slots()));
-        while self.job.slots().any(|slot| cluster.map().is_of_my_shard(slot)) && !have_gone() {
+        while !self.have_slots_gone() {
             if Instant::now() > until {
                 return Err(Failure::Unheard);
             }
@@ -514,6 +530,126 @@ impl Export {
         }
         Ok(())
     }
+
+    fn have_slots_gone(&self) -> bool {
+        let Some(cluster) = &self.server.cluster else { return false };
+        // They may be back before this looks.
+        !self.job.slots().any(|slot| cluster.map().is_of_my_shard(slot))
+            || cluster.note(|cluster, _| cluster.have_gone(self.job.slots()))
+    }
+
+    /// Finds out whether an unconfirmed handover took place. Writes stay paused meanwhile: if the
+    /// target owns the slots, writes accepted here would be lost.
+    async fn has_target_taken(&self) -> bool {
+        let Some(cluster) = &self.server.cluster else { return false };
+        let closed_at = cluster.note(|_, now| now);
+        while !self.have_slots_gone() {
+            let (target, slots) = (&self.job.target, self.job.slots());
+            if cluster.note(|cluster, now| cluster.revoke_grant(now, target, slots, closed_at)) {
+                return false;
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+        true
+    }
+}
+
+impl CopySender<'_> {
+    /// Sends the slots batch by batch. Each batch is followed by the changes that it has missed.
+    async fn run(
+        mut self,
+        mut slots: VecDeque<u16>,
+        points: &Arc<SnapshotPoints>,
+        queued: &Arc<AtomicU64>,
+        changes: &Mutex<Changes>,
+    ) -> Result<(), Failure> {
+        while !slots.is_empty() {
+            let server = self.server.clone();
+            let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica);
+            let bytes_max = match limit.hard {
+                0 => u64::MAX,
+                hard => hard.max(buffer_bytes_min(&server)),
+            };
+            let batch = SlotBatch::start(server, slots, points.clone(), queued.clone(), bytes_max);
+            slots = self.send_batch(batch).await?;
+            let bytes = {
+                let mut changes = changes.lock();
+                changes.filter.forget_selected_db();
+                std::mem::take(&mut changes.bytes)
+            };
+            queued.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            self.send(&bytes).await?;
+            queued.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
+        }
+        self.send(&signal("SNAPSHOT-EOF")).await
+    }
+
+    /// Returns the slots that are left for later batches.
+    async fn send_batch(&mut self, mut batch: SlotBatch) -> Result<VecDeque<u16>, Failure> {
+        let mut selected = None;
+        loop {
+            self.keep_alive().await?;
+            // The batch may have to wait for another snapshot.
+            let Ok(copied) = timeout(ACK_INTERVAL, batch.next()).await else { continue };
+            let chunk = match copied.ok_or(Failure::Ending)? {
+                Copied::Chunk(chunk) => chunk,
+                Copied::End(slots) => return Ok(slots),
+                Copied::Overflow => return Err(Failure::Overflow),
+            };
+            if selected.replace(chunk.db) != Some(chunk.db) {
+                let (mut select, db) = (Vec::new(), chunk.db.to_string());
+                write_command(&mut select, [&b"SELECT"[..], db.as_bytes()].into_iter());
+                self.send(&select).await?;
+            }
+            for bytes in chunk.slices() {
+                self.send(bytes).await?;
+            }
+            self.delay(chunk.keys).await?;
+        }
+    }
+
+    async fn keep_alive(&mut self) -> Result<(), Failure> {
+        if self.acked_at.elapsed() >= ACK_INTERVAL {
+            self.acked_at = Instant::now();
+            self.send(&signal("ACK")).await?;
+        }
+        Ok(())
+    }
+
+    /// `rdb-key-save-delay`: slows the copy down for tests.
+    async fn delay(&mut self, keys: usize) -> Result<(), Failure> {
+        let began = Instant::now();
+        loop {
+            // The setting may change meanwhile.
+            let micros = u64::try_from(self.server.config.rdb_key_save_delay.get()).unwrap_or(0);
+            let wanted = Duration::from_micros(micros.saturating_mul(keys as u64));
+            let left = wanted.saturating_sub(began.elapsed());
+            if left.is_zero() {
+                return Ok(());
+            }
+            self.keep_alive().await?;
+            tokio::time::sleep(left.min(LOOK_EVERY)).await;
+        }
+    }
+
+    /// Fails if the target accepts nothing for `repl-timeout`.
+    async fn send(&mut self, mut bytes: &[u8]) -> Result<(), Failure> {
+        self.server.migration.slots.note_sent(bytes.len());
+        let limit = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
+        while !bytes.is_empty() {
+            let written = timeout(limit, self.socket.write(bytes)).await;
+            match written.map_err(|_| Failure::Silence)?? {
+                0 => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
+                len => bytes = &bytes[len..],
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Lower buffer limits have no effect: the copy's queue and the backlog take this much anyway.
+fn buffer_bytes_min(server: &Server) -> u64 {
+    (server.config.repl_backlog_size.get() as u64).max(2 * QUEUE_BYTES)
 }
 
 /// The other end, as CLIENT LIST shows it.
@@ -586,42 +722,4 @@ fn wishes(bytes: &mut Vec<u8>) -> Result<Option<Wish>, Failure> {
     }
     bytes.drain(..at);
     Ok(wish)
-}
-
-/// A slot as commands that make it.
-struct Copy {
-    commands: Vec<u8>,
-    keys: usize,
-    /// Where the log was.
-    offset: u64,
-    db: Option<i64>,
-}
-
-/// Copies a slot, whose changes are in the log from then on; `db` is what the other end has chosen.
-fn copy_slot(core: &mut Core, slot: u16, mut db: Option<i64>) -> Result<Copy, Busy> {
-    let server = core.server.clone();
-    let shard = server.store.shards.of_slot(slot);
-    let mut set = ShardSet::EMPTY;
-    set.insert(shard);
-    let copied = core.with_shards(&set, |core| {
-        if !server.store.leaving.is_slot_whole(slot, core.now_ms) {
-            return Err(Busy);
-        }
-        let (mut commands, mut keys) = (Vec::new(), 0);
-        let data = server.store.shards.data(&core.held, shard);
-        for number in 0..server.store.databases() {
-            let table = data.db(number).slot_table(slot).filter(|table| !table.is_empty());
-            if table.is_some() && db != Some(i64::from(number)) {
-                let digits = number.to_string();
-                write_command(&mut commands, [&b"SELECT"[..], digits.as_bytes()].into_iter());
-                db = Some(i64::from(number));
-            }
-            for entry in table.into_iter().flat_map(Table::iter) {
-                write_entry(&mut commands, &entry);
-                keys += 1;
-            }
-        }
-        Ok(Copy { commands, keys, offset: server.oplog.end(), db })
-    });
-    copied.flatten()
 }

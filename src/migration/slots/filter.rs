@@ -1,10 +1,11 @@
 //! Finds in the log what has changed some slots.
 
-use std::collections::HashMap;
+use std::sync::Arc;
 
 use crate::commands::CommandTable;
 use crate::keyspace::Key;
 use crate::oplog::write_command;
+use crate::persistence::snapshot::slots::SnapshotPoints;
 use crate::protocol::{Args, Limits, Progress, parse_i64, parse_request};
 
 /// What makes a move vain.
@@ -19,7 +20,7 @@ pub(super) enum Broken {
 /// Takes the log as it comes, and gives what is about the slots.
 pub(super) struct Filter {
     /// From which offset on changes of a slot count: those before it are in what was copied.
-    cuts: HashMap<u16, u64>,
+    cuts: Arc<SnapshotPoints>,
     /// The offset behind what was looked at.
     offset: u64,
     /// What has come of the next command.
@@ -30,8 +31,13 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    pub(super) fn new(cuts: HashMap<u16, u64>, offset: u64, told_db: Option<i64>) -> Self {
-        Self { cuts, offset, rest: Vec::new(), db: 0, told_db }
+    pub(super) fn new(cuts: Arc<SnapshotPoints>, offset: u64) -> Self {
+        Self { cuts, offset, rest: Vec::new(), db: 0, told_db: None }
+    }
+
+    /// Makes the next output start with SELECT, because other commands are sent before it.
+    pub(super) fn forget_selected_db(&mut self) {
+        self.told_db = None;
     }
 
     pub(super) fn offset(&self) -> u64 {
@@ -82,8 +88,13 @@ impl Filter {
         if args.is(0, "flushall") || args.is(0, "flushdb") {
             return Err(Broken::Flushed);
         }
+        if args.len() > 2 && args.is(0, "cluster") && args.is(1, "flushslot") {
+            let slot = parse_i64(args.at(2)).and_then(|slot| u16::try_from(slot).ok());
+            let is_copied = slot.is_some_and(|slot| self.cuts.precedes(slot, begins_at));
+            return if is_copied { Err(Broken::Flushed) } else { Ok(false) };
+        }
         // Transactions need not stay whole: the slots are seen when all is there.
-        Ok(slot_of(args).and_then(|slot| self.cuts.get(&slot)).is_some_and(|cut| begins_at >= *cut))
+        Ok(slot_of(args).is_some_and(|slot| self.cuts.precedes(slot, begins_at)))
     }
 }
 
@@ -126,10 +137,11 @@ mod tests {
         write("SELECT 2");
         write("INCR a");
         write("PUBLISH c m");
-        let cuts = HashMap::from([(slot("a"), cut)]);
+        let cuts = Arc::new(SnapshotPoints::default());
+        cuts.set(slot("a"), cut);
         // However the log is cut into parts.
         for len in [1, 7, 1000] {
-            let (mut filter, mut out) = (Filter::new(cuts.clone(), 0, None), Vec::new());
+            let (mut filter, mut out) = (Filter::new(cuts.clone(), 0), Vec::new());
             for part in log.chunks(len) {
                 filter.pass(part, &mut out).expect("it is a log");
             }
@@ -140,7 +152,7 @@ mod tests {
             assert_eq!(out.escape_ascii().to_string(), wanted.escape_ascii().to_string());
             assert_eq!(filter.offset(), log.len() as u64);
         }
-        let mut filter = Filter::new(cuts, 0, None);
+        let mut filter = Filter::new(cuts, 0);
         let flushed = filter.pass(b"*1\r\n$8\r\nFLUSHALL\r\n", &mut Vec::new());
         assert_eq!(flushed, Err(Broken::Flushed));
     }

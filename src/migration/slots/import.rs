@@ -19,7 +19,6 @@ use crate::persistence::Obstacle;
 use crate::protocol::{Args, Limits, Progress, RespVersion, parse_i64, parse_request};
 use crate::server::{PauseFor, Server};
 use crate::session::{Client, ClientFlags, ClientInfo};
-use crate::shard::ShardSet;
 use crate::sys::unix_ms;
 
 /// Commands that are run in one go, and about how many bytes they may have: then the core looks after its clients.
@@ -119,22 +118,23 @@ pub(super) async fn run(
 
 /// Drops what has come, here and with the replicas. After a failover our new primary does.
 async fn clean_up(server: &Arc<Server>, job: &SlotMove, message: &str) {
-    for slot in job.slots() {
-        let shard = server.store.shards.of_slot(slot);
-        let dropped = on_core(server, 0, move |core| {
-            let mut set = ShardSet::EMPTY;
-            set.insert(shard);
-            core.with_shards(&set, |core| core.drop_leftover(slot)).flatten()
-        });
-        if dropped.await.is_none() {
-            return; // The server ends.
-        }
-    }
+    drop_leftovers(server, job).await;
     let (name, message) = (job.name, message.to_owned());
     _ = on_core(server, 0, move |core| {
         core.with_gate(|core| log_end(&mut core.effects.log, &name, Stage::Failed, &message))
     })
     .await;
+}
+
+/// Has the workers drop the slots that are marked as leftovers, in time slices, and waits for it.
+async fn drop_leftovers(server: &Server, job: &SlotMove) {
+    server.drop_slots(&job.slots().collect());
+    while job.slots().any(|slot| server.store.leftovers.has(slot))
+        && !server.replication.is_replica()
+        && !server.is_stopping()
+    {
+        tokio::time::sleep(LOOK).await;
+    }
 }
 
 /// Has the log tell the replicas that slots come here.
@@ -278,18 +278,23 @@ impl Import {
         Ok(false)
     }
 
-    /// What is left of slots that were lost lately would mix with what comes.
-    async fn begin(&self) -> Result<(), Failure> {
+    /// Deletes any old keys of the slots, which would mix with the imported ones.
+    async fn begin(&mut self) -> Result<(), Failure> {
+        self.check()?;
         let job = self.job.clone();
+        self.server.cluster.as_ref().ok_or(Failure::Gone)?.add_leftovers(&job.slots().collect());
+        drop_leftovers(&self.server, &job).await;
         let begun = on_core(&self.server, 0, move |core| {
             core.with_gate(|core| {
-                let dropped: Result<(), Busy> =
-                    job.slots().try_for_each(|slot| core.drop_leftover(slot));
-                dropped.expect("with the gate closed all values are here");
+                // The marks remain if this node was a replica for a moment.
+                if job.slots().any(|slot| core.server.store.leftovers.has(slot)) {
+                    return Err(Failure::Demoted);
+                }
                 log_begin(core, &job);
+                Ok(())
             })
         });
-        begun.await.ok_or(Failure::Ending)
+        begun.await.ok_or(Failure::Ending)?
     }
 
     /// Runs what has come, up to the next signal. Answers that, and how long it is.

@@ -9,6 +9,7 @@
 mod export;
 mod filter;
 mod import;
+mod redis;
 mod replicas;
 
 use std::collections::VecDeque;
@@ -18,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+pub use self::redis::RedisImport;
 use crate::cluster::{NodeId, SlotSet};
 use crate::dispatch::Work;
 use crate::net::Socket;
@@ -87,6 +89,12 @@ impl Stage {
             Self::Cancelled => "CANCELED",
             _ => "FAILED",
         }
+    }
+
+    /// The inverse of [`Self::logged`].
+    pub fn from_logged(state: &[u8]) -> Self {
+        let is_named = |stage: &Self| stage.logged().as_bytes().eq_ignore_ascii_case(state);
+        [Self::Done, Self::Cancelled].into_iter().find(is_named).unwrap_or(Self::Failed)
     }
 
     fn is_over(self) -> bool {
@@ -207,6 +215,8 @@ pub struct SlotMoves {
     moves: Mutex<VecDeque<Arc<SlotMove>>>,
     pub sent_bytes: AtomicU64,
     pub received_bytes: AtomicU64,
+    /// Bytes that all exports buffer for their targets.
+    pub buffered_bytes: AtomicU64,
 }
 
 impl SlotMoves {
@@ -249,7 +259,13 @@ impl SlotMoves {
 
     /// Keys are about to be removed, whatever slot they are of: what has come of others is not whole any more.
     pub fn note_flush(&self) {
-        for one in self.moves.lock().iter().filter(|one| one.is_import) {
+        self.note_flush_of(|_| true);
+    }
+
+    /// The keys of some slots are about to be deleted. Imports of these slots must fail.
+    pub fn note_flush_of(&self, is_flushed: impl Fn(u16) -> bool) {
+        let moves = self.moves.lock();
+        for one in moves.iter().filter(|one| one.is_import && one.slots().any(&is_flushed)) {
             one.is_flushed.store(true, Ordering::Relaxed);
         }
     }
@@ -264,14 +280,11 @@ impl SlotMoves {
     pub fn end_followed(
         &self,
         name: &NodeId,
-        state: &[u8],
+        stage: Stage,
         message: &[u8],
     ) -> Option<Arc<SlotMove>> {
         let moves = self.moves.lock();
         let ended = moves.iter().find(|one| one.is_followed && one.name == *name)?.clone();
-        let stages = [Stage::Done, Stage::Cancelled, Stage::Failed];
-        let named = |stage: &Stage| stage.logged().as_bytes().eq_ignore_ascii_case(state);
-        let stage = stages.into_iter().find(named).unwrap_or(Stage::Failed);
         ended.end(stage, String::from_utf8_lossy(message).into_owned());
         Some(ended)
     }
@@ -298,16 +311,20 @@ impl SlotMoves {
         forget(&mut moves, len_max);
     }
 
-    /// CLUSTER CANCELSLOTMIGRATIONS; `false`: no slot is on its way away.
+    /// Cancels all exports whose slots have not been granted to the target yet. Returns `false` if
+    /// no export is running.
     pub fn cancel(&self) -> bool {
+        let is_any_running = self.are_any_moving(false);
         let moves = self.moves.lock();
+        let is_cancellable = |stage: Stage| !stage.is_over() && stage != Stage::Granted;
         let open =
-            moves.iter().filter(|other| !other.is_import && !other.progress.lock().stage.is_over());
+            moves.iter().filter(|one| !one.is_import && is_cancellable(one.progress().stage));
         let cancel = |other: &Arc<SlotMove>| {
             other.cancelled.notify_one();
             other.end(Stage::Cancelled, String::new());
         };
-        open.map(cancel).count() > 0
+        open.for_each(cancel);
+        is_any_running
     }
 }
 

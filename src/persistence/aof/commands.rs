@@ -1,4 +1,5 @@
-//! Data as commands that make them: the base of an append-only file with `aof-use-rdb-preamble no`.
+//! Data as commands that make them: the base of an append-only file with `aof-use-rdb-preamble no`,
+//! and the keys of a slot migration.
 
 use std::io::{self, Read, Write};
 
@@ -6,8 +7,10 @@ use crate::keyspace::{Entry, Obj, ValueRef};
 use crate::rdb::{Decoded, Item, Parser, RdbError};
 use crate::types::Limits;
 use crate::types::double::format_double;
+use crate::types::list::NodeRef;
 use crate::types::listpack::Value;
-use crate::types::stream::{Stream, StreamId};
+use crate::types::showing::Part;
+use crate::types::stream::{self, Stream, StreamId, StreamPart, Summary, for_each_in_node};
 
 /// Elements of a collection in one command, as the peers have it.
 const ELEMENTS_MAX: usize = 64;
@@ -82,13 +85,7 @@ pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
         ValueRef::Obj(Obj::Hash(hash)) => {
             for (name, value, deadline) in hash.iter_all() {
                 if let Some(at) = deadline {
-                    begin(out, 8);
-                    let at = digits.format(at).as_bytes();
-                    for word in [b"HSETEX", key, b"PXAT", at, b"FIELDS", b"1"] {
-                        bulk(out, word);
-                    }
-                    element(out, name);
-                    element(out, value);
+                    write_expiring_field(out, key, name, value, at);
                 }
             }
             let stays = || hash.iter_all().filter(|(_, _, deadline)| deadline.is_none());
@@ -102,24 +99,158 @@ pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
             unreachable!("they are shown as strings")
         }
     }
-    if let Some(at) = entry.deadline() {
-        command(out, &[b"PEXPIREAT", key, digits.format(at).as_bytes()]);
+    write_deadline(out, key, entry.deadline());
+}
+
+/// Like [`write_entry`] for a string of `len` bytes, but leaves the bytes out. Returns the position
+/// in `out` at which they belong.
+pub(crate) fn frame_string(out: &mut Vec<u8>, entry: &Entry, len: usize) -> usize {
+    begin(out, 3);
+    bulk(out, b"SET");
+    bulk(out, entry.key_bytes());
+    number(out, b'$', len);
+    let at = out.len();
+    out.extend_from_slice(b"\r\n");
+    write_deadline(out, entry.key_bytes(), entry.deadline());
+    at
+}
+
+/// Like [`write_entry`] for a large collection whose elements arrive one [`Part`] at a time.
+pub(crate) struct PartWriter {
+    key: Box<[u8]>,
+    deadline: Option<u64>,
+    /// Complete commands.
+    out: Vec<u8>,
+    /// The command that is being filled: its name, arguments after the key, and their number.
+    name: &'static [u8],
+    args: Vec<u8>,
+    arg_count: usize,
+    /// The consumer group that the next stream parts belong to.
+    group: Vec<u8>,
+}
+
+impl PartWriter {
+    pub(crate) fn new(entry: &Entry) -> Self {
+        Self {
+            key: entry.key_bytes().into(),
+            deadline: entry.deadline(),
+            out: Vec::new(),
+            name: b"",
+            args: Vec::new(),
+            arg_count: 0,
+            group: Vec::new(),
+        }
     }
+
+    pub(crate) fn write(&mut self, part: Part<'_>) {
+        let Self { key, out, group, .. } = self;
+        match part {
+            Part::Member(member) => self.add(b"SADD", &[member]),
+            Part::Scored(member, score) => {
+                self.add(b"ZADD", &[format_double(score).as_bytes(), member]);
+            }
+            Part::Field { name, value, deadline: None } => self.add(b"HMSET", &[name, value]),
+            Part::Field { name, value, deadline: Some(at) } => {
+                write_expiring_field(out, key, Value::Str(name), Value::Str(value), at);
+            }
+            Part::ListNode(NodeRef::Plain(element)) => self.add(b"RPUSH", &[element]),
+            Part::ListNode(NodeRef::Packed(elements)) => {
+                for element in elements.iter() {
+                    self.add(b"RPUSH", &[element.bytes(&mut itoa::Buffer::new())]);
+                }
+            }
+            Part::StreamNode(first, node) => {
+                for_each_in_node(first, node, |entry| write_stream_entry(out, key, &entry));
+            }
+            Part::Stream(part) => {
+                if let StreamPart::Group { name, .. } = part {
+                    name.clone_into(group);
+                }
+                write_stream_part(out, key, group, part);
+            }
+        }
+    }
+
+    /// Returns the complete commands if they amount to at least `bytes_min`.
+    pub(crate) fn take(&mut self, bytes_min: usize) -> Option<Vec<u8>> {
+        (self.out.len() >= bytes_min).then(|| std::mem::take(&mut self.out))
+    }
+
+    /// Returns the remaining commands, after the last part.
+    pub(crate) fn finish(&mut self) -> Vec<u8> {
+        self.end_command();
+        write_deadline(&mut self.out, &self.key, self.deadline);
+        std::mem::take(&mut self.out)
+    }
+
+    /// Adds the arguments of one element to the current command.
+    fn add(&mut self, name: &'static [u8], args: &[&[u8]]) {
+        self.name = name;
+        args.iter().for_each(|arg| bulk(&mut self.args, arg));
+        self.arg_count += args.len();
+        if self.arg_count >= ELEMENTS_MAX * args.len() || self.args.len() >= BUFFER_BYTES {
+            self.end_command();
+        }
+    }
+
+    fn end_command(&mut self) {
+        if self.arg_count > 0 {
+            begin(&mut self.out, 2 + std::mem::take(&mut self.arg_count));
+            bulk(&mut self.out, self.name);
+            bulk(&mut self.out, &self.key);
+            self.out.append(&mut self.args);
+        }
+    }
+}
+
+fn write_deadline(out: &mut Vec<u8>, key: &[u8], deadline: Option<u64>) {
+    if let Some(at) = deadline {
+        command(out, &[b"PEXPIREAT", key, itoa::Buffer::new().format(at).as_bytes()]);
+    }
+}
+
+fn write_expiring_field(out: &mut Vec<u8>, key: &[u8], name: Value<'_>, value: Value<'_>, at: u64) {
+    begin(out, 8);
+    let mut digits = itoa::Buffer::new();
+    for word in [b"HSETEX", key, b"PXAT", digits.format(at).as_bytes(), b"FIELDS", b"1"] {
+        bulk(out, word);
+    }
+    element(out, name);
+    element(out, value);
 }
 
 /// Appends the commands that make a stream, with its groups and what they have pending.
 fn write_stream(out: &mut Vec<u8>, key: &[u8], stream: &Stream) {
-    let summary = stream.entries.summary();
-    for entry in stream.entries.iter() {
-        begin(out, 3 + 2 * entry.len());
-        for word in [&b"XADD"[..], key, &entry.id.text()] {
-            bulk(out, word);
+    stream.entries.iter().for_each(|entry| write_stream_entry(out, key, &entry));
+    write_stream_summary(out, key, stream.entries.summary());
+    for (name, group) in stream.groups.iter() {
+        let mut write = |part| write_stream_part(out, key, name, part);
+        let (last_id, read, pending) = (group.last_id, group.read, group.pending().len());
+        write(StreamPart::Group { name, last_id, read, pending });
+        for consumer in group.consumers() {
+            let (seen_ms, active_ms) = (consumer.seen_ms, consumer.active_ms);
+            let pending = consumer.pending().len();
+            write(StreamPart::Consumer { name: &consumer.name, seen_ms, active_ms, pending });
         }
-        for (name, value) in entry.fields() {
-            element(out, name);
-            element(out, value);
+        for (id, delivery) in group.pending() {
+            let owner = &group.consumer(delivery.consumer).name;
+            write(StreamPart::Pending(*id, delivery.at_ms, delivery.count, owner));
         }
     }
+}
+
+fn write_stream_entry(out: &mut Vec<u8>, key: &[u8], entry: &stream::Entry<'_>) {
+    begin(out, 3 + 2 * entry.len());
+    for word in [&b"XADD"[..], key, &entry.id.text()] {
+        bulk(out, word);
+    }
+    for (name, value) in entry.fields() {
+        element(out, name);
+        element(out, value);
+    }
+}
+
+fn write_stream_summary(out: &mut Vec<u8>, key: &[u8], summary: Summary) {
     let last_id = summary.last_id.text();
     if summary.len == 0 {
         // An entry that goes at once leaves a stream. None can have the id 0-0, which XSETID sets right.
@@ -130,21 +261,32 @@ fn write_stream(out: &mut Vec<u8>, key: &[u8], stream: &Stream) {
     let deleted = summary.max_deleted_id.text();
     let facts = [&b"ENTRIESADDED"[..], added.as_bytes(), b"MAXDELETEDID", &deleted];
     command(out, &[&[&b"XSETID"[..], key, &last_id], &facts[..]].concat());
-    for (name, group) in stream.groups.iter() {
-        let read = group.read.unwrap_or(-1).to_string();
-        let create = [&b"XGROUP"[..], b"CREATE", key, name, &group.last_id.text()];
-        command(out, &[&create[..], &[&b"ENTRIESREAD"[..], read.as_bytes()]].concat());
-        for consumer in group.consumers() {
-            command(out, &[b"XGROUP", b"CREATECONSUMER", key, name, &consumer.name]);
+}
+
+/// Appends the command for a part that follows a stream's entries, if the part needs one.
+fn write_stream_part(out: &mut Vec<u8>, key: &[u8], group: &[u8], part: StreamPart<'_>) {
+    match part {
+        StreamPart::Summary(summary, _) => write_stream_summary(out, key, summary),
+        StreamPart::Group { last_id, read, .. } => {
+            let read = read.unwrap_or(-1).to_string();
+            let create = [&b"XGROUP"[..], b"CREATE", key, group, &last_id.text()];
+            command(out, &[&create[..], &[&b"ENTRIESREAD"[..], read.as_bytes()]].concat());
         }
-        for (id, delivery) in group.pending() {
-            let owner = &group.consumer(delivery.consumer).name;
-            let (at, count) = (delivery.at_ms.to_string(), delivery.count.to_string());
+        StreamPart::Consumer { name, .. } => {
+            command(out, &[b"XGROUP", b"CREATECONSUMER", key, group, name]);
+        }
+        StreamPart::Pending(id, at_ms, count, owner) => {
+            let (at, count) = (at_ms.to_string(), count.to_string());
             let claim =
-                [&b"XCLAIM"[..], key, name, owner, b"0", &id.text(), b"TIME", at.as_bytes()];
+                [&b"XCLAIM"[..], key, group, owner, b"0", &id.text(), b"TIME", at.as_bytes()];
             let rest = [&b"RETRYCOUNT"[..], count.as_bytes(), b"JUSTID", b"FORCE"];
             command(out, &[&claim[..], &rest[..]].concat());
         }
+        StreamPart::Consumers(_)
+        | StreamPart::PendingOf(_)
+        | StreamPart::Producers(_)
+        | StreamPart::Producer(..)
+        | StreamPart::ProducersEnd(_) => {}
     }
 }
 

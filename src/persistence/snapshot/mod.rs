@@ -11,6 +11,7 @@
 
 mod copier;
 mod large;
+pub mod slots;
 mod spool;
 mod stream;
 mod walker;

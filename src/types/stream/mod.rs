@@ -26,7 +26,7 @@ pub use self::groups::Groups;
 pub use self::id::{IdText, StreamId};
 pub use self::node::{Entry, Field};
 pub use self::producers::{MarkLimits, Marks, Producers};
-pub use self::showing::StreamPart;
+pub use self::showing::{StreamPart, for_each_in_node};
 use super::table::prefetch_all;
 use super::thin::size_class;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Stream;
 use super::entries::{Note, Summary};
 use super::id::StreamId;
-use super::node::Node;
+use super::node::{Entry, Node};
 use super::producers::{Marks, Producers};
 use super::showing_groups::ByName;
 use crate::types::journal::Watch;
@@ -24,8 +24,8 @@ pub enum StreamPart<'a> {
         read: Option<i64>,
         pending: usize,
     },
-    /// An entry that was delivered at a time, so many times by now.
-    Pending(StreamId, u64, u64),
+    /// A pending entry: its id, delivery time, delivery count and the name of its consumer.
+    Pending(StreamId, u64, u64, &'a [u8]),
     /// So many consumers of the group follow.
     Consumers(usize),
     /// A consumer, and how many ids follow of what it has pending. What was given back belongs to one without a name.
@@ -41,6 +41,12 @@ pub enum StreamPart<'a> {
     Producer(&'a [u8], &'a Marks),
     /// What comes behind them.
     ProducersEnd(&'a Producers),
+}
+
+/// Calls `visit` with each entry of a [`Part::StreamNode`].
+pub fn for_each_in_node(first: StreamId, listpack: &[u8], visit: impl FnMut(Entry<'_>)) {
+    let node = Node::from_listpack(first, listpack).expect("this server encoded the node");
+    node.entries(first).for_each(visit);
 }
 
 /// Producers that are yet to be shown.

@@ -113,6 +113,8 @@ pub(super) struct AsItWas {
     changed: BTreeMap<StreamId, Option<Delivery>>,
     /// Those that are yet to be shown.
     consumers: VecDeque<(ConsumerId, Consumer)>,
+    /// The index of each consumer in `consumers`, valid until all deliveries have been shown.
+    places: HashMap<ConsumerId, usize>,
     /// Who has what was given back: in a file that is a consumer without a name.
     heir: ConsumerId,
     /// What consumers had pending, as far as it has been shown.
@@ -136,12 +138,15 @@ impl AsItWas {
         let heir = group.find(b"").unwrap_or(NOBODY);
         let has_nobody = heir == NOBODY && !group.consumer(NOBODY).pending().is_empty();
         let consumers = has_nobody.then_some(NOBODY).into_iter().chain(group.consumer_ids());
+        let consumers: VecDeque<_> =
+            consumers.map(|id| (id, group.consumer(id).without_pending())).collect();
         Self {
             head: Some((group.last_id, group.read, group.pending().len())),
             next: Some(StreamId::ZERO),
             last: group.pending().keys().next_back().copied().unwrap_or(StreamId::ZERO),
             changed: BTreeMap::new(),
-            consumers: consumers.map(|id| (id, group.consumer(id).without_pending())).collect(),
+            places: consumers.iter().enumerate().map(|(place, (id, _))| (*id, place)).collect(),
+            consumers,
             heir,
             owned: HashMap::new(),
             current: Default::default(),
@@ -176,7 +181,9 @@ impl AsItWas {
                 let now = here.next_if(|(here, _)| **here == id).map(|(_, delivery)| *delivery);
                 let was = if changed == Some(id) { self.changed.pop_first() } else { None };
                 let Some(delivery) = was.map_or(now, |(_, was)| was) else { continue };
-                see(StreamPart::Pending(id, delivery.at_ms, delivery.count));
+                let place = self.places.get(&delivery.consumer);
+                let owner = place.map_or(&[][..], |place| &self.consumers[*place].1.name);
+                see(StreamPart::Pending(id, delivery.at_ms, delivery.count, owner));
                 self.owned.entry(delivery.consumer).or_default().push(id);
             }
             self.next = None;

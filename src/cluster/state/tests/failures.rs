@@ -125,3 +125,36 @@ fn slots_move_without_a_majority_once_the_dead_are_forgotten() {
         assert_eq!(world.nodes[0].cluster.set_slot(slot, order, 0), Ok(()));
     });
 }
+
+/// The source of a migration used to resume writes after a timeout, although the target had taken
+/// the slot. These writes were lost when the target's claim arrived.
+#[test]
+fn a_grant_is_revoked_only_if_the_target_cannot_win_the_slot() {
+    for (has_taken, is_isolated) in [(false, false), (true, false), (true, true)] {
+        with_seeds(3, |world| {
+            let mut world = world.formed(3);
+            let (target, closed_at) = (world.nodes[1].cluster.myself().id, world.now);
+            world.cut = match (has_taken, is_isolated) {
+                (false, _) => [].into(),
+                (true, false) => [(0, 1)].into(),
+                (true, true) => [(0, 1), (1, 2)].into(),
+            };
+            world.nodes[0].cluster.let_go([5]);
+            if has_taken {
+                world.nodes[1].cluster.take_over([5]);
+                world.settle(1);
+            }
+            let is_revoked = (0..50).any(|_| {
+                world.run(100);
+                let now = world.now;
+                world.nodes[0].cluster.revoke_grant(now, &target, [5].into_iter(), closed_at)
+            });
+            assert_eq!(is_revoked, !has_taken || is_isolated);
+            // Whatever the source decided is final.
+            world.run(4000);
+            world.cut.clear();
+            world.run_until(10_000, World::agreed);
+            assert_eq!(world.nodes[0].cluster.myself().slots.contains(5), is_revoked);
+        });
+    }
+}

@@ -1,0 +1,72 @@
+//! TRIMSLOTS, by which Redis 8.4+ deletes the keys of slots that left it or failed to arrive.
+
+use super::{cluster, slot_arg};
+use crate::cluster::SlotSet;
+use crate::commands::{
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
+};
+use crate::protocol::Args;
+use crate::session::ClientFlags;
+
+static TRIMSLOTS: CommandSpec = CommandSpec {
+    name: "trimslots",
+    summary: "Deletes the keys of slots that this node does not serve.",
+    since: "8.4.0",
+    complexity: "O(N) where N is the total number of keys in all databases",
+    group: Group::Server,
+    arity: Arity::AtLeast(5),
+    flags: Flags::WRITE.or(Flags::ALL_DBS),
+    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
+    args: &[Arg::block(
+        "ranges",
+        &[
+            Arg::integer("numranges"),
+            Arg::block("slots", &[Arg::integer("startslot"), Arg::integer("endslot")]).multiple(),
+        ],
+    )
+    .token("RANGES")],
+    run: Run::Gated(trim_slots),
+    ..CommandSpec::DEFAULT
+};
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&TRIMSLOTS];
+
+fn trim_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    // The replication stream and the AOF describe the past, so current ownership does not matter.
+    // A standalone server can also replicate a cluster node or load its AOF.
+    let is_replay = cx.client.flags.has(ClientFlags::LOG);
+    let map = if is_replay { None } else { Some(cluster(cx.server)?.map()) };
+    let slots = parse_ranges(args)?;
+    if let Some(slot) = map.and_then(|map| slots.iter().find(|slot| map.is_of_my_shard(*slot))) {
+        return Err(CommandError::text(format!("the slot {slot} is served by this node")));
+    }
+    cx.server.migration.slots.note_flush_of(|slot| slots.contains(slot));
+    cx.ks.delete_slots(|slot| slots.contains(slot));
+    if let Some(cluster) = &cx.server.cluster {
+        slots.iter().for_each(|slot| _ = cluster.take_leftover(slot));
+    }
+    cx.reply.ok();
+    Ok(())
+}
+
+fn parse_ranges(args: &Args<'_>) -> Result<SlotSet, CommandError> {
+    if !args.is(1, "ranges") {
+        return Err(CommandError::err("missing ranges argument"));
+    }
+    if int_arg(args, 2)?.checked_mul(2) != Some(args.len() as i64 - 3) {
+        return Err(CommandError::err("invalid number of ranges"));
+    }
+    let mut slots = SlotSet::new();
+    for index in (3..args.len()).step_by(2) {
+        let (first, last) = (slot_arg(args, index)?, slot_arg(args, index + 1)?);
+        if first > last {
+            return Err(CommandError::text(format!(
+                "start slot number {first} is greater than end slot number {last}"
+            )));
+        }
+        if let Some(slot) = (first..=last).find(|slot| !slots.insert(*slot)) {
+            return Err(CommandError::text(format!("Slot {slot} specified multiple times")));
+        }
+    }
+    Ok(slots)
+}

@@ -1,0 +1,50 @@
+//! The records by which a Redis 8.4+ primary tells its replicas about `CLUSTER MIGRATION`.
+//!
+//! A record appears as `CLUSTER SYNCSLOTS CONF ASM-TASK <record>` in the replication stream and as
+//! the aux field `cluster-asm-task` in a snapshot. The format, as observed with Redis 8.8:
+//!
+//! ```text
+//! <task id>:<source id>:<target id>:<import|migrate>:<state>:<first>-<last> <first>-<last> ...
+//! ```
+
+use super::{Ranges, Stage};
+use crate::cluster::{NodeId, SLOTS};
+
+/// The state of a slot import on a Redis primary.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RedisImport {
+    pub name: NodeId,
+    pub source: NodeId,
+    /// [`Stage::OnPrimary`] until the import ends.
+    pub stage: Stage,
+    pub ranges: Ranges,
+}
+
+impl RedisImport {
+    /// The name of the aux field in a snapshot.
+    pub const AUX_FIELD: &[u8] = b"cluster-asm-task";
+
+    /// Returns `None` for any other record. An export needs no state: it ends with TRIMSLOTS.
+    pub fn parse(record: &[u8]) -> Option<Self> {
+        let fields: Vec<&str> = std::str::from_utf8(record).ok()?.split(':').collect();
+        let [name, source, _target, "import", state, ranges] = fields[..] else { return None };
+        let stage = match state {
+            "completed" => Stage::Done,
+            // Cancelled imports are also reported as failed.
+            "failed" => Stage::Failed,
+            "canceled" => Stage::Cancelled,
+            _ => Stage::OnPrimary,
+        };
+        let slot = |digits: &str| digits.parse().ok().filter(|slot| *slot < SLOTS);
+        let range = |range: &str| {
+            let (first, last) = range.split_once('-')?;
+            Some((slot(first)?, slot(last)?))
+        };
+        Some(Self {
+            name: NodeId::parse(name.as_bytes())?,
+            source: NodeId::parse(source.as_bytes())?,
+            stage,
+            ranges: ranges.split(' ').map(range).collect::<Option<_>>()?,
+        })
+    }
+}

@@ -1,0 +1,386 @@
+//! Data safety and resource limits of atomic slot migration, including that of Redis 8.8.
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use crate::cluster::{call, form, text, wait_for};
+use crate::support::{Client, Reply, Server};
+
+/// The slot of the hash tag `{b}`. The first of two nodes serves it.
+const SLOT: u16 = 3300;
+
+const OPTIONS: &[&str] = &[
+    "--cluster-enabled",
+    "yes",
+    "--cluster-node-timeout",
+    "60000",
+    "--cluster-manual-failover-timeout",
+    "60000",
+    "--cluster-databases",
+    "2",
+    "--repl-diskless-sync-delay",
+    "0",
+    "--enable-debug-command",
+    "yes",
+];
+
+fn pair() -> [Server; 2] {
+    let nodes = [Server::start(OPTIONS), Server::start(OPTIONS)];
+    form(&nodes.each_ref());
+    nodes
+}
+
+fn replica_of(primary: &Server, options: &[&str]) -> Server {
+    let replica = Server::start(options);
+    ok(&replica, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port));
+    let order = format!("CLUSTER REPLICATE {}", text(primary, "CLUSTER MYID"));
+    wait_for("the primary is known", &[&replica], || call(&replica, &order) == "+OK");
+    wait_for("the replica is online", &[primary, &replica], || {
+        text(primary, "INFO replication").contains("state=online")
+            && text(&replica, "INFO replication").contains("master_link_status:up")
+            && text(primary, "CLUSTER NODES").contains(" slave ")
+    });
+    replica
+}
+
+#[track_caller]
+fn ok(node: &Server, line: &str) {
+    assert_eq!(call(node, line), "+OK", "{line}");
+}
+
+#[track_caller]
+fn run(client: &mut Client, line: &str) -> String {
+    let reply = client.call(&line.split(' ').collect::<Vec<_>>());
+    assert!(!matches!(reply, Reply::Error(_)), "{line:.80}: {reply}");
+    reply.to_string()
+}
+
+fn info(node: &Server, field: &str) -> u64 {
+    let page = text(node, "INFO everything");
+    let value = page.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{field} in {page}"))
+}
+
+fn keys_in_slot(node: &Server) -> String {
+    call(node, &format!("CLUSTER COUNTKEYSINSLOT {SLOT}"))
+}
+
+fn migrate(source: &Server, target: &Server) {
+    let id = text(target, "CLUSTER MYID");
+    ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id}"));
+}
+
+/// The node's most recent migration.
+fn last_migration(node: &Server) -> String {
+    match node.client().call(&["CLUSTER", "GETSLOTMIGRATIONS"]) {
+        Reply::Array(all) => all.first().map(Reply::to_string).unwrap_or_default(),
+        other => panic!("{other}"),
+    }
+}
+
+#[track_caller]
+fn await_state(node: &Server, state: &str) {
+    wait_for(state, &[node], || last_migration(node).contains(&format!("\"state\", \"{state}\"")));
+}
+
+#[test]
+fn slots_do_not_move_before_the_replica_of_the_target_has_them() {
+    let [source, target] = &pair();
+    let replica = &replica_of(target, OPTIONS);
+    ok(target, "CONFIG SET cluster-manual-failover-timeout 200");
+    let begin = || {
+        ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        migrate(source, target);
+        await_state(source, "waiting-to-pause");
+    };
+    let expect_failure = || {
+        ok(source, "SET {b}key value");
+        ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+        await_state(target, "failed");
+        await_state(source, "failed");
+        assert!(last_migration(target).contains("replicas to acknowledge"));
+        assert_eq!(call(source, "GET {b}key"), "\"value\"");
+    };
+    // A replica that is connected but does not acknowledge.
+    begin();
+    replica.while_stopped(expect_failure);
+    // A replica that has lost its link can still be elected.
+    begin();
+    ok(replica, "CONFIG SET primaryauth wrong");
+    assert_eq!(call(replica, "CLIENT KILL TYPE master"), ":1");
+    expect_failure();
+
+    assert_eq!(replica.client().call(&["CONFIG", "SET", "primaryauth", ""]).to_string(), "+OK");
+    ok(target, "CONFIG SET cluster-manual-failover-timeout 60000");
+    migrate(source, target);
+    await_state(source, "success");
+    assert_eq!(keys_in_slot(replica), ":1");
+}
+
+#[test]
+fn an_import_fails_at_a_command_that_it_cannot_apply() {
+    let [source, target] = &pair();
+    let id = text(source, "CLUSTER MYID");
+    let commands = ["JSON.SET {b}doc $ 1", "LPUSH {b}text x", "SET {b}key", "SELECT 2"];
+    for (number, command) in commands.iter().enumerate() {
+        let mut link = target.client();
+        let job = format!("SOURCE {id} NAME {number:040} SLOTSRANGE {SLOT} {SLOT}");
+        run(&mut link, &format!("CLUSTER SYNCSLOTS ESTABLISH {job}"));
+        for line in ["CLUSTER SYNCSLOTS ACK", "SET {b}text 1", command] {
+            link.send(&line.split(' ').collect::<Vec<_>>()).expect("the link is open");
+        }
+        await_state(target, "failed");
+        assert!(last_migration(target).contains("Unable to apply a command"), "{command}");
+        assert_eq!(keys_in_slot(target), ":0");
+        assert_eq!(call(source, "GET {b}text"), "$-1");
+    }
+}
+
+#[test]
+fn flushing_the_slot_on_either_side_fails_its_migration() {
+    let [source, target] = &pair();
+    ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    for node in [source, target] {
+        ok(source, "SET {b}key value");
+        migrate(source, target);
+        await_state(source, "waiting-to-pause");
+        ok(node, &format!("CLUSTER FLUSHSLOT {SLOT}"));
+        await_state(source, "failed");
+        await_state(target, "failed");
+        assert!(last_migration(node).contains("Data was flushed"));
+    }
+}
+
+#[test]
+fn a_granted_migration_cannot_be_cancelled() {
+    let [source, target] = &pair();
+    ok(target, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
+    migrate(source, target);
+    await_state(source, "failover-granted");
+    // It is too late to cancel: the target may own the slot already.
+    ok(source, "CLUSTER CANCELSLOTMIGRATIONS");
+    assert!(last_migration(source).contains("failover-granted"));
+    ok(target, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0");
+    await_state(source, "success");
+}
+
+/// Writes 1,000 strings of 16 kB.
+fn fill_slot(client: &mut Client) {
+    for n in 0..1000 {
+        client.send(&["SETRANGE", &format!("{{b}}:{n}"), "16000", "x"]).expect("connected");
+    }
+    (0..1000).for_each(|_| assert_eq!(client.read().expect("a reply").to_string(), ":16001"));
+}
+
+/// Starts a migration whose target takes no data, and waits until the source's queue is full.
+fn stall_migration(source: &Server, target: &Server) {
+    ok(source, "CONFIG SET rdb-key-save-delay 100000000");
+    migrate(source, target);
+    wait_for("the queue is full", &[source], || {
+        info(source, "mem_not_counted_for_evict") >= 1 << 20
+    });
+}
+
+/// Sends `command` with `count` elements, in which `#` stands for the element's number.
+fn add(client: &mut Client, command: &str, element: &str, count: usize) {
+    let elements: Vec<_> = (0..count).map(|n| element.replace('#', &n.to_string())).collect();
+    run(client, &format!("{command} {}", elements.join(" ")));
+}
+
+#[test]
+fn a_slot_is_streamed_while_its_keys_change() {
+    let [source, target] = &pair();
+    let replica = &replica_of(source, OPTIONS);
+    let client = &mut source.client();
+    fill_slot(client);
+    // The walk reaches the second database only after the first one.
+    run(client, "SELECT 1");
+    for key in ["set", "renamed", "deleted", "untouched"] {
+        add(client, &format!("SADD {{b}}{key}"), "m#", 1500);
+    }
+    add(client, "ZADD {b}zset", "#.5 m#", 1500);
+    add(client, "HSET {b}hash", "f# #", 1500);
+    add(client, "RPUSH {b}list", &format!("# {}#", "x".repeat(100)), 1500);
+    run(client, "HPEXPIREAT {b}hash 99999999999999 FIELDS 2 f1 f2");
+    run(client, "SETRANGE {b}long 400000 x");
+    for id in 1..=150 {
+        run(client, &format!("XADD {{b}}stream {id}-1 field {}", "v".repeat(1000)));
+    }
+    run(client, "XGROUP CREATE {b}stream group 0");
+    run(client, "XREADGROUP GROUP group alice COUNT 5 STREAMS {b}stream >");
+    run(client, "XREADGROUP GROUP group bob COUNT 5 STREAMS {b}stream >");
+    run(client, "PEXPIREAT {b}long 99999999999999");
+    run(client, "PEXPIREAT {b}untouched 99999999999999");
+    assert_eq!(run(client, "WAIT 1 0"), ":1");
+
+    let before = info(source, "used_memory");
+    ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    stall_migration(source, target);
+    let growth = info(source, "used_memory").saturating_sub(before);
+    assert!(growth < 4 << 20, "{growth} bytes for a slot of 16 MB");
+    for line in [
+        "SREM {b}set m1 m2",
+        "SADD {b}set new",
+        "RENAME {b}renamed {b}new-name",
+        "DEL {b}deleted",
+        "ZINCRBY {b}zset 7 m3",
+        "HINCRBY {b}hash f3 1",
+        "HDEL {b}hash f1",
+        "LPOP {b}list 10",
+        "RPUSH {b}list last",
+        "APPEND {b}long y",
+        "XACK {b}stream group 1-1",
+        "XADD {b}stream 200-1 a b",
+        "INCR {b}counter",
+    ] {
+        run(client, line);
+    }
+    let plain = &mut source.client();
+    (0..50).for_each(|n| _ = run(plain, &format!("APPEND {{b}}:{n} x")));
+    let contents = |node: &Server| {
+        let client = &mut node.client();
+        run(client, "SELECT 1");
+        let pending = run(client, "XPENDING {b}stream group");
+        let expiry = run(client, "HPEXPIRETIME {b}hash FIELDS 2 f2 f3");
+        [call(node, "DEBUG DIGEST"), pending, expiry, run(client, "PEXPIRETIME {b}long")]
+    };
+    let expected = contents(source);
+    let freed = info(source, "lazyfreed_objects");
+    ok(source, "CONFIG SET rdb-key-save-delay 0");
+    ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+    await_state(source, "success");
+    assert_eq!(contents(target), expected);
+
+    wait_for("the keys are dropped", &[source, replica], || {
+        [source, replica].iter().all(|node| !text(node, "INFO keyspace").contains("keys="))
+            && keys_in_slot(replica) == ":0"
+            && info(source, "lazyfree_pending_objects") == 0
+    });
+    let dropped_at_once = info(source, "lazyfreed_objects") - freed;
+    assert!(dropped_at_once < 300, "{dropped_at_once} keys were dropped in one step");
+}
+
+#[test]
+fn writes_beyond_the_buffer_limit_fail_a_stalled_migration_and_snapshots_stay_complete() {
+    let [source, target] = &pair();
+    let client = &mut source.client();
+    fill_slot(client);
+    run(client, "SET {f}other-slot 1");
+    run(client, "CONFIG SET repl-backlog-size 1mb");
+    let limit = ["CONFIG", "SET", "client-output-buffer-limit", "replica 4mb 0 0"];
+    assert_eq!(client.call(&limit).to_string(), "+OK");
+    stall_migration(source, target);
+    // Each of these writes copies the old value first.
+    (0..600).for_each(|n| _ = run(client, &format!("APPEND {{b}}:{n} x")));
+    await_state(source, "failed");
+    assert!(last_migration(source).contains("client-output-buffer-limit"));
+
+    ok(source, "CONFIG SET rdb-key-save-delay 0");
+    run(client, "SET {b}new 1");
+    let digest = call(source, "DEBUG DIGEST");
+    ok(source, "DEBUG RELOAD");
+    assert_eq!(call(source, "DEBUG DIGEST"), digest);
+}
+
+/// Appends commands to the newest incremental AOF of a stopped server.
+fn append_to_aof(node: &Server, commands: &[&[&str]]) {
+    let files = std::fs::read_dir(node.folder().join("appendonlydir")).expect("it has an AOF");
+    let paths = files.map(|file| file.expect("readable").path());
+    let is_incremental = |path: &PathBuf| path.to_string_lossy().ends_with(".incr.aof");
+    let path = paths.filter(is_incremental).max().expect("an incremental file");
+    let mut file = std::fs::File::options().append(true).open(path).expect("writable");
+    for words in commands {
+        write!(file, "*{}\r\n", words.len()).expect("written");
+        for word in *words {
+            write!(file, "${}\r\n{word}\r\n", word.len()).expect("written");
+        }
+    }
+}
+
+/// The records are those of Redis 8.8. They reach the replica through its files here, and are
+/// applied by the same code as in the replication stream.
+#[test]
+fn a_replica_follows_the_slot_migration_of_redis() {
+    let [source, mut primary] = pair();
+    let with_aof = [OPTIONS, &["--appendonly", "yes"]].concat();
+    let mut replica = replica_of(&primary, OPTIONS);
+    let [from, to] = [&source, &primary].map(|node| text(node, "CLUSTER MYID"));
+    wait_for("the source is known", &[&replica], || {
+        text(&replica, "CLUSTER INFO").contains("cluster_slots_assigned:16384")
+    });
+    ok(&replica, "CLUSTER SAVECONFIG");
+    primary.kill();
+    let task = |state: &str| format!("{:040}:{from}:{to}:import:{state}:10-20 {SLOT}-{SLOT}", 7);
+    let visible_and_stored = |node: &Server| [call(node, "DBSIZE"), keys_in_slot(node)];
+
+    // A snapshot that was taken during an import.
+    replica.kill();
+    let record = task("accumulate-buffer");
+    let length = (0x4000 | record.len() as u16).to_be_bytes();
+    let head = b"REDIS0011\xfa\x10cluster-asm-task";
+    let keys = b"\xfe\0\0\x04{b}1\x01x\xff\0\0\0\0\0\0\0\0";
+    let snapshot = [&head[..], &length, record.as_bytes(), keys].concat();
+    std::fs::write(replica.folder().join("dump.rdb"), snapshot).expect("written");
+    replica.start_again(OPTIONS);
+    assert_eq!(visible_and_stored(&replica), [":0", ":1"]);
+    ok(&replica, "CONFIG SET appendonly yes");
+    wait_for("the AOF is written", &[&replica], || {
+        info(&replica, "aof_rewrites") > 0 && info(&replica, "aof_rewrite_in_progress") == 0
+    });
+
+    let [connecting, failed] = ["connecting", "failed"].map(task);
+    let conf = |record| ["CLUSTER", "SYNCSLOTS", "CONF", "ASM-TASK", record];
+    let mut replay = |commands: &[&[&str]]| {
+        replica.kill();
+        append_to_aof(&replica, commands);
+        replica.start_again(&with_aof);
+        visible_and_stored(&replica)
+    };
+    // The import fails and is retried under the same name.
+    let retry: &[&[&str]] = &[
+        &conf(&failed),
+        &["TRIMSLOTS", "RANGES", "2", "10", "20", "3300", "3300"],
+        &conf(&connecting),
+        &["CLUSTER", "SYNCSLOTS", "CONF", "SLOT-INFO", "3300:2:0"],
+        &["SET", "{b}2", "x"],
+        // The payload has no checksum.
+        &["RESTORE", "{b}3", "0", "\0\x01x\x0e\0\0\0\0\0\0\0\0\0", "ABSTTL"],
+    ];
+    assert_eq!(replay(retry), [":0", ":2"]);
+    // The primary dies before it deletes the keys of the second attempt.
+    assert_eq!(replay(&[&conf(&failed)]), [":0", ":0"]);
+    ok(&replica, "CLUSTER FAILOVER TAKEOVER");
+    wait_for("the keys are dropped", &[&replica], || {
+        call(&replica, "DEBUG DIGEST") == format!("+{:040}", 0)
+    });
+}
+
+#[test]
+fn a_standalone_server_replays_trimslots() {
+    let options = ["--appendonly", "yes"];
+    let mut server = Server::start(&options);
+    ok(&server, "MSET {b}1 x {c}1 x");
+    assert!(call(&server, "TRIMSLOTS RANGES 1 3300 3300").contains("cluster support disabled"));
+    server.restart(&options);
+    server.kill();
+    append_to_aof(&server, &[&["TRIMSLOTS", "RANGES", "1", "3300", "3300"]]);
+    server.start_again(&options);
+    assert_eq!(call(&server, "KEYS *"), "[\"{c}1\"]");
+}
+
+#[test]
+fn trimslots_deletes_only_slots_of_other_nodes() {
+    let [node, _other] = &pair();
+    ok(node, "DEBUG POPULATE 3 {a}");
+    for (arguments, error) in [
+        ("RANGES 1 3300 3300", "the slot 3300 is served by this node"),
+        ("RANGES 2 16000 16001", "invalid number of ranges"),
+        ("RANGE 1 16000 16001", "missing ranges argument"),
+        ("RANGES 2 16001 16005 16003 16007", "Slot 16003 specified multiple times"),
+    ] {
+        assert_eq!(call(node, &format!("TRIMSLOTS {arguments}")), format!("-ERR {error}"));
+    }
+    assert_eq!(call(node, "DBSIZE"), ":3");
+    ok(node, "TRIMSLOTS RANGES 1 15495 15495");
+    assert_eq!(call(node, "DBSIZE"), ":0");
+}
