@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 
 use super::Admin;
 use crate::persistence::Obstacle;
-use crate::replication::LinkState;
+use crate::replication::{LinkState, PromotionBlocker};
 
 /// A loop that does nothing for so long in the middle of its work hangs.
 const STUCK_MS: u64 = 10_000;
@@ -35,6 +35,11 @@ pub(super) async fn ready(State(admin): State<Arc<Admin>>) -> Answer {
     }
     if server.persistence.refuses(Obstacle::Loading) {
         return no("loading\n");
+    }
+    match server.promotion_blocker() {
+        Some(PromotionBlocker::IncompleteSync) => return no("synchronizing\n"),
+        Some(PromotionBlocker::Halted) => return no("replication has stopped at a command\n"),
+        None => {}
     }
     match server.replication.primary() {
         Some(primary) if matches!(primary.link, LinkState::Sync { .. }) => no("synchronizing\n"),

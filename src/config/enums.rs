@@ -65,6 +65,8 @@ choices! {
         Disabled = "disabled", OnEmptyDb = "on-empty-db", Swapdb = "swapdb",
         FlushBeforeLoad = "flush-before-load",
     }
+    /// What a replica does with a command of its primary that it does not support.
+    UnsupportedCommand { Stop = "stop", Resync = "resync", Skip = "skip" }
     /// Whether TLS clients must show a certificate.
     TlsAuthClients { No = "no", Yes = "yes", Optional = "optional" }
     /// Which field of a client's certificate names its user.

@@ -401,15 +401,15 @@ directives! {
     proc_title_template: Text =
         text_or("proc-title-template", "{title} {listen-addr} {server-mode}")
             .check(check::proc_title_template),
-    /// What happens when a command of the primary fails here.
+    /// Whether a read-only replica ignores a write of its primary that conflicts with its data, or stops replicating.
     propagation_error_behavior: Enum<PropagationErrorBehavior> =
-        choice("propagation-error-behavior", PropagationErrorBehavior::Ignore).without_effect(),
+        choice("propagation-error-behavior", PropagationErrorBehavior::Ignore),
     /// Whether only clients on this machine are served while there is no password.
     protected_mode: Bool = yes_no("protected-mode", true),
     /// How long a string may be.
     proto_max_bulk_len: Int = memory("proto-max-bulk-len", 512 * MB, MB, i64::MAX),
-    /// Whether snapshots that were only written for replicas are deleted.
-    rdb_del_sync_files: Bool = yes_no("rdb-del-sync-files", false).without_effect(),
+    /// Whether a replica without persistence deletes the snapshot that it received.
+    rdb_del_sync_files: Bool = yes_no("rdb-del-sync-files", false),
     // Ours.
     /// Who can read the snapshots that are written, beside later versions: Valkey 8.0, or Redis 7.4, 7.2 or 7.0.
     rdb_format: Enum<RdbFormat> = choice("rdb-format", RdbFormat::Valkey80),
@@ -471,6 +471,10 @@ directives! {
         yes_no("replica-ignore-maxmemory", true).alias("slave-ignore-maxmemory"),
     /// Whether a replica frees its old data in the background.
     replica_lazy_flush: Bool = yes_no("replica-lazy-flush", true).alias("slave-lazy-flush").without_effect(),
+    // Ours.
+    /// What a replica does with a command that it does not support: stop before it, request a full synchronization, or skip it and lose its data.
+    replica_on_unsupported_command: Enum<UnsupportedCommand> =
+        choice("replica-on-unsupported-command", UnsupportedCommand::Stop),
     /// Sentinel promotes the replica with the lowest number; 0: never this one.
     replica_priority: Int = int("replica-priority", 100, 0, INT_MAX).alias("slave-priority"),
     /// Whether clients cannot write to a replica.

@@ -49,7 +49,7 @@ pub use fast::{Fast, FastCommand, fast, run_fast};
 pub use monitor::feed_monitors;
 pub use process::{Next, process};
 pub use redirect::ends_wait;
-pub use replay::{Logged, SharedReplay, Steps};
+pub use replay::{Logged, ReplayFailure, SharedReplay, Steps};
 pub use turns::{Pause, Resume, STACK_BYTES, Stacks, Stepper, Turn, TurnEnd};
 pub use watching::end_watch;
 pub use work::{Progress, TURN_US, Work};

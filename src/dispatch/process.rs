@@ -9,7 +9,7 @@ use super::{
 };
 use crate::commands::{Command, CommandError, Flags, Group, Run, transactions};
 use crate::protocol::{Args, OwnedArgs, Reply};
-use crate::server::PauseKind;
+use crate::server::{PauseFor, PauseKind};
 use crate::session::{Client, ClientFlags, QueuedCommand};
 
 /// How the connection goes on.
@@ -140,8 +140,10 @@ fn step(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>
         && !has_begun
     {
         let is_loading = matches!(error, CommandError::Loading(_));
+        let server = &core.server;
         if is_loading
-            && core.server.persistence.is_starting()
+            && (server.persistence.is_starting()
+                || server.pause.is_for(PauseFor::ShortLoad, core.now_ms))
             && is_paused(core, client, command, args)
         {
             // There may be little to load.

@@ -36,6 +36,17 @@ enum Source {
     File,
     /// Another node.
     Node,
+    /// This replica's primary. Some errors stop the replay.
+    Primary,
+}
+
+/// A command of the primary failed in a way that stops replication.
+#[derive(Debug)]
+pub struct ReplayFailure {
+    pub step: usize,
+    pub command: &'static Command,
+    /// Other workers were running later steps in parallel.
+    pub has_run_later_steps: bool,
 }
 
 impl Logged {
@@ -64,6 +75,10 @@ pub struct Steps {
 impl Steps {
     pub fn new(bytes: Vec<u8>, spans: Vec<Span>) -> Self {
         Self { bytes, spans, steps: Vec::new() }
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
     }
 
     /// The arguments that lie at these spans.
@@ -109,6 +124,8 @@ pub struct SharedReplay {
     next: AtomicUsize,
     /// Parts that are not done.
     left: AtomicUsize,
+    /// The first step that failed in a way that stops replication, or `usize::MAX`.
+    failed: AtomicUsize,
     /// Changed keys that somebody waits for.
     ready: Mutex<Vec<ReadyKey>>,
     /// Who stands for the log.
@@ -154,7 +171,7 @@ impl Core {
         let commands: Vec<Logged> = window.map(|(logged, _)| *logged).collect();
         let args = |index| steps.args_of(first + index);
         match self.replay_some(client, &commands, &args, Source::Node) {
-            0 => self.replay_other(client, commands[0], &args(0), Source::Node).map(|()| 1),
+            0 => self.replay_other(client, commands[0], &args(0), Source::Node).map(|_| 1),
             count => Ok(count),
         }
     }
@@ -189,13 +206,14 @@ impl Core {
     }
 
     /// Runs commands on one key each, whose shards are held and whose tables are on their way into the cache.
+    /// Stops at a command whose failure stops replication, and returns its index.
     fn replay_window<'a>(
         &mut self,
         client: &mut Client,
         window: &[Logged],
         args: &impl Fn(usize) -> Args<'a>,
         source: Source,
-    ) {
+    ) -> Option<usize> {
         let shards = &self.server.store.shards;
         let parts = || {
             let keys = window.iter().filter_map(|logged| Some((logged.db, logged.key?)));
@@ -208,49 +226,66 @@ impl Core {
             client.db = logged.db;
             self.keys.clear();
             self.keys.extend(logged.key.map(|(_, key)| key));
-            self.replay_locked(client, logged.command, &args(index), &mut out, source);
+            if !self.replay_locked(client, logged.command, &args(index), &mut out, source) {
+                return Some(index);
+            }
         }
+        None
     }
 
-    /// Runs commands of a log in their order, with every shard held. Where many in a row are on one key each, other
-    /// cores help.
-    pub fn replay_held(&mut self, client: &mut Client, steps: Steps) {
+    /// Runs a range of the primary's commands in their order, with every shard held, until one
+    /// fails in a way that stops replication. Where many in a row are on one key each, other cores
+    /// help.
+    pub fn replay_held(
+        &mut self,
+        client: &mut Client,
+        steps: &Arc<Steps>,
+        range: Range<usize>,
+    ) -> Option<ReplayFailure> {
         assert!(self.held.holds_all(), "others may look on");
-        let steps = Arc::new(steps);
-        let mut next = 0;
-        while let Some((first, _)) = steps.steps.get(next) {
+        let mut next = range.start;
+        while next < range.end {
             let has_key = |(logged, _): &&(Logged, Range<usize>)| logged.key.is_some();
-            let count = steps.steps[next..].iter().take_while(has_key).count();
+            let count = steps.steps[next..range.end].iter().take_while(has_key).count();
             let helpers = self.server.cores().min(count / WORTH_HELP);
-            if count == 0 {
-                if self.replay_other(client, *first, &steps.args_of(next), Source::Node).is_err() {
-                    tracing::error!("A command of the log found its shards busy, and was left out");
-                }
+            let failed = if count == 0 {
+                let (logged, source) = (steps.steps[next].0, Source::Primary);
+                let result = self.replay_other(client, logged, &steps.args_of(next), source);
+                let continues = result.unwrap_or_else(|Busy| {
+                    self.report_failure(logged.command, "-ERR its keys are locked", source)
+                });
+                (!continues).then_some(next)
             } else if helpers > 1 {
-                self.replay_together(client, &steps, next..next + count, helpers);
+                self.replay_together(client, steps, next..next + count, helpers)
             } else {
                 let mut window = Vec::with_capacity(Self::REPLAY_MAX);
-                for begin in (next..next + count).step_by(Self::REPLAY_MAX) {
+                (next..next + count).step_by(Self::REPLAY_MAX).find_map(|begin| {
                     let end = (begin + Self::REPLAY_MAX).min(next + count);
                     window.clear();
                     window.extend(steps.steps[begin..end].iter().map(|(logged, _)| *logged));
                     self.prefetch_tables(&window);
                     let args = |index| steps.args_of(begin + index);
-                    self.replay_window(client, &window, &args, Source::Node);
-                }
+                    self.replay_window(client, &window, &args, Source::Primary).map(|at| begin + at)
+                })
+            };
+            if let Some(step) = failed {
+                let command = steps.steps[step].0.command;
+                return Some(ReplayFailure { step, command, has_run_later_steps: helpers > 1 });
             }
             next += count.max(1);
         }
+        None
     }
 
-    /// Runs commands on one key each on so many cores.
+    /// Runs commands on one key each on so many cores. Returns the first step whose failure stops
+    /// replication; all steps before it have run.
     fn replay_together(
         &mut self,
         client: &Client,
         steps: &Arc<Steps>,
         range: Range<usize>,
         cores: usize,
-    ) {
+    ) -> Option<usize> {
         // Small ones, so that all cores end at the same time.
         let count = range.len() / (2 * Self::REPLAY_MAX);
         let mut parts = vec![Vec::with_capacity(3 * Self::REPLAY_MAX); count];
@@ -263,6 +298,7 @@ impl Core {
             next: AtomicUsize::new(0),
             left: AtomicUsize::new(parts.len()),
             parts,
+            failed: AtomicUsize::new(usize::MAX),
             ready: Mutex::default(),
             info: client.info.clone(),
             user: client.user.clone(),
@@ -280,6 +316,7 @@ impl Core {
             }
         });
         self.effects.ready.append(&mut replay.ready.lock());
+        Some(replay.failed.load(Ordering::Relaxed)).filter(|step| *step != usize::MAX)
     }
 
     /// Runs the parts that nobody has begun. Outside of a batch, or by who has closed the gate.
@@ -307,6 +344,9 @@ impl Core {
         let steps = &replay.steps;
         let mut window = Vec::with_capacity(Self::REPLAY_MAX);
         for chunk in part.chunks(Self::REPLAY_MAX) {
+            if chunk[0] > replay.failed.load(Ordering::Relaxed) {
+                break;
+            }
             window.clear();
             window.extend(chunk.iter().map(|step| steps.steps[*step].0));
             for (shard, _) in window.iter().filter_map(|logged| logged.key) {
@@ -314,7 +354,10 @@ impl Core {
                 assert!(is_free, "only one part is about shard {shard}");
             }
             self.prefetch_tables(&window);
-            self.replay_window(client, &window, &|at| steps.args_of(chunk[at]), Source::Node);
+            let args = |at: usize| steps.args_of(chunk[at]);
+            if let Some(at) = self.replay_window(client, &window, &args, Source::Primary) {
+                replay.failed.fetch_min(chunk[at], Ordering::Relaxed);
+            }
             if !self.effects.ready.is_empty() {
                 replay.ready.lock().append(&mut self.effects.ready);
             }
@@ -332,14 +375,14 @@ impl Core {
         }
     }
 
-    /// Runs a command that has not one key, or several.
+    /// Runs a command that has not one key, or several. Returns false if replication must stop.
     fn replay_other(
         &mut self,
         client: &mut Client,
         Logged { command, db, .. }: Logged,
         args: &Args<'_>,
         source: Source,
-    ) -> Result<(), Busy> {
+    ) -> Result<bool, Busy> {
         client.db = db;
         let mut out = Vec::new();
         routing::note_keys(self, command, args);
@@ -348,23 +391,21 @@ impl Core {
         match command.spec.run {
             Run::Local(_) | Run::Container => {
                 // What is held stays so where this is a step among others.
-                self.section(run);
-                Ok(())
+                Ok(self.section(run))
             }
             Run::OnShard(_) => self.with_shards(&set, run),
             Run::Gated(_) => self.with_gate(run),
             // They take their own locks.
             Run::Flow(_) | Run::Exec | Run::Script { .. } | Run::Reaching(_) => {
                 call(self, client, command, args, &mut out, Origin::Log).map_err(|_| Busy)?;
-                if out.starts_with(b"-") {
-                    self.tell_of_failure(command, String::from_utf8_lossy(&out).trim_end());
-                }
-                Ok(())
+                let reply = || String::from_utf8_lossy(&out);
+                Ok(!out.starts_with(b"-")
+                    || self.report_failure(command, reply().trim_end(), source))
             }
         }
     }
 
-    /// Runs a command whose locks are held.
+    /// Runs a command whose locks are held. Returns false if replication must stop.
     fn replay_locked(
         &mut self,
         client: &mut Client,
@@ -372,30 +413,32 @@ impl Core {
         args: &Args<'_>,
         out: &mut Vec<u8>,
         source: Source,
-    ) {
+    ) -> bool {
         let (Run::OnShard(run) | Run::Gated(run) | Run::Local(run)) = command.spec.run else {
             unreachable!("others take their own locks")
         };
         let start = self.ticks();
         let (result, _) = execute(self, client, command, run, args, out, Origin::Log);
-        if source == Source::Node {
+        if source != Source::File {
             let ticks = self.ticks().wrapping_sub(start);
             count_call(self, &client.info, command, args, (ticks, 0));
             self.stats.commands[command.id].failed.add(result.is_err().into());
         }
+        let mut continues = true;
         if let Err(error) = result {
             let error = match error {
                 CommandError::Replied => String::from_utf8_lossy(out).trim_end().to_owned(),
                 error => format!("-{error}"),
             };
-            self.tell_of_failure(command, &error);
+            continues = self.report_failure(command, &error, source);
         }
         out.clear();
         self.shared.clear();
+        continues
     }
 
-    /// The data may differ from now on from those where the log comes from.
-    fn tell_of_failure(&self, command: &Command, error: &str) {
+    /// Counts and logs an error reply to a replayed command. Returns false if replication must stop.
+    fn report_failure(&self, command: &Command, error: &str, source: Source) -> bool {
         self.stats.unexpected_error_replies.add(1);
         let (me, other) = match self.server.replication.is_replica() {
             true => ("replica", "primary"),
@@ -406,5 +449,6 @@ impl Core {
              command '{}'",
             command.full_name
         );
+        source != Source::Primary || !self.server.halts_on_error(command, error)
     }
 }

@@ -40,9 +40,8 @@ impl Reach {
     pub fn hold_replies(&self, holds: bool) {
         if holds && !self.holds_replies() {
             let fresh = || (0..1 << KEY_BITS).map(|_| AtomicU64::new(0)).collect();
-            let changes = self.changes.get_or_init(fresh);
-            changes.iter().for_each(|offset| offset.store(0, Ordering::Relaxed));
-            self.flushed.store(0, Ordering::Relaxed);
+            self.changes.get_or_init(fresh);
+            self.forget_changes();
         }
         self.holds_replies.store(holds, Ordering::SeqCst);
     }
@@ -50,6 +49,17 @@ impl Reach {
     /// Begins to follow a file that has all before `offset`.
     pub fn begin(&self, offset: u64) {
         self.synced.store(offset, Ordering::SeqCst);
+    }
+
+    /// Follows a log that has restarted at `offset`, where the old offsets mean nothing.
+    pub fn restart(&self, offset: u64) {
+        self.forget_changes();
+        self.begin(offset);
+    }
+
+    fn forget_changes(&self) {
+        let changes = self.changes.get().into_iter().flatten();
+        changes.chain([&self.flushed]).for_each(|offset| offset.store(0, Ordering::Relaxed));
     }
 
     /// Notes what was changed by what ends at `end`, while the changed shards are held.

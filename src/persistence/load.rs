@@ -25,7 +25,7 @@ use crate::replication::ReplId;
 use crate::scripting::functions::{Engine, LibraryError, Registry};
 use crate::server::Server;
 use crate::session::Message;
-use crate::sys::unix_ms;
+use crate::sys::{error_text, unix_ms};
 use crate::types::Limits;
 
 /// Records are handed over when there are so many, or take so many bytes.
@@ -128,6 +128,8 @@ pub enum LoadError {
     Module(String),
     #[error("Failed loading library, {0}")]
     Library(#[from] LibraryError),
+    #[error("Failed to write the temporary RDB file: {}", error_text(.0))]
+    TempFile(std::io::Error),
     #[error("Nobody wants them any more")]
     Unwanted,
     #[error("The server ends")]
@@ -177,18 +179,46 @@ pub struct Manner {
     pub bytes_total: u64,
     /// Whether what has expired is left out. A replica keeps it until its primary deletes it.
     pub drops_expired: bool,
-    /// Whether clients are refused commands meanwhile.
-    pub refuses_clients: bool,
     /// The link to a primary that brings them: if another is followed by then, or none, they are not wanted.
     pub link: Option<u64>,
 }
 
-/// What is done in the moment in which the data take their place, with every shard held.
-type OnPlaced = Box<dyn FnOnce(&mut Core, Told) + Send>;
+/// A snapshot that has been read completely. With [`Target::Beside`] it is not visible yet.
+pub(super) struct Staged {
+    pub(super) loaded: Loaded,
+    manner: Manner,
+    told: Told,
+    libraries: Registry,
+}
+
+impl Staged {
+    /// Replaces the data set, and calls `placed` at the same moment with every shard held.
+    pub(super) fn activate(
+        self,
+        server: &Server,
+        placed: impl FnOnce(&mut Core, Told) + Send + 'static,
+    ) -> Result<Loaded, LoadError> {
+        let Self { loaded, manner, told, libraries } = self;
+        if manner.target == Target::Beside {
+            replace_all(server, true, manner.link, libraries, move |core| placed(core, told))?;
+        } else if !told.arriving.is_empty() && server.replication.is_replica() {
+            server.follow_slot_moves(told.arriving);
+        }
+        *server.persistence.loading.last.lock() = loaded;
+        Ok(loaded)
+    }
+}
 
 /// Loads a stream. Answers when the data are in their place.
-pub fn load(server: &Server, source: impl Read, manner: Manner) -> Result<Loaded, LoadError> {
-    load_with(server, source, manner, heed_slot_moves)
+pub(super) fn load(
+    server: &Server,
+    source: impl Read,
+    manner: Manner,
+) -> Result<Loaded, LoadError> {
+    server.persistence.begin_loading(manner.bytes_total, false);
+    let result = load_part(server, source, manner);
+    server.persistence.end_loading();
+    result
 }
 
 /// A replica goes on with its primary's log from where a file ends, and has to know which slots are on their way there.
@@ -198,17 +228,31 @@ fn heed_slot_moves(core: &mut Core, told: Told) {
     }
 }
 
-/// As [`load`]. `placed` is called in the moment in which the data take their place.
-pub fn load_with(
+/// Reads a stream into memory. The caller activates the result.
+pub(super) fn stage(
     server: &Server,
     source: impl Read,
     manner: Manner,
-    placed: impl FnOnce(&mut Core, Told) + Send + 'static,
-) -> Result<Loaded, LoadError> {
-    server.persistence.begin_loading(manner.bytes_total, manner.refuses_clients);
-    let result = run(Loader::new(server, manner), source, Box::new(placed));
-    server.persistence.end_loading();
-    result
+) -> Result<Staged, LoadError> {
+    run(Loader::new(server, manner), source)
+}
+
+/// Checks that a stream can be loaded, without keeping any of it, and returns its length.
+///
+/// Checks the version, structure, checksum, value types, database numbers and function libraries.
+/// Only records of at most `decoded_bytes_max` are decoded, to bound the memory that this takes.
+pub(super) fn verify(
+    server: &Server,
+    source: impl Read,
+    manner: Manner,
+    decoded_bytes_max: usize,
+) -> Result<u64, LoadError> {
+    let mut loader = Loader { dry_run: Some(decoded_bytes_max), ..Loader::new(server, manner) };
+    let mut parser = parser(server, source);
+    std::thread::scope(|scope| {
+        loader.read(&mut parser, &mut Decoders { scope, server, records: None })
+    })?;
+    Ok(parser.position())
 }
 
 /// As [`load_part`], for what the server starts with: it goes on with the log that the data belong to, if they tell of it.
@@ -218,7 +262,7 @@ pub(super) fn load_and_go_on(
     manner: Manner,
 ) -> Result<Loaded, LoadError> {
     let loader = Loader { may_go_on: true, ..Loader::new(server, manner) };
-    run(loader, source, Box::new(heed_slot_moves))
+    run(loader, source)?.activate(server, heed_slot_moves)
 }
 
 /// As [`load`], for who loads other things beside it: he says when loading begins and ends.
@@ -227,25 +271,21 @@ pub(super) fn load_part(
     source: impl Read,
     manner: Manner,
 ) -> Result<Loaded, LoadError> {
-    run(Loader::new(server, manner), source, Box::new(heed_slot_moves))
+    stage(server, source, manner)?.activate(server, heed_slot_moves)
 }
 
-fn run(loader: Loader<'_>, source: impl Read, placed: OnPlaced) -> Result<Loaded, LoadError> {
-    // What arrives lies in one place.
-    let _turn = loader.server.persistence.loads.lock();
+fn run(mut loader: Loader<'_>, source: impl Read) -> Result<Staged, LoadError> {
+    let server = loader.server;
+    let mut parser = parser(server, source);
     std::thread::scope(|scope| {
-        let decoders = Decoders { scope, server: loader.server, records: None };
-        run_with(loader, decoders, source, placed)
+        let mut decoders = Decoders { scope, server, records: None };
+        let result = loader.read(&mut parser, &mut decoders).and_then(|()| loader.hand_over());
+        loader.loaded.bytes = parser.position();
+        loader.finish(result)
     })
 }
 
-fn run_with(
-    mut loader: Loader<'_>,
-    mut decoders: Decoders<'_, '_>,
-    source: impl Read,
-    placed: OnPlaced,
-) -> Result<Loaded, LoadError> {
-    let server = loader.server;
+fn parser<R: Read>(server: &Server, source: R) -> Parser<R> {
     let mut parser = Parser::new(source);
     if !server.config.rdbchecksum.get() {
         parser = parser.without_checksum();
@@ -253,16 +293,15 @@ fn run_with(
     if server.takes_newer_rdb() {
         parser = parser.taking_newer();
     }
-    let result = loader.read(&mut parser, &mut decoders).and_then(|()| loader.hand_over());
-    loader.loaded.bytes = parser.position();
-    let result = loader.finish(result, placed);
-    if let Ok(loaded) = &result {
-        *server.persistence.loading.last.lock() = *loaded;
-    }
-    result
+    parser
 }
 
 impl Persistence {
+    /// Returns true while a full synchronization or a DEBUG command replaces the data set.
+    pub fn is_replacing_data(&self) -> bool {
+        self.loads.is_locked()
+    }
+
     /// Has INFO tell that so many bytes are being loaded.
     pub(super) fn begin_loading(&self, bytes_total: u64, refuses_clients: bool) {
         self.loading.bytes.store(0, Ordering::Relaxed);
@@ -320,6 +359,8 @@ struct Loader<'a> {
     engine: Option<Engine>,
     /// The server goes on with the log that the stream tells of.
     may_go_on: bool,
+    /// Set by [`verify`]: the size of the largest record to decode. Nothing is inserted.
+    dry_run: Option<usize>,
 }
 
 impl<'a> Loader<'a> {
@@ -346,6 +387,7 @@ impl<'a> Loader<'a> {
             libraries: Registry::default(),
             engine: None,
             may_go_on: false,
+            dry_run: None,
         }
     }
 
@@ -433,6 +475,14 @@ impl<'a> Loader<'a> {
     }
 
     fn add(&mut self, record: Record, decoders: &mut Decoders<'_, '_>) -> Result<(), LoadError> {
+        if let Some(decoded_bytes_max) = self.dry_run {
+            // A module's value is rejected at its first bytes, whatever its size.
+            if record.len() <= decoded_bytes_max || record.type_name() == "module" {
+                let decoded = record.decode(&self.shared.limits, 0);
+                decoded.map_err(|error| self.shared.damaged(&record, error))?;
+            }
+            return Ok(());
+        }
         delay(&self.server.config);
         if record.len() >= LONG_BYTES {
             let core = self.choose_core()?;
@@ -447,6 +497,9 @@ impl<'a> Loader<'a> {
 
     /// Gives the batch to a core, when one has room for it.
     fn hand_over(&mut self) -> Result<(), LoadError> {
+        if self.dry_run.is_some() {
+            return Ok(());
+        }
         let core = self.choose_core()?;
         let next = self.batch.next();
         std::mem::replace(&mut self.batch, next).post(self.server, core);
@@ -456,6 +509,9 @@ impl<'a> Loader<'a> {
 
     /// The core that gets the next batch, when it has room for it.
     fn choose_core(&mut self) -> Result<usize, LoadError> {
+        if self.shared.manner.link.is_some_and(|link| !self.server.replication.is_current(link)) {
+            return Err(LoadError::Unwanted);
+        }
         while self.under_way >= BATCHES_PER_CORE * self.server.cores() {
             self.await_batch()?;
         }
@@ -475,34 +531,27 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Waits for all cores, and puts the data in their place or forgets them.
-    fn finish(
-        mut self,
-        mut result: Result<(), LoadError>,
-        placed: OnPlaced,
-    ) -> Result<Loaded, LoadError> {
+    /// Waits for all cores. After an error, drops what was loaded beside the data set.
+    fn finish(mut self, mut result: Result<(), LoadError>) -> Result<Staged, LoadError> {
         while self.under_way > 0 {
             match self.await_batch() {
                 Err(LoadError::Ended) => return Err(LoadError::Ended),
                 batch => result = result.and(batch),
             }
         }
-        if self.shared.manner.target == Target::Beside {
-            let (open_slots, arriving) = (self.open_slots, self.arriving);
-            let told = Told { log: self.loaded.log, open_slots, arriving };
-            let placed = move |core: &mut Core| placed(core, told);
-            let link = self.shared.manner.link;
-            replace_all(self.server, result.is_ok(), link, self.libraries, placed)?;
-        } else if !self.arriving.is_empty() && self.server.replication.is_replica() {
-            self.server.follow_slot_moves(self.arriving);
+        let manner = self.shared.manner;
+        if result.is_err() && manner.target == Target::Beside {
+            replace_all(self.server, false, manner.link, Registry::default(), |_| {})?;
         }
-        result.map(|()| self.loaded)
+        let Self { loaded, open_slots, arriving, libraries, .. } = self;
+        let told = Told { log: loaded.log, open_slots, arriving };
+        result.map(|()| Staged { loaded, manner, told, libraries })
     }
 }
 
 /// Has what was loaded take the place of all data, or forgets it if it is not whole or not wanted any more.
 /// `placed` is called in the same moment if it does.
-pub fn replace_all(
+pub(super) fn replace_all(
     server: &Server,
     is_whole: bool,
     link: Option<u64>,

@@ -3,11 +3,13 @@
 //! * [`snapshot`] copies all data of one moment, and encodes them, while everything goes on;
 //! * [`save`] puts that into a file: SAVE, BGSAVE, save points, the end of the server;
 //! * [`load`] reads such a stream back, on all cores;
+//! * [`full_sync`] replaces the data set and its files with a primary's snapshot;
 //! * [`aof`] writes down every change, and does them again.
 //!
 //! What takes long runs on a thread of its own, one job after the other. Knows no links to other servers.
 
 pub mod aof;
+pub mod full_sync;
 pub mod load;
 pub mod save;
 pub mod snapshot;
@@ -33,8 +35,12 @@ type Job = Box<dyn FnOnce(&Arc<Server>) + Send>;
 pub struct Persistence {
     /// Held while a snapshot is taken: one at a time.
     snapshots: Mutex<()>,
-    /// Held while data arrive: one load at a time.
+    /// Held by a full synchronization, DEBUG RELOAD or DEBUG LOADAOF while it replaces the data
+    /// set. Taken before `files`.
     loads: Mutex<()>,
+    /// Held while the dump or the AOF is replaced, from the snapshot point to the rename, so that
+    /// an older data set never replaces a newer one. Taken before `snapshots`.
+    files: Mutex<()>,
     jobs: Sender<Job>,
     /// Until the thread takes them.
     first_jobs: Mutex<Option<Receiver<Job>>>,
@@ -66,6 +72,7 @@ impl Default for Persistence {
         Self {
             snapshots: Mutex::new(()),
             loads: Mutex::new(()),
+            files: Mutex::new(()),
             jobs,
             first_jobs: Mutex::new(Some(first_jobs)),
             saves: Saves::default(),

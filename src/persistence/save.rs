@@ -115,6 +115,12 @@ impl Saves {
 }
 
 impl Server {
+    /// Returns false while the data set is being loaded, or is missing after a failed full
+    /// synchronization. It must not be written over the files then.
+    pub fn has_complete_data(&self) -> bool {
+        !self.persistence.refuses(Obstacle::Loading) && !self.replication.is_sync_incomplete()
+    }
+
     /// Changes since the last save.
     pub fn unsaved_changes(&self) -> u64 {
         let changes = self.total(|core| core.dirty.get());
@@ -179,7 +185,8 @@ impl Server {
         self.pause.hold(PauseFor::Work, PauseKind::Write);
         self.cancel_save();
         self.persistence.run(move |server| {
-            let is_saved = server.save_now();
+            // A full synchronization may have emptied the server since; its files stay as they are.
+            let is_saved = server.save_now() || server.replication.is_sync_incomplete();
             if !is_saved {
                 server.pause.release(PauseFor::Work);
                 server.tell(Release::ALL);
@@ -212,7 +219,7 @@ impl Server {
     /// Saves if a save point asks for it: for the cron of the first core.
     pub fn heed_save_points(&self) {
         let points = self.config.save.get();
-        if points.is_empty() || self.persistence.refuses(Obstacle::Loading) {
+        if points.is_empty() || !self.has_complete_data() {
             return;
         }
         let (facts, now_s) = (self.persistence.saves.facts(), unix_ms() / 1000);
@@ -239,6 +246,7 @@ impl Server {
 
 /// Saves, and notes how that went. Whether there is a new file.
 fn save(server: &Server, reason: Reason, course: &Arc<Course>, at_point: OnDrop) -> bool {
+    let _files = server.persistence.files.lock();
     let result = write_file(server, course, at_point);
     let is_saved = result.is_ok();
     let is_background = reason != Reason::Awaited;
@@ -342,6 +350,10 @@ impl Synced {
     /// `steady`: whether it is synced before the end at all.
     pub(super) fn new(file: File, steady: bool) -> Self {
         Self { file, unsynced: 0, steady }
+    }
+
+    pub(super) fn truncate(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use super::Job;
 use super::aof::{self, load::AofError};
 use super::load::{LoadError, Manner, Target, load, load_and_go_on};
-use super::{Job, Obstacle};
 use crate::server::{PauseFor, PauseKind, Server};
 use crate::shard::Release;
 use crate::sys::{error_text, unix_ms};
@@ -100,12 +100,11 @@ fn bytes(file: &File) -> u64 {
 fn read(server: &Server, file: File, target: Target, is_start: bool) -> Result<(), LoadError> {
     let begin = Instant::now();
     let bytes_total = bytes(&file);
-    let refuses_clients = server.persistence.refuses(Obstacle::Loading);
     // What has expired on a replica goes when its primary says so: until then it may get more time. Whoever reads our
     // log during DEBUG RELOAD still has what has expired, and hears of its end when it goes here.
     let is_followed = !is_start && target == Target::Beside && server.oplog.is_on();
     let drops_expired = !server.replication.is_replica() && !is_followed;
-    let manner = Manner { target, bytes_total, drops_expired, refuses_clients, link: None };
+    let manner = Manner { target, bytes_total, drops_expired, link: None };
     let loaded = match is_start {
         true => load_and_go_on(server, file, manner)?,
         false => load(server, file, manner)?,
@@ -158,13 +157,41 @@ impl Server {
             self.cancel_save();
         }
         self.persistence.run(move |server| {
-            let is_saved = !saves || server.save_now();
-            let result = if is_saved { read_again(server, target) } else { Err(ReloadError::Save) };
-            server.pause.release(PauseFor::Work);
-            then(server, result);
-            server.tell(Release::ALL);
+            let result = reload(server, saves, target);
+            let finish = move |server: &Arc<Server>| {
+                server.pause.release(PauseFor::Work);
+                then(server, result);
+                server.tell(Release::ALL);
+            };
+            if saves {
+                finish(server);
+            } else {
+                // The reply waits for the AOF rewrite that the load may have queued.
+                server.persistence.run(finish);
+            }
         });
     }
+}
+
+fn reload(server: &Arc<Server>, saves: bool, target: Target) -> Result<(), ReloadError> {
+    let Some(_loading) = server.persistence.loads.try_lock() else {
+        tracing::warn!("DEBUG RELOAD refused: a full synchronization is loading the data set");
+        return Err(ReloadError::Load);
+    };
+    if saves && !server.save_now() {
+        return Err(ReloadError::Save);
+    }
+    let result = read_again(server, target);
+    // A merge that fails keeps the keys that it has loaded so far.
+    let is_merge = target != Target::Beside;
+    if result.is_ok() && (saves || !is_merge) {
+        server.persistence.saves.note_saved(server.total(|core| core.dirty.get()));
+    }
+    if !saves && (result.is_ok() || is_merge) && server.config.appendonly.get() {
+        // The loaded keys did not pass through the log.
+        aof::rewrite::restart(server);
+    }
+    result
 }
 
 fn read_again(server: &Server, target: Target) -> Result<(), ReloadError> {
@@ -177,7 +204,6 @@ fn read_again(server: &Server, target: Target) -> Result<(), ReloadError> {
         tracing::warn!("{error}");
         return Err(ReloadError::Load);
     }
-    server.persistence.saves.note_saved(server.total(|core| core.dirty.get()));
     tracing::info!("DB reloaded by DEBUG RELOAD");
     Ok(())
 }

@@ -21,12 +21,13 @@ use tokio::time::Instant;
 
 use super::LinkState;
 use super::follow::{LinkError, Wire, note_received, repl_timeout};
+use super::plan::Plan;
 use crate::acl::Account;
-use crate::dispatch::{Busy, Core, Logged, Steps, Work, feed_monitors};
+use crate::dispatch::{Busy, Core, Work};
 use crate::protocol::{
     Args, Limits, Progress, RespVersion, Resume, Span, parse_i64, parse_request,
 };
-use crate::server::Server;
+use crate::server::{PauseFor, Server};
 use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
 use crate::sys::unix_ms;
 
@@ -49,11 +50,11 @@ const ACK_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_LOOK: Duration = Duration::from_millis(50);
 
 /// Commands that are run together.
-struct Batch {
-    bytes: Vec<u8>,
-    spans: Vec<Span>,
+pub(super) struct Batch {
+    pub(super) bytes: Vec<u8>,
+    pub(super) spans: Vec<Span>,
     /// How many spans each command has.
-    lens: Vec<u32>,
+    pub(super) lens: Vec<u32>,
 }
 
 /// Cuts a log into batches.
@@ -179,6 +180,17 @@ struct Lane {
     state: Mutex<LaneState>,
     /// Told when there is what `awaited` says.
     moved: Notify,
+    /// Notified when the lane stops running batches.
+    ended: Notify,
+}
+
+/// Why a lane runs no more batches.
+#[derive(Debug, Clone, Copy)]
+enum End {
+    /// The server has another primary now, or none.
+    Replaced,
+    /// A command could not be applied.
+    Halted,
 }
 
 struct LaneState {
@@ -191,8 +203,7 @@ struct LaneState {
     /// What stands for the primary among the clients, with the database that it has chosen. A core that runs batches
     /// has it.
     client: Option<Box<Client>>,
-    /// Another primary is followed now, or none.
-    is_over: bool,
+    end: Option<End>,
 }
 
 impl Lane {
@@ -217,13 +228,12 @@ impl Lane {
         loop {
             {
                 let mut state = self.state.lock();
-                if state.is_over {
-                    return Err(LinkError::Replaced);
+                match state.end {
+                    Some(End::Replaced) => return Err(LinkError::Replaced),
+                    Some(End::Halted) => return Err(LinkError::Halted),
+                    None if state.done >= bytes => return Ok(()),
+                    None => state.awaited = Some(bytes),
                 }
-                if state.done >= bytes {
-                    return Ok(());
-                }
-                state.awaited = Some(bytes);
             }
             self.moved.notified().await;
         }
@@ -239,13 +249,20 @@ impl Lane {
             {
                 let (bytes, mut batch) = (batch.bytes.len(), Some(batch));
                 let ran = core.with_gate(|core| {
-                    batch.take().is_some_and(|batch| this.run(core, mine, batch))
+                    // DEBUG RELOAD and the final save would lose what is applied after their
+                    // snapshot point.
+                    let is_paused = core.server.pause.is_for(PauseFor::Work, core.now_ms);
+                    batch.take_if(|_| !is_paused).map(|batch| this.run(core, mine, batch))
                 });
-                let Ok(is_wanted) = ran else {
+                let Ok(Some(result)) = ran else {
                     next = batch;
                     return Err(Busy);
                 };
-                this.note_done(bytes, is_wanted);
+                this.note_done(bytes, result.err());
+                if result.is_err() {
+                    // Without the client, no later batch can run.
+                    return Ok(());
+                }
                 if core.micros(core.ticks().wrapping_sub(begin)) >= ROUND_US {
                     client.take().into_iter().for_each(|client| this.run_on(client));
                     return Ok(());
@@ -266,28 +283,35 @@ impl Lane {
         batch
     }
 
-    /// Runs a batch, and adds it to our log in the same moment. `false`: nobody wants it any more.
-    fn run(&self, core: &mut Core, client: &mut Client, batch: Batch) -> bool {
-        let is_wanted = self.server.replication.is_current(self.generation);
-        if is_wanted {
-            let start = self.server.oplog.end();
-            core.adopt_log(&batch.bytes);
-            let changed = start + run(core, client, batch) as u64;
-            self.server.replication.note_quiet(changed..self.server.oplog.end());
-            self.server.replication.choose_db(client.db);
+    /// Runs a batch, and adds what has run to our log in the same moment.
+    fn run(&self, core: &mut Core, client: &mut Client, batch: Batch) -> Result<(), End> {
+        let replication = &self.server.replication;
+        if !replication.is_current(self.generation) {
+            return Err(End::Replaced);
         }
-        is_wanted
+        let halt = Plan::of(core, client, batch).run(core, client);
+        replication.choose_db(client.db);
+        replication.note_applied(self.server.oplog.end());
+        let Some(halt) = halt else { return Ok(()) };
+        let has_diverged = halt.has_diverged;
+        replication.note_halt(self.generation, halt);
+        if has_diverged {
+            // The replication ID has changed, and a rewritten AOF must not carry the old one.
+            self.server.name_log();
+        }
+        Err(End::Halted)
     }
 
-    fn note_done(&self, bytes: usize, is_wanted: bool) {
+    fn note_done(&self, bytes: usize, end: Option<End>) {
         let mut state = self.state.lock();
         state.done += bytes as u64;
-        if !is_wanted {
-            state.is_over = true;
+        if end.is_some() {
+            state.end = end;
             state.batches.clear();
+            self.ended.notify_one();
         }
         let done = state.done;
-        if state.awaited.take_if(|awaited| *awaited <= done || !is_wanted).is_some() {
+        if state.awaited.take_if(|awaited| *awaited <= done || end.is_some()).is_some() {
             self.moved.notify_one();
         }
     }
@@ -325,10 +349,10 @@ impl Applier {
             done: 0,
             awaited: None,
             client: Some(client),
-            is_over: false,
+            end: None,
         };
-        let (state, moved) = (Mutex::new(state), Notify::new());
-        let lane = Arc::new(Lane { server: server.clone(), generation, state, moved });
+        let (state, moved, ended) = (Mutex::new(state), Notify::new(), Notify::new());
+        let lane = Arc::new(Lane { server: server.clone(), generation, state, moved, ended });
         Self { server, generation, info, lane }
     }
 
@@ -377,6 +401,7 @@ impl Applier {
                     heard = Instant::now();
                 }
                 () = tokio::time::sleep_until(next_look) => {}
+                () = self.lane.ended.notified() => self.lane.until_done(0).await?,
                 done = self.lane.until_done(asked.map_or(0, |(first, _)| first)), if asked.is_some() => {
                     done?;
                     asked = asked.filter(|(first, last)| first < last).map(|(_, last)| (last, last));
@@ -392,7 +417,8 @@ impl Applier {
 
     async fn acknowledge(&self, wire: &mut Wire) -> Result<(), LinkError> {
         let offset = self.server.oplog.end().to_string();
-        if !self.server.persistence.aof.is_on() {
+        // Without a base, nothing in the AOF would be loaded after a crash.
+        if !self.server.persistence.aof.has_base() {
             return wire.send(&["REPLCONF", "ACK", &offset]).await;
         }
         let synced = self.server.reach.synced().to_string();
@@ -405,49 +431,6 @@ impl Drop for Applier {
         self.server.clients.remove(&self.info);
         self.server.replication.received.store(0, Ordering::Relaxed);
     }
-}
-
-/// Runs the commands of a batch. What belongs together is run under one hold of the shards, so the bounds of
-/// transactions mean nothing here. Answers how long the part is that has changes: what follows only says
-/// that the primary is there.
-fn run(core: &mut Core, client: &mut Client, Batch { bytes, spans, lens }: Batch) -> usize {
-    let server = core.server.clone();
-    let mut steps = Steps::new(bytes, spans);
-    let mut db = client.db;
-    let (mut end, mut changed) = (0, 0);
-    for len in lens.into_iter().filter(|len| *len > 0) {
-        let spans = end..end + len as usize;
-        end = spans.end;
-        let args = steps.args(spans.clone());
-        client.db = db;
-        feed_monitors(core, client, &args);
-        let says_nothing = |word: &&str| args.is(0, word);
-        if ["multi", "exec", "ping", "replconf"].iter().any(says_nothing) {
-            continue;
-        }
-        if args.is(0, "select") {
-            // The cutter has looked whether there is such a database.
-            let chosen = args.get(1).and_then(parse_i64).and_then(|db| server.store.choose(db));
-            db = chosen.unwrap_or(db);
-            continue;
-        }
-        match Logged::of(&server, db, &args) {
-            Ok(logged) => {
-                changed = steps.end_of(end - 1);
-                steps.push(logged, spans);
-            }
-            Err(error) => {
-                core.stats.unexpected_error_replies.add(1);
-                tracing::error!(
-                    "== CRITICAL == This replica cannot run what its primary sends, and differs from it: \
-                     '{error}'"
-                );
-            }
-        }
-    }
-    core.replay_held(client, steps);
-    client.db = db;
-    changed
 }
 
 #[cfg(test)]

@@ -252,8 +252,9 @@ impl Feed {
         let led = with_all_held(&self.server, move |core| {
             let server = core.server.clone();
             let is_ours = server.replication.history().covers(&id, server.oplog.end());
+            let may_lead = is_ours && server.promotion_blocker().is_none();
             // It may ask once more, since it has not heard that we do.
-            !server.replication.is_replica() || is_ours && server.lead(&mut core.effects.log)
+            !server.replication.is_replica() || may_lead && server.lead(&mut core.effects.log)
         });
         match led.await {
             Some(true) => Ok(()),

@@ -12,13 +12,13 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::apply::{Applier, with_all_held};
-use super::{LinkState, ReplId};
-use crate::config::{DisklessLoad, VALKEY_VERSION};
+use super::{Halt, LinkState, ReplId};
+use crate::config::{UnsupportedCommand, VALKEY_VERSION};
 use crate::dispatch::Core;
 use crate::net::Stream;
 use crate::oplog::write_command;
-use crate::persistence::load::{LoadError, LogPlace, Manner, Target, Told, load_with, replace_all};
-use crate::scripting::functions::Registry;
+use crate::persistence::full_sync::FullSync;
+use crate::persistence::load::{LoadError, LogPlace, Told};
 use crate::server::Server;
 
 /// After a failure the next attempt begins this much later.
@@ -35,6 +35,9 @@ const PARTS_MAX: usize = 64;
 
 /// While a snapshot is loaded, the primary hears this often that we are there.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+
+/// How often a link that may not connect yet checks again.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why a link has ended.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +61,8 @@ pub(super) enum LinkError {
         "the primary has a database {0}, and this server has not: it follows no further until it has as many"
     )]
     Databases(i64),
+    #[error("it sent a command that this server cannot apply")]
+    Halted,
     #[error("the snapshot cannot be read: {0}")]
     Snapshot(String),
     #[error("it has lost its data, which are here: this node is to lead in its place")]
@@ -110,7 +115,7 @@ pub(super) async fn run(server: Arc<Server>, generation: u64, host: String, port
                 tracing::warn!("Connection with primary given up: {error}");
                 link.wants_all = true;
             }
-            LinkError::Databases(_) => tracing::error!("Connection with primary given up: {error}"),
+            LinkError::Databases(_) | LinkError::Halted => link.wait_while_halted(&error).await,
             _ if was_up => {
                 // It is most likely there.
                 tracing::warn!("Connection with primary lost: {error}");
@@ -148,7 +153,30 @@ impl Follower {
         note_received(&self.server, self.generation, bytes);
     }
 
+    /// Stays disconnected until `replica-on-unsupported-command` allows a way to continue. A
+    /// connected replica would count for `min-replicas-to-write` and make the primary buffer.
+    async fn wait_while_halted(&mut self, error: &LinkError) {
+        let Server { config, replication, oplog, .. } = &*self.server;
+        if let LinkError::Databases(_) = error {
+            let (command, offset) = ("select".to_owned(), oplog.end());
+            replication.note_halt(self.generation, Halt { command, offset, has_diverged: false });
+        }
+        tracing::error!(
+            "Replication from the primary stopped at offset {}: {error}. See \
+             'replica-on-unsupported-command' for ways to continue.",
+            oplog.end()
+        );
+        while config.replica_on_unsupported_command.get() == UnsupportedCommand::Stop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.wants_all = config.replica_on_unsupported_command.get() == UnsupportedCommand::Resync;
+    }
+
     async fn follow(&mut self, host: &str, port: u16) -> Result<(), LinkError> {
+        // A load that the previous link started may still change the offset and the AOF.
+        while self.server.persistence.is_replacing_data() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         self.note(LinkState::Connecting);
         tracing::info!("Connecting to PRIMARY {host}:{port}");
         let patience = repl_timeout(&self.server);
@@ -261,7 +289,6 @@ impl Follower {
         let total = if let End::After(len) = end { len } else { 0 };
         let (parts, source) = mpsc::channel(PARTS_MAX);
         let (server, generation) = (self.server.clone(), self.generation);
-        tracing::info!("PRIMARY <-> REPLICA sync: Loading DB in memory");
         // It goes on to its end whatever becomes of the link.
         let mut loading = tokio::task::spawn_blocking(move || {
             let source = Incoming { source, part: Vec::new(), read: 0 };
@@ -353,27 +380,6 @@ fn take_over(
     generation: u64,
     (id, offset): (ReplId, u64),
 ) -> Result<LogPlace, LoadError> {
-    let manner = Manner {
-        target: Target::Beside,
-        bytes_total: total,
-        // Its primary says when they go.
-        drops_expired: false,
-        refuses_clients: false,
-        link: Some(generation),
-    };
-    let is_empty_first = match server.config.repl_diskless_load.get() {
-        DisklessLoad::FlushBeforeLoad => true,
-        DisklessLoad::Disabled | DisklessLoad::OnEmptyDb | DisklessLoad::Swapdb => false,
-    };
-    if is_empty_first {
-        if let Some(cluster) = &server.cluster {
-            cluster.note(|cluster, _| cluster.forget_data());
-        }
-        // Whoever wants that has no room for both.
-        replace_all(server, true, Some(generation), Registry::default(), |core| {
-            core.server.replication.begin_history();
-        })?;
-    }
     let adopt = move |core: &mut Core, told: Told| {
         let server = &core.server;
         server.replication.adopt_history(id, told.log.db, || server.oplog.restart(offset));
@@ -382,20 +388,9 @@ fn take_over(
             server.follow_slot_moves(told.arriving);
         }
     };
-    // Old data of the same history are served meanwhile: INFO tells of that as Valkey does.
-    let is_swap = matches!(server.config.repl_diskless_load.get(), DisklessLoad::Swapdb);
-    let is_beside = is_swap && server.replication.history().id == id;
-    server.replication.loads_beside.store(is_beside, Ordering::Relaxed);
-    let loaded = load_with(server, source, manner, adopt);
-    server.replication.loads_beside.store(false, Ordering::Relaxed);
-    let loaded = loaded?;
-    if server.config.appendonly.get() {
-        // What it holds does not go on with this log.
-        server.interrupt_aof();
-        // Or one begins soon anyway.
-        let _ = server.begin_rewrite();
-    }
-    Ok(loaded.log)
+    let is_same_history = server.replication.history().id == id;
+    let sync = FullSync { server, generation, bytes_total: total, is_same_history };
+    Ok(sync.run(source, adopt)?.log)
 }
 
 /// Where a snapshot ends.

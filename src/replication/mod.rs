@@ -9,12 +9,14 @@
 //! asked to be fed.
 
 mod apply;
+mod eligibility;
 mod failover;
 mod feed;
 mod filtered;
 mod follow;
 mod history;
 mod line;
+mod plan;
 mod service;
 mod snapshots;
 
@@ -28,6 +30,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
 
+pub use eligibility::{Halt, PromotionBlocker};
 pub use failover::{Failover, FailoverError, FailoverState};
 pub use filtered::Filter;
 pub use follow::connect;
@@ -230,12 +233,15 @@ pub struct Primary {
 }
 
 /// What changes together when it changes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Roles {
     history: History,
     primary: Option<Primary>,
     /// Changes with the primary: what an older link still brings is not wanted any more.
     generation: u64,
+    /// See [`Replication::is_sync_incomplete`].
+    is_sync_incomplete: bool,
+    halt: Option<Halt>,
 }
 
 /// An order for the thread of the links.
@@ -311,7 +317,7 @@ impl Counts {
 impl Default for Replication {
     fn default() -> Self {
         Self {
-            roles: Mutex::new(Roles { history: History::default(), primary: None, generation: 0 }),
+            roles: Mutex::default(),
             is_replica: AtomicBool::new(false),
             is_link_up: AtomicBool::new(false),
             replicas: Mutex::default(),
@@ -454,7 +460,7 @@ impl Replication {
 
     /// Ends the links to replicas who were told another name of the log. They come back at once, and hear how it is
     /// called now; or they get everything, if what they have is not a part of it.
-    fn drop_replicas(&self) {
+    pub fn drop_replicas(&self) {
         let replicas = self.replicas.lock();
         let was_told = |replica: &&Arc<Replica>| replica.state().has_begun();
         for task in replicas.iter().filter(was_told).filter_map(|replica| replica.task.get()) {
@@ -557,6 +563,7 @@ impl Replication {
         }
         roles.generation += 1;
         roles.history.branch(offset);
+        (roles.is_sync_incomplete, roles.halt) = (false, None);
         self.is_replica.store(false, Ordering::Relaxed);
         self.is_link_up.store(false, Ordering::Relaxed);
         drop(roles);

@@ -125,6 +125,10 @@ impl Server {
     /// `log`.
     pub fn take_cluster_role(&self, log: &mut Record) {
         let Some(cluster) = &self.cluster else { return };
+        if self.promotion_blocker().is_some() {
+            // The election may have been won just before the blocker appeared.
+            cluster.note(|cluster, _| cluster.cancel_promotion());
+        }
         match cluster.note(|cluster, _| cluster.role()) {
             None => {}
             Some(Role::Lead) => {
@@ -247,6 +251,7 @@ impl BusHost for Host {
             data_age: replication.data_age(),
             is_fed: replication.is_link_up(),
             is_loading,
+            is_promotable: self.server.promotion_blocker().is_none(),
         }
     }
 

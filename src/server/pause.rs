@@ -28,10 +28,15 @@ pub enum PauseFor {
     Failover,
     /// Slots are to go to another node as soon as that has everything.
     Slots,
+    /// The AOF is being started, and would miss a write.
+    AofSwitch,
+    /// A replica loads a small snapshot; its clients wait instead of getting `-LOADING`.
+    ShortLoad,
 }
 
 impl PauseFor {
-    const ALL: [Self; 4] = [Self::Work, Self::Shutdown, Self::Failover, Self::Slots];
+    const ALL: [Self; 6] =
+        [Self::Work, Self::Shutdown, Self::Failover, Self::Slots, Self::AofSwitch, Self::ShortLoad];
 
     /// As INFO calls it.
     pub fn name(self) -> &'static str {
@@ -39,6 +44,8 @@ impl PauseFor {
             Self::Work | Self::Shutdown => "shutdown_in_progress",
             Self::Failover => "failover_in_progress",
             Self::Slots => "slot_migration_in_progress",
+            Self::AofSwitch => "aof_switch_in_progress",
+            Self::ShortLoad => "loading_in_progress",
         }
     }
 }

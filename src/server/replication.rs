@@ -29,8 +29,16 @@ impl Server {
 
     /// Follows nobody any more. `false`: it followed nobody.
     pub fn lead(&self, log: &mut Record) -> bool {
+        let (blocker, halt) = (self.promotion_blocker(), self.replication.halt());
         let has_followed = self.replication.lead(self.oplog.end());
         if has_followed {
+            if let Some(why) = blocker {
+                tracing::warn!("Becoming a primary by request although {why}");
+            }
+            if halt.is_some_and(|halt| halt.has_diverged) && self.config.appendonly.get() {
+                // The data set has changes that the AOF lacks.
+                let _ = self.begin_rewrite();
+            }
             self.name_log();
             self.config.replicaof.store(None);
             self.take_role(Role::Primary);
@@ -106,7 +114,9 @@ impl Server {
 
     /// Logs changes if anybody is to read them.
     pub fn settle_log(&self, log: &mut Record) {
-        self.switch_log(log, self.oplog.is_read() || self.replication.keeps_backlog());
+        let is_read = self.oplog.is_read() || self.replication.keeps_backlog();
+        // Replies that are held for the AOF's first base wait for log offsets.
+        self.switch_log(log, is_read || self.reach.holds_replies());
     }
 
     /// Begins or ends the log.

@@ -21,7 +21,7 @@ use crate::cluster::state::Cluster;
 use crate::config::ShutdownFlags;
 use crate::crash;
 use crate::dispatch::Work;
-use crate::persistence::{Obstacle, save::clear_away};
+use crate::persistence::save::clear_away;
 use crate::replication::{Replica, ReplicaState};
 use crate::session::Message;
 use crate::sys::{process, unix_ms};
@@ -225,9 +225,9 @@ impl Server {
     fn save_and_end(&self, flags: ShutdownFlags, failed: Vec<Failed>) -> End {
         self.tell_of_replicas();
         let is_forced = flags.has(ShutdownFlags::FORCE);
-        let is_loading = self.persistence.refuses(Obstacle::Loading);
+        let is_loading = !self.has_complete_data();
         let aof = &self.persistence.aof;
-        if self.config.appendonly.get() && !is_loading && aof.is_on() && !aof.has_base() {
+        if self.config.appendonly.get() && !is_loading && aof.is_writing_first_base() {
             // Nothing could be loaded from what there is of the file.
             let fate = if is_forced { ". Exit anyway." } else { ", can't exit." };
             tracing::warn!("Writing initial AOF{fate}");

@@ -348,6 +348,8 @@ fn what_a_promoted_replica_is_told_stays() {
     let primary = start("2");
     fill(&primary, 0);
     let replica = Server::start(&[OPTIONS, &["--key-load-delay", "100000"]].concat());
+    // In the other modes REPLICAOF is refused while the snapshot loads.
+    play(&mut replica.client(), &[("CONFIG SET repl-diskless-load swapdb", "+OK")]);
     follow(&replica, &primary);
     let mut client = replica.client();
     wait_until("a snapshot arrives", || info(&mut client, "loading") == "1");

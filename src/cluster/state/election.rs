@@ -40,6 +40,8 @@ pub struct Engine {
     pub is_fed: bool,
     /// The data that the node starts with are still read, and their offset is not known.
     pub is_loading: bool,
+    /// False if the data set is known to be incomplete. Such a replica is never elected.
+    pub is_promotable: bool,
 }
 
 /// The part in replication that a node has in the cluster.
@@ -83,6 +85,7 @@ pub(super) struct Election {
 /// Why this node does not take over yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Waiting {
+    Incomplete,
     DataAge,
     Delay,
     Votes,
@@ -92,6 +95,9 @@ pub(super) enum Waiting {
 impl Waiting {
     fn text(self) -> &'static str {
         match self {
+            Self::Incomplete => {
+                "The data set is incomplete: see replica_promotion_blocker in INFO."
+            }
             Self::DataAge => {
                 "Disconnected from primary for longer than allowed. Please check the \
                  'cluster-replica-validity-factor' configuration option."
@@ -131,6 +137,13 @@ impl Cluster {
         (self.former_heard, self.handed_over) = (None, None);
     }
 
+    /// Gives up a won election because the engine cannot be promoted.
+    pub fn cancel_promotion(&mut self) {
+        if self.promotion.take().is_some() {
+            tracing::warn!("Failover aborted: the data set of this replica is incomplete.");
+        }
+    }
+
     /// The engine follows nobody any more. If that was ordered to take over, this node claims its slots now.
     pub fn engine_leads(&mut self, now: Millis) {
         self.now = now;
@@ -148,6 +161,11 @@ impl Cluster {
             return;
         };
         if self.promotion.is_some() {
+            return;
+        }
+        if !self.engine.is_promotable {
+            self.election = None;
+            self.wait_for(Waiting::Incomplete);
             return;
         }
         let (now, timeout) = (self.now, self.election_timeout());
@@ -304,7 +322,9 @@ impl Cluster {
     /// How far this node has come in the log of its shard: 0 until it has had the data. What it has from another shard says
     /// nothing, and would have it replace its primary with them.
     pub(super) fn data_offset(&self) -> u64 {
-        let has_data = self.myself().is_primary() || self.data_heard().is_some();
+        // Other replicas must not wait for one that cannot be elected.
+        let is_candidate = self.engine.is_promotable && self.data_heard().is_some();
+        let has_data = self.myself().is_primary() || is_candidate;
         if has_data { self.engine.offset } else { 0 }
     }
 

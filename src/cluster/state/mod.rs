@@ -222,6 +222,7 @@ impl Cluster {
                 data_age: None,
                 is_fed: false,
                 is_loading: false,
+                is_promotable: true,
             },
             election: None,
             forgetful_since: None,

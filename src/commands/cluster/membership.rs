@@ -254,6 +254,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             () => order,
         };
     }
+    cx.server.check_promotable()?;
     cluster.with(|cluster, now| cluster.fail_over(now, order))?;
     // With TAKEOVER it leads from now on.
     cx.server.take_cluster_role(&mut cx.ks.effects.log);

@@ -308,6 +308,7 @@ fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let replication = &cx.server.replication;
     let is_to_lead = args.len() > 3 && args.is(3, "failover");
     if is_to_lead {
+        cx.server.check_promotable()?;
         let history = replication.history();
         let next = parse_i64(args.at(2)).and_then(|next| u64::try_from(next).ok()).unwrap_or(0);
         let is_known = history.covers(args.at(1), next.saturating_sub(1));

@@ -82,6 +82,9 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     }
     let server = cx.server;
+    if cx.client.awaited.is_none() && server.replication.is_sync_incomplete() {
+        return Err(CommandError::err("Can't save before the full synchronization is complete"));
+    }
     if cx.client.awaited.is_none() && (!cx.can_block || is_rewriting(cx)) {
         server.begin_save(Reason::Background, |_| {}, |_, _| {}).map_err(|_| IN_PROGRESS)?;
         cx.reply.simple("Background saving scheduled");

@@ -243,6 +243,10 @@ impl Keeper {
 
     /// Has those go on who waited for what comes before an offset.
     fn tell_reached(&self, offset: u64) {
+        if self.provisional.is_some() {
+            // An increment without a base is not loaded, however well it is synced.
+            return;
+        }
         let cores = self.server.reach.advance(offset);
         self.server.post_to(cores, || Message::Reached);
     }
@@ -267,7 +271,14 @@ impl Keeper {
 
     /// Puts new data in the place of the old base and of what was written before their moment.
     fn replace_base(&mut self, new: &NewBase) -> io::Result<()> {
+        let is_first = self.provisional.is_some();
         let name = if new.place == self.place { self.replace(new)? } else { self.move_to(new)? };
+        if is_first {
+            let synced = self.sync();
+            self.tell_reached(synced);
+            // A write error of a previous AOF no longer applies.
+            self.writer(|writer| writer.judge(&self.server, None));
+        }
         let aof = &self.server.persistence.aof;
         let base_bytes = fs::metadata(self.place.folder.join(&name)).map_or(0, |facts| facts.len());
         aof.earlier_bytes.store(base_bytes, Ordering::Relaxed);

@@ -209,7 +209,6 @@ impl PartFile<'_> {
                     bytes_total: 0,
                     // The increments tell what has become of it.
                     drops_expired: false,
-                    refuses_clients: true,
                     link: None,
                 };
                 let loaded = load_part(self.server, open()?, manner);

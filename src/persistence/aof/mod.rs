@@ -10,6 +10,7 @@ mod append;
 pub mod check;
 pub(crate) mod commands;
 mod files;
+mod hold;
 mod keeper;
 pub(super) mod load;
 mod manifest;
@@ -19,6 +20,7 @@ pub(super) mod start;
 mod writer;
 
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
@@ -102,6 +104,12 @@ impl Aof {
         self.has_base.load(Ordering::Acquire)
     }
 
+    /// Returns true while the rewrite that produces the first base is running or about to.
+    pub fn is_writing_first_base(&self) -> bool {
+        let rewrites = self.rewrites.facts();
+        !self.has_base() && (self.is_on() || rewrites.is_scheduled || rewrites.running_s.is_some())
+    }
+
     pub fn sizes(&self) -> Sizes {
         let get = |size: &AtomicU64| size.load(Ordering::Relaxed);
         let (increment, synced) = (get(&self.increment_bytes), get(&self.synced_bytes));
@@ -141,6 +149,14 @@ impl Aof {
     pub fn name_log(&self, offset: u64, name: ReplId) {
         if let Some(writer) = &mut *self.writer.lock() {
             writer.name(offset, name);
+        }
+    }
+
+    /// Leaves a range of the log out of the file: a command that a replica skipped, which would
+    /// keep the file from loading. Called before the range is appended to the log.
+    pub fn omit(&self, range: Range<u64>) {
+        if let Some(writer) = &mut *self.writer.lock() {
+            writer.omit(range);
         }
     }
 

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::commands::{ConvertError, convert};
 use super::files::{Place, open_locked};
+use super::hold;
 use super::keeper::{Keeper, NewBase, Order, State};
 use super::manifest::{Manifest, ManifestError};
 use super::writer::Writer;
@@ -22,7 +23,6 @@ use super::{Aof, Waker};
 use crate::config::{AppendFsync, Config};
 use crate::dispatch::Core;
 use crate::oplog::OutOfRange;
-use crate::persistence::Obstacle;
 use crate::persistence::load::behind_gate;
 use crate::persistence::save::Synced;
 use crate::persistence::snapshot::{self, AtCut, Course, SnapshotError, Turn};
@@ -157,17 +157,10 @@ impl Server {
         Ok(begins)
     }
 
-    /// Has the file end, since the log does not go on: a replica has other data now. Waits for the thread that
-    /// writes. [`Server::begin_rewrite`] begins it anew.
-    pub fn interrupt_aof(self: &Arc<Self>) {
-        self.persistence.aof.rewrites.cancel();
-        end(self);
-    }
-
     /// Begins a rewrite if the files have grown enough: for the cron of the first core.
     pub fn heed_aof_growth(&self) {
         let (config, aof) = (&self.config, &self.persistence.aof);
-        if !config.appendonly.get() || self.persistence.refuses(Obstacle::Loading) {
+        if !config.appendonly.get() || !self.has_complete_data() {
             return;
         }
         {
@@ -195,6 +188,7 @@ impl Server {
 
 /// Rewrites, on the thread of persistence.
 fn run(server: &Arc<Server>) {
+    let _files = server.persistence.files.lock();
     let rewrites = &server.persistence.aof.rewrites;
     let (course, is_rdb) = {
         let mut progress = rewrites.0.lock();
@@ -390,6 +384,10 @@ pub(super) fn begin(
     let (db, name) = (server.replication.db_of_primary(), server.log_name());
     let writer = Writer::new(log, file, len, db, name);
     let aof: &Aof = &server.persistence.aof;
+    // Replies that are already held for the first base stay held.
+    if provisional.is_none() || !server.reach.holds_replies() {
+        server.reach.begin(offset);
+    }
     aof.begin(place.clone(), writer, |orders| Keeper {
         server: server.clone(),
         place,
@@ -399,22 +397,28 @@ pub(super) fn begin(
         waker,
         state: State::default(),
     })?;
-    server.reach.begin(offset);
     server.reach.hold_replies(server.config.appendfsync.get() == AppendFsync::Always);
+    hold::wake_clients(server);
     Ok(())
 }
 
-/// Ends the writing, and the log if nobody else reads it.
-pub(super) fn end(server: &Arc<Server>) {
+/// Ends the writing, and the log if nothing else needs it. Replies stay held if the AOF is to be
+/// started again. The caller holds the `files` lock.
+pub(in crate::persistence) fn end(server: &Arc<Server>) {
     if !server.persistence.aof.end() {
         return;
     }
-    server.reach.hold_replies(false);
+    hold::update(server);
     // If the server ends, so does the log.
-    let _ = behind_gate(server, |core| {
-        core.server.clone().settle_log(&mut core.effects.log);
-    });
-    server.post_to(server.reach.advance(u64::MAX), || crate::session::Message::Reached);
+    let _ = behind_gate(server, hold::settle);
+}
+
+/// Starts a new AOF because the data set was replaced without passing through the log.
+pub(in crate::persistence) fn restart(server: &Arc<Server>) {
+    let _files = server.persistence.files.lock();
+    end(server);
+    // A rewrite that is already queued serves as well.
+    let _ = server.begin_rewrite();
 }
 
 /// Follows `appendonly` and `appendfsync`.
@@ -434,17 +438,18 @@ pub(in crate::persistence) fn follow_settings(server: &Arc<Server>) {
             server.persistence.run(|server| {
                 // Somebody may have changed his mind.
                 if !server.config.appendonly.get() {
+                    let _files = server.persistence.files.lock();
                     end(server);
                 }
             });
         }
+        hold::update(&server);
         Ok(())
     });
     let server_ref = Arc::downgrade(server);
-    server.config.on_change(&["appendfsync"], move |config| {
+    server.config.on_change(&["appendfsync"], move |_| {
         if let Some(server) = server_ref.upgrade() {
-            let is_strict = config.appendfsync.get() == AppendFsync::Always;
-            server.reach.hold_replies(is_strict && server.persistence.aof.is_on());
+            hold::update(&server);
             // It may have been asleep while others wrote.
             server.persistence.aof.wake();
         }

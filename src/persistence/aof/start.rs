@@ -2,12 +2,13 @@
 
 use std::fs::{self, File};
 use std::io::{self, Seek};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use super::files::{Place, open_locked};
 use super::load::{AofError, Files, find};
-use super::manifest::Manifest;
+use super::manifest::{Manifest, Part};
 use super::rewrite;
 use crate::persistence::load::{LogPlace, Manner, Target, behind_gate, load_part};
 use crate::server::{PauseFor, PauseKind, Server};
@@ -72,7 +73,7 @@ fn go_on(server: &Arc<Server>, files: Files) -> io::Result<()> {
             file
         }
         None => {
-            let file = first_increment(&place, &mut manifest)?;
+            let file = first_increment(&place, &mut manifest, true)?;
             manifest.write(&place.manifest())?;
             file
         }
@@ -85,13 +86,8 @@ fn go_on(server: &Arc<Server>, files: Files) -> io::Result<()> {
 fn begin(server: &Arc<Server>, saved: Option<File>) -> Result<(), AofError> {
     if let Some(file) = &saved {
         // What expires is deleted as if it had expired now, since the base has it.
-        let manner = Manner {
-            target: Target::Beside,
-            bytes_total: 0,
-            drops_expired: false,
-            refuses_clients: true,
-            link: None,
-        };
+        let manner =
+            Manner { target: Target::Beside, bytes_total: 0, drops_expired: false, link: None };
         let name = || server.config.dbfilename.string();
         load_part(server, file, manner).map_err(|error| AofError::Base { file: name(), error })?;
     }
@@ -101,7 +97,7 @@ fn begin(server: &Arc<Server>, saved: Option<File>) -> Result<(), AofError> {
 fn begin_files(server: &Arc<Server>, saved: Option<File>) -> io::Result<()> {
     let place = Place::of(&server.config);
     fs::create_dir_all(&place.folder)?;
-    let mut manifest = Manifest::default();
+    let manifest = Manifest::default();
     let is_rdb = saved.is_some() || server.config.aof_use_rdb_preamble.get();
     let base = manifest.next_base(&place.stem, if is_rdb { "rdb" } else { "aof" });
     tracing::info!("Creating AOF base file {} on server start", base.name.display());
@@ -116,16 +112,51 @@ fn begin_files(server: &Arc<Server>, saved: Option<File>) -> io::Result<()> {
         }
         None => rewrite::write_first_base(server, &path)?,
     }
-    manifest.replace_base(base, 0);
-    let file = first_increment(&place, &mut manifest)?;
+    commit_base(server, place, manifest, base)
+}
+
+/// Replaces the AOF with one whose base is `snapshot`, a synced RDB file of the current data set.
+/// The AOF is off, and the caller keeps the data set from changing.
+pub(in crate::persistence) fn begin_with_base(
+    server: &Arc<Server>,
+    snapshot: &Path,
+) -> io::Result<()> {
+    let place = Place::of(&server.config);
+    fs::create_dir_all(&place.folder)?;
+    let manifest = Manifest::read(&place.manifest()).map_err(io::Error::other)?.unwrap_or_default();
+    if let Some(last) = manifest.increments.last() {
+        // Fails if another server is writing to these files.
+        open_locked(&place.folder.join(&last.name), false)?;
+    }
+    let base = manifest.next_base(&place.stem, "rdb");
+    tracing::info!("Using the primary's RDB as the AOF base file {}", base.name.display());
+    fs::rename(snapshot, place.folder.join(&base.name))?;
+    commit_base(server, place, manifest, base)?;
+    // A write error of the previous AOF no longer applies.
+    server.persistence.note_aof_failure(None);
+    Ok(())
+}
+
+/// Switches the manifest to `base` and a new increment in one step, and starts appending.
+fn commit_base(
+    server: &Arc<Server>,
+    place: Place,
+    mut manifest: Manifest,
+    base: Part,
+) -> io::Result<()> {
+    let base_bytes = fs::metadata(place.folder.join(&base.name))?.len();
+    manifest.replace_base(base, u64::MAX);
+    let file = first_increment(&place, &mut manifest, server.persistence.is_starting())?;
     manifest.write(&place.manifest())?;
-    server.persistence.aof.note_loaded(fs::metadata(&path)?.len());
+    place.forget_history(&mut manifest, &server.config);
+    server.persistence.aof.note_loaded(base_bytes);
     write_on(server, place, manifest, file)
 }
 
-fn first_increment(place: &Place, manifest: &mut Manifest) -> io::Result<File> {
+fn first_increment(place: &Place, manifest: &mut Manifest, is_start: bool) -> io::Result<File> {
     let name = manifest.add_increment(&place.stem);
-    tracing::info!("Creating AOF incr file {} on server start", name.display());
+    let when = if is_start { "on server start" } else { "after the full synchronization" };
+    tracing::info!("Creating AOF incr file {} {when}", name.display());
     open_locked(&place.folder.join(&name), true)
 }
 
@@ -161,26 +192,40 @@ impl Server {
     ) {
         self.pause.hold(PauseFor::Work, PauseKind::All);
         self.persistence.run(move |server| {
-            server.persistence.aof.sync();
-            let result = match find(&server.config, false) {
-                Ok(Some(files)) => {
-                    server.persistence.begin_loading(files.bytes(), false);
-                    let result = files.load(server);
-                    server.persistence.end_loading();
-                    result.map(|_| ())
-                }
-                Ok(None) => Ok(()),
-                Err(error) => Err(error),
-            };
-            match &result {
-                Ok(()) => tracing::info!("Append Only File loaded by DEBUG LOADAOF"),
-                Err(error) => tracing::warn!("{error}"),
-            }
-            server.settle_slots(|server| {
+            let result = reload(server);
+            server.settle_slots(move |server| {
                 server.pause.release(PauseFor::Work);
-                then(server, result.map_err(|_| Unloaded));
+                then(server, result);
                 server.tell(Release::ALL);
             });
         });
     }
+}
+
+fn reload(server: &Server) -> Result<(), Unloaded> {
+    let persistence = &server.persistence;
+    let Some(_loading) = persistence.loads.try_lock() else {
+        tracing::warn!("DEBUG LOADAOF refused: a full synchronization is loading the data set");
+        return Err(Unloaded);
+    };
+    if server.config.appendonly.get() && !persistence.aof.has_base() {
+        tracing::warn!("DEBUG LOADAOF refused: the AOF on disk is older than the data set");
+        return Err(Unloaded);
+    }
+    persistence.aof.sync();
+    let result = match find(&server.config, false) {
+        Ok(Some(files)) => {
+            persistence.begin_loading(files.bytes(), false);
+            let result = files.load(server);
+            persistence.end_loading();
+            result.map(|_| ())
+        }
+        Ok(None) => Ok(()),
+        Err(error) => Err(error),
+    };
+    match &result {
+        Ok(()) => tracing::info!("Append Only File loaded by DEBUG LOADAOF"),
+        Err(error) => tracing::warn!("{error}"),
+    }
+    result.map_err(|_| Unloaded)
 }

@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -82,6 +83,8 @@ enum Turn {
     Increment(Option<u16>),
     /// The log has another name from there on.
     Name(ReplId),
+    /// The bytes from there to this offset are not written.
+    Omit(u64),
 }
 
 impl Writer {
@@ -148,6 +151,11 @@ impl Writer {
         self.turns.push_back((offset, Turn::Name(name)));
     }
 
+    /// Leaves a range of the log out of the file.
+    pub(super) fn omit(&mut self, range: Range<u64>) {
+        self.turns.push_back((range.start, Turn::Omit(range.end)));
+    }
+
     /// Writes all that was logged. `false`: the disk does not take it now.
     pub(super) fn write_on(&mut self, server: &Server) -> bool {
         // All of it, so that it ends with a whole step.
@@ -173,6 +181,15 @@ impl Writer {
                     db.into_iter().for_each(|db| self.file.push(choice(db)));
                 }
                 Some((_, Turn::Name(name))) => self.name = Some(name),
+                Some((_, Turn::Omit(end))) => {
+                    while self.take_part(end).is_some() {}
+                    if self.offset < end {
+                        // The range is announced before it is appended to the log.
+                        self.turns.push_front((self.offset, Turn::Omit(end)));
+                        break;
+                    }
+                    // The `#LOG` line below keeps the replication offset right after a restart.
+                }
                 None => break,
             }
             if let Some(name) = self.name {
@@ -191,9 +208,7 @@ impl Writer {
     /// Hands the file what comes before `limit` in the log.
     fn feed(&mut self, limit: u64, server: &Server) {
         let mut is_first = true;
-        while self.offset < limit
-            && let Some(part) = self.read.pop_front()
-        {
+        while let Some(part) = self.take_part(limit) {
             if std::mem::take(&mut is_first) && server.config.aof_timestamp_enabled.get() {
                 let second = unix_ms() / 1000;
                 if second > self.second {
@@ -201,13 +216,22 @@ impl Writer {
                     self.file.push(format!("#TS:{second}\r\n").into_bytes().into());
                 }
             }
-            let room = (limit - self.offset).min(part.len() as u64) as usize;
-            if room < part.len() {
-                self.read.push_front(part.slice(room..part.len()));
-            }
-            self.offset += room as u64;
-            self.file.push(part.slice(0..room));
+            self.file.push(part);
         }
+    }
+
+    /// Takes the next bytes that were read from the log, up to the offset `limit`.
+    fn take_part(&mut self, limit: u64) -> Option<SharedBytes> {
+        if self.offset >= limit {
+            return None;
+        }
+        let part = self.read.pop_front()?;
+        let room = (limit - self.offset).min(part.len() as u64) as usize;
+        if room < part.len() {
+            self.read.push_front(part.slice(room..part.len()));
+        }
+        self.offset += room as u64;
+        Some(part.slice(0..room))
     }
 
     /// Writes what the file was handed.

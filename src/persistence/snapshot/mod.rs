@@ -184,14 +184,20 @@ fn cut(server: &Server, copier: Copier, at_cut: AtCut) -> Result<Cut, SnapshotEr
     server.post(0, Message::Work(work));
     loop {
         match receiver.recv_timeout(LOOK_EVERY) {
-            Ok(cut) => return Ok(cut),
+            Ok(cut) => return cut,
             Err(_) if server.is_stopping() => return Err(SnapshotError::Cancelled),
             Err(_) => {}
         }
     }
 }
 
-fn make_cut(core: &mut Core, copier: Copier, at_cut: AtCut) -> Cut {
+fn make_cut(core: &mut Core, copier: Copier, at_cut: AtCut) -> Result<Cut, SnapshotError> {
+    if core.server.replication.is_sync_incomplete() {
+        // An empty snapshot would replace good files, or the data of a chained replica.
+        tracing::warn!("Snapshot refused: a full synchronization has discarded the data set");
+        copier.feed.course.cancel();
+        return Err(SnapshotError::Cancelled);
+    }
     let (server, copier) = (core.server.clone(), Arc::new(copier));
     let (shards, cores) = (&server.store.shards, server.cores());
     let sink: Arc<dyn Sink> = copier.clone();
@@ -215,5 +221,5 @@ fn make_cut(core: &mut Core, copier: Copier, at_cut: AtCut) -> Cut {
     let changes = server.total(|core| core.dirty.get());
     let arriving = server.migration.slots.arriving();
     let libraries = server.scripting.functions.get();
-    Cut { changes, libraries, sizes, facts: at_cut(core), arriving }
+    Ok(Cut { changes, libraries, sizes, facts: at_cut(core), arriving })
 }

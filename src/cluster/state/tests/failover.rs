@@ -72,6 +72,25 @@ fn an_election_is_not_undone_by_what_the_winner_said_before() {
 }
 
 #[test]
+fn a_replica_with_incomplete_data_is_not_elected_even_if_it_is_ahead() {
+    with_seeds(3, |world| {
+        let mut world = with_replicas(world, 2);
+        world.nodes[3].is_promotable = false;
+        world.kill(0);
+        world.nodes[3].offset += 1000;
+        world.run_until(10_000, |world| leads(world, 3) || leads(world, 6));
+        assert!(!leads(&world, 3));
+        world.run_until(10_000, all_is_well);
+        // It is not elected when it is the last replica either.
+        world.kill(6);
+        world.run(10_000);
+        assert!(!leads(&world, 3));
+        world.nodes[3].is_promotable = true;
+        world.run_until(10_000, |world| leads(world, 3));
+    });
+}
+
+#[test]
 fn of_several_replicas_the_one_that_is_ahead_wins() {
     with_seeds(10, |world| {
         let mut world = with_replicas(world, 3);

@@ -28,6 +28,7 @@ pub(super) struct SimNode {
     pub(super) wall_ahead: i64,
     /// Until when it reads the data that it starts with.
     pub(super) loads_until: Millis,
+    pub(super) is_promotable: bool,
     /// When the engine last heard its primary.
     pub(super) heard: Option<Millis>,
     /// Where it can be reached, beside its host name.
@@ -114,6 +115,7 @@ impl World {
             holds_writes: false,
             wall_ahead: 0,
             loads_until: 0,
+            is_promotable: true,
             heard: None,
             ip: "127.0.0.1".to_owned(),
             settings,
@@ -304,6 +306,7 @@ impl World {
             data_age: sim.heard.map(|heard| now - heard),
             is_fed,
             is_loading,
+            is_promotable: sim.is_promotable,
         };
         sim.cluster.set_engine(engine);
     }

@@ -296,9 +296,17 @@ fn following(page: &mut Page<'_>, primary: &Primary, end: u64) {
     if !is_up {
         page.line("master_link_down_since_seconds", down);
     }
-    page.line("slave_priority", config.replica_priority.get());
+    let blocker = page.server.promotion_blocker();
+    // Sentinel never promotes a replica with priority 0.
+    let priority = if blocker.is_some() { 0 } else { config.replica_priority.get() };
+    page.line("slave_priority", priority);
     page.line("slave_read_only", u8::from(config.replica_read_only.get()));
     page.line("replica_announced", u8::from(config.replica_announced.get()));
+    page.line("replica_promotion_blocker", blocker.map_or("none", |blocker| blocker.name()));
+    if let Some(halt) = page.server.replication.halt() {
+        page.line("replica_halted_command", halt.command);
+        page.line("replica_halted_offset", halt.offset);
+    }
 }
 
 pub(super) fn cpu(page: &mut Page<'_>) {

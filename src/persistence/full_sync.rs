@@ -1,0 +1,328 @@
+//! The replica's side of a full synchronization: loads the primary's snapshot as
+//! `repl-diskless-load` says, and keeps it as the dump or the AOF base.
+//!
+//! The files on disk always hold one complete data set: the old one until the new one has loaded.
+//! Knows nothing of the connection. See `docs/internals/full-sync.md`.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use parking_lot::MutexGuard;
+
+use super::aof;
+use super::load::{self, LoadError, Loaded, Manner, Staged, Target, Told, behind_gate};
+use super::save::Synced;
+use crate::config::DisklessLoad;
+use crate::dispatch::Core;
+use crate::scripting::functions::Registry;
+use crate::server::{PauseFor, PauseKind, Server};
+use crate::shard::Release;
+use crate::sys::{allocator, error_text, sync_folder, unix_ms};
+
+/// How often a waiting synchronization checks its condition and for shutdown.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Verification decodes a value beside the old data set if its serialized size is at most this, or
+/// at most one percent of the memory in use.
+const DECODED_BYTES_MIN: u64 = 1 << 20;
+
+/// Valkey serves no client while it loads a snapshot of up to this size, so applications never see
+/// `-LOADING` for one. Here clients wait for such a load, but no longer than [`SHORT_LOAD_MS`].
+const SHORT_LOAD_BYTES: u64 = 2 << 20;
+const SHORT_LOAD_MS: u64 = 500;
+
+/// One full synchronization. Its methods block, so it runs on a thread of its own.
+#[derive(Clone, Copy)]
+pub struct FullSync<'a> {
+    pub server: &'a Arc<Server>,
+    /// The replication link that delivers the snapshot.
+    pub generation: u64,
+    /// The length of the snapshot, or 0 if the primary does not announce it.
+    pub bytes_total: u64,
+    /// The snapshot has the replication ID of the current data set.
+    pub is_same_history: bool,
+}
+
+impl<'a> FullSync<'a> {
+    /// Replaces the data set with the snapshot in `source`, and persists it. `adopt` is called with
+    /// every shard held at the moment the new data set becomes visible.
+    pub fn run(
+        self,
+        mut source: impl Read,
+        adopt: impl FnOnce(&mut Core, Told) + Send + 'static,
+    ) -> Result<Loaded, LoadError> {
+        let Server { config, persistence, replication, .. } = &**self.server;
+        let mode = config.repl_diskless_load.get();
+        let is_empty = self.is_data_set_empty()?;
+        let received = match mode {
+            DisklessLoad::Swapdb | DisklessLoad::FlushBeforeLoad => None,
+            DisklessLoad::OnEmptyDb if is_empty => None,
+            DisklessLoad::OnEmptyDb | DisklessLoad::Disabled => {
+                Some(self.receive_to_disk(&mut source, is_empty)?)
+            }
+        };
+        let _loading = persistence.loads.lock();
+        if !replication.is_current(self.generation) {
+            return Err(LoadError::Unwanted);
+        }
+        let bytes_total = received.as_ref().map_or(self.bytes_total, |file| file.len);
+        let load = || {
+            if mode == DisklessLoad::Swapdb {
+                replication.loads_beside.store(self.is_same_history, Ordering::Relaxed);
+                persistence.begin_loading(bytes_total, false);
+            } else {
+                self.discard_data_set(bytes_total)?;
+            }
+            tracing::info!("PRIMARY <-> REPLICA sync: Loading DB in memory");
+            let (staged, file) = match received {
+                Some(file) => {
+                    let source = File::open(&file.path).map_err(LoadError::TempFile)?;
+                    (load::stage(self.server, source, self.manner(bytes_total))?, Some(file))
+                }
+                None => self.load_from_socket(source)?,
+            };
+            self.activate(staged, file, adopt)
+        };
+        let result = load();
+        persistence.end_loading();
+        self.server.end_pause(PauseFor::ShortLoad);
+        replication.loads_beside.store(false, Ordering::Relaxed);
+        result
+    }
+
+    fn manner(self, bytes_total: u64) -> Manner {
+        Manner {
+            target: Target::Beside,
+            bytes_total,
+            // The primary decides when keys expire.
+            drops_expired: false,
+            link: Some(self.generation),
+        }
+    }
+
+    fn is_data_set_empty(self) -> Result<bool, LoadError> {
+        let (sender, has_keys) = channel();
+        behind_gate(self.server, move |core| {
+            let databases = core.server.store.databases();
+            let keyspace = core.keyspace(0);
+            let _ = sender.send((0..databases).any(|db| keyspace.db_len(db) > 0));
+        })?;
+        let has_functions = self.server.scripting.functions.get().function_count() > 0;
+        Ok(!has_keys.recv().unwrap_or(true) && !has_functions)
+    }
+
+    /// Writes the whole snapshot to a temporary file and verifies it on the way.
+    fn receive_to_disk(self, source: impl Read, is_empty: bool) -> Result<TempFile, LoadError> {
+        tracing::info!("PRIMARY <-> REPLICA sync: Receiving the RDB from the primary to disk");
+        let file = TempFile::create(self.server).map_err(LoadError::TempFile)?;
+        let mut tee = Tee { source, file: Ok(file), is_file_required: true };
+        // Without data to lose, the load itself is verification enough for the values.
+        let decoded_bytes_max = match is_empty {
+            true => 0,
+            false => DECODED_BYTES_MIN.max(self.server.accounting.used() / 100) as usize,
+        };
+        let len = load::verify(self.server, &mut tee, self.manner(0), decoded_bytes_max);
+        // A write error is the cause of the read error that it produced.
+        let file = tee.file.map_err(LoadError::TempFile)?;
+        file.complete(len?).map_err(LoadError::TempFile)
+    }
+
+    /// Loads the snapshot as it arrives. If persistence is configured, also returns a copy on disk.
+    fn load_from_socket(self, source: impl Read) -> Result<(Staged, Option<TempFile>), LoadError> {
+        let manner = self.manner(self.bytes_total);
+        if !self.is_persistent() {
+            return Ok((load::stage(self.server, source, manner)?, None));
+        }
+        let mut tee = Tee { source, file: TempFile::create(self.server), is_file_required: false };
+        let staged = load::stage(self.server, &mut tee, manner)?;
+        let file = tee.file.and_then(|file| file.complete(staged.loaded.bytes));
+        let file = file.inspect_err(|error| {
+            tracing::warn!("Failed to copy the primary's RDB to disk: {}", error_text(error));
+        });
+        Ok((staged, file.ok()))
+    }
+
+    fn is_persistent(self) -> bool {
+        self.server.config.appendonly.get() || !self.server.config.save.get().is_empty()
+    }
+
+    /// Drops all keys and functions and waits until their memory is free. Clients get `-LOADING`
+    /// from then on. The files keep the old data set.
+    fn discard_data_set(self, bytes_total: u64) -> Result<(), LoadError> {
+        let server = self.server;
+        let files = self.stop_snapshots()?;
+        tracing::info!("PRIMARY <-> REPLICA sync: Flushing old data");
+        load::replace_all(server, true, Some(self.generation), Registry::default(), move |core| {
+            // This includes snapshots of unknown length.
+            if bytes_total <= SHORT_LOAD_BYTES {
+                let until_ms = unix_ms() + SHORT_LOAD_MS;
+                core.server.pause.hold_until(PauseFor::ShortLoad, PauseKind::All, until_ms);
+            }
+            core.server.persistence.begin_loading(bytes_total, true);
+            core.server.replication.note_data_discarded();
+            core.stats.dirty.add(1);
+            if let Some(cluster) = &core.server.cluster {
+                cluster.note(|cluster, _| cluster.forget_data());
+            }
+        })?;
+        // If the load fails and an operator promotes this server, its writes must not be appended
+        // to the AOF of the old data set.
+        aof::rewrite::end(server);
+        drop(files);
+        // The worker queues the old tables for freeing only after it has reported the flush.
+        behind_gate(server, |_| {})?;
+        self.poll(|| (server.lazy_free.pending() == 0).then_some(()))?;
+        // The allocator would keep the pages for seconds, in arenas that the load may not use.
+        allocator::purge();
+        Ok(())
+    }
+
+    /// Makes the loaded data set visible and replaces the files of the old one.
+    fn activate(
+        self,
+        staged: Staged,
+        file: Option<TempFile>,
+        adopt: impl FnOnce(&mut Core, Told) + Send + 'static,
+    ) -> Result<Loaded, LoadError> {
+        let server = self.server;
+        let _files = self.stop_snapshots()?;
+        // With `swapdb`, REPLICAOF NO ONE can arrive before the new AOF is open.
+        server.pause.hold(PauseFor::AofSwitch, PauseKind::Write);
+        let keys = staged.loaded.keys;
+        let result = staged.activate(server, move |core, told| {
+            core.server.replication.note_data_discarded();
+            // The save points cover the new data unless the snapshot becomes the dump.
+            core.stats.dirty.add(keys.max(1));
+            adopt(core, told);
+        });
+        if result.is_ok() {
+            aof::rewrite::end(server);
+            server.reach.restart(server.oplog.end());
+            self.persist(file);
+            server.replication.note_sync_complete();
+        }
+        server.pause.release(PauseFor::AofSwitch);
+        server.tell(Release::ALL);
+        result
+    }
+
+    /// Installs the snapshot as the AOF base or the dump. If that is not possible, an AOF rewrite
+    /// or the save points write the data set again.
+    fn persist(self, file: Option<TempFile>) {
+        let Self { server, .. } = self;
+        let config = &server.config;
+        let uses_aof = config.appendonly.get();
+        let result = file.map(|file| match uses_aof {
+            true => aof::start::begin_with_base(server, &file.path),
+            false => self.install_dump(&file),
+        });
+        if let Some(Err(error)) = &result {
+            let role = if uses_aof { "AOF base" } else { "dump" };
+            let error = error_text(error);
+            tracing::warn!("Failed to install the primary's RDB as the {role}: {error}");
+        }
+        let is_installed = matches!(result, Some(Ok(())));
+        if uses_aof && !(is_installed && config.aof_use_rdb_preamble.get()) {
+            // If a cancelled rewrite is still queued, the cron starts this one.
+            let _ = server.begin_rewrite();
+        }
+    }
+
+    fn install_dump(self, file: &TempFile) -> io::Result<()> {
+        let Self { server, .. } = self;
+        let path = server.config.dir.get().join(server.config.dbfilename.path());
+        fs::rename(&file.path, &path)?;
+        if server.config.rdb_del_sync_files.get() && !self.is_persistent() {
+            return fs::remove_file(&path);
+        }
+        sync_folder(&path)?;
+        server.persistence.saves.note_saved(server.total(|core| core.dirty.get()));
+        Ok(())
+    }
+
+    /// Cancels the snapshots of the old data set, which would keep its memory allocated and could
+    /// replace newer files. No save or rewrite runs while the returned guard lives.
+    fn stop_snapshots(self) -> Result<MutexGuard<'a, ()>, LoadError> {
+        let server = self.server;
+        self.poll(|| {
+            if server.replication.is_current(self.generation) {
+                server.replication.drop_replicas();
+                server.cancel_save();
+                server.persistence.aof.rewrites.cancel();
+            }
+            server.persistence.files.try_lock()
+        })
+    }
+
+    /// Waits until `check` returns a value, or the server shuts down.
+    fn poll<T>(self, mut check: impl FnMut() -> Option<T>) -> Result<T, LoadError> {
+        loop {
+            match check() {
+                Some(value) => return Ok(value),
+                None if self.server.is_stopping() => return Err(LoadError::Ended),
+                None => std::thread::sleep(POLL_INTERVAL),
+            }
+        }
+    }
+}
+
+/// A received snapshot in `dir`. Dropping it removes the file unless it has been renamed.
+struct TempFile {
+    path: PathBuf,
+    out: Synced,
+    /// Set by [`TempFile::complete`].
+    len: u64,
+}
+
+impl TempFile {
+    fn create(server: &Server) -> io::Result<Self> {
+        let name = format!("temp-{}-{:08x}.rdb", std::process::id(), rand::random::<u32>());
+        let path = server.config.dir.get().join(name);
+        let is_steady = server.config.rdb_save_incremental_fsync.get();
+        Ok(Self { out: Synced::new(File::create_new(&path)?, is_steady), path, len: 0 })
+    }
+
+    /// Makes the first `len` bytes durable. The rest is cut off, because bytes after the end of an
+    /// AOF base are read as commands.
+    fn complete(mut self, len: u64) -> io::Result<Self> {
+        self.out.truncate(len)?;
+        self.out.sync()?;
+        self.len = len;
+        Ok(self)
+    }
+}
+
+impl Drop for TempFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// Copies everything that is read from `source` to a file.
+struct Tee<R> {
+    source: R,
+    /// The first write error replaces the file, which frees its disk space.
+    file: io::Result<TempFile>,
+    /// A write error fails the read too.
+    is_file_required: bool,
+}
+
+impl<R: Read> Read for Tee<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.source.read(buffer)?;
+        if let Ok(file) = &mut self.file
+            && let Err(error) = file.out.write_all(&buffer[..len])
+        {
+            self.file = Err(error);
+        }
+        match &self.file {
+            Err(error) if self.is_file_required => Err(error.kind().into()),
+            _ => Ok(len),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Whether this replica may be promoted.
+//!
+//! [`Server::promotion_blocker`] is the single source for cluster elections, `CLUSTER FAILOVER`,
+//! `FAILOVER`, the priority that Sentinel reads, and `/ready`. `REPLICAOF NO ONE` is the operator's
+//! override. See `docs/internals/full-sync.md`.
+
+use super::{History, Replication};
+use crate::commands::{Command, CommandError};
+use crate::config::{PropagationErrorBehavior, UnsupportedCommand};
+use crate::server::Server;
+
+/// Why a replica must not be promoted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum PromotionBlocker {
+    #[error("a full synchronization has discarded the data set and is not complete")]
+    IncompleteSync,
+    #[error("replication has stopped at a command that this server cannot apply")]
+    Halted,
+}
+
+impl PromotionBlocker {
+    /// The value of `replica_promotion_blocker` in INFO.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::IncompleteSync => "incomplete_sync",
+            Self::Halted => "halted",
+        }
+    }
+}
+
+/// The point at which a replica stopped applying the replication stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Halt {
+    /// The name of the command that could not be applied, in printable ASCII.
+    pub command: String,
+    /// The replication offset before the command, or before its transaction.
+    pub offset: u64,
+    /// The data set contains effects of commands after `offset`.
+    pub has_diverged: bool,
+}
+
+impl Replication {
+    /// Returns true from the moment a full synchronization discards the old data set until the new
+    /// one is loaded and persisted. No snapshot may be taken in that state.
+    pub fn is_sync_incomplete(&self) -> bool {
+        self.roles.lock().is_sync_incomplete
+    }
+
+    /// Records that the old data set is gone. The caller holds every shard.
+    pub fn note_data_discarded(&self) {
+        let mut roles = self.roles.lock();
+        roles.is_sync_incomplete = true;
+        // The old replication ID no longer describes the data, so PSYNC must not offer it.
+        roles.history = History::default();
+        if let Some(primary) = &mut roles.primary {
+            primary.was_in_sync = false;
+        }
+    }
+
+    /// Records that the primary's snapshot is loaded and persisted.
+    pub fn note_sync_complete(&self) {
+        let mut roles = self.roles.lock();
+        (roles.is_sync_incomplete, roles.halt) = (false, None);
+    }
+
+    /// Returns the point at which replication stopped, if it did.
+    pub fn halt(&self) -> Option<Halt> {
+        self.roles.lock().halt.clone()
+    }
+
+    /// Records that the link of `generation` stopped applying the stream.
+    pub(super) fn note_halt(&self, generation: u64, halt: Halt) {
+        let mut roles = self.roles.lock();
+        if roles.generation != generation {
+            return;
+        }
+        if halt.has_diverged {
+            // No offset describes the data any more: only a full synchronization can follow.
+            roles.history = History::default();
+        }
+        roles.halt = Some(halt);
+    }
+
+    /// Records that the stream is applied up to `offset`, which clears a halt before it.
+    pub(super) fn note_applied(&self, offset: u64) {
+        self.roles.lock().halt.take_if(|halt| halt.offset < offset);
+    }
+}
+
+impl Server {
+    /// Returns why this replica must not be promoted, if there is a reason.
+    pub fn promotion_blocker(&self) -> Option<PromotionBlocker> {
+        let roles = self.replication.roles.lock();
+        if roles.is_sync_incomplete {
+            return Some(PromotionBlocker::IncompleteSync);
+        }
+        // With `skip` the operator accepts the loss, even if the primary is gone by now.
+        let is_halted = roles.halt.is_some() && !self.skips_unsupported_commands();
+        is_halted.then_some(PromotionBlocker::Halted)
+    }
+
+    /// Returns the error reply for a failover command if this replica must not be promoted.
+    pub fn check_promotable(&self) -> Result<(), CommandError> {
+        match self.promotion_blocker() {
+            Some(why) => Err(CommandError::text(format!("This replica can't be promoted: {why}"))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn skips_unsupported_commands(&self) -> bool {
+        self.config.replica_on_unsupported_command.get() == UnsupportedCommand::Skip
+    }
+
+    /// Returns true if replication must stop because a command of the primary failed with `reply`.
+    pub fn halts_on_error(&self, command: &Command, reply: &str) -> bool {
+        // Scripts may fail on the primary too, and other commands carry no data.
+        if !command.is_write() {
+            return false;
+        }
+        let is_read_only = self.config.replica_read_only.get();
+        let error = reply.strip_prefix('-').unwrap_or(reply);
+        if is_unsupported(error, is_read_only) {
+            return !self.skips_unsupported_commands();
+        }
+        // As in Valkey, a writable replica is allowed to differ from its primary.
+        is_read_only
+            && self.config.propagation_error_behavior.get() != PropagationErrorBehavior::Ignore
+    }
+}
+
+/// Tells an option or payload that this server rejects from a conflict with the stored data.
+fn is_unsupported(error: &str, is_read_only: bool) -> bool {
+    use CommandError::{IndexOutOfRange, NoSuchKey, NotFloat, NotInteger, Syntax};
+    let is = |known: &CommandError| known.to_string() == error;
+    if is(&Syntax) || error.starts_with("ERR wrong number of arguments") {
+        return true;
+    }
+    // Errors with a code of their own, such as WRONGTYPE and NOGROUP, are about the data. On a
+    // writable replica a local write may be the cause of any other error.
+    let is_about_data = [NotInteger, NotFloat, NoSuchKey, IndexOutOfRange].iter().any(is);
+    is_read_only && error.starts_with("ERR ") && !is_about_data
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_options_and_payloads_are_unsupported_and_data_conflicts_are_not() {
+        for (error, on_read_only, on_writable) in [
+            ("ERR syntax error", true, true),
+            ("ERR wrong number of arguments for 'mset' command", true, true),
+            ("ERR Bad data format", true, false),
+            ("ERR DB index is out of range", true, false),
+            ("ERR value is not an integer or out of range", false, false),
+            ("ERR no such key", false, false),
+            ("WRONGTYPE Operation against a key holding the wrong kind of value", false, false),
+        ] {
+            let found = [true, false].map(|is_read_only| is_unsupported(error, is_read_only));
+            assert_eq!(found, [on_read_only, on_writable], "{error}");
+        }
+    }
+}

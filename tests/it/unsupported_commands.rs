@@ -1,0 +1,169 @@
+//! A replica whose primary sends a command that it cannot apply. `DEBUG REPLICATE` stands in for a
+//! newer server.
+
+use crate::admin::Admin;
+use crate::full_sync::{crash, field, ok, start};
+use crate::replication::{OPTIONS, digest, follow, wait_for};
+use crate::suite_faults::{call, play};
+use crate::support::{Server, wait_until};
+
+const AOF: &str = "--appendonly yes";
+
+fn link(replica: &Server, primary: &Server) {
+    follow(replica, primary);
+    wait_for(replica, primary);
+}
+
+/// Sends commands so that the replica receives them together.
+fn send_together(primary: &Server, replica: &Server, lines: &[&str]) {
+    replica.while_stopped(|| {
+        let mut client = primary.client();
+        for line in lines {
+            assert!(!call(&mut client, line).starts_with('-'), "{line}");
+        }
+    });
+}
+
+fn await_halt(replica: &Server, command: &str) {
+    wait_until("the replica stops", || {
+        field(replica, "replica_halted_command") == command
+            && field(replica, "master_link_status") == "down"
+    });
+    assert_eq!(field(replica, "replica_promotion_blocker"), "halted");
+    assert_eq!(field(replica, "slave_repl_offset"), field(replica, "replica_halted_offset"));
+}
+
+#[test]
+fn a_replica_stops_before_a_command_that_it_cannot_apply() {
+    for (command, name) in [
+        ("NEWCOMMAND key", "newcommand"),
+        ("XGROUP NEWSUBCOMMAND key", "xgroup|newsubcommand"),
+        ("INCR key extra", "incr"),
+        ("SET key 1 NEWOPTION", "set"),
+        ("RESTORE key 0 payload-of-a-newer-version", "restore"),
+        ("SWAPDB 0 99", "swapdb"),
+        ("SELECT 99", "select"),
+    ] {
+        let (primary, mut replica) = (start(""), start(AOF));
+        link(&replica, &primary);
+        let unsupported = format!("DEBUG REPLICATE {command}");
+        send_together(&primary, &replica, &["SET before 1", &unsupported, "SET after 1"]);
+        await_halt(&replica, name);
+        play(&mut replica.client(), &[("KEYS *", "[\"before\"]")]);
+        play(&mut primary.client(), &[("SET later 1", "+OK"), ("WAIT 1 1", ":0")]);
+        crash(&mut replica, AOF);
+        play(&mut replica.client(), &[("KEYS *", "[\"before\"]")]);
+    }
+}
+
+#[test]
+fn a_halted_replica_withholds_the_whole_transaction_and_is_not_promoted() {
+    let (primary, replica, chained) = (start(""), Admin::start(OPTIONS), start(""));
+    link(&replica.server, &primary);
+    link(&chained, &replica.server);
+    assert_eq!(replica.get("/ready").status, 200);
+    let lines =
+        ["SET before 1", "MULTI", "SET a 1", "DEBUG REPLICATE NEWCOMMAND", "SET b 1", "EXEC"];
+    send_together(&primary, &replica.server, &lines);
+    await_halt(&replica.server, "newcommand");
+    assert_eq!(replica.get("/ready").status, 503);
+    let replica = replica.server;
+    wait_for(&chained, &replica);
+    for server in [&replica, &chained] {
+        play(&mut server.client(), &[("KEYS *", "[\"before\"]")]);
+    }
+    assert_eq!(field(&chained, "replica_promotion_blocker"), "none");
+    assert_eq!(field(&replica, "slave_priority"), "0");
+    let failover = format!("PSYNC {} 1 FAILOVER", field(&replica, "master_replid"));
+    assert!(call(&mut replica.client(), &failover).contains("can't be promoted"));
+}
+
+#[test]
+fn skipping_continues_the_stream_and_writes_an_aof_that_loads() {
+    let (primary, mut replica) = (start(""), start(AOF));
+    link(&replica, &primary);
+    let unsupported = "DEBUG REPLICATE NEWCOMMAND key";
+    let lines = ["SELECT 2", unsupported, "MULTI", "INCR a", unsupported, "INCR a", "EXEC"];
+    send_together(&primary, &replica, &[&lines[..], &[unsupported]].concat());
+    await_halt(&replica, "newcommand");
+    ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
+    wait_for(&replica, &primary);
+    assert_eq!(field(&replica, "replica_halted_command"), "");
+    assert_eq!(digest(&replica), digest(&primary));
+    // The restarted replica does not skip, and continues at the right offset.
+    crash(&mut replica, &format!("{AOF} --replicaof 127.0.0.1 {}", primary.port));
+    play(&mut primary.client(), &[("INCR b", ":1")]);
+    wait_for(&replica, &primary);
+    assert_eq!(digest(&replica), digest(&primary));
+    assert_eq!(field(&primary, "sync_full"), "1");
+}
+
+#[test]
+fn resync_recovers_with_a_snapshot() {
+    let (primary, replica) = (start(""), start("--replica-on-unsupported-command resync"));
+    link(&replica, &primary);
+    send_together(&primary, &replica, &["DEBUG REPLICATE NEWCOMMAND", "SET after 1"]);
+    wait_for(&replica, &primary);
+    assert_eq!(field(&primary, "sync_full"), "2");
+    assert_eq!(field(&replica, "replica_promotion_blocker"), "none");
+    assert_eq!(digest(&replica), digest(&primary));
+}
+
+/// An option is rejected only when its command runs, which may be after others of its batch.
+#[test]
+fn a_partly_applied_batch_is_not_continued_by_a_partial_resync() {
+    let unsupported = "DEBUG REPLICATE SET key 1 NEWOPTION";
+    let increments: Vec<String> = (0..400).map(|n| format!("INCR n{n}")).collect();
+    let increments: Vec<&str> = increments.iter().map(String::as_str).collect();
+    let parallel = [&increments[..], &[unsupported], &increments[..]].concat();
+    for lines in [&["MULTI", "INCR a", unsupported, "EXEC"][..], &parallel] {
+        let (primary, replica) = (start(""), start(""));
+        link(&replica, &primary);
+        send_together(&primary, &replica, lines);
+        await_halt(&replica, "set");
+        ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
+        wait_for(&replica, &primary);
+        assert_eq!(digest(&replica), digest(&primary));
+    }
+}
+
+#[test]
+fn a_conflict_with_the_data_follows_propagation_error_behavior() {
+    for (line, halts) in [
+        ("", false),
+        ("--propagation-error-behavior panic --replica-read-only no", false),
+        ("--propagation-error-behavior panic-on-replicas", true),
+    ] {
+        let (primary, replica) = (start(""), start(line));
+        link(&replica, &primary);
+        send_together(&primary, &replica, &["SET a x", "DEBUG REPLICATE LPUSH a 1", "SET b 1"]);
+        if halts {
+            await_halt(&replica, "lpush");
+        } else {
+            wait_for(&replica, &primary);
+        }
+        assert_eq!(field(&replica, "unexpected_error_replies"), "1", "{line}");
+        play(&mut replica.client(), &[("EXISTS b", if halts { ":0" } else { ":1" })]);
+    }
+}
+
+#[test]
+fn a_halted_cluster_replica_refuses_every_kind_of_failover() {
+    let [primary, replica] = [(); 2].map(|()| start("--cluster-enabled yes"));
+    ok(&primary, "CLUSTER ADDSLOTSRANGE 0 16383");
+    ok(&replica, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port));
+    let id = call(&mut primary.client(), "CLUSTER MYID");
+    let replicate = format!("CLUSTER REPLICATE {}", id.trim_matches('"'));
+    wait_until("the nodes have met", || call(&mut replica.client(), &replicate) == "+OK");
+    wait_for(&replica, &primary);
+    ok(&primary, "DEBUG REPLICATE NEWCOMMAND");
+    await_halt(&replica, "newcommand");
+    for order in ["CLUSTER FAILOVER", "CLUSTER FAILOVER FORCE", "CLUSTER FAILOVER TAKEOVER"] {
+        assert!(call(&mut replica.client(), order).contains("can't be promoted"), "{order}");
+    }
+    // The operator can accept the loss even when the primary is gone.
+    drop(primary);
+    ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
+    ok(&replica, "CLUSTER FAILOVER TAKEOVER");
+    assert_eq!(field(&replica, "role"), "master");
+}
