@@ -68,6 +68,8 @@ choices! {
     }
     /// Which payloads Redis validates in depth.
     SanitizePayload { No = "no", Yes = "yes", Clients = "clients" }
+    /// What a replica does with a command of its primary that it does not support.
+    UnsupportedCommand { Stop = "stop", Resync = "resync", Skip = "skip" }
     /// Whether TLS clients must show a certificate.
     TlsAuthClients { No = "no", Yes = "yes", Optional = "optional" }
     /// Which field of a client's certificate names its user.

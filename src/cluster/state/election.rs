@@ -40,6 +40,8 @@ pub struct Engine {
     pub is_fed: bool,
     /// The data that the node starts with are still read, and their offset is not known.
     pub is_loading: bool,
+    /// False if the data set is known to be incomplete. Such a replica is never elected.
+    pub is_promotable: bool,
 }
 
 /// The part in replication that a node has in the cluster.
@@ -83,6 +85,7 @@ pub(super) struct Election {
 /// Why this node does not take over yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Waiting {
+    Incomplete,
     DataAge,
     Delay,
     Votes,
@@ -92,6 +95,9 @@ pub(super) enum Waiting {
 impl Waiting {
     fn text(self) -> &'static str {
         match self {
+            Self::Incomplete => {
+                "The data set is incomplete: see replica_promotion_blocker in INFO."
+            }
             Self::DataAge => {
                 "Disconnected from primary for longer than allowed. Please check the \
                  'cluster-replica-validity-factor' configuration option."
@@ -134,6 +140,13 @@ impl Cluster {
         (self.has_shard_data, self.primary_lost_data) = (false, false);
     }
 
+    /// Gives up a won election because the engine cannot be promoted.
+    pub fn cancel_promotion(&mut self) {
+        if self.promotion.take().is_some() {
+            tracing::warn!("Failover aborted: the data set of this replica is incomplete.");
+        }
+    }
+
     /// The engine follows nobody any more. If that was ordered to take over, this node claims its slots now.
     pub fn engine_leads(&mut self, now: Millis) {
         self.now = now;
@@ -151,6 +164,11 @@ impl Cluster {
             return;
         };
         if self.promotion.is_some() {
+            return;
+        }
+        if !self.engine.is_promotable {
+            self.election = None;
+            self.wait_for(Waiting::Incomplete);
             return;
         }
         let (now, timeout) = (self.now, self.election_timeout());
@@ -263,6 +281,8 @@ impl Cluster {
                 self.recovered_offset().unwrap_or(self.engine.offset)
             }
             None => 0,
+            // Other nodes must not wait for a replica that cannot be elected.
+            Some(_) if !self.engine.is_promotable => 0,
             Some(_) if self.engine.is_fed => self.engine.offset,
             // Trailing PINGs are not data: a primary that restarts from a snapshot lacks them too.
             Some(_) => self.engine.last_change,

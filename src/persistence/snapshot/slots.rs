@@ -19,6 +19,7 @@ use crate::keyspace::{Block, Entry, Key, Obj, Sink};
 use crate::persistence::aof::commands::{PartWriter, frame_string, write_entry};
 use crate::server::Server;
 use crate::session::Message;
+use crate::sys::Temporary;
 use crate::types::SharedBytes;
 use crate::types::showing::{Part, Show, Viewer};
 
@@ -198,6 +199,7 @@ impl Sink for Copier {
                     writer: Mutex::new(PartWriter::new(entry)),
                     key: Mutex::new(entry.key_bytes().into()),
                     detached: Mutex::new(None),
+                    temporary: Temporary::default(),
                 });
                 self.larges.lock().push_back(large.clone());
                 entry.obj_mut().expect("it is a collection").show_to(large);
@@ -223,6 +225,8 @@ struct Large {
     key: Mutex<Box<[u8]>>,
     /// The value, once it has been deleted from the keyspace.
     detached: Mutex<Option<Box<dyn Show + Send>>>,
+    /// Keeps the deleted value from causing eviction.
+    temporary: Temporary,
 }
 
 impl Large {
@@ -254,7 +258,8 @@ impl Viewer for Large {
         *self.key.lock() = key.into();
     }
 
-    fn inherit(&self, value: Box<dyn Show + Send>) {
+    fn inherit(&self, value: Box<dyn Show + Send>, bytes: usize) {
+        self.temporary.add(bytes as i64);
         *self.detached.lock() = Some(value);
     }
 }
@@ -348,7 +353,7 @@ fn step_large(core: &mut Core, large: &Arc<Large>) -> Result<bool, Busy> {
         let is_complete = large.step(&mut *value);
         match is_complete {
             true => server.lazy_free.free(value, 1, false),
-            false => large.inherit(value),
+            false => *large.detached.lock() = Some(value),
         }
         return Ok(is_complete);
     }
