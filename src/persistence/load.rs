@@ -210,7 +210,7 @@ impl Staged {
         let Self { loaded, manner, told, libraries } = self;
         if manner.target == Target::Beside {
             replace_all(server, true, manner.link, libraries, move |core| placed(core, told))?;
-        } else if !told.arriving.is_empty() && server.replication.is_replica() {
+        } else if !told.arriving.is_empty() && server.follows_imports() {
             server.follow_slot_moves(told.arriving);
         }
         *server.persistence.loading.last.lock() = loaded;
@@ -232,7 +232,7 @@ pub(super) fn load(
 
 /// A replica goes on with its primary's log from where a file ends, and has to know which slots are on their way there.
 fn heed_slot_moves(core: &mut Core, told: Told) {
-    if core.server.replication.is_replica() {
+    if core.server.follows_imports() {
         core.server.follow_slot_moves(told.arriving);
     }
 }

@@ -137,7 +137,7 @@ impl Server {
                 self.lead(log);
                 // Only now are the slots claimed that it takes over.
                 cluster.note(|cluster, now| cluster.engine_leads(now));
-                for unfinished in self.migration.slots.abandon(log) {
+                for unfinished in self.migration.slots.abandon(log, &cluster.map()) {
                     cluster.add_leftovers(&unfinished);
                 }
                 self.drop_slots(&cluster.inherited_leftovers());
@@ -157,6 +157,11 @@ impl Server {
 fn settle_slots(core: &mut Core) {
     let server = core.server.clone();
     let Some(cluster) = &server.cluster else { return };
+    if !server.replication.is_replica() {
+        // The keys of a failed import belong to foreign slots, and are dropped below.
+        server.migration.slots.abandon(&mut core.effects.log, &cluster.map());
+        server.hide_arriving_slots();
+    }
     let store = &server.store;
     let is_populated = |slot: &u16| {
         let data = store.shards.data(&core.held, store.shards.of_slot(*slot));

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use crate::cluster::{call, form, text, wait_for};
-use crate::support::{Client, Reply, Server};
+use crate::support::{Client, Reply, Server, wait_until};
 
 /// The slot of the hash tag `{b}`. The first of two nodes serves it.
 const SLOT: u16 = 3300;
@@ -115,6 +115,44 @@ fn slots_do_not_move_before_the_replica_of_the_target_has_them() {
     migrate(source, target);
     await_state(source, "success");
     assert_eq!(keys_in_slot(replica), ":1");
+}
+
+/// The replica used to keep the import open, and would have dropped the slot after a promotion.
+#[test]
+fn a_restart_of_the_target_ends_the_import_on_its_replica() {
+    for persistence in [["--appendonly", "yes"], ["--save", "3600 1"]] {
+        let options = [OPTIONS, &persistence].concat();
+        let (source, mut target) = (Server::start(OPTIONS), Server::start(&options));
+        form(&[&source, &target]);
+        let replica = &replica_of(&target, OPTIONS);
+        ok(&source, "SET {b}key value");
+        ok(&source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        migrate(&source, &target);
+        await_state(&source, "waiting-to-pause");
+        await_state(replica, "occurring-on-primary");
+        target.restart(&options);
+        wait_for("the import has ended", &[&target, replica], || {
+            !call(replica, "CLUSTER GETSLOTMIGRATIONS").contains("occurring-on-primary")
+        });
+        assert_eq!(call(&source, "GET {b}key"), "\"value\"");
+    }
+}
+
+/// The target used to claim slots whose keys had arrived after its final snapshot point.
+#[test]
+fn a_target_that_is_shutting_down_takes_no_slots() {
+    let options = [OPTIONS, &["--save", "3600 1"]].concat();
+    let (source, mut target) = (Server::start(OPTIONS), Server::start(&options));
+    form(&[&source, &target]);
+    ok(&source, "SET {b}key value");
+    ok(&target, "SET {a}key value");
+    ok(&target, "CONFIG SET rdb-key-save-delay 2000000");
+    target.client().send(&["SHUTDOWN"]).expect("the target runs");
+    wait_until("the final save runs", || target.log().contains("Saving the final RDB snapshot"));
+    migrate(&source, &target);
+    wait_until("the target exits", || target.has_ended());
+    await_state(&source, "failed");
+    assert_eq!(call(&source, "GET {b}key"), "\"value\"");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{cluster, slot_arg};
 use crate::cluster::state::Cluster;
-use crate::cluster::{ClusterHandle, NodeId};
+use crate::cluster::{ClusterHandle, NodeId, SlotSet};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
@@ -229,10 +229,11 @@ fn migrate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Follows an import of our primary, as reported in the replication stream by Valkey or Redis.
+/// Follows an import of our primary, as reported in the replication stream by Valkey or Redis. A
+/// primary follows the imports in its own AOF, to end those that a restart has interrupted.
 fn heed(cx: &mut Cx<'_>, args: &Args<'_>) -> Option<()> {
     let server = cx.server;
-    let cluster = server.cluster.as_ref().filter(|_| server.replication.is_replica())?;
+    let cluster = server.cluster.as_ref().filter(|_| server.follows_imports())?;
     let after = |word: &str| {
         let at = (3..args.len()).find(|index| args.is(*index, word))?;
         args.get(at + 1).map(|value| (at + 1, value))
@@ -241,7 +242,7 @@ fn heed(cx: &mut Cx<'_>, args: &Args<'_>) -> Option<()> {
         let RedisImport { name, source, stage, ranges } = RedisImport::parse(after("asm-task")?.1)?;
         if stage != Stage::OnPrimary {
             end_import(server, cluster, &name, stage, b"");
-        } else if server.migration.slots.arriving().iter().all(|open| open.name != name) {
+        } else {
             begin_import(server, cluster, name, source, ranges);
         }
     } else if args.is(2, "establish") {
@@ -264,7 +265,18 @@ fn begin_import(
     source: NodeId,
     ranges: Ranges,
 ) {
+    let moves = &server.migration.slots;
+    let open = moves.arriving();
+    // A snapshot may announce an import before the stream does. Redis also repeats its records.
+    if open.iter().any(|open| open.name == name) {
+        return;
+    }
     let new = SlotMove::followed(name, ranges, (source, *cluster.map().my_id()));
+    let slots: SlotSet = new.slots().collect();
+    // A primary imports a slot once at a time, so it has lost track of these.
+    for stale in open.iter().filter(|open| open.slots().any(|slot| slots.contains(slot))) {
+        moves.end_followed(&stale.name, Stage::Failed, b"Superseded by a later import");
+    }
     // The primary has already deleted any old keys of these slots.
     new.slots().for_each(|slot| _ = cluster.take_leftover(slot));
     server.note_slot_move(Arc::new(new));
@@ -278,12 +290,12 @@ fn end_import(
     message: &[u8],
 ) {
     let Some(ended) = server.migration.slots.end_followed(name, stage, message) else { return };
-    if stage != Stage::Done {
+    if stage != Stage::Done && server.replication.is_replica() {
         // Redis deletes the partial import only afterwards. If this replica is promoted in between,
         // it must delete the keys itself.
         let map = cluster.map();
         cluster.add_leftovers(&ended.slots().filter(|slot| !map.is_of_my_shard(*slot)).collect());
-    } else if !server.persistence.repeats_the_past() {
+    } else if stage == Stage::Done && !server.persistence.repeats_the_past() {
         let offset = server.oplog.end();
         cluster.note(|cluster, _| cluster.primary_took(&ended.source, ended.slots(), offset));
     }

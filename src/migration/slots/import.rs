@@ -151,10 +151,12 @@ fn log_begin(core: &mut Core, job: &SlotMove) {
     }
 }
 
-/// Whether nothing may be added to the log now, since a replica is to have all of it.
+/// Whether an import must not change anything now: a replica is catching up for a failover, or the
+/// final snapshot of a shutdown is being written, which would lack the imported keys.
 fn is_handing_over(server: &Server) -> bool {
     let now_ms = unix_ms();
-    [PauseFor::Failover, PauseFor::Shutdown].iter().any(|why| server.pause.is_for(*why, now_ms))
+    let pauses = [PauseFor::Failover, PauseFor::Shutdown, PauseFor::Work];
+    server.is_stopping() || pauses.iter().any(|why| server.pause.is_for(*why, now_ms))
 }
 
 struct Import {

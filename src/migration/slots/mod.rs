@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::redis::RedisImport;
+use crate::cluster::slot_map::SlotMap;
 use crate::cluster::{NodeId, SlotSet};
 use crate::dispatch::Work;
 use crate::net::Socket;
@@ -289,20 +290,22 @@ impl SlotMoves {
         Some(ended)
     }
 
-    /// Our primary takes no more slots, since this server leads now, and has its log say so. Answers those that came in
-    /// part.
-    pub fn abandon(&self, log: &mut Record) -> Vec<SlotSet> {
-        let moves = self.moves.lock();
-        let open = moves.iter().filter(|one| one.progress.lock().stage == Stage::OnPrimary);
-        let abandoned: Vec<_> = open.cloned().collect();
-        drop(moves);
-        let end = |one: &Arc<SlotMove>| {
-            let message = "A failover occurred during slot import";
-            one.end(Stage::Failed, message.to_owned());
-            log_end(log, &one.name, Stage::Failed, message);
-            one.slots().collect()
+    /// Ends the followed imports that no primary runs any more, after a promotion or a restart, and
+    /// logs their end for the replicas. Returns the slots of those that failed. An import whose
+    /// slots this shard owns has succeeded, and its keys must stay.
+    pub fn abandon(&self, log: &mut Record, map: &SlotMap) -> Vec<SlotSet> {
+        let is_followed = |one: &Arc<SlotMove>| one.progress().stage == Stage::OnPrimary;
+        let end = |one: Arc<SlotMove>| {
+            let missing: SlotSet = one.slots().filter(|slot| !map.is_of_my_shard(*slot)).collect();
+            let (stage, message) = match missing.is_empty() {
+                true => (Stage::Done, ""),
+                false => (Stage::Failed, "A failover occurred during slot import"),
+            };
+            one.end(stage, message.to_owned());
+            log_end(log, &one.name, stage, message);
+            missing
         };
-        abandoned.iter().map(end).collect()
+        self.arriving().into_iter().filter(is_followed).map(end).collect()
     }
 
     fn add(&self, new: Arc<SlotMove>, len_max: usize) {
@@ -342,6 +345,11 @@ impl Server {
     pub fn slot_moves_max(&self) -> usize {
         let len_max = self.config.cluster_slot_migration_log_max_len.get();
         usize::try_from(len_max).unwrap_or(0)
+    }
+
+    /// Whether the imports that a snapshot or a log reports are tracked.
+    pub fn follows_imports(&self) -> bool {
+        self.replication.is_replica() || self.persistence.is_starting()
     }
 
     /// Begins to give slots away.
