@@ -258,6 +258,7 @@ impl BusHost for Host {
         let offset = self.server.oplog.end();
         Engine {
             offset,
+            branch_offset: replication.history().former.map(|(_, offset)| offset),
             last_change: replication.last_change(offset),
             leads: !replication.is_replica(),
             data_age: replication.data_age(),

@@ -30,6 +30,9 @@ const ASK_AGAIN: Millis = 200;
 pub struct Engine {
     /// What it has written or applied of the replication stream.
     pub offset: u64,
+    /// The offset at which the current replication history began, if it continues an earlier one.
+    /// After a restart this is the offset of the loaded data, without deletions logged since.
+    pub branch_offset: Option<u64>,
     /// Up to where there are changes in that.
     pub last_change: u64,
     /// It follows nobody.

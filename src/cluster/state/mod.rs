@@ -223,6 +223,7 @@ impl Cluster {
             former_heard: None,
             handed_over: None,
             engine: Engine {
+                branch_offset: None,
                 offset: 0,
                 last_change: 0,
                 leads: true,

@@ -51,7 +51,8 @@ impl Cluster {
     /// Records the offset of the loaded data as soon as the engine knows it.
     pub(super) fn note_loaded_offset(&mut self) {
         if let Some(recovery) = self.recovery.as_mut().filter(|_| !self.engine.is_loading) {
-            recovery.loaded.get_or_insert((self.now, self.engine.offset));
+            let offset = self.engine.branch_offset.unwrap_or(self.engine.offset);
+            recovery.loaded.get_or_insert((self.now, offset));
         }
     }
 

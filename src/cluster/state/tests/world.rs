@@ -301,6 +301,7 @@ impl World {
         let is_loading = now < sim.loads_until;
         let offset = if is_loading { 0 } else { sim.offset };
         let engine = Engine {
+            branch_offset: None,
             offset,
             last_change: offset,
             leads: sim.follows.is_none(),
