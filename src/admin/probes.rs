@@ -39,6 +39,7 @@ pub(super) async fn ready(State(admin): State<Arc<Admin>>) -> Answer {
     match server.promotion_blocker() {
         Some(PromotionBlocker::IncompleteSync) => return no("synchronizing\n"),
         Some(PromotionBlocker::Halted) => return no("replication has stopped at a command\n"),
+        Some(PromotionBlocker::AofError) => return no("the append-only file cannot be written\n"),
         None => {}
     }
     match server.replication.primary() {

@@ -433,6 +433,10 @@ impl Applier {
     }
 
     async fn acknowledge(&self, wire: &mut Wire) -> Result<(), LinkError> {
+        if self.server.persistence.refuses(Obstacle::Unwritten) {
+            // The stream is not applied, so `min-replicas-to-write` must not count this replica.
+            return Ok(());
+        }
         let offset = self.server.oplog.end().to_string();
         // Without a base, nothing in the AOF would be loaded after a crash.
         if !self.server.persistence.aof.has_base() {

@@ -7,6 +7,7 @@
 use super::{History, Replication};
 use crate::commands::{Command, CommandError};
 use crate::config::{PropagationErrorBehavior, UnsupportedCommand};
+use crate::persistence::Obstacle;
 use crate::server::Server;
 
 /// Why a replica must not be promoted.
@@ -16,6 +17,8 @@ pub enum PromotionBlocker {
     IncompleteSync,
     #[error("replication has stopped at a command that this server cannot apply")]
     Halted,
+    #[error("replication is suspended because the append-only file cannot be written")]
+    AofError,
 }
 
 impl PromotionBlocker {
@@ -24,6 +27,7 @@ impl PromotionBlocker {
         match self {
             Self::IncompleteSync => "incomplete_sync",
             Self::Halted => "halted",
+            Self::AofError => "aof_error",
         }
     }
 }
@@ -93,6 +97,9 @@ impl Server {
         let roles = self.replication.roles.lock();
         if roles.is_sync_incomplete {
             return Some(PromotionBlocker::IncompleteSync);
+        }
+        if roles.primary.is_some() && self.persistence.refuses(Obstacle::Unwritten) {
+            return Some(PromotionBlocker::AofError);
         }
         // With `skip` the operator accepts the loss, even if the primary is gone by now.
         let is_halted = roles.halt.is_some() && !self.skips_unsupported_commands();

@@ -370,7 +370,7 @@ impl Server {
     /// Whether the data are a replica's that has lost its primary, and are not to be shown.
     pub fn is_stale(&self) -> bool {
         self.replication.is_replica()
-            && !self.replication.is_link_up()
+            && (!self.replication.is_link_up() || self.persistence.refuses(Obstacle::Unwritten))
             && !self.config.replica_serve_stale_data.get()
     }
 

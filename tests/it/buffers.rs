@@ -272,6 +272,24 @@ fn a_replica_that_cannot_write_its_aof_applies_backpressure() {
 }
 
 #[test]
+fn a_replica_that_cannot_write_its_aof_does_not_count_as_healthy() {
+    let primary = start(&["--min-replicas-max-lag", "1"]);
+    let replica = start(&["--appendonly", "yes", "--replica-serve-stale-data", "no"]);
+    let (writer, client) = (&mut primary.client(), &mut replica.client());
+    follow(&replica, &primary);
+    wait_for(&replica, &primary);
+    limit_file_size(&replica, Some(100_000));
+    write_megabytes(writer, 1);
+    wait_until("it is blocked", || info(client, "replica_promotion_blocker") == "aof_error");
+    assert!(client.call(&["GET", "a"]).to_string().starts_with("-MASTERDOWN"));
+    play(writer, &[("CONFIG SET min-replicas-to-write 1", "+OK")]);
+    let mut set = || writer.call(&["SET", "a", "1"]).to_string();
+    wait_until("writes are refused", || set().starts_with("-NOREPLICAS"));
+    limit_file_size(&replica, None);
+    wait_until("writes are accepted", || set() == "+OK");
+}
+
+#[test]
 fn a_paused_replica_applies_backpressure() {
     let replica = start(&[]);
     let run = |line: &str| play(&mut replica.client(), &[(line, "+OK")]);
