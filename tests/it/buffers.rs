@@ -225,6 +225,16 @@ fn the_buffers_of_a_stalled_sync_evict_no_keys() {
 }
 
 #[test]
+fn bgsave_does_not_wait_for_a_stalled_sync() {
+    let primary = start(NO_DISK);
+    let client = &mut primary.client();
+    write_megabytes(client, 30);
+    let _replica = FakeReplica::stalled(&primary);
+    wait_until("the sync runs", || info(client, "rdb_bgsave_in_progress") == "1");
+    play(client, &[("BGSAVE", "+Background saving scheduled")]);
+}
+
+#[test]
 fn spill_files_are_released_when_the_disk_fills_and_the_aof_continues() {
     let options = &["--appendonly", "yes", "--appendfsync", "no"];
     let mut primary = start(options);

@@ -1,5 +1,7 @@
 //! Saving all data to a file: SAVE, BGSAVE, LASTSAVE.
 
+use std::sync::atomic::Ordering;
+
 use crate::commands::{
     Acl, Arg, Arity, Awaited, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
@@ -58,8 +60,8 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&BGSAVE, &LASTSAVE, &SAVE];
 const IN_PROGRESS: CommandError = CommandError::err("Background save already in progress");
 
 /// Replies "started" only after the snapshot point, so the file holds no write that follows the
-/// reply. Inside a transaction or during an AOF rewrite the reply is "scheduled". Valkey refuses
-/// the command during a rewrite unless SCHEDULE is given.
+/// reply. Inside a transaction, or during an AOF rewrite or a full sync, the reply is "scheduled".
+/// Valkey refuses the command in the last two cases unless SCHEDULE is given.
 fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match args.len() {
         1 => {}
@@ -85,7 +87,7 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.client.awaited.is_none() && server.replication.is_sync_incomplete() {
         return Err(CommandError::err("Can't save before the full synchronization is complete"));
     }
-    if cx.client.awaited.is_none() && (!cx.can_block || is_rewriting(cx)) {
+    if cx.client.awaited.is_none() && (!cx.can_block || is_rewriting(cx) || is_syncing(cx)) {
         server.begin_save(Reason::Background, |_| {}, |_, _| {}).map_err(|_| IN_PROGRESS)?;
         cx.reply.simple("Background saving scheduled");
         return Ok(());
@@ -96,6 +98,11 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     })?;
     cx.reply.simple("Background saving started");
     Ok(())
+}
+
+/// Whether a save has to wait for a snapshot that is sent to replicas.
+fn is_syncing(cx: &Cx<'_>) -> bool {
+    cx.server.replication.snapshots.load(Ordering::Relaxed) > 0
 }
 
 /// Whether a save has to wait for a rewrite of the AOF.
