@@ -284,7 +284,7 @@ impl TempFile {
         let name = format!("temp-{}-{:08x}.rdb", std::process::id(), rand::random::<u32>());
         let path = server.config.dir.get().join(name);
         let is_steady = server.config.rdb_save_incremental_fsync.get();
-        Ok(Self { out: Synced::new(File::create_new(&path)?, is_steady), path, len: 0 })
+        Ok(Self { out: Synced::new(crate::sys::create_temp_file(&path)?, is_steady), path, len: 0 })
     }
 
     /// Makes the first `len` bytes durable. The rest is cut off, because bytes after the end of an

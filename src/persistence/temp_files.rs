@@ -15,6 +15,9 @@ use rustix::process::{Pid, test_kill_process};
 use crate::config::Config;
 use crate::sys::error_text;
 
+/// The largest process ID that Linux assigns. A larger number is probably a date.
+const PID_MAX: i32 = 1 << 22;
+
 /// Call this at startup, before this process creates a temporary file that it keeps open.
 pub fn remove_stale(config: &Config) {
     let dir = config.dir.get();
@@ -24,7 +27,9 @@ pub fn remove_stale(config: &Config) {
     let owner =
         |name: &str| snapshot_owner(name).filter(|_| !configured.iter().any(|it| it == name));
     sweep(&dir, owner);
-    sweep(&aof_dir, |name| owner(name).or_else(|| aof_owner(name, &aof_name)));
+    // These names hold no process ID. Without an AOF of our own, they may be another server's.
+    let aof_owner = |name: &str| aof_owner(name, &aof_name).filter(|_| config.appendonly.get());
+    sweep(&aof_dir, |name| owner(name).or_else(|| aof_owner(name)));
 
     let replaced_files = [
         Some(aof_dir.join(format!("{aof_name}.manifest"))),
@@ -55,6 +60,11 @@ fn snapshot_owner(name: &str) -> Option<Owner> {
     if let Some((time, pid)) = stem.split_once('.') {
         return time.parse::<u64>().ok().and(parse_owner(pid));
     }
+    // Names such as `temp-2024-12.rdb` are an operator's. The random part of ours has 8 digits.
+    let is_ours = |(pid, random): (&str, &str)| pid.parse::<u32>().is_err() || random.len() == 8;
+    if !stem.split_once('-').is_none_or(is_ours) {
+        return None;
+    }
     let purposes = ["rewriteaof-bg-", "rewriteaof-", "sync-"];
     parse_owner(purposes.iter().find_map(|purpose| stem.strip_prefix(purpose)).unwrap_or(stem))
 }
@@ -74,7 +84,7 @@ fn replacement_owner(name: &str, target: &str) -> Option<Owner> {
 fn parse_owner(text: &str) -> Option<Owner> {
     let (pid, number) = text.split_once('-').unwrap_or((text, "0"));
     u64::from_str_radix(number, 16).ok()?;
-    pid.parse().ok().filter(|pid| *pid > 0).map(Owner::Process)
+    pid.parse().ok().filter(|pid| (1..=PID_MAX).contains(pid)).map(Owner::Process)
 }
 
 fn sweep(dir: &Path, owner_of: impl Fn(&str) -> Option<Owner>) {
@@ -137,6 +147,8 @@ mod tests {
             "temp-backup-7.rdb",
             "temp-7-copy.rdb",
             "temp-2024-01-31.rdb",
+            "temp-2024-12.rdb",
+            "temp-20241225.rdb",
             "temp-7.rdb.bak",
             "temp-7.txt",
             "temp-appendonly.aof.1.base.rdb",

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 /// Creates or truncates a temporary file and locks it while it is open. A server that starts in the
 /// same directory does not remove a locked file.
 pub fn create_temp_file(path: &Path) -> io::Result<File> {
-    let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
     lock(&file)?;
     if file.metadata()?.len() > 0 {
         file.set_len(0)?;

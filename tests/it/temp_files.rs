@@ -7,8 +7,8 @@ use rustix::fs::{FlockOperation, flock};
 use crate::suite_faults::play;
 use crate::support::{Server, wait_until};
 
-/// Above the largest process ID that Linux assigns.
-const DEAD: u32 = 5_000_000;
+/// Linux assigns only smaller process IDs.
+const DEAD: u32 = 1 << 22;
 
 #[test]
 fn stale_files_are_removed_and_all_others_are_kept() {
@@ -26,10 +26,10 @@ fn stale_files_are_removed_and_all_others_are_kept() {
         format!("appendonlydir/appendonly.aof.manifest.tmp-{DEAD}-0abc"),
         "appendonlydir/temp-appendonly.aof.incr".to_owned(),
     ];
-    let dbfilename = format!("temp-{}.rdb", DEAD + 2);
+    let dbfilename = format!("temp-{DEAD}-00000002.rdb");
     let kept = [
         // A server in another PID namespace has locked it.
-        format!("temp-{}.rdb", DEAD + 1),
+        format!("temp-{DEAD}-00000001.rdb"),
         // Its process is running.
         format!("temp-{}.rdb", std::process::id()),
         dbfilename.clone(),
