@@ -329,6 +329,8 @@ fn queue(client: &mut Client, command: &'static Command, args: &Args<'_>) {
     let owned = OwnedArgs::copy(args);
     if let Some(multi) = &mut client.multi {
         multi.bytes += owned.heap_bytes() + size_of::<QueuedCommand>();
+        multi.argument_bytes +=
+            args.iter().map(|arg| arg.len() + size_of::<usize>()).sum::<usize>();
         multi.queue.push(QueuedCommand { command, args: owned });
         let info = &client.info;
         info.multi.store(multi.queue.len() as i64, std::sync::atomic::Ordering::Relaxed);

@@ -29,6 +29,8 @@ pub struct Multi {
     /// A command was refused while queueing; EXEC will refuse the rest.
     pub is_dirty: bool,
     pub bytes: usize,
+    /// The size of the queue for `client-query-buffer-limit`, as Valkey counts it.
+    pub argument_bytes: usize,
     /// Bytes that MULTI was received in; EXEC counts them for its slot.
     pub wire_bytes: u64,
 }

@@ -338,6 +338,9 @@ fn queued_commands_count_towards_the_query_buffer_limit() {
     let server = start(&["--client-query-buffer-limit", "1mb"]);
     let mut client = server.client();
     play(&mut client, &[("MULTI", "+OK")]);
+    // Valkey counts 21 bytes for each of these.
+    client.send_raw(&b"INCR k\r\n".repeat(20_000)).expect("the server reads");
+    (0..20_000).for_each(|_| assert_eq!(client.read().expect("a reply").to_string(), "+QUEUED"));
     let value = "v".repeat(100_000);
     let is_disconnected =
         (0..20).any(|_| client.send(&["SET", "key", &value]).is_err() || is_closed(&client.read()));

@@ -581,7 +581,7 @@ impl EventLoop {
         let limits = conn.limits(&self.core.server);
         let limit = self.core.server.config.client_query_buffer_limit.get() as usize;
         // As in Valkey, the commands that MULTI has queued count towards the limit.
-        let queued = conn.client.multi.as_ref().map_or(0, |multi| multi.bytes);
+        let queued = conn.client.multi.as_ref().map_or(0, |multi| multi.argument_bytes);
         if conn.stash.len() + queued > limit {
             self.core.stats.client_query_buffer_limit_disconnections.add(1);
             tracing::warn!(
