@@ -217,15 +217,31 @@ impl<'a> Deployment<'a> {
     }
 
     /// Waits until no slot is moving and every replica is linked to its primary.
-    pub(super) fn wait_until_stable(&self) {
+    pub(super) fn wait_until_stable(&mut self) {
         for port in self.servers.iter().map(|server| server.port) {
             if self.plan.is_cluster() {
                 eventually(|| cluster_is_stable(port));
             }
         }
+        if self.plan.is_cluster() {
+            // A restarted primary hands over to a replica that has received more of the log.
+            self.primary_of = eventually(|| self.cluster_roles());
+        }
         for (replica, _) in self.replicas() {
             self.wait_for_link(replica);
         }
+    }
+
+    fn cluster_roles(&self) -> Result<Vec<Option<usize>>, String> {
+        let primary_of = |server: &Server| {
+            let port = info(server.port, "master_port");
+            self.servers.iter().position(|other| other.port.to_string() == port)
+        };
+        let roles: Vec<Option<usize>> = self.servers.iter().map(primary_of).collect();
+        let primaries = roles.iter().filter(|primary| primary.is_none()).count();
+        let is_settled =
+            primaries == 2 && roles.iter().flatten().all(|node| roles[*node].is_none());
+        if is_settled { Ok(roles) } else { Err(format!("the roles do not settle: {roles:?}")) }
     }
 
     pub(super) fn wait_for_link(&self, replica: usize) {

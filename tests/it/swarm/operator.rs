@@ -138,8 +138,9 @@ impl<'a> Operator<'a> {
     fn migrate_slot(&mut self, deployment: &Deployment<'_>) {
         let group = self.random.random_range(0..self.plan.groups);
         let slot = crc16(format!("g{group}").as_bytes()) % 16384;
-        let source = self.random.random_range(0..2);
-        let target = deployment.cluster_id(1 - source);
+        let primaries = deployment.primaries();
+        let [source, target] = primaries.choose_multiple_array(&mut self.random).expect("two");
+        let target = deployment.cluster_id(target);
         let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}");
         ask(deployment.port(source), &line);
     }

@@ -126,8 +126,8 @@ impl Plan {
             }
         }
         if self.is_cluster() {
-            // An automatic failover may lose acknowledged writes. The `faults` test covers it.
-            settings.extend([("cluster-enabled", "yes"), ("cluster-replica-no-failover", "yes")]);
+            // A failover by timeout may lose acknowledged writes. The `faults` test covers it.
+            settings.extend([("cluster-enabled", "yes"), ("cluster-node-timeout", "40000")]);
         }
         settings.iter().flat_map(|(name, value)| [format!("--{name}"), value.to_string()]).collect()
     }
