@@ -203,6 +203,7 @@ macro_rules! guides {
 guides! {
     quick_start: "quick-start.md",
     moving: "moving.md",
+    persistence: "persistence.md",
     cluster: "cluster.md",
     tuning: "tuning.md",
     monitoring: "monitoring.md",

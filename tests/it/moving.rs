@@ -1,4 +1,4 @@
-//! What the README says about moving here from another server, and back: run as it stands there.
+//! Runs the README's commands for migrating from another server and for rolling back.
 
 use std::process::{Child, Command, Stdio};
 
@@ -40,7 +40,7 @@ fn moving_works_as_the_readme_says() {
             .replace("/var/lib/tsubame", &folder.to_string_lossy())
     };
     let readme = include_str!("../../README.md");
-    let chapter = readme.split("\n## ").find(|chapter| chapter.starts_with("Move here"));
+    let chapter = readme.split("\n## ").find(|chapter| chapter.starts_with("Migrating"));
     let mut parts = chapter.expect("there is a chapter").split("```");
     let commands = parts.nth(1).and_then(|part| part.strip_prefix("sh\n")).expect("commands");
     let run = |line: &str| {
