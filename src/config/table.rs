@@ -471,7 +471,7 @@ directives! {
     /// Whether a replica without persistence deletes the snapshot that it received.
     rdb_del_sync_files: Bool = yes_no("rdb-del-sync-files", false),
     // Ours.
-    /// Who can read the snapshots that are written, beside later versions: Valkey 8.0, or Redis 7.4, 7.2 or 7.0.
+    /// The format of snapshots, by the oldest server that reads it: Valkey 9, or Redis 7.4, 7.2 or 7.0.
     rdb_format: Enum<RdbFormat> = choice("rdb-format", RdbFormat::Valkey80),
     /// Microseconds to wait for each key that is saved, for tests.
     rdb_key_save_delay: Int = int("rdb-key-save-delay", 0, INT_MIN, INT_MAX).hidden(),
