@@ -16,7 +16,7 @@ use parking_lot::MutexGuard;
 
 use super::aof;
 use super::load::{self, LoadError, Loaded, Manner, Staged, Target, Told, behind_gate};
-use super::save::Synced;
+use super::save::{Reason, Synced};
 use crate::config::DisklessLoad;
 use crate::dispatch::Core;
 use crate::scripting::functions::Registry;
@@ -227,17 +227,28 @@ impl<'a> FullSync<'a> {
             tracing::warn!("Failed to install the primary's RDB as the {role}: {error}");
         }
         let is_installed = matches!(result, Some(Ok(())));
-        if uses_aof && !(is_installed && config.aof_use_rdb_preamble.get()) {
+        // A file that loads only with these settings is replaced by one of our own.
+        let may_be_foreign = config.rdb_skip_module_aux.get() || server.takes_newer_rdb();
+        if uses_aof && !(is_installed && config.aof_use_rdb_preamble.get() && !may_be_foreign) {
             // If a cancelled rewrite is still queued, the cron starts this one.
             let _ = server.begin_rewrite();
+        } else if !uses_aof && may_be_foreign && self.dump_path().exists() {
+            // A save that is already queued has the same effect.
+            let _ = server.begin_save(Reason::Background, |_| {}, |_, _| {});
         }
+    }
+
+    fn dump_path(self) -> PathBuf {
+        self.server.config.dir.get().join(self.server.config.dbfilename.path())
     }
 
     fn install_dump(self, file: &TempFile) -> io::Result<()> {
         let Self { server, .. } = self;
-        let path = server.config.dir.get().join(server.config.dbfilename.path());
+        let path = self.dump_path();
         fs::rename(&file.path, &path)?;
-        if server.config.rdb_del_sync_files.get() && !self.is_persistent() {
+        // Without persistence the file is never refreshed. If a whole shard restarted, the cluster
+        // would promote this node for it, and keys that were deleted long ago would return.
+        if (server.config.rdb_del_sync_files.get() || server.is_cluster) && !self.is_persistent() {
             return fs::remove_file(&path);
         }
         sync_folder(&path)?;

@@ -66,6 +66,14 @@ impl Server {
         self.replication.keep_backlog(true);
         self.settle_log(log);
         if !was_known {
+            let has_data =
+                self.total(|core| core.dirty.get()) > 0 || self.persistence.loading.last().keys > 0;
+            if self.is_cluster && has_data {
+                // Writes before the first replica may not have advanced the offset. After a restart
+                // of this node, the replica must still see that it has more data.
+                log.push(0, [&b"PING"[..]].into_iter());
+                self.settle_log(log);
+            }
             self.name_log();
         }
         (id, self.oplog.choose_anew(), 0)

@@ -251,6 +251,39 @@ fn all_primaries_restart_empty_and_their_replicas_keep_the_data() {
     });
 }
 
+/// A shard of one primary whose replica joins after the last write.
+fn shard_with_late_replica() -> [Server; 2] {
+    let [primary, replica] = [(); 2].map(|()| Server::start(&options()));
+    assert_eq!(call(&primary, "CLUSTER ADDSLOTSRANGE 0 16383"), "+OK");
+    wait_for("the key is written", &[&primary], || call(&primary, "SET a 1") == "+OK");
+    assert_eq!(call(&replica, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port)), "+OK");
+    let order = format!("CLUSTER REPLICATE {}", text(&primary, "CLUSTER MYID"));
+    wait_for("the primary is known", &[&replica], || call(&replica, &order) == "+OK");
+    wait_for("the replica has the key", &[&primary, &replica], || {
+        text(&replica, "INFO replication").contains("master_link_status:up")
+            && text(&primary, "CLUSTER NODES").contains(" slave ")
+    });
+    [primary, replica]
+}
+
+/// Both offsets were 0, so the replica copied the empty primary.
+#[test]
+fn a_replica_that_joined_after_the_last_write_keeps_the_data() {
+    let [mut primary, replica] = shard_with_late_replica();
+    primary.kill();
+    primary.start_again(&options());
+    wait_for("the replica takes over", &[&primary, &replica], || {
+        leads(&replica) && [&primary, &replica].iter().all(|node| call(node, "DBSIZE") == ":1")
+    });
+}
+
+/// The snapshot of the full sync would bring back deleted keys after a restart of the whole shard.
+#[test]
+fn a_cluster_replica_without_persistence_keeps_no_snapshot() {
+    let [_primary, replica] = shard_with_late_replica();
+    assert!(!replica.folder().join("dump.rdb").exists());
+}
+
 /// What the event loops do for long is no failure; that they do nothing is.
 #[test]
 fn a_node_whose_event_loops_hang_is_replaced_and_one_that_is_busy_is_not() {

@@ -284,8 +284,9 @@ impl Cluster {
                 self.recovered_offset().unwrap_or(self.engine.offset)
             }
             None => 0,
-            // Other nodes must not wait for a replica that cannot be elected.
-            Some(_) if !self.engine.is_promotable => 0,
+            // Other replicas must not wait for one that cannot be elected. A restarted primary must:
+            // this replica may have the only copy of the data.
+            Some(_) if !self.engine.is_promotable && !self.is_primary_recovering => 0,
             Some(_) if self.engine.is_fed => self.engine.offset,
             // Trailing PINGs are not data: a primary that restarts from a snapshot lacks them too.
             Some(_) => self.engine.last_change,

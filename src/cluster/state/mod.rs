@@ -164,6 +164,8 @@ pub struct Cluster {
     primary_lost_data: bool,
     /// Our primary reported the cluster state `ok` in its last message.
     is_primary_serving: bool,
+    /// Our primary has restarted, and waits to learn whether a replica has more data.
+    is_primary_recovering: bool,
     /// The engine holds keys of this shard, of whatever age.
     has_shard_data: bool,
     /// The epoch in which this node takes over, once its engine leads.
@@ -236,6 +238,7 @@ impl Cluster {
             recovery: None,
             primary_lost_data: false,
             is_primary_serving: false,
+            is_primary_recovering: false,
             has_shard_data: false,
             promotion: None,
             waits_for: None,

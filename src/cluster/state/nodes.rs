@@ -137,6 +137,7 @@ impl Cluster {
         self.engine.data_age = None;
         self.set_shard(me, shard);
         (self.promotion, self.primary_lost_data) = (None, false);
+        self.is_primary_recovering = false;
         self.has_shard_data &= is_at_home;
         self.health.last_cut_off = None; // It has heard.
         self.election = None;

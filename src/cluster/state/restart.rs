@@ -140,7 +140,8 @@ impl Cluster {
             Some(_) => self.broadcast_fail(self.myself),
             None => tracing::warn!(
                 "Not serving slots: this primary restarted with less data than a replica has. \
-                 Waiting for the replica to take over."
+                 Waiting for the replica to take over. If it does not, check its log, or promote \
+                 it with CLUSTER FAILOVER FORCE."
             ),
         }
     }
@@ -186,6 +187,10 @@ impl Cluster {
             return;
         }
         self.is_primary_serving = header.cluster_ok;
+        self.is_primary_recovering = flags.any(MessageFlags::RECOVERING);
+        if self.primary_lost_data && self.is_data_obsolete() {
+            (self.primary_lost_data, self.election) = (false, None);
+        }
         if self.engine.is_fed || self.engine.is_loading {
             return;
         }
@@ -212,10 +217,13 @@ impl Cluster {
         }
     }
 
+    /// Data that is too old for a failover must not replace what the primary serves by now.
+    fn is_data_obsolete(&self) -> bool {
+        self.is_primary_serving && !self.is_primary_recovering && self.is_data_too_old()
+    }
+
     fn note_primary_behind(&mut self) {
-        // Data that is too old for a failover must not replace what the primary serves by now.
-        let is_obsolete = self.is_primary_serving && self.is_data_too_old();
-        if self.primary_lost_data || self.myself().is_primary() || is_obsolete {
+        if self.primary_lost_data || self.myself().is_primary() || self.is_data_obsolete() {
             return;
         }
         self.primary_lost_data = true;
