@@ -41,6 +41,8 @@ pub struct Halt {
     pub offset: u64,
     /// The data set contains effects of commands after `offset`.
     pub has_diverged: bool,
+    /// False if the replica stopped even with `replica-on-unsupported-command skip`.
+    pub is_skippable: bool,
 }
 
 impl Replication {
@@ -102,8 +104,12 @@ impl Server {
             return Some(PromotionBlocker::AofError);
         }
         // With `skip` the operator accepts the loss, even if the primary is gone by now.
-        let is_halted = roles.halt.is_some() && !self.skips_unsupported_commands();
-        is_halted.then_some(PromotionBlocker::Halted)
+        let is_accepted = |halt: &Halt| halt.is_skippable && self.skips_unsupported_commands();
+        roles
+            .halt
+            .as_ref()
+            .is_some_and(|halt| !is_accepted(halt))
+            .then_some(PromotionBlocker::Halted)
     }
 
     /// Returns the error reply for a failover command if this replica must not be promoted.

@@ -183,7 +183,10 @@ impl Follower {
         let Server { config, replication, oplog, .. } = &*self.server;
         if let LinkError::Databases(_) = error {
             let (command, offset) = ("select".to_owned(), oplog.end());
-            replication.note_halt(self.generation, Halt { command, offset, has_diverged: false });
+            replication.note_halt(
+                self.generation,
+                Halt { command, offset, has_diverged: false, is_skippable: false },
+            );
         }
         tracing::error!(
             "Replication from the primary stopped at offset {}: {error}. See \

@@ -116,13 +116,20 @@ impl Plan {
         client.db = end.db;
         let offset = start + end.byte as u64;
         core.server.replication.note_quiet(start + self.changed.min(end.byte) as u64..offset);
+        let is_skippable = !core.server.skips_unsupported_commands();
         match failure {
             Some(failure) => Some(Halt {
+                is_skippable,
                 command: failure.command.full_name.clone(),
                 offset,
                 has_diverged: failure.has_run_later_steps || failure.step != end.step,
             }),
-            None => self.unsupported.map(|command| Halt { command, offset, has_diverged: false }),
+            None => self.unsupported.map(|command| Halt {
+                command,
+                offset,
+                has_diverged: false,
+                is_skippable,
+            }),
         }
     }
 

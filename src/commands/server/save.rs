@@ -60,8 +60,8 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&BGSAVE, &LASTSAVE, &SAVE];
 const IN_PROGRESS: CommandError = CommandError::err("Background save already in progress");
 
 /// Replies "started" only after the snapshot point, so the file holds no write that follows the
-/// reply. Inside a transaction, or during an AOF rewrite or a full sync, the reply is "scheduled".
-/// Valkey refuses the command in the last two cases unless SCHEDULE is given.
+/// reply. Inside a transaction, or during an AOF rewrite, a full sync or a slot export, the reply
+/// is "scheduled". Valkey refuses the command during those three unless SCHEDULE is given.
 fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match args.len() {
         1 => {}
@@ -100,9 +100,10 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Whether a save has to wait for a snapshot that is sent to replicas.
+/// Whether a save may have to wait for a snapshot that is sent to another server.
 fn is_syncing(cx: &Cx<'_>) -> bool {
     cx.server.replication.snapshots.load(Ordering::Relaxed) > 0
+        || cx.server.migration.slots.are_any_moving(false)
 }
 
 /// Whether a save has to wait for a rewrite of the AOF.

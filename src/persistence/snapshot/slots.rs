@@ -119,6 +119,10 @@ impl SlotBatch {
         });
         tokio::task::spawn_blocking(move || {
             let _turn = await_turn(&server);
+            if server.is_stopping() {
+                // The previous snapshot may have left its walk unfinished.
+                return;
+            }
             let (_running, ended) = mpsc::channel();
             let copier = Arc::new(Copier { queue, larges: Mutex::default() });
             let block = Block::default();
