@@ -62,7 +62,10 @@ impl SlotSet {
     /// What is in this set and not in `others`.
     pub fn without(&self, others: &SlotSet) -> SlotSet {
         let mut rest = self.clone();
-        others.iter().for_each(|slot| _ = rest.remove(slot));
+        // Every heartbeat calls this, usually with one empty set.
+        if !self.is_empty() && !others.is_empty() {
+            others.iter().for_each(|slot| _ = rest.remove(slot));
+        }
         rest
     }
 
