@@ -15,6 +15,14 @@ pub mod types;
 
 /// No thread frees things here: what is done with goes at once.
 mod sys {
+    /// The fuzz targets have no memory limit.
+    #[derive(Debug, Default)]
+    pub struct Temporary;
+
+    impl Temporary {
+        pub fn set(&self, _bytes: usize) {}
+    }
+
     pub mod lazy_free {
         pub fn discard<T>(what: T) {
             drop(what);
