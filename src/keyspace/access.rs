@@ -15,6 +15,10 @@ const CLOCK_MASK: u32 = 0x00ff_ffff;
 /// New keys start here, so that they are not evicted before they had a chance.
 const LFU_START: u32 = 5;
 
+/// How far another worker's clock may be ahead. A worker's clock stands still during a script, so
+/// an access can lie in its future. Without this allowance such a key would seem the oldest.
+const SKEW_S: u32 = 3600;
+
 impl Usage {
     /// What is to be saved of an entry with these access bits: what `maxmemory-policy` evicts by, if anything.
     pub fn to_save(bits: u32, now_ms: u64, config: &Config) -> Option<Self> {
@@ -31,7 +35,7 @@ impl Usage {
         let access = Access::at(now_ms, config);
         match (self, access.lfu) {
             (Self::Idle(seconds), None) => {
-                let idle = seconds.min(CLOCK_MASK.into());
+                let idle = seconds.min((CLOCK_MASK - SKEW_S).into());
                 Some(access.now_s.wrapping_sub(idle) as u32 & CLOCK_MASK)
             }
             (Self::Frequency(counter), Some(_)) => Some(access.minutes() << 8 | u32::from(counter)),
@@ -103,10 +107,8 @@ impl Access {
 
     /// Seconds since the last use; 0 where uses are counted instead.
     pub(super) fn idle_s(self, bits: u32) -> u32 {
-        match self.lfu {
-            None => (self.now_s as u32).wrapping_sub(bits) & CLOCK_MASK,
-            Some(_) => 0,
-        }
+        let idle = (self.now_s as u32).wrapping_sub(bits) & CLOCK_MASK;
+        if self.lfu.is_some() || idle > CLOCK_MASK - SKEW_S { 0 } else { idle }
     }
 
     /// The counter as it is now.
@@ -120,7 +122,23 @@ impl Access {
 
     fn decayed(self, bits: u32, lfu: Lfu) -> u32 {
         let elapsed = self.minutes().wrapping_sub(bits >> 8) & 0xffff;
+        let elapsed = if elapsed > 0xffff - SKEW_S / 60 { 0 } else { elapsed };
         let periods = u32::try_from(lfu.decay_minutes).ok().and_then(|n| elapsed.checked_div(n));
         (bits & 0xff).saturating_sub(periods.unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_access_by_a_worker_whose_clock_is_ahead_is_recent() {
+        let at = |now_s, lfu| Access { now_s, lfu, ignores_lookups: false };
+        assert_eq!(at(6000, None).idle_s(at(6001, None).initial()), 0);
+        assert_eq!(at(6002, None).idle_s(at(6001, None).initial()), 1);
+        let lfu = Some(Lfu { log_factor: 10, decay_minutes: 1 });
+        assert_eq!(at(5999, lfu).frequency(at(6000, lfu).initial()), LFU_START);
+        assert_eq!(at(6060, lfu).frequency(at(6000, lfu).initial()), LFU_START - 1);
     }
 }
