@@ -28,7 +28,7 @@ use crate::replication::connect;
 use crate::server::{PauseFor, PauseKind, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId};
 use crate::shard::Release;
-use crate::sys::unix_ms;
+use crate::sys::{Temporary, unix_ms};
 
 /// How much of the log is looked at at a time.
 const PART_BYTES: usize = 256 * 1024;
@@ -343,6 +343,8 @@ impl Export {
                 let Changes { filter, bytes } = &mut *changes.lock();
                 parts.iter().try_for_each(|part| filter.pass(part, bytes))?;
                 let unread = self.server.oplog.end().saturating_sub(filter.offset());
+                // The queue is excluded from `maxmemory` by itself.
+                self.count_buffered(bytes.len() as u64);
                 self.check(unread, bytes.len() as u64 + queued.load(Ordering::Relaxed))?;
             }
             match parts.iter().map(|part| part.len()).sum::<usize>() {
@@ -368,7 +370,6 @@ impl Export {
     /// Fails if the export cannot succeed or exceeds its limits. `unread` bytes of the log are yet
     /// to be filtered, and `buffered` bytes wait for the target.
     fn check(&mut self, unread: u64, buffered: u64) -> Result<(), Failure> {
-        self.count_buffered(buffered);
         let server = &self.server;
         if server.replication.is_replica() {
             return Err(Failure::Gone);
@@ -431,6 +432,7 @@ impl Export {
                 (progress.read_to, progress.unsent_bytes) = (filter.offset(), unsent);
             }
             let left = unread + unsent;
+            self.count_buffered(unsent);
             self.check(unread, unsent)?;
             let is_kept = self.server.testing.keeps_slots.load(Ordering::Relaxed);
             if wants_pause && last.is_none() && !is_kept {
@@ -580,6 +582,7 @@ impl CopySender<'_> {
                 changes.filter.forget_selected_db();
                 std::mem::take(&mut changes.bytes)
             };
+            let _temporary = Temporary::new(bytes.len());
             queued.fetch_add(bytes.len() as u64, Ordering::Relaxed);
             self.send(&bytes).await?;
             queued.fetch_sub(bytes.len() as u64, Ordering::Relaxed);

@@ -66,6 +66,8 @@ pub struct Chunk {
     bytes: Vec<u8>,
     /// A long string that is shared with the keyspace, and its position in `bytes`.
     shared: Option<(usize, SharedBytes)>,
+    /// Evicting a key moves it into a chunk. If chunks counted, eviction would free nothing.
+    temporary: Temporary,
 }
 
 impl Chunk {
@@ -165,6 +167,8 @@ impl Queue {
     }
 
     fn push(&self, chunk: Chunk) {
+        let shared_bytes = chunk.shared.as_ref().map_or(0, |(_, value)| value.heap_bytes());
+        chunk.temporary.set(chunk.bytes.capacity() + shared_bytes);
         self.total.fetch_add(chunk.cost(), Ordering::Relaxed);
         let queued = self.queued.fetch_add(chunk.cost(), Ordering::Relaxed);
         // Without a receiver the copy is cancelled, and nothing needs to be sent.
@@ -194,7 +198,7 @@ impl Sink for Copier {
                 let mut bytes = Vec::new();
                 let at = frame_string(&mut bytes, entry, value.len());
                 let shared = Some((at, SharedBytes::clone(value)));
-                self.queue.push(Chunk { db: block.db, keys: 1, bytes, shared });
+                self.queue.push(Chunk { db: block.db, keys: 1, bytes, shared, ..Chunk::default() });
             }
             Some(obj) if obj.is_large() => {
                 let large = Arc::new(Large {
@@ -216,7 +220,7 @@ impl Sink for Copier {
     }
 
     fn take(&self, Block { db, keys, bytes }: Block) {
-        self.queue.push(Chunk { db, keys, bytes, shared: None });
+        self.queue.push(Chunk { db, keys, bytes, ..Chunk::default() });
     }
 }
 
@@ -241,7 +245,7 @@ impl Large {
         }
         value.end_showing();
         let bytes = self.writer.lock().finish();
-        self.queue.push(Chunk { db: self.db, keys: 1, bytes, shared: None });
+        self.queue.push(Chunk { db: self.db, keys: 1, bytes, ..Chunk::default() });
         true
     }
 }
