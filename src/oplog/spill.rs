@@ -73,6 +73,17 @@ impl Oplog {
     /// Moves the oldest chunks to disk until at most `memory_max` bytes are left in memory. Chunks
     /// that end after `offset_max` stay in memory. Appends do not wait for the disk.
     pub fn spill(&self, memory_max: u64, offset_max: u64, area: &SpillArea) -> io::Result<()> {
+        self.spill_and_account(memory_max, offset_max, area, |free| free())
+    }
+
+    /// As [`Oplog::spill`]. Each release of memory, but no disk write, runs inside `account`.
+    pub fn spill_and_account(
+        &self,
+        memory_max: u64,
+        offset_max: u64,
+        area: &SpillArea,
+        account: impl Fn(Box<dyn FnOnce() + '_>),
+    ) -> io::Result<()> {
         let mut writer = self.spill_writer.lock();
         loop {
             let tail = self.tail.lock();
@@ -82,16 +93,18 @@ impl Oplog {
                 return Ok(());
             };
             let extent = writer.append(area, &bytes)?;
-            let mut tail = self.tail.lock();
-            // The chunk may have been trimmed during the write, or the log restarted.
-            if let Some((index, end, current)) = tail.oldest_in_memory()
-                && current.as_ptr() == bytes.as_ptr()
-            {
-                tail.chunks[index].1 = Bytes::Disk(extent);
-                tail.chunk_bytes -= bytes.heap_bytes();
-                tail.spilled_end = end;
-                self.publish(&tail);
-            }
+            account(Box::new(move || {
+                let mut tail = self.tail.lock();
+                // The chunk may have been trimmed during the write, or the log restarted.
+                if let Some((index, end, current)) = tail.oldest_in_memory()
+                    && current.as_ptr() == bytes.as_ptr()
+                {
+                    tail.chunks[index].1 = Bytes::Disk(extent);
+                    tail.chunk_bytes -= bytes.heap_bytes();
+                    tail.spilled_end = end;
+                    self.publish(&tail);
+                }
+            }));
         }
     }
 

@@ -352,7 +352,9 @@ impl Links {
                 let (end, aof) = (server.oplog.end(), &server.persistence.aof);
                 let offset_max = if aof.is_on() { aof.written() } else { end };
                 let area = server.spill_area();
-                server.accounting.count(|| server.oplog.spill(memory_max, offset_max, &area))
+                server.oplog.spill_and_account(memory_max, offset_max, &area, |free| {
+                    server.accounting.count(free)
+                })
             }));
         }
     }
