@@ -309,7 +309,7 @@ pub(super) fn transfer_script(
     // A cluster routes a script by its declared keys.
     let declared = declared.max(usize::from(plan.is_cluster()));
     let head = command!["EVAL", TRANSFER_SCRIPT, declared];
-    (id, [&head, &keys[..declared], &keys, &command![id, iterations]].concat())
+    (id, [&head[..], &keys[..declared], &keys, &[id.to_string(), iterations.to_string()]].concat())
 }
 
 fn transfer_keys(plan: &Plan, group: usize, random: &mut StdRng) -> [String; 4] {
