@@ -6,8 +6,8 @@
 //! `docs/internals/testing.md`.
 //!
 //! * `TSUBAME_SWARM_SECONDS`: starts new seeds for this long. By default one seed runs.
-//! * `TSUBAME_SWARM_SEED`: the first seed (default 1). A seed fixes the features and the random
-//!   choices, but not the interleaving of threads.
+//! * `TSUBAME_SWARM_SEED`: the first seed (default 1). A seed fixes the features, the settings
+//!   and how each phase ends, but not the interleaving of threads.
 
 mod checks;
 mod deployment;
@@ -56,6 +56,7 @@ fn run_seed(seed: u64) {
     let mut phase = 0;
     while phase < PHASES || history.acknowledged() == 0 {
         assert!(phase < 20 * PHASES, "no write was acknowledged");
+        workload::create_fixed_keys(&plan, &deployment.addresses());
         deployment.prepare_for_load();
         history.extend(run_phase(&plan, &mut deployment, &mut operator, random));
         let lost_after = operator.recover(&mut deployment);

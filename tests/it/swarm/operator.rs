@@ -33,6 +33,8 @@ enum Ending {
 pub(super) struct Operator<'a> {
     plan: &'a Plan,
     random: StdRng,
+    /// Chooses how phases end. The number of draws from `random` depends on timing.
+    endings: StdRng,
     /// The primary that the last phase stopped, and whether it had no chance to save.
     stopped: Option<(usize, bool)>,
     /// The primary's snapshot file holds every write that was acknowledged before this time.
@@ -43,8 +45,15 @@ pub(super) struct Operator<'a> {
 
 impl<'a> Operator<'a> {
     pub(super) fn new(plan: &'a Plan, seed: u64) -> Self {
-        let random = StdRng::seed_from_u64(seed);
-        Self { plan, random, stopped: None, saved_until: Instant::now(), saving_since: None }
+        let [random, endings] = [seed, !seed].map(StdRng::seed_from_u64);
+        Self {
+            plan,
+            random,
+            endings,
+            stopped: None,
+            saved_until: Instant::now(),
+            saving_since: None,
+        }
     }
 
     /// Operates until enough writes are `acknowledged`, then ends the phase under load.
@@ -95,7 +104,7 @@ impl<'a> Operator<'a> {
             (Ending::KillAfterPromotion, has(Feature::Kill) && may_promote),
         ];
         let enabled: Vec<Ending> = endings.iter().filter(|it| it.1).map(|it| it.0).collect();
-        *enabled.choose(&mut self.random).expect("one is always enabled")
+        *enabled.choose(&mut self.endings).expect("one is always enabled")
     }
 
     /// Starts one random operation, if the plan enables it. A server may refuse it.

@@ -126,8 +126,8 @@ impl Plan {
             }
         }
         if self.is_cluster() {
-            // A failover by timeout may lose acknowledged writes. The `faults` test covers it.
-            settings.extend([("cluster-enabled", "yes"), ("cluster-node-timeout", "40000")]);
+            // One of two primaries is no majority, so no failover by timeout can lose writes.
+            settings.extend([("cluster-enabled", "yes"), ("cluster-node-timeout", "15000")]);
         }
         settings.iter().flat_map(|(name, value)| [format!("--{name}"), value.to_string()]).collect()
     }

@@ -28,6 +28,8 @@ pub(super) const SETS: usize = 24;
 pub(super) const ACCOUNTS: usize = 6;
 pub(super) const BRIEF_KEYS: usize = 20;
 const CACHE_KEYS: usize = 2000;
+/// The number of sets in database 1, which no client changes.
+const FIXED_KEYS: i64 = 6;
 
 /// Errors with which a server may refuse a command. The command must then have no effect.
 const REFUSALS: [&str; 11] = [
@@ -77,6 +79,8 @@ pub(super) struct Workload<'a> {
     plan: &'a Plan,
     ports: Vec<u16>,
     router: Router,
+    /// Connections that have selected the database of the fixed keys.
+    fixed_router: Router,
     random: StdRng,
     history: History,
     /// Counts the acknowledged writes of all clients.
@@ -94,6 +98,7 @@ impl<'a> Workload<'a> {
             plan,
             ports: addresses.ports.clone(),
             router: Router::new(addresses),
+            fixed_router: Router::new(addresses),
             random: StdRng::seed_from_u64(seed),
             history: History::default(),
             acknowledged,
@@ -108,7 +113,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.random.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.random.random_range(0..13) {
+        match self.random.random_range(0..15) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -122,6 +127,9 @@ impl<'a> Workload<'a> {
             // Pauses writes for at most a tick, and waits for all running commands like a snapshot does.
             12 if has(Feature::Pause) && self.random.random_bool(0.3) => {
                 _ = self.send(group, &[command!["CLIENT", "PAUSE", 0, "WRITE"]])
+            }
+            13 | 14 if has(Feature::Offload) && has(Feature::KeyspaceWide) => {
+                self.count_fixed_keys()
             }
             _ => {}
         }
@@ -230,6 +238,27 @@ impl<'a> Workload<'a> {
         }
     }
 
+    /// Checks that no key is missing while offloaded commands detach and reattach their values.
+    fn count_fixed_keys(&mut self) {
+        if self.plan.is_cluster() {
+            return;
+        }
+        let mut commands = vec![command!["SELECT", 1]];
+        for _ in 0..20 {
+            commands.push(match self.random.random_range(0..3) {
+                0 if self.plan.has(Feature::Pause) => command!["CLIENT", "PAUSE", 0, "WRITE"],
+                1 => command!["DBSIZE"],
+                _ => command!["SUNION", self.random.random_range(0..FIXED_KEYS)],
+            });
+        }
+        let replies = self.fixed_router.send_to(self.router.owner(0), &commands);
+        for reply in replies.filter(|replies| text(&replies[0]) == "OK").unwrap_or_default() {
+            if let Reply::Int(count) = reply {
+                assert_eq!(count, FIXED_KEYS, "DBSIZE of a database that no client changes");
+            }
+        }
+    }
+
     /// Writes to the sets of offloaded commands while DBSIZE makes the transaction hold all shards.
     fn write_with_whole_keyspace(&mut self, group: usize) {
         // Member 0 is not an id.
@@ -284,6 +313,17 @@ impl<'a> Workload<'a> {
         let is_acknowledged = matches!(outcome, Outcome::Acknowledged(_));
         self.acknowledged.fetch_add(usize::from(is_acknowledged), Ordering::Relaxed);
         is_acknowledged
+    }
+}
+
+/// Creates the sets of database 1, unless they have survived the last phase.
+pub(super) fn create_fixed_keys(plan: &Plan, addresses: &Addresses) {
+    if !plan.is_cluster() {
+        let script = format!(
+            "redis.call('SELECT', 1) for n = 0, {} do redis.call('SADD', n, 0) end",
+            FIXED_KEYS - 1
+        );
+        Router::new(addresses).call(0, command!["EVAL", script, 0]);
     }
 }
 
