@@ -8,11 +8,11 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
-use super::deployment::{Deployment, Router, ask, command, eventually, info, text};
+use super::deployment::{Deployment, Router, ask, eventually, info, text};
 use super::plan::{Feature, Persistence, Plan};
-use super::workload::transfer_script;
+use super::workload::{TRANSFER_LOOP, transfer_script};
 use crate::slot_moves::crc16;
-use crate::support::{Client, Server};
+use crate::support::Server;
 
 /// Ends a phase whose features slow the clients down.
 const PHASE_MAX: Duration = Duration::from_secs(2);
@@ -174,24 +174,28 @@ impl<'a> Operator<'a> {
 
     /// Returns the node that was stopped.
     fn shut_down_during_script(&mut self, deployment: &mut Deployment<'_>) -> usize {
-        let addresses = deployment.addresses();
-        let mut router = Router::new(&addresses);
-        router.call(0, command!["EXISTS", self.plan.key(0, "count")]);
-        let port = router.owner(0);
         // The id is in no history, so the checks reject any trace of this script.
-        let (_, script) = transfer_script(self.plan, 0, 1 << 50, &mut self.random);
-        let mut client = Client::connect(port).expect("the server runs");
-        client.send(&script).expect("the server runs");
-        // The server may refuse the script, so this wait is bounded and may be in vain.
-        let deadline = Instant::now() + Duration::from_secs(1);
-        let is_busy = || ask(port, "PING").is_some_and(|reply| text(&reply).starts_with("-BUSY"));
-        while Instant::now() < deadline && !is_busy() {
-            self.let_clients_run(20);
-        }
-        let node = addresses.ports.iter().position(|it| *it == port).expect("a known port");
-        let line =
-            *["SHUTDOWN NOSAVE", "SHUTDOWN NOSAVE NOW"].choose(&mut self.random).expect("some");
-        shut_down(&mut deployment.servers[node], Some(line));
+        let (id, mut script) = transfer_script(self.plan, 0, 0, &mut self.random);
+        let marker = format!("script {id} is stuck");
+        let endless = format!("redis.log(redis.LOG_WARNING, '{marker}') while true do end");
+        script[1] =
+            format!("#!lua flags=allow-oom\n{}", script[1].replace(TRANSFER_LOOP, &endless));
+        let (mut router, script) = (Router::new(&deployment.addresses()), [script]);
+        // Any reply is a refusal. The thread ends when the server closes the connection.
+        std::thread::spawn(move || {
+            while router.send(router.owner(0), 0, &script).is_some() {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+        });
+        let node = eventually(|| {
+            let has_marker = |server: &Server| {
+                let log = std::fs::read_to_string(server.folder().join("server.log"));
+                log.is_ok_and(|log| log.contains(&marker))
+            };
+            deployment.servers.iter().position(has_marker).ok_or("the script does not run".into())
+        });
+        let lines = ["SHUTDOWN NOSAVE", "SHUTDOWN NOSAVE NOW"];
+        shut_down(&mut deployment.servers[node], lines.choose(&mut self.random).copied());
         node
     }
 

@@ -51,6 +51,9 @@ const TRANSFER_SCRIPT: &str = "redis.call('DECRBY', ARGV[1], ARGV[5]) \
     redis.call('RPUSH', ARGV[3], ARGV[5]) for _ = 1, tonumber(ARGV[6]) do end \
     redis.call('INCRBY', ARGV[2], ARGV[5]) return redis.call('INCR', ARGV[4])";
 
+/// The part of the script between its first and its second half.
+pub(super) const TRANSFER_LOOP: &str = "for _ = 1, tonumber(ARGV[6]) do end";
+
 /// What a client knows about one of its writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
