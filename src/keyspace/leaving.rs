@@ -123,7 +123,7 @@ impl Leaving {
         self.mark(keys.map(|key| key.hash));
     }
 
-    /// Notes which of the keys that were just lent have an expiry time. Each hash comes once.
+    /// Notes which of the keys that are being lent have an expiry time. Each hash comes once.
     pub(super) fn note_volatile(&self, hashes: impl Iterator<Item = u64>) {
         self.volatile.lock().extend(hashes);
     }

@@ -40,10 +40,6 @@ impl Loan {
     pub fn names(&self) -> &[Box<[u8]>] {
         &self.names
     }
-
-    fn keys(&self) -> impl Iterator<Item = Key<'_>> + Clone {
-        self.names.iter().map(|name| Key::new(name))
-    }
 }
 
 impl Keyspace<'_> {
@@ -51,15 +47,19 @@ impl Keyspace<'_> {
     pub fn lend(&mut self, mut names: Vec<Box<[u8]>>) -> Loan {
         names.sort_unstable();
         names.dedup();
-        let loan = self.take_entries(names, |entry| {
+        // Registered first, so that eviction always counts the keys as either lent or present.
+        let keys = names.iter().map(|name| Key::new(name));
+        let store = self.store;
+        let is_volatile = |key: &Key<'_>| {
+            let dbs = self.shard(store.shards.of_slot(key.slot)).dbs();
+            dbs.iter().any(|db| db.find(key).is_some_and(|entry| entry.deadline().is_some()))
+        };
+        let volatile: Vec<u64> = keys.clone().filter(is_volatile).map(|key| key.hash).collect();
+        store.leaving.lend(keys);
+        store.leaving.note_volatile(volatile.into_iter());
+        self.take_entries(names, |entry| {
             Some(Entry::object(entry.key_bytes(), Obj::empty(entry.kind()), None))
-        });
-        self.store.leaving.lend(loan.keys());
-        let by_name = loan.entries.chunk_by(|a, b| a.name == b.name);
-        let volatile = by_name.filter(|all| all.iter().any(|lent| lent.entry.deadline().is_some()));
-        let hashes = volatile.map(|all| Key::new(&loan.names[all[0].name]).hash);
-        self.store.leaving.note_volatile(hashes);
-        loan
+        })
     }
 
     /// Puts lent entries into the store of who has them.

@@ -41,7 +41,7 @@ pub trait Viewer: Send + Sync {
     /// The value lies under another key from now on.
     fn follow(&self, key: &[u8]);
 
-    /// Nobody else needs the value any more: the viewer goes on with it alone. It holds about
+    /// The keyspace has dropped the value, and the viewer takes ownership. It holds about
     /// `bytes` of memory.
     fn inherit(&self, value: Box<dyn Show + Send>, bytes: usize);
 }

@@ -226,12 +226,9 @@ fn the_buffers_of_a_stalled_sync_evict_no_keys() {
 
 #[test]
 fn bgsave_does_not_wait_for_a_stalled_sync() {
-    let primary = start(NO_DISK);
-    let client = &mut primary.client();
-    write_megabytes(client, 30);
+    let primary = start_with_data(NO_DISK);
     let _replica = FakeReplica::stalled(&primary);
-    wait_until("the sync runs", || info(client, "rdb_bgsave_in_progress") == "1");
-    play(client, &[("BGSAVE", "+Background saving scheduled")]);
+    play(&mut primary.client(), &[("BGSAVE", "+Background saving scheduled")]);
 }
 
 #[test]
