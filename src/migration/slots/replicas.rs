@@ -22,6 +22,8 @@ pub(super) struct Unreplicated;
 pub(super) struct ReplicaWait {
     /// Replicas that had failed before the import began. They do not block it while they are down.
     failed_before: Vec<NodeId>,
+    /// Replicas that were connected when the import began. The bus may report a new one only later.
+    connected_before: Vec<NodeId>,
     /// While replicas lag: the lowest offset that they acknowledged, and when it last changed.
     lag: Option<(u64, Instant)>,
 }
@@ -29,7 +31,9 @@ pub(super) struct ReplicaWait {
 impl ReplicaWait {
     pub(super) fn new(server: &Server) -> Self {
         let failed = cluster_replicas(server).into_iter().filter(|(_, has_failed)| *has_failed);
-        Self { failed_before: failed.map(|(id, _)| id).collect(), lag: None }
+        let links = server.replication.replicas();
+        let connected_before = links.iter().filter_map(|link| link.node).collect();
+        Self { failed_before: failed.map(|(id, _)| id).collect(), connected_before, lag: None }
     }
 
     /// Whether every replica has acknowledged `offset`. Fails if the slowest one makes no progress
@@ -41,6 +45,11 @@ impl ReplicaWait {
     ) -> Result<bool, Unreplicated> {
         let mut required = cluster_replicas(server);
         required.retain(|(id, has_failed)| !has_failed || !self.failed_before.contains(id));
+        for id in &self.connected_before {
+            if required.iter().all(|(known, _)| known != id) {
+                required.push((*id, false));
+            }
+        }
         let links = server.replication.replicas();
         let online = || links.iter().filter(|link| link.state() == ReplicaState::Online);
         let unnamed = online().filter(|link| link.node.is_none() && link.acked() >= offset).count();
