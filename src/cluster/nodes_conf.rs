@@ -48,6 +48,8 @@ pub struct NodesConf {
     pub current_epoch: u64,
     /// `None`: the file does not say, or the node did not know.
     pub last_vote_epoch: Option<u64>,
+    /// A primary's replication offset at a clean shutdown. Redis and Valkey skip this variable.
+    pub shutdown_offset: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -145,6 +147,9 @@ impl NodesConf {
         if let Some(epoch) = last_vote_epoch {
             out.push_str(&format!(" lastVoteEpoch {epoch}"));
         }
+        if let Some(offset) = self.shutdown_offset {
+            out.push_str(&format!(" shutdownOffset {offset}"));
+        }
         out.push('\n');
         out
     }
@@ -188,6 +193,8 @@ impl NodesConf {
                 self.current_epoch = pair[1].parse().ok()?;
             } else if pair[0].eq_ignore_ascii_case("lastVoteEpoch") {
                 self.last_vote_epoch = Some(pair[1].parse().ok()?);
+            } else if pair[0].eq_ignore_ascii_case("shutdownOffset") {
+                self.shutdown_offset = Some(pair[1].parse().ok()?);
             } else {
                 tracing::info!("Skipping unknown cluster config variable '{}'", pair[0]);
             }

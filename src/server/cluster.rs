@@ -265,6 +265,7 @@ impl BusHost for Host {
             is_fed: replication.is_link_up(),
             is_loading,
             is_promotable: self.server.promotion_blocker().is_none(),
+            has_aof: self.server.config.appendonly.get(),
         }
     }
 

@@ -207,6 +207,7 @@ pub fn run(config: Arc<Config>, declared: &[Declared]) -> Result<Option<Duration
         tracing::error!("The thread of replication ended by a panic");
     }
     if let (Some(bus), Some(cluster)) = (bus, &server.cluster) {
+        cluster.with(|cluster, _| cluster.record_shutdown(server.oplog.end()));
         cluster.stop();
         if bus.join().is_err() {
             tracing::error!("The cluster bus ended by a panic");

@@ -45,6 +45,8 @@ pub struct Engine {
     pub is_loading: bool,
     /// False if the data set is known to be incomplete. Such a replica is never elected.
     pub is_promotable: bool,
+    /// The AOF is enabled, so the data loaded at startup includes the latest writes.
+    pub has_aof: bool,
 }
 
 /// The part in replication that a node has in the cluster.

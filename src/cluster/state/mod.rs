@@ -160,6 +160,8 @@ pub struct Cluster {
     election: Option<election::Election>,
     /// Set while this primary has restarted and may have less data than a replica.
     recovery: Option<restart::Recovery>,
+    /// The final replication offset, once the server is shutting down.
+    shutdown_offset: Option<u64>,
     /// Our primary restarted with less data than this replica has.
     primary_lost_data: bool,
     /// Our primary reported the cluster state `ok` in its last message.
@@ -233,9 +235,11 @@ impl Cluster {
                 is_fed: false,
                 is_loading: false,
                 is_promotable: true,
+                has_aof: false,
             },
             election: None,
             recovery: None,
+            shutdown_offset: None,
             primary_lost_data: false,
             is_primary_serving: false,
             is_primary_recovering: false,

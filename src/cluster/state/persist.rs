@@ -33,7 +33,7 @@ impl Cluster {
         cluster.votes = cluster.votes_before(conf.last_vote_epoch);
         cluster.health.had_slots = !cluster.myself().slots.is_empty();
         cluster.engine.is_loading = true; // Until the engine reports otherwise.
-        cluster.begin_recovery();
+        cluster.begin_recovery(conf.shutdown_offset);
         tracing::info!("Node configuration loaded, I'm {}", cluster.myself().id);
         cluster.announce_settings(None);
         cluster
@@ -105,7 +105,7 @@ impl Cluster {
             .map(|(key, node)| self.saved(key, node))
             .collect();
         let (current_epoch, last_vote_epoch) = (self.current_epoch, self.votes.last_epoch());
-        NodesConf { nodes, current_epoch, last_vote_epoch }
+        NodesConf { nodes, current_epoch, last_vote_epoch, shutdown_offset: self.shutdown_offset }
     }
 
     fn saved(&self, key: NodeKey, node: &Node) -> SavedNode {

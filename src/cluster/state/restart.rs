@@ -26,6 +26,8 @@ pub(super) struct Recovery {
     answered: BTreeSet<NodeKey>,
     /// Nodes that had already failed before the restart.
     failed_before: BTreeSet<NodeKey>,
+    /// The replication offset at the last shutdown, or `None` after a crash.
+    shutdown_offset: Option<u64>,
     /// When to send the next FAIL message about this node.
     report_at: Option<Millis>,
     has_logged_wait: bool,
@@ -39,13 +41,26 @@ impl Cluster {
     }
 
     /// Called once, after `nodes.conf` is loaded.
-    pub(super) fn begin_recovery(&mut self) {
+    pub(super) fn begin_recovery(&mut self, shutdown_offset: Option<u64>) {
+        if shutdown_offset.is_some() {
+            // The offset is valid for this start only, so remove it from the file.
+            self.save(true);
+        }
         if !self.myself().is_voting() || self.shard_peers().next().is_none() {
             return;
         }
         let failed = self.shard_peers().filter(|(_, node)| node.is(NodeFlags::FAIL));
         let failed_before = failed.map(|(key, _)| key).collect();
-        self.recovery = Some(Recovery { failed_before, ..Recovery::default() });
+        self.recovery = Some(Recovery { failed_before, shutdown_offset, ..Recovery::default() });
+    }
+
+    /// Saves the final replication offset in `nodes.conf`. No replica can be ahead of it.
+    pub fn record_shutdown(&mut self, offset: u64) {
+        // A recovering primary may be behind its replicas.
+        if self.myself().is_voting() && !self.is_recovering() {
+            self.shutdown_offset = Some(offset);
+            self.save(true);
+        }
     }
 
     /// Records the offset of the loaded data as soon as the engine knows it.
@@ -101,6 +116,9 @@ impl Cluster {
         }
         let Some((loaded_at, offset)) = recovery.loaded else { return };
         let elapsed = self.now.saturating_sub(loaded_at);
+        // A snapshot that was taken before a crash may lack any number of replicated writes.
+        let has_all_writes = self.engine.has_aof && !self.restarted_empty()
+            || recovery.shutdown_offset.is_some_and(|end| offset >= end && end > 0);
         let (mut is_behind, mut is_waiting, mut all_answered) = (false, false, true);
         for (key, node) in self.shard_peers() {
             if recovery.answered.contains(&key) {
@@ -108,10 +126,10 @@ impl Cluster {
                 continue;
             }
             all_answered = false;
-            // A primary with data from its own files does not depend on an unreachable replica.
+            // A primary that loaded all of its writes does not depend on an unreachable replica.
             let is_skipped = recovery.failed_before.contains(&key)
                 || node.is(NodeFlags::NOADDR)
-                || !self.restarted_empty() && node.is(NodeFlags::FAIL.or(NodeFlags::PFAIL));
+                || has_all_writes && node.is(NodeFlags::FAIL.or(NodeFlags::PFAIL));
             is_waiting |= !is_skipped || elapsed < WRITABLE_DELAY;
         }
         self.health.is_role_confirmed |= all_answered;

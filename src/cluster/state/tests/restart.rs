@@ -78,15 +78,45 @@ fn an_empty_primary_serves_once_its_dead_replica_is_forgotten() {
     });
 }
 
+/// Records a clean shutdown of a node and returns its final offset.
+fn shut_down(world: &mut World, node: usize) -> u64 {
+    let offset = world.nodes[node].offset;
+    world.nodes[node].cluster.record_shutdown(offset);
+    world.settle(node);
+    offset
+}
+
 #[test]
-fn a_primary_with_data_serves_without_its_dead_replica() {
-    with_seeds(3, |world| {
-        let mut world = with_replicas(world, 1);
-        world.kill(3);
-        let offset = world.nodes[0].offset;
-        restart(&mut world, &[0], 100, offset);
-        world.run_until(2 * NODE_TIMEOUT, |world| world.nodes[0].cluster.is_ok());
-    });
+fn a_primary_with_all_its_writes_serves_without_its_dead_replica() {
+    for has_aof in [true, false] {
+        with_seeds(2, |world| {
+            let mut world = with_replicas(world, 1);
+            world.kill(3);
+            world.nodes[0].has_aof = has_aof;
+            let offset = if has_aof { world.nodes[0].offset } else { shut_down(&mut world, 0) };
+            restart(&mut world, &[0], 100, offset);
+            assert_eq!(world.nodes[0].saved.shutdown_offset, None);
+            world.run_until(2 * NODE_TIMEOUT, |world| world.nodes[0].cluster.is_ok());
+        });
+    }
+}
+
+#[test]
+fn a_primary_with_an_old_snapshot_waits_for_an_unreachable_replica() {
+    for is_clean_shutdown in [true, false] {
+        with_seeds(2, |world| {
+            let mut world = with_replicas(world, 1);
+            world.island = [3].into();
+            if is_clean_shutdown {
+                shut_down(&mut world, 0);
+            }
+            let offsets = restart(&mut world, &[0], 100, 1);
+            world.run(4 * NODE_TIMEOUT);
+            assert!(!world.nodes[0].cluster.is_ok());
+            world.island.clear();
+            expect_handover(&mut world, &[0], &offsets, 5 * NODE_TIMEOUT);
+        });
+    }
 }
 
 #[test]

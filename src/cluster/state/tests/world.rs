@@ -29,6 +29,7 @@ pub(super) struct SimNode {
     /// Until when it reads the data that it starts with.
     pub(super) loads_until: Millis,
     pub(super) is_promotable: bool,
+    pub(super) has_aof: bool,
     /// When the engine last heard its primary.
     pub(super) heard: Option<Millis>,
     /// Where it can be reached, beside its host name.
@@ -116,6 +117,7 @@ impl World {
             wall_ahead: 0,
             loads_until: 0,
             is_promotable: true,
+            has_aof: false,
             heard: None,
             ip: "127.0.0.1".to_owned(),
             settings,
@@ -309,6 +311,7 @@ impl World {
             is_fed,
             is_loading,
             is_promotable: sim.is_promotable,
+            has_aof: sim.has_aof,
         };
         sim.cluster.set_engine(engine);
     }
