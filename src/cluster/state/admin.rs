@@ -558,8 +558,8 @@ impl Cluster {
         if target == me
             && let Some(source) = self.importing.remove(&slot)
         {
-            let until = self.now + self.settings.manual_failover_timeout;
-            self.promised.insert(slot, Promise { source, until, offset: None });
+            // The source has no keys of the slot left, so its stale claim must never win.
+            self.promised.insert(slot, Promise { source, until: Millis::MAX, offset: None });
             // The others believe the claim only if it comes with the greatest epoch.
             if self.bump_epoch() {
                 tracing::info!("ConfigEpoch updated after importing slot {slot}");

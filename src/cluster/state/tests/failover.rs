@@ -463,6 +463,28 @@ fn a_move_key_by_key_goes_on_with_the_replica() {
     });
 }
 
+#[test]
+fn a_stale_claim_of_the_source_loses_after_a_long_partition() {
+    with_seeds(3, |world| {
+        let mut world = world.formed(3);
+        let ids = [0, 1].map(|node| world.nodes[node].cluster.myself().id);
+        let [target, source] = [&ids[0], &ids[1]].map(|id| id.as_str().as_bytes());
+        world.island = [1].into();
+        for order in [SetSlot::Importing(source), SetSlot::Node(target)] {
+            world.nodes[0].cluster.set_slot(6000, order, 0).expect("the order is valid");
+        }
+        world.settle(0);
+        // The source gets a higher epoch for an unrelated reason.
+        world.nodes[1].cluster.current_epoch += 5;
+        assert!(world.nodes[1].cluster.bump_epoch());
+        world.run(12_000);
+        world.island.clear();
+        world.run(5000);
+        world.run_until(5000, World::agreed);
+        assert!(world.nodes[0].cluster.myself().slots.contains(6000));
+    });
+}
+
 /// Its source stops to claim the slot before the new owner is heard.
 #[test]
 fn a_move_that_was_given_up_takes_no_slot_that_went_elsewhere() {
