@@ -52,6 +52,8 @@ pub enum CommandError {
     ReadOnly,
     #[error("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.")]
     PrimaryDown,
+    #[error("MASTERDOWN Replication stopped inside a transaction. A full sync is required.")]
+    PartialTransaction,
     #[error("NOMASTERLINK Can't SYNC while not connected with my master")]
     NoPrimaryLink,
     #[error("NOMASTERLINK Can't SYNC while failing over")]

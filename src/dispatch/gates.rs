@@ -161,7 +161,10 @@ pub(super) fn check(
         return Err(CommandError::ReadOnly);
     }
     if server.is_stale() && runs(server, client, command, args, |f| !f.has(Flags::STALE)) {
-        return Err(CommandError::PrimaryDown);
+        return Err(match server.has_partial_transaction() {
+            true => CommandError::PartialTransaction,
+            false => CommandError::PrimaryDown,
+        });
     }
     // The peers take a monitor for a kind of replica, and word it so.
     let touches_data = Flags::READONLY.or(Flags::WRITE).or(Flags::MAY_REPLICATE);

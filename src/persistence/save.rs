@@ -118,7 +118,7 @@ impl Server {
     /// Returns false while the data set is being loaded, or is missing after a failed full
     /// synchronization. It must not be written over the files then.
     pub fn has_complete_data(&self) -> bool {
-        !self.persistence.refuses(Obstacle::Loading) && !self.replication.is_sync_incomplete()
+        !self.persistence.refuses(Obstacle::Loading) && !self.needs_full_sync()
     }
 
     /// Changes since the last save.
@@ -186,7 +186,7 @@ impl Server {
         self.cancel_save();
         self.persistence.run(move |server| {
             // A full synchronization may have emptied the server since; its files stay as they are.
-            let is_saved = server.save_now() || server.replication.is_sync_incomplete();
+            let is_saved = server.save_now() || server.needs_full_sync();
             if !is_saved {
                 server.pause.release(PauseFor::Work);
                 server.tell(Release::ALL);

@@ -4,6 +4,8 @@
 //! `FAILOVER`, the priority that Sentinel reads, and `/ready`. `REPLICAOF NO ONE` is the operator's
 //! override. See `docs/internals/full-sync.md`.
 
+use std::sync::atomic::Ordering;
+
 use super::{History, Replication};
 use crate::commands::{Command, CommandError};
 use crate::config::{PropagationErrorBehavior, UnsupportedCommand};
@@ -83,6 +85,8 @@ impl Replication {
         if halt.has_diverged {
             // No offset describes the data any more: only a full synchronization can follow.
             roles.history = History::default();
+            // Readers must be refused before the barrier is released; see `Server::is_stale`.
+            self.is_link_up.store(false, Ordering::Relaxed);
         }
         roles.halt = Some(halt);
     }
@@ -110,6 +114,19 @@ impl Server {
             .as_ref()
             .is_some_and(|halt| !is_accepted(halt))
             .then_some(PromotionBlocker::Halted)
+    }
+
+    /// Returns true if the data set contains a part of a transaction, or writes without an earlier
+    /// one, because replication stopped. Such data is neither served nor saved.
+    pub fn has_partial_transaction(&self) -> bool {
+        let is_accepted = |halt: &Halt| halt.is_skippable && self.skips_unsupported_commands();
+        let roles = self.replication.roles.lock();
+        roles.halt.as_ref().is_some_and(|halt| halt.has_diverged && !is_accepted(halt))
+    }
+
+    /// Returns true if a snapshot of the data set must not replace the files or a replica's data.
+    pub fn needs_full_sync(&self) -> bool {
+        self.replication.is_sync_incomplete() || self.has_partial_transaction()
     }
 
     /// Returns the error reply for a failover command if this replica must not be promoted.

@@ -371,7 +371,7 @@ impl Server {
     pub fn is_stale(&self) -> bool {
         self.replication.is_replica()
             && (!self.replication.is_link_up() || self.persistence.refuses(Obstacle::Unwritten))
-            && !self.config.replica_serve_stale_data.get()
+            && (!self.config.replica_serve_stale_data.get() || self.has_partial_transaction())
     }
 
     /// Whether `min-replicas-to-write` asks for more replicas than there are.

@@ -128,6 +128,25 @@ fn a_partly_applied_batch_is_not_continued_by_a_partial_resync() {
 }
 
 #[test]
+fn a_partly_applied_transaction_is_neither_served_nor_saved() {
+    let (primary, replica) = (start(""), start(""));
+    link(&replica, &primary);
+    let lines = ["MULTI", "INCR a", "DEBUG REPLICATE SET key 1 NEWOPTION", "INCR b", "EXEC"];
+    send_together(&primary, &replica, &lines);
+    await_halt(&replica, "set");
+    for line in ["GET a", "MGET a b", "DBSIZE"] {
+        let reply = call(&mut replica.client(), line);
+        assert!(reply.starts_with("-MASTERDOWN Replication stopped"), "{line}: {reply}");
+    }
+    for line in ["SAVE", "BGSAVE"] {
+        assert!(call(&mut replica.client(), line).starts_with('-'), "{line}");
+    }
+    ok(&replica, "CONFIG SET replica-on-unsupported-command resync");
+    wait_for(&replica, &primary);
+    play(&mut replica.client(), &[("MGET a b", "[\"1\", \"1\"]"), ("SAVE", "+OK")]);
+}
+
+#[test]
 fn a_conflict_with_the_data_follows_propagation_error_behavior() {
     for (line, halts) in [
         ("", false),

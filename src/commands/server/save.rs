@@ -84,7 +84,7 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     }
     let server = cx.server;
-    if cx.client.awaited.is_none() && server.replication.is_sync_incomplete() {
+    if cx.client.awaited.is_none() && server.needs_full_sync() {
         return Err(CommandError::err("Can't save before the full synchronization is complete"));
     }
     if cx.client.awaited.is_none() && (!cx.can_block || is_rewriting(cx) || is_syncing(cx)) {

@@ -220,9 +220,9 @@ fn cut(server: &Server, copier: Copier, at_cut: AtCut) -> Result<Cut, SnapshotEr
 }
 
 fn make_cut(core: &mut Core, copier: Copier, at_cut: AtCut) -> Result<Cut, SnapshotError> {
-    if core.server.replication.is_sync_incomplete() {
+    if core.server.needs_full_sync() {
         // An empty snapshot would replace good files, or the data of a chained replica.
-        tracing::warn!("Snapshot refused: a full synchronization has discarded the data set");
+        tracing::warn!("Snapshot refused: the data set is incomplete until a full synchronization");
         copier.feed.course.cancel();
         return Err(SnapshotError::Cancelled);
     }
