@@ -11,7 +11,7 @@ use crate::types::hash::{Hash, HashLimits, Ttl};
 use crate::types::list::{End, List, NodeLimit};
 use crate::types::listpack::Value;
 use crate::types::set::{Set, SetLimits};
-use crate::types::stream::{Kept, NodeLimits, Stream, Trim};
+use crate::types::stream::{Delivery, Group, Kept, NodeLimits, Stream, Trim};
 use crate::types::zset::{self, Zset};
 
 /// What was shown, part by part.
@@ -222,4 +222,26 @@ fn a_stream_is_shown_as_it_was() {
             }
         }
     });
+}
+
+#[test]
+fn rollback_restores_a_consumer_group_during_a_snapshot() {
+    let mut stream = Stream::default();
+    for _ in 0..20 {
+        let id = stream.entries.next_id(1).expect("IDs are not exhausted");
+        stream.entries.push(id, &[(b"name", b"value")], NodeLimits { bytes: 0, entries: 5 });
+    }
+    stream.groups.add(b"group", Group::new(StreamId::ZERO, None));
+    stream.show_to(Arc::new(Seen::default()));
+    // The first write adds the group to the snapshot.
+    let group = stream.groups.get_mut(b"group").expect("the group exists");
+    let consumer = group.join(b"consumer", 1).expect("the consumer is new");
+    let before = stream.shown();
+
+    assert!(stream.record());
+    let group = stream.groups.get_mut(b"group").expect("the group exists");
+    group.last_id = StreamId::new(1, 0);
+    group.deliver(group.last_id, Delivery { at_ms: 2, count: 1, consumer });
+    stream.undo();
+    assert_eq!(stream.shown(), before);
 }

@@ -314,7 +314,7 @@ impl Group {
     // --- taking changes back --------------------------------------------------------------------
 
     pub(super) fn record(&mut self) {
-        if !self.journal.is_on() {
+        if !self.journal.is_recording() {
             self.journal.begin();
             self.journal.note(|| Note::Was { last_id: self.last_id, read: self.read });
         }
