@@ -23,6 +23,16 @@ pub(crate) fn follow(replica: &Server, primary: &Server) {
     assert_eq!(answer, Reply::Simple(b"OK".to_vec()));
 }
 
+#[test]
+fn hello_reports_the_role() {
+    let (primary, replica) = (start("1"), start("1"));
+    follow(&replica, &primary);
+    for (server, role) in [(&primary, "master"), (&replica, "replica")] {
+        let reply = server.client().call(&["HELLO"]).to_string();
+        assert!(reply.contains(&format!("\"role\", \"{role}\"")), "{reply}");
+    }
+}
+
 /// Before, a replica waited for as long as the delay was when it came.
 #[test]
 fn a_shorter_delay_counts_for_who_waits_already() {

@@ -192,7 +192,7 @@ fn describe(reply: &mut Reply<'_>, server: &Server, id: u64) {
     reply.bulk_str("mode");
     reply.bulk_str(mode);
     reply.bulk_str("role");
-    reply.bulk_str("master");
+    reply.bulk_str(if server.replication.is_replica() { "replica" } else { "master" });
     if !zone.is_empty() {
         reply.bulk_str("availability_zone");
         reply.bulk(&zone);
