@@ -15,6 +15,7 @@ use crate::config::{self, Config, ConfigSaveBehavior};
 use crate::dispatch::{Busy, Core, Work, drop_slots};
 use crate::keyspace::key_slot;
 use crate::oplog::Record;
+use crate::replication::LinkState;
 use crate::session::Message;
 use crate::shard::Release;
 
@@ -254,7 +255,10 @@ impl BusHost for Host {
     fn engine(&self) -> Engine {
         let replication = &self.server.replication;
         // Asked first: once they are loaded, the offset is theirs.
-        let is_loading = !replication.is_open();
+        let is_syncing = replication
+            .primary()
+            .is_some_and(|primary| matches!(primary.link, LinkState::Sync { .. }));
+        let is_loading = !replication.is_open() || is_syncing;
         let offset = self.server.oplog.end();
         Engine {
             offset,

@@ -277,6 +277,29 @@ fn a_replica_that_joined_after_the_last_write_keeps_the_data() {
     });
 }
 
+#[test]
+fn a_restarted_primary_waits_for_a_replica_that_is_loading_its_snapshot() {
+    let [mut primary, replica] = shard_with_late_replica();
+    assert_eq!(call(&replica, "CLUSTER REPLICATE NO ONE"), "+OK");
+    for n in 0..100 {
+        assert_eq!(call(&primary, &format!("SET key{n} 1")), "+OK");
+    }
+    assert_eq!(call(&replica, "CONFIG SET key-load-delay 50000"), "+OK");
+    let order = format!("CLUSTER REPLICATE {}", text(&primary, "CLUSTER MYID"));
+    assert_eq!(call(&replica, &order), "+OK");
+    wait_for("the replica loads the snapshot", &[&primary, &replica], || {
+        text(&replica, "INFO persistence").contains("\nloading:1")
+            && text(&primary, "CLUSTER NODES").contains(" slave ")
+    });
+    primary.kill();
+    primary.start_again(&options());
+    wait_for("the replica takes over", &[&primary, &replica], || {
+        assert_ne!(call(&primary, "SET lost 1"), "+OK");
+        leads(&replica)
+    });
+    assert_eq!(call(&replica, "DBSIZE"), ":101");
+}
+
 /// The snapshot of the full sync would bring back deleted keys after a restart of the whole shard.
 #[test]
 fn a_cluster_replica_without_persistence_keeps_no_snapshot() {
