@@ -50,6 +50,8 @@ pub struct NodesConf {
     pub last_vote_epoch: Option<u64>,
     /// A primary's replication offset at a clean shutdown. Redis and Valkey skip this variable.
     pub shutdown_offset: Option<u64>,
+    /// The offset that a restarted primary loaded, until it has compared that with its replicas'.
+    pub recovery_offset: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,6 +152,9 @@ impl NodesConf {
         if let Some(offset) = self.shutdown_offset {
             out.push_str(&format!(" shutdownOffset {offset}"));
         }
+        if let Some(offset) = self.recovery_offset {
+            out.push_str(&format!(" recoveryOffset {offset}"));
+        }
         out.push('\n');
         out
     }
@@ -195,6 +200,8 @@ impl NodesConf {
                 self.last_vote_epoch = Some(pair[1].parse().ok()?);
             } else if pair[0].eq_ignore_ascii_case("shutdownOffset") {
                 self.shutdown_offset = Some(pair[1].parse().ok()?);
+            } else if pair[0].eq_ignore_ascii_case("recoveryOffset") {
+                self.recovery_offset = Some(pair[1].parse().ok()?);
             } else {
                 tracing::info!("Skipping unknown cluster config variable '{}'", pair[0]);
             }

@@ -132,6 +132,10 @@ impl Server {
     /// Returns the error reply for a failover command if this replica must not be promoted.
     pub fn check_promotable(&self) -> Result<(), CommandError> {
         match self.promotion_blocker() {
+            Some(why @ PromotionBlocker::Halted) => Err(CommandError::text(format!(
+                "This replica can't be promoted: {why}. To accept the loss of that command, set \
+                 replica-on-unsupported-command to skip."
+            ))),
             Some(why) => Err(CommandError::text(format!("This replica can't be promoted: {why}"))),
             None => Ok(()),
         }

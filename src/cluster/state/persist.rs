@@ -33,7 +33,7 @@ impl Cluster {
         cluster.votes = cluster.votes_before(conf.last_vote_epoch);
         cluster.health.had_slots = !cluster.myself().slots.is_empty();
         cluster.engine.is_loading = true; // Until the engine reports otherwise.
-        cluster.begin_recovery(conf.shutdown_offset);
+        cluster.begin_recovery(conf);
         tracing::info!("Node configuration loaded, I'm {}", cluster.myself().id);
         cluster.announce_settings(None);
         cluster
@@ -105,7 +105,9 @@ impl Cluster {
             .map(|(key, node)| self.saved(key, node))
             .collect();
         let (current_epoch, last_vote_epoch) = (self.current_epoch, self.votes.last_epoch());
-        NodesConf { nodes, current_epoch, last_vote_epoch, shutdown_offset: self.shutdown_offset }
+        let shutdown_offset = self.shutdown_offset;
+        let recovery_offset = self.recovery.as_ref().and_then(|recovery| recovery.recovery_offset);
+        NodesConf { nodes, current_epoch, last_vote_epoch, shutdown_offset, recovery_offset }
     }
 
     fn saved(&self, key: NodeKey, node: &Node) -> SavedNode {

@@ -11,6 +11,7 @@ use super::Cluster;
 use super::health::WRITABLE_DELAY;
 use crate::cluster::message::{Beat, Header, MessageFlags, NodeFlags};
 use crate::cluster::node::{LinkId, Node, NodeKey};
+use crate::cluster::nodes_conf::NodesConf;
 use crate::cluster::settings::Millis;
 
 /// How long a primary that is behind waits before it reports itself as failed, and how often it
@@ -28,6 +29,9 @@ pub(super) struct Recovery {
     failed_before: BTreeSet<NodeKey>,
     /// The replication offset at the last shutdown, or `None` after a crash.
     shutdown_offset: Option<u64>,
+    /// The offset that was loaded when this recovery first began, possibly several restarts ago.
+    /// Expiry advances the offset in the files, but adds none of the writes that a replica has.
+    pub(super) recovery_offset: Option<u64>,
     /// When to send the next FAIL message about this node.
     report_at: Option<Millis>,
     has_logged_wait: bool,
@@ -41,7 +45,8 @@ impl Cluster {
     }
 
     /// Called once, after `nodes.conf` is loaded.
-    pub(super) fn begin_recovery(&mut self, shutdown_offset: Option<u64>) {
+    pub(super) fn begin_recovery(&mut self, conf: &NodesConf) {
+        let &NodesConf { shutdown_offset, recovery_offset, .. } = conf;
         if shutdown_offset.is_some() {
             // The offset is valid for this start only, so remove it from the file.
             self.save(true);
@@ -51,7 +56,12 @@ impl Cluster {
         }
         let failed = self.shard_peers().filter(|(_, node)| node.is(NodeFlags::FAIL));
         let failed_before = failed.map(|(key, _)| key).collect();
-        self.recovery = Some(Recovery { failed_before, shutdown_offset, ..Recovery::default() });
+        self.recovery = Some(Recovery {
+            failed_before,
+            shutdown_offset,
+            recovery_offset,
+            ..Recovery::default()
+        });
     }
 
     /// Saves the final replication offset in `nodes.conf`. No replica can be ahead of it.
@@ -65,9 +75,13 @@ impl Cluster {
 
     /// Records the offset of the loaded data as soon as the engine knows it.
     pub(super) fn note_loaded_offset(&mut self) {
-        if let Some(recovery) = self.recovery.as_mut().filter(|_| !self.engine.is_loading) {
+        if let Some(recovery) = self.recovery.as_mut().filter(|_| !self.engine.is_loading)
+            && recovery.loaded.is_none()
+        {
             let offset = self.engine.branch_offset.unwrap_or(self.engine.offset);
-            recovery.loaded.get_or_insert((self.now, offset));
+            let offset = offset.min(recovery.recovery_offset.unwrap_or(u64::MAX));
+            (recovery.loaded, recovery.recovery_offset) = (Some((self.now, offset)), Some(offset));
+            self.save(true);
         }
     }
 
@@ -112,6 +126,7 @@ impl Cluster {
         let Some(recovery) = &self.recovery else { return };
         if !self.myself().is_voting() {
             self.recovery = None;
+            self.save(true);
             return;
         }
         let Some((loaded_at, offset)) = recovery.loaded else { return };
@@ -137,6 +152,7 @@ impl Cluster {
             self.report_own_failure();
         } else if !is_waiting {
             self.recovery = None;
+            self.save(true);
             self.update_state_soon();
         } else if elapsed > self.settings.node_timeout
             && let Some(recovery) = &mut self.recovery
@@ -158,8 +174,8 @@ impl Cluster {
             Some(_) => self.broadcast_fail(self.myself),
             None => tracing::warn!(
                 "Not serving slots: this primary restarted with less data than a replica has. \
-                 Waiting for the replica to take over. If it does not, check its log, or promote \
-                 it with CLUSTER FAILOVER FORCE."
+                 Waiting for the replica to take over. If it does not, check its log and \
+                 replica_promotion_blocker in its INFO, or promote it with CLUSTER FAILOVER FORCE."
             ),
         }
     }

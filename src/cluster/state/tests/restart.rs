@@ -119,6 +119,20 @@ fn a_primary_with_an_old_snapshot_waits_for_an_unreachable_replica() {
     }
 }
 
+/// Keys that expire after the first restart advance the offset in the primary's files.
+#[test]
+fn a_second_restart_does_not_make_the_primary_look_ahead() {
+    with_seeds(2, |world| {
+        let mut world = with_replicas(world, 1);
+        world.island = [0].into();
+        restart(&mut world, &[0], 100, 1);
+        world.run(500);
+        let offsets = restart(&mut world, &[0], 100, 1_000_000);
+        world.island.clear();
+        expect_handover(&mut world, &[0], &offsets, 2 * NODE_TIMEOUT);
+    });
+}
+
 #[test]
 fn a_replica_that_restarts_from_its_files_replaces_an_empty_primary() {
     with_seeds(3, |world| {
