@@ -229,10 +229,12 @@ impl<'a> FullSync<'a> {
         let is_installed = matches!(result, Some(Ok(())));
         // A file that loads only with these settings is replaced by one of our own.
         let may_be_foreign = config.rdb_skip_module_aux.get() || server.takes_newer_rdb();
+        let is_foreign = may_be_foreign && (uses_aof || self.dump_path().exists());
+        server.persistence.has_foreign_file.store(is_foreign, Ordering::Relaxed);
         if uses_aof && !(is_installed && config.aof_use_rdb_preamble.get() && !may_be_foreign) {
             // If a cancelled rewrite is still queued, the cron starts this one.
             let _ = server.begin_rewrite();
-        } else if !uses_aof && may_be_foreign && self.dump_path().exists() {
+        } else if is_foreign {
             // A save that is already queued has the same effect.
             let _ = server.begin_save(Reason::Background, |_| {}, |_, _| {});
         }

@@ -54,6 +54,9 @@ pub struct Persistence {
     refusals: AtomicU8,
     /// Nobody is served before the data are there that the server starts with.
     is_starting: AtomicBool,
+    /// The dump or the AOF base is a primary's snapshot that may not load with default settings.
+    /// The cron replaces it, and retries until that succeeds.
+    has_foreign_file: AtomicBool,
     /// Why the append-only file does not take what is written.
     aof_failure: Mutex<String>,
 }
@@ -85,6 +88,7 @@ impl Default for Persistence {
             aof: Aof::default(),
             refusals: AtomicU8::new(0),
             is_starting: AtomicBool::new(false),
+            has_foreign_file: AtomicBool::new(false),
             aof_failure: Mutex::default(),
         }
     }

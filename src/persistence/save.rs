@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -219,11 +220,17 @@ impl Server {
     /// Saves if a save point asks for it: for the cron of the first core.
     pub fn heed_save_points(&self) {
         let points = self.config.save.get();
-        if points.is_empty() || !self.has_complete_data() {
+        let has_foreign_dump = self.persistence.has_foreign_file.load(Ordering::Relaxed)
+            && !self.config.appendonly.get();
+        if points.is_empty() && !has_foreign_dump || !self.has_complete_data() {
             return;
         }
         let (facts, now_s) = (self.persistence.saves.facts(), unix_ms() / 1000);
         if facts.has_failed && now_s.saturating_sub(facts.tried_s) <= RETRY_S {
+            return;
+        }
+        if has_foreign_dump {
+            let _ = self.begin_save(Reason::Background, |_| {}, |_, _| {});
             return;
         }
         let (changes, age_s) = (self.unsaved_changes(), now_s.saturating_sub(facts.saved_s));
@@ -260,6 +267,9 @@ fn save(server: &Server, reason: Reason, course: &Arc<Course>, at_point: OnDrop)
         Ok(cut) => {
             (facts.saved_s, facts.changes) = (unix_ms() / 1000, cut.changes);
             facts.has_failed = false;
+            if !server.config.appendonly.get() {
+                server.persistence.has_foreign_file.store(false, Ordering::Relaxed);
+            }
             tracing::info!("DB saved on disk");
             if is_background {
                 tracing::info!("Background saving terminated with success");

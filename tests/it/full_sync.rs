@@ -121,6 +121,25 @@ fn a_synchronized_data_set_survives_a_crash_in_every_mode() {
 }
 
 #[test]
+fn replacing_a_foreign_snapshot_is_retried_after_a_failure() {
+    let primary = primary_with(100);
+    for (files, blocked, status) in [
+        (SAVE_POINT, "temp-PID.rdb", "rdb_last_bgsave_status"),
+        (AOF, "appendonlydir/temp-rewriteaof-bg-PID.aof", "aof_last_bgrewrite_status"),
+    ] {
+        let replica = start(files);
+        ok(&replica, "CONFIG SET rdb-skip-module-aux yes");
+        // A directory in the place of the temporary file makes the replacement fail.
+        let blocked = replica.folder().join(blocked.replace("PID", &replica.pid().to_string()));
+        std::fs::create_dir_all(&blocked).expect("the directory can be created");
+        follow(&replica, &primary);
+        wait_until("the replacement fails", || field(&replica, status) == "err");
+        std::fs::remove_dir(&blocked).expect("the directory is empty");
+        wait_until("the replacement is retried", || field(&replica, status) == "ok");
+    }
+}
+
+#[test]
 fn a_save_of_the_old_data_does_not_replace_the_received_snapshot() {
     let primary = primary_with(10);
     let mut replica = start(&format!("{SAVE_POINT} --repl-diskless-load swapdb"));

@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -170,7 +171,7 @@ impl Server {
                 return;
             }
         }
-        if !aof.has_base() {
+        if !aof.has_base() || self.persistence.has_foreign_file.load(Ordering::Relaxed) {
             // It was to be switched on, and that has failed.
             let _ = self.begin_rewrite();
             return;
@@ -208,6 +209,9 @@ fn run(server: &Arc<Server>) {
             rewrites.0.lock().running = None;
         }
         Err(error) => tracing::warn!("Background AOF rewrite terminated with error: {error}"),
+    }
+    if result.is_ok() && server.config.appendonly.get() {
+        server.persistence.has_foreign_file.store(false, Ordering::Relaxed);
     }
     rewrites.note_end(result.is_ok());
 }
