@@ -466,6 +466,9 @@ impl EventLoop {
             conn.note_memory(&self.core.server.clients);
             if is_lost || conn.is_done() || conn.is_over_limits(&self.core) {
                 self.close(slot);
+            } else if conn.takes_more {
+                // The socket is still writable, so no further event would resume the output.
+                self.sending.push(slot);
             }
         }
         self.told = told;
