@@ -535,6 +535,7 @@ fn table_insert(frame: &mut Frame<'_>) -> LuaResult {
                 if is_protected(frame, 1) {
                     break;
                 }
+                frame.spend(1)?;
                 frame.raw_get_item(1, at);
                 frame.raw_set_item(1, at + 1);
             }

@@ -394,7 +394,8 @@ fn parse_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
                 .ok()
                 .and_then(|text| text.parse().ok())
                 .unwrap_or(9999);
-            exponent += if text[len + 1] == b'-' { -power } else { power };
+            exponent =
+                i32::saturating_add(exponent, if text[len + 1] == b'-' { -power } else { power });
             len += 1 + sign + digits.len();
         }
     }
