@@ -462,11 +462,12 @@ impl EventLoop {
         for slot in told.drain(..) {
             let Some(conn) = self.conns.get_mut(slot) else { continue };
             conn.is_told = false;
+            let was_sending = conn.takes_more;
             let is_lost = conn.send_pending().is_err();
             conn.note_memory(&self.core.server.clients);
             if is_lost || conn.is_done() || conn.is_over_limits(&self.core) {
                 self.close(slot);
-            } else if conn.takes_more {
+            } else if conn.takes_more && !was_sending {
                 // The socket is still writable, so no further event would resume the output.
                 self.sending.push(slot);
             }
