@@ -24,8 +24,7 @@ use super::encoder::{Encoder, length};
 use super::error::RdbError;
 use super::reader::{Flaw, Reader};
 use crate::types::stream::{
-    Consumer, Delivery, Entries, Group, MarkLimits, NOBODY, Producers, Stream, StreamId,
-    StreamPart, Summary,
+    Delivery, Entries, Group, MarkLimits, NOBODY, Producers, Stream, StreamId, StreamPart, Summary,
 };
 
 const UNKNOWN_OR_TWICE: RdbError =
@@ -161,37 +160,7 @@ impl Encoder {
         for (first, node) in stream.entries.nodes() {
             self.stream_node(out, first, &node.to_listpack());
         }
-        let mut write = |part| self.stream_part(out, kind, part);
-        write(StreamPart::Summary(stream.entries.summary(), stream.groups.len()));
-        for (name, group) in stream.groups.iter() {
-            let (last_id, read, pending) = (group.last_id, group.read, group.pending().len());
-            write(StreamPart::Group { name, last_id, read, pending });
-            for (id, delivery) in group.pending() {
-                let owner = &group.consumer(delivery.consumer).name;
-                write(StreamPart::Pending(*id, delivery.at_ms, delivery.count, owner));
-            }
-            // What was given back has an owner without a name in the file: so the peers can read it. If there is one of
-            // that kind, it is his.
-            let given_back = group.consumer(NOBODY);
-            let is_apart = !given_back.pending().is_empty() && group.find(b"").is_none();
-            let nobody = is_apart.then_some(given_back);
-            write(StreamPart::Consumers(group.consumers().len() + usize::from(is_apart)));
-            for consumer in nobody.into_iter().chain(group.consumers()) {
-                let more = (!is_apart && consumer.name.is_empty()).then(|| given_back.pending());
-                let more = more.into_iter().flatten();
-                let pending = consumer.pending().len() + more.clone().count();
-                let &Consumer { ref name, seen_ms, active_ms, .. } = consumer;
-                write(StreamPart::Consumer { name, seen_ms, active_ms, pending });
-                let ids = consumer.pending().iter().chain(more);
-                ids.for_each(|id| write(StreamPart::PendingOf(*id)));
-            }
-        }
-        if let Some(producers) = stream.producers() {
-            write(StreamPart::Producers(producers));
-            let all = producers.iter_behind(None);
-            all.for_each(|(name, marks)| write(StreamPart::Producer(name, marks)));
-            write(StreamPart::ProducersEnd(producers));
-        }
+        stream.for_each_part(|part| self.stream_part(out, kind, part));
         kind
     }
 

@@ -15,6 +15,7 @@ mod cluster;
 mod cluster_manager;
 mod cluster_scan;
 mod cluster_slots;
+mod command_format;
 mod completeness;
 mod conversations;
 mod dashboard;

@@ -9,7 +9,7 @@ use crate::support::{Client, Reply, Server, wait_until};
 /// The slot of the hash tag `{b}`. The first of two nodes serves it.
 const SLOT: u16 = 3300;
 
-const OPTIONS: &[&str] = &[
+pub(crate) const OPTIONS: &[&str] = &[
     "--cluster-enabled",
     "yes",
     "--cluster-node-timeout",
@@ -24,7 +24,7 @@ const OPTIONS: &[&str] = &[
     "yes",
 ];
 
-fn pair() -> [Server; 2] {
+pub(crate) fn pair() -> [Server; 2] {
     let nodes = [Server::start(OPTIONS), Server::start(OPTIONS)];
     form(&nodes.each_ref());
     nodes
@@ -49,7 +49,7 @@ fn ok(node: &Server, line: &str) {
 }
 
 #[track_caller]
-fn run(client: &mut Client, line: &str) -> String {
+pub(crate) fn run(client: &mut Client, line: &str) -> String {
     let reply = client.call(&line.split(' ').collect::<Vec<_>>());
     assert!(!matches!(reply, Reply::Error(_)), "{line:.80}: {reply}");
     reply.to_string()
@@ -61,17 +61,25 @@ fn info(node: &Server, field: &str) -> u64 {
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{field} in {page}"))
 }
 
-fn keys_in_slot(node: &Server) -> String {
+pub(crate) fn keys_in_slot(node: &Server) -> String {
     call(node, &format!("CLUSTER COUNTKEYSINSLOT {SLOT}"))
 }
 
-fn migrate(source: &Server, target: &Server) {
+pub(crate) fn rewrite_aof(node: &Server) {
+    run(&mut node.client(), "BGREWRITEAOF");
+    wait_until("the rewrite ends", || {
+        info(node, "aof_rewrite_scheduled") + info(node, "aof_rewrite_in_progress") == 0
+    });
+    assert!(text(node, "INFO persistence").contains("aof_last_bgrewrite_status:ok"));
+}
+
+pub(crate) fn migrate(source: &Server, target: &Server) {
     let id = text(target, "CLUSTER MYID");
     ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id}"));
 }
 
 /// The node's most recent migration.
-fn last_migration(node: &Server) -> String {
+pub(crate) fn last_migration(node: &Server) -> String {
     match node.client().call(&["CLUSTER", "GETSLOTMIGRATIONS"]) {
         Reply::Array(all) => all.first().map(Reply::to_string).unwrap_or_default(),
         other => panic!("{other}"),
@@ -79,7 +87,7 @@ fn last_migration(node: &Server) -> String {
 }
 
 #[track_caller]
-fn await_state(node: &Server, state: &str) {
+pub(crate) fn await_state(node: &Server, state: &str) {
     wait_for(state, &[node], || last_migration(node).contains(&format!("\"state\", \"{state}\"")));
 }
 
@@ -120,8 +128,9 @@ fn slots_do_not_move_before_the_replica_of_the_target_has_them() {
 /// The replica used to keep the import open, and would have dropped the slot after a promotion.
 #[test]
 fn a_restart_of_the_target_ends_the_import_on_its_replica() {
-    for persistence in [["--appendonly", "yes"], ["--save", "3600 1"]] {
-        let options = [OPTIONS, &persistence].concat();
+    let as_commands = &["--appendonly", "yes", "--aof-use-rdb-preamble", "no"][..];
+    for persistence in [&["--appendonly", "yes"], &["--save", "3600 1"], as_commands] {
+        let options = [OPTIONS, persistence].concat();
         let (source, mut target) = (Server::start(OPTIONS), Server::start(&options));
         form(&[&source, &target]);
         let replica = &replica_of(&target, OPTIONS);
@@ -130,6 +139,9 @@ fn a_restart_of_the_target_ends_the_import_on_its_replica() {
         migrate(&source, &target);
         await_state(&source, "waiting-to-pause");
         await_state(replica, "occurring-on-primary");
+        if persistence == as_commands {
+            rewrite_aof(&target);
+        }
         target.restart(&options);
         wait_for("the import has ended", &[&target, replica], || {
             !call(replica, "CLUSTER GETSLOTMIGRATIONS").contains("occurring-on-primary")
@@ -220,7 +232,7 @@ fn stall_migration(source: &Server, target: &Server) {
 }
 
 /// Sends `command` with `count` elements, in which `#` stands for the element's number.
-fn add(client: &mut Client, command: &str, element: &str, count: usize) {
+pub(crate) fn add(client: &mut Client, command: &str, element: &str, count: usize) {
     let elements: Vec<_> = (0..count).map(|n| element.replace('#', &n.to_string())).collect();
     run(client, &format!("{command} {}", elements.join(" ")));
 }

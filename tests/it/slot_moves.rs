@@ -123,7 +123,7 @@ fn move_slots(from: &Server, to: &Server) {
     });
 }
 
-fn reference() -> Option<PathBuf> {
+pub(crate) fn reference() -> Option<PathBuf> {
     let found = std::env::var_os("TSUBAME_REFERENCE").map(PathBuf::from);
     if found.is_none() {
         println!("skipped: TSUBAME_REFERENCE names no valkey-server");

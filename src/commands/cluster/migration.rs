@@ -271,7 +271,10 @@ fn begin_import(
     if open.iter().any(|open| open.name == name) {
         return;
     }
-    let new = SlotMove::followed(name, ranges, (source, *cluster.map().my_id()));
+    let map = cluster.map();
+    // An AOF rewrite gives the name of the job in place of the source, which owns the slots.
+    let owner = ranges.first().and_then(|(first, _)| map.owner(*first)).filter(|_| source == name);
+    let new = SlotMove::followed(name, ranges, (*owner.unwrap_or(&source), *map.my_id()));
     let slots: SlotSet = new.slots().collect();
     // A primary imports a slot once at a time, so it has lost track of these.
     for stale in open.iter().filter(|open| open.slots().any(|slot| slots.contains(slot))) {

@@ -82,6 +82,8 @@ impl Travel<'_, '_> {
         for &(id, Delivery { at_ms, count, .. }) in &told.delivered {
             // An entry that was new is the last that the group has read so far.
             let last_id = if id > before.last_id { id.min(now.last_id) } else { now.last_id };
+            // RETRYCOUNT is signed, and a delivery after XNACK FATAL exceeds its range.
+            let count = count.min(i64::MAX as u64);
             ks.travels_as(|words| {
                 let words = words.word("XCLAIM").word(key.bytes).word(group).word(consumer);
                 let words = words.word("0").word(&*id.text()).word("TIME").number(at_ms);

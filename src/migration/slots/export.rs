@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -95,6 +95,7 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMove>) {
         behind_since: None,
         buffered_bytes: 0,
         is_granted: false,
+        has_sent_idmp: Arc::default(),
     };
     let mut result = tokio::select! {
         result = export.run() => Some(result),
@@ -117,8 +118,13 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMove>) {
         None => {}
         Some(Ok(())) => job.end(Stage::Done, String::new()),
         Some(Err(failure)) => {
-            tracing::warn!("Slot migration {} failed: {failure}", job.name);
-            job.end(Stage::Failed, failure.to_string());
+            let mut message = failure.to_string();
+            // A target that rejects a command closes the connection without a reason.
+            if matches!(failure, Failure::Lost(_)) && export.has_sent_idmp.load(Ordering::Relaxed) {
+                message += " The slots contain a stream with IDMP state, which Valkey rejects.";
+            }
+            tracing::warn!("Slot migration {} failed: {message}", job.name);
+            job.end(Stage::Failed, message);
         }
     }
     // Turns the log off if the export was its only reader.
@@ -143,6 +149,8 @@ struct Export {
     buffered_bytes: u64,
     /// The target may have been told to take the slots.
     is_granted: bool,
+    /// The snapshot contains a stream that a Valkey target may reject.
+    has_sent_idmp: Arc<AtomicBool>,
 }
 
 /// Changes to slots whose copy has started. They are sent once that copy is complete.
@@ -156,6 +164,7 @@ struct CopySender<'a> {
     server: Arc<Server>,
     socket: &'a mut Stream,
     acked_at: Instant,
+    has_sent_idmp: Arc<AtomicBool>,
 }
 
 /// Bytes for the other end.
@@ -237,7 +246,8 @@ impl Export {
         let filter = Filter::new(points.clone(), reader.position());
         let changes = Mutex::new(Changes { filter, bytes: Vec::new() });
         let (server, slots) = (self.server.clone(), self.job.slots().collect());
-        let sender = CopySender { server, socket: &mut socket, acked_at: Instant::now() };
+        let (acked_at, has_sent_idmp) = (Instant::now(), self.has_sent_idmp.clone());
+        let sender = CopySender { server, socket: &mut socket, acked_at, has_sent_idmp };
         tokio::select! {
             result = sender.run(slots, &points, &queued, &changes) => result?,
             result = self.collect_changes(&mut reader, &changes, &queued) => match result? {},
@@ -599,6 +609,10 @@ impl CopySender<'_> {
             let Ok(copied) = timeout(ACK_INTERVAL, batch.next()).await else { continue };
             let chunk = match copied.ok_or(Failure::Ending)? {
                 Copied::Chunk(chunk) => chunk,
+                Copied::IdmpStream => {
+                    self.has_sent_idmp.store(true, Ordering::Relaxed);
+                    continue;
+                }
                 Copied::End(slots) => return Ok(slots),
                 Copied::Overflow => return Err(Failure::Overflow),
             };

@@ -5,12 +5,15 @@ use std::io::{self, Read, Write};
 
 use crate::keyspace::{Entry, Obj, ValueRef};
 use crate::rdb::{Decoded, Item, Parser, RdbError};
+use crate::sys::unix_ms;
 use crate::types::Limits;
 use crate::types::double::format_double;
 use crate::types::list::NodeRef;
 use crate::types::listpack::Value;
 use crate::types::showing::Part;
-use crate::types::stream::{self, Stream, StreamId, StreamPart, Summary, for_each_in_node};
+use crate::types::stream::{
+    self, MarkLimits, Stream, StreamId, StreamPart, Summary, for_each_in_node,
+};
 
 /// Elements of a collection in one command, as the peers have it.
 const ELEMENTS_MAX: usize = 64;
@@ -46,6 +49,7 @@ pub(super) fn convert(
                 command(&mut out, &[b"SELECT", itoa::Buffer::new().format(number).as_bytes()]);
             }
             Item::Function(code) => command(&mut out, &[b"FUNCTION", b"LOAD", &code]),
+            Item::SlotImport { job, ranges } => write_import(&mut out, &job, &ranges),
             Item::Key(record) => {
                 if let Decoded::Entry(entry) = record.decode(limits, 0)? {
                     write_entry(&mut out, &entry);
@@ -60,6 +64,19 @@ pub(super) fn convert(
     }
     to.write_all(&out)?;
     Ok(to.flush()?)
+}
+
+/// Appends the record that opens a slot import. A snapshot does not name the source node, so the
+/// name of the job stands in for it.
+fn write_import(out: &mut Vec<u8>, job: &[u8], ranges: &[(u64, u64)]) {
+    begin(out, 8 + 2 * ranges.len());
+    for word in [b"CLUSTER", &b"SYNCSLOTS"[..], b"ESTABLISH", b"SOURCE", job, b"NAME", job] {
+        bulk(out, word);
+    }
+    bulk(out, b"SLOTSRANGE");
+    for slot in ranges.iter().flat_map(|(first, last)| [first, last]) {
+        bulk(out, itoa::Buffer::new().format(*slot).as_bytes());
+    }
 }
 
 /// Appends the commands that make a key, with its value and deadline.
@@ -125,8 +142,7 @@ pub(crate) struct PartWriter {
     name: &'static [u8],
     args: Vec<u8>,
     arg_count: usize,
-    /// The consumer group that the next stream parts belong to.
-    group: Vec<u8>,
+    stream: StreamWriter,
 }
 
 impl PartWriter {
@@ -138,12 +154,12 @@ impl PartWriter {
             name: b"",
             args: Vec::new(),
             arg_count: 0,
-            group: Vec::new(),
+            stream: StreamWriter::default(),
         }
     }
 
     pub(crate) fn write(&mut self, part: Part<'_>) {
-        let Self { key, out, group, .. } = self;
+        let Self { key, out, stream, .. } = self;
         match part {
             Part::Member(member) => self.add(b"SADD", &[member]),
             Part::Scored(member, score) => {
@@ -162,12 +178,7 @@ impl PartWriter {
             Part::StreamNode(first, node) => {
                 for_each_in_node(first, node, |entry| write_stream_entry(out, key, &entry));
             }
-            Part::Stream(part) => {
-                if let StreamPart::Group { name, .. } = part {
-                    name.clone_into(group);
-                }
-                write_stream_part(out, key, group, part);
-            }
+            Part::Stream(part) => stream.write(out, key, part),
         }
     }
 
@@ -219,24 +230,11 @@ fn write_expiring_field(out: &mut Vec<u8>, key: &[u8], name: Value<'_>, value: V
     element(out, value);
 }
 
-/// Appends the commands that make a stream, with its groups and what they have pending.
+/// Appends the commands that recreate a stream, with its consumer groups and producers.
 fn write_stream(out: &mut Vec<u8>, key: &[u8], stream: &Stream) {
     stream.entries.iter().for_each(|entry| write_stream_entry(out, key, &entry));
-    write_stream_summary(out, key, stream.entries.summary());
-    for (name, group) in stream.groups.iter() {
-        let mut write = |part| write_stream_part(out, key, name, part);
-        let (last_id, read, pending) = (group.last_id, group.read, group.pending().len());
-        write(StreamPart::Group { name, last_id, read, pending });
-        for consumer in group.consumers() {
-            let (seen_ms, active_ms) = (consumer.seen_ms, consumer.active_ms);
-            let pending = consumer.pending().len();
-            write(StreamPart::Consumer { name: &consumer.name, seen_ms, active_ms, pending });
-        }
-        for (id, delivery) in group.pending() {
-            let owner = &group.consumer(delivery.consumer).name;
-            write(StreamPart::Pending(*id, delivery.at_ms, delivery.count, owner));
-        }
-    }
+    let mut writer = StreamWriter::default();
+    stream.for_each_part(|part| writer.write(out, key, part));
 }
 
 fn write_stream_entry(out: &mut Vec<u8>, key: &[u8], entry: &stream::Entry<'_>) {
@@ -257,37 +255,70 @@ fn write_stream_summary(out: &mut Vec<u8>, key: &[u8], summary: Summary) {
         let id = summary.last_id.max(StreamId::new(0, 1)).text();
         command(out, &[b"XADD", key, b"MAXLEN", b"0", &id, b"x", b"y"]);
     }
-    let added = summary.added.to_string();
+    let added = signed(summary.added);
     let deleted = summary.max_deleted_id.text();
     let facts = [&b"ENTRIESADDED"[..], added.as_bytes(), b"MAXDELETEDID", &deleted];
     command(out, &[&[&b"XSETID"[..], key, &last_id], &facts[..]].concat());
 }
 
-/// Appends the command for a part that follows a stream's entries, if the part needs one.
-fn write_stream_part(out: &mut Vec<u8>, key: &[u8], group: &[u8], part: StreamPart<'_>) {
-    match part {
-        StreamPart::Summary(summary, _) => write_stream_summary(out, key, summary),
-        StreamPart::Group { last_id, read, .. } => {
-            let read = read.unwrap_or(-1).to_string();
-            let create = [&b"XGROUP"[..], b"CREATE", key, group, &last_id.text()];
-            command(out, &[&create[..], &[&b"ENTRIESREAD"[..], read.as_bytes()]].concat());
+/// Encodes the parts that follow a stream's entries.
+///
+/// Only a stream with custom IDMP limits or unexpired idempotent IDs needs commands that Valkey
+/// lacks. Valkey fails the import at such a command, so the slot stays with the source.
+#[derive(Default)]
+struct StreamWriter {
+    /// The consumer group that the next parts belong to.
+    group: Vec<u8>,
+    /// Idempotent IDs of entries before this time have expired.
+    horizon_ms: u64,
+}
+
+impl StreamWriter {
+    fn write(&mut self, out: &mut Vec<u8>, key: &[u8], part: StreamPart<'_>) {
+        let group = &self.group;
+        match part {
+            StreamPart::Summary(summary, _) => write_stream_summary(out, key, summary),
+            StreamPart::Group { name, last_id, read, .. } => {
+                let read = read.unwrap_or(-1).max(-1).to_string();
+                let create = [&b"XGROUP"[..], b"CREATE", key, name, &last_id.text()];
+                command(out, &[&create[..], &[&b"ENTRIESREAD"[..], read.as_bytes()]].concat());
+                name.clone_into(&mut self.group);
+            }
+            // The placeholder that owns the entries released by XNACK is not a consumer.
+            StreamPart::Consumer { name: [], seen_ms: 0, .. } => {}
+            StreamPart::Consumer { name, .. } => {
+                command(out, &[b"XGROUP", b"CREATECONSUMER", key, group, name]);
+            }
+            StreamPart::Pending(id, at_ms, count, owner) => {
+                let (at, count) = (signed(at_ms), signed(count));
+                let claim =
+                    [&b"XCLAIM"[..], key, group, owner, b"0", &id.text(), b"TIME", at.as_bytes()];
+                let rest = [&b"RETRYCOUNT"[..], count.as_bytes(), b"JUSTID", b"FORCE"];
+                command(out, &[&claim[..], &rest[..]].concat());
+            }
+            // XCFGSET must come first, because a change of the limits clears the idempotent IDs.
+            StreamPart::Producers(producers) => {
+                let limits = producers.limits;
+                self.horizon_ms = limits.horizon_ms(unix_ms());
+                if limits != MarkLimits::default() {
+                    let (duration, size) = (signed(limits.duration_s), signed(limits.marks));
+                    let head = [&b"XCFGSET"[..], key, b"IDMP-DURATION", duration.as_bytes()];
+                    command(out, &[&head[..], &[&b"IDMP-MAXSIZE"[..], size.as_bytes()]].concat());
+                }
+            }
+            StreamPart::Producer(name, marks) => {
+                for (mark, id) in marks.iter().filter(|(_, id)| id.ms >= self.horizon_ms) {
+                    command(out, &[b"XIDMPRECORD", key, name, mark, &id.text()]);
+                }
+            }
+            StreamPart::Consumers(_) | StreamPart::PendingOf(_) | StreamPart::ProducersEnd(_) => {}
         }
-        StreamPart::Consumer { name, .. } => {
-            command(out, &[b"XGROUP", b"CREATECONSUMER", key, group, name]);
-        }
-        StreamPart::Pending(id, at_ms, count, owner) => {
-            let (at, count) = (at_ms.to_string(), count.to_string());
-            let claim =
-                [&b"XCLAIM"[..], key, group, owner, b"0", &id.text(), b"TIME", at.as_bytes()];
-            let rest = [&b"RETRYCOUNT"[..], count.as_bytes(), b"JUSTID", b"FORCE"];
-            command(out, &[&claim[..], &rest[..]].concat());
-        }
-        StreamPart::Consumers(_)
-        | StreamPart::PendingOf(_)
-        | StreamPart::Producers(_)
-        | StreamPart::Producer(..)
-        | StreamPart::ProducersEnd(_) => {}
     }
+}
+
+/// Formats a counter for a command that parses a signed integer and would reject a larger one.
+fn signed(number: u64) -> String {
+    number.min(i64::MAX as u64).to_string()
 }
 
 /// Commands that add `len` elements of `width` arguments each to a collection.

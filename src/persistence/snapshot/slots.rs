@@ -89,6 +89,8 @@ impl Chunk {
 #[derive(Debug)]
 pub enum Copied {
     Chunk(Chunk),
+    /// The following chunks contain a stream that has used IDMP.
+    IdmpStream,
     /// The batch is complete. Holds the slots that it did not start.
     End(VecDeque<u16>),
     /// Writers copied more than the limit allows, so the copy is incomplete.
@@ -192,6 +194,9 @@ impl Sink for Copier {
     fn copy(&self, entry: &mut Entry, block: &mut Block) {
         if self.queue.is_cancelled() {
             return;
+        }
+        if matches!(entry.obj(), Some(Obj::Stream(stream)) if stream.producers().is_some()) {
+            _ = self.queue.sender.send(Copied::IdmpStream);
         }
         match entry.obj() {
             Some(Obj::Long(value)) => {

@@ -250,10 +250,14 @@ impl Group {
             if let Some(was) = was {
                 self.consumer_mut(was.consumer).pending.remove(&id);
             }
+            if delivery.consumer == NOBODY && self.nobody.pending.is_empty() {
+                self.line_end = 0;
+            }
             self.consumer_mut(delivery.consumer).pending.insert(id);
         }
         if delivery.consumer == NOBODY {
-            self.line_end = delivery.at_ms.wrapping_add(1);
+            // Released entries are loaded in the order of their IDs, not of their positions.
+            self.line_end = self.line_end.max(delivery.at_ms.saturating_add(1));
         }
         if let Some(by_time) = &mut self.by_time {
             was.map(|was| by_time.remove(&(was.at_ms, id)));

@@ -28,7 +28,7 @@ impl Default for MarkLimits {
 
 impl MarkLimits {
     /// Marks of entries that were added before this are old.
-    fn horizon_ms(self, now_ms: u64) -> u64 {
+    pub fn horizon_ms(self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.duration_s.saturating_mul(1000))
     }
 }

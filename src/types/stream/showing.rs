@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Stream;
 use super::entries::{Note, Summary};
+use super::group::{Consumer, NOBODY};
 use super::id::StreamId;
 use super::node::{Entry, Node};
 use super::producers::{Marks, Producers};
@@ -47,6 +48,43 @@ pub enum StreamPart<'a> {
 pub fn for_each_in_node(first: StreamId, listpack: &[u8], visit: impl FnMut(Entry<'_>)) {
     let node = Node::from_listpack(first, listpack).expect("this server encoded the node");
     node.entries(first).for_each(visit);
+}
+
+impl Stream {
+    /// Visits everything that follows the entries, in the same order as an incremental snapshot.
+    pub fn for_each_part(&self, mut visit: impl FnMut(StreamPart<'_>)) {
+        visit(StreamPart::Summary(self.entries.summary(), self.groups.len()));
+        for (name, group) in self.groups.iter() {
+            let (last_id, read, pending) = (group.last_id, group.read, group.pending().len());
+            visit(StreamPart::Group { name, last_id, read, pending });
+            for (id, delivery) in group.pending() {
+                let owner = &group.consumer(delivery.consumer).name;
+                visit(StreamPart::Pending(*id, delivery.at_ms, delivery.count, owner));
+            }
+            // Entries released by XNACK belong to a consumer with an empty name, so that Valkey can
+            // read them. It is a placeholder unless the group has such a consumer.
+            let released = group.consumer(NOBODY);
+            let has_placeholder = !released.pending().is_empty() && group.find(b"").is_none();
+            let placeholder = has_placeholder.then_some(released);
+            visit(StreamPart::Consumers(group.consumers().len() + usize::from(has_placeholder)));
+            for consumer in placeholder.into_iter().chain(group.consumers()) {
+                let more =
+                    (!has_placeholder && consumer.name.is_empty()).then(|| released.pending());
+                let more = more.into_iter().flatten();
+                let pending = consumer.pending().len() + more.clone().count();
+                let &Consumer { ref name, seen_ms, active_ms, .. } = consumer;
+                visit(StreamPart::Consumer { name, seen_ms, active_ms, pending });
+                let ids = consumer.pending().iter().chain(more);
+                ids.for_each(|id| visit(StreamPart::PendingOf(*id)));
+            }
+        }
+        if let Some(producers) = self.producers() {
+            visit(StreamPart::Producers(producers));
+            let all = producers.iter_behind(None);
+            all.for_each(|(name, marks)| visit(StreamPart::Producer(name, marks)));
+            visit(StreamPart::ProducersEnd(producers));
+        }
+    }
 }
 
 /// Producers that are yet to be shown.
