@@ -10,8 +10,10 @@ use super::deployment::{
     Deployment, Router, ask, command, counted_memory, eventually, expect_ok, info, text,
 };
 use super::operator::shut_down;
-use super::plan::{Persistence, Plan};
-use super::workload::{ACCOUNTS, BRIEF_KEYS, History, LISTS, Outcome, SETS, sum};
+use super::plan::{Feature, Persistence, Plan};
+use super::workload::{
+    ACCOUNTS, BRIEF_KEYS, HASHES, History, LISTS, Outcome, SETS, SORTED_SETS, add_to_stream, sum,
+};
 use crate::support::{Reply, Server};
 
 /// A seed stores a few megabytes. A server that reaches this has a buffer without a limit.
@@ -38,6 +40,9 @@ pub(super) fn after_phase(
     for group in 0..plan.groups {
         // No key may expire during the comparisons below.
         router.call(group, [command!["DEL"], plan.keys(group, "brief", BRIEF_KEYS)].concat());
+        for hash in plan.keys(group, "hash", HASHES) {
+            router.call(group, command!["HDEL", hash, 0]);
+        }
         read_group(plan, &mut router, group, &mut found);
     }
     check_writes(history, found, lost_after);
@@ -94,8 +99,67 @@ fn read_group(plan: &Plan, router: &mut Router, group: usize, found: &mut HashMa
     for set in plan.keys(group, "set", SETS) {
         ids.extend(call(command!["SMEMBERS", set]));
     }
+    for zset in plan.keys(group, "zset", SORTED_SETS) {
+        for pair in call(command!["ZRANGE", zset, 0, -1, "WITHSCORES"]).chunks(2) {
+            assert_eq!(pair[0], pair[1], "a member of {zset} has the wrong score");
+            ids.push(pair[0].clone());
+        }
+    }
+    for hash in plan.keys(group, "hash", HASHES) {
+        ids.extend(read_hash(router, group, &hash));
+    }
+    if plan.has(Feature::Streams) {
+        ids.extend(read_stream(plan, router, group));
+    }
     let ids = ids.iter().map(|id| text(id).parse::<u64>().expect("an id"));
     ids.filter(|id| *id != 0).for_each(|id| *found.entry(id).or_default() += 1);
+}
+
+/// Checks the expiry time of each field, and returns the fields.
+fn read_hash(router: &mut Router, group: usize, hash: &str) -> Vec<Reply> {
+    let pairs = items(router.call(group, command!["HGETALL", hash]));
+    let fields: Vec<Reply> = pairs.iter().step_by(2).cloned().collect();
+    if !fields.is_empty() {
+        let head = command!["HPEXPIRETIME", hash, "FIELDS", fields.len()];
+        let times = items(router.call(group, [head, fields.iter().map(text).collect()].concat()));
+        for (pair, time) in pairs.chunks(2).zip(times) {
+            assert_eq!(time, Reply::Int(sum(&pair[1..])), "expiry of {} in {hash}", pair[0]);
+        }
+    }
+    fields
+}
+
+/// Checks the consumer group and the producer of a stream, and returns the ids in its entries.
+fn read_stream(plan: &Plan, router: &mut Router, group: usize) -> Vec<Reply> {
+    let stream = plan.key(group, "stream");
+    let mut call = |command| router.call(group, command);
+    // A crash may lose a stream that no snapshot contains.
+    if call(command!["EXISTS", stream]) == Reply::Int(0) {
+        return Vec::new();
+    }
+    let entry = |entry| {
+        let mut entry = items(entry);
+        (text(&entry[0]), items(entry.remove(1)).remove(1))
+    };
+    let entries: Vec<_> =
+        items(call(command!["XRANGE", stream, "-", "+"])).into_iter().map(entry).collect();
+
+    let info = items(items(call(command!["XINFO", "GROUPS", stream])).remove(0));
+    let last = info.chunks(2).find(|pair| text(&pair[0]) == "last-delivered-id").expect("a field");
+    let count = entries.iter().position(|(id, _)| *id == text(&last[1])).map_or(0, |at| at + 1);
+    let mut delivered: Vec<String> = entries[..count].iter().map(|(id, _)| id.clone()).collect();
+    let pending = items(call(command!["XPENDING", stream, "group", "-", "+", i32::MAX]));
+    let mut tracked: Vec<String> = pending.into_iter().map(|it| text(&items(it)[0])).collect();
+    tracked.extend(items(call(command!["SMEMBERS", plan.key(group, "acked")])).iter().map(text));
+    delivered.sort_unstable();
+    tracked.sort_unstable();
+    assert_eq!(delivered, tracked, "{stream}: a delivered entry is either pending or acknowledged");
+
+    if let Some((entry_id, id)) = entries.last() {
+        let retried = call(add_to_stream(plan, group, text(id).parse().expect("an id")));
+        assert_eq!(text(&retried), *entry_id, "{stream}: a retried XADD added a duplicate");
+    }
+    entries.into_iter().map(|(_, id)| id).collect()
 }
 
 /// Compares the stored ids with the history, and settles the writes whose outcome was unknown.
@@ -105,7 +169,7 @@ fn check_writes(
     lost_after: Option<Instant>,
 ) {
     let mut faults = Vec::new();
-    for (id, outcome) in &mut history.0 {
+    for (id, outcome) in &mut history.outcomes {
         let may_be_lost = |at| lost_after.is_some_and(|limit| at >= limit);
         *outcome = match (*outcome, found.remove(id).unwrap_or(0)) {
             (Outcome::Acknowledged(at), 1) => Outcome::Acknowledged(at),
@@ -187,7 +251,7 @@ fn digests(server: &Server) -> BTreeMap<String, String> {
     keys.into_iter().zip(digests.iter().map(text)).collect()
 }
 
-fn items(reply: Reply) -> Vec<Reply> {
+pub(super) fn items(reply: Reply) -> Vec<Reply> {
     match reply {
         Reply::Array(items) => items,
         other => panic!("expected an array, got {other}"),

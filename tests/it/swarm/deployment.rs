@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use super::plan::{Feature, Plan};
@@ -30,7 +30,8 @@ pub(super) fn ask(port: u16, line: &str) -> Option<Reply> {
 
 /// Returns a field of INFO, or an empty string if there is none.
 pub(super) fn info(port: u16, field: &str) -> String {
-    let text = ask(port, "INFO memory persistence replication").map(|reply| text(&reply));
+    let text =
+        ask(port, "INFO memory persistence replication errorstats").map(|reply| text(&reply));
     let value = |line: &str| Some(line.strip_prefix(field)?.strip_prefix(':')?.to_owned());
     text.unwrap_or_default().lines().find_map(value).unwrap_or_default()
 }
@@ -74,6 +75,15 @@ pub(super) struct Addresses {
     pub(super) ports: Vec<u16>,
     /// The primary; in a cluster, the node to ask first.
     primary: Arc<AtomicU16>,
+    /// Clients hold this while they may follow an ASK, and a key migration waits for it to start.
+    /// An ASK from an earlier migration could create a second copy of a key, as it does in Valkey.
+    pub(super) redirections: Arc<RwLock<()>>,
+}
+
+/// Returns the port in an error that starts with `code`, which is `"MOVED "` or `"ASK "`.
+pub(super) fn redirection(reply: &Reply, code: &str) -> Option<u16> {
+    let Reply::Error(error) = reply else { return None };
+    str::from_utf8(error).ok()?.strip_prefix(code)?.rsplit(':').next()?.parse().ok()
 }
 
 /// The connections of one client.
@@ -103,10 +113,7 @@ impl Router {
         commands: &[Command],
     ) -> Option<Vec<Reply>> {
         let replies = self.send_to(port, commands);
-        let moved_to = |reply: &Reply| {
-            let Reply::Error(error) = reply else { return None };
-            str::from_utf8(error.strip_prefix(b"MOVED ")?).ok()?.rsplit(':').next()?.parse().ok()
-        };
+        let moved_to = |reply| redirection(reply, "MOVED ");
         if let Some(port) = replies.iter().flatten().find_map(moved_to) {
             self.owners.insert(group, port);
         }
@@ -149,6 +156,7 @@ pub(super) struct Deployment<'a> {
     /// For each server, the index of its primary if it is a replica.
     primary_of: Vec<Option<usize>>,
     primary: Arc<AtomicU16>,
+    redirections: Arc<RwLock<()>>,
 }
 
 impl<'a> Deployment<'a> {
@@ -158,7 +166,8 @@ impl<'a> Deployment<'a> {
         if plan.has(Feature::Replicas) {
             primary_of.extend((0..shards).map(Some));
         }
-        let mut this = Self { plan, servers: Vec::new(), primary_of, primary: Arc::default() };
+        let (primary, redirections) = Default::default();
+        let mut this = Self { plan, servers: Vec::new(), primary_of, primary, redirections };
         for node in 0..this.primary_of.len() {
             let options = this.options(node);
             this.servers.push(Server::start(&options.iter().map(|it| &**it).collect::<Vec<_>>()));
@@ -173,7 +182,7 @@ impl<'a> Deployment<'a> {
 
     pub(super) fn addresses(&self) -> Addresses {
         let ports = self.servers.iter().map(|server| server.port).collect();
-        Addresses { ports, primary: self.primary.clone() }
+        Addresses { ports, primary: self.primary.clone(), redirections: self.redirections.clone() }
     }
 
     pub(super) fn port(&self, node: usize) -> u16 {
@@ -210,8 +219,18 @@ impl<'a> Deployment<'a> {
         }
         if self.plan.has(Feature::Eviction) {
             for port in self.primaries().into_iter().map(|node| self.port(node)) {
-                let limit = counted_memory(port) + HEADROOM_BYTES;
-                expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
+                limit_memory(port);
+            }
+        }
+    }
+
+    /// Raises the limit of each primary that has replied OOM. The replication backlog and imported
+    /// slots can displace every evictable key, and all later writes of the phase would be refused.
+    pub(super) fn raise_exhausted_limits(&self) {
+        for port in self.primaries().into_iter().map(|node| self.port(node)) {
+            if !info(port, "errorstat_OOM").is_empty() {
+                limit_memory(port);
+                expect_ok(port, "CONFIG RESETSTAT");
             }
         }
     }
@@ -286,6 +305,11 @@ pub(super) fn expect_ok(port: u16, line: &str) {
         Some(reply) if reply == "OK" => Ok(()),
         reply => Err(format!("{line} on port {port}: {reply:?}")),
     });
+}
+
+fn limit_memory(port: u16) {
+    let limit = counted_memory(port) + HEADROOM_BYTES;
+    expect_ok(port, &format!("CONFIG SET maxmemory {limit}"));
 }
 
 /// Returns the bytes that count towards `maxmemory`.

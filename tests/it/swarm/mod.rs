@@ -11,6 +11,7 @@
 
 mod checks;
 mod deployment;
+mod key_migration;
 mod operator;
 mod plan;
 mod workload;
@@ -57,6 +58,7 @@ fn run_seed(seed: u64) {
     while phase < PHASES || history.acknowledged() == 0 {
         assert!(phase < 20 * PHASES, "no write was acknowledged");
         workload::create_fixed_keys(&plan, &deployment.addresses());
+        workload::create_streams(&plan, &deployment.addresses());
         deployment.prepare_for_load();
         history.extend(run_phase(&plan, &mut deployment, &mut operator, random));
         let lost_after = operator.recover(&mut deployment);
@@ -65,8 +67,9 @@ fn run_seed(seed: u64) {
         phase += 1;
     }
     checks::restart_from_files(&plan, &mut deployment, random);
-    let (kept, sent) = (history.acknowledged(), history.0.len());
-    println!("seed {seed}: {kept} of {sent} writes kept, {:.1?}", began.elapsed());
+    let (kept, sent) = (history.acknowledged(), history.outcomes.len());
+    let (elapsed, failures) = (began.elapsed(), history.failures);
+    println!("seed {seed}: {kept} of {sent} writes kept, {elapsed:.1?}, failures: {failures:?}");
 }
 
 /// Runs the clients for as long as the operator works, and returns their writes.

@@ -9,9 +9,9 @@ use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
 use super::deployment::{Deployment, Router, ask, eventually, info, text};
-use super::plan::{Feature, Persistence, Plan};
+use super::key_migration;
+use super::plan::{Feature, Persistence, Plan, slot_of};
 use super::workload::{TRANSFER_LOOP, transfer_script};
-use crate::slot_moves::crc16;
 use crate::support::Server;
 
 /// Ends a phase whose features slow the clients down.
@@ -65,6 +65,9 @@ impl<'a> Operator<'a> {
         let ending = self.choose_ending();
         let (wanted, deadline) = (self.random.random_range(500..4000), Instant::now() + PHASE_MAX);
         while acknowledged.load(Ordering::Relaxed) < wanted && Instant::now() < deadline {
+            if self.plan.has(Feature::Eviction) {
+                deployment.raise_exhausted_limits();
+            }
             self.operate(deployment);
             self.let_clients_run(8);
         }
@@ -124,6 +127,10 @@ impl<'a> Operator<'a> {
                 let (replica, _) = *deployment.replicas().choose(&mut self.random).expect("some");
                 restart_replica(deployment, replica, self.random.random());
             }
+            80..90 if has(Feature::KeyMigration) => {
+                let group = self.random.random_range(0..self.plan.groups);
+                key_migration::move_group(deployment, group, self.random.random_range(5..60));
+            }
             80..100 if has(Feature::SlotMigration) => self.migrate_slot(deployment),
             _ => {}
         }
@@ -146,7 +153,7 @@ impl<'a> Operator<'a> {
 
     fn migrate_slot(&mut self, deployment: &Deployment<'_>) {
         let group = self.random.random_range(0..self.plan.groups);
-        let slot = crc16(format!("g{group}").as_bytes()) % 16384;
+        let slot = slot_of(group);
         let primaries = deployment.primaries();
         let [source, target] = primaries.choose_multiple_array(&mut self.random).expect("two");
         let target = deployment.cluster_id(target);

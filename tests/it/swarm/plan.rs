@@ -6,8 +6,23 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Feature {
+use crate::slot_moves::crc16;
+
+/// Declares [`Feature`] together with the list of its variants.
+macro_rules! features {
+    ($($(#[$doc:meta])* $name:ident,)+) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub(super) enum Feature {
+            $($(#[$doc])* $name,)+
+        }
+
+        impl Feature {
+            const ALL: &[Self] = &[$(Self::$name),+];
+        }
+    };
+}
+
+features! {
     /// Commands that fault injection moves to other threads, such as SUNION.
     Offload,
     Scripts,
@@ -22,30 +37,20 @@ pub(super) enum Feature {
     /// Replicas that lose their link, restart and resynchronize.
     Replicas,
     Pause,
-    /// A cluster of two shards whose slots move.
+    /// A cluster of two shards whose slots move with CLUSTER MIGRATESLOTS.
     SlotMigration,
     Shutdown,
     Kill,
+    /// Hashes, some of whose fields have a TTL.
+    Hashes,
+    SortedSets,
+    /// A stream with a consumer group and an idempotent producer.
+    Streams,
+    /// A cluster of two shards whose slots move key by key, with MIGRATE.
+    KeyMigration,
 }
 
 use Feature::*;
-
-const FEATURES: [Feature; 14] = [
-    Offload,
-    Scripts,
-    Multi,
-    KeyspaceWide,
-    Blocking,
-    Expiry,
-    Eviction,
-    Bgsave,
-    AofRewrite,
-    Replicas,
-    Pause,
-    SlotMigration,
-    Shutdown,
-    Kill,
-];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Persistence {
@@ -70,8 +75,8 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn random(random: &mut StdRng) -> Self {
         let is_on = |feature: &Feature| random.random_bool(feature.probability());
-        let features: BTreeSet<Feature> = FEATURES.into_iter().filter(is_on).collect();
-        let is_cluster = features.contains(&SlotMigration);
+        let features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
+        let is_cluster = features.iter().any(|feature| feature.needs_cluster());
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
         let choices: [(&str, &[&str]); 7] = [
             ("threads", &["1", "2", "2", "4", "4"]),
@@ -98,7 +103,7 @@ impl Plan {
     }
 
     pub(super) fn is_cluster(&self) -> bool {
-        self.has(SlotMigration)
+        self.features.iter().any(|feature| feature.needs_cluster())
     }
 
     /// Whether a server may stop without saving. In a cluster without an AOF, the snapshots of
@@ -142,9 +147,18 @@ impl Plan {
     }
 }
 
+/// The slot of a key group in a cluster.
+pub(super) fn slot_of(group: usize) -> u16 {
+    crc16(format!("g{group}").as_bytes()) % 16384
+}
+
 impl Feature {
     fn probability(self) -> f64 {
         // A cluster is slow to start.
-        if self == SlotMigration { 0.25 } else { 0.6 }
+        if self.needs_cluster() { 0.2 } else { 0.6 }
+    }
+
+    fn needs_cluster(self) -> bool {
+        matches!(self, SlotMigration | KeyMigration)
     }
 }

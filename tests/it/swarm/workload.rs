@@ -5,34 +5,45 @@
 //! | key | content |
 //! | --- | --- |
 //! | `list:N`, `set:N` | ids of single-command writes |
+//! | `hash:N` | ids as fields; the value is the field's expiry time, or -1 |
+//! | `zset:N` | ids as members, each with itself as the score |
+//! | `stream` | ids in entries, which the consumer group `group` reads |
+//! | `acked` | the stream IDs that the consumer group has acknowledged |
 //! | `queue`, `done` | ids that blocked clients move from the first list to the second |
 //! | `transfers` | ids of scripts and transactions |
 //! | `account:N` | balances that each transfer changes; their sum is zero |
 //! | `count` | the number of transfers |
 //! | `cache:N`, `brief:N` | untracked strings with a TTL, for eviction and expiry |
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, RwLock};
 use std::time::Instant;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::deployment::{Addresses, Command, Router, command, text};
+use super::deployment::{Addresses, Command, Router, command, redirection, text};
 use super::plan::{Feature, Plan};
 use crate::support::Reply;
 
 pub(super) const LISTS: usize = 8;
 pub(super) const SETS: usize = 24;
+pub(super) const HASHES: usize = 3;
+pub(super) const SORTED_SETS: usize = 3;
 pub(super) const ACCOUNTS: usize = 6;
 pub(super) const BRIEF_KEYS: usize = 20;
 const CACHE_KEYS: usize = 2000;
 /// The number of sets in database 1, which no client changes.
 const FIXED_KEYS: i64 = 6;
 
+/// The earliest expiry time of a tracked hash field, in Unix milliseconds. No test reaches it.
+const FIELD_EXPIRY_MS: u64 = 9_000_000_000_000;
+
 /// Errors with which a server may refuse a command. The command must then have no effect.
-const REFUSALS: [&str; 11] = [
+const REFUSALS: [&str; 12] = [
+    "ASK",
     "BUSY",
     "CLUSTERDOWN",
     "ERR Script killed by the shutdown",
@@ -65,15 +76,22 @@ pub(super) enum Outcome {
 
 /// The tracked writes, by id.
 #[derive(Debug, Default)]
-pub(super) struct History(pub(super) HashMap<u64, Outcome>);
+pub(super) struct History {
+    pub(super) outcomes: HashMap<u64, Outcome>,
+    /// The number of writes that failed, by error code.
+    pub(super) failures: BTreeMap<String, usize>,
+}
 
 impl History {
     pub(super) fn extend(&mut self, other: History) {
-        self.0.extend(other.0);
+        self.outcomes.extend(other.outcomes);
+        for (code, count) in other.failures {
+            *self.failures.entry(code).or_default() += count;
+        }
     }
 
     pub(super) fn acknowledged(&self) -> usize {
-        self.0.values().filter(|outcome| matches!(outcome, Outcome::Acknowledged(_))).count()
+        self.outcomes.values().filter(|outcome| matches!(outcome, Outcome::Acknowledged(_))).count()
     }
 }
 
@@ -81,6 +99,7 @@ impl History {
 pub(super) struct Workload<'a> {
     plan: &'a Plan,
     ports: Vec<u16>,
+    redirections: Arc<RwLock<()>>,
     router: Router,
     /// Connections that have selected the database of the fixed keys.
     fixed_router: Router,
@@ -100,6 +119,7 @@ impl<'a> Workload<'a> {
         Self {
             plan,
             ports: addresses.ports.clone(),
+            redirections: addresses.redirections.clone(),
             router: Router::new(addresses),
             fixed_router: Router::new(addresses),
             random: StdRng::seed_from_u64(seed),
@@ -116,7 +136,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.random.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.random.random_range(0..15) {
+        match self.random.random_range(0..18) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -134,21 +154,73 @@ impl<'a> Workload<'a> {
             13 | 14 if has(Feature::Offload) && has(Feature::KeyspaceWide) => {
                 self.count_fixed_keys()
             }
+            15 if has(Feature::Streams) => self.consume_stream(group),
+            16 if has(Feature::Hashes) && has(Feature::Expiry) => self.set_brief_field(group),
+            17 => self.write_pipeline(group),
             _ => {}
         }
     }
 
     fn write_pipeline(&mut self, group: usize) {
         let ids: Vec<u64> = (0..self.random.random_range(1..8)).map(|_| new_id()).collect();
-        let write = |id: &u64| match self.random.random() {
-            true => command!["RPUSH", self.any_key(group, "list", LISTS), id],
-            false => command!["SADD", self.any_key(group, "set", SETS), id],
-        };
-        let commands: Vec<Command> = ids.iter().map(write).collect();
+        let commands: Vec<Command> = ids.iter().map(|id| self.any_write(group, *id)).collect();
+        let redirections = self.redirections.clone();
+        let _guard = redirections.read().expect("the lock guards no data");
         let replies = self.send(group, &commands);
-        for (index, id) in ids.into_iter().enumerate() {
-            self.record(id, replies.as_ref().map(|replies| &replies[index]));
+        for (index, (id, command)) in ids.into_iter().zip(commands).enumerate() {
+            let mut reply = replies.as_ref().map(|replies| replies[index].clone());
+            if let Some(port) = reply.as_ref().and_then(|reply| redirection(reply, "ASK ")) {
+                let replies = self.send_via(port, group, &[command!["ASKING"], command]);
+                reply = replies.and_then(|mut replies| replies.pop());
+            }
+            self.record(id, reply.as_ref());
         }
+    }
+
+    /// Returns a command that stores `id` in a key of any enabled type.
+    fn any_write(&mut self, group: usize, id: u64) -> Command {
+        let has = |feature| self.plan.has(feature);
+        match self.random.random_range(0..6) {
+            0 if has(Feature::Hashes) => {
+                command!["HSET", self.any_key(group, "hash", HASHES), id, -1]
+            }
+            1 if has(Feature::Hashes) => {
+                let (hash, at) = (self.any_key(group, "hash", HASHES), FIELD_EXPIRY_MS + id);
+                command!["HSETEX", hash, "PXAT", at, "FIELDS", 1, id, at]
+            }
+            2 if has(Feature::SortedSets) => {
+                command!["ZADD", self.any_key(group, "zset", SORTED_SETS), id, id]
+            }
+            3 if has(Feature::Streams) => add_to_stream(self.plan, group, id),
+            _ if self.random.random() => command!["RPUSH", self.any_key(group, "list", LISTS), id],
+            _ => command!["SADD", self.any_key(group, "set", SETS), id],
+        }
+    }
+
+    /// Reads new entries. Acknowledges one of them, and records that in the same transaction.
+    fn consume_stream(&mut self, group: usize) {
+        let (stream, acked) = (self.plan.key(group, "stream"), self.plan.key(group, "acked"));
+        let consumer = self.random.random_range(0..3);
+        let head = command!["XREADGROUP", "GROUP", "group", consumer, "COUNT", 3];
+        let replies = self.send(group, &[[head, command!["STREAMS", stream, ">"]].concat()]);
+        // The reply is [[key, [[ID, fields], ...]]].
+        let first_id = [0, 1, 0, 0].into_iter().fold(
+            replies.as_ref().map(|replies| &replies[0]),
+            |reply, index| match reply? {
+                Reply::Array(items) => items.get(index),
+                _ => None,
+            },
+        );
+        if let Some(id) = first_id.map(text).filter(|_| self.plan.has(Feature::Multi)) {
+            let commands = vec![command!["XACK", stream, "group", id], command!["SADD", acked, id]];
+            self.transaction(group, commands);
+        }
+    }
+
+    fn set_brief_field(&mut self, group: usize) {
+        let (hash, ttl_ms) = (self.any_key(group, "hash", HASHES), self.random.random_range(1..50));
+        // Field 0 is not an id.
+        self.send(group, &[command!["HSETEX", hash, "PX", ttl_ms, "FIELDS", 1, 0, "v"]]);
     }
 
     /// Checks the sum of the accounts on any server, replicas included.
@@ -312,9 +384,14 @@ impl<'a> Workload<'a> {
             Some(Reply::Error(_)) => Outcome::Refused,
             Some(_) => Outcome::Acknowledged(Instant::now()),
         };
-        self.history.0.insert(id, outcome);
+        self.history.outcomes.insert(id, outcome);
         let is_acknowledged = matches!(outcome, Outcome::Acknowledged(_));
         self.acknowledged.fetch_add(usize::from(is_acknowledged), Ordering::Relaxed);
+        if !is_acknowledged {
+            let error = reply.map_or("disconnected".to_owned(), Reply::to_string);
+            let code = error.trim_start_matches('-').split(' ').next().unwrap_or_default();
+            *self.history.failures.entry(code.to_owned()).or_default() += 1;
+        }
         is_acknowledged
     }
 }
@@ -328,6 +405,22 @@ pub(super) fn create_fixed_keys(plan: &Plan, addresses: &Addresses) {
         );
         Router::new(addresses).call(0, command!["EVAL", script, 0]);
     }
+}
+
+/// Creates the streams and their consumer groups, unless they have survived the last phase.
+pub(super) fn create_streams(plan: &Plan, addresses: &Addresses) {
+    let script = "if redis.call('EXISTS', KEYS[1]) == 0 then \
+        redis.call('XGROUP', 'CREATE', KEYS[1], 'group', 0, 'MKSTREAM') \
+        redis.call('XCFGSET', KEYS[1], 'IDMP-DURATION', 86400) end";
+    let mut router = Router::new(addresses);
+    for group in (0..plan.groups).filter(|_| plan.has(Feature::Streams)) {
+        router.call(group, command!["EVAL", script, 1, plan.key(group, "stream")]);
+    }
+}
+
+/// Returns an idempotent XADD that stores `id`.
+pub(super) fn add_to_stream(plan: &Plan, group: usize, id: u64) -> Command {
+    command!["XADD", plan.key(group, "stream"), "IDMP", "producer", id, "*", "id", id]
 }
 
 /// Stores 2 MB of evictable keys, so that a server at its limit evicts instead of refusing writes.
@@ -349,8 +442,12 @@ pub(super) fn transfer_script(
 ) -> (u64, Command) {
     let (id, keys) = (new_id(), transfer_keys(plan, group, random));
     let declared = *[4, 4, 1, 0].choose(random).expect("some");
-    // A cluster routes a script by its declared keys.
-    let declared = declared.max(usize::from(plan.is_cluster()));
+    // A cluster routes a script by its declared keys. While a slot moves key by key, an undeclared
+    // key may be on the other node.
+    let declared = match plan.has(Feature::KeyMigration) {
+        true => keys.len(),
+        false => declared.max(usize::from(plan.is_cluster())),
+    };
     let head = command!["EVAL", TRANSFER_SCRIPT, declared];
     (id, [&head[..], &keys[..declared], &keys, &[id.to_string(), iterations.to_string()]].concat())
 }
