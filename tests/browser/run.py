@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""The dashboard in a real browser.
+"""Tests the dashboard in a real browser.
 
-usage: run.py --server BINARY [--browser CHROMIUM] [--only NAME] [--page FOLDER] [--screenshots FOLDER]
+usage: run.py --server BINARY [--browser CHROMIUM] [--only NAME] [--page DIR] [--screenshots DIR]
 
-Needs the package `playwright`, but none of its browsers. With --page the page's files are taken from a folder
-(src/admin/page), not from the server, which need not be built anew for each change. With --screenshots the pictures of the README are taken
-instead of the tests; they look best where the font Inter is installed.
+Requires the `playwright` package, but not its bundled browsers. With --page, the page's files are served from
+a directory (src/admin/page), so the server need not be rebuilt after each change. With --screenshots, the
+README screenshots are taken instead of running the tests. They look best with the Inter font installed.
 """
 
 import argparse
@@ -28,19 +28,19 @@ from playwright.sync_api import expect, sync_playwright
 BROWSERS = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"]
 SECTIONS = ["overview", "keys", "slow", "clients", "cluster"]
 PHONE = {"width": 360, "height": 740}
-PATIENCE_MS = 60_000
-expect.set_options(timeout=PATIENCE_MS)
+TIMEOUT_MS = 60_000
+expect.set_options(timeout=TIMEOUT_MS)
 
 
 class Redis:
-    """Sends commands and reads replies as the wire has them."""
+    """A minimal RESP client that returns raw replies."""
 
     def __init__(self, port):
         self.stream = socket.create_connection(("127.0.0.1", port), timeout=60).makefile("rwb")
 
-    def __call__(self, *words):
-        words = [word if isinstance(word, bytes) else str(word).encode() for word in words]
-        self.stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words))
+    def __call__(self, *args):
+        args = [arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]
+        self.stream.write(b"*%d\r\n" % len(args) + b"".join(b"$%d\r\n%s\r\n" % (len(arg), arg) for arg in args))
         self.stream.flush()
         return self.read()
 
@@ -57,7 +57,7 @@ class Redis:
 
 def free_port():
     while True:
-        # Below the ports that systems give to whoever connects.
+        # Stay below the ephemeral port range.
         port = random.randrange(10_000, 32_000)
         with socket.socket() as probe:
             if probe.connect_ex(("127.0.0.1", port)):
@@ -66,7 +66,7 @@ def free_port():
 
 @contextmanager
 def process(*command, **options):
-    child = subprocess.Popen([str(word) for word in command], stdin=subprocess.DEVNULL, **options)
+    child = subprocess.Popen([str(arg) for arg in command], stdin=subprocess.DEVNULL, **options)
     try:
         yield child
     finally:
@@ -76,24 +76,24 @@ def process(*command, **options):
 
 @contextmanager
 def server(binary, *options):
-    """A node alone: its port and the address of its dashboard."""
-    with tempfile.TemporaryDirectory() as folder, open(Path(folder) / "log", "wb") as log:
+    """Starts a standalone server. Yields its port and its dashboard URL."""
+    with tempfile.TemporaryDirectory() as directory, open(Path(directory) / "log", "wb") as log:
         port, admin = free_port(), free_port()
-        words = ["--port", port, "--admin-port", admin, "--dir", folder, "--save", "", *options]
-        with process(binary, *words, stdout=log, stderr=log):
-            until(lambda: socket.create_connection(("127.0.0.1", admin)).close() is None)
-            until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None)
+        args = ["--port", port, "--admin-port", admin, "--dir", directory, "--save", "", *options]
+        with process(binary, *args, stdout=log, stderr=log):
+            wait_until(lambda: socket.create_connection(("127.0.0.1", admin)).close() is None)
+            wait_until(lambda: socket.create_connection(("127.0.0.1", port)).close() is None)
             yield port, f"http://127.0.0.1:{admin}"
 
 
 @contextmanager
 def cluster(binary, *options):
-    """Three primaries with a replica each, as `local-cluster` starts them: the first port and dashboard."""
+    """Starts three primaries with one replica each. Yields the first client port and admin port."""
     for _ in range(5):
-        # Where neither it nor its bus meets the ports that systems give to whoever connects.
+        # Keep both the client ports and the bus ports below the ephemeral port range.
         port = random.randrange(10_000, 22_000)
-        words = ["local-cluster", "--port", port, "--threads", "1", *options]
-        with process(binary, *words, stdout=subprocess.PIPE, text=True) as child:
+        args = ["local-cluster", "--port", port, "--threads", "1", *options]
+        with process(binary, *args, stdout=subprocess.PIPE, text=True) as child:
             for line in child.stdout:
                 if found := re.search(r"http://127\.0\.0\.1:(\d+)/", line):
                     threading.Thread(target=child.stdout.read, daemon=True).start()
@@ -102,42 +102,42 @@ def cluster(binary, *options):
     raise AssertionError("the cluster did not start")
 
 
-def until(is_so, seconds=60):
-    end = time.monotonic() + seconds
+def wait_until(condition, seconds=60):
+    deadline = time.monotonic() + seconds
     while True:
         try:
-            if is_so():
+            if condition():
                 return
         except OSError:
             pass
-        assert time.monotonic() < end, "waited in vain"
+        assert time.monotonic() < deadline, "timed out waiting for the condition"
         time.sleep(0.05)
 
 
 @contextmanager
-def load(port, words):
-    """Somebody who calls commands without a pause."""
-    over = threading.Event()
+def load(port, commands):
+    """Sends commands continuously from a background thread."""
+    stop = threading.Event()
 
     def call():
         redis = Redis(port)
         number = 0
-        while not over.is_set():
+        while not stop.is_set():
             number += 1
-            for word in words(number):
-                redis(*word)
+            for command in commands(number):
+                redis(*command)
 
     thread = threading.Thread(target=call)
     thread.start()
     try:
         yield
     finally:
-        over.set()
+        stop.set()
         thread.join()
 
 
 def fill(port):
-    """A key of each type."""
+    """Creates a key of each type."""
     redis = Redis(port)
     redis("SET", "greeting", "Grüße, 燕")
     redis("SET", "site", '{"title": "Tsubame", "limits": {"perUser": 100}}')
@@ -154,46 +154,47 @@ def fill(port):
     return redis
 
 
-def serve_from(folder, context):
-    """Answers requests for files that are in a folder."""
+def serve_from(directory, context):
+    """Serves the page's files from a directory instead of from the server."""
 
-    def answer(route):
+    def handle(route):
         name = urlsplit(route.request.url).path.lstrip("/") or "index.html"
-        if (folder / name).is_file():
-            route.fulfill(path=folder / name)
+        if (directory / name).is_file():
+            route.fulfill(path=directory / name)
         else:
             route.continue_()
 
-    if folder:
-        context.route("**/*", answer)
+    if directory:
+        context.route("**/*", handle)
 
 
 class Tests:
-    def __init__(self, binary, browser, folder):
-        self.binary, self.browser, self.folder = binary, browser, folder
+    def __init__(self, binary, browser, directory):
+        self.binary, self.browser, self.directory = binary, browser, directory
         self.stack = ExitStack()
         self.port, self.address = self.stack.enter_context(server(binary, "--enable-debug-command", "yes"))
         self.redis = fill(self.port)
 
     @contextmanager
     def page(self, address=None, section="overview", expected=None, **options):
-        """A page that may neither complain nor ask anybody but its server. Complaints with `expected` in them are none."""
+        """Opens a page. Fails on console errors and requests to other hosts, unless they contain
+        `expected`."""
         address = address or self.address
         context = self.browser.new_context(**options)
-        serve_from(self.folder, context)
+        serve_from(self.directory, context)
         page = context.new_page()
-        page.set_default_timeout(PATIENCE_MS)
-        complaints = []
-        page.on("console", lambda message: message.type in ("error", "warning") and complaints.append(message.text))
-        page.on("pageerror", lambda error: complaints.append(str(error)))
-        page.on("request", lambda request: request.url.startswith(address) or complaints.append(request.url))
+        page.set_default_timeout(TIMEOUT_MS)
+        errors = []
+        page.on("console", lambda message: message.type in ("error", "warning") and errors.append(message.text))
+        page.on("pageerror", lambda error: errors.append(str(error)))
+        page.on("request", lambda request: request.url.startswith(address) or errors.append(request.url))
         page.goto(f"{address}/#{section}")
         yield page
         context.close()
-        complaints = [text for text in complaints if not (expected and expected in text)]
-        assert not complaints, complaints
+        errors = [text for text in errors if not (expected and expected in text)]
+        assert not errors, errors
 
-    def test_every_section_opens_without_a_complaint(self):
+    def test_every_section_opens_without_errors(self):
         with self.page() as page:
             for name in ["Keys", "Slow log", "Clients", "Cluster", "Overview"]:
                 page.get_by_role("link", name=name, exact=True).click()
@@ -208,7 +209,7 @@ class Tests:
             row = page.get_by_role("row", name=re.compile("^GET "))
             row.get_by_role("button").click()
             expect(page.get_by_role("heading", name="Requests per second: get")).to_be_visible()
-            # Something in colours is drawn on every chart.
+            # Every chart must contain coloured pixels.
             coloured = """canvas => {
               const copy = new OffscreenCanvas(canvas.width, canvas.height).getContext('2d')
               copy.drawImage(canvas, 0, 0)
@@ -221,14 +222,14 @@ class Tests:
               return count
             }"""
             for chart in page.locator("canvas").all():
-                until(lambda: chart.evaluate(coloured) > 20)
+                wait_until(lambda: chart.evaluate(coloured) > 20)
 
     def test_every_type_can_be_read(self):
         shown = {
             "greeting": "Grüße, 燕",
             "site": '"perUser": 100',
             r"raw\xff": "000000f0  f0 f1 f2",
-            "visitors": re.compile("has counted about (49|50|51) different"),
+            "visitors": re.compile("with about (49|50|51) distinct"),
             "queue": "job 99",
             "user:1": re.compile(r"visits\s*7\s*expires in [45]\d min"),
             "tags": "green",
@@ -241,7 +242,7 @@ class Tests:
                 value = page.get_by_role("region", name="Value", exact=True)
                 expect(value.get_by_role("heading")).to_have_text(key)
                 if isinstance(text, str):
-                    text = re.compile(r"\s*".join(re.escape(word) for word in text.split()))
+                    text = re.compile(r"\s*".join(re.escape(arg) for arg in text.split()))
                 expect(value).to_have_text(text)
             page.get_by_role("link", name="queue").click()
             page.get_by_role("button", name="End").click()
@@ -262,48 +263,48 @@ class Tests:
             with self.page(section="keys") as page:
                 first = page.locator(".keys li").first
                 page.get_by_role("button", name="Hot").click()
-                page.get_by_role("button", name="Watch for").click()
+                page.get_by_role("button", name="Track for").click()
                 expect(first).to_contain_text("hot:key")
                 page.get_by_role("button", name="Big").click()
-                page.get_by_role("button", name="Weigh").click()
+                page.get_by_role("button", name="Scan keys").click()
                 expect(first).to_contain_text("giant")
 
-    def test_keys_are_changed_only_on_purpose(self):
+    def test_key_changes_require_confirmation(self):
         self.redis("SET", "note", "old", "EX", 1000)
         with self.page(section="keys/0/=note") as page:
             value = page.get_by_role("region", name="Value", exact=True)
             page.get_by_role("button", name="Edit").click()
             page.get_by_role("textbox", name="Value").fill("new")
-            page.get_by_role("button", name="Write").click()
+            page.get_by_role("button", name="Save").click()
             expect(value).to_contain_text("new")
             assert self.redis("GET", "note") == b"new" and int(self.redis("TTL", "note")) > 900
             page.get_by_role("button", name="Edit").click()
             page.get_by_role("textbox", name="Value").fill("newer")
-            self.redis("SET", "note", "somebody else's")
-            page.get_by_role("button", name="Write").click()
-            expect(page.get_by_text("Somebody else has changed it")).to_be_visible()
+            self.redis("SET", "note", "concurrent")
+            page.get_by_role("button", name="Save").click()
+            expect(page.get_by_text("changed by another client")).to_be_visible()
             page.keyboard.press("Escape")
             page.get_by_role("button", name="Delete").click()
             expect(page.get_by_role("dialog")).to_be_visible()
             page.keyboard.press("Escape")
             expect(page.get_by_role("dialog")).to_be_hidden()
-            assert self.redis("GET", "note") == b"somebody else's"
+            assert self.redis("GET", "note") == b"concurrent"
             page.get_by_role("button", name="Delete").click()
             page.get_by_role("dialog").get_by_role("button", name="Delete").click()
-            expect(value).to_contain_text("no such key")
+            expect(value).to_contain_text("does not exist")
             assert self.redis("GET", "note") is None
 
-    def test_clients_can_be_sent_away(self):
+    def test_clients_can_be_disconnected(self):
         guest = Redis(self.port)
         guest("CLIENT", "SETNAME", "guest")
         with self.page(section="clients") as page:
             page.get_by_role("searchbox", name="Find clients").fill("guest")
             page.get_by_role("row", name="guest").get_by_role("button").click()
-            page.get_by_role("button", name="Close it").click()
+            page.get_by_role("button", name="Disconnect").click()
             expect(page.get_by_role("row", name="guest")).to_have_count(0)
         assert guest.stream.readline() == b""
 
-    def test_slow_commands_are_told(self):
+    def test_slow_commands_are_listed(self):
         self.redis("DEBUG", "SLEEP", "0.05")
         with self.page(section="slow") as page:
             expect(page.get_by_role("row", name=re.compile("DEBUG SLEEP 0.05"))).to_be_visible()
@@ -320,12 +321,12 @@ class Tests:
             context.close()
             login = {"username": "reader", "password": "pass"}
             with self.page(address, "clients", http_credentials=login) as page:
-                expect(page.get_by_text("Your user has no right to this")).to_be_visible()
+                expect(page.get_by_text("Permission denied")).to_be_visible()
                 page.keyboard.press("2")
                 page.get_by_role("link", name="open:1").click()
                 expect(page.get_by_role("region", name="Value", exact=True)).to_contain_text("one")
 
-    def test_a_user_without_info_browses_keys_and_is_told_no_made_up_counts(self):
+    def test_a_user_without_info_can_browse_keys_and_sees_no_false_counts(self):
         with server(self.binary, "--requirepass", "secret") as (port, address):
             redis = Redis(port)
             redis("AUTH", "secret")
@@ -340,21 +341,21 @@ class Tests:
                 redis("ACL", "SETUSER", "reader", "-scan")
                 for section, command in zip(SECTIONS, ["INFO", "scan", "commandlog", "client", "INFO"]):
                     page.goto(f"{address}/#{section}")
-                    expect(main).to_contain_text(re.compile(f"no right to this.*{command}"))
-                    expect(main).not_to_contain_text(re.compile("Nobody|0 keys|Nothing|Asking"))
+                    expect(main).to_contain_text(re.compile(f"Permission denied.*{command}"))
+                    expect(main).not_to_contain_text(re.compile("No matching|0 keys|No command|No data|No events|Loading"))
 
-    def test_the_login_may_be_in_the_address(self):
+    def test_credentials_may_be_in_the_url(self):
         with server(self.binary, "--requirepass", "secret") as (_, address):
             with self.page(address.replace("//", "//default:secret@"), "clients", expected=address) as page:
                 expect(page.get_by_role("row", name="dashboard").first).to_be_visible()
 
-    def test_long_elements_come_in_shorter_pages(self):
-        adding = {"list": ["RPUSH"], "set": ["SADD"], "zset": ["ZADD", 1], "stream": ["XADD", "*", "field"]}
+    def test_large_elements_reduce_the_page_size(self):
+        add_commands = {"list": ["RPUSH"], "set": ["SADD"], "zset": ["ZADD", 1], "stream": ["XADD", "*", "field"]}
         with server(self.binary) as (port, address):
             redis = Redis(port)
-            for key, (command, *words) in adding.items():
+            for key, (command, *args) in add_commands.items():
                 for number in range(90):
-                    redis(command, key, *words, f"element {number} " + "x" * 400_000)
+                    redis(command, key, *args, f"element {number} " + "x" * 400_000)
                 with self.page(address, f"keys/0/={key}") as page:
                     expect(page.get_by_role("region", name="Elements")).to_contain_text(re.compile(r"element \d+ x"))
                     expect(page.get_by_role("button", name=re.compile("Next|More|Older"))).to_be_enabled()
@@ -372,7 +373,7 @@ class Tests:
             page.get_by_role("link", name="Back").tap()
             expect(page.get_by_role("link", name="tags")).to_be_visible()
 
-    def test_the_keyboard_is_enough(self):
+    def test_keyboard_navigation(self):
         with self.page() as page:
             expect(page.get_by_role("heading", name="Overview")).to_be_visible()
             page.keyboard.press("/")
@@ -391,14 +392,14 @@ class Tests:
             expect(page.locator(".chart time:not(.hidden)").first).to_have_text(re.compile(r"\d\d:\d\d:\d\d"))
 
     def test_colours_follow_the_system_and_the_switch(self):
-        paper = "getComputedStyle(document.documentElement).backgroundColor"
+        background = "getComputedStyle(document.documentElement).backgroundColor"
         with self.page(color_scheme="dark") as page:
-            switch = page.get_by_role("button", name="Colours")
+            switch = page.get_by_role("button", name="Theme")
             expect(switch).to_have_text("Auto")
-            dark = page.evaluate(paper)
+            dark = page.evaluate(background)
             switch.click()
             expect(switch).to_have_text("Light")
-            assert page.evaluate(paper) != dark
+            assert page.evaluate(background) != dark
             page.reload()
             expect(switch).to_have_text("Light")
 
@@ -411,7 +412,7 @@ class Tests:
                 strip = page.get_by_role("img", name="16384 slots")
                 expect(strip).to_have_attribute("aria-label", re.compile(f"shard 1, 127.0.0.1:{port}, has 5461"))
                 page.get_by_role("link", name="Keys", exact=True).click()
-                # It is in slot 12182.
+                # "foo" hashes to slot 12182.
                 page.get_by_role("searchbox", name="Find keys").fill("foo")
                 other = page.get_by_role("link", name=f"127.0.0.1:{port + 2}")
                 expect(other).to_have_attribute("href", f"http://127.0.0.1:{admin + 2}/#keys/0/=foo")
@@ -431,10 +432,10 @@ class Tests:
         names = [name for name in dir(self) if name.startswith("test_") and only in name]
         failed = 0
         for name in names:
-            began = time.monotonic()
+            started = time.monotonic()
             try:
                 getattr(self, name)()
-                print(f"ok      {time.monotonic() - began:4.1f} s  {name[5:].replace('_', ' ')}", flush=True)
+                print(f"ok      {time.monotonic() - started:4.1f} s  {name[5:].replace('_', ' ')}", flush=True)
             except Exception:
                 failed += 1
                 print(f"FAILED  {name[5:].replace('_', ' ')}\n{traceback.format_exc()}", flush=True)
@@ -454,7 +455,7 @@ def main():
     if not options.browser:
         sys.exit("no Chromium found")
     with sync_playwright() as playwright:
-        # Its sandbox wants rights that a container seldom has; it opens nothing but the dashboard.
+        # The sandbox needs privileges that containers rarely have. Only the dashboard is opened.
         browser = playwright.chromium.launch(executable_path=options.browser, args=["--no-sandbox"])
         if options.screenshots:
             from screenshots import take

@@ -1,4 +1,4 @@
-"""Takes the pictures of the README: servers with some life in them, in light, in dark and on a phone."""
+"""Takes the README screenshots of servers under load: light theme, dark theme and phone."""
 
 import random
 import subprocess
@@ -12,7 +12,7 @@ PHONE = {"width": 390, "height": 780}
 
 
 def shop(number):
-    """What a web shop may ask for: mostly reads, in waves."""
+    """Simulates a web shop: mostly reads, in waves."""
     item, user = random.randint(1, 400), random.randint(1, 2000)
     time.sleep(0.0004 + 0.0004 * (1 + random.random()) * (number // 4000 % 3))
     yield "GET", f"item:{item}"
@@ -29,10 +29,10 @@ def shop(number):
         yield "LPUSH", "orders", f"order {number}"
 
 
-def take(browser, binary, files, folder):
-    folder.mkdir(parents=True, exist_ok=True)
+def take(browser, binary, files, directory):
+    directory.mkdir(parents=True, exist_ok=True)
 
-    def picture(name, address, section, after=lambda page: None, **options):
+    def screenshot(name, address, section, after=lambda page: None, **options):
         context = browser.new_context(**options)
         run.serve_from(files, context)
         page = context.new_page()
@@ -40,7 +40,7 @@ def take(browser, binary, files, folder):
         page.wait_for_timeout(1500)
         after(page)
         page.wait_for_timeout(1200)
-        page.screenshot(path=folder / f"{name}.png")
+        page.screenshot(path=directory / f"{name}.png")
         context.close()
 
     with ExitStack() as stack:
@@ -49,20 +49,20 @@ def take(browser, binary, files, folder):
         for _ in range(3):
             stack.enter_context(run.load(port, shop))
         time.sleep(100)
-        picture("dashboard", address, "overview", viewport=WIDE, color_scheme="light")
-        picture("dashboard-phone", address, "overview", viewport=PHONE, color_scheme="light", device_scale_factor=1.5)
+        screenshot("dashboard", address, "overview", viewport=WIDE, color_scheme="light")
+        screenshot("dashboard-phone", address, "overview", viewport=PHONE, color_scheme="light", device_scale_factor=1.5)
     with ExitStack() as stack:
         port, admin = stack.enter_context(run.cluster(binary, "--cluster-slot-stats-enabled", "yes"))
         redis = run.Redis(port)
         for number in range(9000):
-            # Other nodes have two of three.
+            # Two thirds of the keys belong to other nodes.
             with suppress(AssertionError):
                 redis("SET", f"item:{number}", "x" * random.randint(10, 400))
         info = redis("INFO", "server").decode()
         pid = info.split("process_id:")[1].split("\r\n")[0]
-        # What the start was is not of interest.
+        # Wait until the startup events form a separate group.
         time.sleep(31)
         subprocess.run(["kill", "-9", pid], check=True)
         time.sleep(4)
         address = f"http://127.0.0.1:{admin + 3}"
-        picture("dashboard-cluster", address, "cluster", viewport={"width": 1280, "height": 716}, color_scheme="dark")
+        screenshot("dashboard-cluster", address, "cluster", viewport={"width": 1280, "height": 716}, color_scheme="dark")

@@ -1,24 +1,25 @@
-// The page's frame: what the server remembers, asked for each second, and the section that the address names.
+// The application shell. Polls the server's history every second and renders the section that the
+// URL fragment selects.
 
 import { render, useErrorBoundary, useLayoutEffect } from './vendor/preact.js'
-import { html, useEffect, useRef, useState, useRepeated, duration, span } from './dom.js'
-import { past } from './server.js'
+import { html, useEffect, useRef, useState, usePolling, formatMicros, formatSeconds } from './dom.js'
+import { fetchHistory } from './server.js'
 import { Overview } from './overview.js'
 import { Keys } from './keys.js'
 import { Clients } from './clients.js'
-import { Slow } from './slow.js'
+import { SlowLog } from './slow.js'
 import { Cluster } from './cluster.js'
 
 const SECTIONS = [
   ['overview', 'Overview', Overview],
   ['keys', 'Keys', Keys],
-  ['slow', 'Slow log', Slow],
+  ['slow', 'Slow log', SlowLog],
   ['clients', 'Clients', Clients],
   ['cluster', 'Cluster', Cluster],
 ]
 
-// How far back charts go, and the seconds between their samples.
-const SPANS = [
+// Chart time ranges: duration in seconds, label, and sample interval in seconds.
+const TIME_RANGES = [
   [300, '5 min', 1],
   [900, '15 min', 1],
   [7200, '2 h', 10],
@@ -31,56 +32,56 @@ const THEMES = [
   ['dark', 'Dark'],
 ]
 
-const remembered = name => localStorage.getItem(`tsubame-${name}`)
-const remember = (name, value) => localStorage.setItem(`tsubame-${name}`, value)
+const loadSetting = name => localStorage.getItem(`tsubame-${name}`)
+const saveSetting = (name, value) => localStorage.setItem(`tsubame-${name}`, value)
 
-// The section, and what the address says after it.
-function useAddress() {
+// Returns the section name and the remaining segments of the URL fragment.
+function useRoute() {
   const read = () => {
     const [name, ...rest] = location.hash.slice(1).split('/')
     return [SECTIONS.some(([known]) => known === name) ? name : 'overview', rest]
   }
-  const [address, setAddress] = useState(read)
+  const [route, setRoute] = useState(read)
   useEffect(() => {
-    const follow = () => setAddress(read())
-    addEventListener('hashchange', follow)
-    return () => removeEventListener('hashchange', follow)
+    const onChange = () => setRoute(read())
+    addEventListener('hashchange', onChange)
+    return () => removeEventListener('hashchange', onChange)
   }, [])
-  return address
+  return route
 }
 
-// What the server remembers of the last `seconds`, as objects by the names of the fields.
-function usePast(seconds, step) {
-  const kept = useRef({ step: 0, now: 0, samples: [], events: new Map() })
+// Polls the server's history. Returns the last `seconds` of samples, keyed by field name.
+function useHistory(seconds, step) {
+  const cache = useRef({ step: 0, now: 0, samples: [], events: new Map() })
   const [state, setState] = useState({ samples: [], events: [] })
-  useRepeated(
-    async isOver => {
+  usePolling(
+    async isCancelled => {
       try {
-        const isNew = kept.current.step !== step
-        let answer = await past(step, isNew ? 0 : kept.current.now)
-        if (isOver()) return
-        if (isNew || answer.run !== kept.current.run) {
-          if (!isNew) answer = await past(step, 0)
-          kept.current = { step, run: answer.run, samples: [], events: new Map() }
+        const isNew = cache.current.step !== step
+        let response = await fetchHistory(step, isNew ? 0 : cache.current.now)
+        if (isCancelled()) return
+        if (isNew || response.run !== cache.current.run) {
+          if (!isNew) response = await fetchHistory(step, 0)
+          cache.current = { step, run: response.run, samples: [], events: new Map() }
         }
-        const all = kept.current
-        all.now = answer.now
-        const samples = answer.samples.map(({ at, values, commands }) => ({
+        const all = cache.current
+        all.now = response.now
+        const samples = response.samples.map(({ at, values, commands }) => ({
           at,
-          ...Object.fromEntries(answer.fields.map((field, index) => [field, values[index]])),
+          ...Object.fromEntries(response.fields.map((field, index) => [field, values[index]])),
           commands: commands.map(([id, calls, millis, p50, p99]) => ({
-            name: answer.commands[id].replace('|', ' '),
+            name: response.commands[id].replace('|', ' '),
             calls,
             millis,
             p50,
             p99,
           })),
         }))
-        all.samples = [...all.samples, ...samples].filter(sample => sample.at > answer.now - 900e3 || step > 1)
-        answer.events.forEach(event => all.events.set(event.id, event))
-        setState({ server: answer, samples: all.samples, events: [...all.events.values()] })
+        all.samples = [...all.samples, ...samples].filter(sample => sample.at > response.now - 900e3 || step > 1)
+        response.events.forEach(event => all.events.set(event.id, event))
+        setState({ server: response, samples: all.samples, events: [...all.events.values()] })
       } catch (error) {
-        if (!isOver()) setState(old => ({ ...old, error }))
+        if (!isCancelled()) setState(old => ({ ...old, error }))
       }
     },
     1000,
@@ -90,48 +91,48 @@ function usePast(seconds, step) {
   return { ...state, seconds, samples: state.samples.filter(sample => sample.at > from) }
 }
 
-// What somebody should know at once, whichever section is open.
+// Returns the warnings that are shown above every section.
 function warnings({ server, error, samples, events }) {
-  // A user who may not call INFO is told so where something is missing.
+  // If the user may not run INFO, each affected section shows the permission error instead.
   if (error?.status === 403 && !server) return []
-  if (error) return [`No news from the server: ${error.message}.`]
+  if (error) return [`Failed to update: ${error.message}.`]
   const last = samples.at(-1)
   const all = []
-  if (server?.isLoading) all.push('The data are being loaded.')
-  if (last?.stall >= 1000) all.push(`An event loop has been at one thing for ${duration(last.stall * 1000)}.`)
-  if (server?.maxmemory && last?.memory > server.maxmemory * 0.95) all.push('Memory is almost at maxmemory.')
-  // What is bad until something good follows.
+  if (server?.isLoading) all.push('The server is loading the dataset.')
+  if (last?.stall >= 1000) all.push(`An event loop has been blocked for ${formatMicros(last.stall * 1000)}.`)
+  if (server?.maxmemory && last?.memory > server.maxmemory * 0.95) all.push('Memory usage is close to maxmemory.')
+  // A bad event stays visible until a good event follows it.
   const event = events.findLast(({ tone }) => tone === 'bad' || tone === 'good')
-  if (event?.tone === 'bad') all.push(html`${event.text}. <a href="#cluster">What happened</a>`)
+  if (event?.tone === 'bad') all.push(html`${event.text}. <a href="#cluster">View events</a>`)
   return all
 }
 
-// A fault in one section leaves the others alone.
-function Fence({ children }) {
+// Keeps a rendering error in one section from breaking the rest of the page.
+function ErrorBoundary({ children }) {
   const [error] = useErrorBoundary(error => console.error(error))
-  return error ? html`<p class="trouble" role="alert">This part of the page has failed: ${error.message}</p>` : children
+  return error ? html`<p class="error" role="alert">Failed to display this section: ${error.message}</p>` : children
 }
 
 function App() {
-  const [section, rest] = useAddress()
-  const [seconds, setSeconds] = useState(Number(remembered('span')) || 300)
-  const [theme, setTheme] = useState(remembered('theme') ?? 'auto')
-  const step = SPANS.find(([value]) => value === seconds)?.[2] ?? 1
-  const all = usePast(seconds, step)
+  const [section, rest] = useRoute()
+  const [seconds, setSeconds] = useState(Number(loadSetting('span')) || 300)
+  const [theme, setTheme] = useState(loadSetting('theme') ?? 'auto')
+  const step = TIME_RANGES.find(([value]) => value === seconds)?.[2] ?? 1
+  const all = useHistory(seconds, step)
   const { server } = all
 
-  // Before the charts look which colours there are.
+  // A layout effect, so that the theme is set before the charts read their colours.
   useLayoutEffect(() => {
     document.documentElement.dataset.theme = theme
-    remember('theme', theme)
+    saveSetting('theme', theme)
   }, [theme])
-  useEffect(() => remember('span', seconds), [seconds])
+  useEffect(() => saveSetting('span', seconds), [seconds])
   useEffect(() => {
     const name = SECTIONS.find(([name]) => name === section)[1]
     document.title = `${name} · ${location.host} · Tsubame`
   }, [section])
   useEffect(() => {
-    const jump = event => {
+    const onKeyDown = event => {
       if (event.ctrlKey || event.metaKey || event.altKey || event.target.matches('input, select, textarea')) return
       const chosen = SECTIONS[Number(event.key) - 1]
       if (chosen) location.hash = chosen[0]
@@ -141,37 +142,37 @@ function App() {
         setTimeout(() => document.querySelector('input[type=search]')?.focus())
       }
     }
-    addEventListener('keydown', jump)
-    return () => removeEventListener('keydown', jump)
+    addEventListener('keydown', onKeyDown)
+    return () => removeEventListener('keydown', onKeyDown)
   }, [])
 
   const Section = SECTIONS.find(([name]) => name === section)[2]
   const nextTheme = THEMES[(THEMES.findIndex(([name]) => name === theme) + 1) % THEMES.length]
   return html`
-    <a class="skip" href="#main" onClick=${event => (event.preventDefault(), document.getElementById('main').focus())}>To the content</a>
+    <a class="skip" href="#main" onClick=${event => (event.preventDefault(), document.getElementById('main').focus())}>Skip to content</a>
     <header class="top">
       <a class="brand" href="#overview"><img src="icon.svg" alt="" width="26" height="26" />Tsubame</a>
       <nav aria-label="Sections">
         ${SECTIONS.map(
           ([name, title], at) => html`
-            <a key=${name} href=${`#${name}`} aria-current=${name === section ? 'page' : null} title=${`Key ${at + 1}`}>${title}</a>`,
+            <a key=${name} href=${`#${name}`} aria-current=${name === section ? 'page' : null} title=${`Shortcut: ${at + 1}`}>${title}</a>`,
         )}
       </nav>
-      <p class="place">
+      <p class="server">
         ${
           server &&
           html`<b>${location.host}</b>
           <span class=${`chip ${server.isReplica ? '' : 'strong'}`}>${server.isReplica ? 'replica' : 'primary'}</span>
-          <span class="more">${server.version} · up ${span((server.now - server.started) / 1000)}</span>`
+          <span class="more">${server.version} · up ${formatSeconds((server.now - server.started) / 1000)}</span>`
         }
       </p>
-      <button type="button" class="quiet theme" onClick=${() => setTheme(nextTheme[0])} aria-label=${`Colours: ${theme}. Change to ${nextTheme[0]}`}>
+      <button type="button" class="quiet theme" onClick=${() => setTheme(nextTheme[0])} aria-label=${`Theme: ${theme}. Switch to ${nextTheme[0]}`}>
         ${THEMES.find(([name]) => name === theme)[1]}
       </button>
     </header>
     <div role="status" class="warnings">${warnings(all).map((warning, at) => html`<p key=${at}>${warning}</p>`)}</div>
     <main id="main" tabindex="-1">
-      <${Fence} key=${section}><${Section} ...${all} rest=${rest} theme=${theme} spans=${SPANS} onSpan=${setSeconds} /><//>
+      <${ErrorBoundary} key=${section}><${Section} ...${all} rest=${rest} theme=${theme} timeRanges=${TIME_RANGES} onTimeRange=${setSeconds} /><//>
     </main>`
 }
 

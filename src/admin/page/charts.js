@@ -1,10 +1,10 @@
-// Charts over time, drawn by uPlot. All of a page share their cursor.
+// Time series charts, drawn with uPlot. All charts on a page share one cursor.
 
 import { html, useEffect, useRef, useState } from './dom.js'
 
 const HEIGHT = 150
 
-// A colour of the style sheet as the canvas needs it.
+// Resolves a CSS custom property to a colour that the canvas accepts.
 function colour(name) {
   const probe = document.createElement('i')
   probe.style.color = `var(${name})`
@@ -14,29 +14,30 @@ function colour(name) {
   return value
 }
 
-const faded = (rgb, alpha) => rgb.replace(/^rgb\((.*)\)$/, `rgba($1, ${alpha})`)
+const withAlpha = (rgb, alpha) => rgb.replace(/^rgb\((.*)\)$/, `rgba($1, ${alpha})`)
 
-// Seconds are told where two marks may be of one minute; marks that the edge would cut are left out.
-const timeMarks = range => (plot, all) => {
+// Formats the time axis labels. Includes seconds if ticks are less than a minute apart, and omits
+// labels that the right edge would clip.
+const timeLabels = range => (plot, all) => {
   const [from, to] = range.current
   const length = all[1] - all[0] < 60 ? 8 : 5
-  const room = seconds => ((to - seconds) / (to - from)) * plot.width
-  return all.map(seconds => (room(seconds) > 3 * length - 10 ? new Date(seconds * 1000).toLocaleTimeString('en-GB').slice(0, length) : ''))
+  const pixelsToEdge = seconds => ((to - seconds) / (to - from)) * plot.width
+  return all.map(seconds => (pixelsToEdge(seconds) > 3 * length - 10 ? new Date(seconds * 1000).toLocaleTimeString('en-GB').slice(0, length) : ''))
 }
 
-// Each series on top of those after it, so that the areas add up to the whole.
+// Stacks each series on top of the following ones, so that the areas add up to the total.
 function stack(values) {
   const sums = []
   let above = null
   for (const series of [...values].reverse()) {
-    above = series.map((value, at) => (value ?? 0) + (above?.[at] ?? 0))
+    above = series.map((value, i) => (value ?? 0) + (above?.[i] ?? 0))
     sums.unshift(above)
   }
   return sums
 }
 
-// Steps of a scale of bytes.
-const KILOS = Array.from({ length: 50 }, (_, power) => 2 ** power)
+// Tick increments for an axis in bytes.
+const BYTE_INCREMENTS = Array.from({ length: 50 }, (_, power) => 2 ** power)
 
 const powersOfTen = (_, axis, min, max) => {
   const all = []
@@ -44,10 +45,10 @@ const powersOfTen = (_, axis, min, max) => {
   return all
 }
 
-function optionsOf({ series, isStacked, isLog, isBytes, least = 1, format, range }, width, onCursor) {
-  const [ink, line] = [colour('--faint'), colour('--line')]
+function plotOptions({ series, isStacked, isLog, isBytes, minTop = 1, format, range }, width, onCursor) {
+  const [labelColour, gridColour] = [colour('--faint'), colour('--line')]
   const font = `11px ${getComputedStyle(document.body).fontFamily}`
-  const axis = { stroke: ink, font, ticks: { show: false } }
+  const axis = { stroke: labelColour, font, ticks: { show: false } }
   return {
     width,
     height: HEIGHT,
@@ -64,18 +65,18 @@ function optionsOf({ series, isStacked, isLog, isBytes, least = 1, format, range
               10 ** Math.ceil(Math.log10(Math.max(max, 1) * 1.01)),
             ],
           }
-        : { range: (_, min, max) => [0, Math.max(max * 1.12, least)] },
+        : { range: (_, min, max) => [0, Math.max(max * 1.12, minTop)] },
     },
     axes: [
-      { ...axis, size: 24, space: 60, grid: { show: false }, values: timeMarks(range) },
+      { ...axis, size: 24, space: 60, grid: { show: false }, values: timeLabels(range) },
       {
         ...axis,
         size: 54,
         space: 30,
         gap: 6,
-        grid: { stroke: line, width: 1 },
+        grid: { stroke: gridColour, width: 1 },
         values: (_, all) => all.map(format),
-        ...(isLog ? { splits: powersOfTen, filter: (_, all) => all } : isBytes ? { incrs: KILOS } : {}),
+        ...(isLog ? { splits: powersOfTen, filter: (_, all) => all } : isBytes ? { incrs: BYTE_INCREMENTS } : {}),
       },
     ],
     series: [
@@ -87,84 +88,84 @@ function optionsOf({ series, isStacked, isLog, isBytes, least = 1, format, range
           stroke,
           width: isStacked ? 1 : 1.75,
           dash: isDashed ? [5, 4] : undefined,
-          fill: isStacked ? faded(stroke, 0.55) : isPlain ? undefined : faded(stroke, 0.1),
+          fill: isStacked ? withAlpha(stroke, 0.55) : isPlain ? undefined : withAlpha(stroke, 0.1),
           points: { show: false },
         }
       }),
     ],
-    bands: isStacked ? series.slice(1).map((_, at) => ({ series: [at + 1, at + 2] })) : undefined,
+    bands: isStacked ? series.slice(1).map((_, i) => ({ series: [i + 1, i + 2] })) : undefined,
     hooks: { setCursor: [plot => onCursor(plot.cursor.idx ?? null)] },
   }
 }
 
-// `series`: {name, hue, values}. `times` are Unix seconds; the scale goes up to `least` at least. The legend tells what is
-// under the cursor, or else the latest.
-export function Chart({ title, times, from, now, series, format, isStacked, isLog, isBytes, least, theme }) {
-  const place = useRef()
+// Each of `series` is {name, hue, values}. `times` are in Unix seconds. The y axis extends to at
+// least `minTop`. The legend shows the values under the cursor, or else the latest ones.
+export function Chart({ title, times, from, now, series, format, isStacked, isLog, isBytes, minTop, theme }) {
+  const container = useRef()
   const plot = useRef()
   const range = useRef()
-  const [at, setAt] = useState(null)
+  const [cursorIndex, setCursorIndex] = useState(null)
   range.current = [from / 1000, now / 1000]
 
   const shape = JSON.stringify([theme, isStacked, isLog, series.map(({ name, hue }) => [name, hue])])
-  const values = series.map(one => one.values)
+  const values = series.map(item => item.values)
   const data = [
     times,
     ...(isStacked ? stack(values) : isLog ? values.map(all => all.map(value => value || null)) : values),
   ]
 
   useEffect(() => {
-    const width = () => Math.max(place.current.clientWidth, 50)
-    const make = () => {
+    const width = () => Math.max(container.current.clientWidth, 50)
+    const createPlot = () => {
       plot.current?.destroy()
       plot.current = new uPlot(
-        optionsOf({ series, isStacked, isLog, isBytes, least, format, range }, width(), setAt),
+        plotOptions({ series, isStacked, isLog, isBytes, minTop, format, range }, width(), setCursorIndex),
         data,
-        place.current,
+        container.current,
       )
     }
-    make()
-    const sizes = new ResizeObserver(() => plot.current.setSize({ width: width(), height: HEIGHT }))
-    sizes.observe(place.current)
-    const colours = matchMedia('(prefers-color-scheme: dark)')
-    colours.addEventListener('change', make)
+    createPlot()
+    const observer = new ResizeObserver(() => plot.current.setSize({ width: width(), height: HEIGHT }))
+    observer.observe(container.current)
+    const colourScheme = matchMedia('(prefers-color-scheme: dark)')
+    colourScheme.addEventListener('change', createPlot)
     return () => {
-      sizes.disconnect()
-      colours.removeEventListener('change', make)
+      observer.disconnect()
+      colourScheme.removeEventListener('change', createPlot)
       plot.current.destroy()
       plot.current = null
     }
   }, [shape])
   useEffect(() => plot.current.setData(data), [times])
 
-  // The arrow keys move the cursor, as a pointer does.
-  const move = event => {
+  // The arrow keys move the cursor.
+  const onKeyDown = event => {
     const by = { ArrowLeft: -1, ArrowRight: 1 }[event.key]
     if (!by || !times.length) return
     event.preventDefault()
     const next = Math.min(Math.max((plot.current.cursor.idx ?? times.length) + by, 0), times.length - 1)
     plot.current.setCursor({ left: plot.current.valToPos(times[next], 'x'), top: 10 })
   }
-  const index = at !== null && at < times.length ? at : times.length - 1
-  const shown = one => (one.values[index] == null ? '–' : format(one.values[index]))
-  const told = `${title}: ${series.map(one => `${one.name} ${shown(one)}`).join(', ')}`
+  const index = cursorIndex !== null && cursorIndex < times.length ? cursorIndex : times.length - 1
+  const formatValue = item => (item.values[index] == null ? '–' : format(item.values[index]))
+  const description = `${title}: ${series.map(item => `${item.name} ${formatValue(item)}`).join(', ')}`
   return html`
     <section class="card chart">
       <header>
         <h2>${title}</h2>
-        <time class=${at === null ? 'hidden' : ''}>${index >= 0 && new Date(times[index] * 1000).toLocaleTimeString('en-GB')}</time>
+        <time class=${cursorIndex === null ? 'hidden' : ''}>${index >= 0 && new Date(times[index] * 1000).toLocaleTimeString('en-GB')}</time>
       </header>
       <div
-        ref=${place}
+        ref=${container}
         class="plot"
         role="img"
         tabindex="0"
-        aria-label=${told}
-        onKeyDown=${move}
+        aria-label=${description}
+        onKeyDown=${onKeyDown}
         onBlur=${() => plot.current?.setCursor({ left: -10, top: -10 })}
       ></div>
       <ul class="legend" aria-hidden="true">
-        ${series.map(one => html`<li key=${one.name}><i style=${{ background: `var(${one.hue})` }}></i>${one.name} <b>${shown(one)}</b></li>`)}
+        ${series.map(item => html`<li key=${item.name}><i style=${{ background: `var(${item.hue})` }}></i>${item.name} <b>${formatValue(item)}</b></li>`)}
       </ul>
     </section>`
 }

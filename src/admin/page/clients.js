@@ -1,25 +1,25 @@
-// Who is connected, and what each takes.
+// The Clients section: connected clients and their resource usage.
 
-import { Card, Dialog, Table, Trouble, bytes, count, html, plural, span, useAnswer, useState } from './dom.js'
+import { Card, Dialog, Table, ErrorMessage, formatBytes, formatCount, html, plural, formatSeconds, useQuery, useState } from './dom.js'
 import { run } from './server.js'
 
-// Beyond that nobody looks through a list.
-const SHOWN_MAX = 500
+// Maximum number of rows to render.
+const ROWS_MAX = 500
 
 const FLAGS = {
   S: 'replica',
   M: 'primary',
   O: 'monitor',
   x: 'transaction',
-  b: 'waits',
+  b: 'blocked',
   P: 'subscriber',
-  t: 'tracks',
-  T: 'no touch',
-  r: 'read only',
-  e: 'not evicted',
+  t: 'tracking',
+  T: 'no-touch',
+  r: 'read-only',
+  e: 'no-evict',
 }
 
-const clientsOf = reply =>
+const parseClientList = reply =>
   reply
     .trim()
     .split('\n')
@@ -31,11 +31,11 @@ const clientsOf = reply =>
 
 export function Clients() {
   const [filter, setFilter] = useState('')
-  const [leaving, setLeaving] = useState(null)
-  const [clients, error, again] = useAnswer(async () => clientsOf(await run('CLIENT', 'LIST')), 3000)
-  const isWanted = client =>
-    [client.addr, client.name, client.user, client.cmd, client['lib-name']].some(word => word?.includes(filter))
-  const found = (clients ?? []).filter(isWanted)
+  const [selected, setSelected] = useState(null)
+  const [clients, error, refresh] = useQuery(async () => parseClientList(await run('CLIENT', 'LIST')), 3000)
+  const matchesFilter = client =>
+    [client.addr, client.name, client.user, client.cmd, client['lib-name']].some(value => value?.includes(filter))
+  const found = (clients ?? []).filter(matchesFilter)
   const number = field => client => Number(client[field])
   return html`
     <div class="bar">
@@ -50,87 +50,87 @@ export function Clients() {
       <p>${clients && plural(found.length, 'client')}</p>
     </div>
     <${Card}>
-      <${Trouble} error=${error} />
+      <${ErrorMessage} error=${error} />
       <${Table}
         label="Clients"
         rows=${found}
-        limit=${SHOWN_MAX}
-        keyOf=${({ id }) => id}
+        limit=${ROWS_MAX}
+        rowKey=${({ id }) => id}
         sortedBy="memory"
-        onRow=${setLeaving}
-        empty=${clients && !error ? 'Nobody.' : null}
+        onRowClick=${setSelected}
+        empty=${clients && !error ? 'No matching clients.' : null}
         columns=${[
           {
             name: 'address',
             title: 'Address',
-            of: client => client.addr,
-            show: client =>
+            sortKey: client => client.addr,
+            render: client =>
               html`${client.addr} ${client.name && html`<span class="chip">${client.name}</span>`}`,
           },
           {
             name: 'command',
             title: 'Last command',
-            of: client => client.cmd,
-            show: client =>
+            sortKey: client => client.cmd,
+            render: client =>
               client.cmd === 'NULL' ? '–' : html`<code>${client.cmd.replace('|', ' ').toUpperCase()}</code>`,
           },
-          { name: 'idle', title: 'Idle', number: true, of: number('idle'), show: client => span(client.idle) },
-          { name: 'age', title: 'Connected', number: true, of: number('age'), show: client => span(client.age) },
+          { name: 'idle', title: 'Idle', number: true, sortKey: number('idle'), render: client => formatSeconds(client.idle) },
+          { name: 'age', title: 'Connected', number: true, sortKey: number('age'), render: client => formatSeconds(client.age) },
           {
             name: 'memory',
             title: 'Memory',
             number: true,
-            of: number('tot-mem'),
-            show: client => bytes(Number(client['tot-mem'])),
+            sortKey: number('tot-mem'),
+            render: client => formatBytes(Number(client['tot-mem'])),
           },
           {
             name: 'commands',
             title: 'Commands',
             number: true,
-            of: number('tot-cmds'),
-            show: client => count(Number(client['tot-cmds'])),
+            sortKey: number('tot-cmds'),
+            render: client => formatCount(Number(client['tot-cmds'])),
           },
           {
             name: 'in',
             title: 'Sent',
             number: true,
-            of: number('tot-net-in'),
-            show: client => bytes(Number(client['tot-net-in'])),
+            sortKey: number('tot-net-in'),
+            render: client => formatBytes(Number(client['tot-net-in'])),
           },
           {
             name: 'out',
             title: 'Received',
             number: true,
-            of: number('tot-net-out'),
-            show: client => bytes(Number(client['tot-net-out'])),
+            sortKey: number('tot-net-out'),
+            render: client => formatBytes(Number(client['tot-net-out'])),
           },
-          { name: 'user', title: 'User', of: client => client.user, show: client => client.user },
+          { name: 'user', title: 'User', sortKey: client => client.user, render: client => client.user },
           {
             name: 'library',
             title: 'Library',
-            of: client => client['lib-name'],
-            show: client => `${client['lib-name'] ?? ''} ${client['lib-ver'] ?? ''}`,
+            sortKey: client => client['lib-name'],
+            render: client => `${client['lib-name'] ?? ''} ${client['lib-ver'] ?? ''}`,
           },
           {
             name: 'flags',
             title: 'State',
-            of: client => client.flags,
-            show: client =>
+            sortKey: client => client.flags,
+            render: client =>
               [...client.flags]
                 .filter(flag => FLAGS[flag])
                 .map(flag => html`<span key=${flag} class="chip">${FLAGS[flag]}</span> `),
           },
         ]}
       />
-      ${found.length > SHOWN_MAX && html`<p class="empty">The first ${SHOWN_MAX} of ${found.length} are shown.</p>`}
+      ${found.length > ROWS_MAX && html`<p class="empty">Showing the first ${ROWS_MAX} of ${found.length} clients.</p>`}
     <//>
-    ${leaving &&
+    ${selected &&
     html`<${Dialog}
-      title=${`Close the connection of ${leaving.addr}?`}
-      text="Most clients connect again at once."
-      button="Close it"
+      title=${`Close the connection of ${selected.addr}?`}
+      text="Most clients reconnect automatically."
+      button="Disconnect"
       isDanger
-      act=${() => run('CLIENT', 'KILL', 'ID', leaving.id)}
-      onClose=${() => (setLeaving(null), again())}
+      onConfirm=${() => run('CLIENT', 'KILL', 'ID', selected.id)}
+      onClose=${() => (setSelected(null), refresh())}
     />`}`
 }

@@ -1,15 +1,15 @@
-// What all sections share: numbers as people read them, tables, and small pieces of the page.
+// Shared by all sections: number formatting, polling hooks, tables and small components.
 
 import { html, useEffect, useRef, useState } from './vendor/preact.js'
 
-import { dashboardOf } from './server.js'
+import { dashboardUrl } from './server.js'
 
 export { html, useEffect, useRef, useState }
 
 const trim = (number, digits) => number.toFixed(digits).replace(/\.0+$/, '')
 
-// 1234 → 1.23k: three digits that matter.
-export function count(number) {
+// Formats a number with three significant digits: 1234 → 1.23k.
+export function formatCount(number) {
   if (!Number.isFinite(number)) return '–'
   const units = ['', 'k', 'M', 'G', 'T']
   let unit = 0
@@ -19,7 +19,7 @@ export function count(number) {
   return trim(number, unit === 0 && Math.abs(number) >= 10 ? 0 : digits) + units[unit]
 }
 
-export function bytes(number) {
+export function formatBytes(number) {
   if (!Number.isFinite(number)) return '–'
   const units = ['B', 'KB', 'MB', 'GB', 'TB']
   let unit = 0
@@ -27,81 +27,82 @@ export function bytes(number) {
   return `${trim(number, unit === 0 || number >= 99.95 ? 0 : 1)} ${units[unit]}`
 }
 
-// From microseconds.
-export function duration(us) {
+// Formats a duration given in microseconds.
+export function formatMicros(us) {
   if (!Number.isFinite(us)) return '–'
   if (us < 1000) return `${trim(us, us < 10 ? 1 : 0)} µs`
   if (us < 1e6) return `${trim(us / 1000, us < 1e4 ? 2 : us < 1e5 ? 1 : 0)} ms`
   return `${trim(us / 1e6, us < 1e7 ? 2 : 1)} s`
 }
 
-// From seconds, in two units at most.
-export function span(seconds) {
+// Formats a duration given in seconds, using at most two units.
+export function formatSeconds(seconds) {
   if (seconds < 60) return `${Math.floor(seconds)} s`
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min ${Math.floor(seconds % 60)} s`
   if (seconds < 86400) return `${Math.floor(seconds / 3600)} h ${Math.floor((seconds % 3600) / 60)} min`
   return `${Math.floor(seconds / 86400)} d ${Math.floor((seconds % 86400) / 3600)} h`
 }
 
-export const clock = (ms, withTenths = false) => {
+export const formatTime = (ms, withTenths = false) => {
   const time = new Date(ms).toLocaleTimeString('en-GB')
   return withTenths ? `${time}.${Math.floor((ms % 1000) / 100)}` : time
 }
 
-export const plural = (number, one, many = `${one}s`) => `${number.toLocaleString('en')} ${number === 1 ? one : many}`
+export const plural = (number, singular, pluralForm = `${singular}s`) => `${number.toLocaleString('en')} ${number === 1 ? singular : pluralForm}`
 
-// Calls `work` now and every so often while the page is looked at; once more whenever `inputs` change.
-export function useRepeated(work, millis, inputs = []) {
+// Calls `work` immediately and then every `millis` while the page is visible. Restarts whenever
+// `inputs` change.
+export function usePolling(work, millis, inputs = []) {
   const latest = useRef(work)
   latest.current = work
   useEffect(() => {
     let timer
-    let isOver = false
-    const turn = async () => {
-      if (!document.hidden) await latest.current(() => isOver)
-      if (!isOver) timer = setTimeout(turn, millis)
+    let isCancelled = false
+    const poll = async () => {
+      if (!document.hidden) await latest.current(() => isCancelled)
+      if (!isCancelled) timer = setTimeout(poll, millis)
     }
-    turn()
+    poll()
     return () => {
-      isOver = true
+      isCancelled = true
       clearTimeout(timer)
     }
   }, inputs)
 }
 
-// What a command answers, asked for again and again: `[answer, error, again]`.
-export function useAnswer(ask, millis, inputs = []) {
+// Polls `query` and returns `[result, error, refresh]`.
+export function useQuery(query, millis, inputs = []) {
   const [state, setState] = useState({})
-  const take = async isOver => {
+  const load = async isCancelled => {
     try {
-      const answer = await ask()
-      if (!isOver?.()) setState({ answer })
+      const result = await query()
+      if (!isCancelled?.()) setState({ result })
     } catch (error) {
-      if (!isOver?.()) setState(old => ({ answer: old.answer, error }))
+      if (!isCancelled?.()) setState(old => ({ result: old.result, error }))
     }
   }
-  useRepeated(take, millis, inputs)
-  return [state.answer, state.error, () => take()]
+  usePolling(load, millis, inputs)
+  return [state.result, state.error, () => load()]
 }
 
-// Why a part of the page has nothing to show. The rest of it works.
-// `hash` is where it may be found on another node.
-export function Trouble({ error, hash = location.hash }) {
+// Shows why a part of the page has no data. For a MOVED error, links to the URL fragment `hash` on
+// the dashboard of the node that owns the slot.
+export function ErrorMessage({ error, hash = location.hash }) {
   if (!error) return null
   const [, slot, address] = /^MOVED (\d+) (.+)/.exec(error.message) ?? []
   if (slot) {
-    const link = dashboardOf(address)
+    const link = dashboardUrl(address)
     return html`<p class="empty" role="status">Slot ${slot} is on ${link ? html`<a href=${link + hash}>${address}</a>` : address}.</p>`
   }
   const isForbidden = /^NOPERM/.test(error.message) || error.status === 403
-  return html`<p class="trouble" role="status">
-    ${isForbidden ? 'Your user has no right to this: ' : ''}${error.message}
+  return html`<p class="error" role="status">
+    ${isForbidden ? 'Permission denied: ' : ''}${error.message}
   </p>`
 }
 
-// Stands for a section until the server has answered.
-export const Asking = ({ error }) =>
-  error?.status ? html`<${Trouble} error=${error} />` : html`<p class="empty">Asking the server …</p>`
+// Placeholder for a section until the server has responded.
+export const Loading = ({ error }) =>
+  error?.status ? html`<${ErrorMessage} error=${error} />` : html`<p class="empty">Loading…</p>`
 
 export const Card = ({ title, side, children, ...rest }) => html`
   <section class="card" ...${rest}>
@@ -109,40 +110,40 @@ export const Card = ({ title, side, children, ...rest }) => html`
     ${children}
   </section>`
 
-// Asks before it changes anything. `act` is called with what was typed, if there is something to type.
-export function Dialog({ title, text, field, button, isDanger, act, onClose }) {
-  const place = useRef()
+// A confirmation dialog. `onConfirm` receives the value of `field`, if there is one.
+export function Dialog({ title, text, field, button, isDanger, onConfirm, onClose }) {
+  const dialog = useRef()
   const [error, setError] = useState(null)
   useEffect(() => {
-    place.current.showModal()
-    place.current.querySelector('input, textarea')?.focus()
+    dialog.current.showModal()
+    dialog.current.querySelector('input, textarea')?.focus()
   }, [])
   const submit = async event => {
     event.preventDefault()
     try {
-      await act(event.target.elements.value?.value)
-      place.current.close()
+      await onConfirm(event.target.elements.value?.value)
+      dialog.current.close()
     } catch (error) {
       setError(error)
     }
   }
   return html`
-    <dialog ref=${place} onClose=${onClose} aria-label=${title}>
+    <dialog ref=${dialog} onClose=${onClose} aria-label=${title}>
       <form onSubmit=${submit}>
         <h2>${title}</h2>
         <p>${text}</p>
         ${field}
-        <${Trouble} error=${error} />
+        <${ErrorMessage} error=${error} />
         <footer>
-          <button type="button" onClick=${() => place.current.close()}>Leave it</button>
+          <button type="button" onClick=${() => dialog.current.close()}>Cancel</button>
           <button class=${isDanger ? 'danger' : ''}>${button}</button>
         </footer>
       </form>
     </dialog>`
 }
 
-// One of a few: a row of buttons of which one is pressed.
-export const Choice = ({ label, options, value, onChange }) => html`
+// A row of toggle buttons of which exactly one is selected.
+export const ToggleGroup = ({ label, options, value, onChange }) => html`
   <div class="choice" role="group" aria-label=${label}>
     ${options.map(
       ([option, name]) => html`
@@ -150,29 +151,30 @@ export const Choice = ({ label, options, value, onChange }) => html`
     )}
   </div>`
 
-// `columns`: {name, title, of (what it is sorted by), show, number}. A click on a title sorts; `limit` rows are shown.
+// A sortable table that shows at most `limit` rows. Each of `columns` is {name, title, sortKey,
+// render, number, wide}. Clicking the title of a column with a `sortKey` sorts by it.
 export function Table({
   label,
   columns,
   rows,
-  keyOf,
+  rowKey,
   sortedBy,
   limit = Infinity,
-  onRow,
-  isChosen,
-  empty = 'Nothing yet.',
+  onRowClick,
+  isSelected,
+  empty = 'No data yet.',
 }) {
-  const [sort, setSort] = useState({ by: sortedBy, down: true })
+  const [sort, setSort] = useState({ by: sortedBy, isDescending: true })
   const column = columns.find(column => column.name === sort.by)
   const sorted = column
     ? [...rows].sort((a, b) => {
-        const [x, y] = [column.of(a), column.of(b)]
+        const [x, y] = [column.sortKey(a), column.sortKey(b)]
         const order = typeof x === 'string' ? x.localeCompare(y) : x - y
-        return sort.down ? -order : order
+        return sort.isDescending ? -order : order
       })
     : rows
-  const turn = ({ name, number }) =>
-    setSort(old => (old.by === name ? { by: name, down: !old.down } : { by: name, down: Boolean(number) }))
+  const toggleSort = ({ name, number }) =>
+    setSort(old => (old.by === name ? { by: name, isDescending: !old.isDescending } : { by: name, isDescending: Boolean(number) }))
   return html`
     <div class="scroll" tabindex="0" role="region" aria-label=${label}>
       <table>
@@ -184,11 +186,11 @@ export function Table({
                   key=${column.name}
                   scope="col"
                   class=${column.number ? 'number' : ''}
-                  aria-sort=${sort.by === column.name ? (sort.down ? 'descending' : 'ascending') : null}
+                  aria-sort=${sort.by === column.name ? (sort.isDescending ? 'descending' : 'ascending') : null}
                 >
                   ${
-                    column.of
-                      ? html`<button type="button" onClick=${() => turn(column)}>${column.title}</button>`
+                    column.sortKey
+                      ? html`<button type="button" onClick=${() => toggleSort(column)}>${column.title}</button>`
                       : column.title
                   }
                 </th>`,
@@ -198,16 +200,16 @@ export function Table({
         <tbody>
           ${sorted.slice(0, limit).map(
             row => html`
-              <tr key=${keyOf(row)} class=${isChosen?.(row) ? 'chosen' : ''}>
+              <tr key=${rowKey(row)} class=${isSelected?.(row) ? 'selected' : ''}>
                 ${columns.map(
                   (column, at) => html`
                     <td key=${column.name} class=${`${column.number ? 'number' : ''} ${column.wide ? 'wide' : ''}`}>
                       ${
-                        at === 0 && onRow
-                          ? html`<button type="button" class="link" aria-pressed=${Boolean(isChosen?.(row))} onClick=${() => onRow(row)}>
-                            ${column.show(row)}
+                        at === 0 && onRowClick
+                          ? html`<button type="button" class="link" aria-pressed=${Boolean(isSelected?.(row))} onClick=${() => onRowClick(row)}>
+                            ${column.render(row)}
                           </button>`
-                          : column.show(row)
+                          : column.render(row)
                       }
                     </td>`,
                 )}

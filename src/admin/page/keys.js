@@ -1,61 +1,61 @@
-// Keys: found by name, by what they cost, or by their size; one of them is shown beside the list.
+// The Keys section: finds keys by name, load or size, and shows the selected key beside the list.
 
 import {
-  Asking,
+  Loading,
   Card,
-  Choice,
-  Trouble,
-  bytes,
-  count,
-  duration,
+  ToggleGroup,
+  ErrorMessage,
+  formatBytes,
+  formatCount,
+  formatMicros,
   html,
   plural,
-  span,
-  useAnswer,
+  formatSeconds,
+  useQuery,
   useEffect,
   useRef,
   useState,
 } from './dom.js'
-import { checked, fields, infoOf, isBinary, run, runAll, text } from './server.js'
+import { throwIfError, fields, parseInfo, isBinary, run, runAll, text } from './server.js'
 import { Value } from './values.js'
 
 const TYPES = ['string', 'hash', 'list', 'set', 'zset', 'stream']
 
-// Keys that a search brings at a time, how many names the server looks at in one go, and how long it may take.
-const FOUND_MAX = 100
-const SCANNED = 1000
+// Limits of one search: the number of results, the COUNT of a filtered SCAN, and the duration.
+const RESULTS_MAX = 100
+const SCAN_COUNT = 1000
 const SEARCH_MS = 2000
 
-// Keys that are weighed at a time, and how many of the heaviest are kept.
-const WEIGHED_MAX = 20_000
-const HEAVY_MAX = 50
+// The number of keys that one big-key scan measures, and how many of the largest it keeps.
+const MEASURED_KEYS_MAX = 20_000
+const BIG_KEYS_MAX = 50
 
-const HUNT_SECONDS = 10
+const TRACKING_SECONDS = 10
 
-// Runs commands in a database without leaving a trace in the keys' idle times.
+// Runs commands in a database without updating the idle time of the keys.
 export async function runIn({ db, isCluster }, commands) {
-  const before = [['CLIENT', 'NO-TOUCH', 'ON'], isCluster ? ['READONLY'] : ['SELECT', db]]
-  const replies = await runAll([...before, ...commands])
-  if (!isCluster && db !== 0) checked(replies[1])
-  return replies.slice(before.length)
+  const setup = [['CLIENT', 'NO-TOUCH', 'ON'], isCluster ? ['READONLY'] : ['SELECT', db]]
+  const replies = await runAll([...setup, ...commands])
+  if (!isCluster && db !== 0) throwIfError(replies[1])
+  return replies.slice(setup.length)
 }
 
-// A key in the address of the page.
-const addressOf = (db, key) =>
+// Returns the URL fragment of a key.
+const keyFragment = (db, key) =>
   `#keys/${db}/${isBinary(key) ? `~${encodeURIComponent(key.base64)}` : `=${encodeURIComponent(key)}`}`
 
-function keyAt(part) {
+function parseKey(part) {
   if (!part) return null
   const [kind, ...rest] = decodeURIComponent(part)
   return kind === '~' ? { base64: rest.join('') } : rest.join('')
 }
 
-export const ttlText = millis => (millis === -1 ? 'stays' : millis < 0 ? 'gone' : span(millis / 1000))
+export const ttlText = millis => (millis === -1 ? 'no expiry' : millis < 0 ? 'expired' : formatSeconds(millis / 1000))
 
-// Type, time to live and bytes of keys, without those that are gone meanwhile.
-async function describe(place, keys) {
+// Returns the type, TTL and memory usage of keys. Omits keys that no longer exist.
+async function describe(target, keys) {
   const replies = await runIn(
-    place,
+    target,
     keys.flatMap(key => [
       ['TYPE', key],
       ['PTTL', key],
@@ -63,10 +63,10 @@ async function describe(place, keys) {
     ]),
   )
   return keys
-    .map((key, at) => {
-      const [type, ttl, memory] = replies.slice(3 * at, 3 * at + 3)
-      if (/^MOVED/.test(type?.error)) checked(type)
-      // Some users may know of keys that they may not read.
+    .map((key, i) => {
+      const [type, ttl, memory] = replies.slice(3 * i, 3 * i + 3)
+      if (/^MOVED/.test(type?.error)) throwIfError(type)
+      // A user may be allowed to list keys but not to read them.
       return {
         key,
         type: type?.error ? undefined : type,
@@ -77,8 +77,8 @@ async function describe(place, keys) {
     .filter(({ type }) => type !== 'none')
 }
 
-const List = ({ rows, db, chosen, side }) => {
-  const move = event => {
+const KeyList = ({ rows, db, selected, side }) => {
+  const onKeyDown = event => {
     const by = { ArrowDown: 'nextElementSibling', ArrowUp: 'previousElementSibling' }[event.key]
     const next = by && event.target.closest('li')?.[by]
     if (next) {
@@ -87,12 +87,12 @@ const List = ({ rows, db, chosen, side }) => {
     }
   }
   return html`
-    <ul class="keys" onKeyDown=${move}>
+    <ul class="keys" onKeyDown=${onKeyDown}>
       ${rows.map(row => {
-        const address = addressOf(db, row.key)
+        const fragment = keyFragment(db, row.key)
         return html`
-          <li key=${address}>
-            <a href=${address} aria-current=${address === chosen ? 'true' : null}>
+          <li key=${fragment}>
+            <a href=${fragment} aria-current=${fragment === selected ? 'true' : null}>
               ${row.type && html`<span class=${`type ${row.type}`}>${row.type}</span>`}
               <span class="name">${text(row.key)}</span>
               <span class="side">${side(row)}</span>
@@ -102,207 +102,207 @@ const List = ({ rows, db, chosen, side }) => {
     </ul>`
 }
 
-function Browse({ place, chosen }) {
-  const [wish, setWish] = useState({ pattern: '', type: '' })
+function Browse({ target, selected }) {
+  const [query, setQuery] = useState({ pattern: '', type: '' })
   const [state, setState] = useState({ rows: [], cursor: null })
-  const turn = useRef(0)
+  const latestSearchId = useRef(0)
 
-  // Begins anew, or goes on where the last search has stopped.
-  const search = async goesOn => {
-    const mine = ++turn.current
-    const { pattern, type } = wish
+  // Starts a new search, or continues the previous one from its cursor.
+  const search = async isContinuation => {
+    const searchId = ++latestSearchId.current
+    const { pattern, type } = query
     const isPattern = /[*?[\\]/.test(pattern)
-    let rows = goesOn ? state.rows : []
-    let cursor = goesOn ? state.cursor : '0'
-    // Other nodes have their own keys.
-    let elsewhere = null
+    let rows = isContinuation ? state.rows : []
+    let cursor = isContinuation ? state.cursor : '0'
+    // The error of the exact lookup, typically MOVED because the key belongs to another node.
+    let lookupError = null
     setState(old => ({ ...old, isBusy: true, error: null }))
     try {
       const known = new Set(rows.map(({ key }) => text(key)))
-      if (!goesOn && pattern && !isPattern) {
-        // Whoever types a whole name need not wait until all others are looked at.
+      if (!isContinuation && pattern && !isPattern) {
+        // Look up the exact name first, so that the user need not wait for the scan.
         try {
-          rows = (await describe(place, [pattern])).filter(row => !type || row.type === type)
+          rows = (await describe(target, [pattern])).filter(row => !type || row.type === type)
           rows.forEach(({ key }) => known.add(text(key)))
         } catch (error) {
-          elsewhere = error
+          lookupError = error
         }
       }
-      const until = Date.now() + SEARCH_MS
+      const deadline = Date.now() + SEARCH_MS
       const found = []
       do {
-        const words = ['SCAN', cursor, 'COUNT', pattern || type ? SCANNED : FOUND_MAX]
-        if (pattern) words.push('MATCH', isPattern ? pattern : `*${pattern}*`)
-        if (type) words.push('TYPE', type)
-        const [reply] = await runIn(place, [words])
-        const [next, keys] = checked(reply)
+        const args = ['SCAN', cursor, 'COUNT', pattern || type ? SCAN_COUNT : RESULTS_MAX]
+        if (pattern) args.push('MATCH', isPattern ? pattern : `*${pattern}*`)
+        if (type) args.push('TYPE', type)
+        const [reply] = await runIn(target, [args])
+        const [next, keys] = throwIfError(reply)
         cursor = next
         for (const key of keys) {
           if (!known.has(text(key))) found.push(key)
           known.add(text(key))
         }
-      } while (cursor !== '0' && found.length < FOUND_MAX && Date.now() < until && mine === turn.current)
-      rows = [...rows, ...(await describe(place, found))]
-      if (mine === turn.current) setState({ rows, cursor, error: elsewhere })
+      } while (cursor !== '0' && found.length < RESULTS_MAX && Date.now() < deadline && searchId === latestSearchId.current)
+      rows = [...rows, ...(await describe(target, found))]
+      if (searchId === latestSearchId.current) setState({ rows, cursor, error: lookupError })
     } catch (error) {
-      if (mine === turn.current) setState(old => ({ ...old, isBusy: false, error }))
+      if (searchId === latestSearchId.current) setState(old => ({ ...old, isBusy: false, error }))
     }
   }
   useEffect(() => {
-    const timer = setTimeout(search, wish.pattern ? 250 : 0)
+    const timer = setTimeout(search, query.pattern ? 250 : 0)
     return () => clearTimeout(timer)
-  }, [wish, place.db])
+  }, [query, target.db])
 
   const hasMore = !state.isBusy && state.cursor !== null && state.cursor !== '0'
   const isCounted = state.rows.length > 0 || (state.cursor !== null && !state.error)
-  const side = ({ ttl, memory }) => html`${ttl !== null && ttl >= 0 && html`<small>${ttlText(ttl)}</small>`} ${bytes(memory ?? NaN)}`
+  const side = ({ ttl, memory }) => html`${ttl !== null && ttl >= 0 && html`<small>${ttlText(ttl)}</small>`} ${formatBytes(memory ?? NaN)}`
   return html`
     <form class="search" role="search" onSubmit=${event => (event.preventDefault(), search())}>
       <input
         type="search"
         aria-label="Find keys"
-        placeholder="Part of a name, or user:*"
-        value=${wish.pattern}
-        onInput=${event => setWish({ ...wish, pattern: event.target.value })}
+        placeholder="Substring or pattern, e.g. user:*"
+        value=${query.pattern}
+        onInput=${event => setQuery({ ...query, pattern: event.target.value })}
       />
-      <select aria-label="Type" value=${wish.type} onChange=${event => setWish({ ...wish, type: event.target.value })}>
+      <select aria-label="Type" value=${query.type} onChange=${event => setQuery({ ...query, type: event.target.value })}>
         <option value="">all types</option>
         ${TYPES.map(type => html`<option key=${type} value=${type}>${type}</option>`)}
       </select>
     </form>
-    <${Trouble} error=${state.error} hash=${addressOf(place.db, wish.pattern)} />
-    <${List} rows=${state.rows} db=${place.db} chosen=${chosen} side=${side} />
+    <${ErrorMessage} error=${state.error} hash=${keyFragment(target.db, query.pattern)} />
+    <${KeyList} rows=${state.rows} db=${target.db} selected=${selected} side=${side} />
     <p class="end" role="status">
-      ${state.isBusy ? 'Looking …' : isCounted && plural(state.rows.length, 'key')}
-      ${hasMore && html` <button type="button" onClick=${() => search(true)}>Look further</button>`}
+      ${state.isBusy ? 'Searching…' : isCounted && plural(state.rows.length, 'key')}
+      ${hasMore && html` <button type="button" onClick=${() => search(true)}>Load more</button>`}
     </p>`
 }
 
-function Big({ place, chosen }) {
-  const [state, setState] = useState({ rows: [], cursor: '0', seen: 0 })
-  const isGone = useRef(false)
-  useEffect(() => () => (isGone.current = true), [])
-  const weigh = async () => {
-    let { rows, cursor, seen } = state
-    const most = seen + WEIGHED_MAX
+function BigKeys({ target, selected }) {
+  const [state, setState] = useState({ rows: [], cursor: '0', scanned: 0 })
+  const isUnmounted = useRef(false)
+  useEffect(() => () => (isUnmounted.current = true), [])
+  const scan = async () => {
+    let { rows, cursor, scanned } = state
+    const limit = scanned + MEASURED_KEYS_MAX
     try {
       do {
-        const [reply] = await runIn(place, [['SCAN', cursor, 'COUNT', 500]])
-        const [next, keys] = checked(reply)
+        const [reply] = await runIn(target, [['SCAN', cursor, 'COUNT', 500]])
+        const [next, keys] = throwIfError(reply)
         const sizes = await runIn(
-          place,
+          target,
           keys.map(key => ['MEMORY', 'USAGE', key]),
         )
-        sizes.forEach(checked)
-        rows = [...rows, ...keys.map((key, at) => ({ key, memory: sizes[at] ?? 0 }))]
+        sizes.forEach(throwIfError)
+        rows = [...rows, ...keys.map((key, i) => ({ key, memory: sizes[i] ?? 0 }))]
           .sort((a, b) => b.memory - a.memory)
-          .slice(0, HEAVY_MAX)
+          .slice(0, BIG_KEYS_MAX)
         cursor = next
-        seen += keys.length
-        if (isGone.current) return
-        setState({ rows, cursor, seen, isBusy: true })
-      } while (cursor !== '0' && seen < most)
+        scanned += keys.length
+        if (isUnmounted.current) return
+        setState({ rows, cursor, scanned, isBusy: true })
+      } while (cursor !== '0' && scanned < limit)
       const types = await runIn(
-        place,
+        target,
         rows.map(({ key }) => ['TYPE', key]),
       )
-      rows = rows.map((row, at) => ({ ...row, type: types[at] }))
-      setState({ rows, cursor, seen, isDone: cursor === '0' })
+      rows = rows.map((row, i) => ({ ...row, type: types[i] }))
+      setState({ rows, cursor, scanned, isDone: cursor === '0' })
     } catch (error) {
-      setState({ rows, cursor, seen, error })
+      setState({ rows, cursor, scanned, error })
     }
   }
-  const action = state.seen === 0 ? 'Weigh keys' : state.isDone ? 'Weigh anew' : 'Go on'
+  const action = state.scanned === 0 ? 'Scan keys' : state.isDone ? 'Scan again' : 'Continue'
   return html`
-    <p class="hint">Weighs keys one after the other, ${count(WEIGHED_MAX)} at a time, and keeps the heaviest.</p>
-    <${Trouble} error=${state.error} />
-    <${List} rows=${state.rows} db=${place.db} chosen=${chosen} side=${row => html`<b>${bytes(row.memory)}</b>`} />
+    <p class="hint">Measures the memory usage of ${formatCount(MEASURED_KEYS_MAX)} keys at a time and lists the largest.</p>
+    <${ErrorMessage} error=${state.error} />
+    <${KeyList} rows=${state.rows} db=${target.db} selected=${selected} side=${row => html`<b>${formatBytes(row.memory)}</b>`} />
     <p class="end" role="status">
-      ${state.seen > 0 && `${state.isDone ? 'All ' : ''}${plural(state.seen, 'key')} weighed. `}
-      ${!state.isBusy && html`<button type="button" onClick=${weigh}>${action}</button>`}
+      ${state.scanned > 0 && `${state.isDone ? 'All ' : ''}${plural(state.scanned, 'key')} scanned. `}
+      ${!state.isBusy && html`<button type="button" onClick=${scan}>${action}</button>`}
     </p>`
 }
 
-function Hot({ place, chosen }) {
+function HotKeys({ target, selected }) {
   const [by, setBy] = useState('by-cpu-time-us')
-  const [pause, setPause] = useState(10_000)
-  const [report, error, again] = useAnswer(
+  const [intervalMs, setIntervalMs] = useState(10_000)
+  const [report, error, refresh] = useQuery(
     async () => {
       const reply = await run('HOTKEYS', 'GET')
       const report = reply && fields(reply[0])
-      setPause(report?.['tracking-active'] === 1 ? 1000 : 10_000)
+      setIntervalMs(report?.['tracking-active'] === 1 ? 1000 : 10_000)
       return report
     },
-    pause,
-    [pause],
+    intervalMs,
+    [intervalMs],
   )
-  const [trouble, setTrouble] = useState(null)
-  const watch = async () => {
+  const [startError, setStartError] = useState(null)
+  const startTracking = async () => {
     try {
-      await run('HOTKEYS', 'START', 'METRICS', 2, 'CPU', 'NET', 'COUNT', 30, 'DURATION', HUNT_SECONDS)
-      setTrouble(null)
+      await run('HOTKEYS', 'START', 'METRICS', 2, 'CPU', 'NET', 'COUNT', 30, 'DURATION', TRACKING_SECONDS)
+      setStartError(null)
     } catch (error) {
-      setTrouble(error)
+      setStartError(error)
     }
-    again()
+    refresh()
   }
   const pairs = report?.[by] ?? []
-  const rows = pairs.filter((_, at) => at % 2 === 0).map((key, at) => ({ key, cost: pairs[2 * at + 1] }))
-  const whole =
+  const rows = pairs.filter((_, i) => i % 2 === 0).map((key, i) => ({ key, cost: pairs[2 * i + 1] }))
+  const total =
     by === 'by-cpu-time-us' ? report?.['all-commands-all-slots-us'] : report?.['net-bytes-all-commands-all-slots']
   const isActive = report?.['tracking-active'] === 1
   return html`
-    <${Choice} label="Measure" options=${[
-      ['by-cpu-time-us', 'By time'],
+    <${ToggleGroup} label="Metric" options=${[
+      ['by-cpu-time-us', 'By CPU time'],
       ['by-net-bytes', 'By traffic'],
     ]} value=${by} onChange=${setBy} />
-    <${Trouble} error=${trouble ?? error} />
-    <${List} rows=${rows} db=${place.db} chosen=${chosen} side=${row => html`
+    <${ErrorMessage} error=${startError ?? error} />
+    <${KeyList} rows=${rows} db=${target.db} selected=${selected} side=${row => html`
       <meter min="0" max=${rows[0].cost} value=${row.cost}></meter>
-      <b>${whole ? `${((100 * row.cost) / whole).toFixed(1)} %` : (by === 'by-net-bytes' ? bytes : duration)(row.cost)}</b>`} />
+      <b>${total ? `${((100 * row.cost) / total).toFixed(1)} %` : (by === 'by-net-bytes' ? formatBytes : formatMicros)(row.cost)}</b>`} />
     <p class="end" role="status">
-      ${isActive && `Watching for ${span(report['collection-duration-ms'] / 1000)} …`}
-      ${!isActive && html`<button type="button" onClick=${watch}>Watch for ${HUNT_SECONDS} seconds</button>`}
-      ${!isActive && report && !rows.length && ' No key was used.'}
+      ${isActive && `Tracking for ${formatSeconds(report['collection-duration-ms'] / 1000)} …`}
+      ${!isActive && html`<button type="button" onClick=${startTracking}>Track for ${TRACKING_SECONDS} seconds</button>`}
+      ${!isActive && report && !rows.length && ' No keys were accessed.'}
     </p>`
 }
 
 const LISTS = [
   ['browse', 'All', Browse],
-  ['hot', 'Hot', Hot],
-  ['big', 'Big', Big],
+  ['hot', 'Hot', HotKeys],
+  ['big', 'Big', BigKeys],
 ]
 
 export function Keys({ server, rest }) {
   const [list, setList] = useState('browse')
   const db = Number(rest[0]) || 0
-  const key = keyAt(rest[1])
-  const [counts] = useAnswer(async () => infoOf(await run('INFO', 'keyspace')), 5000)
-  // Every user may call HELLO, also one who is told nothing else of the server.
-  const [hello, error] = useAnswer(async () => fields(await run('HELLO')), 5000)
-  if (!server && !hello) return html`<${Asking} error=${error} />`
-  const place = { db, isCluster: server?.isCluster ?? hello.mode === 'cluster', isLfu: server?.isLfu }
+  const key = parseKey(rest[1])
+  const [counts] = useQuery(async () => parseInfo(await run('INFO', 'keyspace')), 5000)
+  // Every user may run HELLO, even without permission for INFO.
+  const [hello, error] = useQuery(async () => fields(await run('HELLO')), 5000)
+  if (!server && !hello) return html`<${Loading} error=${error} />`
+  const target = { db, isCluster: server?.isCluster ?? hello.mode === 'cluster', isLfu: server?.isLfu }
   const dbs = Object.entries(counts ?? {}).map(([name, line]) => [Number(name.slice(2)), /keys=(\d+)/.exec(line)?.[1]])
   if (!dbs.some(([number]) => number === db)) dbs.unshift([db, 0])
-  const Shown = LISTS.find(([name]) => name === list)[2]
+  const View = LISTS.find(([name]) => name === list)[2]
   return html`
     <div class="bar">
       <h1>Keys</h1>
-      <${Choice} label="Which keys" options=${LISTS} value=${list} onChange=${setList} />
+      <${ToggleGroup} label="Key list" options=${LISTS} value=${list} onChange=${setList} />
       ${
         (dbs.length > 1 || db > 0) &&
         html`
         <select aria-label="Database" value=${db} onChange=${event => (location.hash = `keys/${event.target.value}`)}>
-          ${dbs.map(([number, keys]) => html`<option key=${number} value=${number}>database ${number}${counts && ` · ${count(Number(keys))}`}</option>`)}
+          ${dbs.map(([number, keys]) => html`<option key=${number} value=${number}>database ${number}${counts && ` · ${formatCount(Number(keys))}`}</option>`)}
         </select>`
       }
     </div>
     <div class=${`browser ${key === null ? '' : 'has-value'}`}>
-      <${Card}><${Shown} key=${`${list} ${db}`} place=${place} chosen=${key === null ? '' : addressOf(db, key)} /><//>
+      <${Card}><${View} key=${`${list} ${db}`} target=${target} selected=${key === null ? '' : keyFragment(db, key)} /><//>
       ${
         key === null
-          ? html`<section class="card nothing"><p class="empty">Choose a key to see what is in it.</p></section>`
-          : html`<${Value} key=${location.hash} place=${place} word=${key} back=${`#keys/${db}`} />`
+          ? html`<section class="card placeholder"><p class="empty">Select a key to view its value.</p></section>`
+          : html`<${Value} key=${location.hash} target=${target} keyName=${key} back=${`#keys/${db}`} />`
       }
     </div>`
 }

@@ -1,20 +1,20 @@
-// What the server does: charts, and the commands that keep it busy.
+// The Overview section: key figures, charts and per-command statistics.
 
 import { Chart } from './charts.js'
-import { Asking, Card, Choice, Table, bytes, count, duration, html, useAnswer, useState } from './dom.js'
+import { Loading, Card, ToggleGroup, Table, formatBytes, formatCount, formatMicros, html, useQuery, useState } from './dom.js'
 import { Events } from './cluster.js'
 import { run } from './server.js'
 
-// Commands that have a colour of their own at a time; the others are one area.
+// Colours for the most frequent commands. All other commands share one area.
 const HUES = ['--hue-1', '--hue-2', '--hue-3', '--hue-4', '--hue-5', '--hue-6']
 
-// What is less of all calls than this could not be seen.
-const SEEN_MIN = 0.005
+// A command with a smaller share of all calls would be invisible in the chart.
+const SHARE_MIN = 0.005
 
-// A command keeps its colour as long as it is among the first.
+// A command keeps its colour for as long as it is among the most frequent.
 const hues = new Map()
 
-function hueOf(names) {
+function assignHues(names) {
   for (const name of hues.keys()) if (!names.includes(name)) hues.delete(name)
   for (const name of names) {
     if (!hues.has(name))
@@ -26,13 +26,13 @@ function hueOf(names) {
   return name => hues.get(name)
 }
 
-// What was called in all of the samples, the most first.
-function totals(samples) {
+// Averages the per-command statistics over the samples, most frequent command first.
+function commandAverages(samples) {
   const all = new Map()
   for (const { commands } of samples) {
     for (const { name, calls, millis, p50, p99 } of commands) {
       const sum = all.get(name) ?? { name, calls: 0, millis: 0, p50: 0, p99: 0 }
-      // Latencies are weighed by how often they were met.
+      // Latencies are weighted by the number of calls.
       all.set(name, {
         name,
         calls: sum.calls + calls,
@@ -42,144 +42,144 @@ function totals(samples) {
       })
     }
   }
-  const per = Math.max(samples.length, 1)
+  const sampleCount = Math.max(samples.length, 1)
   return [...all.values()]
     .map(({ name, calls, millis, p50, p99 }) => ({
       name,
-      calls: calls / per,
-      millis: millis / per,
+      calls: calls / sampleCount,
+      millis: millis / sampleCount,
       p50: p50 / calls,
       p99: p99 / calls,
     }))
     .sort((a, b) => b.calls - a.calls)
 }
 
-function requestSeries(samples, only) {
-  const of = name => samples.map(({ commands }) => commands.find(command => command.name === name)?.calls ?? 0)
-  const all = totals(samples)
+function requestSeries(samples, selected) {
+  const valuesFor = name => samples.map(({ commands }) => commands.find(command => command.name === name)?.calls ?? 0)
+  const all = commandAverages(samples)
   const sum = all.reduce((sum, { calls }) => sum + calls, 0)
   const names = all
-    .filter(({ calls }) => calls > sum * SEEN_MIN)
+    .filter(({ calls }) => calls > sum * SHARE_MIN)
     .slice(0, HUES.length)
     .map(({ name }) => name)
-  const hue = hueOf(names)
-  if (only) return [{ name: only, hue: hue(only) ?? '--hue-other', values: of(only) }]
-  const series = names.map(name => ({ name, hue: hue(name), values: of(name) }))
+  const hue = assignHues(names)
+  if (selected) return [{ name: selected, hue: hue(selected) ?? '--hue-other', values: valuesFor(selected) }]
+  const series = names.map(name => ({ name, hue: hue(name), values: valuesFor(name) }))
   const others = samples.map(({ requests }, at) =>
     Math.max(requests - series.reduce((sum, { values }) => sum + values[at], 0), 0),
   )
   return [...series, { name: 'others', hue: '--hue-other', values: others }]
 }
 
-function latencySeries(samples, only) {
-  const of = field =>
-    samples.map(sample => (only ? sample.commands.find(({ name }) => name === only)?.[field] : sample[field]) || null)
+function latencySeries(samples, selected) {
+  const valuesFor = field =>
+    samples.map(sample => (selected ? sample.commands.find(({ name }) => name === selected)?.[field] : sample[field]) || null)
   const all = [
-    { name: 'p50', hue: '--hue-1', values: of('p50'), isPlain: true },
-    { name: 'p99', hue: '--hue-2', values: of('p99'), isPlain: true },
+    { name: 'p50', hue: '--hue-1', values: valuesFor('p50'), isPlain: true },
+    { name: 'p99', hue: '--hue-2', values: valuesFor('p99'), isPlain: true },
   ]
-  return only ? all : [...all, { name: 'p99.9', hue: '--hue-4', values: of('p999'), isPlain: true }]
+  return selected ? all : [...all, { name: 'p99.9', hue: '--hue-4', values: valuesFor('p999'), isPlain: true }]
 }
 
-export function Overview({ server, error, samples, events, seconds, theme, spans, onSpan }) {
-  const [only, setOnly] = useState(null)
-  const [keys] = useAnswer(() => run('DBSIZE'), 3000)
-  if (!server) return html`<${Asking} error=${error} />`
+export function Overview({ server, error, samples, events, seconds, theme, timeRanges, onTimeRange }) {
+  const [selected, setSelected] = useState(null)
+  const [keys] = useQuery(() => run('DBSIZE'), 3000)
+  if (!server) return html`<${Loading} error=${error} />`
 
   const last = samples.at(-1) ?? {}
-  const lately = samples.slice(-10)
-  const sum = field => lately.reduce((total, sample) => total + sample[field], 0)
+  const recent = samples.slice(-10)
+  const sum = field => recent.reduce((total, sample) => total + sample[field], 0)
   const reads = sum('hits') + sum('misses')
   const times = samples.map(({ at }) => at / 1000)
   const area = (name, field, hue) => ({ name, hue: `--hue-${hue}`, values: samples.map(sample => sample[field]) })
-  const line = (...what) => ({ ...area(...what), isPlain: true })
-  // A server that has just started does not hide in a corner.
+  const line = (...args) => ({ ...area(...args), isPlain: true })
+  // Shortly after startup, narrow the time range so that the data fills the chart.
   const from = Math.max(server.now - seconds * 1000, Math.min(server.started, server.now - 60e3))
-  const facts = [
-    ['Requests', count(last.requests), 'per second'],
-    ['Latency', duration(last.p99 || NaN), 'p99'],
-    ['Memory', bytes(last.memory), server.maxmemory ? `of ${bytes(server.maxmemory)}` : 'no limit'],
-    ['Keys', keys === undefined ? '–' : count(Number(keys)), server.isCluster ? 'on this node' : 'in database 0'],
+  const stats = [
+    ['Requests', formatCount(last.requests), 'per second'],
+    ['Latency', formatMicros(last.p99 || NaN), 'p99'],
+    ['Memory', formatBytes(last.memory), server.maxmemory ? `of ${formatBytes(server.maxmemory)}` : 'no limit'],
+    ['Keys', keys === undefined ? '–' : formatCount(Number(keys)), server.isCluster ? 'on this node' : 'in database 0'],
     ['Hit rate', reads ? `${((100 * sum('hits')) / reads).toFixed(1)} %` : '–', 'of reads'],
-    ['Clients', count(last.clients), last.blocked ? `${last.blocked} waiting` : 'connected'],
+    ['Clients', formatCount(last.clients), last.blocked ? `${last.blocked} blocked` : 'connected'],
   ]
   const limit = { name: 'maxmemory', hue: '--hue-4', values: samples.map(() => server.maxmemory), isPlain: true, isDashed: true }
-  const of = only ? `: ${only}` : ''
+  const suffix = selected ? `: ${selected}` : ''
   const charts = [
-    { id: 'requests', title: `Requests per second${of}`, format: count, isStacked: true, series: requestSeries(samples, only) },
-    { id: 'latency', title: `Latency${of}`, format: duration, isLog: true, series: latencySeries(samples, only) },
+    { id: 'requests', title: `Requests per second${suffix}`, format: formatCount, isStacked: true, series: requestSeries(samples, selected) },
+    { id: 'latency', title: `Latency${suffix}`, format: formatMicros, isLog: true, series: latencySeries(samples, selected) },
     {
       title: 'Memory',
-      format: bytes,
+      format: formatBytes,
       isBytes: true,
-      series: [area('in use', 'memory', 1), line('of the process', 'rss', 5), ...(server.maxmemory ? [limit] : [])],
+      series: [area('used', 'memory', 1), line('RSS', 'rss', 5), ...(server.maxmemory ? [limit] : [])],
     },
     {
-      title: 'Processors in use',
+      title: 'CPU cores in use',
       format: value => value.toFixed(2),
-      least: 0.1,
+      minTop: 0.1,
       series: [area('process', 'cpu', 1), line('busiest event loop', 'cpuMost', 2)],
     },
     {
       title: 'Network, bytes per second',
-      format: bytes,
+      format: formatBytes,
       isBytes: true,
       series: [area('out', 'bytesOut', 3), area('in', 'bytesIn', 1)],
     },
-    { title: 'Clients', format: count, series: [area('connected', 'clients', 1), line('waiting', 'blocked', 2)] },
-    { title: 'Reads of keys per second', format: count, series: [area('found', 'hits', 3), line('missed', 'misses', 4)] },
+    { title: 'Clients', format: formatCount, series: [area('connected', 'clients', 1), line('blocked', 'blocked', 2)] },
+    { title: 'Key lookups per second', format: formatCount, series: [area('hits', 'hits', 3), line('misses', 'misses', 4)] },
     {
-      title: 'Expired, evicted, refused per second',
-      format: count,
+      title: 'Expirations, evictions and errors per second',
+      format: formatCount,
       series: [line('expired', 'expired', 5), line('evicted', 'evicted', 2), line('errors', 'errors', 4)],
     },
   ]
 
-  const showAll = html`<button type="button" class="quiet" onClick=${() => setOnly(null)}>Show all in the charts</button>`
+  const showAll = html`<button type="button" class="quiet" onClick=${() => setSelected(null)}>Show all commands</button>`
   return html`
     <div class="bar">
       <h1>Overview</h1>
-      <${Choice} label="Time shown" options=${spans} value=${seconds} onChange=${onSpan} />
+      <${ToggleGroup} label="Time range" options=${timeRanges} value=${seconds} onChange=${onTimeRange} />
     </div>
-    <dl class="facts">
-      ${facts.map(([name, value, more]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd><dd class="more">${more}</dd></div>`)}
+    <dl class="stats">
+      ${stats.map(([name, value, note]) => html`<div key=${name}><dt>${name}</dt><dd>${value}</dd><dd class="more">${note}</dd></div>`)}
     </dl>
     <div class="charts">
       ${charts.map(chart => html`<${Chart} key=${chart.id ?? chart.title} ...${chart} times=${times} from=${from} now=${server.now} theme=${theme} />`)}
     </div>
     <div class="columns">
-      <${Card} title="Commands" side=${only && showAll}>
+      <${Card} title="Commands" side=${selected && showAll}>
         <${Table}
-          label="Commands of the last ten samples"
-          rows=${totals(lately)}
-          keyOf=${({ name }) => name}
+          label="Commands in the last ten samples"
+          rows=${commandAverages(recent)}
+          rowKey=${({ name }) => name}
           sortedBy="calls"
-          onRow=${({ name }) => setOnly(name === only ? null : name)}
-          isChosen=${({ name }) => name === only}
-          empty="No commands lately."
+          onRowClick=${({ name }) => setSelected(name === selected ? null : name)}
+          isSelected=${({ name }) => name === selected}
+          empty="No recent commands."
           columns=${[
             {
               name: 'name',
               title: 'Command',
-              of: row => row.name,
-              show: row => html`<code>${row.name.toUpperCase()}</code>`,
+              sortKey: row => row.name,
+              render: row => html`<code>${row.name.toUpperCase()}</code>`,
             },
-            { name: 'calls', title: 'Per second', number: true, of: row => row.calls, show: row => count(row.calls) },
+            { name: 'calls', title: 'Per second', number: true, sortKey: row => row.calls, render: row => formatCount(row.calls) },
             {
               name: 'millis',
-              title: 'Time',
+              title: 'CPU time',
               number: true,
-              of: row => row.millis,
-              show: row =>
-                html`<meter min="0" max="1000" value=${row.millis} title="of one processor"></meter> ${(row.millis / 10).toFixed(1)} %`,
+              sortKey: row => row.millis,
+              render: row =>
+                html`<meter min="0" max="1000" value=${row.millis} title="Share of one CPU core"></meter> ${(row.millis / 10).toFixed(1)} %`,
             },
-            { name: 'p50', title: 'p50', number: true, of: row => row.p50, show: row => duration(row.p50) },
-            { name: 'p99', title: 'p99', number: true, of: row => row.p99, show: row => duration(row.p99) },
+            { name: 'p50', title: 'p50', number: true, sortKey: row => row.p50, render: row => formatMicros(row.p50) },
+            { name: 'p99', title: 'p99', number: true, sortKey: row => row.p99, render: row => formatMicros(row.p99) },
           ]}
         />
       <//>
-      <${Card} title="What happened">
-        <${Events} events=${events} now=${server.now} most=${2} />
+      <${Card} title="Events">
+        <${Events} events=${events} now=${server.now} limit=${2} />
       <//>
     </div>`
 }

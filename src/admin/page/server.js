@@ -1,7 +1,7 @@
-// What the page asks of the server, and how its answers are read.
+// Requests to the server's admin API, and helpers that decode the replies.
 
-// Why there is no answer: `status` is that of HTTP, or 0 if nobody could be reached.
-export class Failure extends Error {
+// A failed request. `status` is the HTTP status, or 0 if the server is unreachable.
+export class RequestError extends Error {
   constructor(status, text) {
     super(text)
     this.status = status
@@ -11,35 +11,37 @@ export class Failure extends Error {
 async function request(path, options) {
   let response
   try {
-    // Browsers fetch nothing from an address with a password in it, as the page's own may be. They remember the login.
+    // Browsers refuse to fetch a URL that contains credentials, as the page's own URL may. They
+    // cache the login, so the credentials can be left out.
     response = await fetch(new URL(path, location.origin + location.pathname), options)
   } catch {
-    throw new Failure(0, 'the server does not answer')
+    throw new RequestError(0, 'the server is not responding')
   }
-  if (!response.ok) throw new Failure(response.status, (await response.text()).trim())
+  if (!response.ok) throw new RequestError(response.status, (await response.text()).trim())
   return response.json()
 }
 
-// Where this server takes commands.
+// The server's client port.
 let port = 0
 
-// Samples in steps of so many seconds, and events, after a moment.
-export async function past(step, since) {
-  const answer = await request(`api/past/${step}/${since}`)
-  port = answer.port
-  return answer
+// Fetches the samples (`step` seconds apart) and events after `since`, in Unix milliseconds.
+export async function fetchHistory(step, since) {
+  const history = await request(`api/past/${step}/${since}`)
+  port = history.port
+  return history
 }
 
-// Another node's dashboard: most likely its admin port is as far from its own as here.
-export function dashboardOf(address) {
-  const at = address.lastIndexOf(':')
-  const theirs = Number(address.slice(at + 1)) + Number(location.port) - port
-  return port && at > 0 && theirs > 0 && theirs < 65536
-    ? `${location.protocol}//${address.slice(0, at)}:${theirs}/`
+// Returns the likely dashboard URL of another node, assuming that its admin port has the same
+// offset from its client port as on this node.
+export function dashboardUrl(address) {
+  const i = address.lastIndexOf(':')
+  const adminPort = Number(address.slice(i + 1)) + Number(location.port) - port
+  return port && i > 0 && adminPort > 0 && adminPort < 65536
+    ? `${location.protocol}//${address.slice(0, i)}:${adminPort}/`
     : null
 }
 
-// Runs commands on one connection and answers all replies; an error is `{error}`.
+// Runs commands on one connection and returns all replies. An error reply is `{error}`.
 export const runAll = commands =>
   request('api/commands', {
     method: 'POST',
@@ -47,45 +49,45 @@ export const runAll = commands =>
     body: JSON.stringify(commands),
   })
 
-// Runs one command; an error is thrown.
-export async function run(...words) {
-  const [reply] = await runAll([words])
-  return checked(reply)
+// Runs one command. Throws if the reply is an error.
+export async function run(...args) {
+  const [reply] = await runAll([args])
+  return throwIfError(reply)
 }
 
-export function checked(reply) {
-  if (reply?.error) throw new Failure(200, reply.error)
+export function throwIfError(reply) {
+  if (reply?.error) throw new RequestError(200, reply.error)
   return reply
 }
 
-// Map replies, and the lists of names and values that older commands answer, as an object.
+// Converts a map reply, or a flat array of names and values, to an object.
 export function fields(reply) {
   if (reply?.map) return Object.fromEntries(reply.map.map(([name, value]) => [text(name), value]))
   const object = {}
-  for (let at = 0; at + 1 < (reply?.length ?? 0); at += 2) object[text(reply[at])] = reply[at + 1]
+  for (let i = 0; i + 1 < (reply?.length ?? 0); i += 2) object[text(reply[i])] = reply[i + 1]
   return object
 }
 
-// Words are strings, or `{base64}` where they are no UTF-8.
-export const bytesOf = word =>
-  word?.base64 === undefined
-    ? new TextEncoder().encode(String(word))
-    : Uint8Array.from(atob(word.base64), char => char.charCodeAt(0))
+// A bulk string is a JavaScript string, or `{base64}` if it is not valid UTF-8.
+export const toBytes = bulk =>
+  bulk?.base64 === undefined
+    ? new TextEncoder().encode(String(bulk))
+    : Uint8Array.from(atob(bulk.base64), char => char.charCodeAt(0))
 
-export const isBinary = word => word?.base64 !== undefined
+export const isBinary = bulk => bulk?.base64 !== undefined
 
 const hex = byte => byte.toString(16).padStart(2, '0')
 
-// As people read it: bytes that are no text are written `\xff`, as redis-cli does.
-export function text(word) {
-  if (!isBinary(word)) return String(word).replace(/[\x00-\x08\x0b-\x1f\x7f]/g, char => `\\x${hex(char.charCodeAt(0))}`)
-  return Array.from(bytesOf(word), byte =>
+// Formats a bulk string for display. Unprintable bytes are escaped as `\xff`, as in redis-cli.
+export function text(bulk) {
+  if (!isBinary(bulk)) return String(bulk).replace(/[\x00-\x08\x0b-\x1f\x7f]/g, char => `\\x${hex(char.charCodeAt(0))}`)
+  return Array.from(toBytes(bulk), byte =>
     byte >= 32 && byte < 127 ? String.fromCharCode(byte) : `\\x${hex(byte)}`,
   ).join('')
 }
 
-// The lines of INFO and its kin as an object.
-export const infoOf = reply =>
+// Parses the `name:value` lines of INFO and similar replies into an object.
+export const parseInfo = reply =>
   Object.fromEntries(
     String(reply)
       .split('\r\n')

@@ -1,6 +1,6 @@
-// Commands that took long, or were large.
+// The Slow log section: slow commands, large requests and large replies.
 
-import { Card, Choice, Table, Trouble, bytes, clock, duration, html, useAnswer, useState } from './dom.js'
+import { Card, ToggleGroup, Table, ErrorMessage, formatBytes, formatTime, formatMicros, html, useQuery, useState } from './dom.js'
 import { run, text } from './server.js'
 
 const KINDS = [
@@ -14,10 +14,10 @@ const THRESHOLDS = {
   'large-reply': 'commandlog-reply-larger-than',
 }
 
-export function Slow() {
+export function SlowLog() {
   const [kind, setKind] = useState('slow')
-  const [entries, error, again] = useAnswer(() => run('COMMANDLOG', 'GET', 200, kind), 5000, [kind])
-  const show = kind === 'slow' ? duration : bytes
+  const [entries, error, refresh] = useQuery(() => run('COMMANDLOG', 'GET', 200, kind), 5000, [kind])
+  const format = kind === 'slow' ? formatMicros : formatBytes
   const rows = (entries ?? []).map(([id, time, value, args, address, name]) => ({
     id,
     time,
@@ -29,37 +29,37 @@ export function Slow() {
   return html`
     <div class="bar">
       <h1>Slow log</h1>
-      <${Choice} label="What is logged" options=${KINDS} value=${kind} onChange=${setKind} />
+      <${ToggleGroup} label="Log type" options=${KINDS} value=${kind} onChange=${setKind} />
     </div>
     <${Card}>
-      <${Trouble} error=${error} />
+      <${ErrorMessage} error=${error} />
       <${Table}
         label="Logged commands"
         rows=${rows}
-        keyOf=${({ id }) => id}
+        rowKey=${({ id }) => id}
         sortedBy="time"
-        empty=${entries && !error ? `Nothing was beyond ${THRESHOLDS[kind]}.` : null}
+        empty=${entries && !error ? `No command exceeded ${THRESHOLDS[kind]}.` : null}
         columns=${[
-          { name: 'time', title: 'Time', of: row => row.id, number: true, show: row => clock(row.time * 1000) },
+          { name: 'time', title: 'Time', sortKey: row => row.id, number: true, render: row => formatTime(row.time * 1000) },
           {
             name: 'value',
-            title: kind === 'slow' ? 'Took' : 'Size',
-            of: row => row.value,
+            title: kind === 'slow' ? 'Duration' : 'Size',
+            sortKey: row => row.value,
             number: true,
-            show: row => html`<b>${show(row.value)}</b>`,
+            render: row => html`<b>${format(row.value)}</b>`,
           },
           {
             name: 'command',
             title: 'Command',
-            of: row => row.args.join(' '),
+            sortKey: row => row.args.join(' '),
             wide: true,
-            show: row => html`<code><b>${row.args[0].toUpperCase()}</b> ${row.args.slice(1).join(' ')}</code>`,
+            render: row => html`<code><b>${row.args[0].toUpperCase()}</b> ${row.args.slice(1).join(' ')}</code>`,
           },
           {
             name: 'client',
             title: 'Client',
-            of: row => row.address,
-            show: row => html`${row.address} ${row.name && html`<span class="chip">${row.name}</span>`}`,
+            sortKey: row => row.address,
+            render: row => html`${row.address} ${row.name && html`<span class="chip">${row.name}</span>`}`,
           },
         ]}
       />

@@ -1,49 +1,50 @@
-// What is in a key, page by page: nothing is fetched whole, however long it is.
+// Shows the value of a key one page at a time, so that a large value is never fetched in full.
 
-import { Choice, Dialog, Trouble, bytes, html, plural, span, useEffect, useState } from './dom.js'
-import { bytesOf, checked, fields, text } from './server.js'
+import { ToggleGroup, Dialog, ErrorMessage, formatBytes, html, plural, formatSeconds, useEffect, useState } from './dom.js'
+import { toBytes, throwIfError, fields, text } from './server.js'
 import { runIn, ttlText } from './keys.js'
 
-const PAGE = 100
-const STRING_PAGE = 4096
+const PAGE_SIZE = 100
+const STRING_PAGE_BYTES = 4096
 
-// Longer texts are cut until somebody wants to see them.
-const SHOWN_MAX = 300
+// Longer strings are truncated until the user expands them.
+const PREVIEW_LENGTH_MAX = 300
 
-function Word({ word }) {
+function BulkString({ value }) {
   const [isOpen, setIsOpen] = useState(false)
-  const all = text(word)
-  if (all.length <= SHOWN_MAX || isOpen) return html`<span class="word">${all}</span>`
-  const more = html`<button type="button" onClick=${() => setIsOpen(true)}>${bytes(bytesOf(word).length)}</button>`
-  return html`<span class="word">${all.slice(0, SHOWN_MAX)}… ${more}</span>`
+  const all = text(value)
+  if (all.length <= PREVIEW_LENGTH_MAX || isOpen) return html`<span class="bulk">${all}</span>`
+  const more = html`<button type="button" onClick=${() => setIsOpen(true)}>${formatBytes(toBytes(value).length)}</button>`
+  return html`<span class="bulk">${all.slice(0, PREVIEW_LENGTH_MAX)}… ${more}</span>`
 }
 
-// How many elements a page has: `[size, shrink]`. `shrink(error)` makes them fewer if that may help, and says so.
+// Returns `[size, shrink]`, where `size` is the number of elements per page. `shrink(error)`
+// reduces it if the reply was too long, and returns whether it did.
 function usePageSize() {
-  const [size, setSize] = useState(PAGE)
+  const [size, setSize] = useState(PAGE_SIZE)
   const shrink = error => {
-    const helps = size > 1 && /^TOOLONG/.test(error.message)
-    if (helps) setSize(Math.ceil(size / 10))
-    return helps
+    const canShrink = size > 1 && /^TOOLONG/.test(error.message)
+    if (canShrink) setSize(Math.ceil(size / 10))
+    return canShrink
   }
   return [size, shrink]
 }
 
-// Asks for the parts that `commands` names whenever `inputs` change: `[replies, error]`.
-function useParts(place, commands, inputs, shrink) {
+// Runs `commands` whenever `inputs` change. Returns `[replies, error]`.
+function useReplies(target, commands, inputs, shrink) {
   const [state, setState] = useState([])
   useEffect(() => {
-    let isOver = false
+    let isCancelled = false
     if (!commands.length) return setState([])
-    runIn(place, commands)
-      .then(replies => !isOver && setState([replies.map(checked)]))
-      .catch(error => !isOver && setState(shrink?.(error) ? [] : [null, error]))
-    return () => (isOver = true)
+    runIn(target, commands)
+      .then(replies => !isCancelled && setState([replies.map(throwIfError)]))
+      .catch(error => !isCancelled && setState(shrink?.(error) ? [] : [null, error]))
+    return () => (isCancelled = true)
   }, inputs)
   return state
 }
 
-const Pages = ({ from, size, total, onChange }) =>
+const Pagination = ({ from, size, total, onChange }) =>
   total > size &&
   html`<nav class="pages" aria-label="Pages">
     <button type="button" disabled=${from === 0} onClick=${() => onChange(Math.max(from - size, 0))}>Back</button>
@@ -60,8 +61,9 @@ const Rows = ({ label = 'Elements', head, rows }) => html`
     </table>
   </div>`
 
-// A part of a string as text, or nothing if it is none. Characters may be cut at both ends.
-function decoded(part) {
+// Decodes a slice of a string as UTF-8, or returns null if it is not text. Ignores partial
+// characters at either end.
+function decodeText(part) {
   let [first, last] = [0, part.length]
   while (first < 3 && (part[first] & 0xc0) === 0x80) first++
   for (let back = 1; back <= Math.min(3, part.length); back++) {
@@ -92,7 +94,7 @@ function hexDump(part, offset) {
   return lines.join('\n')
 }
 
-function parsed(chars) {
+function formatJson(chars) {
   try {
     const value = JSON.parse(chars)
     return typeof value === 'object' && value !== null ? JSON.stringify(value, null, 2) : null
@@ -101,82 +103,83 @@ function parsed(chars) {
   }
 }
 
-function StringValue({ place, word, total, again }) {
+function StringValue({ target, keyName, total, revision }) {
   const [from, setFrom] = useState(0)
-  const [chosen, setChosen] = useState(null)
-  const [replies, error] = useParts(place, [['GETRANGE', word, from, from + STRING_PAGE - 1]], [from, again])
-  const part = bytesOf(replies?.[0] ?? '')
-  const isSketch = from === 0 && String.fromCharCode(...part.subarray(0, 4)) === 'HYLL'
-  const [sketch] = useParts(place, isSketch ? [['PFCOUNT', word]] : [], [isSketch, again])
-  if (!replies) return html`<${Trouble} error=${error} />`
-  const chars = decoded(part)
-  const json = chars !== null && total <= STRING_PAGE ? parsed(chars) : null
+  const [selected, setSelected] = useState(null)
+  const [replies, error] = useReplies(target, [['GETRANGE', keyName, from, from + STRING_PAGE_BYTES - 1]], [from, revision])
+  const part = toBytes(replies?.[0] ?? '')
+  const isHyperLogLog = from === 0 && String.fromCharCode(...part.subarray(0, 4)) === 'HYLL'
+  const [cardinality] = useReplies(target, isHyperLogLog ? [['PFCOUNT', keyName]] : [], [isHyperLogLog, revision])
+  if (!replies) return html`<${ErrorMessage} error=${error} />`
+  const chars = decodeText(part)
+  const json = chars !== null && total <= STRING_PAGE_BYTES ? formatJson(chars) : null
   const views = [chars !== null && ['text', 'Text'], json && ['json', 'JSON'], ['hex', 'Bytes']].filter(Boolean)
-  const view = views.some(([name]) => name === chosen) ? chosen : json ? 'json' : views[0][0]
+  const view = views.some(([name]) => name === selected) ? selected : json ? 'json' : views[0][0]
   return html`
-    ${sketch?.length > 0 &&
-    html`<p>A HyperLogLog that has counted about <b>${sketch[0].toLocaleString('en')}</b> different elements.</p>`}
-    ${views.length > 1 && html`<${Choice} label="Shown as" options=${views} value=${view} onChange=${setChosen} />`}
+    ${cardinality?.length > 0 &&
+    html`<p>A HyperLogLog with about <b>${cardinality[0].toLocaleString('en')}</b> distinct elements.</p>`}
+    ${views.length > 1 && html`<${ToggleGroup} label="Format" options=${views} value=${view} onChange=${setSelected} />`}
     <pre class="scroll" tabindex="0">${view === 'hex' ? hexDump(part, from) : view === 'json' ? json : chars}</pre>
-    <${Pages} from=${from} size=${STRING_PAGE} total=${total} onChange=${setFrom} />`
+    <${Pagination} from=${from} size=${STRING_PAGE_BYTES} total=${total} onChange=${setFrom} />`
 }
 
-function ListValue({ place, word, total, again }) {
+function ListValue({ target, keyName, total, revision }) {
   const [from, setFrom] = useState(0)
   const [size, shrink] = usePageSize()
-  const [replies, error] = useParts(place, [['LRANGE', word, from, from + size - 1]], [from, size, again], shrink)
-  if (!replies) return html`<${Trouble} error=${error} />`
+  const [replies, error] = useReplies(target, [['LRANGE', keyName, from, from + size - 1]], [from, size, revision], shrink)
+  if (!replies) return html`<${ErrorMessage} error=${error} />`
   return html`
-    <${Rows} head=${['Index', 'Element']} rows=${replies[0].map((element, at) => [from + at, html`<${Word} word=${element} />`])} />
-    <${Pages} from=${from} size=${size} total=${total} onChange=${setFrom} />`
+    <${Rows} head=${['Index', 'Element']} rows=${replies[0].map((element, at) => [from + at, html`<${BulkString} value=${element} />`])} />
+    <${Pagination} from=${from} size=${size} total=${total} onChange=${setFrom} />`
 }
 
-function SortedSetValue({ place, word, total, again }) {
+function SortedSetValue({ target, keyName, total, revision }) {
   const [from, setFrom] = useState(0)
   const [order, setOrder] = useState('up')
   const [size, shrink] = usePageSize()
-  const command = ['ZRANGE', word, from, from + size - 1, ...(order === 'down' ? ['REV'] : []), 'WITHSCORES']
-  const [replies, error] = useParts(place, [command], [from, size, order, again], shrink)
-  if (!replies) return html`<${Trouble} error=${error} />`
-  const turn = order => (setOrder(order), setFrom(0))
+  const command = ['ZRANGE', keyName, from, from + size - 1, ...(order === 'down' ? ['REV'] : []), 'WITHSCORES']
+  const [replies, error] = useReplies(target, [command], [from, size, order, revision], shrink)
+  if (!replies) return html`<${ErrorMessage} error=${error} />`
+  const changeOrder = order => (setOrder(order), setFrom(0))
   return html`
-    <${Choice} label="Order" options=${[
+    <${ToggleGroup} label="Order" options=${[
       ['up', 'Lowest first'],
       ['down', 'Highest first'],
-    ]} value=${order} onChange=${turn} />
+    ]} value=${order} onChange=${changeOrder} />
     <${Rows}
       head=${['Rank', 'Score', 'Member']}
-      rows=${replies[0].map(([member, score], at) => [from + at, score, html`<${Word} word=${member} />`])}
+      rows=${replies[0].map(([member, score], at) => [from + at, score, html`<${BulkString} value=${member} />`])}
     />
-    <${Pages} from=${from} size=${size} total=${total} onChange=${setFrom} />`
+    <${Pagination} from=${from} size=${size} total=${total} onChange=${setFrom} />`
 }
 
-// Hashes and sets have no order: what a scan brings is shown as far as somebody wants to see it. `rowsOf` makes rows of it.
-function Scanned({ place, word, total, again, name, head, rowsOf }) {
+// Shows a hash or set. They are unordered, so more elements are scanned on demand. `toRows`
+// converts a batch of scanned elements to table rows.
+function ScannedValue({ target, keyName, total, revision, name, head, toRows }) {
   const [pattern, setPattern] = useState('')
   const [state, setState] = useState({ rows: [], cursor: '0' })
   const [size, shrink] = usePageSize()
-  const go = async ({ rows, cursor }, isOver) => {
+  const scan = async ({ rows, cursor }, isCancelled) => {
     const wanted = rows.length + size
-    const until = Date.now() + 2000
+    const deadline = Date.now() + 2000
     const match = pattern ? ['MATCH', /[*?[\\]/.test(pattern) ? pattern : `*${pattern}*`] : []
     try {
       do {
-        const [reply] = await runIn(place, [[name, word, cursor, 'COUNT', size, ...match]])
-        const [next, part] = checked(reply)
+        const [reply] = await runIn(target, [[name, keyName, cursor, 'COUNT', size, ...match]])
+        const [next, part] = throwIfError(reply)
         cursor = next
-        rows = [...rows, ...(await rowsOf(part))]
-      } while (cursor !== '0' && rows.length < wanted && Date.now() < until)
-      if (!isOver()) setState({ rows, cursor })
+        rows = [...rows, ...(await toRows(part))]
+      } while (cursor !== '0' && rows.length < wanted && Date.now() < deadline)
+      if (!isCancelled()) setState({ rows, cursor })
     } catch (error) {
-      if (!isOver() && !shrink(error)) setState(old => ({ ...old, error }))
+      if (!isCancelled() && !shrink(error)) setState(old => ({ ...old, error }))
     }
   }
   useEffect(() => {
-    let isOver = false
-    go({ rows: [], cursor: '0' }, () => isOver)
-    return () => (isOver = true)
-  }, [pattern, size, again])
+    let isCancelled = false
+    scan({ rows: [], cursor: '0' }, () => isCancelled)
+    return () => (isCancelled = true)
+  }, [pattern, size, revision])
   return html`
     ${total > size &&
     html`<input
@@ -186,123 +189,123 @@ function Scanned({ place, word, total, again, name, head, rowsOf }) {
       value=${pattern}
       onInput=${event => setPattern(event.target.value)}
     />`}
-    <${Trouble} error=${state.error} />
+    <${ErrorMessage} error=${state.error} />
     <${Rows} head=${head} rows=${state.rows} />
     ${state.cursor !== '0' &&
     html`<nav class="pages" aria-label="Pages">
       <span>${state.rows.length.toLocaleString('en')} of ${total.toLocaleString('en')}</span>
-      <button type="button" onClick=${() => go(state, () => false)}>More</button>
+      <button type="button" onClick=${() => scan(state, () => false)}>More</button>
     </nav>`}`
 }
 
 function HashValue(props) {
-  const rowsOf = async part => {
+  const toRows = async part => {
     const names = part.filter((_, at) => at % 2 === 0)
     if (!names.length) return []
-    // Fields may expire on their own.
-    const [ttls] = await runIn(props.place, [['HPTTL', props.word, 'FIELDS', names.length, ...names]])
+    // Each field can have its own TTL.
+    const [ttls] = await runIn(props.target, [['HPTTL', props.keyName, 'FIELDS', names.length, ...names]])
     return names.map((name, at) => {
       const ttl = ttls?.[at] >= 0 && html`<span class="chip">expires in ${ttlText(ttls[at])}</span>`
-      return [html`<${Word} word=${name} />`, html`<${Word} word=${part[2 * at + 1]} /> ${ttl}`]
+      return [html`<${BulkString} value=${name} />`, html`<${BulkString} value=${part[2 * at + 1]} /> ${ttl}`]
     })
   }
-  return html`<${Scanned} ...${props} name="HSCAN" head=${['Field', 'Value']} rowsOf=${rowsOf} />`
+  return html`<${ScannedValue} ...${props} name="HSCAN" head=${['Field', 'Value']} toRows=${toRows} />`
 }
 
 const SetValue = props =>
-  html`<${Scanned} ...${props} name="SSCAN" head=${['Member']} rowsOf=${part => part.map(member => [html`<${Word} word=${member} />`])} />`
+  html`<${ScannedValue} ...${props} name="SSCAN" head=${['Member']} toRows=${part => part.map(member => [html`<${BulkString} value=${member} />`])} />`
 
-function StreamValue({ place, word, again }) {
-  // The ids that pages begin with, the newest first.
+function StreamValue({ target, keyName, revision }) {
+  // The start IDs of the pages visited so far, from newest to oldest.
   const [starts, setStarts] = useState(['+'])
   const [size, shrink] = usePageSize()
-  const [replies, error] = useParts(
-    place,
+  const [replies, error] = useReplies(
+    target,
     [
-      ['XREVRANGE', word, starts.at(-1), '-', 'COUNT', size],
-      ['XINFO', 'GROUPS', word],
+      ['XREVRANGE', keyName, starts.at(-1), '-', 'COUNT', size],
+      ['XINFO', 'GROUPS', keyName],
     ],
-    [starts, size, again],
+    [starts, size, revision],
     shrink,
   )
-  if (!replies) return html`<${Trouble} error=${error} />`
+  if (!replies) return html`<${ErrorMessage} error=${error} />`
   const [entries, groups] = replies
-  const cells = ([id, words]) => [
+  const cells = ([id, items]) => [
     html`<time title=${new Date(Number(id.split('-')[0])).toLocaleString('en-GB')}>${id}</time>`,
     html`<dl class="entry">
-      ${words.map((word, at) => (at % 2 ? html`<dd key=${at}><${Word} word=${word} /></dd>` : html`<dt key=${at}>${text(word)}</dt>`))}
+      ${items.map((item, at) => (at % 2 ? html`<dd key=${at}><${BulkString} value=${item} /></dd>` : html`<dt key=${at}>${text(item)}</dt>`))}
     </dl>`,
   ]
   return html`
     ${groups.length > 0 &&
     html`<${Rows}
       label="Groups"
-      head=${['Group', 'Consumers', 'Pending', 'Last delivered', 'Behind by']}
-      rows=${groups.map(fields).map(one => [text(one.name), one.consumers, one.pending, one['last-delivered-id'], one.lag ?? '?'])}
+      head=${['Group', 'Consumers', 'Pending', 'Last delivered', 'Lag']}
+      rows=${groups.map(fields).map(group => [text(group.name), group.consumers, group.pending, group['last-delivered-id'], group.lag ?? '?'])}
     />`}
-    <${Rows} head=${['Id', 'Fields']} rows=${entries.map(cells)} />
+    <${Rows} head=${['ID', 'Fields']} rows=${entries.map(cells)} />
     <nav class="pages" aria-label="Pages">
       <button type="button" disabled=${starts.length === 1} onClick=${() => setStarts(starts.slice(0, -1))}>Newer</button>
       <button type="button" disabled=${entries.length < size} onClick=${() => setStarts([...starts, `(${entries.at(-1)[0]}`])}>Older</button>
     </nav>`
 }
 
-// What can be done with a key. Whether the user may is for the server to say.
-function Changes({ place, word, facts, again }) {
+// The actions that modify a key. The server checks the user's permissions.
+function KeyActions({ target, keyName, meta, onChange }) {
   const [open, setOpen] = useState(null)
   const [old, setOld] = useState('')
-  const name = text(word)
+  const name = text(keyName)
   const change = async (...command) => {
-    const [reply] = await runIn(place, [command])
-    return checked(reply)
+    const [reply] = await runIn(target, [command])
+    return throwIfError(reply)
   }
   const edit = async () => {
-    const part = decoded(bytesOf(await change('GETRANGE', word, 0, STRING_PAGE - 1)))
+    const part = decodeText(toBytes(await change('GETRANGE', keyName, 0, STRING_PAGE_BYTES - 1)))
     setOld(part ?? '')
     setOpen(part === null ? 'binary' : 'value')
   }
   const dialogs = {
     delete: {
       title: `Delete ${name}?`,
-      text: `${plural(facts.total, TYPES[facts.type][1], TYPES[facts.type][1] === 'entry' ? 'entries' : undefined)} will be gone for good.`,
+      text: `${plural(meta.total, TYPES[meta.type][1], TYPES[meta.type][1] === 'entry' ? 'entries' : undefined)} will be permanently deleted.`,
       button: 'Delete',
       isDanger: true,
-      act: () => change('UNLINK', word),
+      onConfirm: () => change('UNLINK', keyName),
     },
     expiry: {
-      title: `When does ${name} expire?`,
-      text: 'Seconds from now. Without a number it stays.',
-      field: html`<input name="value" type="number" min="1" aria-label="Seconds" value=${facts.ttl > 0 ? Math.ceil(facts.ttl / 1000) : ''} />`,
+      title: `Set the expiry of ${name}`,
+      text: 'Time to live in seconds. Leave empty to remove the expiry.',
+      field: html`<input name="value" type="number" min="1" aria-label="Seconds" value=${meta.ttl > 0 ? Math.ceil(meta.ttl / 1000) : ''} />`,
       button: 'Set',
-      act: seconds => (seconds ? change('EXPIRE', word, seconds) : change('PERSIST', word)),
+      onConfirm: seconds => (seconds ? change('EXPIRE', keyName, seconds) : change('PERSIST', keyName)),
     },
     value: {
       title: name,
-      text: 'It is written only if nobody has changed it meanwhile, and keeps its expiry.',
+      text: 'The value is saved only if it has not changed in the meantime. The expiry is kept.',
       field: html`<textarea name="value" aria-label="Value">${old}</textarea>`,
-      button: 'Write',
-      act: async value => {
-        if ((await change('SET', word, value, 'IFEQ', old, 'KEEPTTL')) === null)
-          throw new Error('Somebody else has changed it. Nothing was written.')
+      button: 'Save',
+      onConfirm: async value => {
+        if ((await change('SET', keyName, value, 'IFEQ', old, 'KEEPTTL')) === null)
+          throw new Error('The value was changed by another client and was not saved.')
       },
     },
     binary: {
       title: name,
-      text: 'These are bytes and no text: they cannot be edited here.',
-      button: 'Well',
-      act: () => {},
+      text: 'Binary values cannot be edited here.',
+      button: 'OK',
+      onConfirm: () => {},
     },
   }
   return html`
-    <p class="changes">
-      ${facts.type === 'string' && facts.total <= STRING_PAGE && html`<button type="button" onClick=${edit}>Edit</button>`}
+    <p class="actions">
+      ${meta.type === 'string' && meta.total <= STRING_PAGE_BYTES && html`<button type="button" onClick=${edit}>Edit</button>`}
       <button type="button" onClick=${() => setOpen('expiry')}>Expiry</button>
       <button type="button" onClick=${() => setOpen('delete')}>Delete</button>
     </p>
-    ${open && html`<${Dialog} key=${open} ...${dialogs[open]} onClose=${() => (setOpen(null), again())} />`}`
+    ${open && html`<${Dialog} key=${open} ...${dialogs[open]} onClose=${() => (setOpen(null), onChange())} />`}`
 }
 
-// How each type is counted and shown.
+// For each type: the length command, the unit of the length, and the component that shows it.
 const TYPES = {
   string: ['STRLEN', 'byte', StringValue],
   list: ['LLEN', 'element', ListValue],
@@ -312,31 +315,31 @@ const TYPES = {
   stream: ['XLEN', 'entry', StreamValue],
 }
 
-export function Value({ place, word, back }) {
-  const [again, setAgain] = useState(0)
+export function Value({ target, keyName, back }) {
+  const [revision, setRevision] = useState(0)
   const [state, setState] = useState({})
   useEffect(() => {
-    let isOver = false
-    const ask = async () => {
-      const [type, ttl, encoding, memory, use] = await runIn(place, [
-        ['TYPE', word],
-        ['PTTL', word],
-        ['OBJECT', 'ENCODING', word],
-        ['MEMORY', 'USAGE', word],
-        ['OBJECT', place.isLfu ? 'FREQ' : 'IDLETIME', word],
+    let isCancelled = false
+    const load = async () => {
+      const [type, ttl, encoding, memory, usage] = await runIn(target, [
+        ['TYPE', keyName],
+        ['PTTL', keyName],
+        ['OBJECT', 'ENCODING', keyName],
+        ['MEMORY', 'USAGE', keyName],
+        ['OBJECT', target.isLfu ? 'FREQ' : 'IDLETIME', keyName],
       ])
-      const known = TYPES[checked(type)]
-      const total = known ? checked((await runIn(place, [[known[0], word]]))[0]) : 0
-      return { type, ttl, encoding, memory, use, total }
+      const known = TYPES[throwIfError(type)]
+      const total = known ? throwIfError((await runIn(target, [[known[0], keyName]]))[0]) : 0
+      return { type, ttl, encoding, memory, usage, total }
     }
-    ask()
-      .then(facts => !isOver && setState({ facts }))
-      .catch(error => !isOver && setState(old => ({ ...old, error })))
-    return () => (isOver = true)
-  }, [again])
-  const { facts, error } = state
-  const [, unit, Shown] = TYPES[facts?.type] ?? []
-  const fact = (name, value) =>
+    load()
+      .then(meta => !isCancelled && setState({ meta }))
+      .catch(error => !isCancelled && setState(old => ({ ...old, error })))
+    return () => (isCancelled = true)
+  }, [revision])
+  const { meta, error } = state
+  const [, unit, View] = TYPES[meta?.type] ?? []
+  const stat = (name, value) =>
     value?.error === undefined &&
     value !== null &&
     value !== undefined &&
@@ -345,25 +348,25 @@ export function Value({ place, word, back }) {
     <section class="card value" aria-label="Value">
       <header>
         <a class="back" href=${back}>Back</a>
-        <h2><code>${text(word)}</code></h2>
-        <button type="button" onClick=${() => setAgain(again + 1)}>Read again</button>
+        <h2><code>${text(keyName)}</code></h2>
+        <button type="button" onClick=${() => setRevision(revision + 1)}>Refresh</button>
       </header>
-      <${Trouble} error=${error} />
-      ${facts?.type === 'none' && html`<p class="empty">There is no such key (any more).</p>`}
+      <${ErrorMessage} error=${error} />
+      ${meta?.type === 'none' && html`<p class="empty">The key does not exist.</p>`}
       ${
-        Shown &&
+        View &&
         html`
-        <dl class="facts small">
-          ${fact('Type', html`<span class=${`type ${facts.type}`}>${facts.type}</span>`)}
-          ${fact('Length', plural(facts.total, unit, unit === 'entry' ? 'entries' : `${unit}s`))}
-          ${fact('Expires', facts.ttl?.error ? facts.ttl : facts.ttl >= 0 ? `in ${ttlText(facts.ttl)}` : 'never')}
-          ${fact('Memory', facts.memory?.error ? facts.memory : bytes(facts.memory))}
-          ${fact('Encoding', facts.encoding)}
-          ${place.isLfu ? fact('Uses', facts.use) : fact('Idle', facts.use?.error ? facts.use : span(facts.use))}
+        <dl class="stats small">
+          ${stat('Type', html`<span class=${`type ${meta.type}`}>${meta.type}</span>`)}
+          ${stat('Length', plural(meta.total, unit, unit === 'entry' ? 'entries' : `${unit}s`))}
+          ${stat('Expires', meta.ttl?.error ? meta.ttl : meta.ttl >= 0 ? `in ${ttlText(meta.ttl)}` : 'never')}
+          ${stat('Memory', meta.memory?.error ? meta.memory : formatBytes(meta.memory))}
+          ${stat('Encoding', meta.encoding)}
+          ${target.isLfu ? stat('Frequency', meta.usage) : stat('Idle', meta.usage?.error ? meta.usage : formatSeconds(meta.usage))}
         </dl>
-        <${Shown} place=${place} word=${word} total=${facts.total} again=${again} />
-        <${Changes} place=${place} word=${word} facts=${facts} again=${() => setAgain(again + 1)} />`
+        <${View} target=${target} keyName=${keyName} total=${meta.total} revision=${revision} />
+        <${KeyActions} target=${target} keyName=${keyName} meta=${meta} onChange=${() => setRevision(revision + 1)} />`
       }
-      ${facts && !Shown && facts.type !== 'none' && html`<p class="empty">This page cannot read values of type ${facts.type}.</p>`}
+      ${meta && !View && meta.type !== 'none' && html`<p class="empty">The dashboard cannot display values of type ${meta.type}.</p>`}
     </section>`
 }
