@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Runs real clients against Tsubame and against Valkey 9.1 and compares what they saw.
+"""Runs real client libraries against Tsubame and Valkey 9.1 and compares the results.
 
-Each folder of `clients/` is one program that uses the published package of a client. It is called as
-    PROGRAM single|cluster HOST PORT          prints its transcript, one JSON object a line
+Each directory in `clients/` is a program that uses a client's published package. It is invoked as:
+    PROGRAM single|cluster HOST PORT          prints its transcript, one JSON object per line
     PROGRAM traffic HOST PORT                 sends TRAFFIC_COMMANDS plain commands to the cluster
-    PROGRAM metrics HOST PORT ADMIN_PORT      compares `/metrics` of Tsubame with what redis_exporter makes of it
-A transcript is deterministic (unordered replies are sorted, ids are masked by the program), so the two
-servers' transcripts must be equal line by line. The last line is {"step": "done"}.
+    PROGRAM metrics HOST PORT ADMIN_PORT      compares Tsubame's `/metrics` with redis_exporter's output
+Transcripts are deterministic (the programs sort unordered replies and mask IDs), so those of the two servers
+must match line by line. The last line is {"step": "done"}.
 
 usage: run.py --candidate SERVER --reference SERVER [--only NAME[,NAME]] [--mode single|cluster|traffic]
        run.py --install-only [--only NAME[,NAME]]
@@ -32,45 +32,45 @@ HERE = Path(__file__).resolve().parent
 PROGRAM_SECONDS_MAX = 180
 TRAFFIC_COMMANDS = 600
 LINES_SHOWN = 12
-# However many CPUs the machine has.
+# Use four workers regardless of the number of CPUs.
 CANDIDATE_OPTIONS = ("--threads", "4")
-EVERYWHERE = ["single", "cluster", "traffic"]
+DEFAULT_MODES = ["single", "cluster", "traffic"]
 
 
 @dataclass
 class Client:
-    """How a program is installed and called. Both run in a copy of its folder inside the cache."""
+    """The commands that install and run a client program. Both run in a cached copy of its directory."""
 
     name: str
-    folder: str
-    needs: list[str]
+    directory: str
+    required_tools: list[str]
     install: list[list[str]]
     program: list[str]
-    modes: list[str] = field(default_factory=lambda: EVERYWHERE)
+    modes: list[str] = field(default_factory=lambda: DEFAULT_MODES)
 
 
-def python_client(name: str, modes: list[str] = EVERYWHERE) -> Client:
+def python_client(name: str, modes: list[str] = DEFAULT_MODES) -> Client:
     install = [[sys.executable, "-m", "venv", "venv"],
                ["venv/bin/python", "-m", "pip", "install", "--quiet", "--requirement", "requirements.txt"]]
     return Client(name, name, ["python3"], install, ["venv/bin/python", "program.py"], modes)
 
 
-def node_client(name: str, modes: list[str] = EVERYWHERE) -> Client:
+def node_client(name: str, modes: list[str] = DEFAULT_MODES) -> Client:
     return Client(name, name, ["node", "npm"], [["npm", "ci", "--silent"]], ["node", "program.mjs"], modes)
 
 
-def go_client(name: str, modes: list[str] = EVERYWHERE) -> Client:
+def go_client(name: str, modes: list[str] = DEFAULT_MODES) -> Client:
     return Client(name, name, ["go"], [["go", "build", "-o", "program", "."]], ["./program"], modes)
 
 
-def java_client(name: str, modes: list[str] = EVERYWHERE) -> Client:
+def java_client(name: str, modes: list[str] = DEFAULT_MODES) -> Client:
     install = [["mvn", "--quiet", "--batch-mode", "compile", "dependency:copy-dependencies"]]
     return Client(name, name, ["java", "mvn"], install, ["java", "-XX:TieredStopAtLevel=1", "-cp", "target/classes:target/lib/*", "Program"],
                   modes)
 
 
 def rust_client(name: str) -> Client:
-    package = "fred-program" if name == "fred" else name  # cargo knows the client itself as `fred`
+    package = "fred-program" if name == "fred" else name  # `fred` is the name of the library
     install = [["cargo", "build", "--quiet", "--locked", "--package", package]]
     return Client(name, "rust", ["cargo"], install, [f"target/debug/{package}"])
 
@@ -101,32 +101,32 @@ CLIENTS = [
 ]
 
 
-class Tally:
-    """The runner's count, and the lines it prints."""
+class Results:
+    """Counts and prints the test results."""
 
     def __init__(self) -> None:
         self.passed = self.failed = self.skipped = 0
 
-    def report(self, verdict: str, what: str, seconds: float | None = None, why: str = "") -> None:
+    def report(self, verdict: str, title: str, seconds: float | None = None, reason: str = "") -> None:
         counter = {"ok": "passed", "FAILED": "failed", "skipped": "skipped"}[verdict]
         setattr(self, counter, getattr(self, counter) + 1)
         timing = f"  {seconds:.1f} s" if seconds is not None else ""
         if verdict == "skipped":
-            print(f"skipped: {what} ({why})", flush=True)
+            print(f"skipped: {title} ({reason})", flush=True)
             return
-        print(f"{verdict:<7} {what}{timing}", flush=True)
-        if why:
-            print("        " + why.replace("\n", "\n        "), flush=True)
+        print(f"{verdict:<7} {title}{timing}", flush=True)
+        if reason:
+            print("        " + reason.replace("\n", "\n        "), flush=True)
 
 
 def stage(client: Client, cache: Path) -> Path:
-    """Copies the program into the cache, touching only what changed, so that builds stay incremental."""
-    source, target = HERE / "clients" / client.folder, cache / "clients" / client.folder
+    """Copies the program into the cache. Skips unchanged files, so that builds stay incremental."""
+    source, target = HERE / "clients" / client.directory, cache / "clients" / client.directory
     for path in source.rglob("*"):
-        inside = path.relative_to(source)
-        if path.is_dir() or inside.parts[0] in ("node_modules", "target", "venv", "__pycache__"):
+        relative = path.relative_to(source)
+        if path.is_dir() or relative.parts[0] in ("node_modules", "target", "venv", "__pycache__"):
             continue
-        copy = target / inside
+        copy = target / relative
         if copy.exists() and copy.read_bytes() == path.read_bytes():
             continue
         copy.parent.mkdir(parents=True, exist_ok=True)
@@ -135,46 +135,46 @@ def stage(client: Client, cache: Path) -> Path:
     return target
 
 
-def install(client: Client, folder: Path) -> None:
-    """Installs by the client's own package manager, unless this very state is installed already."""
+def install(client: Client, directory: Path) -> None:
+    """Installs the program with its own package manager, unless the same sources are already installed."""
     state = hashlib.sha256()
-    for path in sorted((HERE / "clients" / client.folder).rglob("*")):
+    for path in sorted((HERE / "clients" / client.directory).rglob("*")):
         if path.is_file():
             state.update(str(path.relative_to(HERE)).encode() + b"\0" + path.read_bytes())
-    stamp = folder / f".installed-{client.name}"
+    stamp = directory / f".installed-{client.name}"
     if stamp.exists() and stamp.read_text() == state.hexdigest():
         return
     environment = {**os.environ, "GOFLAGS": "-mod=readonly"}
-    environment.pop("CARGO_TARGET_DIR", None)  # the Rust programs are built beside their copy
+    environment.pop("CARGO_TARGET_DIR", None)  # the Rust programs are built in their cached copy
     for step in client.install:
-        done = subprocess.run(step, cwd=folder, stdin=subprocess.DEVNULL, capture_output=True, text=True,
+        done = subprocess.run(step, cwd=directory, stdin=subprocess.DEVNULL, capture_output=True, text=True,
                               timeout=900, env=environment)
         if done.returncode != 0:
             raise RuntimeError(f"{' '.join(step)} failed:\n{(done.stdout + done.stderr)[-3000:]}")
     stamp.write_text(state.hexdigest())
 
 
-def run_program(client: Client, folder: Path, mode: str, *ports: int) -> tuple[list[str], str]:
-    """Returns the transcript and, if the program failed, why."""
-    arguments = [str(folder / client.program[0]) if "/" in client.program[0] and not os.path.isabs(client.program[0])
+def run_program(client: Client, directory: Path, mode: str, *ports: int) -> tuple[list[str], str]:
+    """Returns the transcript and an error message, which is empty on success."""
+    arguments = [str(directory / client.program[0]) if "/" in client.program[0] and not os.path.isabs(client.program[0])
                  else client.program[0], *client.program[1:], mode, topology.HOST, *map(str, ports)]
     environment = {**os.environ, "TRAFFIC_COMMANDS": str(TRAFFIC_COMMANDS), "NODE_NO_WARNINGS": "1"}
     try:
-        done = subprocess.run(arguments, cwd=folder, stdin=subprocess.DEVNULL, capture_output=True, text=True,
+        done = subprocess.run(arguments, cwd=directory, stdin=subprocess.DEVNULL, capture_output=True, text=True,
                               timeout=PROGRAM_SECONDS_MAX, env=environment, errors="replace")
-    except subprocess.TimeoutExpired as late:
-        said = (late.stdout or b"").decode("utf-8", "replace").splitlines()
-        return said, f"no end after {PROGRAM_SECONDS_MAX} s; its last line: {said[-1] if said else '(none)'}"
+    except subprocess.TimeoutExpired as timeout_error:
+        output = (timeout_error.stdout or b"").decode("utf-8", "replace").splitlines()
+        return output, f"timed out after {PROGRAM_SECONDS_MAX} s; last line: {output[-1] if output else '(none)'}"
     lines = done.stdout.splitlines()
     if done.returncode != 0:
         return lines, f"exit code {done.returncode}\n{done.stderr[-2000:]}"
     if not lines or lines[-1].replace(" ", "") != '{"step":"done"}':
-        return lines, f"the transcript does not end with the step done\n{done.stderr[-2000:]}"
+        return lines, f"the transcript does not end with the step 'done'\n{done.stderr[-2000:]}"
     return lines, ""
 
 
 def differences(candidate: list[str], reference: list[str]) -> list[str]:
-    """The steps whose replies differ, matched by step name so that one missing line shows once."""
+    """Returns the steps whose replies differ. Matches by step name, so a missing line is reported once."""
     def by_step(lines: list[str]) -> dict[str, str]:
         steps: dict[str, str] = {}
         for number, line in enumerate(lines):
@@ -196,21 +196,21 @@ def differences(candidate: list[str], reference: list[str]) -> list[str]:
     return shown
 
 
-def compare(client: Client, folder: Path, mode: str, candidate: topology.Topology,
-            reference: topology.Topology, tally: Tally) -> None:
+def compare(client: Client, directory: Path, mode: str, candidate: topology.Topology,
+            reference: topology.Topology, results: Results) -> None:
     started = time.monotonic()
     outcome: dict[str, tuple[list[str], str]] = {}
 
-    def one(name: str, servers: topology.Topology) -> None:
+    def run_on(name: str, servers: topology.Topology) -> None:
         servers.reset()
-        outcome[name] = run_program(client, folder, mode, servers.port)
+        outcome[name] = run_program(client, directory, mode, servers.port)
 
-    threads = [threading.Thread(target=one, args=pair) for pair in (("candidate", candidate), ("reference", reference))]
+    threads = [threading.Thread(target=run_on, args=pair) for pair in (("candidate", candidate), ("reference", reference))]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    problems = candidate.deaths() + reference.deaths()
+    problems = candidate.crash_reports() + reference.crash_reports()
     for name in ("candidate", "reference"):
         if name not in outcome:
             problems.append(f"{name}: could not be reset")
@@ -224,15 +224,15 @@ def compare(client: Client, folder: Path, mode: str, candidate: topology.Topolog
         steps = len(outcome["reference"][0])
     else:
         steps = 0
-    what = f"{client.name} {mode}: {steps} steps"
-    tally.report("FAILED" if problems else "ok", what, time.monotonic() - started, "\n".join(problems))
+    title = f"{client.name} {mode}: {steps} steps"
+    results.report("FAILED" if problems else "ok", title, time.monotonic() - started, "\n".join(problems))
 
 
-def metrics(client: Client, folder: Path, candidate_path: Path, tally: Tally) -> None:
-    """Asks a node of a cluster, a primary and its replica, each of which has seen a little of everything."""
+def metrics(client: Client, directory: Path, candidate_path: Path, results: Results) -> None:
+    """Checks the metrics of a cluster node, a primary and its replica after a small mixed workload."""
     servers: list[topology.Server] = []
     try:
-        for label, options in (("node of a cluster", ["--cluster-enabled", "yes", "--cluster-config-file", "nodes.conf"]),
+        for label, options in (("cluster node", ["--cluster-enabled", "yes", "--cluster-config-file", "nodes.conf"]),
                                ("primary", ["--appendonly", "yes", "--latency-monitor-threshold", "1"]),
                                ("replica", [])):
             if label == "replica":
@@ -243,10 +243,10 @@ def metrics(client: Client, folder: Path, candidate_path: Path, tally: Tally) ->
             for line in ("CLUSTER ADDSLOTSRANGE 0 16383", "SET a 1", "SET b 1 EX 1000", "LPUSH a 1", "DEBUG SLEEP 0.02"):
                 topology.command(server.port, *line.split())
             started = time.monotonic()
-            _, problem = run_program(client, folder, "metrics", server.port, admin_port)
-            tally.report("FAILED" if problem else "ok", f"{client.name} {label}", time.monotonic() - started, problem)
+            _, problem = run_program(client, directory, "metrics", server.port, admin_port)
+            results.report("FAILED" if problem else "ok", f"{client.name} {label}", time.monotonic() - started, problem)
     except topology.TopologyError as problem:
-        tally.report("FAILED", f"{client.name}: start of a server", why=str(problem))
+        results.report("FAILED", f"{client.name}: server startup", reason=str(problem))
     finally:
         for server in servers:
             server.stop()
@@ -256,7 +256,7 @@ METADATA = ["command", "cluster|slots", "cluster|shards", "cluster|nodes", "hell
 
 
 def count_calls(servers: topology.Topology) -> dict[str, int]:
-    """Calls per command over all nodes; `command|docs` and its like count as `command`."""
+    """Returns the calls per command on all nodes. Subcommands of COMMAND count as `command`."""
     calls: dict[str, int] = {}
     for server in servers.servers:
         for line in topology.command(server.port, "INFO", "commandstats").splitlines():
@@ -267,16 +267,16 @@ def count_calls(servers: topology.Topology) -> dict[str, int]:
     return calls
 
 
-def traffic(client: Client, folder: Path, servers: topology.Topology, label: str, tally: Tally) -> list[str] | None:
-    """One row of the topology-traffic table: what a client asks for, beside what its user asked for."""
+def traffic(client: Client, directory: Path, servers: topology.Topology, label: str, results: Results) -> list[str] | None:
+    """Returns a row of the traffic table: the client's metadata requests and the application's commands."""
     started = time.monotonic()
     servers.reset()
-    lines, problem = run_program(client, folder, "traffic", servers.port)
+    lines, problem = run_program(client, directory, "traffic", servers.port)
     calls = count_calls(servers)
     user = calls.get("get", 0) + calls.get("set", 0)
     if not problem and user < TRAFFIC_COMMANDS:
         problem = f"only {user} of {TRAFFIC_COMMANDS} commands arrived"
-    tally.report("FAILED" if problem else "ok", f"{client.name} traffic on {label}", time.monotonic() - started, problem)
+    results.report("FAILED" if problem else "ok", f"{client.name} traffic on {label}", time.monotonic() - started, problem)
     if problem:
         return None
     counts = [calls.get(name, 0) for name in METADATA]
@@ -291,18 +291,18 @@ def print_table(rows: list[list[str]]) -> None:
 
 
 def default_cache() -> Path:
-    """Where packages of clients are installed."""
-    usual = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "tsubame-tests"
-    return Path(os.environ.get("TSUBAME_TEST_CACHE", usual))
+    """Returns the directory in which the client packages are installed."""
+    default = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "tsubame-tests"
+    return Path(os.environ.get("TSUBAME_TEST_CACHE", default))
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--candidate", type=Path, help="the server under test")
-    parser.add_argument("--reference", type=Path, help="the server it must agree with")
+    parser.add_argument("--reference", type=Path, help="the server to compare it with")
     parser.add_argument("--install-only", action="store_true", help="install the clients' packages and run nothing")
-    parser.add_argument("--only", default="", help="names of clients, by comma")
-    parser.add_argument("--mode", choices=["single", "cluster", "traffic", "metrics"], help="only this topology")
+    parser.add_argument("--only", default="", help="comma-separated client names")
+    parser.add_argument("--mode", choices=["single", "cluster", "traffic", "metrics"], help="run only this mode")
     parser.add_argument("--cache", type=Path, default=default_cache())
     options = parser.parse_args()
     redis_cli = topology.which("redis-cli")
@@ -311,87 +311,87 @@ def main() -> int:
     if unknown:
         parser.error(f"no such client: {', '.join(sorted(unknown))}")
     if not options.install_only and not (options.candidate and options.reference):
-        parser.error("--candidate and --reference are needed")
+        parser.error("--candidate and --reference are required")
     modes = [options.mode] if options.mode else ["single", "cluster", "traffic", "metrics"]
 
-    tally = Tally()
-    ready = install_all([client for client in CLIENTS if not wanted or client.name in wanted], options.cache, tally)
+    results = Results()
+    ready = install_all([client for client in CLIENTS if not wanted or client.name in wanted], options.cache, results)
     if options.install_only:
-        return 1 if tally.failed else 0
+        return 1 if results.failed else 0
 
     candidate_path, reference_path = options.candidate.resolve(), options.reference.resolve()
     if "single" in modes:
-        run_single(ready, candidate_path, reference_path, tally)
+        run_single(ready, candidate_path, reference_path, results)
     if "cluster" in modes or "traffic" in modes:
         if redis_cli is None:
-            tally.report("skipped", "cluster", why="redis-cli not found")
+            results.report("skipped", "cluster", reason="redis-cli not found")
         else:
-            run_cluster(ready, candidate_path, reference_path, redis_cli, modes, tally)
+            run_cluster(ready, candidate_path, reference_path, redis_cli, modes, results)
     if "metrics" in modes:
-        for client, folder in ready:
+        for client, directory in ready:
             if "metrics" in client.modes:
-                metrics(client, folder, candidate_path, tally)
-    print(f"{tally.passed} passed, {tally.failed} failed, {tally.skipped} skipped")
-    return 1 if tally.failed or not tally.passed else 0
+                metrics(client, directory, candidate_path, results)
+    print(f"{results.passed} passed, {results.failed} failed, {results.skipped} skipped")
+    return 1 if results.failed or not results.passed else 0
 
 
-def install_all(clients: list[Client], cache: Path, tally: Tally) -> list[tuple[Client, Path]]:
-    """The clients that are ready to run, each with the folder it runs in."""
+def install_all(clients: list[Client], cache: Path, results: Results) -> list[tuple[Client, Path]]:
+    """Installs the clients. Returns those that are ready to run, each with its working directory."""
     ready: list[tuple[Client, Path]] = []
     for client in clients:
-        missing = [tool for tool in client.needs if topology.which(tool) is None]
+        missing = [tool for tool in client.required_tools if topology.which(tool) is None]
         if missing:
-            tally.report("skipped", client.name, why=f"{', '.join(missing)} not found")
+            results.report("skipped", client.name, reason=f"{', '.join(missing)} not found")
             continue
         started = time.monotonic()
         try:
-            folder = stage(client, cache)
-            install(client, folder)
-            ready.append((client, folder))
+            directory = stage(client, cache)
+            install(client, directory)
+            ready.append((client, directory))
             if (seconds := time.monotonic() - started) > 2:
                 print(f"        {client.name} installed in {seconds:.1f} s", flush=True)
         except (RuntimeError, OSError, subprocess.TimeoutExpired) as problem:
-            tally.report("FAILED", f"{client.name} installation", why=str(problem))
+            results.report("FAILED", f"{client.name} installation", reason=str(problem))
     return ready
 
 
-def run_single(ready, candidate_path: Path, reference_path: Path, tally: Tally) -> None:
+def run_single(ready, candidate_path: Path, reference_path: Path, results: Results) -> None:
     try:
         candidate = topology.single(candidate_path, CANDIDATE_OPTIONS)
     except topology.TopologyError as problem:
-        tally.report("FAILED", "start of the candidate", why=str(problem))
+        results.report("FAILED", "candidate startup", reason=str(problem))
         return
     try:
         reference = topology.single(reference_path)
         try:
-            for client, folder in ready:
+            for client, directory in ready:
                 if "single" in client.modes:
-                    compare(client, folder, "single", candidate, reference, tally)
+                    compare(client, directory, "single", candidate, reference, results)
         finally:
             reference.stop()
     finally:
         candidate.stop()
 
 
-def run_cluster(ready, candidate_path: Path, reference_path: Path, redis_cli: str, modes, tally: Tally) -> None:
+def run_cluster(ready, candidate_path: Path, reference_path: Path, redis_cli: str, modes, results: Results) -> None:
     try:
         candidate = topology.cluster(candidate_path, redis_cli, options=CANDIDATE_OPTIONS)
     except (topology.TopologyError, subprocess.TimeoutExpired) as problem:
-        tally.report("FAILED", "cluster of the candidate", why=str(problem))
+        results.report("FAILED", "candidate cluster startup", reason=str(problem))
         return
     try:
         reference = topology.cluster(reference_path, redis_cli)
         try:
             if "cluster" in modes:
-                for client, folder in ready:
+                for client, directory in ready:
                     if "cluster" in client.modes:
-                        compare(client, folder, "cluster", candidate, reference, tally)
+                        compare(client, directory, "cluster", candidate, reference, results)
             if "traffic" in modes:
                 rows = []
-                for client, folder in ready:
+                for client, directory in ready:
                     if "traffic" in client.modes:
                         for servers, label in ((candidate, "candidate"), (reference, "reference")):
-                            row = traffic(client, folder, servers, label, tally)
+                            row = traffic(client, directory, servers, label, results)
                             rows += [row] if row else []
                 if rows:
                     calls = [name.upper().replace("|", " ") for name in METADATA]

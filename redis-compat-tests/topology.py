@@ -1,7 +1,7 @@
-"""Servers for the compatibility tests: one node, or a three-node cluster formed by redis-cli.
+"""Starts servers for the compatibility tests: one node, or a cluster created with redis-cli.
 
-Knows nothing of the client programs. Every server that is started here is ended here, by its pid,
-and its folder is removed unless it died by itself: then its log is kept and shown.
+This module is independent of the client programs. It stops every server that it starts, by PID, and removes
+its directory. If a server crashes, the end of its log is reported.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class TopologyError(Exception):
 
 
 def free_port() -> int:
-    """A port that is free, and whose cluster bus port is free too. Both are below those that systems give to whoever connects."""
+    """Returns a free port whose cluster bus port is also free. Both are below the ephemeral port range."""
     for _ in range(200):
         port = random.randrange(10_000, 22_000)
         try:
@@ -37,12 +37,12 @@ def free_port() -> int:
     raise TopologyError("no free port found")
 
 
-def command(port: int, *words: str, timeout: float = 60.0) -> str:
-    """Sends one command over a fresh connection and returns the raw reply: no client under test involved."""
+def command(port: int, *args: str, timeout: float = 60.0) -> str:
+    """Sends one command on a new connection, without any client library, and returns the raw reply."""
     with socket.create_connection((HOST, port), timeout=timeout) as conn:
-        request = b"*%d\r\n" % len(words)
-        for word in words:
-            data = word.encode()
+        request = b"*%d\r\n" % len(args)
+        for arg in args:
+            data = arg.encode()
             request += b"$%d\r\n%s\r\n" % (len(data), data)
         conn.sendall(request)
         reply = conn.makefile("rb")
@@ -54,25 +54,25 @@ def command(port: int, *words: str, timeout: float = 60.0) -> str:
 
 
 class Server:
-    """One server process in a folder of its own."""
+    """A server process with its own temporary directory."""
 
     def __init__(self, binary: Path, *options: str):
         self.port = free_port()
-        self.folder = Path(tempfile.mkdtemp(prefix="compat-"))
-        self.log = self.folder / "server.log"
-        self.arguments = [str(binary), "--port", str(self.port), "--bind", HOST, "--dir", str(self.folder)]
+        self.directory = Path(tempfile.mkdtemp(prefix="compat-"))
+        self.log = self.directory / "server.log"
+        self.arguments = [str(binary), "--port", str(self.port), "--bind", HOST, "--dir", str(self.directory)]
         self.arguments += ["--save", "", "--daemonize", "no", *options]
         self.start()
 
     def start(self) -> None:
         with self.log.open("ab") as out:
             self.process = subprocess.Popen(
-                self.arguments, stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT, cwd=self.folder
+                self.arguments, stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT, cwd=self.directory
             )
         self._wait_until_ready()
 
     def kill(self) -> None:
-        """Ends the process without a word; it may be started again."""
+        """Kills the process with SIGKILL. It can be started again."""
         self.process.kill()
         self.process.wait()
 
@@ -89,13 +89,13 @@ class Server:
             time.sleep(0.02)
         tail = self.tail()
         self.stop()
-        raise TopologyError(f"the server on port {self.port} did not answer PING; its log ends:\n{tail}")
+        raise TopologyError(f"the server on port {self.port} did not answer PING; end of its log:\n{tail}")
 
     def tail(self, lines: int = 20) -> str:
         return "\n".join(self.log.read_text(errors="replace").splitlines()[-lines:])
 
-    def died(self) -> bool:
-        """True if the process ended without being asked to."""
+    def has_exited(self) -> bool:
+        """Returns True if the process has exited."""
         return self.process.poll() is not None
 
     def stop(self) -> None:
@@ -106,11 +106,11 @@ class Server:
             except subprocess.TimeoutExpired:
                 self.process.kill()
                 self.process.wait()
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
 
 class Topology:
-    """A set of servers that a client program is pointed at."""
+    """The servers that a client program connects to."""
 
     def __init__(self, servers: list[Server]):
         self.servers = servers
@@ -120,13 +120,13 @@ class Topology:
         return self.servers[0].port
 
     def reset(self) -> None:
-        """Leaves no key, script or counter of an earlier program behind."""
+        """Removes the keys, scripts, functions and statistics of the previous program."""
         for server in self.servers:
-            for words in (["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"], ["CONFIG", "RESETSTAT"]):
-                command(server.port, *words)
+            for args in (["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"], ["CONFIG", "RESETSTAT"]):
+                command(server.port, *args)
 
-    def deaths(self) -> list[str]:
-        return [f"the server on port {s.port} died; its log ends:\n{s.tail()}" for s in self.servers if s.died()]
+    def crash_reports(self) -> list[str]:
+        return [f"the server on port {s.port} died; end of its log:\n{s.tail()}" for s in self.servers if s.has_exited()]
 
     def stop(self) -> None:
         for server in self.servers:
@@ -139,8 +139,7 @@ def single(binary: Path, options: tuple[str, ...] = ()) -> Topology:
 
 def cluster(binary: Path, redis_cli: str, nodes: int = 3, replicas: int = 0, node_timeout_ms: int = 5000,
             options: tuple[str, ...] = ()) -> Topology:
-    """Starts cluster nodes by flags alone and has the real redis-cli form and check the cluster, with so many replicas of
-    each primary."""
+    """Starts the nodes, then creates and checks the cluster with redis-cli. `replicas` is per primary."""
     servers: list[Server] = []
     try:
         for _ in range(nodes):
@@ -169,7 +168,7 @@ def run_redis_cli(redis_cli: str, arguments: list[str]) -> str:
 
 
 def wait_for_cluster(servers: list[Server], primaries: int) -> None:
-    """Every node must call the cluster ok and know all the others, so many of which have slots."""
+    """Waits until every node reports the cluster as ok, with all nodes and `primaries` slot owners."""
     deadline = time.monotonic() + 60
     wanted = ("cluster_state:ok", f"cluster_known_nodes:{len(servers)}", f"cluster_size:{primaries}")
     while time.monotonic() < deadline:
@@ -177,7 +176,7 @@ def wait_for_cluster(servers: list[Server], primaries: int) -> None:
         if all(all(field in info for field in wanted) for info in infos):
             return
         time.sleep(0.05)
-    raise TopologyError(f"the cluster is not ok after 60 s; the first node says:\n{infos[0]}")
+    raise TopologyError(f"the cluster is not ok after 60 s; the first node reports:\n{infos[0]}")
 
 
 def which(name: str) -> str | None:

@@ -1,10 +1,10 @@
-"""What the Python programs share: a transcript on standard output, one JSON object a line."""
+"""Shared by the Python programs: prints a transcript to standard output, one JSON object per line."""
 
 import json
 
 
 def text(value):
-    """Bytes, sets and nested replies as JSON can hold them; sets and dictionaries in sorted order."""
+    """Converts a reply to JSON-compatible values. Sets and dictionaries are sorted."""
     if isinstance(value, bytes):
         return value.decode("utf-8", "backslashreplace")
     if isinstance(value, (set, frozenset)):
@@ -23,10 +23,10 @@ def say(step, reply=None):
 
 
 def attempt(step, call, *arguments, **options):
-    """Prints the reply, or the error as its class and text: an error is a reply like any other."""
+    """Records the reply of a call, or the class and message of its error."""
     try:
         reply = call(*arguments, **options)
-    except Exception as error:  # any client's error type: the type's name is part of the transcript
+    except Exception as error:  # the exception's type is part of the transcript
         reply = f"{type(error).__name__}: {error}"
     say(step, reply)
 

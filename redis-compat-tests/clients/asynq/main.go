@@ -1,4 +1,5 @@
-// asynq: a newsletter's tasks, on one node and in a cluster: queues with weights, retries, schedules, unique tasks, groups.
+// Tests asynq with a newsletter's tasks, standalone and in a cluster: weighted queues, retries,
+// schedules, unique tasks and groups.
 package main
 
 import (
@@ -29,7 +30,7 @@ func say(step string, reply any) {
 	fmt.Println(string(line))
 }
 
-// work notes what was done, by the payload's first word.
+// work records the completed tasks by the first word of their payload.
 type work struct {
 	sync.Mutex
 	done []string
@@ -53,7 +54,7 @@ func (w *work) ProcessTask(ctx context.Context, task *asynq.Task) error {
 	return nil
 }
 
-// until waits for what must come, and says so if it does not.
+// until waits for a condition and reports a timeout.
 func until(what string, holds func() bool) {
 	for end := time.Now().Add(30 * time.Second); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		if holds() {
@@ -161,7 +162,7 @@ func main() {
 	fmt.Println(`{"step":"done"}`)
 }
 
-// quiet says nothing: what the library logs is no part of the transcript.
+// quiet discards the library's log, which is not part of the transcript.
 type quiet struct{}
 
 func (quiet) Debug(...any) {}

@@ -1,4 +1,5 @@
-// BullMQ: a shop's jobs, on one node and in a cluster: workers, retries, delays, priorities, flows, a schedule, a limit.
+// Tests BullMQ with a shop's jobs, standalone and in a cluster: workers, retries, delays,
+// priorities, flows, a schedule and a rate limit.
 
 import { FlowProducer, Queue, QueueEvents, Worker } from "bullmq";
 import { Cluster, Redis } from "ioredis";
@@ -14,7 +15,7 @@ function connection() {
 }
 
 const shared = connection();
-// In a cluster the keys of all queues must be in one slot, which a hash tag says.
+// In a cluster, a hash tag keeps the keys of all queues in one slot.
 const prefix = mode === "cluster" ? "{shop}" : "shop";
 const parts = [];
 
@@ -27,7 +28,7 @@ function part(Kind, ...options) {
 const queue = (name, options = {}) => part(Queue, name, { connection: shared, prefix, ...options });
 const worker = (name, work, options = {}) => part(Worker, name, work, { connection: connection(), prefix, drainDelay: 1, ...options });
 
-/** Waits until as many jobs have come to an end at the worker, however they did. */
+/** Waits until the worker has completed or permanently failed the given number of jobs. */
 function ended(worker, count) {
   return new Promise((resolve) => {
     const seen = [];

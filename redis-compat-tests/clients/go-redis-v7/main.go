@@ -1,4 +1,5 @@
-// go-redis v7.2.0: the version whose cluster client reloads COMMAND under one lock; old services still run it.
+// Tests go-redis v7.2.0, whose cluster client reloads COMMAND under a single lock. Older services
+// still use this version.
 package main
 
 import (
@@ -14,7 +15,7 @@ import (
 	"github.com/go-redis/redis/v7"
 )
 
-// say prints one step of the transcript: the reply, or the error, which is a reply like any other.
+// say prints one step of the transcript: the reply or the error.
 func say(step string, reply interface{}, err error) {
 	if err != nil {
 		reply = "error: " + err.Error()
@@ -71,12 +72,12 @@ func commands(r redis.UniversalClient, p string) {
 	}
 	answers, err := pipe.Exec()
 	say(p+" 1000 deep", fmt.Sprint(len(answers), answers[len(answers)-1]), err)
-	// In a cluster this version routes at random and may follow redirects into the replies of its own
-	// second sending, on either server; its users try again.
+	// In a cluster, this version routes at random. After a redirect it may read the replies of its own
+	// retransmission, with either server, so applications have to retry.
 	for try := 0; try < 10; try++ {
 		answers, err = r.TxPipelined(func(pipe redis.Pipeliner) error {
 			pipe.Set("{t}a", 1, 0)
-			pipe.Get("{t}a") // no INCR of what SET wrote: this version sometimes sends a transaction twice
+			pipe.Get("{t}a") // not INCR, because this version sometimes sends a transaction twice
 			return nil
 		})
 		if err == nil {
@@ -124,8 +125,8 @@ func single(address string) {
 	say("scan", len(keys), nil)
 }
 
-// dial connects as users of v7 on a current server have to: its own reader of CLUSTER SLOTS refuses the
-// fourth element that nodes have had since Redis 7.0, so the slots are read here and handed over.
+// dial applies the workaround that v7 needs with current servers. Its CLUSTER SLOTS parser rejects
+// the fourth node element, added in Redis 7.0, so the slots are parsed here and passed in.
 func dial(address string) *redis.ClusterClient {
 	seed := redis.NewClient(&redis.Options{Addr: address})
 	return redis.NewClusterClient(&redis.ClusterOptions{ClusterSlots: func() ([]redis.ClusterSlot, error) {

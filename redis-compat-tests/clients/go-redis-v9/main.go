@@ -1,4 +1,4 @@
-// go-redis v9: Client in RESP2 and RESP3, and ClusterClient.
+// Tests go-redis v9: Client in RESP2 and RESP3, and ClusterClient.
 package main
 
 import (
@@ -57,7 +57,7 @@ func plain(reply any) any {
 	return reply
 }
 
-// try prints a value, or its error: an error is a reply like any other.
+// try records a value or its error.
 func try[T any](step string, value T, err error) {
 	if err != nil {
 		say(step, err)

@@ -1,4 +1,4 @@
-// ioredis: one connection with automatic pipelining off and on, and its Cluster.
+// Tests ioredis: a single connection with and without automatic pipelining, and Cluster.
 
 import { Cluster, Redis } from "ioredis";
 import { all, attempt, say, sleep } from "./transcript.mjs";
@@ -116,7 +116,8 @@ async function single() {
     });
     await pubsub(r, r.duplicate(), p);
     await attempt(`${p} monitor sees a command`, async () => {
-      // Not of a fresh duplicate, which would connect beside it: ioredis cannot take a line right behind the OK.
+      // Avoid a fresh duplicate, which would connect concurrently: ioredis cannot handle a MONITOR
+      // line that immediately follows the OK.
       const monitor = await r.monitor();
       const seen = new Promise((resolve) => monitor.on("monitor", (time, args) => args[0].toLowerCase() === "echo" && resolve(args)));
       await r.echo("watched");
@@ -186,7 +187,7 @@ async function traffic() {
 
 async function faults() {
   const r = new Cluster([{ host, port }]);
-  r.on("error", () => {}); // what a command says is counted
+  r.on("error", () => {}); // errors are counted per command
   const write = async (writer) => {
     for (let number = 0; ; number++) {
       const key = `ioredis:${writer}:${number % 16}`;

@@ -1,4 +1,5 @@
-// A transcript on standard output, one JSON object a line. Buffers, maps and sets become plain JSON.
+// Prints a transcript to standard output, one JSON object per line. Buffers, maps and sets are
+// converted to plain JSON.
 
 export function plain(value) {
   if (Buffer.isBuffer(value)) return value.toString("latin1");
@@ -18,7 +19,7 @@ export function say(step, reply) {
   console.log(JSON.stringify({ step, reply: plain(reply) }));
 }
 
-/** Prints what `call` resolves to, or its error: an error is a reply like any other. */
+/** Records the result of `call`, or its error. */
 export async function attempt(step, call) {
   try {
     say(step, await call());
@@ -29,7 +30,7 @@ export async function attempt(step, call) {
 
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** Waits until so many messages were heard, or until it is clear that they never come. */
+/** Waits until the expected number of messages has arrived, or until a timeout. */
 export async function all(heard, count) {
   for (let i = 0; i < 3000 && heard.length < count; i++) await sleep(10);
 }

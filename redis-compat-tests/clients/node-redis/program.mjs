@@ -1,4 +1,4 @@
-// node-redis: one client in RESP2 and RESP3, and its cluster.
+// Tests node-redis: a standalone client in RESP2 and RESP3, and the cluster client.
 
 import { createClient, createCluster } from "redis";
 import { all, attempt, say, sleep } from "./transcript.mjs";

@@ -1,4 +1,4 @@
-"""Applications in Python with one server for all: celery, rq, a rate limiter, locks, a store of sessions."""
+"""Tests Python applications that share one server: Celery, RQ, a rate limiter, locks and sessions."""
 
 import os
 import subprocess
@@ -124,7 +124,7 @@ def sessions():
     say("session: left", [visitor.get("/leave").text, store.dbsize()])
 
 
-# It takes longest to start, so the others go first.
+# The Celery worker is slow to start, so start it now and run its test last.
 worker = subprocess.Popen([sys.executable, "-m", "celery", "-A", "tasks", "worker", "--pool", "threads", "--concurrency", "4"],
                           stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 try:

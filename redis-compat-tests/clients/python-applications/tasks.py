@@ -1,4 +1,4 @@
-"""What the workers of celery and rq do."""
+"""The tasks that the Celery and RQ workers run."""
 
 import os
 
@@ -6,7 +6,7 @@ from celery import Celery
 from rq import get_current_job
 
 ADDRESS = os.environ.get("COMPAT_REDIS", "redis://127.0.0.1:6379")
-# A database each, as people do who have one server for all.
+# Each application uses its own database, as is common on a shared server.
 app = Celery("tasks", broker=f"{ADDRESS}/1", backend=f"{ADDRESS}/2")
 app.conf.update(worker_hijack_root_logger=False, result_extended=True, task_track_started=True, broker_connection_retry_on_startup=True,
                 broker_transport_options={"priority_steps": [0, 5, 9], "sep": ":", "queue_order_strategy": "priority"})

@@ -1,4 +1,4 @@
-"""redis-benchmark's whole default list, plain and with its options; every line must show a rate above 0."""
+"""Runs all default tests of redis-benchmark, with and without options. Every rate must be above 0."""
 
 import csv
 import subprocess
@@ -22,7 +22,7 @@ def rows(*options):
 
 def measure(name, *options):
     for row in rows(*options):
-        # The rate itself is no part of the transcript: it differs from run to run.
+        # The rate varies between runs, so it is not part of the transcript.
         say(f"{name}: {row['test']}", "above 0" if float(row["rps"]) > 0 else row["rps"])
 
 

@@ -1,4 +1,5 @@
-"""redis-cli as people use it: one command, pipes, --pipe, -c, --eval, --scan, --bigkeys, --stat, RESP3 (-3)."""
+"""Tests common uses of redis-cli: one command, pipes, --pipe, -c, --eval, --scan, --bigkeys, --stat and
+-3."""
 
 import re
 import subprocess
@@ -17,7 +18,7 @@ def cli(*words, stdin="", options=()):
 
 
 def mask(text):
-    """Ports, node ids and sizes of memory differ between two servers that behave alike."""
+    """Masks ports, node IDs and memory sizes, which differ even between equivalent servers."""
     text = re.sub(r"\b[0-9a-f]{40}\b", "<node id>", text)
     text = re.sub(r"127\.0\.0\.1:\d+", "127.0.0.1:<port>", text)
     text = re.sub(r"(<port>)@\d+", r"\1@<bus-port>", text)
@@ -63,7 +64,7 @@ def single():
         script.write("return {KEYS[1], ARGV[1], redis.call('INCRBY', KEYS[1], ARGV[1])}")
         script.flush()
         say("--eval", cli("counter", ",", "10", options=("--eval", script.name)))
-    for container in ("OBJECT", "CLIENT"):  # the sentences of a HELP are each server's own
+    for container in ("OBJECT", "CLIENT"):  # the HELP text differs between servers
         say(f"{container} HELP", cli(container, "HELP").splitlines()[0])
     run("CONFIG", "GET", "maxmemory-policy")
     run("TYPE", "zset")

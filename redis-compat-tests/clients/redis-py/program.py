@@ -1,4 +1,4 @@
-"""redis-py: the plain client in RESP2 and RESP3, its asyncio client, and RedisCluster."""
+"""Tests redis-py: the standard client in RESP2 and RESP3, the asyncio client, and RedisCluster."""
 
 import asyncio
 import itertools
@@ -137,8 +137,8 @@ def pubsub(r, p, sharded=False):
     listener = r.pubsub()
     if sharded:
         listener.ssubscribe("channel")
-        # Nobody promises an order between two connections: the message comes once the subscription is confirmed,
-        # both on the node that owns the channel's slot.
+        # There is no ordering between two connections, so publish only after the subscription is
+        # confirmed. Both happen on the node that owns the channel's slot.
         heard = [listener.get_sharded_message(timeout=60)]
         r.spublish("channel", "message")
         heard.append(listener.get_sharded_message(timeout=60))
@@ -166,7 +166,7 @@ def client(r, p):
 
 
 def blocking(p):
-    """BLPOP in one thread is served by RPUSH in another."""
+    """Checks that RPUSH in one thread unblocks BLPOP in another."""
     answers = []
     waiter = redis.Redis(host, port)
     thread = threading.Thread(target=lambda: answers.append(waiter.blpop("queue", 5)))
@@ -263,9 +263,9 @@ def faults():
             try:
                 r.sadd(key, number)
                 line = f"+{key} {number}"
-            except Exception as error:  # whatever its user would see
+            except Exception as error:  # any error that reaches the application
                 line = f"-{type(error).__name__}: {str(error)!r}"
-            os.write(1, f"{line}\n".encode())  # in one piece, whoever else writes
+            os.write(1, f"{line}\n".encode())  # a single write, so that lines do not interleave
             time.sleep(0.005)
 
     for writer in range(4):

@@ -1,4 +1,4 @@
-// redis-rank: a game's leaderboards, small and large, with players who score at the same time.
+// Tests redis-rank with small and large leaderboards and concurrent score updates.
 
 import { Redis } from "ioredis";
 import { Leaderboard, LeaderboardMatrix } from "redis-rank";
@@ -10,7 +10,7 @@ const connections = Array.from({ length: 8 }, () => new Redis({ host, port }));
 const HIGHEST_SUM = { sortPolicy: "high-to-low", updatePolicy: "aggregate" };
 const LOWEST = { sortPolicy: "low-to-high", updatePolicy: "best" };
 
-/** With ties, and in quarters, whose sums are the same in any order. */
+/** Scores include ties and are multiples of 0.25, so their sums are exact in any order. */
 const scores = (players, round) => Array.from({ length: players }, (_, n) => ({ id: `p${n}`, value: ((n * 37 + round * 11) % 101) / 4 }));
 
 async function board(name, players, options) {
@@ -35,7 +35,7 @@ async function topTen() {
   say("top ten", await best.list(1, 100));
 }
 
-/** Its scripts read several boards, hence several shards. */
+/** The library's scripts read several leaderboards, and therefore several shards. */
 async function matrix() {
   const options = {
     dimensions: [{ name: "ever" }, { name: "month", cycle: "monthly" }],

@@ -1,5 +1,7 @@
-"""redis_exporter beside our own `/metrics`, for one server: what the exporter makes of it must be there, under the same name, with the
-same type, labels and value. A strict parser reads our OpenMetrics. Prints what differs.
+"""Compares Tsubame's `/metrics` with the output of redis_exporter for the same server.
+
+Every metric of the exporter must be present with the same name, type, labels and value, and a strict
+OpenMetrics parser must accept Tsubame's output. Prints the differences.
 
 usage: program.py metrics HOST PORT ADMIN_PORT
 """
@@ -17,9 +19,9 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 host, port, admin_port = sys.argv[2], sys.argv[3], sys.argv[4]
 OPEN = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3"
 
-# About the exporter.
+# Metrics about the exporter itself.
 ITS_OWN = ("process_", "go_", "redis_exporter_", "redis_target_", "redis_last_key_groups_")
-# What the exporter itself brings about while it asks, or what changes from one moment to the next.
+# Metrics that the exporter's own requests affect, or that change continuously.
 UNSTEADY = ("redis_connected_clients", "redis_mem_", "redis_memory_used", "redis_allocator_", "redis_instantaneous_",
             "redis_commands_latencies_usec", "redis_latency_percentiles_usec", "redis_start_time_seconds", "redis_client_recent_")
 
@@ -31,7 +33,7 @@ def scrape(address, accept="text/plain"):
 
 
 def samples(families):
-    """By name and labels: value and type. Bounds of buckets may be written as 1 or 1.0."""
+    """Returns the value and type by name and labels. Bucket bounds may be written as 1 or 1.0."""
     found = {}
     for family in families:
         for sample in family.samples:
@@ -84,7 +86,7 @@ for key, (value, kind) in theirs.items():
         problems.append(f"{key} is {value} there and {seen} here")
 
 strict = samples(parse_strictly(scrape(ours, OPEN)))
-# This parser of the older format gives counters the suffix that they lack.
+# The parser for the older Prometheus format adds the missing suffix to counter names.
 names = {key[0] for key in strict} | {key[0] + "_total" for key in strict}
 problems += [f"{key[0]} has another name in OpenMetrics" for key in after if key[0] not in names]
 

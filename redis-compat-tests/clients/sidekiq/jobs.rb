@@ -1,8 +1,8 @@
-# What the workers of Sidekiq do.
+# The jobs that the Sidekiq workers run.
 
 require "sidekiq"
 
-# Debian's Sidekiq is older than its redis-rb, which would say so for each transaction.
+# Debian's Sidekiq is older than its redis-rb, which would print a warning for each transaction.
 Redis.silence_deprecations = true if defined?(Redis) && Redis.respond_to?(:silence_deprecations=)
 
 class Note
@@ -16,7 +16,7 @@ end
 class Broken
   include Sidekiq::Worker
   sidekiq_options retry: 1
-  # The program says when.
+  # The test program decides when.
   sidekiq_retry_in { 3600 }
 
   def perform

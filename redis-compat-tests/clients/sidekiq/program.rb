@@ -1,4 +1,5 @@
-# Sidekiq: queues, the schedule and its script, retries, the dead, and two worker processes, which give back what they have not finished.
+# Tests Sidekiq: queues, the schedule and its script, retries, the dead set, and two worker
+# processes that requeue their unfinished jobs.
 
 ENV["REDIS_URL"] = "redis://#{ARGV[1]}:#{ARGV[2]}"
 
@@ -34,12 +35,12 @@ def enqueue
   say "queued", queues
 end
 
-# Several poll at once, and each job that is due must go to one of them.
+# Several pollers run concurrently, and each due job must go to exactly one.
 def schedule
   later = Note.perform_in(3600, "later", 1)
   JOBS.times { |n| Sidekiq::Client.push("class" => Note, "args" => ["due", n], "at" => n + 1) }
   say "scheduled", Sidekiq::ScheduledSet.new.size
-  # From Sidekiq 7 on a poller is given its configuration.
+  # Since Sidekiq 7, a poller takes its configuration as an argument.
   settings = Sidekiq.respond_to?(:default_configuration) ? [Sidekiq.default_configuration] : []
   Array.new(4) { Thread.new { Sidekiq::Scheduled::Enq.new(*settings).enqueue_jobs } }.each(&:join)
   say "polled", [Sidekiq::ScheduledSet.new.map(&:args), queues]
@@ -69,7 +70,7 @@ end
 enqueue
 schedule
 command = %w[sidekiq --require ./jobs.rb --queue urgent --queue default --timeout 1]
-# Only one thread takes the endless job, or another might fetch it as it is given back.
+# Use one thread for the endless job, or another thread could fetch it when it is requeued.
 workers = [%w[--concurrency 6], %w[--concurrency 1 --queue endless]].map { |more| spawn(*command, *more, out: File::NULL) }
 begin
   work

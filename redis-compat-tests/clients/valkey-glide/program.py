@@ -1,4 +1,4 @@
-"""valkey-glide: its cluster client, which only `faults.py` runs."""
+"""Runs valkey-glide's cluster client. Only `faults.py` uses this program."""
 
 import asyncio
 import itertools
@@ -15,7 +15,7 @@ async def write(client, writer):
         try:
             await client.sadd(key, [str(number)])
             print(f"+{key} {number}", flush=True)
-        except Exception as error:  # whatever its user would see
+        except Exception as error:  # any error that reaches the application
             print(f"-{type(error).__name__}: {str(error)!r}", flush=True)
         await asyncio.sleep(0.005)
 

@@ -1,4 +1,4 @@
-//! fred: a client in RESP2 and RESP3, a subscriber client, and the clustered client.
+//! Tests fred: a client in RESP2 and RESP3, a subscriber client, and the cluster client.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ fn say(step: &str, reply: Json) {
     println!("{}", json!({ "step": step, "reply": reply }));
 }
 
-/// Prints the reply, or the error: an error is a reply like any other.
+/// Records the reply or the error.
 fn attempt(step: &str, reply: Result<Value, Error>) {
     match reply {
         Ok(reply) => say(step, json!(show(&reply))),
@@ -20,7 +20,7 @@ fn attempt(step: &str, reply: Result<Value, Error>) {
     }
 }
 
-/// A reply with its type; the order of a map is fred's own, so maps are sorted here.
+/// Formats a reply with its type. Maps are sorted, because fred does not preserve their order.
 fn show(reply: &Value) -> String {
     match reply {
         Value::Map(map) => {
@@ -152,7 +152,8 @@ async fn pubsub(client: &Client, url: &str, p: &str, sharded: bool) -> Result<()
         subscriber.psubscribe("chan*").await?;
         client.publish::<(), _, _>("channel", "hello").await?;
     }
-    // fred calls itself subscribed before the server has said so: until then messages pass by.
+    // fred reports a subscription before the server confirms it. Messages published before the
+    // confirmation are missed.
     let wanted = if sharded { 1 } else { 2 };
     let mut seen = BTreeSet::new();
     for _ in 0..20 {
@@ -229,7 +230,7 @@ async fn cluster(address: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// The next page of a scan.
+/// Returns the next page of a scan.
 async fn futures_page<T>(pages: &mut (impl futures_core::Stream<Item = T> + Unpin)) -> Option<T> {
     std::future::poll_fn(|cx| std::pin::Pin::new(&mut *pages).poll_next(cx)).await
 }

@@ -1,4 +1,5 @@
-//! redis-rs: the blocking connection in RESP2 and RESP3, the multiplexed async one, and both clusters.
+//! Tests redis-rs: the blocking connection in RESP2 and RESP3, the multiplexed async connection,
+//! and both cluster clients.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ fn say(step: &str, reply: Json) {
     println!("{}", json!({ "step": step, "reply": reply }));
 }
 
-/// Prints the reply, or the error: an error is a reply like any other.
+/// Records the reply or the error.
 fn attempt<T: Into<Json>>(step: &str, reply: RedisResult<T>) {
     match reply {
         Ok(reply) => say(step, reply.into()),
@@ -18,7 +19,7 @@ fn attempt<T: Into<Json>>(step: &str, reply: RedisResult<T>) {
     }
 }
 
-/// A reply as the wire had it, type and all.
+/// Formats a reply with its RESP type.
 fn raw(step: &str, reply: RedisResult<Value>) {
     attempt(step, reply.map(|reply| format!("{reply:?}")));
 }

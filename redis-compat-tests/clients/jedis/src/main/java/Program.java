@@ -22,7 +22,7 @@ import redis.clients.jedis.params.ScanParams;
 import redis.clients.jedis.params.SetParams;
 import redis.clients.jedis.resps.ScanResult;
 
-/** Jedis: one connection, the pooled client in RESP2 and RESP3, and JedisCluster. */
+/** Tests Jedis: a single connection, the pooled client in RESP2 and RESP3, and JedisCluster. */
 public final class Program {
   private static String host;
   private static int port;

@@ -35,7 +35,7 @@ import java.util.Set;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.locks.LockSupport;
 
-/** Lettuce: a standalone connection in RESP2 and RESP3, and its cluster client. */
+/** Tests Lettuce: a standalone connection in RESP2 and RESP3, and its cluster client. */
 public final class Program {
   private static RedisURI uri;
 
@@ -199,7 +199,7 @@ public final class Program {
     }
   }
 
-  /** Waits until so many messages were heard, or until it is clear that they never come. */
+  /** Waits until the expected number of messages has arrived, or until a timeout. */
   private static void all(List<String> heard, int count) throws InterruptedException {
     for (int i = 0; i < 3000 && heard.size() < count; i++) Thread.sleep(10);
   }
@@ -213,7 +213,7 @@ public final class Program {
     }
   }
 
-  /** With the options that its manual names for clusters that change. */
+  /** Uses the options that Lettuce's manual recommends for a changing topology. */
   private static void faults() throws Exception {
     RedisClusterClient client = RedisClusterClient.create(uri);
     ClusterTopologyRefreshOptions refresh = ClusterTopologyRefreshOptions.builder()

@@ -34,7 +34,7 @@ import org.redisson.client.codec.StringCodec;
 import org.redisson.config.Config;
 import org.redisson.config.Protocol;
 
-/** Redisson: locks, queues, maps and other objects, each of which is scripts and messages. */
+/** Tests Redisson's locks, queues, maps and other objects, which use scripts and Pub/Sub. */
 public final class Program {
   private static String address;
 
@@ -49,7 +49,7 @@ public final class Program {
     return Redisson.create(config);
   }
 
-  /** Runs it on a thread of its own, as locks belong to threads. */
+  /** Runs the call on a separate thread, because locks are owned by threads. */
   private static Object elsewhere(Callable<Object> call) throws Exception {
     BlockingQueue<Object> result = new ArrayBlockingQueue<>(1);
     new Thread(() -> {
@@ -184,7 +184,8 @@ public final class Program {
       List<Object> seen = new ArrayList<>();
       seen.add(String.valueOf(cache.put("soon", "1", 2, TimeUnit.SECONDS)));
       for (int i = 0; i < 4; i++) {
-        // The least recently used one is found by milliseconds: two within the same one are in no order.
+        // Recency has millisecond resolution, so the order of two accesses within one millisecond
+        // is undefined.
         for (long now = System.currentTimeMillis(); System.currentTimeMillis() == now;) Thread.onSpinWait();
         cache.put("k" + i, "v", 100, TimeUnit.SECONDS, 50, TimeUnit.SECONDS);
       }
@@ -430,7 +431,7 @@ public final class Program {
   private static void all(boolean isCluster) throws Exception {
     for (Protocol protocol : Protocol.values()) {
       RedissonClient r = client(isCluster, protocol);
-      // Listeners of keys hear of them by keyspace events.
+      // Key listeners rely on keyspace notifications.
       if (isCluster) {
         r.getRedisNodes(RedisNodes.CLUSTER).getMasters().forEach(node -> node.setConfig("notify-keyspace-events", "KEA"));
       } else {

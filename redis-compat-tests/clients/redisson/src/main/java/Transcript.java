@@ -6,7 +6,7 @@ import java.util.TreeMap;
 import java.util.TreeSet;
 import java.util.concurrent.Callable;
 
-/** A transcript on standard output, one JSON object a line. */
+/** Prints a transcript to standard output, one JSON object per line. */
 final class Transcript {
   private Transcript() {}
 
@@ -14,7 +14,7 @@ final class Transcript {
     System.out.println("{\"step\": " + quote(step) + ", \"reply\": " + json(reply) + "}");
   }
 
-  /** Prints the reply, or the error: an error is a reply like any other. */
+  /** Records the reply, or the error. */
   static void attempt(String step, Callable<Object> call) {
     Object reply;
     try {
