@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# github.com/hdt3213/rdb 1.3.2, a reader of RDB files: its JSON lacks whole sorted sets, and it ends with success.
+# github.com/hdt3213/rdb 1.3.2 (an RDB parser): the JSON output omits sorted sets that contain an
+# infinite score, and the tool still exits with 0.
 #
-# Scores may be infinite, which leaderboards and queues use for "always first" and "never". JSON has no number for that,
-# so the encoder fails for the set. The tool prints that and goes on: who converts a snapshot, to count or to move its
-# keys, gets valid JSON with keys missing.
+# Leaderboards and queues use infinite scores for "always first" and "never". JSON cannot represent
+# infinity, so encoding the set fails. The tool prints the error and continues. The result is valid
+# JSON with keys missing.
 #
-# Seen: of two sorted sets, one of them with a score of +inf, only the other is in the JSON; the exit code is 0.
+# Output: of two sorted sets, the one with a score of +inf is missing from the JSON. The exit code
+# is 0.
 set -euo pipefail
 folder=$(mktemp -d)
 server=''

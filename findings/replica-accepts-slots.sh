@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# Valkey 9.1.0 and Redis 8.8.0: CLUSTER ADDSLOTS answers OK on a replica, which then calls the cluster complete, while
-# its primary goes on refusing every command, since nobody else ever hears of the slot.
+# Valkey 9.1.0 and Redis 8.8.0: CLUSTER ADDSLOTS succeeds on a replica. The replica then reports the
+# cluster as ok, but its primary still rejects commands because no other node learns of the slot.
 #
-# SETSLOT refuses to run on a replica. ADDSLOTS does not look at the role: the slot is noted as the replica's own, and a
-# replica's heartbeats tell of its primary's slots only. Who closes a gap with a script that asks whatever node it finds
-# gets OK, and CLUSTER INFO of that node says ok, too; the cluster stays down.
+# SETSLOT is rejected on a replica, but ADDSLOTS does not check the role. The slot is assigned to
+# the replica itself, whose heartbeats advertise only its primary's slots. A script that assigns a
+# missing slot through an arbitrary node gets OK and sees cluster_state:ok there, while the cluster
+# stays down.
 #
-# Seen: one slot is missing. After ADDSLOTS at the replica: OK there, fail at the primary, still after five seconds.
+# Output: with one slot unassigned, ADDSLOTS on the replica returns OK. Five seconds later the
+# cluster state is "ok" on the replica and "fail" on the primary.
 set -euo pipefail
 folder=$(mktemp -d)
 servers=()
@@ -15,7 +17,7 @@ trap 'end; rm -rf "$folder"' EXIT
 micromamba create --yes --quiet --prefix "$folder/valkey" --channel conda-forge valkey-server=9.1.0 >&2
 micromamba create --yes --quiet --prefix "$folder/redis" --channel conda-forge redis-server=8.8.0 >&2
 
-free_port() { # the bus listens 10000 above it
+free_port() { # the bus port, 10000 higher, must be free too
   python3 -c '
 import socket
 while True:
@@ -34,11 +36,11 @@ start() { # NAME PORT
   mkdir -p "$folder/$1-$2"
   "$folder/$1/bin/$1-server" --port "$2" --bind 127.0.0.1 --dir "$folder/$1-$2" --cluster-enabled yes --save '' >>"$folder/log" 2>&1 &
   servers+=($!)
-  until_true "$1 answers" eval "[[ \$(ask $2 PING 2>/dev/null) == PONG ]]"
+  until_true "$1 responds" eval "[[ \$(ask $2 PING 2>/dev/null) == PONG ]]"
 }
 until_true() { # WHAT COMMAND...
   for _ in {1..300}; do "${@:2}" && return; sleep 0.1; done
-  echo "not within 30 seconds: $1" >&2
+  echo "timed out after 30 seconds waiting until: $1" >&2
   exit 2
 }
 state() { ask "$1" CLUSTER INFO | tr -d '\r' | sed -n 's/^cluster_state://p'; }
@@ -51,10 +53,10 @@ for name in valkey redis; do
   ask "$primary" CLUSTER ADDSLOTSRANGE 0 16382 >/dev/null
   ask "$replica" CLUSTER MEET 127.0.0.1 "$primary" >/dev/null
   id=$(ask "$primary" CLUSTER MYID)
-  until_true "they know each other" eval "[[ \$(ask $replica CLUSTER REPLICATE $id 2>&1) == OK ]]"
+  until_true "the nodes know each other" eval "[[ \$(ask $replica CLUSTER REPLICATE $id 2>&1) == OK ]]"
   until_true "the replica is in sync" eval "ask $replica INFO replication | grep -q master_link_status:up"
   answer=$(ask "$replica" CLUSTER ADDSLOTS 16383)
-  sleep 5 # for a heartbeat to tell of it, if one did
+  sleep 5 # long enough for a heartbeat to propagate the slot
   told+="$name: $answer, replica $(state "$replica"), primary $(state "$primary"); "
   end
 done

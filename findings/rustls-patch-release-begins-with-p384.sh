@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# rustls with ring: a patch release, 0.23.49, has clients begin with secp384r1 where 0.23.46 has them begin with X25519. A
-# server takes the first group of its client that it knows, and ring has no fast code for P-384: a TLS 1.3 handshake takes
-# several times the processor time, on both ends, with the same code and the same configuration.
+# rustls 0.23.49 with ring: clients offer secp384r1 first, whereas 0.23.46 offers X25519 first. A
+# server picks the client's first group that it supports, and ring has no fast P-384 code. With
+# unchanged code and configuration, a TLS 1.3 handshake takes several times the CPU time on both
+# ends.
 #
-# Whoever serves many short connections sees that when its clients are updated, not when it is itself. Who minds sets
-# `kx_groups` of the `CryptoProvider`.
+# A server with many short connections is affected when its clients upgrade, not when it upgrades
+# itself. Workaround: set `kx_groups` in the `CryptoProvider`.
 #
-# Seen, on 2 CPUs: 0.23.46 X25519, 0.23.49 secp384r1, whose handshakes take eight times as long. It also calls the provider of ring deprecated.
+# Output on 2 CPUs: 0.23.46 negotiates X25519. 0.23.49 negotiates secp384r1, and its handshakes take
+# eight times as long. 0.23.49 also deprecates the ring provider.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
@@ -25,7 +27,7 @@ use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, Error, ServerConfig, ServerConnection, SignatureScheme};
 
-/// The certificate is no matter here.
+/// Accepts any certificate; verification is irrelevant to this measurement.
 #[derive(Debug)]
 struct Anybody;
 

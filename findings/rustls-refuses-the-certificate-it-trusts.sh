@@ -1,9 +1,13 @@
 #!/usr/bin/env bash
-# rustls 0.23.46: a self-signed certificate as `openssl req -x509` makes it by default is refused, of servers and of clients,
-# even where that very certificate is the trusted one (CaUsedAsEndEntity). OpenSSL takes it for both.
+# rustls 0.23.46: a self-signed certificate made with the defaults of `openssl req -x509` is
+# rejected as a server or client certificate (CaUsedAsEndEntity), even if it is itself the trust
+# anchor. OpenSSL accepts it for both purposes.
 #
-# This is a rule of rustls-webpki, not a slip: OpenSSL marks the certificate as an authority's. But what has worked stops when a
-# program moves from OpenSSL to rustls. Who minds adds `-addext basicConstraints=critical,CA:FALSE`, or writes a verifier.
+# This is intended behaviour of rustls-webpki: OpenSSL marks the certificate as a CA. However, a
+# working setup breaks when a program moves from OpenSSL to rustls. Workaround: add
+# `-addext basicConstraints=critical,CA:FALSE`, or write a custom verifier.
+#
+# Output: CaUsedAsEndEntity for both purposes, and Ok for both with CA:FALSE.
 set -euo pipefail
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

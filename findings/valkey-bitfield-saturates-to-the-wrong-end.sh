@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Valkey 9.1.0: BITFIELD with OVERFLOW SAT stores the largest number in the place of the smallest.
+# Valkey 9.1.0: BITFIELD with OVERFLOW SAT saturates a very negative value to the maximum instead of
+# the minimum.
 #
-# What does not fit a signed field is to become the nearest number that does. SET i8 0 -129 stores -128, as it should,
-# but far below that the sign is lost: -9223372036854775808, which programs use for "nothing yet", becomes 127.
+# A value that does not fit a signed field should become the nearest value that does. SET i8 0 -129
+# correctly stores -128, but -9223372036854775808, a common sentinel, loses its sign.
 #
-# Seen: -129 is stored as -128, -9223372036854775808 as 127.
+# Output: -129 is stored as -128, and -9223372036854775808 as 127.
 set -euo pipefail
 folder=$(mktemp -d)
 server=''

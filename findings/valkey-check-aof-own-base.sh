@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Valkey 9.1.0: valkey-check-aof calls an append-only file invalid that its own server has just written and loads.
+# Valkey 9.1.0: valkey-check-aof rejects an AOF that the same version's server writes and loads.
 #
-# The base of a multi-part AOF is an RDB file, and since 9.0 the server begins those with the magic VALKEY. The tool
-# takes for RDB only what begins with REDIS, so it reads the base as commands, and fails at the first byte. Who checks
-# files before a start (or runs --fix, which would cut the base to nothing) is told that all data are damaged.
+# The base of a multi-part AOF is an RDB file, which has started with the magic VALKEY since 9.0.
+# The tool recognizes only the magic REDIS, so it parses the base as commands and fails at the first
+# byte. A check before startup reports the data as corrupt, and --fix would truncate the base to
+# zero bytes.
 #
-# Seen: exit code 1 and "is not valid"; the server loads the same folder with its key.
+# Output: exit code 1 and "is not valid". The server loads the same directory, including its key.
 set -euo pipefail
 folder=$(mktemp -d)
 server=''
@@ -18,7 +19,7 @@ start() {
   "$folder/package/bin/valkey-server" --port "$port" --bind 127.0.0.1 --dir "$folder" --appendonly yes --save '' >>"$folder/log" 2>&1 &
   server=$!
   for _ in {1..100}; do [[ $(ask PING 2>/dev/null) == PONG ]] && return; sleep 0.1; done
-  echo "the server does not answer" >&2
+  echo "the server is not responding" >&2
   exit 2
 }
 end() { kill "$server"; wait "$server" || true; server=''; }

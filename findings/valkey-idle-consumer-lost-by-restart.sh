@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Valkey 9.1.0: a stream consumer that has waited for work in vain is known to the primary alone. After a restart with
-# an append-only file, or a failover, XINFO CONSUMERS no longer lists it; Redis 8.8.0 keeps it.
+# Valkey 9.1.0: a stream consumer that has never received an entry is not propagated. After a
+# restart from the AOF, or a failover, XINFO CONSUMERS no longer lists it. Redis 8.8.0 keeps it.
 #
-# XREADGROUP creates its consumer at the first call. To the file and the replicas this travels as part of the XCLAIM that
-# tells of the delivered entries; where none was delivered, nothing travels. With NOACK there is never an XCLAIM, so there
-# a command of its own is sent, and the consumer stays. Who counts the idle workers of a group by XINFO (to scale them, or
-# to find dead ones) sees some of them vanish.
+# XREADGROUP creates the consumer on its first call. The creation reaches the AOF and replicas only
+# as part of the XCLAIM for the delivered entries, so nothing is propagated if none were delivered.
+# With NOACK there is no XCLAIM, a separate command is propagated, and the consumer survives. Tools
+# that count a group's idle workers with XINFO see some of them disappear.
 #
-# Seen: alice polls an empty stream, bob does so with NOACK. Both are listed; after the restart Valkey knows bob alone.
+# Output: alice polls an empty stream, and bob does the same with NOACK. Both are listed. After the
+# restart, Valkey lists only bob.
 set -euo pipefail
 folder=$(mktemp -d)
 server=''
@@ -22,7 +23,7 @@ start() { # NAME
   "$folder/$1/bin/$1-server" --port "$port" --bind 127.0.0.1 --dir "$folder/data-$1" --appendonly yes --save '' >>"$folder/log" 2>&1 &
   server=$!
   for _ in {1..100}; do [[ $(ask PING 2>/dev/null) == PONG ]] && return; sleep 0.1; done
-  echo "the server does not answer" >&2
+  echo "the server is not responding" >&2
   exit 2
 }
 end() { kill "$server"; wait "$server" || true; server=''; }

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Valkey 9.1.0: a write that the server has acknowledged is gone after a restart with an append-only file, and never
-# reaches a replica, if the old value was the word "get": SET key new IFEQ get GET.
+# Valkey 9.1.0: an acknowledged `SET key new IFEQ get GET` is lost after a restart from the AOF and
+# never reaches replicas. This happens only if the comparison value is the string "get".
 #
-# What travels is the command without its option GET, since nobody there wants the old value. The server takes out every
-# word behind the value that reads so, also the one that IFEQ compares with. The rest is no valid command: who loads the
-# file, or follows, passes over it without a word in the log.
+# The command is propagated without its GET option. The server removes every argument after the
+# value that equals "get", including the operand of IFEQ. The result is not a valid command, and AOF
+# loading and replicas skip it without logging anything.
 #
-# Seen: the reply is the old value and the key holds the new one; the file says "SET key new IFEQ"; after a restart the
-# key has its old value again. With another old value all is well.
+# Output: the key holds the new value, but the AOF contains "SET key new IFEQ". After a restart the
+# key has its old value again. A key with a different old value is not affected.
 set -euo pipefail
 folder=$(mktemp -d)
 server=''
@@ -20,7 +20,7 @@ start() {
   "$folder/package/bin/valkey-server" --port "$port" --bind 127.0.0.1 --dir "$folder" --appendonly yes --save '' >>"$folder/log" 2>&1 &
   server=$!
   for _ in {1..100}; do [[ $(ask PING 2>/dev/null) == PONG ]] && return; sleep 0.1; done
-  echo "the server does not answer" >&2
+  echo "the server is not responding" >&2
   exit 2
 }
 end() { kill "$server"; wait "$server" || true; server=''; }

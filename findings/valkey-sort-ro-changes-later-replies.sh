@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Valkey 9.1.0: SORT_RO ... BY nosort, a command that only reads, changes what later commands answer about a sorted set.
+# Valkey 9.1.0: the read-only command SORT_RO ... BY nosort changes later replies for a sorted set.
 #
-# To read it in its order, SORT turns a small sorted set into a skiplist for good: it takes several times the memory
-# from then on, and ZSCAN tells its scores with 17 digits, where it told them in their shortest form. So 88.205 becomes
-# 88.204999999999998 for whoever compares texts. It happens on replicas, too, which then differ from their primary.
+# SORT permanently converts a small sorted set to a skiplist. The set then uses several times the
+# memory, and ZSCAN formats its scores with 17 digits instead of the shortest form, which breaks
+# string comparisons. The conversion also happens on replicas, which then differ from their primary.
 #
-# Seen: OBJECT ENCODING goes from listpack to skiplist, and the score in ZSCAN's reply from 88.205 to 88.204999999999998.
+# Output: OBJECT ENCODING changes from listpack to skiplist, and the score in the ZSCAN reply
+# changes from 88.205 to 88.204999999999998.
 set -euo pipefail
 folder=$(mktemp -d)
 server=''

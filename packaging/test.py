@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Builds the packages around a server that is built already, and uses them as their users would.
+"""Builds the packages from an existing server binary and tests them as a user would.
 
 usage: test.py SERVER
 
-Everything runs in name spaces of its own: nothing is installed on this machine, and no port of it is taken. The pods of
-the Kubernetes manifest run as processes, each in the container image with an address, a volume and a name.
-What this machine lacks is reported as skipped, by name.
+Everything runs in separate namespaces, so nothing is installed on the host and no host port is used. The pods
+of the Kubernetes manifest run as processes, each in the container image with its own address, volume and
+name. A check whose prerequisites are missing is reported as skipped.
 """
 
 from __future__ import annotations
@@ -30,31 +30,31 @@ PODS = 6
 
 
 class Skipped(Exception):
-    """The machine lacks something."""
+    """A prerequisite of the check is missing."""
 
 
-def need(*commands: str) -> None:
+def require(*commands: str) -> None:
     for command in commands:
         if not shutil.which(command):
             raise Skipped(f"{command} not found")
 
 
-def run(*words: object, **options) -> str:
-    """The output of a command that must succeed."""
-    done = subprocess.run([str(word) for word in words], text=True, capture_output=True, timeout=120, **options)
-    assert done.returncode == 0, f"{words}: exit code {done.returncode}\n{done.stdout[-3000:]}{done.stderr[-3000:]}"
+def run(*argv: object, **options) -> str:
+    """Runs a command that must succeed and returns its output."""
+    done = subprocess.run([str(arg) for arg in argv], text=True, capture_output=True, timeout=120, **options)
+    assert done.returncode == 0, f"{argv}: exit code {done.returncode}\n{done.stdout[-3000:]}{done.stderr[-3000:]}"
     return done.stdout
 
 
 def wait_for(what: str, done, seconds: float = 60) -> None:
     deadline = time.monotonic() + seconds
     while not done():
-        assert time.monotonic() < deadline, f"gave up waiting for {what}"
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
         time.sleep(0.05)
 
 
 class Client:
-    """A connection that asks one thing at a time."""
+    """A minimal RESP client without pipelining."""
 
     def __init__(self, ip: str, password: str | None = None):
         self.socket = socket.create_connection((ip, 6379), timeout=5)
@@ -62,8 +62,8 @@ class Client:
         if password:
             assert self.call("AUTH", password) == "OK"
 
-    def call(self, *words: object) -> str | None:
-        parts = [str(word).encode() for word in words]
+    def call(self, *argv: object) -> str | None:
+        parts = [str(arg).encode() for arg in argv]
         self.socket.sendall(b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(p), p) for p in parts))
         line = self.file.readline().decode()
         if not line.endswith("\r\n"):
@@ -78,44 +78,44 @@ class Client:
 
 
 def check_manual(server: Path, work: Path) -> None:
-    need("mandoc")
+    require("mandoc")
     page = work / "tsubame.1"
     page.write_text(run(server, "man"))
-    doubts = subprocess.run(["mandoc", "-Tlint", "-Wwarning", page], text=True, capture_output=True).stdout.splitlines()
-    assert all("missing date" in doubt for doubt in doubts), doubts
-    # A letter on itself is how terminals were told of bold ones.
+    warnings = subprocess.run(["mandoc", "-Tlint", "-Wwarning", page], text=True, capture_output=True).stdout.splitlines()
+    assert all("missing date" in warning for warning in warnings), warnings
+    # Remove the overstrike sequences that mark bold text.
     shown = re.sub(r".\x08", "", run("mandoc", "-Tascii", page))
     assert "appendfsync everysec|always|no" in shown
 
 
 def check_bash(server: Path, work: Path) -> None:
-    need("bash")
+    require("bash")
     script = work / "completions"
     script.write_text(run(server, "completions", "bash"))
 
-    def offered(*words: str) -> list[str]:
-        ask = 'source "$0"; COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _tsubame; echo "${COMPREPLY[*]}"'
-        return run("bash", "-c", ask, script, "tsubame", *words).split()
+    def completions(*argv: str) -> list[str]:
+        shell_code = 'source "$0"; COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _tsubame; echo "${COMPREPLY[*]}"'
+        return run("bash", "-c", shell_code, script, "tsubame", *argv).split()
 
-    assert offered("--appendf") == ["--appendfilename", "--appendfsync"]
-    assert offered("x.conf", "--appendfsync", "e") == ["everysec"]
-    assert offered("check-a") == ["check-aof"]
+    assert completions("--appendf") == ["--appendfilename", "--appendfsync"]
+    assert completions("x.conf", "--appendfsync", "e") == ["everysec"]
+    assert completions("check-a") == ["check-aof"]
 
 
 def check_fish(server: Path, work: Path) -> None:
-    need("fish")
+    require("fish")
     script = work / "completions.fish"
     script.write_text(run(server, "completions", "fish"))
-    offered = run("fish", "-c", f"source {script}; complete -C 'tsubame --appendfs'; complete -C 'tsubame --appendfsync e'")
-    assert offered.startswith("--appendfsync\t") and "\neverysec\t" in offered, offered
+    completions = run("fish", "-c", f"source {script}; complete -C 'tsubame --appendfs'; complete -C 'tsubame --appendfsync e'")
+    assert completions.startswith("--appendfsync\t") and "\neverysec\t" in completions, completions
 
 
 def check_zsh(server: Path, work: Path) -> None:
-    need("zsh")
+    require("zsh")
     (work / "functions").mkdir()
     (work / "functions/_tsubame").write_text(run(server, "completions", "zsh"))
-    # Completion wants a terminal, which zsh can give to another one.
-    ask = f"""
+    # Completion needs a terminal, so run a second zsh on a pseudo-terminal.
+    shell_code = f"""
         zmodload zsh/zpty
         zpty shell 'TERM=dumb HOME={work} zsh -f -i'
         zpty -w shell 'PROMPT=; fpath=({work}/functions $fpath); autoload compinit; compinit -u -D; echo rea""dy'
@@ -127,7 +127,7 @@ def check_zsh(server: Path, work: Path) -> None:
         while zpty -r -t shell line; do print -r -- "$line"; done
         zpty -d shell
     """
-    shown = run("zsh", "-f", "-c", ask)
+    shown = run("zsh", "-f", "-c", shell_code)
     assert re.search(r"--appendfsync\s+everysec", re.sub(r"\x1b\[[^a-zA-Z]*[a-zA-Z]|.\x08", "", shown)), repr(shown)
 
 
@@ -135,43 +135,43 @@ def check_zsh(server: Path, work: Path) -> None:
 
 
 def check_unit(_: Path, work: Path) -> None:
-    need("systemd-analyze")
+    require("systemd-analyze")
     unit = work / "tsubame.service"
     unit.write_text((HERE / "debian/tsubame.service").read_text().replace("/usr/bin/tsubame", "/bin/true"))
     run("systemd-analyze", "verify", "--man=no", unit)
     if "--threshold" in run("systemd-analyze", "--help"):
-        # Of 100: what the unit's process could do to the machine.
+        # The threshold is an exposure score out of 100.
         run("systemd-analyze", "security", "--offline=yes", "--threshold=20", unit)
 
 
 def check_deb(server: Path, work: Path) -> None:
-    need("dh", "dpkg")
-    if os.geteuid() != 0 or not ROOT:
+    require("dh", "dpkg")
+    if os.geteuid() != 0 or not IN_NAMESPACES:
         raise Skipped("only root can install a package")
     environment = os.environ | {"TSUBAME_BINARY": str(server), "DPKG_DEB_COMPRESSOR_LEVEL": "0"}
     deb = Path(run(HERE.parent / "scripts/package", "deb", work, env=environment).strip())
-    # This machine as it is; what is changed there is forgotten.
+    # Install into an overlay of the host's root, so that all changes are discarded.
     root = work / "root"
     (work / "mnt").mkdir()
     run("mount", "-t", "tmpfs", "tmpfs", work / "mnt")
-    for folder in (root, work / "mnt/changes", work / "mnt/work"):
-        folder.mkdir()
+    for directory in (root, work / "mnt/changes", work / "mnt/work"):
+        directory.mkdir()
     layers = f"lowerdir=/,upperdir={work}/mnt/changes,workdir={work}/mnt/work"
     if subprocess.run(["mount", "-t", "overlay", "overlay", "-o", layers, root], capture_output=True).returncode:
-        raise Skipped("no overlays: the package was built, and not installed")
+        raise Skipped("overlayfs is unavailable: the package was built but not installed")
     run("mount", "--rbind", "/proc", root / "proc")
     run("mount", "--rbind", "/dev", root / "dev")
     (root / "run").mkdir(exist_ok=True)
 
-    def inside(*words: str) -> str:
-        return run("chroot", root, *words, env={"PATH": os.environ["PATH"], "DEBIAN_FRONTEND": "noninteractive"})
+    def inside(*argv: str) -> str:
+        return run("chroot", root, *argv, env={"PATH": os.environ["PATH"], "DEBIAN_FRONTEND": "noninteractive"})
 
     shutil.copy(deb, root / "tsubame.deb")
-    # Other machines have what it depends on, or apt gets it for them.
+    # Ignore dependencies, which apt would install on a real system.
     install = ["dpkg", "--force-depends", "--force-confold", "--install", "/tsubame.deb"]
     inside(*install)
     assert inside("stat", "-c", "%U %a", "/etc/tsubame/tsubame.conf").split() == ["tsubame", "640"]
-    # What the service manager does with the unit, as far as a process notices.
+    # Emulate how systemd starts the unit.
     unit = (root / "lib/systemd/system/tsubame.service").read_text()
     command = re.search(r"^ExecStart=(.*)$", unit, re.M)[1].split()
     inside("install", "-d", "-o", "tsubame", "/var/lib/tsubame")
@@ -190,13 +190,13 @@ def check_deb(server: Path, work: Path) -> None:
     assert service.wait(60) == 0
     assert (root / "var/lib/tsubame/dump.rdb").exists()
 
-    def remembers() -> bool:
+    def has_rewritten_config() -> bool:
         return "maxmemory 77mb" in (root / "etc/tsubame/tsubame.conf").read_text()
 
     inside(*install)
-    assert remembers(), "an update has overwritten the configuration"
+    assert has_rewritten_config(), "an update has overwritten the configuration"
     inside("dpkg", "--remove", "tsubame")
-    assert remembers() and not (root / "usr/bin/tsubame").exists()
+    assert has_rewritten_config() and not (root / "usr/bin/tsubame").exists()
     inside("dpkg", "--purge", "tsubame")
     assert not (root / "etc/tsubame").exists() and not (root / "var/lib/tsubame").exists()
 
@@ -205,31 +205,31 @@ def check_deb(server: Path, work: Path) -> None:
 
 
 def image(server: Path, work: Path) -> Path:
-    """The files of the container image, which is built once."""
-    need("umoci")
-    folder = work.parent / "unpacked"
-    if not folder.exists():
+    """Builds the container image once and returns its root file system."""
+    require("umoci")
+    directory = work.parent / "unpacked"
+    if not directory.exists():
         packed = run(HERE.parent / "scripts/package", "oci", work, env=os.environ | {"TSUBAME_BINARY": str(server)})
         (work / "layout").mkdir()
         run("tar", "-C", work / "layout", "-xf", packed.strip())
         if shutil.which("skopeo"):
             run("skopeo", "inspect", f"oci:{work}/layout")
         tag = re.search(r"_([^_]*)_oci", packed)[1]
-        run("umoci", "unpack", "--rootless", "--image", f"{work}/layout:{tag}", folder)
-    return folder / "rootfs"
+        run("umoci", "unpack", "--rootless", "--image", f"{work}/layout:{tag}", directory)
+    return directory / "rootfs"
 
 
 def check_image(server: Path, work: Path) -> None:
     files = image(server, work)
     size = sum(path.stat().st_size for path in files.rglob("*") if path.name != "tsubame" and not path.is_symlink())
-    assert size < 8 << 20, f"{size} bytes beside the server"
-    if not ROOT:
-        raise Skipped("the image was built, and not run: name spaces cannot be had")
+    assert size < 8 << 20, f"{size} bytes in addition to the server"
+    if not IN_NAMESPACES:
+        raise Skipped("the image was built but not run: namespaces are unavailable")
     assert "Tsubame server" in run("chroot", files, "/usr/bin/tsubame", "--version")
 
 
 class Pod:
-    """A container of the manifest's set: the image, a volume, and an address that others find by a name."""
+    """Emulates a pod of the StatefulSet: the image, a volume, and an address with a DNS name."""
 
     def __init__(self, number: int, work: Path, files: Path, container: dict):
         self.name, self.files, self.container = f"tsubame-{number}", files, container
@@ -257,15 +257,15 @@ class Pod:
             else:
                 values[variable["name"]] = expand(variable["value"])
         args = [expand(arg) for arg in self.container["args"]]
-        # They share a network here, so each listens on its own address only.
+        # The pods share one network here, so each binds only its own address.
         args += ["--bind", ip, "--admin-bind", ip]
         log = (self.volume / "log").open("ab")
-        self.process = subprocess.Popen(contained(self.work, self.files, self.volume, args), stdout=log, stderr=log)
+        self.process = subprocess.Popen(container_command(self.work, self.files, self.volume, args), stdout=log, stderr=log)
 
     def is_ready(self) -> bool:
         probe = self.container["readinessProbe"]["httpGet"]
         port = next(port["containerPort"] for port in self.container["ports"] if port["name"] == probe["port"])
-        assert self.process.poll() is None, f"{self.name} has ended:\n{(self.volume / 'log').read_text()[-2000:]}"
+        assert self.process.poll() is None, f"{self.name} has exited:\n{(self.volume / 'log').read_text()[-2000:]}"
         try:
             return urllib.request.urlopen(f"http://{self.ip}:{port}{probe['path']}", timeout=5).status == 200
         except OSError:
@@ -278,8 +278,8 @@ class Pod:
         self.process.terminate()
 
 
-def contained(work: Path, files: Path, volume: Path, args: list[str]) -> list[str]:
-    """A command that runs the image with these arguments, as a container would."""
+def container_command(work: Path, files: Path, volume: Path, args: list[str]) -> list[str]:
+    """Returns a command that runs the image with these arguments, as a container runtime would."""
     user = ["--userspec=1000:1000"] if os.environ.get(AS_ROOT) else []
     script = f"""
         mount --rbind {files} {files} && cd {files}
@@ -291,29 +291,29 @@ def contained(work: Path, files: Path, volume: Path, args: list[str]) -> list[st
 
 
 class Writer(threading.Thread):
-    """Counts a key of each node up while the cluster changes. An acknowledged step must never be lost."""
+    """Increments keys on all nodes while the cluster changes, and detects lost acknowledged writes."""
 
     def __init__(self, pods: list[Pod]):
         super().__init__(daemon=True)
-        self.pods, self.is_over, self.lost, self.steps, self.longest = pods, False, "", 0, 0.0
+        self.pods, self.should_stop, self.lost, self.writes, self.longest = pods, False, "", 0, 0.0
 
     def run(self) -> None:
         clients: dict[str, Client] = {}
         counts = {"a": 0, "b": 0, "c": 0, "d": 0}
         ip = self.pods[0].ip
-        for turn in range(1 << 40):
-            key = "abcd"[turn % 4]
-            began = time.monotonic()
-            while not self.is_over:
+        for iteration in range(1 << 40):
+            key = "abcd"[iteration % 4]
+            started = time.monotonic()
+            while not self.should_stop:
                 try:
                     if ip not in clients:
                         clients[ip] = Client(ip, PASSWORD)
                     reply = clients[ip].call("INCR", key)
                 except OSError:
-                    # Whether it was counted is open.
+                    # The increment may or may not have been applied.
                     clients.pop(ip, None)
-                    ip = self.pods[turn % PODS].ip
-                    turn += 1
+                    ip = self.pods[iteration % PODS].ip
+                    iteration += 1
                     time.sleep(0.01)
                     continue
                 if reply.startswith("MOVED"):
@@ -322,40 +322,40 @@ class Writer(threading.Thread):
                     if int(reply) <= counts[key]:
                         self.lost = f"{key} was {counts[key]}, and then {reply}"
                     counts[key] = int(reply)
-                    self.steps += 1
+                    self.writes += 1
                     break
                 else:
                     time.sleep(0.01)
-            if self.is_over:
+            if self.should_stop:
                 return
-            self.longest = max(self.longest, time.monotonic() - began)
+            self.longest = max(self.longest, time.monotonic() - started)
 
 
 def check_pods(server: Path, work: Path) -> None:
-    if not ROOT:
-        raise Skipped("name spaces cannot be had")
+    if not IN_NAMESPACES:
+        raise Skipped("namespaces are unavailable")
     try:
         import yaml
     except ImportError:
         raise Skipped("python3-yaml not found") from None
     files = image(server, work)
-    for folder in ("proc", "dev", "etc/tsubame"):
-        (files / folder).mkdir(exist_ok=True)
+    for directory in ("proc", "dev", "etc/tsubame"):
+        (files / directory).mkdir(exist_ok=True)
     (files / "etc/hosts").touch()
-    things = {(thing["kind"], thing["metadata"]["name"]): thing
-              for thing in yaml.safe_load_all((HERE / "kubernetes/cluster.yaml").read_text())}
+    resources = {(resource["kind"], resource["metadata"]["name"]): resource
+              for resource in yaml.safe_load_all((HERE / "kubernetes/cluster.yaml").read_text())}
     (work / "configuration").mkdir()
-    for name, text in things["ConfigMap", "tsubame"]["data"].items():
+    for name, text in resources["ConfigMap", "tsubame"]["data"].items():
         (work / "configuration" / name).write_text(text)
-    nodes = things["StatefulSet", "tsubame"]["spec"]
+    nodes = resources["StatefulSet", "tsubame"]["spec"]
     assert nodes["replicas"] == PODS and nodes["podManagementPolicy"] == "Parallel"
     container = nodes["template"]["spec"]["containers"][0]
     version = re.search(r"tsubame=(\S+)", run(server, "--version"))[1]
-    assert container["image"].endswith(f":{version}"), f"{container['image']} is not of this version, {version}"
+    assert container["image"].endswith(f":{version}"), f"{container['image']} does not match version {version}"
     pods = [Pod(number, work, files, container) for number in range(PODS)]
 
-    def announce() -> None:
-        """What the name service would say, also of pods that are not ready."""
+    def update_dns() -> None:
+        """Writes the records that cluster DNS would serve, including those of pods that are not ready."""
         service = nodes["serviceName"]
         lines = [f"{pod.ip} {pod.name}.{service} {pod.name}.{service}.default.svc.cluster.local" for pod in pods]
         (work / "hosts").write_text("\n".join(lines) + "\n")
@@ -364,13 +364,13 @@ def check_pods(server: Path, work: Path) -> None:
         (work / "hosts").touch()
         for pod, ip in zip(pods, addresses):
             pod.start(ip)
-        announce()
+        update_dns()
 
     def form() -> str:
-        job = things["Job", "tsubame-form"]["spec"]["template"]["spec"]["containers"][0]
-        return run(*contained(work, files, work, job["args"]), env=os.environ | {"REDISCLI_AUTH": PASSWORD})
+        job = resources["Job", "tsubame-form"]["spec"]["template"]["spec"]["containers"][0]
+        return run(*container_command(work, files, work, job["args"]), env=os.environ | {"REDISCLI_AUTH": PASSWORD})
 
-    def is_whole() -> bool:
+    def is_converged() -> bool:
         addresses = {pod.ip for pod in pods}
         for pod in pods:
             client = pod.client()
@@ -394,38 +394,38 @@ def check_pods(server: Path, work: Path) -> None:
             intruder.sendall(b"RCmb\0\0\x08\xd0")  # The start of a message. An open bus waits for the rest.
             assert intruder.recv(1) == b"", f"{pod.name} answers an unauthenticated peer"
 
-    # All go and come back at once, and most have an address that was another's.
+    # Restart all pods at once. Most get an address that another pod had before.
     writer = Writer(pods)
     writer.start()
-    wait_for("something to be written", lambda: writer.steps > 100)
-    writer.is_over = True
+    wait_for("something to be written", lambda: writer.writes > 100)
+    writer.should_stop = True
     writer.join()
-    before = writer.steps
+    before = writer.writes
     for pod in pods:
         pod.process.kill()
         pod.process.wait()
-    began = time.monotonic()
+    started = time.monotonic()
     start_all([*addresses[2:], "127.0.2.1", "127.0.2.2"])
-    wait_for("the pods to find each other", lambda: all(pod.is_ready() for pod in pods) and is_whole())
-    print(f"  all pods found each other at new addresses in {time.monotonic() - began:.1f} s")
+    wait_for("the pods to find each other", lambda: all(pod.is_ready() for pod in pods) and is_converged())
+    print(f"  all pods found each other at new addresses in {time.monotonic() - started:.1f} s")
 
-    # An update replaces them one by one, the last first, while clients write.
+    # A rolling update replaces the pods in reverse order while a client writes.
     writer = Writer(pods)
     writer.start()
-    began = time.monotonic()
+    started = time.monotonic()
     for number, pod in reversed(list(enumerate(pods))):
         pod.stop()
         assert pod.process.wait(60) == 0, (pod.volume / "log").read_text()[-2000:]
         pod.start(f"127.0.3.{number + 1}")
-        announce()
+        update_dns()
         wait_for(f"{pod.name} to be ready", pod.is_ready)
-        wait_for("the others to know it", is_whole)
-    writer.is_over = True
+        wait_for("the other nodes to learn its address", is_converged)
+    writer.should_stop = True
     writer.join()
     assert not writer.lost, f"an acknowledged write was lost: {writer.lost}"
-    print(f"  an update of {PODS} pods in {time.monotonic() - began:.0f} s: {before + writer.steps} writes, none lost, "
-          f"the longest waited {writer.longest:.2f} s")
-    assert writer.longest < 5, "no replica takes over before its primary ends: that is the node timeout"
+    print(f"  an update of {PODS} pods in {time.monotonic() - started:.0f} s: {before + writer.writes} writes, none lost, "
+          f"maximum latency {writer.longest:.2f} s")
+    assert writer.longest < 5, "a write waited for the node timeout: no failover happened before shutdown"
     for pod in pods:
         pod.process.kill()
 
@@ -438,38 +438,41 @@ def check_manifest(_: Path, __: Path) -> None:
     run(sys.executable, "-m", "kubernetes_validate", "--strict", HERE / "kubernetes/cluster.yaml")
 
 
-# ---- the run -------------------------------------------------------------------------------------------
+# ---- main ----------------------------------------------------------------------------------------------
 
 CHECKS = [check_manual, check_bash, check_zsh, check_fish, check_unit, check_deb, check_image, check_manifest, check_pods]
-# Set in the name spaces: the folder to work in, and whether they were made by root, who can become another user.
+# Set inside the namespaces: the working directory, and whether real root created them and can
+# therefore switch users.
 INSIDE, AS_ROOT = "TSUBAME_TEST_FOLDER", "TSUBAME_TEST_AS_ROOT"
-ROOT = INSIDE in os.environ
+IN_NAMESPACES = INSIDE in os.environ
 
 
-def start_inside(folder: str) -> int | None:
-    """Runs the checks in name spaces of their own, if they can be had. What is started or mounted there ends with them, and
-    only then may the folder be deleted."""
-    spaces = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+def run_in_namespaces(directory: str) -> int | None:
+    """Runs the checks in new namespaces. Returns None if namespaces are unavailable.
+
+    Processes and mounts end with the namespaces. Only then can the directory be deleted.
+    """
+    unshare = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
     is_root = os.geteuid() == 0
     if not is_root:
-        spaces.append("--map-root-user")
-    if not shutil.which("unshare") or subprocess.run([*spaces, "true"], capture_output=True).returncode:
+        unshare.append("--map-root-user")
+    if not shutil.which("unshare") or subprocess.run([*unshare, "true"], capture_output=True).returncode:
         return None
-    environment = os.environ | {INSIDE: folder, AS_ROOT: "1" if is_root else ""}
-    return subprocess.run([*spaces, sys.executable, __file__, *sys.argv[1:]], env=environment).returncode
+    environment = os.environ | {INSIDE: directory, AS_ROOT: "1" if is_root else ""}
+    return subprocess.run([*unshare, sys.executable, __file__, *sys.argv[1:]], env=environment).returncode
 
 
-def check_all(server: Path, folder: Path) -> int:
+def check_all(server: Path, directory: Path) -> int:
     passed = failed = skipped = 0
     for check in CHECKS:
         name = check.__name__.removeprefix("check_")
-        work = folder / name
+        work = directory / name
         work.mkdir()
-        began = time.monotonic()
+        started = time.monotonic()
         try:
             check(server, work)
             passed += 1
-            print(f"ok: {name} ({time.monotonic() - began:.1f} s)", flush=True)
+            print(f"ok: {name} ({time.monotonic() - started:.1f} s)", flush=True)
         except Skipped as reason:
             skipped += 1
             print(f"skipped: {name} ({reason})", flush=True)
@@ -485,14 +488,14 @@ def main() -> int:
         print(__doc__)
         return 2
     server = Path(sys.argv[1]).resolve()
-    if ROOT:
+    if IN_NAMESPACES:
         with socket.socket() as any_socket:  # SIOCSIFFLAGS, IFF_UP
             fcntl.ioctl(any_socket, 0x8914, struct.pack("16sh14x", b"lo", 1))
         return check_all(server, Path(os.environ[INSIDE]))
-    with tempfile.TemporaryDirectory(prefix="tsubame-") as folder:
-        os.chmod(folder, 0o755)
-        result = start_inside(folder)
-        return check_all(server, Path(folder)) if result is None else result
+    with tempfile.TemporaryDirectory(prefix="tsubame-") as directory:
+        os.chmod(directory, 0o755)
+        result = run_in_namespaces(directory)
+        return check_all(server, Path(directory)) if result is None else result
 
 
 if __name__ == "__main__":

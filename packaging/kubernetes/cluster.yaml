@@ -1,4 +1,4 @@
-# A cluster of Tsubame: three primaries with a replica each.
+# A Tsubame cluster of three primaries with one replica each.
 #
 #   kubectl create secret generic tsubame --from-literal=password="$(openssl rand -hex 24)" \
 #     --from-literal=bus-secret="$(openssl rand -hex 24)"
@@ -7,8 +7,9 @@
 # `bus-secret` authenticates the cluster bus. Before you change it in a running cluster, or add it to
 # one, read "The cluster bus" in docs/security.md.
 #
-# More replicas: raise `replicas` and add the new names to the job `tsubame-form`, delete it and apply it again.
-# More primaries: the same, and then `redis-cli --cluster rebalance --cluster-use-empty-masters`.
+# To add replicas, raise `replicas`, add the new pod names to the job `tsubame-form`, delete the job
+# and apply this file again. To add primaries, do the same and then run
+# `redis-cli --cluster rebalance --cluster-use-empty-masters`.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -20,16 +21,17 @@ data:
     appendonly yes
     cluster-enabled yes
     cluster-node-timeout 5000
-    # Less than the pod's limit: clients, replicas and snapshots take some, too.
+    # Below the pod's limit, because clients, replicas and snapshots also use memory.
     maxmemory 1400mb
-    # Probes; everything else there needs a login.
+    # For the probes. All other endpoints on this port require authentication.
     admin-port 8079
     admin-bind * -::*
-    # A pod that is stopped has a replica take over first, and loses nothing.
+    # A primary fails over to a replica before it stops, so no write is lost.
     shutdown-on-sigterm failover
     shutdown-timeout 20
 ---
-# Names of single pods. They are there before a pod is ready: the nodes find each other by them.
+# DNS names of the pods. They are published before a pod is ready, because the nodes use them to
+# find each other.
 apiVersion: v1
 kind: Service
 metadata:
@@ -43,7 +45,7 @@ spec:
     - { name: clients, port: 6379 }
     - { name: bus, port: 16379 }
 ---
-# Where clients begin: any node that is ready.
+# The entry point for clients: any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -54,7 +56,7 @@ spec:
   ports:
     - { name: clients, port: 6379 }
 ---
-# One node at a time may be moved by those who maintain machines.
+# Maintenance may evict one node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -73,10 +75,11 @@ metadata:
 spec:
   serviceName: tsubame-nodes
   replicas: 6
-  # All at once at the start: a replica is not ready before its primary is there. One by one in an update.
+  # Start all pods at once, because a replica is not ready until its primary is up. Updates still
+  # replace one pod at a time.
   podManagementPolicy: Parallel
   updateStrategy: { type: RollingUpdate }
-  # So long a new pod has been ready before the next one is replaced.
+  # How long a new pod must be ready before the next one is replaced.
   minReadySeconds: 10
   selector:
     matchLabels: { app.kubernetes.io/name: tsubame }
@@ -133,7 +136,7 @@ spec:
             - { name: clients, containerPort: 6379 }
             - { name: bus, containerPort: 16379 }
             - { name: admin, containerPort: 8079 }
-          # Loading takes as long as the data are large, and is no reason to start again.
+          # Loading a large dataset takes long and must not trigger a restart.
           startupProbe:
             httpGet: { path: /health, port: admin }
             periodSeconds: 2
@@ -167,7 +170,7 @@ spec:
         resources:
           requests: { storage: 10Gi }
 ---
-# Makes a cluster of the nodes; does nothing where there is one.
+# Forms a cluster from the nodes. Does nothing if the cluster already exists.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,5 +1,5 @@
-// GETs of 64 bytes by one of the clients in Go, as worker.rs does it for those in Rust: the same options, the
-// same line of numbers.
+// Benchmarks 64-byte GETs with one of the Go clients. Takes the same options and prints the same
+// result line as worker.rs does for the Rust clients.
 package main
 
 import (
@@ -42,9 +42,9 @@ func main() {
 	concurrency := flag.Int("concurrency", 64, "")
 	warmup := flag.Float64("warmup", 1, "")
 	seconds := flag.Float64("seconds", 3, "")
-	flag.String("load", "get", "") // the only one
+	flag.String("load", "get", "") // the only supported workload
 	flag.Parse()
-	// As many threads as the programs in Rust have.
+	// Use as many threads as the Rust programs.
 	runtime.GOMAXPROCS(1)
 
 	ctx := context.Background()
@@ -58,7 +58,7 @@ func main() {
 		c := v9.NewClusterClient(&v9.ClusterOptions{Addrs: addrs})
 		get = func(key string) error { return c.Get(ctx, key).Err() }
 	case "rueidis":
-		// The hostile nodes know no tracking, which rueidis' cache would ask for.
+		// The mock nodes do not support the tracking that rueidis's cache would enable.
 		c, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: addrs, DisableCache: true})
 		if err != nil {
 			fmt.Fprintln(os.Stderr, err)
