@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quanta::Clock as Ticks;
 use tokio::sync::Notify;
 
@@ -32,6 +32,8 @@ pub struct ClusterHandle {
     leftovers: Arc<SlotMarks>,
     wake: Notify,
     stopping: AtomicBool,
+    /// `cluster-config-save-behavior sync`: the process exits if `nodes.conf` cannot be written.
+    exits_on_save_error: AtomicBool,
     /// Some node takes published messages too slowly.
     is_crowded: AtomicBool,
     /// The tick of [`Ticks`] from which on this node takes no writes.
@@ -66,6 +68,10 @@ struct Shared {
     outputs: VecDeque<Output>,
     /// Counts the states that were to be saved.
     save_serial: u64,
+    /// This node's slots after the last change of the state.
+    owned_slots: SlotSet,
+    /// The serial of the last state in which this node gained slots, until that state is synced.
+    unsynced_claim: Option<u64>,
 }
 
 /// The file, and which states are in it.
@@ -85,11 +91,18 @@ impl ClusterHandle {
     pub fn new(cluster: Cluster, file: NodesFile, clock: fn() -> Clocks) -> ClusterHandle {
         ClusterHandle {
             map: ArcSwap::from_pointee(SlotMap::of(&cluster)),
-            shared: Mutex::new(Shared { cluster, outputs: VecDeque::new(), save_serial: 0 }),
+            shared: Mutex::new(Shared {
+                owned_slots: cluster.myself().slots.clone(),
+                unsynced_claim: None,
+                cluster,
+                outputs: VecDeque::new(),
+                save_serial: 0,
+            }),
             file: Mutex::new(Saved { file, written: 0, synced: 0 }),
             leftovers: Arc::default(),
             wake: Notify::new(),
             stopping: AtomicBool::new(false),
+            exits_on_save_error: AtomicBool::new(false),
             is_crowded: AtomicBool::new(false),
             writable_until: AtomicU64::new(0),
             ticks: Ticks::new(),
@@ -170,10 +183,12 @@ impl ClusterHandle {
     }
 
     /// Does something that gives several orders from this thread. They are saved once, before this returns.
+    /// The caller must hold every shard, because new slots are published before they are saved.
     pub fn with_several<R>(&self, act: impl FnOnce() -> R) -> R {
         ORDERS.set(Orders::Several(None));
         let result = act();
         if let Orders::Several(save) = ORDERS.replace(Orders::Single) {
+            self.sync_claims(&mut self.shared.lock());
             self.end_order(save);
         }
         result
@@ -182,7 +197,7 @@ impl ClusterHandle {
     fn end_order(&self, save: Option<bool>) {
         // An error is met again, and dealt with, by the bus, whose turn it then still is.
         if let Some(fsync) = save
-            && self.save_pending(fsync).is_ok()
+            && self.save_or_exit(fsync)
         {
             self.strike_out_saves();
         }
@@ -192,7 +207,7 @@ impl ClusterHandle {
     }
 
     /// Tells the state of something that has happened. Saving and all else is left to the bus, so this waits
-    /// for no disk.
+    /// for no disk, unless this node gains slots (see [`Self::sync_claims`]).
     pub fn note<R>(&self, call: impl FnOnce(&mut Cluster, Millis) -> R) -> R {
         let (result, _) = self.call(call);
         if !self.shared.lock().outputs.is_empty() {
@@ -225,7 +240,7 @@ impl ClusterHandle {
     fn call<R>(&self, call: impl FnOnce(&mut Cluster, Millis) -> R) -> (R, Option<bool>) {
         let mut shared = self.shared.lock();
         let Clocks { steady: now, wall } = (self.clock)();
-        let Shared { cluster, outputs, save_serial } = &mut *shared;
+        let Shared { cluster, outputs, save_serial, owned_slots, unsynced_claim } = &mut *shared;
         cluster.set_wall_clock(now, wall);
         let result = call(cluster, now);
         let fresh = cluster.flush(now);
@@ -241,12 +256,46 @@ impl ClusterHandle {
         }
         outputs.extend(fresh);
         if self.map.load().version != cluster.version() {
+            let slots = &cluster.myself().slots;
+            if !slots.without(owned_slots).is_empty() {
+                *save_serial += 1;
+                *unsynced_claim = Some(*save_serial);
+            }
+            owned_slots.clone_from(slots);
+            if matches!(ORDERS.get(), Orders::Single) {
+                self.sync_claims(&mut shared);
+            }
+            let cluster = &shared.cluster;
             self.map.store(Arc::new(SlotMap::of(cluster)));
             if cluster.myself().is_replica() {
                 self.forget_returned();
             }
         }
         (result, save)
+    }
+
+    /// Syncs `nodes.conf` if this node has gained slots. This must precede their publication for
+    /// routing: a node that restarts without a slot discards the writes that it acknowledged for it.
+    fn sync_claims(&self, shared: &mut MutexGuard<'_, Shared>) {
+        while let Some(serial) = shared.unsynced_claim {
+            MutexGuard::unlocked(shared, || self.save_or_exit(true));
+            shared.unsynced_claim.take_if(|latest| *latest == serial);
+        }
+    }
+
+    /// Saves pending changes. Returns `false` if that fails and the configuration tolerates it.
+    fn save_or_exit(&self, fsync: bool) -> bool {
+        let Err(error) = self.save_pending(fsync) else { return true };
+        if self.exits_on_save_error.load(Ordering::Relaxed) {
+            tracing::error!("Fatal: can't update cluster config file: {error}");
+            std::process::exit(1);
+        }
+        false
+    }
+
+    /// Applies `cluster-config-save-behavior`.
+    pub fn set_exit_on_save_error(&self, exits: bool) {
+        self.exits_on_save_error.store(exits, Ordering::Relaxed);
     }
 
     /// Writes `nodes.conf` as the state is now.

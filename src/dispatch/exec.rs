@@ -48,15 +48,13 @@ pub(super) fn exec(locks: &mut OwnLocks<'_>, out: &mut Vec<u8>) -> CommandResult
     let set = routing::shards_of_keys(locks.core);
     if needs_all || may_lack && !may_repeat {
         let cluster = locks.core.server.cluster.clone();
-        let mut act = || {
-            locks.with_gate(|core, client| {
-                run(core, client, command, out).expect("nothing is lacking");
-            })
-        };
-        let result = match cluster {
-            Some(cluster) => cluster.with_several(act),
-            None => act(),
-        };
+        let result = locks.with_gate(|core, client| {
+            let mut act = || run(core, client, command, out).expect("nothing is lacking");
+            match &cluster {
+                Some(cluster) => cluster.with_several(act),
+                None => act(),
+            };
+        });
         // So it is told of a busy script, and does not wait for that.
         locks.client.wider = result.is_err().then(|| Box::new(ShardSet::ALL));
         result

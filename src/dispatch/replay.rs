@@ -176,6 +176,23 @@ impl Core {
         }
     }
 
+    /// Checks that `client` has permission to run the steps from `first` on. A denial is recorded
+    /// in ACL LOG.
+    pub fn authorize_steps(
+        &mut self,
+        client: &mut Client,
+        steps: &Steps,
+        first: usize,
+    ) -> Result<(), CommandError> {
+        let result = (first..steps.len()).try_for_each(|step| {
+            let Logged { command, db, .. } = steps.steps[step].0;
+            client.db = db;
+            gates::admit(self, client, command, &steps.args_of(step))
+        });
+        self.log_refusals();
+        result
+    }
+
     /// Runs the first commands that are on one key each, if their shards are free.
     fn replay_some<'a>(
         &mut self,

@@ -94,7 +94,22 @@ impl Default for Persistence {
     }
 }
 
+/// A replica or a slot import stops reading its stream while the AOF lags by more than this.
+const AOF_LAG_BYTES_MAX: u64 = 32 << 20;
+
 impl Server {
+    /// Bytes of the log that the AOF has yet to write.
+    pub fn aof_lag_bytes(&self) -> u64 {
+        let aof = &self.persistence.aof;
+        if aof.is_on() { self.oplog.end().saturating_sub(aof.written()) } else { 0 }
+    }
+
+    /// Whether applying more of the stream would only add to what the AOF cannot write.
+    pub fn is_aof_behind(&self) -> bool {
+        self.persistence.aof.is_on() && self.persistence.refuses(Obstacle::Unwritten)
+            || self.aof_lag_bytes() > AOF_LAG_BYTES_MAX
+    }
+
     /// How far the log has come for replies to leave: on the disk, or in the file, if that takes anything.
     pub fn log_reach(&self) -> u64 {
         let Persistence { aof, .. } = &self.persistence;

@@ -41,9 +41,6 @@ const BATCH_BYTES_MAX: usize = 512 * 1024;
 /// Bytes that may wait for the core; then the primary waits.
 const WAITING_BYTES_MAX: u64 = 2 << 20;
 
-/// The replica stops applying the stream while its AOF is further behind than this.
-const AOF_LAG_BYTES_MAX: u64 = 32 << 20;
-
 /// A core that has run batches for so many microseconds looks after its clients before it goes on.
 const ROUND_US: u64 = 500;
 
@@ -385,7 +382,7 @@ impl Applier {
             }
             // What the primary sends would write here, too.
             let is_paused =
-                self.server.pause.of_client(unix_ms()).is_some() || self.is_aof_behind();
+                self.server.pause.of_client(unix_ms()).is_some() || self.server.is_aof_behind();
             while !is_paused && let Some(batch) = cutter.cut(&mut wire.bytes)? {
                 handed = self.lane.hand_over(batch).await?;
             }
@@ -422,14 +419,6 @@ impl Applier {
                 return Err(LinkError::Silence);
             }
         }
-    }
-
-    /// Whether applying more of the stream would only add to what the AOF cannot write.
-    fn is_aof_behind(&self) -> bool {
-        let Server { persistence, oplog, .. } = &*self.server;
-        let lag = || oplog.end().saturating_sub(persistence.aof.written());
-        persistence.aof.is_on()
-            && (persistence.refuses(Obstacle::Unwritten) || lag() > AOF_LAG_BYTES_MAX)
     }
 
     async fn acknowledge(&self, wire: &mut Wire) -> Result<(), LinkError> {

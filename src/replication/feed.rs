@@ -325,7 +325,7 @@ impl Feed {
         let server = &self.server;
         // What has been written since the last time may have moved the backlog on.
         let kept = server.config.repl_backlog_size.get() as u64;
-        server.accounting.count(|| server.oplog.trim(kept));
+        server.accounting.count(|| server.oplog.trim(kept.max(server.aof_lag_bytes())));
         // It names the byte that it wants next, counted from 1.
         let position = u64::try_from(*offset).ok().and_then(|offset| offset.checked_sub(1));
         let found = position.and_then(|position| {

@@ -63,6 +63,7 @@ pub(super) fn prepare(config: &Config) -> Result<Prepared, ClusterStartError> {
     let clocks = || Clocks { steady: steady_ms(), wall: unix_ms() };
     let handle = ClusterHandle::new(cluster, file, clocks);
     handle.save(true).map_err(ClusterStartError::Save)?;
+    apply_save_behavior(&handle, config);
     let addresses = config.bind.get();
     if addresses.is_empty() {
         return Err(ClusterStartError::NoAddress);
@@ -72,6 +73,11 @@ pub(super) fn prepare(config: &Config) -> Result<Prepared, ClusterStartError> {
         ClusterStartError::Listen(port)
     })?;
     Ok(Prepared { handle: Arc::new(handle), listeners })
+}
+
+fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {
+    let behavior = config.cluster_config_save_behavior.get();
+    handle.set_exit_on_save_error(behavior == ConfigSaveBehavior::Sync);
 }
 
 /// Starts the bus of a node.
@@ -88,6 +94,7 @@ impl Server {
     /// next tick of the bus.
     pub fn apply_cluster_settings(&self) {
         if let Some(cluster) = &self.cluster {
+            apply_save_behavior(cluster, &self.config);
             cluster.with(|cluster, _| cluster.set_settings(Arc::new(settings(&self.config))));
         }
     }

@@ -242,8 +242,11 @@ impl Server {
 
     /// Forgets what nobody reads any more of the log, but for the backlog.
     pub fn trim_log(&self) {
+        // The AOF writer shares the chunks that it has read but not written. They stay in the log,
+        // so that `log_memory` excludes them from `maxmemory`.
+        let kept_bytes = self.backlog_bytes_max().max(self.aof_lag_bytes());
         // Else keys would be evicted for what is neither in the log any more nor known to be free.
-        self.accounting.count(|| self.oplog.trim(self.backlog_bytes_max()));
+        self.accounting.count(|| self.oplog.trim(kept_bytes));
     }
 
     fn backlog_bytes_max(&self) -> u64 {

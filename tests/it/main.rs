@@ -52,6 +52,7 @@ mod scripting;
 mod self_report;
 mod sentinel;
 mod settings;
+mod slot_import;
 mod slot_migration;
 mod slot_moves;
 mod sorting;

@@ -7,7 +7,7 @@ use crate::cluster::{call, form, text, wait_for};
 use crate::support::{Client, Reply, Server, wait_until};
 
 /// The slot of the hash tag `{b}`. The first of two nodes serves it.
-const SLOT: u16 = 3300;
+pub(crate) const SLOT: u16 = 3300;
 
 pub(crate) const OPTIONS: &[&str] = &[
     "--cluster-enabled",
@@ -30,7 +30,7 @@ pub(crate) fn pair() -> [Server; 2] {
     nodes
 }
 
-fn replica_of(primary: &Server, options: &[&str]) -> Server {
+pub(crate) fn replica_of(primary: &Server, options: &[&str]) -> Server {
     let replica = Server::start(options);
     ok(&replica, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port));
     let order = format!("CLUSTER REPLICATE {}", text(primary, "CLUSTER MYID"));
@@ -44,7 +44,7 @@ fn replica_of(primary: &Server, options: &[&str]) -> Server {
 }
 
 #[track_caller]
-fn ok(node: &Server, line: &str) {
+pub(crate) fn ok(node: &Server, line: &str) {
     assert_eq!(call(node, line), "+OK", "{line}");
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn run(client: &mut Client, line: &str) -> String {
     reply.to_string()
 }
 
-fn info(node: &Server, field: &str) -> u64 {
+pub(crate) fn info(node: &Server, field: &str) -> u64 {
     let page = text(node, "INFO everything");
     let value = page.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{field} in {page}"))

@@ -8,7 +8,7 @@ use crate::cluster::{ClusterHandle, NodeId, SlotSet};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::migration::slots::{Ranges, RedisImport, SlotMove, Stage};
+use crate::migration::slots::{DUPLICATE_IMPORT, Ranges, RedisImport, SlotMove, Stage};
 use crate::protocol::{Args, parse_i64, shown};
 use crate::server::Server;
 use crate::session::ClientFlags;
@@ -178,7 +178,7 @@ fn ranges(
 
 fn migrate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let moves = &cx.server.migration.slots;
-    let wanted = cluster(cx.server)?.with(|cluster, _| {
+    cluster(cx.server)?.with(|cluster, _| {
         check_role(cluster)?;
         cluster.check_data()?;
         let (mut wanted, mut index) = (Vec::<SlotMove>::new(), 2);
@@ -222,9 +222,10 @@ fn migrate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             let name = NodeId::random(&mut rand::rng());
             wanted.push(SlotMove::new(name, false, ranges, (me, target)));
         }
-        Ok(wanted)
+        // Registered under the cluster lock, so that a concurrent command sees these jobs.
+        wanted.into_iter().for_each(|one| cx.server.give_slots(one));
+        Ok(())
     })?;
-    wanted.into_iter().for_each(|one| cx.server.give_slots(one));
     cx.reply.ok();
     Ok(())
 }
@@ -360,9 +361,7 @@ fn sync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         let refusal = match () {
             () if cluster.find(&source).is_none() => "Target node does not know the source node",
             () if source == me => "Source node is target node itself",
-            () if slots.any(|slot| moves.is_moving(slot, true)) => {
-                "Slot is already being imported on the target by a different migration"
-            }
+            () if slots.any(|slot| moves.is_moving(slot, true)) => DUPLICATE_IMPORT,
             () if owner != source || !cluster.is_in_touch(now) => {
                 "Target node does not agree about current slot ownership"
             }

@@ -9,8 +9,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, interval, timeout};
 
 use super::replicas::{ReplicaWait, Unreplicated};
-use super::{SlotMove, Stage, log_end, signal};
+use super::{DUPLICATE_IMPORT, SlotMove, Stage, log_end, signal};
 use crate::acl::Account;
+use crate::cluster::SlotSet;
 use crate::commands::Flags;
 use crate::dispatch::{Busy, Core, Logged, Steps};
 use crate::migration::on_core;
@@ -83,9 +84,9 @@ pub(super) async fn run(
     job: Arc<SlotMove>,
     socket: Socket,
     info: Arc<ClientInfo>,
+    user: Option<Arc<Account>>,
 ) {
-    let account = Arc::new(Account::of_log());
-    let mut client = Box::new(Client::proxy(info.clone(), Some(account), 0, RespVersion::Resp2));
+    let mut client = Box::new(Client::proxy(info.clone(), user, 0, RespVersion::Resp2));
     client.flags.set(ClientFlags::LOG, true);
     info.flags.fetch_or(ClientFlags::SLOT_IMPORT.0, Ordering::Relaxed);
     let import = Import {
@@ -107,13 +108,38 @@ pub(super) async fn run(
     let Err(failure) = result else { return };
     tracing::warn!("Slot migration {} failed: {failure}", job.name);
     // Before they may come again.
-    if let Some(cluster) = &server.cluster {
-        cluster.add_leftovers(&job.slots().collect());
-    }
+    mark_for_deletion(&server, &job);
     job.enter(Stage::CleansUp);
     clean_up(&server, &job, &failure.to_string()).await;
     job.end(Stage::Failed, failure.to_string());
     server.hide_arriving_slots();
+}
+
+/// Replies to an ESTABLISH command that lost the race for its slots, and closes the connection.
+pub(super) async fn reject_duplicate(socket: Socket) {
+    let Ok(mut socket) = Stream::from_socket(socket) else { return };
+    let reply = format!("-ERR {DUPLICATE_IMPORT}\r\n");
+    // The source also fails the migration if the connection closes without a reply.
+    _ = timeout(ACK_INTERVAL, socket.write_all(reply.as_bytes())).await;
+}
+
+/// Marks the job's slots as leftovers, except those whose keys this shard serves. Any other import
+/// of a marked slot fails.
+fn mark_for_deletion(server: &Server, job: &SlotMove) {
+    let Some(handle) = &server.cluster else { return };
+    // Under the cluster lock, so that no slot changes its owner between the check and the mark.
+    handle.note(|cluster, _| {
+        let primary = Some(cluster.primary_of(cluster.my_key()));
+        let is_foreign =
+            |slot: &u16| cluster.owner(*slot) != primary && !cluster.importing().contains_key(slot);
+        let foreign: SlotSet = job.slots().filter(is_foreign).collect();
+        for other in server.migration.slots.arriving() {
+            if !std::ptr::eq(&*other, job) && other.slots().any(|slot| foreign.contains(slot)) {
+                other.is_flushed.store(true, Ordering::Relaxed);
+            }
+        }
+        handle.add_leftovers(&foreign);
+    });
 }
 
 /// Drops what has come, here and with the replicas. After a failover our new primary does.
@@ -206,9 +232,11 @@ impl Import {
                 }
             }
             let came;
-            let catches_up = self.chase.is_some();
+            // Backpressure: nothing is read while the AOF is too far behind.
+            let reads = !self.server.is_aof_behind();
+            let catches_up = reads && self.chase.is_some();
             tokio::select! {
-                received = from.read_buf(&mut bytes) => match received? {
+                received = from.read_buf(&mut bytes), if reads => match received? {
                     0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                     len => {
                         (heard_at, came) = (Instant::now(), len as u64);
@@ -247,15 +275,20 @@ impl Import {
         if self.server.replication.is_replica() {
             return Err(Failure::Demoted);
         }
-        if self.info.killed.load(Ordering::Relaxed) {
+        let user = self.client.as_ref().and_then(|client| client.user.as_ref());
+        if self.info.killed.load(Ordering::Relaxed) || user.is_some_and(|user| user.is_gone()) {
             return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
         }
         if self.job.is_flushed.load(Ordering::Relaxed) {
             return Err(Failure::Flushed);
         }
+        if self.server.persistence.refuses(Obstacle::Unwritten) {
+            return Err(Failure::Unpersisted);
+        }
         let map = self.server.cluster.as_ref().ok_or(Failure::Gone)?.map();
         let is_news = std::mem::replace(&mut self.map_version, map.version) != map.version;
-        if is_news && self.job.slots().any(|slot| map.owner(slot) != Some(&self.job.source)) {
+        let is_reassigned = |slot| map.owner(slot) != Some(&self.job.source) || map.is_open(slot);
+        if is_news && self.job.slots().any(is_reassigned) {
             return Err(Failure::Gone);
         }
         Ok(())
@@ -284,7 +317,7 @@ impl Import {
     async fn begin(&mut self) -> Result<(), Failure> {
         self.check()?;
         let job = self.job.clone();
-        self.server.cluster.as_ref().ok_or(Failure::Gone)?.add_leftovers(&job.slots().collect());
+        mark_for_deletion(&self.server, &job);
         drop_leftovers(&self.server, &job).await;
         let begun = on_core(&self.server, 0, move |core| {
             core.with_gate(|core| {
@@ -377,6 +410,11 @@ impl Import {
             if next == 0 && core.ceiling.is_stalled() {
                 return Err(Busy);
             }
+            if let Some(client) = &mut client
+                && let Err(denial) = core.authorize_steps(client, &steps, next)
+            {
+                return Ok(Err(Failure::Command(denial.to_string())));
+            }
             while next < steps.len()
                 && let Some(client) = &mut client
             {
@@ -426,9 +464,6 @@ impl Import {
         server.replication.ask_how_far();
         loop {
             self.check()?;
-            if server.persistence.refuses(Obstacle::Unwritten) {
-                return Err(Failure::Unpersisted);
-            }
             let failure = match self.replicas.have_acked(&server, end)? {
                 true if server.log_reach() >= end => return Ok(()),
                 true => Failure::Unpersisted,

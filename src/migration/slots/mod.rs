@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::redis::RedisImport;
+use crate::acl::Account;
 use crate::cluster::slot_map::SlotMap;
 use crate::cluster::{NodeId, SlotSet};
 use crate::dispatch::Work;
@@ -30,6 +31,10 @@ use crate::session::{ClientInfo, Message};
 use crate::sys::unix_ms;
 
 const NO_THREAD: &str = "There is no thread for it";
+
+/// The error for an import that overlaps a running one.
+pub const DUPLICATE_IMPORT: &str =
+    "Slot is already being imported on the target by a different migration";
 
 /// First and last slots.
 pub type Ranges = Vec<(u16, u16)>;
@@ -314,6 +319,23 @@ impl SlotMoves {
         forget(&mut moves, len_max);
     }
 
+    /// Registers an import. Returns `false` if another import of one of its slots is running.
+    fn try_add_import(&self, new: Arc<SlotMove>, len_max: usize) -> bool {
+        let slots: SlotSet = new.slots().collect();
+        let conflicts = |other: &Arc<SlotMove>| {
+            let stage = other.progress.lock().stage;
+            let is_running = other.is_import && !stage.is_over() && stage != Stage::CleansUp;
+            is_running && other.slots().any(|slot| slots.contains(slot))
+        };
+        let mut moves = self.moves.lock();
+        if moves.iter().any(conflicts) {
+            return false;
+        }
+        moves.push_front(new);
+        forget(&mut moves, len_max);
+        true
+    }
+
     /// Cancels all exports whose slots have not been granted to the target yet. Returns `false` if
     /// no export is running.
     pub fn cancel(&self) -> bool {
@@ -369,15 +391,30 @@ impl Server {
 
     /// Has nobody see the keys of slots that are on their way here, and all see those of others.
     pub fn hide_arriving_slots(&self) {
-        let moves = self.migration.slots.arriving();
-        self.store.arriving.set(moves.iter().flat_map(|one| one.slots()));
+        // The lock is held across `set`, so that an older list cannot overwrite a newer one.
+        let moves = self.migration.slots.moves.lock();
+        let open = moves.iter().filter(|one| one.is_import && !one.progress.lock().stage.is_over());
+        self.store.arriving.set(open.flat_map(|one| one.slots()));
     }
 
     /// Takes slots from who is connected here.
-    pub fn take_slots(self: &Arc<Self>, new: Arc<SlotMove>, socket: Socket, info: Arc<ClientInfo>) {
-        self.note_slot_move(new.clone());
-        if !self.migration.spawn(import::run(self.clone(), new.clone(), socket, info)) {
+    pub fn take_slots(
+        self: &Arc<Self>,
+        new: Arc<SlotMove>,
+        socket: Socket,
+        info: Arc<ClientInfo>,
+        user: Option<Arc<Account>>,
+    ) {
+        // Another import may have been registered since the ESTABLISH command was checked.
+        if !self.migration.slots.try_add_import(new.clone(), self.slot_moves_max()) {
+            self.clients.remove(&info);
+            self.migration.spawn(import::reject_duplicate(socket));
+            return;
+        }
+        self.hide_arriving_slots();
+        if !self.migration.spawn(import::run(self.clone(), new.clone(), socket, info, user)) {
             new.end(Stage::Failed, NO_THREAD.to_owned());
+            self.hide_arriving_slots();
         }
     }
 

@@ -168,7 +168,7 @@ impl EventLoop {
         {
             let server = &self.core.server;
             server.loads[self.core.id].fetch_sub(1, Ordering::Relaxed);
-            return server.take_slots(slots, conn.socket, conn.client.info);
+            return server.take_slots(slots, conn.socket, conn.client.info, conn.client.user);
         }
         let Some(request) = request.filter(|_| has_left) else { return self.close(slot) };
         let Some(mut conn) = self.conns.remove(slot) else { return };
