@@ -1,6 +1,6 @@
-//! What the bucket table costs: inserting a million entries, at random and in the order of their
-//! hashes as copying does, and finding them in random order one by one and in batches of 16 whose
-//! cache misses overlap. The standard map stands beside it.
+//! Benchmarks the hash table. It inserts a million entries, in random order and in hash order (as a
+//! copy does). It then looks them up in random order, individually and in prefetched batches of 16.
+//! The standard `HashMap` is the baseline for insertion.
 
 #![expect(unsafe_code, reason = "implements the table's pointer trait for a box")]
 
@@ -19,15 +19,16 @@ static ALLOCATOR: tsubame::sys::Allocator = tsubame::sys::Allocator;
 const ENTRIES: u64 = 1_000_000;
 const LOOKUPS: usize = 1 << 20;
 
-/// As large as the entry of a 16-byte key with a 32-byte value.
-struct Body {
+/// Has the size of an entry with a 16-byte key and a 32-byte value.
+struct EntryData {
     key: [u8; 16],
     value: [u8; 40],
 }
 
-struct Entry(Box<Body>);
+struct Entry(Box<EntryData>);
 
-// SAFETY: a box's address comes back as a box; the key is behind it.
+// SAFETY: `from_raw` rebuilds the box from the address that `into_raw` returned, and the key is
+// stored inside the box.
 unsafe impl Pointer for Entry {
     fn into_raw(self) -> NonNull<u8> {
         let raw = NonNull::from(Box::leak(self.0)).cast::<u8>();
@@ -36,8 +37,8 @@ unsafe impl Pointer for Entry {
     }
 
     unsafe fn from_raw(raw: NonNull<u8>) -> Self {
-        // SAFETY: `into_raw` took it from a box.
-        Self(unsafe { Box::from_raw(raw.cast::<Body>().as_ptr()) })
+        // SAFETY: `raw` came from a box in `into_raw`.
+        Self(unsafe { Box::from_raw(raw.cast::<EntryData>().as_ptr()) })
     }
 
     fn key(&self) -> &[u8] {
@@ -47,16 +48,16 @@ unsafe impl Pointer for Entry {
 
 fn key(n: u64) -> [u8; 16] {
     let mut key = *b"key:000000000000";
-    for (place, digit) in key[4..].iter_mut().rev().enumerate() {
-        *digit = b'0' + (n / 10u64.pow(place as u32) % 10) as u8;
+    for (position, digit) in key[4..].iter_mut().rev().enumerate() {
+        *digit = b'0' + (n / 10u64.pow(position as u32) % 10) as u8;
     }
     key
 }
 
-fn filled(keys: impl Iterator<Item = [u8; 16]>) -> Table<Entry> {
+fn build_table(keys: impl Iterator<Item = [u8; 16]>) -> Table<Entry> {
     let mut table = Table::new();
     for key in keys {
-        let entry = Entry(Box::new(Body { key, value: [1; 40] }));
+        let entry = Entry(Box::new(EntryData { key, value: [1; 40] }));
         table.insert_unique(hash_bytes(&key), entry);
     }
     table
@@ -65,11 +66,12 @@ fn filled(keys: impl Iterator<Item = [u8; 16]>) -> Table<Entry> {
 fn insert(c: &mut Criterion) {
     let mut group = c.benchmark_group("insert");
     group.sample_size(10).throughput(Throughput::Elements(ENTRIES));
-    group.bench_function("table", |b| b.iter_with_large_drop(|| filled((0..ENTRIES).map(key))));
+    group
+        .bench_function("table", |b| b.iter_with_large_drop(|| build_table((0..ENTRIES).map(key))));
     let mut ordered: Vec<_> = (0..ENTRIES).map(key).collect();
     ordered.sort_by_cached_key(|key| hash_bytes(key));
     group.bench_function("table, in order", |b| {
-        b.iter_with_large_drop(|| filled(ordered.iter().copied()));
+        b.iter_with_large_drop(|| build_table(ordered.iter().copied()));
     });
     group.bench_function("std", |b| {
         b.iter_with_large_drop(|| {
@@ -84,8 +86,8 @@ fn insert(c: &mut Criterion) {
 }
 
 fn find(c: &mut Criterion) {
-    let table = filled((0..ENTRIES).map(key));
-    eprintln!("{:.2} bytes an entry", table.allocated_bytes() as f64 / ENTRIES as f64);
+    let table = build_table((0..ENTRIES).map(key));
+    eprintln!("{:.2} bytes per entry", table.allocated_bytes() as f64 / ENTRIES as f64);
     let mut rng = StdRng::seed_from_u64(1);
     let keys: Vec<_> = (0..LOOKUPS).map(|_| key(rng.random_range(0..ENTRIES))).collect();
     let mut group = c.benchmark_group("find");

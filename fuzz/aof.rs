@@ -1,29 +1,30 @@
-//! The part of the append-only file's code that reads commands.
+//! The AOF command reader, compiled for fuzzing.
 
 #[path = "../src/persistence/aof/reader.rs"]
 mod reader;
 
-use reader::{Commands, Fault};
+use reader::{CommandReader, ReadError};
 
-/// What was read: each command or line with its place, and how the reading ended.
+/// The result of reading a file: each item with its offset, arguments and timestamp, and how
+/// reading ended.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Read {
     pub items: Vec<(u64, Vec<Vec<u8>>, Option<i64>)>,
     pub end: String,
 }
 
-/// Reads a file of which `ahead` bytes were read before.
+/// Reads `file` as if its first `ahead` bytes had already been buffered.
 pub fn read(file: &[u8], ahead: usize) -> Read {
     let (ahead, rest) = file.split_at(ahead.min(file.len()));
-    let mut commands = Commands::new(rest, 0, ahead.to_vec());
+    let mut commands = CommandReader::new(rest, 0, ahead.to_vec());
     let (mut items, mut read) = (Vec::new(), 0);
     let end = loop {
         let block = match commands.next_block() {
             Ok(Some(block)) => block,
-            Ok(None) => break format!("whole at {read}"),
-            Err(Fault::Truncated { at }) => break format!("truncated at {at}"),
-            Err(Fault::Malformed { at, reason }) => break format!("{reason} at {at}"),
-            Err(Fault::Io(error)) => panic!("a slice cannot fail: {error}"),
+            Ok(None) => break format!("complete at {read}"),
+            Err(ReadError::Truncated { at }) => break format!("truncated at {at}"),
+            Err(ReadError::Malformed { at, reason }) => break format!("{reason} at {at}"),
+            Err(ReadError::Io(error)) => panic!("reading from a slice cannot fail: {error}"),
         };
         assert_eq!(block.offset, read);
         read = block.end();

@@ -1,4 +1,4 @@
-//! The part of the server's `cluster` that reads what peers and the disk hold.
+//! The parts of the server's `cluster` module that parse bus messages and `nodes.conf`.
 
 #[path = "../src/cluster/message/mod.rs"]
 pub mod message;

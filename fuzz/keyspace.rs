@@ -1,4 +1,4 @@
-//! The part of the server's `keyspace` that values are made of.
+//! The parts of the server's `keyspace` module that represent values.
 
 #[path = "../src/keyspace/entry.rs"]
 mod entry;

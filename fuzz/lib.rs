@@ -1,7 +1,7 @@
-//! The server's parsers of outside bytes, for the fuzz targets. They know nothing of the rest of
-//! the server, so their sources are compiled here on their own.
+//! The server's parsers of untrusted input, for the fuzz targets. They do not depend on the rest of
+//! the server, so their source files are compiled here directly.
 
-#![allow(dead_code, unreachable_pub, reason = "only what the targets use is used")]
+#![allow(dead_code, unreachable_pub, reason = "the fuzz targets use only part of these modules")]
 
 pub mod aof;
 pub mod cluster;
@@ -13,13 +13,14 @@ pub mod rdb;
 #[path = "../src/types/mod.rs"]
 pub mod types;
 
-/// No thread frees things here: what is done with goes at once.
+/// Stubs for the server's `sys` module. There is no lazy-free thread, so values are dropped
+/// immediately.
 mod sys {
     /// The fuzz targets have no memory limit.
     #[derive(Debug, Default)]
-    pub struct Temporary;
+    pub struct TemporaryMemory;
 
-    impl Temporary {
+    impl TemporaryMemory {
         pub fn set(&self, _bytes: usize) {}
     }
 
@@ -28,7 +29,7 @@ mod sys {
             drop(what);
         }
 
-        pub fn discard_many<T>(what: T) {
+        pub fn free_in_background<T>(what: T) {
             drop(what);
         }
     }

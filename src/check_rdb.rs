@@ -1,6 +1,7 @@
-//! `tsubame check-rdb FILE`: whether an RDB file is whole, what is in it, and if it is damaged, where.
+//! `tsubame check-rdb FILE`: validates an RDB file, summarizes its contents and locates any
+//! corruption.
 //!
-//! Every value is read as a server that loads the file would read it. Exit code 0 says that all is well.
+//! Every value is decoded as it would be during loading. The exit code is 0 if the file is valid.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,38 +11,38 @@ use std::time::{Duration, Instant};
 
 use crate::config::Config;
 use crate::rdb::{Dialect, Item, Parser, RdbError, Record};
-use crate::scripting::functions::LibraryText;
+use crate::scripting::functions::LibrarySource;
 use crate::sys::unix_ms;
 use crate::types::Limits;
 
-const HELP: &str = "Usage: tsubame check-rdb FILE\n";
-/// How often a long check tells how far it has come.
-const TELL_EVERY: Duration = Duration::from_secs(2);
+const USAGE: &str = "Usage: tsubame check-rdb FILE\n";
+/// Interval between progress reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What was found, by type and in all.
+/// Counts of the items found, by type and in total.
 #[derive(Default)]
 struct Summary {
-    types: BTreeMap<&'static str, Count>,
+    types: BTreeMap<&'static str, TypeCount>,
     expires: u64,
     expired: u64,
     functions: u64,
-    /// Keys that no server would make of the file, since they have no elements.
+    /// Keys without elements, which are skipped during loading.
     empty: u64,
-    /// Keys of types that this server does not have.
+    /// Keys of types that this server does not support.
     unreadable: u64,
 }
 
 #[derive(Default)]
-struct Count {
+struct TypeCount {
     keys: u64,
     bytes: u64,
 }
 
-/// Checks the file that `args` name.
+/// Checks the file named in `args`.
 pub fn main(args: &[String]) -> ExitCode {
     let (mut out, mut summary) = (io::stdout().lock(), Summary::default());
     let [path] = args else {
-        let _ = io::stderr().write_all(HELP.as_bytes());
+        let _ = io::stderr().write_all(USAGE.as_bytes());
         return ExitCode::FAILURE;
     };
     let file = match File::open(path) {
@@ -53,51 +54,51 @@ pub fn main(args: &[String]) -> ExitCode {
     };
     let len = file.metadata().map_or(0, |metadata| metadata.len());
     let mut parser = Parser::new(file);
-    let mut at = 0;
-    let result = check(&mut parser, len, &mut at, &mut summary, &mut out);
-    // Who does not want to read all of it has gone away.
-    let _ = tell_end(&result, at, &summary, &mut out);
+    let mut offset = 0;
+    let result = check(&mut parser, len, &mut offset, &mut summary, &mut out);
+    // Ignore write errors: the reader may have closed the pipe.
+    let _ = report_summary(&result, offset, &summary, &mut out);
     if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Reads all items. `at` becomes where the damaged one begins, or the end of the file.
+/// Reads all items. On return, `offset` is the start of the corrupt item, or the end of the file.
 fn check(
     parser: &mut Parser<File>,
     len: u64,
-    at: &mut u64,
+    offset: &mut u64,
     summary: &mut Summary,
     out: &mut impl Write,
 ) -> Result<(), RdbError> {
     let (version, dialect) = parser.version()?;
     let writer = if dialect == Dialect::Valkey { "Valkey" } else { "Redis" };
-    tell(out, parser.position(), &format!("version {version} of {writer}"));
-    let limits = Limits::of(&Config::default());
+    report(out, parser.position(), &format!("version {version} of {writer}"));
+    let limits = Limits::from_config(&Config::default());
     let now_ms = unix_ms();
-    let mut told = Instant::now();
+    let mut last_report = Instant::now();
     loop {
-        *at = parser.position();
+        *offset = parser.position();
         match parser.next()? {
             Item::Aux { name, value } => {
                 let (name, value) = (name.escape_ascii(), value.escape_ascii());
-                tell(out, *at, &format!("{name} = {value}"));
+                report(out, *offset, &format!("{name} = {value}"));
             }
-            Item::Database(number) => tell(out, *at, &format!("database {number}")),
+            Item::SelectDb(number) => report(out, *offset, &format!("database {number}")),
             Item::Function(code) => {
                 summary.functions += 1;
-                if let Err(error) = LibraryText::parse(&code) {
-                    tell(out, *at, &format!("a library of functions: {error}"));
-                    return Err(RdbError::Malformed("no server would load this library"));
+                if let Err(error) = LibrarySource::parse(&code) {
+                    report(out, *offset, &format!("invalid function library: {error}"));
+                    return Err(RdbError::Malformed("the function library cannot be loaded"));
                 }
             }
             Item::ModuleAux { module, is_empty: true } => {
-                tell(out, *at, &format!("an empty record of module type {module}"));
+                report(out, *offset, &format!("an empty record of module type {module}"));
             }
             Item::ModuleAux { module, is_empty: false } => {
                 let text = format!("data of module type {module}: needs rdb-skip-module-aux yes");
-                tell(out, *at, &text);
+                report(out, *offset, &text);
             }
-            Item::SlotImport { .. } => tell(out, *at, "slots that were on their way to the writer"),
-            Item::Sizes { .. } | Item::SlotSizes { .. } => {}
+            Item::SlotImport { .. } => report(out, *offset, "state of a slot import in progress"),
+            Item::ResizeDb { .. } | Item::SlotInfo { .. } => {}
             Item::Key(record) => {
                 summary.add(&record, now_ms);
                 match record.decode(&limits, 0) {
@@ -105,19 +106,23 @@ fn check(
                     Err(RdbError::Module(_)) => summary.unreadable += 1,
                     Err(error) => {
                         let key = record.key().unwrap_or_default();
-                        tell(out, *at, &format!("the value of '{}'", key.escape_ascii()));
+                        report(
+                            out,
+                            *offset,
+                            &format!("invalid value for key '{}'", key.escape_ascii()),
+                        );
                         return Err(error);
                     }
                 }
             }
             Item::End => {
-                *at = parser.position();
+                *offset = parser.position();
                 return Ok(());
             }
         }
-        if told.elapsed() >= TELL_EVERY {
-            told = Instant::now();
-            tell(out, *at, &format!("{} %", 100 * *at / len.max(1)));
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
+            last_report = Instant::now();
+            report(out, *offset, &format!("{} %", 100 * *offset / len.max(1)));
         }
     }
 }
@@ -127,30 +132,33 @@ impl Summary {
         let count = self.types.entry(record.type_name()).or_default();
         count.keys += 1;
         count.bytes += record.len() as u64;
-        self.expires += u64::from(record.deadline.is_some());
-        self.expired += u64::from(record.deadline.is_some_and(|at| at <= now_ms));
+        self.expires += u64::from(record.expires_at_ms.is_some());
+        self.expired += u64::from(record.expires_at_ms.is_some_and(|expiry| expiry <= now_ms));
     }
 }
 
-fn tell(out: &mut impl Write, at: u64, text: &str) {
-    let _ = writeln!(out, "[offset {at}] {text}");
+fn report(out: &mut impl Write, offset: u64, text: &str) {
+    let _ = writeln!(out, "[offset {offset}] {text}");
 }
 
-fn tell_end(
+fn report_summary(
     result: &Result<(), RdbError>,
-    at: u64,
+    offset: u64,
     summary: &Summary,
     out: &mut impl Write,
 ) -> io::Result<()> {
     match result {
-        Ok(()) => writeln!(out, "[offset {at}] the file is whole")?,
-        Err(error) => writeln!(out, "[offset {at}] DAMAGED: {error}")?,
+        Ok(()) => writeln!(out, "[offset {offset}] the file is valid")?,
+        Err(error) => writeln!(out, "[offset {offset}] DAMAGED: {error}")?,
     }
-    for (name, Count { keys, bytes }) in &summary.types {
+    for (name, TypeCount { keys, bytes }) in &summary.types {
         writeln!(out, "{name:8} {keys:>12} keys {bytes:>15} bytes")?;
     }
     let Summary { expires, expired, functions, empty, unreadable, .. } = summary;
-    writeln!(out, "{expires} keys expire, {expired} of them have; {functions} libraries")?;
+    writeln!(
+        out,
+        "{expires} keys with an expiry time, {expired} already expired; {functions} libraries"
+    )?;
     if *empty > 0 {
         writeln!(out, "{empty} keys without elements, which are skipped when the file is loaded")?;
     }

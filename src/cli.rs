@@ -1,7 +1,7 @@
-//! From the command line to a configured process: what happens before there is a server.
+//! Command-line handling and process setup before the server starts.
 //!
-//! [`start`] reads the configuration, starts the log, goes to the background if asked to, and
-//! adjusts the limits of the process. What it returns is all that a server needs.
+//! [`start`] loads the configuration, initializes logging, daemonizes if requested and adjusts the
+//! process limits.
 
 use std::io::{Read, Write};
 use std::process::ExitCode;
@@ -14,67 +14,68 @@ use crate::persistence::aof::check;
 use crate::sys::{limits, process};
 use crate::{check_rdb, crash, form_cluster, local_cluster, logging, manual};
 
-/// What the program does instead of serving if its first argument is the name.
+/// A subcommand that runs instead of the server if its name is the first argument.
 #[derive(Debug)]
 pub struct Tool {
     pub name: &'static str,
-    /// What comes behind the name, for people.
+    /// The argument synopsis for usage texts.
     pub arguments: &'static str,
-    /// What a shell offers behind the name.
-    pub words: &'static str,
+    /// Space-separated words for shell completion.
+    pub completions: &'static str,
     pub summary: &'static str,
-    /// Is given the arguments behind the name.
+    /// The entry point. It receives the arguments after the tool's name.
     pub run: fn(&[Vec<u8>]) -> ExitCode,
 }
 
-/// Every tool; the help, the manual and the completions show them in this order.
+/// All tools, in the order used by the help, the man page and the completions.
 pub static TOOLS: &[Tool] = &[
     Tool {
         name: "local-cluster",
         arguments: "[options]",
-        words: "--port --nodes --replicas --kill-one --dir --help",
-        summary: "Starts a cluster on this machine and ends it with Ctrl-C.",
-        run: |args| local_cluster::main(&texts(args)),
+        completions: "--port --nodes --replicas --kill-one --dir --help",
+        summary: "Runs a cluster on this machine until you press Ctrl-C.",
+        run: |args| local_cluster::main(&to_strings(args)),
     },
     Tool {
         name: "form-cluster",
         arguments: "[--replicas N] HOST:PORT ...",
-        words: "--replicas --timeout --help",
-        summary: "Makes a cluster of nodes that run already; can be run again when nodes are added.",
-        run: |args| form_cluster::main(&texts(args)),
+        completions: "--replicas --timeout --help",
+        summary: "Forms a cluster from running nodes. Run it again to add nodes.",
+        run: |args| form_cluster::main(&to_strings(args)),
     },
     Tool {
         name: "check-rdb",
         arguments: "FILE",
-        words: "",
-        summary: "Tells what is in a snapshot, and whether it is whole.",
-        run: |args| check_rdb::main(&texts(args)),
+        completions: "",
+        summary: "Validates an RDB file and summarizes its contents.",
+        run: |args| check_rdb::main(&to_strings(args)),
     },
     Tool {
         name: "check-aof",
         arguments: "[--fix|--truncate-to-timestamp SECOND] FILE",
-        words: "--fix --truncate-to-timestamp",
-        summary: "Tells whether an append-only file is whole, and cuts off what is damaged, or later than a second.",
+        completions: "--fix --truncate-to-timestamp",
+        summary: "Validates an append-only file, and can truncate it at the first error or at a \
+            timestamp.",
         run: |args| check::main(&std::env::args().next().unwrap_or_default(), args),
     },
     Tool {
         name: "man",
         arguments: "",
-        words: "",
-        summary: "Writes the manual page: `tsubame man | man -l -`.",
-        run: manual::print_page,
+        completions: "",
+        summary: "Prints the manual page: `tsubame man | man -l -`.",
+        run: manual::print_man_page,
     },
     Tool {
         name: "completions",
         arguments: "bash|zsh|fish",
-        words: "bash zsh fish",
-        summary: "Writes completions for a shell: `source <(tsubame completions bash)`.",
+        completions: "bash zsh fish",
+        summary: "Prints shell completions: `source <(tsubame completions bash)`.",
         run: manual::print_completions,
     },
 ];
 
-pub fn texts(words: &[Vec<u8>]) -> Vec<String> {
-    words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()
+pub fn to_strings(args: &[Vec<u8>]) -> Vec<String> {
+    args.iter().map(|arg| String::from_utf8_lossy(arg).into_owned()).collect()
 }
 
 fn help() -> String {
@@ -103,25 +104,25 @@ Every directive of Valkey's configuration file is accepted as an option; `tsubam
     )
 }
 
-/// What a server starts from.
+/// The result of process setup, from which the server is started.
 #[derive(Debug)]
-pub struct Started {
-    /// The configuration, with its file remembered for CONFIG REWRITE.
+pub struct Startup {
+    /// The configuration, including the file path for `CONFIG REWRITE`.
     pub config: Arc<Config>,
     /// Renamed commands and declared users.
     pub declarations: Declarations,
-    /// Kept until the process ends.
+    /// Must be kept until the process exits.
     pub pid_file: Option<process::PidFile>,
 }
 
-/// Does what the arguments (without the program's name) ask for: a server that may now start, or
-/// the exit code of a process that is done. `is_command` says whether a command of that name
-/// exists.
-pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Started, ExitCode> {
+/// Handles the arguments, which exclude the program name. Returns the state for starting a server,
+/// or the exit code if the process is finished. `is_command` returns `true` if a command with that
+/// name exists.
+pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Startup, ExitCode> {
     match Invocation::parse(args) {
         Invocation::Version => {
-            // Who starts servers reads between `v=` and `sha=` what the server can do, in the peers' numbers. The rest
-            // is as in INFO.
+            // Tools parse the version between `v=` and `sha=` to detect features, so it is the
+            // Valkey version. The other fields match `INFO`.
             print(&format!(
                 "Tsubame server v={VALKEY_VERSION} sha=00000000:0 malloc={} bits={} build=0 \
                  tsubame={TSUBAME_VERSION}\n",
@@ -142,15 +143,15 @@ fn configure(
     mut source: ConfigSource,
     without_arguments: bool,
     is_command: &dyn Fn(&[u8]) -> bool,
-) -> Result<Started, ExitCode> {
-    let started_in = std::env::current_dir().unwrap_or_default();
+) -> Result<Startup, ExitCode> {
+    let start_dir = std::env::current_dir().unwrap_or_default();
     let config = Arc::new(Config::default());
     logging::start(&config);
-    crash::report_panics(&config);
+    crash::install_panic_hook(&config);
     if source.from_stdin {
         tracing::info!("Reading config from stdin");
         if let Err(error) = std::io::stdin().lock().read_to_end(&mut source.stdin) {
-            tracing::warn!("Cannot read standard input: {error}");
+            tracing::warn!("Failed to read standard input: {error}");
             return Err(ExitCode::FAILURE);
         }
     }
@@ -161,39 +162,39 @@ fn configure(
         match &error {
             LoadError::Logged(text) => tracing::warn!("{text}"),
             LoadError::Fatal { .. } => {
-                // Where standard error is closed, the exit code must do.
+                // If standard error is closed, only the exit code reports the failure.
                 let _ = writeln!(std::io::stderr(), "{error}");
             }
         }
         ExitCode::FAILURE
     })?;
-    // The level may be another one now.
+    // The configuration may have changed the log level.
     tracing::callsite::rebuild_interest_cache();
-    match process::daemonize(&config, &started_in, &source.stdin) {
+    match process::daemonize(&config, &start_dir, &source.stdin) {
         Ok(true) => return Err(ExitCode::SUCCESS),
         Ok(false) => {}
         Err(error) => {
-            tracing::warn!("Cannot go to the background: {error}");
+            tracing::warn!("Failed to daemonize: {error}");
             return Err(ExitCode::FAILURE);
         }
     }
-    if let Err(error) = process::follow_parent() {
-        tracing::warn!("Cannot end with the parent process: {error}");
+    if let Err(error) = process::exit_with_parent() {
+        tracing::warn!("Failed to monitor the parent process: {error}");
         return Err(ExitCode::FAILURE);
     }
-    crash::report_faults(&config);
-    greet(without_arguments);
-    config.tell_unheeded();
+    crash::install_fault_handlers(&config);
+    log_banner(without_arguments);
+    config.warn_about_ignored_directives();
     if let Err(text) = limits::adjust_open_files(&config) {
         tracing::warn!("{text}");
         return Err(ExitCode::FAILURE);
     }
-    limits::follow_maxclients(&config);
+    limits::watch_maxclients(&config);
     let pid_file = process::PidFile::create(&config);
-    Ok(Started { config, declarations, pid_file })
+    Ok(Startup { config, declarations, pid_file })
 }
 
-fn greet(without_arguments: bool) {
+fn log_banner(without_arguments: bool) {
     let pid = std::process::id();
     tracing::info!("oO0OoO0OoO0Oo Tsubame is starting oO0OoO0OoO0Oo");
     tracing::info!(
@@ -212,6 +213,6 @@ fn greet(without_arguments: bool) {
 }
 
 fn print(text: &str) {
-    // A reader that went away wants no more.
+    // Ignore write errors: the reader may have closed the pipe.
     let _ = std::io::stdout().write_all(text.as_bytes());
 }

@@ -1,7 +1,8 @@
-//! `tsubame form-cluster`: makes a cluster of nodes that run already, such as the pods of a Kubernetes set.
+//! `tsubame form-cluster`: forms a cluster from running nodes, such as the pods of a Kubernetes
+//! StatefulSet.
 //!
-//! It goes from what it finds to what is wanted, so it may be run again at any time: after it was interrupted, when nodes
-//! were added, which become replicas, or when there is nothing to do.
+//! The tool is idempotent. It can be run again after an interruption, or after nodes were added,
+//! which then become replicas.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -20,15 +21,15 @@ const USAGE: &str = "\
 Usage: tsubame form-cluster [--replicas N] [--timeout SECONDS]
                             [--tls --cacert FILE [--cert FILE --key FILE]] HOST:PORT ...
 
-Makes a cluster of these nodes, once all of them answer: the first are the primaries, the others their replicas,
-by default one for each. In a cluster that is there already, nodes without slots become replicas.
-Where nodes have a password, it is taken from the variable REDISCLI_AUTH.
+Waits until all nodes respond, then forms a cluster. The first nodes become primaries and the rest
+become replicas, by default one per primary. In an existing cluster, nodes without slots become
+replicas. If the nodes require a password, set the environment variable REDISCLI_AUTH.
 With --tls, each PORT is a TLS port. --cacert names the trusted authority; --cert and --key name the
 client certificate. If the nodes use cluster-bus-secret, start all of them with the same value.
 ";
 
-/// The password in the variable that redis-cli reads, too.
-pub(crate) fn password_of_environment() -> Option<String> {
+/// Returns the password from `REDISCLI_AUTH`, the variable that redis-cli also reads.
+pub(crate) fn password_from_env() -> Option<String> {
     std::env::var("REDISCLI_AUTH").ok()
 }
 
@@ -55,10 +56,10 @@ pub fn main(args: &[String]) -> ExitCode {
         let _ = io::stdout().write_all(USAGE.as_bytes());
         return ExitCode::SUCCESS;
     }
-    let done = Options::parse(args).map_err(io::Error::other).and_then(|options| run(&options));
-    match done {
+    let result = Options::parse(args).map_err(io::Error::other).and_then(|options| run(&options));
+    match result {
         Ok(text) => {
-            // A reader that went away wants no more.
+            // Ignore write errors: the reader may have closed the pipe.
             let _ = writeln!(io::stdout(), "{text}");
             ExitCode::SUCCESS
         }
@@ -78,30 +79,32 @@ struct Options {
 
 impl Options {
     fn parse(args: &[String]) -> Result<Self, String> {
-        let credentials = Credentials { password: password_of_environment(), tls: None };
+        let credentials = Credentials { password: password_from_env(), tls: None };
         let mut options =
             Self { replicas: 1, timeout: Duration::from_secs(300), nodes: Vec::new(), credentials };
         let (mut uses_tls, mut files) = (false, Vec::new());
         let mut rest = args.iter();
-        while let Some(word) = rest.next() {
+        while let Some(arg) = rest.next() {
             let mut number = || {
                 let value = rest.next().and_then(|text| text.parse::<u32>().ok());
-                value.ok_or_else(|| format!("{word} takes a number"))
+                value.ok_or_else(|| format!("{arg} takes a number"))
             };
-            match word.as_str() {
+            match arg.as_str() {
                 "--replicas" => options.replicas = number()? as usize,
                 "--timeout" => options.timeout = Duration::from_secs(number()?.into()),
                 "--tls" => uses_tls = true,
                 "--cacert" | "--cert" | "--key" => {
-                    let directive = match word.as_str() {
+                    let directive = match arg.as_str() {
                         "--cacert" => "tls-ca-cert-file",
                         "--cert" => "tls-cert-file",
                         _ => "tls-key-file",
                     };
-                    let path = rest.next().ok_or_else(|| format!("{word} takes a path"))?;
+                    let path = rest.next().ok_or_else(|| format!("{arg} takes a path"))?;
                     files.push((directive.to_owned(), path.clone()));
                 }
-                option if option.starts_with('-') => return Err(format!("no option {option}")),
+                option if option.starts_with('-') => {
+                    return Err(format!("unknown option {option}"));
+                }
                 node => options.nodes.push(node.to_owned()),
             }
         }
@@ -127,18 +130,18 @@ fn run(options: &Options) -> io::Result<String> {
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, interrupted.clone())?;
     }
-    let patience = Patience { interrupted: &interrupted, limit: options.timeout };
+    let poller = Poller { interrupted: &interrupted, timeout: options.timeout };
     let credentials = &options.credentials;
-    let mut places = Vec::new();
+    let mut addrs = Vec::new();
     for name in &options.nodes {
-        // A name may be unknown as long as nothing has started there.
-        patience.wait_for(&format!("{name} to answer"), || {
+        // A host name may not resolve until its node has started.
+        poller.wait_for(&format!("{name} to respond"), || {
             let found = name.to_socket_addrs().ok().and_then(|mut found| found.next());
-            let Some(place) = found else { return Ok(false) };
-            match Link::open(place, credentials)
-                .and_then(|mut link| link.call(&["CLUSTER", "MYID"]))
+            let Some(addr) = found else { return Ok(false) };
+            match NodeConnection::open(addr, credentials)
+                .and_then(|mut conn| conn.call(&["CLUSTER", "MYID"]))
             {
-                Ok(_) => places.push(place),
+                Ok(_) => addrs.push(addr),
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     let hint = match credentials.tls {
                         Some(_) => "Check that this is a TLS port, and check the certificates",
@@ -146,42 +149,42 @@ fn run(options: &Options) -> io::Result<String> {
                     };
                     return Err(io::Error::other(format!("{name}: {error}. {hint}")));
                 }
-                Err(error) if is_refusal(&error) => return Err(error),
+                Err(error) if is_permanent_error(&error) => return Err(error),
                 Err(_) => return Ok(false),
             }
             Ok(true)
         })?;
     }
-    let is_new = form(&places, options.primaries(), credentials, patience)?;
-    let was = if is_new { "is formed" } else { "was there already" };
-    Ok(format!("The cluster of {} nodes {was}.", places.len()))
+    let is_new = form(&addrs, options.primaries(), credentials, poller)?;
+    let outcome = if is_new { "is formed" } else { "already exists" };
+    Ok(format!("The cluster of {} nodes {outcome}.", addrs.len()))
 }
 
-/// Whether a node has answered, and will not answer otherwise later.
-fn is_refusal(error: &io::Error) -> bool {
+/// Returns `true` for an error reply that a retry will not resolve.
+fn is_permanent_error(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Other && !error.to_string().starts_with("LOADING")
 }
 
-/// How long something may take, and who may end it.
+/// Polls a condition until it holds, a timeout elapses or the user interrupts.
 #[derive(Clone, Copy)]
-pub(crate) struct Patience<'a> {
+pub(crate) struct Poller<'a> {
     pub(crate) interrupted: &'a AtomicBool,
-    pub(crate) limit: Duration,
+    pub(crate) timeout: Duration,
 }
 
-impl Patience<'_> {
+impl Poller<'_> {
     pub(crate) fn wait_for(
         self,
         what: &str,
         mut done: impl FnMut() -> io::Result<bool>,
     ) -> io::Result<()> {
-        let deadline = Instant::now() + self.limit;
+        let deadline = Instant::now() + self.timeout;
         while !done()? {
             if self.interrupted.load(Ordering::Relaxed) {
                 return Err(io::Error::other("interrupted"));
             }
             if Instant::now() > deadline {
-                return Err(io::Error::other(format!("gave up waiting for {what}")));
+                return Err(io::Error::other(format!("timed out waiting for {what}")));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -189,105 +192,112 @@ impl Patience<'_> {
     }
 }
 
-/// Introduces the nodes to each other, deals the slots to the first `primaries`, and gives who has none to a primary.
-/// Says whether slots were dealt, which is done once in a cluster's life.
+/// Introduces the nodes to each other, divides the slots among the first `primaries` nodes and
+/// makes the others replicas. Returns `true` if slots were assigned, which happens only for a new
+/// cluster.
 pub(crate) fn form(
     nodes: &[SocketAddr],
     primaries: usize,
     credentials: &Credentials,
-    patience: Patience<'_>,
+    poller: Poller<'_>,
 ) -> io::Result<bool> {
-    let mut links: Vec<Link> =
-        nodes.iter().map(|node| Link::open(node, credentials)).collect::<io::Result<_>>()?;
+    let mut conns: Vec<NodeConnection> = nodes
+        .iter()
+        .map(|node| NodeConnection::open(node, credentials))
+        .collect::<io::Result<_>>()?;
     let mut ids = Vec::new();
-    for (index, link) in links.iter_mut().enumerate() {
-        ids.push(link.call(&["CLUSTER", "MYID"])?);
-        // Refused where it has one. A collision of epochs would be resolved, but later.
-        let _ = link.call(&["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]);
+    for (index, conn) in conns.iter_mut().enumerate() {
+        ids.push(conn.call(&["CLUSTER", "MYID"])?);
+        // Fails if the node already has an epoch. Distinct epochs avoid waiting for collision
+        // resolution.
+        let _ = conn.call(&["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]);
     }
-    // Who knows most nodes belongs to the cluster, if there is one.
+    // The node that knows the most nodes belongs to the existing cluster, if there is one.
     let mut known = Vec::new();
-    for link in &mut links {
-        known.push(link.call(&["CLUSTER", "NODES"])?);
+    for conn in &mut conns {
+        known.push(conn.call(&["CLUSTER", "NODES"])?);
     }
-    let guide = (0..nodes.len()).rev().max_by_key(|index| known[*index].lines().count());
-    let guide = guide.ok_or_else(|| io::Error::other("no nodes"))?;
-    for ((place, id), view) in nodes.iter().zip(&ids).zip(&known) {
-        if known[guide].contains(id) {
+    let seed = (0..nodes.len()).rev().max_by_key(|index| known[*index].lines().count());
+    let seed = seed.ok_or_else(|| io::Error::other("no nodes"))?;
+    for ((addr, id), view) in nodes.iter().zip(&ids).zip(&known) {
+        if known[seed].contains(id) {
             continue;
         }
-        let (ip, port) = (place.ip().to_string(), place.port().to_string());
+        let (ip, port) = (addr.ip().to_string(), addr.port().to_string());
         let bus_port = bus_port(view)
-            .ok_or_else(|| io::Error::other(format!("{place} does not report its bus port")))?;
-        links[guide].call(&["CLUSTER", "MEET", &ip, &port, bus_port]).map_err(|error| {
-            io::Error::other(format!("{place} ({id}) cannot be introduced: {error}"))
+            .ok_or_else(|| io::Error::other(format!("{addr} does not report its bus port")))?;
+        conns[seed].call(&["CLUSTER", "MEET", &ip, &port, bus_port]).map_err(|error| {
+            io::Error::other(format!("CLUSTER MEET failed for {addr} ({id}): {error}"))
         })?;
     }
     let goal = "the nodes to know each other (check that their bus ports are reachable, and that \
                 cluster-bus-secret and tls-cluster are the same on all of them)";
-    patience.wait_for(goal, || {
-        links.iter_mut().try_fold(true, |all, link| {
-            let known = link.call(&["CLUSTER", "NODES"])?;
+    poller.wait_for(goal, || {
+        conns.iter_mut().try_fold(true, |all, conn| {
+            let known = conn.call(&["CLUSTER", "NODES"])?;
             Ok(all && ids.iter().all(|id| known.contains(id)) && !known.contains("handshake"))
         })
     })?;
-    let is_new = !links[guide].call(&["CLUSTER", "INFO"])?.contains("cluster_slots_assigned:16384");
+    let is_new = !conns[seed].call(&["CLUSTER", "INFO"])?.contains("cluster_slots_assigned:16384");
     if is_new {
-        let share = SLOTS / primaries;
-        for (index, link) in links[..primaries].iter_mut().enumerate() {
-            let first = index * share;
-            let last = if index + 1 == primaries { SLOTS - 1 } else { first + share - 1 };
+        let slots_per_primary = SLOTS / primaries;
+        for (index, conn) in conns[..primaries].iter_mut().enumerate() {
+            let first = index * slots_per_primary;
+            let last =
+                if index + 1 == primaries { SLOTS - 1 } else { first + slots_per_primary - 1 };
             let range = [first.to_string(), last.to_string()];
-            let dealt = link.call(&["CLUSTER", "ADDSLOTSRANGE", &range[0], &range[1]]);
-            // By an earlier run that was interrupted.
-            let had = |error: &io::Error| error.to_string().contains("already busy");
-            if let Some(error) = dealt.err().filter(|error| !had(error)) {
+            let result = conn.call(&["CLUSTER", "ADDSLOTSRANGE", &range[0], &range[1]]);
+            // An earlier, interrupted run may have assigned the slots.
+            let is_already_assigned =
+                |error: &io::Error| error.to_string().contains("already busy");
+            if let Some(error) = result.err().filter(|error| !is_already_assigned(error)) {
                 return Err(error);
             }
         }
     }
-    patience.wait_for("the nodes to agree", || {
-        links.iter_mut().try_fold(true, |all, link| {
-            let info = link.call(&["CLUSTER", "INFO"])?;
+    poller.wait_for("the nodes to agree", || {
+        conns.iter_mut().try_fold(true, |all, conn| {
+            let info = conn.call(&["CLUSTER", "INFO"])?;
             Ok(all && info.contains("cluster_state:ok"))
         })
     })?;
-    follow(&mut links, &ids, guide)?;
-    patience.wait_for("the replicas to have the data", || {
-        links.iter_mut().try_fold(true, |all, link| {
-            Ok(all && !link.call(&["INFO", "replication"])?.contains("master_link_status:down"))
+    assign_replicas(&mut conns, &ids, seed)?;
+    poller.wait_for("the replicas to synchronize", || {
+        conns.iter_mut().try_fold(true, |all, conn| {
+            Ok(all && !conn.call(&["INFO", "replication"])?.contains("master_link_status:down"))
         })
     })?;
     Ok(is_new)
 }
 
-/// The bus port of the node that returned this CLUSTER NODES reply. It depends on `cluster-port` and
-/// `tls-cluster`, so it cannot be derived from the port that the tool connects to.
+/// Returns the bus port of the node that sent this `CLUSTER NODES` reply. It depends on
+/// `cluster-port` and `tls-cluster`, so it cannot be derived from the port that the tool connects
+/// to.
 fn bus_port(nodes: &str) -> Option<&str> {
     let is_own = |line: &&str| line.split(' ').nth(2).is_some_and(|it| it.contains("myself"));
     let address = nodes.lines().find(is_own)?.split(' ').nth(1)?;
     address.split_once('@')?.1.split(',').next()
 }
 
-/// Has each node without slots follow the primary with the fewest replicas.
-fn follow(links: &mut [Link], ids: &[String], guide: usize) -> io::Result<()> {
-    let nodes = links[guide].call(&["CLUSTER", "NODES"])?;
-    // id, address, flags, primary, three times, link state, slots
+/// Makes each primary without slots a replica of the primary with the fewest replicas.
+fn assign_replicas(conns: &mut [NodeConnection], ids: &[String], seed: usize) -> io::Result<()> {
+    let nodes = conns[seed].call(&["CLUSTER", "NODES"])?;
+    // Fields: ID, address, flags, primary, ping sent, pong received, epoch, link state, slots.
     let nodes: Vec<Vec<&str>> = nodes.lines().map(|line| line.split(' ').collect()).collect();
     let is_replica = |node: &[&str]| node.get(3).is_some_and(|primary| *primary != "-");
-    let followers = |id: &str| nodes.iter().filter(|node| node.get(3) == Some(&id)).count();
-    let place = |id: &str| ids.iter().position(|other| other == id).unwrap_or(ids.len());
+    let replica_count = |id: &str| nodes.iter().filter(|node| node.get(3) == Some(&id)).count();
+    let index_of = |id: &str| ids.iter().position(|other| other == id).unwrap_or(ids.len());
     let mut primaries: Vec<(usize, usize, &str)> = (nodes.iter())
         .filter(|node| !is_replica(node) && node.len() > 8 && !node[2].contains("fail"))
-        .map(|node| (followers(node[0]), place(node[0]), node[0]))
+        .map(|node| (replica_count(node[0]), index_of(node[0]), node[0]))
         .collect();
     for node in nodes.iter().filter(|node| !is_replica(node) && node.len() == 8) {
-        let idle = place(node[0]);
-        let (Some(link), Some(least)) = (links.get_mut(idle), primaries.iter_mut().min()) else {
+        let index = index_of(node[0]);
+        let (Some(conn), Some(target)) = (conns.get_mut(index), primaries.iter_mut().min()) else {
             continue;
         };
-        link.call(&["CLUSTER", "REPLICATE", least.2])?;
-        least.0 += 1;
+        conn.call(&["CLUSTER", "REPLICATE", target.2])?;
+        target.0 += 1;
     }
     Ok(())
 }
@@ -296,14 +306,14 @@ trait Transport: Read + Write {}
 
 impl<T: Read + Write> Transport for T {}
 
-/// A blocking connection that asks one thing at a time.
-pub(crate) struct Link {
+/// A blocking connection to a node, with one command in flight at a time.
+pub(crate) struct NodeConnection {
     stream: BufReader<Box<dyn Transport>>,
 }
 
-impl Link {
-    pub(crate) fn open(place: impl ToSocketAddrs, credentials: &Credentials) -> io::Result<Self> {
-        let socket = TcpStream::connect(place)?;
+impl NodeConnection {
+    pub(crate) fn open(addr: impl ToSocketAddrs, credentials: &Credentials) -> io::Result<Self> {
+        let socket = TcpStream::connect(addr)?;
         socket.set_read_timeout(Some(Duration::from_secs(5)))?;
         let stream: Box<dyn Transport> = match &credentials.tls {
             Some(tls) => {
@@ -312,27 +322,28 @@ impl Link {
             }
             None => Box::new(socket),
         };
-        let mut link = Self { stream: BufReader::new(stream) };
-        match credentials.password.as_deref().map(|password| link.call(&["AUTH", password])) {
+        let mut conn = Self { stream: BufReader::new(stream) };
+        match credentials.password.as_deref().map(|password| conn.call(&["AUTH", password])) {
             Some(Err(error)) if error.kind() != io::ErrorKind::Other => Err(error),
-            // Who wants none refuses it, and who wants another refuses what is asked next.
-            _ => Ok(link),
+            // Ignore an `AUTH` error. Either the node needs no password, or the next command fails.
+            _ => Ok(conn),
         }
     }
 
-    /// Sends a command; answers its status, integer or bulk string as text, an error as `Err`.
-    pub(crate) fn call(&mut self, words: &[&str]) -> io::Result<String> {
-        let mut request = format!("*{}\r\n", words.len());
-        for word in words {
-            request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
+    /// Sends a command. Returns a status, integer or bulk reply as text, and an error reply as
+    /// `Err`.
+    pub(crate) fn call(&mut self, args: &[&str]) -> io::Result<String> {
+        let mut request = format!("*{}\r\n", args.len());
+        for arg in args {
+            request.push_str(&format!("${}\r\n{arg}\r\n", arg.len()));
         }
         self.stream.get_mut().write_all(request.as_bytes())?;
         let mut line = String::new();
-        let strange = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what);
+        let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what);
         match self.stream.read_line(&mut line) {
             Ok(1..) => {}
             Err(error) if error.kind() != io::ErrorKind::ConnectionReset => return Err(error),
-            _ => return Err(strange("the node hangs up without a reply")),
+            _ => return Err(invalid("the node closed the connection without a reply")),
         }
         let line = line.trim_end();
         match line.split_at_checked(1) {
@@ -345,7 +356,7 @@ impl Link {
                 bytes.truncate(len);
                 String::from_utf8(bytes).map_err(io::Error::other)
             }
-            _ => Err(strange(&format!("unexpected reply {line:?}"))),
+            _ => Err(invalid(&format!("unexpected reply {line:?}"))),
         }
     }
 }

@@ -1,24 +1,25 @@
-//! Glob patterns as KEYS, SCAN, PSUBSCRIBE, ACL and CONFIG GET understand them.
+//! Glob matching for `KEYS`, `SCAN`, `PSUBSCRIBE`, ACLs and `CONFIG GET`.
 //!
-//! `*` any bytes, `?` one byte, `[abc]`, `[^a-z]`, and `\` before a byte that is meant literally.
-//! Linear in pattern × text, whatever the pattern: only the last `*` is ever tried again.
+//! `*` matches any bytes and `?` matches one byte. `[abc]` and `[^a-z]` are classes, and `\`
+//! escapes the next byte. The running time is O(pattern × text) for any pattern, because only the
+//! last `*` is backtracked.
 
-/// Stars that may be passed on the way to a match. Valkey's matcher calls itself for each and gives
-/// up here, so that a pattern with more of them matches nothing.
+/// Maximum number of `*` groups on the way to a match. Valkey's recursive matcher stops at this
+/// depth, so a pattern with more matches nothing.
 const STARS_MAX: usize = 1000;
 
-/// Whether `pattern` matches all of `text`. The empty text matches the empty pattern only, not
-/// `*`: that is how Valkey's matcher answers.
+/// Returns `true` if `pattern` matches all of `text`. As in Valkey, an empty text matches only the
+/// empty pattern, not `*`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     Matcher::<false> { pattern }.run(text)
 }
 
-/// [`matches`] with ASCII letters compared without case.
+/// Like [`matches`], but ignores ASCII case.
 pub fn matches_ignore_case(pattern: &[u8], text: &[u8]) -> bool {
     Matcher::<true> { pattern }.run(text)
 }
 
-/// Whether a pattern is needed at all: a text without these bytes only matches itself.
+/// Returns `true` if the text contains a wildcard (`*`, `?` or `[`).
 pub fn is_pattern(text: &[u8]) -> bool {
     text.iter().any(|b| matches!(b, b'*' | b'?' | b'['))
 }
@@ -33,7 +34,8 @@ impl<const IGNORE_CASE: bool> Matcher<'_, IGNORE_CASE> {
             return self.pattern.is_empty();
         }
         let (mut p, mut t) = (0, 0);
-        // Where to go on after a mismatch: behind the last `*`, which then takes one byte more.
+        // The backtracking point: the position after the last `*`, which consumes one more byte
+        // after each mismatch.
         let mut retry: Option<(usize, usize)> = None;
         let mut stars = 0;
         while t < text.len() {
@@ -51,7 +53,7 @@ impl<const IGNORE_CASE: bool> Matcher<'_, IGNORE_CASE> {
                 retry = Some((p, t));
                 continue;
             }
-            match self.one(p, text[t]) {
+            match self.match_element(p, text[t]) {
                 Some(next) => {
                     p = next;
                     t += 1;
@@ -74,20 +76,21 @@ impl<const IGNORE_CASE: bool> Matcher<'_, IGNORE_CASE> {
         false
     }
 
-    /// Matches one byte with the element at `p`: where the next element starts, if it matches.
-    fn one(&self, p: usize, byte: u8) -> Option<usize> {
+    /// Matches one byte against the pattern element at `p`. Returns the start of the next element
+    /// on success.
+    fn match_element(&self, p: usize, byte: u8) -> Option<usize> {
         match *self.pattern.get(p)? {
             b'?' => Some(p + 1),
-            b'[' => self.class(p + 1, byte),
+            b'[' => self.match_class(p + 1, byte),
             b'\\' if p + 1 < self.pattern.len() => {
-                self.same(self.pattern[p + 1], byte).then_some(p + 2)
+                self.bytes_equal(self.pattern[p + 1], byte).then_some(p + 2)
             }
-            literal => self.same(literal, byte).then_some(p + 1),
+            literal => self.bytes_equal(literal, byte).then_some(p + 1),
         }
     }
 
-    /// A class without its closing bracket ends with the pattern.
-    fn class(&self, mut p: usize, byte: u8) -> Option<usize> {
+    /// Matches one byte against a class. An unterminated class extends to the end of the pattern.
+    fn match_class(&self, mut p: usize, byte: u8) -> Option<usize> {
         let negated = self.pattern.get(p) == Some(&b'^');
         if negated {
             p += 1;
@@ -109,7 +112,7 @@ impl<const IGNORE_CASE: bool> Matcher<'_, IGNORE_CASE> {
                     p += 3;
                 }
                 [literal, ..] => {
-                    found |= self.same(*literal, byte);
+                    found |= self.bytes_equal(*literal, byte);
                     p += 1;
                 }
             }
@@ -117,11 +120,12 @@ impl<const IGNORE_CASE: bool> Matcher<'_, IGNORE_CASE> {
         (found != negated).then_some(p)
     }
 
-    fn same(&self, a: u8, b: u8) -> bool {
+    fn bytes_equal(&self, a: u8, b: u8) -> bool {
         if IGNORE_CASE { a.eq_ignore_ascii_case(&b) } else { a == b }
     }
 
-    /// Bytes compare as signed, as `char` does where Valkey runs; the bounds in any order.
+    /// Bytes are compared as signed values, like `char` in Valkey. The bounds may be in either
+    /// order.
     fn in_range(&self, first: u8, last: u8, byte: u8) -> bool {
         let fold = |b: u8| (if IGNORE_CASE { b.to_ascii_lowercase() } else { b }) as i8;
         let (low, high) = if first as i8 > last as i8 { (last, first) } else { (first, last) };
@@ -165,25 +169,25 @@ mod tests {
     }
 
     #[test]
-    fn a_backslash_takes_the_meaning_away() {
+    fn backslash_escapes_special_characters() {
         check("a\\*b", "a*b", true);
         check("a\\*b", "axb", false);
         check("a\\", "a\\", true);
     }
 
     #[test]
-    fn letters_may_compare_without_case() {
+    fn matching_can_ignore_case() {
         assert!(matches_ignore_case(b"MAX[M]*", b"maxmemory"));
         assert!(matches_ignore_case(b"[A-C]", b"b"));
         assert!(!matches(b"MAX*", b"maxmemory"));
     }
 
     #[test]
-    fn a_pattern_of_very_many_stars_matches_nothing() {
+    fn pattern_with_too_many_stars_matches_nothing() {
         let text = b"a".repeat(2000);
         assert!(matches(&b"*a".repeat(STARS_MAX), &text));
         assert!(!matches(&b"*a".repeat(STARS_MAX + 1), &text));
-        assert!(matches(&b"*".repeat(50_000), &text), "stars in a row are one");
+        assert!(matches(&b"*".repeat(50_000), &text), "consecutive stars count as one");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Tsubame: a Redis-compatible, clustered, in-memory key-value server that uses every core.
+//! Tsubame: a multi-threaded, Redis-compatible, clustered in-memory key-value server.
 
 pub mod acl;
 pub mod admin;
@@ -37,11 +37,11 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    /// From above to below: who imports what is above itself knows what it should not.
+    /// The layers from top to bottom. A layer must not import a higher one.
     const LAYERS: [&str; 5] = ["net", "dispatch", "commands", "keyspace", "types"];
 
-    fn check(folder: &Path, above: &[&str]) {
-        for entry in fs::read_dir(folder).expect("the sources are there").flatten() {
+    fn check(dir: &Path, above: &[&str]) {
+        for entry in fs::read_dir(dir).expect("the source directory is readable").flatten() {
             let path = entry.path();
             if path.is_dir() {
                 check(&path, above);
@@ -49,14 +49,14 @@ mod tests {
             }
             let source = fs::read_to_string(&path).expect("text");
             for layer in above {
-                let is_known = source.contains(&format!("crate::{layer}::"));
-                assert!(!is_known, "{} knows of {layer}", path.display());
+                let imports_layer = source.contains(&format!("crate::{layer}::"));
+                assert!(!imports_layer, "{} imports the higher layer {layer}", path.display());
             }
         }
     }
 
     #[test]
-    fn imports_point_down() {
+    fn layers_do_not_import_higher_layers() {
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
         for (at, layer) in LAYERS.iter().enumerate() {
             check(&sources.join(layer), &LAYERS[..at]);

@@ -1,11 +1,11 @@
-//! `tsubame local-cluster`: a working cluster on loopback from nothing.
+//! `tsubame local-cluster`: runs a complete cluster on the loopback interface.
 //!
-//! Starts nodes as processes of this same binary in a folder of their own, gives each its share of
-//! the slots, lets them meet, gives each primary its replicas, waits until every node calls the cluster `ok`,
-//! and then shows one line of status until it is interrupted. Ending it, in whatever way, ends the nodes.
+//! The tool starts each node as a process of this binary in its own directory and forms the
+//! cluster. Once every node reports the cluster as `ok`, it prints a status line until it is
+//! interrupted. The nodes exit with the tool, however it ends.
 //!
-//! Whatever else listens on the machine is left alone: every connection is asked first whether the
-//! process behind it is the node's.
+//! Other servers on the machine are not affected: the tool checks that each port is served by the
+//! process that it started.
 
 use std::fs;
 use std::io::{self, Write};
@@ -19,44 +19,48 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::form_cluster::{
-    Credentials, Link, Patience, form, password_of_environment, tls_settings,
+    Credentials, NodeConnection, Poller, form, password_from_env, tls_settings,
 };
-use crate::sys::process::PARENT;
+use crate::sys::process::PARENT_PID_ENV;
 use crate::sys::{error_text, huge_pages};
 
 const USAGE: &str = "\
 Usage: tsubame local-cluster [--port N] [--nodes N] [--replicas N] [--kill-one] [--tls] [--dir PATH] [directives for every node]
 
-Starts a cluster on 127.0.0.1 and stops it on Ctrl-C: by default three primaries on ports 7000 to 7002 with a
-replica each on 7003 to 7005, and their files in a temporary folder. Other options go to every node: --threads 2, say.
-Each node has a dashboard; the first address is told. --admin-port and --tls-port name the first node's port, and the
-others have the next ones. With --requirepass the replicas log in by that password, too.
+Starts a cluster on 127.0.0.1 and stops it on Ctrl-C. By default it has three primaries on ports
+7000 to 7002 and one replica each on 7003 to 7005, with their files in a temporary directory.
+Other options, such as --threads 2, are passed to every node.
+
+Each node has a dashboard, and the address of the first is printed. --admin-port and --tls-port set
+the port of the first node, and the other nodes use the following ports. With --requirepass, the
+replicas also authenticate with that password.
 
 --tls encrypts all traffic: the nodes' ports become TLS ports, and the cluster bus and replication use
 TLS. It needs --tls-cert-file, --tls-key-file and --tls-ca-cert-file.
 --cluster-bus-secret authenticates the cluster bus without TLS.
 
---kill-one ends a primary once the cluster is up, and shows how its replica takes over.
+--kill-one kills a primary once the cluster is up, to demonstrate a failover.
 ";
 
-/// How long nodes may take to start, and to agree.
-const START_LIMIT: Duration = Duration::from_secs(30);
-/// From a node's port to that of its bus.
-const BUS_OFFSET: u16 = 10_000;
-/// From a node's port to that of its dashboard, or a multiple of it: the same for all nodes, so that each finds the others'.
-const ADMIN_OFFSET: u16 = 100;
-/// Of the log of a node that does not start.
-const SHOWN_LINES: usize = 8;
+/// Timeout for each step of starting the nodes and forming the cluster.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Offset of a node's cluster bus port from its client port.
+const BUS_PORT_OFFSET: u16 = 10_000;
+/// A node's admin port is its client port plus a multiple of this. The offset is the same for all
+/// nodes, so that each dashboard can find the others.
+const ADMIN_PORT_OFFSET: u16 = 100;
+/// Number of log lines shown for a node that fails to start.
+const LOG_TAIL_LINES: usize = 8;
 
 struct Options {
     port: u16,
-    /// Primaries.
+    /// Number of primaries.
     nodes: u16,
-    /// Of each primary.
+    /// Number of replicas per primary.
     replicas: u16,
     kill_one: bool,
     dir: Option<PathBuf>,
-    /// That of the first node, like the next; 0: none.
+    /// The admin port of the first node, or 0 to disable it. `tls_port` works the same way.
     admin_port: Option<u16>,
     tls_port: u16,
     password: Option<String>,
@@ -84,12 +88,12 @@ impl Options {
         };
         let (mut replicas, mut uses_tls) = (None, false);
         let mut rest = args.iter();
-        while let Some(word) = rest.next() {
+        while let Some(arg) = rest.next() {
             let mut number = |what: &str| {
                 let value = rest.next().and_then(|text| text.parse::<u16>().ok());
                 value.ok_or_else(|| format!("{what} takes a number"))
             };
-            match word.as_str() {
+            match arg.as_str() {
                 "--port" => options.port = number("--port")?,
                 "--nodes" => options.nodes = number("--nodes")?,
                 "--replicas" => replicas = Some(number("--replicas")?),
@@ -117,21 +121,24 @@ impl Options {
                 other => options.directives.push(other.to_owned()),
             }
         }
-        // The server's own spelling of "TLS only".
+        // `--port 0` with `--tls-port` is the server's own way to request TLS only.
         if options.port == 0 || uses_tls && options.tls_port != 0 {
             (options.port, uses_tls) = (std::mem::take(&mut options.tls_port), true);
         }
         options.credentials = Credentials {
-            password: options.password.clone().or_else(password_of_environment),
+            password: options.password.clone().or_else(password_from_env),
             tls: uses_tls.then(|| tls_settings(&options.tls_directives)).transpose()?,
         };
-        // Of less than three primaries the rest is no majority, without which no replica takes over.
+        // With fewer than three primaries, the survivors have no majority and cannot fail over.
         options.replicas = replicas.unwrap_or(u16::from(options.nodes >= 3));
-        let all = u32::from(options.nodes) * (1 + u32::from(options.replicas));
-        let last_bus = u32::from(options.port) + all + u32::from(BUS_OFFSET);
-        let last_other = u32::from(options.admin_port.unwrap_or(0).max(options.tls_port)) + all;
+        let node_count = u32::from(options.nodes) * (1 + u32::from(options.replicas));
+        let last_bus = u32::from(options.port) + node_count + u32::from(BUS_PORT_OFFSET);
+        let last_other =
+            u32::from(options.admin_port.unwrap_or(0).max(options.tls_port)) + node_count;
         if options.nodes == 0 || options.port == 0 || last_bus.max(last_other) > 65_536 {
-            return Err("the ports of the nodes and of their bus must lie in 1..65535".to_owned());
+            return Err(
+                "the client and cluster bus ports of all nodes must be in 1..65535".to_owned()
+            );
         }
         if options.kill_one && (options.nodes < 3 || options.replicas == 0) {
             return Err("--kill-one needs three primaries with a replica each".to_owned());
@@ -139,12 +146,13 @@ impl Options {
         Ok(options)
     }
 
-    /// Where the admin ports begin. Without them, should they all be taken, the cluster works as well.
+    /// Returns the first admin port, or `None` if admin ports are disabled or no range is free. The
+    /// cluster works without them.
     fn first_admin_port(&self) -> Option<u16> {
         if let Some(port) = self.admin_port {
             return (port != 0).then_some(port);
         }
-        let step = (self.ports().len() as u16).next_multiple_of(ADMIN_OFFSET);
+        let step = (self.ports().len() as u16).next_multiple_of(ADMIN_PORT_OFFSET);
         let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
         let mut offsets = (1..10).filter_map(|times| step.checked_mul(times));
         offsets
@@ -152,7 +160,7 @@ impl Options {
             .map(|offset| self.port + offset)
     }
 
-    /// The ports of all nodes, the primaries first.
+    /// Returns the ports of all nodes, primaries first.
     fn ports(&self) -> std::ops::Range<u16> {
         self.port..self.port + self.nodes * (1 + self.replicas)
     }
@@ -161,7 +169,7 @@ impl Options {
 /// Runs a local cluster until it is interrupted.
 pub fn main(args: &[String]) -> ExitCode {
     if args.iter().any(|arg| arg == "--help" || arg == "-h") {
-        return say(USAGE, ExitCode::SUCCESS);
+        return print(USAGE, ExitCode::SUCCESS);
     }
     match Options::parse(args).and_then(|options| run(&options).map_err(|e| e.to_string())) {
         Ok(()) => ExitCode::SUCCESS,
@@ -172,13 +180,13 @@ pub fn main(args: &[String]) -> ExitCode {
     }
 }
 
-fn say(text: &str, code: ExitCode) -> ExitCode {
-    // A reader that went away wants no more.
+fn print(text: &str, code: ExitCode) -> ExitCode {
+    // Ignore write errors: the reader may have closed the pipe.
     let _ = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
     code
 }
 
-/// A node's process; it ends with its handle.
+/// A node process. It is terminated on drop.
 struct Node {
     process: Child,
     port: u16,
@@ -188,33 +196,34 @@ struct Node {
 }
 
 impl Node {
-    /// A connection to this very process, not to another that has its port.
-    fn open(&self) -> io::Result<Link> {
-        let mut link = Link::open(("127.0.0.1", self.port), &self.credentials)?;
-        let pid = field(&link.call(&["INFO", "server"])?, "process_id");
+    /// Connects to the node, and fails if another process is listening on its port.
+    fn open(&self) -> io::Result<NodeConnection> {
+        let mut conn = NodeConnection::open(("127.0.0.1", self.port), &self.credentials)?;
+        let pid = info_field(&conn.call(&["INFO", "server"])?, "process_id");
         if pid != u64::from(self.process.id()) {
             let text = format!("port {} belongs to another server (process {pid})", self.port);
             return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
         }
-        Ok(link)
+        Ok(conn)
     }
 
-    /// Whether it answers; an error if it never will.
+    /// Returns `true` if the node responds, and an error if it never will.
     fn is_up(&mut self) -> io::Result<bool> {
         if let Some(status) = self.process.try_wait()? {
             let log = fs::read(&self.log).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
             let lines: Vec<&str> = log.lines().filter(|line| !line.is_empty()).collect();
-            let end = lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n");
+            let end = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
             let port = self.port;
-            let text = format!("the node on port {port} ended ({status}). It said last:\n{end}");
+            let text =
+                format!("the node on port {port} exited ({status}). Its last log lines:\n{end}");
             return Err(io::Error::other(text));
         }
         match self.open() {
             Ok(_) => Ok(true),
             // A failed TLS handshake.
             Err(error) if error.get_ref().is_some_and(|it| it.is::<rustls::Error>()) => Err(error),
-            // What a node replies to the first question it will not take back.
+            // An error reply or a foreign process on the port is permanent.
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::Other) =>
             {
@@ -262,12 +271,12 @@ fn run(options: &Options) -> io::Result<()> {
 }
 
 fn serve(options: &Options, dir: &Path, interrupted: &AtomicBool) -> io::Result<()> {
-    // Nodes inherit it, and would look as if they were to have none.
-    huge_pages::release();
+    // The nodes would inherit the setting and assume that huge pages were disabled deliberately.
+    huge_pages::resume();
     for port in options.ports() {
-        for (port, what) in [(port, "port"), (port + BUS_OFFSET, "port of the cluster bus,")] {
+        for (port, what) in [(port, "port"), (port + BUS_PORT_OFFSET, "cluster bus port")] {
             TcpListener::bind(("127.0.0.1", port)).map_err(|error| {
-                io::Error::other(format!("{what} {port} cannot be had: {}", error_text(&error)))
+                io::Error::other(format!("{what} {port} is not available: {}", error_text(&error)))
             })?;
         }
     }
@@ -275,24 +284,29 @@ fn serve(options: &Options, dir: &Path, interrupted: &AtomicBool) -> io::Result<
     let first_admin_port = options.first_admin_port();
     for port in options.ports() {
         let admin_port = first_admin_port.map(|first| first + (port - options.port));
-        nodes.push(start(options, dir, port, admin_port)?);
+        nodes.push(start_node(options, dir, port, admin_port)?);
     }
-    let patience = Patience { interrupted, limit: START_LIMIT };
+    let poller = Poller { interrupted, timeout: START_TIMEOUT };
     for node in &mut nodes {
-        patience.wait_for(&format!("node {} to answer", node.port), || node.is_up())?;
+        poller.wait_for(&format!("node {} to respond", node.port), || node.is_up())?;
     }
-    let places: Vec<_> = options.ports().map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
-    form(&places, options.nodes.into(), &options.credentials, patience)?;
+    let addrs: Vec<_> = options.ports().map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
+    form(&addrs, options.nodes.into(), &options.credentials, poller)?;
     announce(options, &nodes, dir);
     if options.kill_one {
-        show_failover(options, &mut nodes, dir, patience)?;
+        demo_failover(options, &mut nodes, dir, poller)?;
     }
     show_status(&nodes, interrupted);
-    say("\nStopping.\n", ExitCode::SUCCESS);
+    print("\nStopping.\n", ExitCode::SUCCESS);
     Ok(())
 }
 
-fn start(options: &Options, dir: &Path, port: u16, admin_port: Option<u16>) -> io::Result<Node> {
+fn start_node(
+    options: &Options,
+    dir: &Path,
+    port: u16,
+    admin_port: Option<u16>,
+) -> io::Result<Node> {
     let dir = &dir.join(format!("node-{}", port - options.port));
     fs::create_dir_all(dir)?;
     let path = dir.join("tsubame.log");
@@ -321,49 +335,50 @@ fn start(options: &Options, dir: &Path, port: u16, admin_port: Option<u16>) -> i
         command.arg(format!("--{name}")).arg(value);
     }
     command.args(&options.directives);
-    // The kernel watches the thread that starts a process: this one, the first, lives as long as we do.
-    command.env(PARENT, std::process::id().to_string());
+    // The parent-death signal is tied to the spawning thread. This is the main thread, which lives
+    // as long as the process.
+    command.env(PARENT_PID_ENV, std::process::id().to_string());
     let credentials = options.credentials.clone();
     Ok(Node { process: command.spawn()?, port, admin_port, credentials, log: path })
 }
 
-/// Ends a primary, tells how long its slots are not served, and starts it again.
-fn show_failover(
+/// Kills a primary, reports how long the failover takes and restarts the node.
+fn demo_failover(
     options: &Options,
     nodes: &mut [Node],
     dir: &Path,
-    patience: Patience<'_>,
+    poller: Poller<'_>,
 ) -> io::Result<()> {
     let (port, replica) = (nodes[0].port, nodes[usize::from(options.nodes)].port);
-    say(&format!("The primary on port {port} is killed.\n"), ExitCode::SUCCESS);
+    print(&format!("Killing the primary on port {port}.\n"), ExitCode::SUCCESS);
     nodes[0].process.kill()?;
     nodes[0].process.wait()?;
     let killed = Instant::now();
     let successor = &nodes[usize::from(options.nodes)];
-    patience.wait_for("its replica to take over", || {
-        let mut link = successor.open()?;
-        Ok(link.call(&["INFO", "replication"])?.contains("role:master")
-            && link.call(&["CLUSTER", "INFO"])?.contains("cluster_state:ok"))
+    poller.wait_for("its replica to take over", || {
+        let mut conn = successor.open()?;
+        Ok(conn.call(&["INFO", "replication"])?.contains("role:master")
+            && conn.call(&["CLUSTER", "INFO"])?.contains("cluster_state:ok"))
     })?;
     let seconds = killed.elapsed().as_secs_f64();
-    let text = format!("Its replica on port {replica} serves its slots after {seconds:.1} s.\n");
-    say(&text, ExitCode::SUCCESS);
-    nodes[0] = start(options, dir, port, nodes[0].admin_port)?;
-    patience.wait_for("the old primary to follow", || {
+    let text = format!("Its replica on port {replica} took over after {seconds:.1} s.\n");
+    print(&text, ExitCode::SUCCESS);
+    nodes[0] = start_node(options, dir, port, nodes[0].admin_port)?;
+    poller.wait_for("the old primary to rejoin as a replica", || {
         Ok(nodes[0].is_up()?
             && nodes[0].open()?.call(&["INFO", "replication"])?.contains("master_link_status:up"))
     })?;
-    say(&format!("Port {port} is back, as a replica of {replica}.\n\n"), ExitCode::SUCCESS);
+    print(&format!("Port {port} is back, as a replica of {replica}.\n\n"), ExitCode::SUCCESS);
     Ok(())
 }
 
 fn announce(options: &Options, nodes: &[Node], dir: &Path) {
     let ports: Vec<String> = nodes.iter().map(|node| node.port.to_string()).collect();
     let dashboard = nodes[0].admin_port.map_or_else(String::new, |port| {
-        format!("    http://127.0.0.1:{port}/#cluster    to watch it\n")
+        format!("    http://127.0.0.1:{port}/#cluster    dashboard\n")
     });
     let tls = tls_flags(options);
-    say(
+    print(
         &format!(
             "The cluster is up: {} nodes on 127.0.0.1, ports {}.\n\n{dashboard}    \
              redis-cli{tls} -c -p {}\n    \
@@ -396,27 +411,29 @@ fn tls_flags(options: &Options) -> String {
     format!(" --tls{}", flags.collect::<String>())
 }
 
-/// Rewrites one line about every second until the interrupt; a line each where nobody watches.
+/// Updates a status line every second until interrupted. If the output is not a terminal, prints a
+/// new line every ten seconds.
 fn show_status(nodes: &[Node], interrupted: &AtomicBool) {
     let is_terminal = rustix::termios::isatty(io::stdout());
-    let mut links: Vec<Option<Link>> = nodes.iter().map(|node| node.open().ok()).collect();
+    let mut conns: Vec<Option<NodeConnection>> =
+        nodes.iter().map(|node| node.open().ok()).collect();
     let (mut last_total, mut last_time) = (None, Instant::now());
     while !interrupted.load(Ordering::Relaxed) {
         let (mut keys, mut clients, mut commands, mut bytes, mut up) = (0, 0, 0, 0, 0);
-        for (node, link) in nodes.iter().zip(&mut links) {
-            if link.is_none() {
-                *link = node.open().ok();
+        for (node, conn) in nodes.iter().zip(&mut conns) {
+            if conn.is_none() {
+                *conn = node.open().ok();
             }
-            let Some(open) = link else { continue };
+            let Some(open) = conn else { continue };
             let (Ok(size), Ok(info)) = (open.call(&["DBSIZE"]), open.call(&["INFO"])) else {
-                *link = None;
+                *conn = None;
                 continue;
             };
             up += 1;
             keys += size.parse::<u64>().unwrap_or(0);
-            clients += field(&info, "connected_clients").saturating_sub(1);
-            commands += field(&info, "total_commands_processed");
-            bytes += field(&info, "used_memory");
+            clients += info_field(&info, "connected_clients").saturating_sub(1);
+            commands += info_field(&info, "total_commands_processed");
+            bytes += info_field(&info, "used_memory");
         }
         let elapsed = last_time.elapsed().as_secs_f64();
         let rate = last_total.map_or(0.0, |last| commands.saturating_sub(last) as f64 / elapsed);
@@ -427,9 +444,9 @@ fn show_status(nodes: &[Node], interrupted: &AtomicBool) {
             bytes as f64 / f64::from(1 << 20)
         );
         if is_terminal {
-            say(&format!("\r\x1b[K{line}"), ExitCode::SUCCESS);
+            print(&format!("\r\x1b[K{line}"), ExitCode::SUCCESS);
         } else {
-            say(&format!("{line}\n"), ExitCode::SUCCESS);
+            print(&format!("{line}\n"), ExitCode::SUCCESS);
         }
         for _ in 0..if is_terminal { 10 } else { 100 } {
             if interrupted.load(Ordering::Relaxed) {
@@ -440,7 +457,7 @@ fn show_status(nodes: &[Node], interrupted: &AtomicBool) {
     }
 }
 
-fn field(info: &str, name: &str) -> u64 {
+fn info_field(info: &str, name: &str) -> u64 {
     info.lines()
         .filter_map(|line| line.split_once(':'))
         .find(|(field, _)| *field == name)

@@ -1,9 +1,9 @@
-//! The log: `tracing` events as lines in Valkey's formats.
+//! Writes `tracing` events as log lines in Valkey's formats.
 //!
-//! `trace!` is Valkey's level debug, `debug!` verbose, `info!` notice, `warn!` and `error!`
-//! warning. The directives `loglevel`, `log-format`, `log-timestamp-format` and `logfile` are read
-//! for every line, so that CONFIG SET works at once; the file is opened for every line, so that it
-//! can be rotated by renaming it.
+//! `trace!` maps to Valkey's level debug, `debug!` to verbose, `info!` to notice, and `warn!` and
+//! `error!` to warning. The directives `loglevel`, `log-format`, `log-timestamp-format` and
+//! `logfile` are read for every line, so `CONFIG SET` takes effect immediately. The file is
+//! reopened for every line, so it can be rotated by renaming it.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -19,48 +19,46 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use crate::config::{Choice, Config, LogFormat, LogLevel, LogTimestampFormat};
 
-/// What this process is to others, as every log line shows it.
+/// The replication role shown in every log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Role {
-    /// It has no primary.
     Primary,
-    /// It follows a primary.
     Replica,
 }
 
 static ROLE: AtomicU8 = AtomicU8::new(Role::Primary as u8);
 
-/// Sets the role that log lines show from now on.
+/// Sets the role shown in subsequent log lines.
 pub fn set_role(role: Role) {
     ROLE.store(role as u8, Relaxed);
 }
 
-/// Whether this process follows a primary.
+/// Returns `true` if this server is a replica.
 pub fn is_replica() -> bool {
     ROLE.load(Relaxed) == Role::Replica as u8
 }
 
-/// Makes the log of this process follow `config`. Only the first call has an effect, and it says
-/// whether it was this one.
+/// Installs the global logger, which reads its settings from `config`. Returns `false` if a logger
+/// was already installed.
 pub fn start(config: &Arc<Config>) -> bool {
     config.on_change(&["loglevel"], |_| {
-        // Callsites remember whether anybody listens.
+        // Call sites cache whether they are enabled.
         tracing::callsite::rebuild_interest_cache();
         Ok(())
     });
-    let log = Log { config: config.clone(), syslog: Syslog::connect(config) };
+    let log = LogLayer { config: config.clone(), syslog: Syslog::connect(config) };
     let subscriber = tracing_subscriber::registry().with(log);
     tracing::subscriber::set_global_default(subscriber).is_ok()
 }
 
-struct Log {
+struct LogLayer {
     config: Arc<Config>,
     syslog: Option<Syslog>,
 }
 
-impl Log {
-    fn is_on(&self, level: &Level) -> bool {
+impl LogLayer {
+    fn is_enabled(&self, level: &Level) -> bool {
         loglevel(level) >= self.config.loglevel.get()
     }
 }
@@ -74,21 +72,21 @@ fn loglevel(level: &Level) -> LogLevel {
     }
 }
 
-impl<S: Subscriber> Layer<S> for Log {
+impl<S: Subscriber> Layer<S> for LogLayer {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if self.is_on(metadata.level()) { Interest::always() } else { Interest::never() }
+        if self.is_enabled(metadata.level()) { Interest::always() } else { Interest::never() }
     }
 
     fn enabled(&self, metadata: &Metadata<'_>, _: Context<'_, S>) -> bool {
-        self.is_on(metadata.level())
+        self.is_enabled(metadata.level())
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let mut text = Text::default();
+        let mut text = MessageVisitor::default();
         event.record(&mut text);
         let message = text.finish();
         let level = loglevel(event.metadata().level());
-        let line = Line {
+        let line = LogLine {
             pid: std::process::id(),
             role: if is_replica() { Role::Replica } else { Role::Primary },
             time: Utc::now(),
@@ -103,7 +101,8 @@ impl<S: Subscriber> Layer<S> for Log {
     }
 }
 
-/// Writes to where the log goes, as it is. What cannot be written is lost: there is nobody to tell.
+/// Writes unformatted text to the log. Write errors are ignored, because there is nowhere to report
+/// them.
 pub fn write_raw(config: &Config, text: &str) {
     if config.logfile.is_empty() {
         let mut out = std::io::stdout().lock();
@@ -116,21 +115,21 @@ pub fn write_raw(config: &Config, text: &str) {
     }
 }
 
-/// The message of an event, its other fields behind it.
+/// Collects the message of an event and appends its other fields.
 #[derive(Default)]
-struct Text {
+struct MessageVisitor {
     message: String,
     fields: String,
 }
 
-impl Text {
+impl MessageVisitor {
     fn finish(mut self) -> String {
         self.message.push_str(&self.fields);
         self.message
     }
 }
 
-impl Visit for Text {
+impl Visit for MessageVisitor {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         // Writing to a string does not fail.
         let _ = match field.name() {
@@ -140,7 +139,7 @@ impl Visit for Text {
     }
 }
 
-struct Line<'a> {
+struct LogLine<'a> {
     pid: u32,
     role: Role,
     time: DateTime<Utc>,
@@ -148,7 +147,7 @@ struct Line<'a> {
     message: &'a str,
 }
 
-impl Line<'_> {
+impl LogLine<'_> {
     fn format(&self, format: LogFormat, timestamp: LogTimestampFormat) -> String {
         let (pid, time) = (self.pid, self.timestamp(timestamp));
         let role = match self.role {
@@ -220,7 +219,7 @@ fn json_string(text: &str) -> String {
     out
 }
 
-/// The system's log daemon, where `syslog-enabled` asks for it (RFC 3164 over its socket).
+/// A connection to the syslog daemon for `syslog-enabled` (RFC 3164 over `/dev/log`).
 struct Syslog {
     socket: UnixDatagram,
     facility: u8,
@@ -254,7 +253,7 @@ impl Syslog {
         let (ident, pid) = (&self.ident, std::process::id());
         let time = Local::now().format("%b %e %H:%M:%S");
         let line = format!("<{priority}>{time} {ident}[{pid}]: {message}");
-        // A full or vanished daemon must not stop the server.
+        // An overloaded or stopped daemon must not block the server.
         let _ = self.socket.send(line.as_bytes());
     }
 }
@@ -263,8 +262,8 @@ impl Syslog {
 mod tests {
     use super::*;
 
-    fn line(message: &str) -> Line<'_> {
-        Line {
+    fn line(message: &str) -> LogLine<'_> {
+        LogLine {
             pid: 42,
             role: Role::Primary,
             time: DateTime::from_timestamp_millis(1_795_311_484_033).expect("a valid time"),
@@ -274,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_look_as_valkey_writes_them() {
+    fn line_formats_match_valkey() {
         let check = |format, message: &str, expected: &str| {
             let text = line(message).format(format, LogTimestampFormat::Milliseconds);
             assert_eq!(text, expected);
@@ -302,21 +301,21 @@ mod tests {
     }
 
     #[test]
-    fn a_line_goes_to_the_file_named_at_that_moment() {
+    fn log_file_is_reopened_for_every_line() {
         let config = Arc::new(Config::default());
-        let folder = std::env::temp_dir().join(format!("tsubame-log-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).expect("the temporary folder is writable");
-        config.logfile.store(folder.join("a.log").into_os_string().into_encoded_bytes());
-        let log = Log { config: config.clone(), syslog: None };
+        let dir = std::env::temp_dir().join(format!("tsubame-log-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).expect("the temporary directory is writable");
+        config.logfile.store(dir.join("a.log").into_os_string().into_encoded_bytes());
+        let log = LogLayer { config: config.clone(), syslog: None };
         let subscriber = tracing_subscriber::registry().with(log);
         tracing::subscriber::with_default(subscriber, || {
             tracing::info!(port = 7, "first");
-            std::fs::rename(folder.join("a.log"), folder.join("b.log")).expect("it was written");
+            std::fs::rename(dir.join("a.log"), dir.join("b.log")).expect("it was written");
             tracing::warn!("second");
         });
-        let read = |name: &str| std::fs::read_to_string(folder.join(name)).expect("a log file");
+        let read = |name: &str| std::fs::read_to_string(dir.join(name)).expect("a log file");
         assert!(read("b.log").ends_with("* first port=7\n"), "{}", read("b.log"));
         assert!(read("a.log").ends_with("# second\n"), "{}", read("a.log"));
-        std::fs::remove_dir_all(&folder).expect("nobody else uses the folder");
+        std::fs::remove_dir_all(&dir).expect("the directory can be removed");
     }
 }

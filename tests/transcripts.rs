@@ -1,21 +1,23 @@
-//! Replays transcripts: commands with the replies and keyspace events of Valkey, in RESP2 and
-//! RESP3, to a server of our own over a socket. See the files in `transcripts/` for the form.
-//! `TSUBAME_TEST_SERVER` names another server, by which a transcript can be proved.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
+//! Replays transcripts against the server over a socket, in RESP2 and RESP3.
+//!
+//! A transcript lists commands with the replies and keyspace events that Valkey produces. See the
+//! files in `transcripts/` for the format. To validate a transcript against another server, set
+//! `TSUBAME_TEST_SERVER`.
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-#[allow(dead_code, reason = "other tests use the rest")]
+#[allow(dead_code, reason = "this binary uses only some of the helpers")]
 #[path = "it/support.rs"]
 mod support;
 
-use support::{PATIENCE, Server};
+use support::{Server, TEST_TIMEOUT};
 
 fn start() -> Server {
     let options = ["--notify-keyspace-events", "KEA", "--threads", "2"];
-    // Others don't know the last one.
+    // Other servers do not have the `--threads` option.
     let is_ours = std::env::var_os("TSUBAME_TEST_SERVER").is_none();
     Server::start(if is_ours { &options } else { &options[..2] })
 }
@@ -25,7 +27,7 @@ struct Client(BufReader<TcpStream>);
 impl Client {
     fn connect(server: &Server) -> Self {
         let stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         Self(BufReader::new(stream))
     }
 
@@ -42,7 +44,7 @@ impl Client {
         self.reply(sorted)
     }
 
-    /// A reply as transcripts show it.
+    /// Reads a reply and formats it in transcript notation.
     fn reply(&mut self, sorted: bool) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).unwrap();
@@ -73,14 +75,15 @@ impl Client {
     }
 }
 
-/// Whether a number is the time in milliseconds, or was within the last minute.
+/// Returns `true` if `number` is a Unix time in milliseconds within the last minute.
 fn is_now(number: u64) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    now.checked_sub(number).is_some_and(|ago| ago < 60_000)
+    now.checked_sub(number).is_some_and(|age_ms| age_ms < 60_000)
 }
 
-/// The arguments of a command line, which may be in single or double quotes. `\n` is a line end.
-fn arguments(line: &str) -> Vec<String> {
+/// Splits a command line into arguments, which may be in single or double quotes. `\n` stands for a
+/// newline.
+fn split_args(line: &str) -> Vec<String> {
     let (mut args, mut rest) = (Vec::new(), line.trim_start());
     while let Some(first) = rest.chars().next() {
         let (arg, after) = if first == '\'' || first == '"' {
@@ -95,131 +98,131 @@ fn arguments(line: &str) -> Vec<String> {
 }
 
 #[derive(Default)]
-struct Step {
+struct Exchange {
     command: String,
     replies: [String; 2],
     events: Vec<String>,
 }
 
-fn steps(transcript: &str) -> Vec<Step> {
-    let mut steps: Vec<Step> = Vec::new();
+fn parse_transcript(transcript: &str) -> Vec<Exchange> {
+    let mut exchanges: Vec<Exchange> = Vec::new();
     for line in transcript.lines().filter(|line| !line.starts_with('#')) {
-        let Some(answer) = line.strip_prefix("  ") else {
-            steps.push(Step { command: line.to_owned(), ..Step::default() });
+        let Some(expectation) = line.strip_prefix("  ") else {
+            exchanges.push(Exchange { command: line.to_owned(), ..Exchange::default() });
             continue;
         };
-        let step = steps.last_mut().expect("a command comes first");
-        if let Some(reply) = answer.strip_prefix("3: ") {
-            step.replies[1] = reply.to_owned();
-        } else if let Some(event) = answer.strip_prefix("! ") {
-            step.events.push(event.to_owned());
+        let exchange = exchanges.last_mut().expect("a command comes first");
+        if let Some(reply) = expectation.strip_prefix("3: ") {
+            exchange.replies[1] = reply.to_owned();
+        } else if let Some(event) = expectation.strip_prefix("! ") {
+            exchange.events.push(event.to_owned());
         } else {
-            step.replies = [answer.to_owned(), answer.to_owned()];
+            exchange.replies = [expectation.to_owned(), expectation.to_owned()];
         }
     }
-    steps
+    exchanges
 }
 
-fn check(transcript: &str) {
-    for (version, reply_of) in [("2", 0), ("3", 1)] {
+fn replay(transcript: &str) {
+    for (version, reply_index) in [("2", 0), ("3", 1)] {
         let server = start();
         let (mut client, mut events) = (Client::connect(&server), Client::connect(&server));
-        client.call(&arguments(&format!("HELLO {version}")), false);
-        events.call(&arguments("PSUBSCRIBE __keyevent@0__:* end"), false);
+        client.call(&split_args(&format!("HELLO {version}")), false);
+        events.call(&split_args("PSUBSCRIBE __keyevent@0__:* end"), false);
         events.reply(false);
-        for step in steps(transcript) {
-            let (line, sorted) = match step.command.strip_prefix('~') {
+        for exchange in parse_transcript(transcript) {
+            let (line, sorted) = match exchange.command.strip_prefix('~') {
                 Some(line) => (line, true),
-                None => (step.command.as_str(), false),
+                None => (exchange.command.as_str(), false),
             };
-            let reply = client.call(&arguments(line), sorted);
-            assert_eq!(reply, step.replies[reply_of], "RESP{version}: {line}");
-            client.call(&arguments("PUBLISH end x"), false);
-            for expected in step.events.iter().map(String::as_str).chain(["end"]) {
+            let reply = client.call(&split_args(line), sorted);
+            assert_eq!(reply, exchange.replies[reply_index], "RESP{version}: {line}");
+            client.call(&split_args("PUBLISH end x"), false);
+            for expected in exchange.events.iter().map(String::as_str).chain(["end"]) {
                 let message = events.reply(false);
                 let (event, key) = expected.split_once(' ').unwrap_or((expected, "x"));
-                let told = message.ends_with(&format!("{event}\", \"{key}\"]"));
-                assert!(told, "RESP{version}: {line}: {message} instead of {expected}");
+                let is_expected = message.ends_with(&format!("{event}\", \"{key}\"]"));
+                assert!(is_expected, "RESP{version}: {line}: got {message}, expected {expected}");
             }
         }
     }
 }
 
 #[test]
-fn hashes_answer_as_valkey_does() {
-    check(include_str!("transcripts/hash.txt"));
+fn hash_commands_match_valkey() {
+    replay(include_str!("transcripts/hash.txt"));
 }
 
 #[test]
-fn sets_answer_as_valkey_does() {
-    check(include_str!("transcripts/set.txt"));
+fn set_commands_match_valkey() {
+    replay(include_str!("transcripts/set.txt"));
 }
 
 #[test]
-fn bitmaps_answer_as_valkey_does() {
-    check(include_str!("transcripts/bitmap.txt"));
+fn bitmap_commands_match_valkey() {
+    replay(include_str!("transcripts/bitmap.txt"));
 }
 
 #[test]
-fn hyperloglogs_answer_as_valkey_does() {
-    check(include_str!("transcripts/hyperloglog.txt"));
+fn hyperloglog_commands_match_valkey() {
+    replay(include_str!("transcripts/hyperloglog.txt"));
 }
 
 #[test]
-fn places_answer_as_valkey_does() {
-    check(include_str!("transcripts/geo.txt"));
+fn geo_commands_match_valkey() {
+    replay(include_str!("transcripts/geo.txt"));
 }
 
 #[test]
-fn scripts_answer_as_valkey_does() {
-    check(include_str!("transcripts/scripts.txt"));
+fn scripts_match_valkey() {
+    replay(include_str!("transcripts/scripts.txt"));
 }
 
 #[test]
-fn scripts_reach_nothing_but_their_own() {
-    check(include_str!("transcripts/sandbox.txt"));
+fn scripts_cannot_escape_the_sandbox() {
+    replay(include_str!("transcripts/sandbox.txt"));
 }
 
 #[test]
-fn functions_answer_as_valkey_does() {
-    check(include_str!("transcripts/functions.txt"));
+fn functions_match_valkey() {
+    replay(include_str!("transcripts/functions.txt"));
 }
 
 #[test]
-fn users_are_told_and_refused_what_valkey_tells_and_refuses() {
-    check(include_str!("transcripts/acl.txt"));
+fn acl_matches_valkey() {
+    replay(include_str!("transcripts/acl.txt"));
 }
 
-/// Fields expire by themselves, and the hash goes with the last of them.
+/// Fields expire without being accessed, and the hash is deleted with its last field.
 #[test]
-fn a_core_removes_expired_fields() {
+fn hash_fields_expire_actively() {
     let server = start();
     let (mut client, mut events) = (Client::connect(&server), Client::connect(&server));
-    events.call(&arguments("PSUBSCRIBE *:hexpired *:del"), false);
+    events.call(&split_args("PSUBSCRIBE *:hexpired *:del"), false);
     events.reply(false);
     for (line, reply) in [
         ("HSET h a 1 b 2", ":2"),
         ("HPEXPIRE h 20 FIELDS 1 a", "[:1]"),
         ("HSETEX other PX 20 FIELDS 1 c 3", ":1"),
     ] {
-        assert_eq!(client.call(&arguments(line), false), reply);
+        assert_eq!(client.call(&split_args(line), false), reply);
     }
-    // "h" loses a field, "other" its only one and with it the key.
-    let mut told: Vec<_> = (0..3).map(|_| events.reply(false)).collect();
-    told.sort();
-    assert!(told[0].contains(":del\", \"other\""), "{told:?}");
-    assert!(told[1].contains(":hexpired\", \"h\""), "{told:?}");
-    assert!(told[2].contains(":hexpired\", \"other\""), "{told:?}");
-    assert_eq!(client.call(&arguments("HLEN h"), false), ":1");
-    assert_eq!(client.call(&arguments("EXISTS other"), false), ":0");
+    // "h" loses one field. "other" loses its only field and is deleted.
+    let mut received: Vec<_> = (0..3).map(|_| events.reply(false)).collect();
+    received.sort();
+    assert!(received[0].contains(":del\", \"other\""), "{received:?}");
+    assert!(received[1].contains(":hexpired\", \"h\""), "{received:?}");
+    assert!(received[2].contains(":hexpired\", \"other\""), "{received:?}");
+    assert_eq!(client.call(&split_args("HLEN h"), false), ":1");
+    assert_eq!(client.call(&split_args("EXISTS other"), false), ":0");
 }
 
 #[test]
-fn what_only_redis_has_answers_as_redis_does() {
-    check(include_str!("transcripts/redis.txt"));
+fn redis_only_commands_match_redis() {
+    replay(include_str!("transcripts/redis.txt"));
 }
 
 #[test]
-fn what_came_later_to_redis_is_as_its_documentation_says() {
-    check(include_str!("transcripts/redis-later.txt"));
+fn newer_redis_commands_match_their_documentation() {
+    replay(include_str!("transcripts/redis-later.txt"));
 }

@@ -1,11 +1,11 @@
-//! Cache-aside: what is read often is kept for a while, and dropped when it changes.
+//! Cache-aside: cache values with a TTL when they are read, and delete them when they change.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use tsubame_client::{Client, Result};
 
-/// Where the truth is; it stands for your database.
+/// A stand-in for your database, which is the source of truth.
 #[derive(Default)]
 struct Database {
     names: HashMap<u64, String>,
@@ -19,21 +19,21 @@ impl Database {
     }
 }
 
-/// The name of a user, from the cache if it is there.
+/// Returns a user's name from the cache, or loads it from the database on a miss.
 async fn name(client: &Client, database: &mut Database, user: u64) -> String {
     let key = format!("user:{user}:name");
-    // A cache that can't be reached makes this slower, and breaks nothing.
+    // Treat a cache error as a miss. An unavailable cache then only makes reads slower.
     let cached = client.get(&key).timeout(Duration::from_millis(100)).as_::<Option<String>>().await;
     if let Ok(Some(name)) = cached {
         return name;
     }
     let name = database.name(user);
-    // Who reads while another writes may keep the old name: for five minutes at most.
+    // A read that races with an update can cache the old name. The TTL limits that to five minutes.
     let _ = client.set(&key, &name).ex(300).await;
     name
 }
 
-/// Gives a user another name: first where the truth is, then the cache forgets the old one.
+/// Updates the database first, and then invalidates the cached name.
 async fn rename(client: &Client, database: &mut Database, user: u64, name: &str) -> Result<()> {
     database.names.insert(user, name.to_owned());
     client.del(format!("user:{user}:name")).await?;

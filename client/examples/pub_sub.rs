@@ -1,23 +1,25 @@
-//! Publish and subscribe: every server of an application follows a setting.
+//! Pub/Sub: notify all instances of an application when a setting changes.
 //!
-//! A message is lost if nobody listens at that moment. So it says only *that* something has changed, and
-//! the new value is read from its key. After a gap, where messages may be missing, it is read as well.
+//! A message is lost if a subscriber is disconnected when it is published. The message therefore
+//! only names the setting, and subscribers read the new value from its key. They also read it after
+//! a gap, because they may have missed a message.
 
 use tsubame_client::{Client, Event, Result, Subscription};
 
 async fn set_greeting(client: &Client, greeting: &str) -> Result<()> {
     client.set("greeting", greeting).await?;
-    let _listeners: u64 = client.publish("changed", "greeting").await?; // in a cluster those of one node
+    // In a cluster, the count includes only the subscribers on one node.
+    let _listeners: u64 = client.publish("changed", "greeting").await?;
     Ok(())
 }
 
-/// Waits until the greeting may have changed, and reads it.
+/// Waits until the greeting may have changed, and returns its current value.
 async fn next_greeting(client: &Client, changes: &mut Subscription) -> Result<Option<String>> {
     while let Some(event) = changes.next().await {
         match event {
             Event::Message(message) if message.payload == "greeting" => break,
             Event::Gap { .. } => break,
-            _ => {} // another setting
+            _ => {} // not about the greeting
         }
     }
     client.get("greeting").as_().await

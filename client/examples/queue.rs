@@ -1,22 +1,23 @@
-//! A queue of jobs that loses none when a worker dies.
+//! A reliable job queue that loses no jobs when a worker crashes.
 //!
-//! A worker moves a job from the queue to a list of its own, and removes it from there when it is
-//! done. What it finds there when it starts was left by a crash, and goes back into the queue. So a job
-//! may run twice, and never not at all.
+//! A worker moves each job from the queue to its own processing list, and removes it when the job
+//! is done. On startup, it requeues any jobs that a crash left in that list. Each job therefore
+//! runs at least once, and may run more than once.
 
 use tsubame_client::{Client, Result};
 
-/// The braces keep all lists of the queue on one node of a cluster, so jobs can move between them.
+/// The hash tag `{mail}` puts all lists of the queue in one cluster slot, which `LMOVE` requires.
 const QUEUE: &str = "{mail}:jobs";
 
-/// Gives up when nothing comes for a second; a worker that stays has 0 in its place.
-async fn work(client: &Client, worker: &str, done: &mut Vec<String>) -> Result<()> {
-    let mine = format!("{{mail}}:taken:{worker}");
-    while client.lmove(&mine, QUEUE, "RIGHT", "LEFT").await?.is_some() {}
+/// Processes jobs until the queue has been empty for one second. A long-running worker would pass a
+/// timeout of 0 to wait indefinitely.
+async fn run_worker(client: &Client, worker: &str, done: &mut Vec<String>) -> Result<()> {
+    let processing = format!("{{mail}}:taken:{worker}");
+    while client.lmove(&processing, QUEUE, "RIGHT", "LEFT").await?.is_some() {}
 
-    while let Some(job) = client.blocking().blmove(QUEUE, &mine, "LEFT", "RIGHT", 1).await? {
-        done.push(String::from_utf8_lossy(&job).into_owned()); // here the mail would be sent
-        client.lrem(&mine, 1, &job).await?;
+    while let Some(job) = client.blocking().blmove(QUEUE, &processing, "LEFT", "RIGHT", 1).await? {
+        done.push(String::from_utf8_lossy(&job).into_owned()); // send the email here
+        client.lrem(&processing, 1, &job).await?;
     }
     Ok(())
 }
@@ -25,11 +26,11 @@ pub async fn show(client: &Client) -> Result<()> {
     client.rpush(QUEUE, ["to ada", "to ben"]).await?;
     client.rpush(QUEUE, "to cleo").await?;
 
-    // A worker takes a job and dies.
+    // Simulate a worker that takes a job and crashes.
     client.lmove(QUEUE, "{mail}:taken:one", "LEFT", "RIGHT").await?;
 
     let mut done = Vec::new();
-    work(client, "one", &mut done).await?;
+    run_worker(client, "one", &mut done).await?;
     assert_eq!(done, ["to ada", "to ben", "to cleo"]);
     assert_eq!(client.exists([QUEUE, "{mail}:taken:one"]).await?, 0);
     Ok(())

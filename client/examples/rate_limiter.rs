@@ -1,24 +1,24 @@
-//! A rate limiter: so many requests in so many seconds, counted for all servers of an application.
+//! A fixed-window rate limiter that is shared by all instances of an application.
 
 use tsubame_client::{Client, Result, commands};
 
-/// Counts a request, and says whether it is among the first `max` within `seconds`. The time begins
-/// with the first request, and after it the count begins anew.
-async fn is_allowed(client: &Client, who: &str, max: i64, seconds: u32) -> Result<bool> {
-    let key = format!("requests:{who}");
-    // Both or neither: a count without an end would lock somebody out for ever.
-    let mut counting = client.atomic();
-    let count = counting.push(commands::incr(&key));
-    counting.push(commands::expire(&key, seconds).nx()); // NX: if it has no end yet
-    Ok(counting.run().await?.take(count)? <= max)
+/// Counts a request and returns `true` if it is among the first `max` in the current window. A
+/// window starts with its first request and lasts `seconds`.
+async fn is_allowed(client: &Client, user: &str, max: i64, seconds: u32) -> Result<bool> {
+    let key = format!("requests:{user}");
+    // Use a transaction, because a counter without an expiry would block the user forever.
+    let mut transaction = client.atomic();
+    let count = transaction.push(commands::incr(&key));
+    transaction.push(commands::expire(&key, seconds).nx()); // NX: only if it has no expiry
+    Ok(transaction.run().await?.take(count)? <= max)
 }
 
 pub async fn show(client: &Client) -> Result<()> {
     for _ in 0..3 {
         assert!(is_allowed(client, "ada", 3, 60).await?);
     }
-    assert!(!is_allowed(client, "ada", 3, 60).await?, "the fourth within a minute");
-    assert!(is_allowed(client, "ben", 3, 60).await?, "somebody else");
+    assert!(!is_allowed(client, "ada", 3, 60).await?, "the fourth request exceeds the limit");
+    assert!(is_allowed(client, "ben", 3, 60).await?, "each user has a separate limit");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The address of a node, as users and servers write it.
+//! Node addresses, parsed from user input and from redirections.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use crate::error::Error;
 
-/// Host (name or IP address) and port of a node, or the path of a unix socket. Cheap to clone.
+/// The address of a node: a host (name or IP address) and port, or the path of a Unix socket.
+/// Cloning is cheap.
 ///
 /// ```
 /// use tsubame_client::NodeAddr;
@@ -22,7 +23,7 @@ pub struct NodeAddr {
 }
 
 impl NodeAddr {
-    /// An address from its parts; an IPv6 host is given without brackets.
+    /// Creates a TCP address. Pass an IPv6 host without brackets.
     ///
     /// ```
     /// assert_eq!(tsubame_client::NodeAddr::new("::1", 7000).to_string(), "[::1]:7000");
@@ -31,7 +32,7 @@ impl NodeAddr {
         Self { host: host.into(), port }
     }
 
-    /// The address of a unix socket.
+    /// Creates a Unix socket address.
     ///
     /// ```
     /// assert_eq!(tsubame_client::NodeAddr::unix("/run/db.sock").to_string(), "unix:/run/db.sock");
@@ -40,7 +41,7 @@ impl NodeAddr {
         Self { host: path.into(), port: 0 }
     }
 
-    /// The path, if it is a unix socket.
+    /// Returns the path of a Unix socket, or `None` for a TCP address.
     ///
     /// ```
     /// use tsubame_client::NodeAddr;
@@ -51,7 +52,7 @@ impl NodeAddr {
         (self.port == 0).then_some(&*self.host)
     }
 
-    /// Host name or IP address, IPv6 without brackets; the path of a unix socket.
+    /// Returns the host name or IP address (IPv6 without brackets), or the path of a Unix socket.
     ///
     /// ```
     /// assert_eq!("[::1]:7000".parse::<tsubame_client::NodeAddr>()?.host(), "::1");
@@ -61,7 +62,7 @@ impl NodeAddr {
         &self.host
     }
 
-    /// TCP port; 0 for a unix socket.
+    /// Returns the TCP port, or 0 for a Unix socket.
     ///
     /// ```
     /// assert_eq!("db.example".parse::<tsubame_client::NodeAddr>()?.port(), 6379);
@@ -71,14 +72,17 @@ impl NodeAddr {
         self.port
     }
 
-    /// Reads `host:port` as servers write it in redirections: IPv6 without brackets, and an empty
-    /// host meaning "the host that you asked". Bus port and host name after `@` or `,` are ignored.
-    pub(crate) fn from_redirect(text: &str, asked: &NodeAddr) -> Option<Self> {
+    /// Parses the `host:port` of a redirection from the node `origin`.
+    ///
+    /// Servers write IPv6 addresses without brackets, and an empty host means the host of `origin`.
+    /// A bus port or host name after `@` or `,` is ignored. Returns `None` if the text is invalid
+    /// or the host is unknown (`?`).
+    pub(crate) fn from_redirect(text: &str, origin: &NodeAddr) -> Option<Self> {
         let text = text.split(['@', ',']).next()?;
         let (host, port) = text.rsplit_once(':')?;
         let port = port.parse().ok().filter(|port| *port != 0)?;
         match host.trim_start_matches('[').trim_end_matches(']') {
-            "" => Some(Self { host: asked.host.clone(), port }),
+            "" => Some(Self { host: origin.host.clone(), port }),
             "?" => None,
             host => Some(Self::new(host, port)),
         }
@@ -88,19 +92,24 @@ impl NodeAddr {
 impl FromStr for NodeAddr {
     type Err = Error;
 
-    /// `host`, `host:port`, `[v6]`, `[v6]:port`; the port defaults to 6379. An absolute path, also
-    /// behind `unix:`, is a unix socket.
+    /// Parses `host`, `host:port`, `[v6]` or `[v6]:port`. The port defaults to 6379. An absolute
+    /// path, with or without a `unix:` prefix, is a Unix socket. Invalid input returns
+    /// [`Error::Config`].
     fn from_str(text: &str) -> Result<Self, Error> {
-        let bad = || Error::Config(format!("not a node address: {text:?}"));
+        let invalid = || Error::Config(format!("invalid node address: {text:?}"));
         let path = text.strip_prefix("unix:").unwrap_or(text);
         if path.starts_with('/') {
             return Ok(Self::unix(path));
         }
         let (host, port) = if let Some(rest) = text.strip_prefix('[') {
-            let (host, rest) = rest.split_once(']').ok_or_else(bad)?;
+            let (host, rest) = rest.split_once(']').ok_or_else(invalid)?;
             (
                 host,
-                if rest.is_empty() { None } else { Some(rest.strip_prefix(':').ok_or_else(bad)?) },
+                if rest.is_empty() {
+                    None
+                } else {
+                    Some(rest.strip_prefix(':').ok_or_else(invalid)?)
+                },
             )
         } else {
             match text.split_once(':') {
@@ -109,23 +118,23 @@ impl FromStr for NodeAddr {
                 None => (text, None),
             }
         };
-        let names_a_host = match host.contains(':') || text.starts_with('[') {
+        let is_valid_host = match host.contains(':') || text.starts_with('[') {
             true => is_ipv6(host),
             false => {
                 !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c.is_control())
             }
         };
-        if !names_a_host {
-            return Err(bad());
+        if !is_valid_host {
+            return Err(invalid());
         }
         match port.map_or(Ok(6379), str::parse) {
             Ok(port) if port != 0 => Ok(Self::new(host, port)),
-            _ => Err(bad()),
+            _ => Err(invalid()),
         }
     }
 }
 
-/// Whether `host` is an IPv6 address, perhaps with a zone as in `fe80::1%eth0`.
+/// Returns `true` if `host` is an IPv6 address with an optional zone, as in `fe80::1%eth0`.
 fn is_ipv6(host: &str) -> bool {
     let (addr, zone) = host.split_once('%').unwrap_or((host, "-"));
     let is_zone = |c: u8| c.is_ascii_alphanumeric() || b"-_.".contains(&c);
@@ -149,13 +158,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn user_forms() {
+    fn parses_user_supplied_addresses() {
         for (text, host, port) in [
             ("db", "db", 6379),
             ("db:7000", "db", 7000),
             ("[::1]:7000", "::1", 7000),
             ("[::1]", "::1", 6379),
-            // Found by fuzzing: it was written as `unix:7000`, and read as the path of a socket.
+            // Found by fuzzing: this address is displayed as `unix:7000`, which was parsed as a
+            // socket path.
             ("unix:7000", "unix", 7000),
             ("fe80::1", "fe80::1", 6379),
             ("[fe80::1%eth0]:7000", "fe80::1%eth0", 7000),
@@ -172,7 +182,7 @@ mod tests {
         for text in ["", ":7000", "db:x", "[::1", "[::1]7", "db:0", "unix:", "unix:s"] {
             assert!(text.parse::<NodeAddr>().is_err(), "{text}");
         }
-        // Found by fuzzing: whatever had two colons was an IPv6 address.
+        // Found by fuzzing: any text with two colons was accepted as an IPv6 address.
         for text in ["db:7000:7001", "db\r\n+[::1]:7000", "[db]:7000", "[]", "::1%", "a b", "b\n:1"]
         {
             assert!(text.parse::<NodeAddr>().is_err(), "{text:?}");
@@ -180,13 +190,13 @@ mod tests {
     }
 
     #[test]
-    fn redirect_forms() {
-        let asked = NodeAddr::new("10.0.0.1", 6379);
-        let read = |text| NodeAddr::from_redirect(text, &asked);
-        assert_eq!(read("10.0.0.2:7000"), Some(NodeAddr::new("10.0.0.2", 7000)));
-        assert_eq!(read(":7000"), Some(NodeAddr::new("10.0.0.1", 7000)));
-        assert_eq!(read("2001:db8::2:7000"), Some(NodeAddr::new("2001:db8::2", 7000)));
-        assert_eq!(read("10.0.0.2:7000@17000"), Some(NodeAddr::new("10.0.0.2", 7000)));
-        assert_eq!((read("?:7000"), read("x"), read("h:0")), (None, None, None));
+    fn parses_redirection_addresses() {
+        let origin = NodeAddr::new("10.0.0.1", 6379);
+        let parse = |text| NodeAddr::from_redirect(text, &origin);
+        assert_eq!(parse("10.0.0.2:7000"), Some(NodeAddr::new("10.0.0.2", 7000)));
+        assert_eq!(parse(":7000"), Some(NodeAddr::new("10.0.0.1", 7000)));
+        assert_eq!(parse("2001:db8::2:7000"), Some(NodeAddr::new("2001:db8::2", 7000)));
+        assert_eq!(parse("10.0.0.2:7000@17000"), Some(NodeAddr::new("10.0.0.2", 7000)));
+        assert_eq!((parse("?:7000"), parse("x"), parse("h:0")), (None, None, None));
     }
 }

@@ -1,5 +1,5 @@
-//! Commands that wait on the server, on connections of their own: on a shared one they would hold
-//! up everybody else.
+//! Blocking commands. They use dedicated connections, because they would delay all other commands
+//! on a shared one.
 
 use std::time::Duration;
 
@@ -8,33 +8,36 @@ use tokio::time::Instant;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::request::{
-    Body, Command, Detached, KeySlot, Patience, Request, Step, judge, place_of, route_slot,
+    Action, Body, Command, Detached, KeySlot, Request, RetryState, classify, resolve_route,
+    route_slot,
 };
 use crate::table::known;
 use crate::value::{FromReply, Value};
-use crate::view::{Place, Routed};
+use crate::view::{Endpoint, Routed};
 
-/// Commands that wait on the server; made by [`Client::blocking`].
+/// Executes blocking commands, such as `BLPOP`. Created by [`Client::blocking`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
-/// // Waits up to a tenth of a second for a job.
+/// // Wait up to 0.1 seconds for a job.
 /// if let Some((_queue, job)) = client.blocking().blpop(["jobs"], 0.1).await? {
 ///     println!("{job:?}");
 /// }
 /// # Ok(()) });
 /// ```
 #[derive(Debug, Clone)]
-#[must_use = "it does nothing by itself"]
+#[must_use = "this handle does nothing until a command is called on it"]
 pub struct Blocking<'c> {
     client: &'c Client,
     timeout: Option<Duration>,
 }
 
 impl Client {
-    /// Commands that may wait on the server for as long as their own timeout says. Each has a
-    /// connection to itself while it waits; dropping its future closes that connection, and the
-    /// server stops waiting.
+    /// Returns a handle for blocking commands, which may wait on the server for as long as their
+    /// timeout argument allows.
+    ///
+    /// Each command uses a dedicated connection while it waits. Dropping its future closes that
+    /// connection, which cancels the command on the server.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -49,8 +52,10 @@ impl Client {
 }
 
 impl Blocking<'_> {
-    /// Gives up after `timeout`, whatever the server does. Default: as long as the command itself
-    /// says; a connection whose peer has vanished is noticed by the kernel within about 30 s.
+    /// Sets a client-side timeout, after which a command returns [`Error::Timeout`].
+    ///
+    /// By default there is none, and only the command's own timeout argument applies. TCP keepalive
+    /// detects a dead peer within about 30 seconds on Linux.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -64,7 +69,7 @@ impl Blocking<'_> {
         self
     }
 
-    /// Executes any command of [`commands`](crate::commands) on a connection of its own.
+    /// Executes any command from [`commands`](crate::commands) on a dedicated connection.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -75,72 +80,73 @@ impl Blocking<'_> {
     /// # Ok(()) });
     /// ```
     pub async fn run<T: FromReply, K>(&self, command: Command<T, K, Detached>) -> Result<T> {
-        self.value(command.detach()).await.and_then(T::from_reply)
+        self.run_observed(command.detach()).await.and_then(T::from_reply)
     }
 
-    async fn value(&self, mut request: Request) -> Result<Value> {
-        request.observe(self.client.core());
-        let seen = request.seen.clone();
+    async fn run_observed(&self, mut request: Request) -> Result<Value> {
+        request.start_operation(self.client.core());
+        let operation = request.operation.clone();
         let result = self.call(request).await;
-        seen.end(result.as_ref().err());
+        operation.end(result.as_ref().err());
         result
     }
 
     async fn call(&self, mut request: Request) -> Result<Value> {
         let core = self.client.core();
-        let deadline = self.timeout.or(request.timeout).map(|time| Instant::now() + time);
-        // How long a node is looked for; waiting for an element does not count.
-        let patience_end = deadline.unwrap_or_else(|| Instant::now() + core.config.timeout);
-        let mut patience = Patience::new(core, patience_end);
+        let deadline = self.timeout.or(request.timeout).map(|timeout| Instant::now() + timeout);
+        // This limits redirections and backoff, but not the time spent blocked on the server.
+        let retry_deadline = deadline.unwrap_or_else(|| Instant::now() + core.config.timeout);
+        let mut retry_state = RetryState::new(core, retry_deadline);
         let slot = request.body.slot;
-        if slot == KeySlot::Several {
+        if slot == KeySlot::Multiple {
             crate::request::common_slot(core, std::slice::from_mut(&mut request))?;
         }
         let route = request.route.clone();
-        let find = || match &route {
+        let find_endpoint = || match &route {
             None => route_slot(core, slot),
-            Some(route) => match place_of(core, route)? {
-                Routed::Node(place) => Ok(place),
+            Some(route) => match resolve_route(core, route)? {
+                Routed::Node(endpoint) => Ok(endpoint),
                 _ => Err(Error::NoRoute(
-                    "a command that waits goes to one node: say which with on()",
+                    "a blocking command must go to a single node: select one with on()",
                 )),
             },
         };
-        let mut place = find()?;
+        let mut endpoint = find_endpoint()?;
         let asking_body = Body::new(&known::ASKING);
         let mut asking = false;
         loop {
-            request.seen.at(place.node.addr());
-            let outcome = match place.node.pool.take(deadline).await {
+            request.operation.record_node(endpoint.node.addr());
+            let outcome = match endpoint.node.pool.acquire(deadline).await {
                 Ok(mut connection) => {
                     let bodies = [&asking_body, &request.body];
                     let values = connection.call(&bodies[usize::from(!asking)..], deadline).await;
                     values.map(|mut values| values.pop().unwrap_or(Value::Null))
                 }
-                Err(lost) => Err(lost),
+                Err(failure) => Err(failure),
             };
             asking = false;
-            match judge(core, &request, &place.node, outcome) {
-                Step::Done(result) => return result,
-                Step::Moved(_, addr) => {
-                    patience.hop(&addr).await?;
-                    place = Place::of(core.stranger(&addr)?);
+            match classify(core, &request, &endpoint.node, outcome) {
+                Action::Done(result) => return result,
+                Action::Moved(_, addr) => {
+                    retry_state.redirect(&addr).await?;
+                    endpoint = Endpoint::new(core.redirect_target(&addr)?);
                 }
-                Step::Ask(addr) => {
-                    patience.hop(&addr).await?;
-                    place = Place::of(core.stranger(&addr)?);
+                Action::Ask(addr) => {
+                    retry_state.redirect(&addr).await?;
+                    endpoint = Endpoint::new(core.redirect_target(&addr)?);
                     asking = true;
                 }
-                Step::Later(error) | Step::Again { error, .. } => {
+                Action::Backoff(error) | Action::Retry { error, .. } => {
                     if matches!(error, Error::Closed) {
                         return Err(error);
                     }
-                    patience
-                        .renew(deadline.unwrap_or_else(|| Instant::now() + core.config.timeout));
-                    patience.wait(error).await?;
-                    place = find()?;
+                    retry_state.set_deadline(
+                        deadline.unwrap_or_else(|| Instant::now() + core.config.timeout),
+                    );
+                    retry_state.backoff(error).await?;
+                    endpoint = find_endpoint()?;
                 }
-                Step::Probe => place = find()?,
+                Action::Probe => endpoint = find_endpoint()?,
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Settings of a client, each with its default.
+//! Client settings and their defaults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::client::Client;
-use crate::credentials::{Credentials, CredentialsConfig, CredentialsProvider, Current};
+use crate::credentials::{Credentials, CredentialsConfig, CredentialsProvider, CurrentCredentials};
 use crate::error::{Error, Result};
-use crate::net::{Resolver, Resolving};
-use crate::observe::Sink;
+use crate::net::{Resolver, SharedResolver};
+use crate::observe::Observers;
 use crate::replicas::ReadFrom;
 use crate::seeds::{SeedSource, Seeds};
 
-/// What the seeds are part of.
+/// The kind of deployment that the seeds belong to.
 ///
 /// ```
 /// # tsubame_client_testing::with_url(async |url| {
@@ -24,10 +24,10 @@ use crate::seeds::{SeedSource, Seeds};
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
-    /// What the servers say they are.
+    /// Detects the mode from the server's `HELLO` reply.
     #[default]
     Auto,
-    /// A cluster, even if HELLO does not say so (proxies).
+    /// A cluster, even if `HELLO` does not report one, as with some proxies.
     Cluster,
     /// A single server.
     Standalone,
@@ -38,8 +38,8 @@ pub(crate) struct Config {
     pub(crate) seeds: Seeds,
     pub(crate) mode: Mode,
     pub(crate) credentials: CredentialsConfig,
-    /// What `credentials` gives now; set when the client starts.
-    pub(crate) current: Current,
+    /// The current value of `credentials`. Set when the client starts.
+    pub(crate) current_credentials: CurrentCredentials,
     #[cfg(feature = "tls")]
     pub(crate) tls: Option<crate::net::Tls>,
     pub(crate) client_name: Option<String>,
@@ -59,12 +59,12 @@ pub(crate) struct Config {
     pub(crate) read_from: ReadFrom,
     pub(crate) replica_lag_max: Option<u64>,
     pub(crate) cache_bytes_max: Option<usize>,
-    /// Who observes.
+    /// The tracing and metrics hooks.
     #[cfg_attr(
         not(any(feature = "metrics", feature = "tracing")),
-        expect(dead_code, reason = "empty then")
+        expect(dead_code, reason = "unused without these features")
     )]
-    pub(crate) sink: Sink,
+    pub(crate) observers: Observers,
 }
 
 impl Default for Config {
@@ -73,7 +73,7 @@ impl Default for Config {
             seeds: Seeds::default(),
             mode: Mode::Auto,
             credentials: CredentialsConfig::None,
-            current: watch::channel(None).1,
+            current_credentials: watch::channel(None).1,
             #[cfg(feature = "tls")]
             tls: None,
             client_name: None,
@@ -93,19 +93,19 @@ impl Default for Config {
             read_from: ReadFrom::Primary,
             replica_lag_max: None,
             cache_bytes_max: None,
-            sink: Sink::default(),
+            observers: Observers::default(),
         }
     }
 }
 
-/// Builds a [`Client`]; made by [`Client::builder`].
+/// Configures and connects a [`Client`]. Created by [`Client::builder`].
 ///
 /// ```
 /// # tsubame_client_testing::with_cluster(async |client| {
 /// # let node = client.topology().nodes()[0].addr.to_string();
 /// use std::time::Duration;
 /// let client = tsubame_client::Client::builder()
-///     .seed(&node)? // such as "10.0.0.1:7000"
+///     .seed(&node)? // for example, "10.0.0.1:7000"
 ///     .client_name("checkout")
 ///     .timeout(Duration::from_millis(500))
 ///     .connect()
@@ -120,11 +120,19 @@ pub struct ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Reads `redis://[[user:]password@]host[:port][,host[:port]…][/database]`; the scheme may also
-    /// be `valkey`, and `rediss` or `valkeys` for TLS. `unix:///path` is a unix socket, whose database
-    /// and login are said by `?db=3&user=ada&pass=secret`. Without a scheme it is a list of addresses.
+    /// Applies the seeds, credentials and database of a URL.
     ///
-    /// Credentials are percent-encoded. Parameters that are not known are refused, not overlooked.
+    /// The supported forms are:
+    ///
+    /// *
+    ///   `redis://[[user:]password@]host[:port][,host[:port]…][/database]`. The scheme may also be `valkey`, or `rediss` or `valkeys`
+    ///   for TLS.
+    /// * `unix:///path` for a Unix socket, with optional parameters such as
+    ///   `?db=3&user=ada&pass=secret`.
+    /// * A comma-separated list of addresses without a scheme.
+    ///
+    /// Credentials must be percent-encoded. Returns [`Error::Config`] if the URL is invalid or has
+    /// an unknown parameter.
     ///
     /// ```
     /// use tsubame_client::Client;
@@ -134,12 +142,15 @@ impl ClientBuilder {
     /// # Ok::<(), tsubame_client::Error>(())
     /// ```
     pub fn url(mut self, url: &str) -> Result<Self> {
-        crate::url::read(url, &mut self.config)?;
+        crate::url::parse(url, &mut self.config)?;
         Ok(self)
     }
 
-    /// Adds an address to learn the topology from. Any node of the cluster will do; several are
-    /// better than one. They are kept for ever and asked again when all known nodes fail.
+    /// Adds a seed address from which to discover the topology. Returns [`Error::Config`] if the
+    /// address is invalid.
+    ///
+    /// Any node of the cluster can be a seed, and several seeds are more robust than one. The
+    /// client keeps them and queries them again if all known nodes fail.
     ///
     /// ```
     /// let builder = tsubame_client::Client::builder().seed("10.0.0.1:7000")?.seed("10.0.0.2:7000")?;
@@ -150,8 +161,8 @@ impl ClientBuilder {
         Ok(self)
     }
 
-    /// Asks `resolver` for the addresses behind names instead of the system: those of nodes, whenever
-    /// one is dialled, and those that the [source of seeds](Self::seed_source) knows.
+    /// Replaces the system's name resolver. `resolver` is used for each connection to a node, and
+    /// is passed to the [seed source](Self::seed_source).
     ///
     /// ```
     /// use std::net::SocketAddr;
@@ -166,11 +177,11 @@ impl ClientBuilder {
     /// # Ok::<(), tsubame_client::Error>(())
     /// ```
     pub fn resolver(mut self, resolver: impl Resolver) -> Self {
-        self.config.seeds.resolver = Resolving(Arc::new(resolver));
+        self.config.seeds.resolver = SharedResolver(Arc::new(resolver));
         self
     }
 
-    /// Asks `source` for seeds, besides those that were added.
+    /// Sets a dynamic source of seeds, which is used in addition to the fixed seeds.
     ///
     /// ```
     /// use tsubame_client::{Client, DnsSeeds};
@@ -181,7 +192,7 @@ impl ClientBuilder {
         self
     }
 
-    /// What the seeds are part of. Default: what they say.
+    /// Sets the kind of deployment. Default: [`Mode::Auto`].
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -194,7 +205,7 @@ impl ClientBuilder {
         self
     }
 
-    /// User and password to authenticate with. Default: no authentication.
+    /// Sets the username and password. Default: no authentication.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -211,7 +222,7 @@ impl ClientBuilder {
         self
     }
 
-    /// The default user's password.
+    /// Authenticates as the default user with this password.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -226,7 +237,7 @@ impl ClientBuilder {
         self.credentials(Credentials::password(password))
     }
 
-    /// Authenticates with what `provider` gives, and anew whenever that changes.
+    /// Gets the credentials from `provider`, and reauthenticates whenever they change.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -234,20 +245,20 @@ impl ClientBuilder {
     /// struct Vault;
     /// impl CredentialsProvider for Vault {
     ///     fn fetch(&self) -> Fetching<'_, Issued> {
-    ///         let credentials = Credentials::password("of today");
+    ///         let credentials = Credentials::password("rotating-secret");
     ///         Box::pin(async { Ok(Issued { credentials, valid_for: None }) })
     ///     }
     /// }
-    /// # Client::connect(&url).await?.cmd("CONFIG SET").arg("requirepass").arg("of today").await?;
+    /// # Client::connect(&url).await?.cmd("CONFIG SET").arg("requirepass").arg("rotating-secret").await?;
     /// let client = Client::builder().url(&url)?.credentials_provider(Vault).connect().await?;
     /// # Ok(()) });
     /// ```
     pub fn credentials_provider(mut self, provider: impl CredentialsProvider) -> Self {
-        self.config.credentials = CredentialsConfig::Provided(Arc::new(provider));
+        self.config.credentials = CredentialsConfig::Provider(Arc::new(provider));
         self
     }
 
-    /// Encrypts all connections. Default: only for `rediss` and `valkeys` URLs.
+    /// Enables TLS for all connections. Default: enabled only for `rediss` and `valkeys` URLs.
     ///
     /// ```
     /// use tsubame_client::{Client, Tls};
@@ -260,7 +271,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Name of the connections, as CLIENT LIST shows it. Default: none.
+    /// Sets the connection name that `CLIENT LIST` shows. Default: none.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -273,7 +284,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Database number. Default: 0.
+    /// Selects the database. Default: 0.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -286,7 +297,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Deadline of a command, all redirections and retries included. Default: 5 s.
+    /// Sets the timeout of a command, including all redirections and retries. Default: 5 seconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -301,9 +312,11 @@ impl ClientBuilder {
         self
     }
 
-    /// How long [`ClientBuilder::connect`] tries, whatever the servers say; for programs that start
-    /// before their servers. Default: 5 s, and half a second if all refuse: nobody listens there, or the
-    /// login is wrong.
+    /// Sets how long [`ClientBuilder::connect`] keeps trying after any kind of failure. Use this if
+    /// the application may start before its servers.
+    ///
+    /// Default: 5 seconds, or 500 milliseconds if all seeds refuse the connection or the
+    /// credentials.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -318,7 +331,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Bound of one attempt to open a connection. Default: 1 s.
+    /// Sets the timeout of one connection attempt, including the handshake. Default: 1 second.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -333,8 +346,8 @@ impl ClientBuilder {
         self
     }
 
-    /// How long a command waits for a node that can't be reached, in the hope that it comes back or
-    /// that another takes its place. Default: 1 s.
+    /// Sets how long a command waits for an unreachable node to recover or fail over before it
+    /// returns [`Error::Unavailable`]. Default: 1 second.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -349,8 +362,10 @@ impl ClientBuilder {
         self
     }
 
-    /// A connection on which replies are due and not one byte came for so long is replaced.
-    /// Default: 3 s; longer than the longest script or `KEYS` that you run.
+    /// Sets how long a connection with outstanding replies may receive no data before it is
+    /// replaced. Default: 3 seconds.
+    ///
+    /// Choose a value longer than your slowest command, such as a long script or `KEYS`.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -360,12 +375,13 @@ impl ClientBuilder {
     /// client.ping().await?;
     /// # Ok(()) });
     /// ```
-    pub fn unresponsive_after(mut self, silence: Duration) -> Self {
-        self.config.unresponsive_after = silence;
+    pub fn unresponsive_after(mut self, timeout: Duration) -> Self {
+        self.config.unresponsive_after = timeout;
         self
     }
 
-    /// Connections to each node; commands of one slot share one. Default: 1.
+    /// Sets the number of shared connections to each node. All commands for one slot use the same
+    /// connection. Default: 1.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -379,8 +395,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Most commands that may wait on one connection; more are [`Error::Overloaded`].
-    /// Default: 10,000.
+    /// Sets the maximum number of outstanding commands per connection. Further commands return
+    /// [`Error::Overloaded`]. Default: 10,000.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -394,8 +410,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Bytes of commands that may wait on one connection: once there are more, further commands are
-    /// [`Error::Overloaded`]. A single command may be larger. Default: 64 MiB.
+    /// Sets the maximum total size in bytes of the outstanding commands per connection. While it is
+    /// exceeded, further commands return [`Error::Overloaded`]. A single command may be larger than
+    /// the limit. Default: 64 MiB.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -409,7 +426,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Most redirections of one command. Default: 5.
+    /// Sets the maximum number of redirections per command. After that, the command returns
+    /// [`Error::TooManyRedirects`]. Default: 5.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -423,7 +441,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Bound of one request for the topology. Default: 1 s.
+    /// Sets the timeout of one topology request. Default: 1 second.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -438,7 +456,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Time between two checks of the topology without a cause, ± 25 %. Default: 60 s; `None`: none.
+    /// Sets the interval between periodic topology refreshes, which is randomized by ±25%. `None`
+    /// disables them. Default: 60 seconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -448,13 +467,13 @@ impl ClientBuilder {
     /// client.ping().await?;
     /// # Ok(()) });
     /// ```
-    pub fn topology_check_every(mut self, every: Option<Duration>) -> Self {
-        self.config.topology_check_every = every;
+    pub fn topology_check_every(mut self, interval: Option<Duration>) -> Self {
+        self.config.topology_check_every = interval;
         self
     }
 
-    /// Most connections to each node for commands that wait on the server and for watched
-    /// transactions; more are [`Error::Overloaded`]. Default: 64.
+    /// Sets the maximum number of dedicated connections per node, which blocking commands and
+    /// [`Client::watch`] use. At the limit, these return [`Error::Overloaded`]. Default: 64.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -468,7 +487,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Who may answer commands that only read. Default: the primary.
+    /// Selects the nodes that may serve read-only commands. Default: [`ReadFrom::Primary`].
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -483,14 +502,18 @@ impl ClientBuilder {
         self
     }
 
-    /// Reads from no replica that is more than `bytes` of the replication stream behind its primary,
-    /// or that has not acknowledged anything for five seconds, or of which neither is known. If no
-    /// replica of a shard is left, its primary answers. Default: no bound.
+    /// Sets the maximum replication lag, in bytes, of a replica that serves reads. Default: no
+    /// limit.
     ///
-    /// The client asks one primary at a time (INFO replication, on the connection that it has
-    /// anyway), at most every five seconds and only with what the budget of topology requests
-    /// leaves, so the bound holds as of a look that is some seconds old: about five for each shard.
-    /// Replicas acknowledge once a second; `bytes` should be more than is written in that time.
+    /// A replica is also skipped if its lag is unknown, or if it has not sent an acknowledgement
+    /// for more than five seconds. If no replica of a shard qualifies, the primary serves the read.
+    ///
+    /// The client measures the lag with `INFO replication` on its existing connections. It queries
+    /// one primary about every five seconds, using the spare part of the topology rate limit. A
+    /// measurement can therefore be about five seconds old for each shard in the cluster.
+    ///
+    /// Replicas acknowledge once per second, so `bytes` should exceed the amount of data written in
+    /// one second.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -504,8 +527,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Keeps up to so many bytes of values that are read through
-    /// [`Client::cached`]. The servers must know CLIENT TRACKING. Default: no cache.
+    /// Enables the client-side cache for reads through [`Client::cached`], with an approximate size
+    /// limit in bytes. The servers must support `CLIENT TRACKING`. Default: disabled.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -523,21 +546,27 @@ impl ClientBuilder {
         self
     }
 
-    /// Learns the topology and gives the client. Connections to the nodes are opened when they are
-    /// needed. Fails with what each seed said.
+    /// Discovers the topology and returns the client. Connections to the nodes are opened on first
+    /// use.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
     /// use tsubame_client::Client;
     /// let client = Client::builder().url(&url)?.connect().await?;
-    /// let nobody = Client::builder().seed("127.0.0.1:1")?.boot_timeout(std::time::Duration::ZERO);
-    /// assert_eq!(nobody.connect().await.unwrap_err().kind(), "topology");
+    /// let unreachable = Client::builder().seed("127.0.0.1:1")?.boot_timeout(std::time::Duration::ZERO);
+    /// assert_eq!(unreachable.connect().await.unwrap_err().kind(), "topology");
     /// # Ok(()) });
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Config`] if there are no seeds or the credentials provider fails. Returns
+    /// [`Error::Topology`], with the cause for each seed, if no seed returns a valid topology
+    /// within the [`boot_timeout`](Self::boot_timeout).
     pub async fn connect(self) -> Result<Client> {
         if self.config.seeds.fixed.is_empty() && self.config.seeds.source.is_none() {
             return Err(Error::Config(
-                "no server is named: say where one is with url() or seed()".to_owned(),
+                "no server address: set one with url() or seed()".to_owned(),
             ));
         }
         Client::start(self.config).await

@@ -1,18 +1,19 @@
-//! Values kept in this process, which the servers tell us to forget when they change.
+//! The client-side cache, with server-assisted invalidation.
 //!
-//! Servers remember what they were asked for on a connection after `CLIENT CACHING YES` and send an
-//! `invalidate` message on that connection when a key of it changes. So a value is good as long as
-//! its connection is, its slot stays with the node, no such message came, and its time is not over.
+//! The server tracks the keys that a connection reads after `CLIENT CACHING YES`, and sends an
+//! `invalidate` message on that connection when one of them changes. An entry is valid until such a
+//! message arrives, its connection closes, its slot moves or its TTL expires.
 //!
 //! # Invariants (I20)
-//! - A value enters only while its *token* is there. The token is taken before the request is sent,
-//!   and whatever would forget the value forgets the token too, so a message that overtakes the
-//!   reader is never missed.
-//! - When a connection ends, everything that was read on it goes; when a slot's owner changes,
-//!   everything of that slot.
-//! - A token belongs to the routing that its request was sent by: between the two no slot changed
-//!   hands, which the *epoch* tells.
-//! - Errors are never kept.
+//!
+//! - A value is inserted only if its *token* still exists. The token is created before the request
+//!   is sent, and any event that would invalidate the value also removes the token. An invalidation
+//!   that is processed before the caller inserts the value is therefore never missed.
+//! - When a connection closes, all entries read on it are removed. When a slot moves, all entries
+//!   of that slot are removed.
+//! - A token is created only if no slot has moved since its request was routed. The *epoch* detects
+//!   this.
+//! - Errors are never cached.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -23,51 +24,51 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::node::Sending;
-use crate::request::{Body, Command, Detached, Request, follow_place};
+use crate::node::SendOptions;
+use crate::request::{Body, Command, Detached, Request, run_to_completion};
 use crate::slot::Slot;
 use crate::stats::Counters;
 use crate::table::{CommandInfo, Flags, known};
 use crate::value::{Arg, FromReply, Value};
 use crate::view::Routed;
 
-/// What an entry costs besides its bytes, roughly.
-const ENTRY_BYTES: usize = 200;
+/// The approximate memory overhead of an entry.
+const ENTRY_OVERHEAD_BYTES: usize = 200;
 
 #[derive(Debug)]
 struct Entry {
     value: Value,
     keys: Vec<Bytes>,
     slot: Slot,
-    mux: u64,
-    until: Instant,
+    mux_id: u64,
+    expires_at: Instant,
     bytes: usize,
-    used: u64,
+    last_used: u64,
 }
 
 #[derive(Debug)]
 struct Token {
     keys: Vec<Bytes>,
     slot: Slot,
-    mux: u64,
+    mux_id: u64,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// By the whole command as it is sent.
+    /// Entries, keyed by the encoded command.
     entries: HashMap<Bytes, Entry>,
-    /// The commands that read a key.
+    /// For each key, the cached commands that read it.
     by_key: HashMap<Bytes, Vec<Bytes>>,
-    /// The commands by when they were used last.
-    by_use: BTreeMap<u64, Bytes>,
+    /// The cached commands, ordered by last use.
+    lru: BTreeMap<u64, Bytes>,
     tokens: HashMap<u64, Token>,
     clock: u64,
     bytes: usize,
-    /// How often slots changed hands.
+    /// Incremented whenever slots move.
     epoch: u64,
 }
 
-/// The cache of a client.
+/// The cache of a client, with LRU eviction.
 #[derive(Debug)]
 pub(crate) struct Cache {
     inner: Mutex<Inner>,
@@ -84,7 +85,7 @@ impl Inner {
     fn remove(&mut self, frame: &Bytes) -> bool {
         let Some(entry) = self.entries.remove(frame) else { return false };
         self.bytes -= entry.bytes;
-        self.by_use.remove(&entry.used);
+        self.lru.remove(&entry.last_used);
         for key in &entry.keys {
             if let Some(frames) = self.by_key.get_mut(key) {
                 frames.retain(|other| other != frame);
@@ -96,10 +97,10 @@ impl Inner {
         true
     }
 
-    fn remove_where(&mut self, gone: impl Fn(Slot, u64) -> bool) -> u64 {
-        self.tokens.retain(|_, token| !gone(token.slot, token.mux));
+    fn remove_where(&mut self, should_remove: impl Fn(Slot, u64) -> bool) -> u64 {
+        self.tokens.retain(|_, token| !should_remove(token.slot, token.mux_id));
         let frames: Vec<Bytes> = (self.entries.iter())
-            .filter(|(_, entry)| gone(entry.slot, entry.mux))
+            .filter(|(_, entry)| should_remove(entry.slot, entry.mux_id))
             .map(|(frame, _)| frame.clone())
             .collect();
         frames.iter().filter(|frame| self.remove(frame)).count() as u64
@@ -111,90 +112,93 @@ impl Cache {
         Self { inner: Mutex::default(), bytes_max, counters }
     }
 
-    /// The value of `frame` that was read on `mux`, if it still holds.
-    fn get(&self, frame: &Bytes, mux: u64, now: Instant) -> Option<Value> {
+    /// Returns the cached reply to `frame` if it was read on the connection `mux_id` and has not
+    /// expired.
+    fn get(&self, frame: &Bytes, mux_id: u64, now: Instant) -> Option<Value> {
         let inner = &mut *self.inner.lock();
-        let holds = |entry: &Entry| entry.mux == mux && entry.until > now;
-        if !inner.entries.get(frame).is_some_and(holds) {
+        let is_valid = |entry: &Entry| entry.mux_id == mux_id && entry.expires_at > now;
+        if !inner.entries.get(frame).is_some_and(is_valid) {
             inner.remove(frame);
             return None;
         }
-        let used = inner.tick();
+        let last_used = inner.tick();
         let entry = inner.entries.get_mut(frame)?;
-        inner.by_use.remove(&entry.used);
-        entry.used = used;
-        inner.by_use.insert(used, frame.clone());
+        inner.lru.remove(&entry.last_used);
+        entry.last_used = last_used;
+        inner.lru.insert(last_used, frame.clone());
         Some(entry.value.clone())
     }
 
-    /// To be asked for before a request is routed.
+    /// Returns the current epoch. Call this before routing a request.
     fn epoch(&self) -> u64 {
         self.inner.lock().epoch
     }
 
-    /// To be called before the value is asked for, and after the request was routed in `epoch`.
-    fn begin(&self, keys: Vec<Bytes>, slot: Slot, mux: u64, epoch: u64) -> u64 {
+    /// Creates a token for a request that was routed in `epoch`. Call this before sending the
+    /// request.
+    fn start_fill(&self, keys: Vec<Bytes>, slot: Slot, mux_id: u64, epoch: u64) -> u64 {
         let inner = &mut *self.inner.lock();
         let token = inner.tick();
-        // Otherwise it may go to a node that is not the owner any more: such a value is used, not
-        // kept.
+        // If slots have moved, the request may go to a former owner. Its reply is then returned but
+        // not cached.
         if inner.epoch == epoch {
-            inner.tokens.insert(token, Token { keys, slot, mux });
+            inner.tokens.insert(token, Token { keys, slot, mux_id });
         }
         token
     }
 
-    /// Keeps `value`, if nothing happened since `token` was taken.
-    fn finish(&self, token: u64, frame: Bytes, value: &Value, until: Instant) {
+    /// Inserts `value`, unless `token` has been invalidated or the entry is larger than the cache.
+    fn finish_fill(&self, token: u64, frame: Bytes, value: &Value, expires_at: Instant) {
         let inner = &mut *self.inner.lock();
-        let Some(Token { keys, slot, mux }) = inner.tokens.remove(&token) else { return };
-        let bytes = ENTRY_BYTES + 2 * frame.len() + size(value);
+        let Some(Token { keys, slot, mux_id }) = inner.tokens.remove(&token) else { return };
+        let bytes = ENTRY_OVERHEAD_BYTES + 2 * frame.len() + estimate_size(value);
         if bytes > self.bytes_max {
             return;
         }
         inner.remove(&frame);
         while inner.bytes + bytes > self.bytes_max {
-            let Some((_, oldest)) = inner.by_use.pop_first() else { break };
+            let Some((_, oldest)) = inner.lru.pop_first() else { break };
             inner.remove(&oldest);
         }
-        let used = inner.tick();
+        let last_used = inner.tick();
         keys.iter()
             .for_each(|key| inner.by_key.entry(key.clone()).or_default().push(frame.clone()));
-        inner.by_use.insert(used, frame.clone());
+        inner.lru.insert(last_used, frame.clone());
         inner.bytes += bytes;
-        let entry = Entry { value: value.clone(), keys, slot, mux, until, bytes, used };
+        let entry =
+            Entry { value: value.clone(), keys, slot, mux_id, expires_at, bytes, last_used };
         inner.entries.insert(frame, entry);
     }
 
-    /// A message that no request asked for came on `mux`.
-    pub(crate) fn pushed(&self, mux: u64, items: &[Value]) {
+    /// Handles a push message from the connection `mux_id`.
+    pub(crate) fn handle_push(&self, mux_id: u64, items: &[Value]) {
         let [kind, keys, ..] = items else { return };
         if kind.as_str() != Some("invalidate") {
             return;
         }
         let inner = &mut *self.inner.lock();
-        let gone = match keys.as_slice() {
-            // Null: the server forgot everything, or was flushed.
-            None => inner.remove_where(|_, of| of == mux),
+        let removed = match keys.as_slice() {
+            // A null key list invalidates everything, for example after `FLUSHALL`.
+            None => inner.remove_where(|_, entry_mux_id| entry_mux_id == mux_id),
             Some(keys) => {
-                let mut gone = 0;
+                let mut removed = 0;
                 for key in keys.iter().filter_map(Value::as_bytes) {
                     inner.tokens.retain(|_, token| !token.keys.contains(key));
                     let frames = inner.by_key.get(key).cloned().unwrap_or_default();
-                    gone += frames.iter().filter(|frame| inner.remove(frame)).count() as u64;
+                    removed += frames.iter().filter(|frame| inner.remove(frame)).count() as u64;
                 }
-                gone
+                removed
             }
         };
-        self.counters.cache_invalidations.add(gone);
+        self.counters.cache_invalidations.add(removed);
     }
 
-    /// No message comes any more for what was read on `mux`.
-    pub(crate) fn connection_lost(&self, mux: u64) {
-        self.inner.lock().remove_where(|_, of| of == mux);
+    /// Removes the entries read on a closed connection, which can no longer receive invalidations.
+    pub(crate) fn connection_lost(&self, mux_id: u64) {
+        self.inner.lock().remove_where(|_, entry_mux_id| entry_mux_id == mux_id);
     }
 
-    /// Some slots have other owners now.
+    /// Removes the entries of the slots that have moved, and starts a new epoch.
     pub(crate) fn slots_moved(&self, moved: impl Fn(Slot) -> bool) {
         let inner = &mut *self.inner.lock();
         inner.epoch += 1;
@@ -202,29 +206,31 @@ impl Cache {
     }
 }
 
-/// A token that is given back when its request ends in whatever way.
-struct Pledge<'a> {
+/// Removes a token when its request ends, even on error or cancellation.
+struct TokenGuard<'a> {
     cache: &'a Cache,
     token: u64,
 }
 
-impl Drop for Pledge<'_> {
+impl Drop for TokenGuard<'_> {
     fn drop(&mut self) {
         self.cache.inner.lock().tokens.remove(&self.token);
     }
 }
 
-fn size(value: &Value) -> usize {
-    let all = |items: &[Value]| items.iter().map(size).sum::<usize>();
+fn estimate_size(value: &Value) -> usize {
+    let all = |items: &[Value]| items.iter().map(estimate_size).sum::<usize>();
     std::mem::size_of::<Value>()
         + match value {
             Value::Array(items) | Value::Set(items) | Value::Push(items) => all(items),
-            Value::Map(pairs) => pairs.iter().map(|(key, value)| size(key) + size(value)).sum(),
+            Value::Map(pairs) => {
+                pairs.iter().map(|(key, value)| estimate_size(key) + estimate_size(value)).sum()
+            }
             other => other.as_bytes().map_or(0, Bytes::len),
         }
 }
 
-/// Reads through the client-side cache; made by [`Client::cached`].
+/// Reads through the client-side cache. Created by [`Client::cached`].
 ///
 /// ```
 /// # tsubame_client_testing::with_url(async |url| {
@@ -243,10 +249,12 @@ pub struct Cached<'c> {
 }
 
 impl Client {
-    /// Reads whose values are kept in this process for at most `ttl`, and forgotten sooner when
-    /// they change. The client has to be built with
-    /// [`client_side_cache`](crate::ClientBuilder::client_side_cache); without that, everything is
-    /// read from the servers.
+    /// Returns a handle for reads that are cached in this process for at most `ttl`. An entry is
+    /// invalidated earlier if one of its keys changes.
+    ///
+    /// The cache must be enabled with
+    /// [`client_side_cache`](crate::ClientBuilder::client_side_cache). Otherwise all reads go to
+    /// the servers.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -265,7 +273,7 @@ impl Client {
 }
 
 impl Cached<'_> {
-    /// GET.
+    /// Executes `GET` through the cache. Returns `None` if the key does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -277,9 +285,11 @@ impl Cached<'_> {
         self.run(crate::commands::get(key)).await
     }
 
-    /// Any command that only reads and names keys of one slot. Others are passed on, and so are those
-    /// whose answer changes without a write, such as TTL and SRANDMEMBER, and those that say
-    /// [where they go](Command::on).
+    /// Executes a command through the cache.
+    ///
+    /// Only read-only commands whose keys are in one slot are cached. All other commands go to the
+    /// server. So do commands with an [explicit route](Command::on), and commands whose reply can
+    /// change without a write, such as `TTL` and `SRANDMEMBER`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -290,55 +300,62 @@ impl Cached<'_> {
     /// # Ok(()) });
     /// ```
     pub async fn run<T: FromReply, K>(&self, command: Command<T, K, Detached>) -> Result<T> {
-        self.value(command.detach()).await.and_then(T::from_reply)
+        self.read_through(command.detach()).await.and_then(T::from_reply)
     }
 
-    async fn value(&self, mut request: Request) -> Result<Value> {
+    async fn read_through(&self, mut request: Request) -> Result<Value> {
         let core = self.client.core();
         let query = request.query();
-        let lasts = |info: &CommandInfo| {
+        let is_stable_read = |info: &CommandInfo| {
             info.flags.has(Flags::READONLY) && !info.flags.has(Flags::CHANGING)
         };
-        let reads = request.route.is_none() && query.info.is_some_and(lasts);
+        let is_cacheable = request.route.is_none() && query.info.is_some_and(is_stable_read);
         let deadline = Instant::now() + request.timeout.unwrap_or(core.config.timeout);
         let epoch = core.cache.as_ref().map_or(0, |cache| cache.epoch());
-        let place = match core.route(&query)? {
-            Routed::Node(place) if !place.replica => place,
+        let endpoint = match core.route(&query)? {
+            Routed::Node(endpoint) if !endpoint.is_replica_read => endpoint,
             _ => return core.run(request, deadline).await,
         };
-        let (Some(cache), Some(slot), true) = (&core.cache, request.slot(), reads) else {
+        let (Some(cache), Some(slot), true) = (&core.cache, request.slot(), is_cacheable) else {
             return core.run(request, deadline).await;
         };
-        let mux = place.mux(Some(slot)).clone();
+        let connection = endpoint.mux(Some(slot)).clone();
         let frame = Bytes::copy_from_slice(request.body.bytes());
-        if let Some(value) = cache.get(&frame, mux.id(), Instant::now()) {
+        if let Some(value) = cache.get(&frame, connection.id(), Instant::now()) {
             core.counters.cache_hits.add(1);
             return Ok(value);
         }
         core.counters.cache_misses.add(1);
-        request.observe(core);
-        request.seen.at(place.node.addr());
-        let pledge = Pledge { cache, token: cache.begin(request.keys(), slot, mux.id(), epoch) };
+        request.start_operation(core);
+        request.operation.record_node(endpoint.node.addr());
+        let guard = TokenGuard {
+            cache,
+            token: cache.start_fill(request.keys(), slot, connection.id(), epoch),
+        };
         let mut opt_in = Body::new(&known::CLIENT_CACHING);
         opt_in.push(b"YES");
-        // One piece: the server takes the opt-in for the command directly behind it.
+        // Send both contiguously, because `CLIENT CACHING YES` applies only to the next command.
         let bodies = [&opt_in, &request.body].into_iter();
-        let outcome = match mux.submit_many(bodies, Sending::now(deadline)).replies().await {
-            (mut values, None) if values.len() == 2 => Ok(values.swap_remove(1)),
-            (_, Some(lost)) => Err(lost),
-            _ => Err(crate::node::Lost { sent: true, why: crate::node::Why::Closed }),
-        };
+        let outcome =
+            match connection.submit_many(bodies, SendOptions::new(deadline)).replies().await {
+                (mut values, None) if values.len() == 2 => Ok(values.swap_remove(1)),
+                (_, Some(failure)) => Err(failure),
+                _ => Err(crate::node::RequestFailure {
+                    sent: true,
+                    reason: crate::node::FailureReason::Closed,
+                }),
+            };
         let result = match outcome {
             Ok(value) if !matches!(value, Value::Error(_)) => {
-                cache.finish(pledge.token, frame, &value, Instant::now() + self.ttl);
+                cache.finish_fill(guard.token, frame, &value, Instant::now() + self.ttl);
                 Ok(value)
             }
             outcome => {
-                drop(pledge);
-                follow_place(core, &request, place, outcome, deadline).await
+                drop(guard);
+                run_to_completion(core, &request, endpoint, outcome, deadline).await
             }
         };
-        request.seen.end(result.as_ref().err());
+        request.operation.end(result.as_ref().err());
         result
     }
 }
@@ -355,14 +372,14 @@ mod tests {
         Bytes::copy_from_slice(text.as_bytes())
     }
 
-    fn fill(cache: &Cache, key: &str, mux: u64) {
-        let token = cache.begin(vec![b(key)], Slot::of(key.as_bytes()), mux, cache.epoch());
-        let until = Instant::now() + Duration::from_secs(10);
-        cache.finish(token, b(key), &Value::Bulk(b(key)), until);
+    fn fill(cache: &Cache, key: &str, mux_id: u64) {
+        let token = cache.start_fill(vec![b(key)], Slot::of(key.as_bytes()), mux_id, cache.epoch());
+        let expires_at = Instant::now() + Duration::from_secs(10);
+        cache.finish_fill(token, b(key), &Value::Bulk(b(key)), expires_at);
     }
 
-    fn has(cache: &Cache, key: &str, mux: u64) -> bool {
-        cache.get(&b(key), mux, Instant::now()).is_some()
+    fn has(cache: &Cache, key: &str, mux_id: u64) -> bool {
+        cache.get(&b(key), mux_id, Instant::now()).is_some()
     }
 
     fn invalidate(keys: Value) -> [Value; 2] {
@@ -370,64 +387,65 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_kept_goes_with_its_message_connection_slot_or_time() {
+    async fn entries_are_removed_on_invalidation_disconnect_move_or_expiry() {
         let cache = cache(1 << 20);
         let reset = || ["a", "b"].iter().for_each(|key| fill(&cache, key, 1));
-        let held = || (has(&cache, "a", 1), has(&cache, "b", 1));
+        let cached = || (has(&cache, "a", 1), has(&cache, "b", 1));
         reset();
-        assert_eq!(held(), (true, true));
-        assert!(!has(&cache, "a", 2), "another connection");
+        assert_eq!(cached(), (true, true));
+        assert!(!has(&cache, "a", 2), "entries are per connection");
         reset();
-        cache.pushed(1, &invalidate(Value::Array(vec![Value::Bulk(b("a"))])));
-        assert_eq!(held(), (false, true));
+        cache.handle_push(1, &invalidate(Value::Array(vec![Value::Bulk(b("a"))])));
+        assert_eq!(cached(), (false, true));
         reset();
-        cache.pushed(1, &invalidate(Value::Null));
-        assert_eq!(held(), (false, false));
+        cache.handle_push(1, &invalidate(Value::Null));
+        assert_eq!(cached(), (false, false));
         reset();
         cache.connection_lost(2);
-        assert_eq!(held(), (true, true));
+        assert_eq!(cached(), (true, true));
         cache.connection_lost(1);
-        assert_eq!(held(), (false, false));
+        assert_eq!(cached(), (false, false));
         reset();
         cache.slots_moved(|slot| slot == Slot::of(b"b"));
-        assert_eq!(held(), (true, false));
+        assert_eq!(cached(), (true, false));
         tokio::time::advance(Duration::from_secs(11)).await;
-        assert_eq!(held(), (false, false));
-        assert_eq!(cache.inner.lock().bytes, 0, "what is gone takes no room");
+        assert_eq!(cached(), (false, false));
+        assert_eq!(cache.inner.lock().bytes, 0, "removed entries must release their bytes");
         assert!(cache.inner.lock().by_key.is_empty());
     }
 
-    /// Invariant I20: a message between the request and the arrival of its reply at the reader.
+    /// Invariant I20: an invalidation arrives after the request is sent and before the caller
+    /// inserts the reply.
     #[tokio::test]
-    async fn a_message_that_overtakes_the_reader_is_not_missed() {
+    async fn invalidation_during_a_fill_prevents_caching() {
         let cache = cache(1 << 20);
         let events: [&dyn Fn(); 3] = [
-            &|| cache.pushed(1, &invalidate(Value::Array(vec![Value::Bulk(b("a"))]))),
+            &|| cache.handle_push(1, &invalidate(Value::Array(vec![Value::Bulk(b("a"))]))),
             &|| cache.connection_lost(1),
             &|| cache.slots_moved(|_| true),
         ];
         for event in events {
-            let token = cache.begin(vec![b("a")], Slot::of(b"a"), 1, cache.epoch());
+            let token = cache.start_fill(vec![b("a")], Slot::of(b"a"), 1, cache.epoch());
             event();
-            let until = Instant::now() + Duration::from_secs(10);
-            cache.finish(token, b("a"), &Value::Int(1), until);
+            let expires_at = Instant::now() + Duration::from_secs(10);
+            cache.finish_fill(token, b("a"), &Value::Int(1), expires_at);
             assert!(!has(&cache, "a", 1));
         }
-        // Slots that change hands between the routing of a request and its token.
+        // The slot moves after the request is routed and before its token is created.
         let epoch = cache.epoch();
         cache.slots_moved(|slot| slot == Slot::of(b"a"));
-        let token = cache.begin(vec![b("a")], Slot::of(b"a"), 1, epoch);
-        let until = Instant::now() + Duration::from_secs(10);
-        cache.finish(token, b("a"), &Value::Int(1), until);
+        let token = cache.start_fill(vec![b("a")], Slot::of(b"a"), 1, epoch);
+        let expires_at = Instant::now() + Duration::from_secs(10);
+        cache.finish_fill(token, b("a"), &Value::Int(1), expires_at);
         assert!(!has(&cache, "a", 1));
     }
 
     #[tokio::test]
-    async fn the_bound_holds_and_the_least_used_goes_first() {
-        let cache = cache(10 * (ENTRY_BYTES + 100));
+    async fn size_limit_evicts_the_least_recently_used_entry() {
+        let cache = cache(10 * (ENTRY_OVERHEAD_BYTES + 100));
         for n in 0..1000 {
             fill(&cache, &format!("key{n}"), 1);
-            assert!(has(&cache, "key0", 1), "used all the time, after {n}");
+            assert!(has(&cache, "key0", 1), "the hot key was evicted after {n} inserts");
             assert!(cache.inner.lock().bytes <= cache.bytes_max);
         }
         assert!(!has(&cache, "key500", 1) && has(&cache, "key999", 1));

@@ -1,4 +1,4 @@
-//! The handle that applications hold.
+//! The client handle.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -9,26 +9,26 @@ use tokio::time::Instant;
 use crate::addr::NodeAddr;
 use crate::builder::{ClientBuilder, Config, Mode};
 use crate::cache::Cache;
-use crate::credentials::{self, Current};
+use crate::credentials::{self, CurrentCredentials};
 use crate::error::Result;
-use crate::events::Events;
-use crate::node::{CircuitState, NodeShared, Sending};
+use crate::events::EventBus;
+use crate::node::{CircuitState, NodeShared, SendOptions};
 use crate::observe::log;
 use crate::request::{Atomic, Batch, Command, RawKind, Request};
 use crate::stats::{Counters, Stats};
-use crate::topology::actor::Actor;
-use crate::topology::boot::boot;
+use crate::topology::actor::TopologyActor;
+use crate::topology::bootstrap::bootstrap;
 use crate::topology::hints::{Hint, Hints};
-use crate::topology::source::SlotsSource;
+use crate::topology::source::ClusterSlotsSource;
 use crate::topology::{Kind, Snapshot};
 use crate::value::Value;
 use crate::view::Core;
 
-/// A client of a cluster or of a single server. Clones are cheap and share everything; all methods
-/// take `&self`.
+/// An asynchronous client for a cluster or a standalone server.
 ///
-/// It works in the background on the tokio runtime on which it was connected, until its last clone
-/// is dropped.
+/// Clones are cheap and share the connections, topology and cache. All methods take `&self`. The
+/// client runs background tasks on the Tokio runtime on which it connected, until its last clone is
+/// dropped.
 ///
 /// ```
 /// # tsubame_client_testing::with_url(async |url| {
@@ -43,7 +43,7 @@ pub struct Client {
     inner: Arc<Inner>,
 }
 
-/// What a client knows of a node; see [`Client::nodes`].
+/// The status of a node, as seen by the client. See [`Client::nodes`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -56,40 +56,42 @@ pub struct Client {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct NodeStatus {
-    /// Where it is.
+    /// The address of the node.
     pub addr: NodeAddr,
-    /// Whether it is a replica; `None` if the topology does not name it.
+    /// Whether the node is a replica, or `None` if it is not in the topology.
     pub replica: Option<bool>,
-    /// Open shared connections.
+    /// The number of open shared connections.
     pub connections: usize,
-    /// Whether commands are sent to it at all.
+    /// The state of the node's circuit breaker.
     pub circuit: CircuitState,
-    /// Commands that wait for it or for its replies.
+    /// The number of commands that are queued or awaiting a reply on shared connections.
     pub requests: usize,
-    /// Their bytes.
+    /// The total size of those commands in bytes.
     pub bytes: usize,
-    /// The availability zone that it named when it was dialled.
+    /// The availability zone that the node reported in its last handshake, if any.
     pub availability_zone: Option<Arc<str>>,
 }
 
-/// How long servers are asked for the first topology, if the settings don't say.
+/// The default time limit for fetching the initial topology.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same where all refuse: a wrong port or password is told while its author still looks.
+/// The default limit if all seeds refuse the connection or the credentials. It is short, so that a
+/// wrong port or password is reported quickly.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Authenticates the open connections anew whenever the credentials change.
-async fn reauthenticate(core: Weak<Core>, mut current: Current) {
+/// Reauthenticates the open shared connections whenever the credentials change.
+async fn reauthenticate(core: Weak<Core>, mut current: CurrentCredentials) {
     current.mark_unchanged();
     while current.changed().await.is_ok() {
         let Some(core) = core.upgrade() else { return };
         let Some(credentials) = current.borrow_and_update().clone() else { continue };
-        let body = credentials.auth();
+        let body = credentials.auth_command();
         let deadline = Instant::now() + core.config.timeout;
         for node in core.registry.all() {
-            node.pool.forget_idle();
+            node.pool.close_idle();
             for mux in node.muxes().filter(|mux| mux.is_connected()) {
-                // On the connection itself, so that nothing that follows is sent as somebody else.
-                let Ok(rx) = mux.submit(&body, Sending::now(deadline)) else { continue };
+                // Queue `AUTH` on the connection itself, so that all later commands use the new
+                // credentials.
+                let Ok(rx) = mux.submit(&body, SendOptions::new(deadline)) else { continue };
                 let (core, addr) = (core.clone(), node.addr().clone());
                 tokio::spawn(async move {
                     match rx.await {
@@ -97,7 +99,7 @@ async fn reauthenticate(core: Weak<Core>, mut current: Current) {
                             log::authentication_refused(&addr, &error.without_arguments());
                         }
                         Ok(Ok(_)) => core.counters.reauthentications.add(1),
-                        // The next connection uses the new credentials from the start.
+                        // The next connection uses the new credentials in its handshake.
                         Ok(Err(_)) | Err(_) => {}
                     }
                 });
@@ -119,7 +121,8 @@ impl Drop for Inner {
 }
 
 impl Client {
-    /// Connects with default settings; see [`ClientBuilder::url`] for the form of `url`.
+    /// Connects with the default settings. See [`ClientBuilder::url`] for the URL format and
+    /// [`ClientBuilder::connect`] for the errors.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -131,7 +134,7 @@ impl Client {
         Self::builder().url(url)?.connect().await
     }
 
-    /// Settings before connecting.
+    /// Returns a builder with the default settings.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -144,46 +147,55 @@ impl Client {
     }
 
     pub(crate) async fn start(mut config: Config) -> Result<Self> {
-        config.current = credentials::start(&config.credentials).await?;
+        config.current_credentials = credentials::start(&config.credentials).await?;
         let config = Arc::new(config);
         let counters = Arc::new(Counters::default());
         let cache = config.cache_bytes_max.map(|max| Arc::new(Cache::new(max, counters.clone())));
         let hints = Arc::new(Hints::default());
-        let source = Arc::new(SlotsSource { config: config.clone() });
-        let begin = Instant::now();
-        let deadline = begin + config.boot_timeout.unwrap_or(BOOT_TIMEOUT);
-        let refused = config.boot_timeout.map_or(begin + REFUSED_TIMEOUT, |_| deadline);
-        let ask = config.topology_timeout;
-        let first = boot(&config.seeds, &*source, &counters, ask, deadline, refused).await?;
-        let standalone = first.kind() == Kind::Standalone;
+        let source = Arc::new(ClusterSlotsSource { config: config.clone() });
+        let started_at = Instant::now();
+        let deadline = started_at + config.boot_timeout.unwrap_or(BOOT_TIMEOUT);
+        let refused_deadline =
+            config.boot_timeout.map_or(started_at + REFUSED_TIMEOUT, |_| deadline);
+        let request_timeout = config.topology_timeout;
+        let snapshot = bootstrap(
+            &config.seeds,
+            &*source,
+            &counters,
+            request_timeout,
+            deadline,
+            refused_deadline,
+        )
+        .await?;
+        let is_standalone = snapshot.kind() == Kind::Standalone;
         let shared = Arc::new(NodeShared {
             config: config.clone(),
             counters: counters.clone(),
             hints: hints.clone(),
-            events: Arc::new(Events::new()),
+            events: Arc::new(EventBus::new()),
             cache,
             runtime: Handle::current(),
         });
-        let core = Arc::new(Core::new(shared, first));
-        let actor = Actor {
+        let core = Arc::new(Core::new(shared, snapshot));
+        let actor = TopologyActor {
             hints,
             source,
             sink: core.clone(),
             counters,
             seeds: config.seeds.clone(),
-            ask_timeout: config.topology_timeout,
-            // A single server has no topology that could change.
-            check_every: config
+            request_timeout: config.topology_timeout,
+            // A standalone server needs no periodic refresh.
+            refresh_interval: config
                 .topology_check_every
-                .filter(|_| !standalone && config.mode != Mode::Standalone),
-            watches_lag: config.replica_lag_max.is_some() && !standalone,
+                .filter(|_| !is_standalone && config.mode != Mode::Standalone),
+            monitors_lag: config.replica_lag_max.is_some() && !is_standalone,
         };
         tokio::spawn(actor.run());
-        tokio::spawn(reauthenticate(Arc::downgrade(&core), config.current.clone()));
+        tokio::spawn(reauthenticate(Arc::downgrade(&core), config.current_credentials.clone()));
         Ok(Self { inner: Arc::new(Inner { core }) })
     }
 
-    /// The nodes that the client knows, and what it knows of each.
+    /// Returns the status of all known nodes, sorted by address. Performs no I/O.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -194,7 +206,7 @@ impl Client {
     pub fn nodes(&self) -> Vec<NodeStatus> {
         let core = self.core();
         let snapshot = self.topology();
-        let role = |addr: &NodeAddr| snapshot.nodes().iter().find(|node| node.addr == *addr);
+        let find_node = |addr: &NodeAddr| snapshot.nodes().iter().find(|node| node.addr == *addr);
         let mut nodes: Vec<_> = core
             .registry
             .all()
@@ -203,15 +215,19 @@ impl Client {
                 let outstanding = handle.muxes().map(|mux| mux.outstanding());
                 let (requests, bytes) =
                     outstanding.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-                let open = handle.muxes().any(|mux| mux.circuit() == CircuitState::Open);
+                let is_circuit_open = handle.muxes().any(|mux| mux.circuit() == CircuitState::Open);
                 NodeStatus {
                     addr: handle.addr().clone(),
-                    replica: role(handle.addr()).map(|node| node.replica),
+                    replica: find_node(handle.addr()).map(|node| node.replica),
                     connections: handle.muxes().filter(|mux| mux.is_connected()).count(),
-                    circuit: if open { CircuitState::Open } else { CircuitState::Closed },
+                    circuit: if is_circuit_open {
+                        CircuitState::Open
+                    } else {
+                        CircuitState::Closed
+                    },
                     requests,
                     bytes,
-                    availability_zone: handle.facts.availability_zone(),
+                    availability_zone: handle.info.availability_zone(),
                 }
             })
             .collect();
@@ -219,9 +235,10 @@ impl Client {
         nodes
     }
 
-    /// Any command, by name; its arguments follow one by one. Commands that this crate knows are
-    /// routed by their keys; of others the keys have to be marked with
-    /// [`key`](Command::key).
+    /// Creates a raw command. Append its arguments with [`arg`](Command::arg).
+    ///
+    /// Commands in the built-in table are routed by their keys automatically. For other commands,
+    /// append the keys with [`key`](Command::key) or select a node with [`on`](Command::on).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -236,7 +253,7 @@ impl Client {
         Command::new(Request::raw(name), self)
     }
 
-    /// An empty batch.
+    /// Creates an empty [`Batch`] (pipeline).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -252,7 +269,7 @@ impl Client {
         Batch::new(self)
     }
 
-    /// An empty transaction.
+    /// Creates an empty `MULTI`/`EXEC` transaction. See [`Atomic`].
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -267,19 +284,19 @@ impl Client {
         Atomic::new(self)
     }
 
-    /// Asks for a refresh of the topology. It happens in the background, when the gate in front of
-    /// all topology requests allows it.
+    /// Requests a topology refresh and returns immediately. The refresh runs in the background,
+    /// subject to the rate limit for topology requests.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
-    /// client.refresh(); // somebody said that the cluster has changed
+    /// client.refresh(); // for example, after a planned change to the cluster
     /// # Ok(()) });
     /// ```
     pub fn refresh(&self) {
         self.core().hints.raise(Hint::User);
     }
 
-    /// What commands are routed by now.
+    /// Returns the current topology snapshot. Performs no I/O.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -291,7 +308,7 @@ impl Client {
         self.core().view.load().snapshot.clone()
     }
 
-    /// What the client did besides the application's commands.
+    /// Returns the client's counters, such as redirections, retries and topology requests.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

@@ -1,9 +1,9 @@
-//! redis-rs' connection trait for our client, so that code written for redis-rs runs on it.
+//! An adapter that runs code written for redis-rs on this client.
 //!
-//! With the feature `compat-redis-rs`, [`Client::redis_rs`] gives a `redis::aio::ConnectionLike`: all
-//! of `AsyncCommands`, `redis::cmd`, `redis::pipe` and `redis::Script` work by changing the line that
-//! makes the connection. A pipeline may have keys of all slots, which redis-rs' own cluster
-//! connection refuses; an atomic one needs keys of one slot.
+//! With the `compat-redis-rs` feature, [`Client::redis_rs`] returns a `redis::aio::ConnectionLike`.
+//! `AsyncCommands`, `redis::cmd`, `redis::pipe` and `redis::Script` work unchanged. Unlike with the
+//! cluster connection of redis-rs, a pipeline may use keys in different slots. An atomic pipeline
+//! must use a single slot.
 //!
 //! ```
 //! # #[cfg(feature = "compat-redis-rs")]
@@ -26,10 +26,11 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::{Error, ServerError};
-use crate::request::{Request, execute_as_one, pipeline};
+use crate::request::{Request, execute_transaction, pipeline};
 use crate::value::Value;
 
-/// A connection in the sense of redis-rs; made by [`Client::redis_rs`]. Clones share everything.
+/// A redis-rs connection backed by a [`Client`]. Created by [`Client::redis_rs`]. Clones share the
+/// same client.
 ///
 /// ```
 /// # tsubame_client_testing::with_url(async |url| {
@@ -44,8 +45,9 @@ pub struct RedisRsConnection {
 }
 
 impl Client {
-    /// This client for code that is written for redis-rs: `AsyncCommands`, `redis::cmd`,
-    /// `redis::pipe`, `redis::Script`. Pipelines may have keys of all slots.
+    /// Returns a connection for code written for redis-rs. It supports `AsyncCommands`,
+    /// `redis::cmd`, `redis::pipe` and `redis::Script`. Non-atomic pipelines may use keys in
+    /// different slots.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -62,11 +64,11 @@ impl Client {
 
 impl ConnectionLike for RedisRsConnection {
     fn req_packed_command<'a>(&'a mut self, cmd: &'a Cmd) -> RedisFuture<'a, redis::Value> {
-        let request = request(cmd);
+        let request = to_request(cmd);
         Box::pin(async move {
             let core = self.client.core();
             let deadline = Instant::now() + core.config.timeout;
-            core.run(request, deadline).await.map(value).map_err(error)
+            core.run(request, deadline).await.map(to_redis_value).map_err(to_redis_error)
         })
     }
 
@@ -76,20 +78,21 @@ impl ConnectionLike for RedisRsConnection {
         offset: usize,
         count: usize,
     ) -> RedisFuture<'a, Vec<redis::Value>> {
-        let requests: Vec<Request> = cmd.cmd_iter().map(request).collect();
-        let atomic = cmd.is_transaction();
+        let requests: Vec<Request> = cmd.cmd_iter().map(to_request).collect();
+        let is_atomic = cmd.is_transaction();
         Box::pin(async move {
-            if atomic {
+            if is_atomic {
                 let core = self.client.core();
                 let deadline = Instant::now() + core.config.timeout;
-                let results = execute_as_one(core, requests, deadline).await.map_err(error)?;
-                let values = results.into_iter().map(in_array).collect();
+                let results =
+                    execute_transaction(core, requests, deadline).await.map_err(to_redis_error)?;
+                let values = results.into_iter().map(transaction_result).collect();
                 return Ok(vec![redis::Value::Array(values)]);
             }
             let core = self.client.core();
             let deadline = Instant::now() + core.config.timeout;
             let results = pipeline(core, requests, deadline).await;
-            results.into_iter().skip(offset).take(count).map(as_reply).collect()
+            results.into_iter().skip(offset).take(count).map(pipeline_result).collect()
         })
     }
 
@@ -98,51 +101,52 @@ impl ConnectionLike for RedisRsConnection {
     }
 }
 
-fn request(cmd: &Cmd) -> Request {
+fn to_request(cmd: &Cmd) -> Request {
     let mut request = Request::raw("");
     for arg in cmd.args_iter() {
         match arg {
             redis::Arg::Simple(bytes) => request.arg(bytes),
-            // A cursor stands for the first page; the library sends the later ones itself.
+            // A cursor placeholder means the first page. redis-rs requests later pages itself.
             _ => request.arg(0),
         }
     }
     request
 }
 
-/// A result of a pipeline: an error reply is a value there, any other error ends it.
-fn as_reply(result: crate::Result<Value>) -> Result<redis::Value, RedisError> {
+/// Converts one result of a pipeline. An error reply becomes a value, and any other error fails the
+/// pipeline.
+fn pipeline_result(result: crate::Result<Value>) -> Result<redis::Value, RedisError> {
     match result {
-        Ok(found) => Ok(value(found)),
+        Ok(reply) => Ok(to_redis_value(reply)),
         Err(Error::Server(error)) => Ok(server_error(&error)),
-        Err(other) => Err(error(other)),
+        Err(other) => Err(to_redis_error(other)),
     }
 }
 
-fn in_array(result: crate::Result<Value>) -> redis::Value {
+fn transaction_result(result: crate::Result<Value>) -> redis::Value {
     match result {
-        Ok(found) => value(found),
+        Ok(reply) => to_redis_value(reply),
         Err(Error::Server(error)) => server_error(&error),
         Err(other) => server_error(&ServerError::new(format!("ERR {other}").as_bytes())),
     }
 }
 
 fn server_error(error: &ServerError) -> redis::Value {
-    // redis-rs makes its errors itself, from the line that a server would send.
+    // Let redis-rs construct its error type by parsing the RESP error line.
     match redis::parse_redis_value(format!("-{}\r\n", error.text()).as_bytes()) {
         Ok(value) => value,
         Err(_) => redis::Value::Nil,
     }
 }
 
-fn value(value: Value) -> redis::Value {
+fn to_redis_value(value: Value) -> redis::Value {
     use redis::Value as Theirs;
-    let all = |items: Vec<Value>| items.into_iter().map(self::value).collect();
+    let all = |items: Vec<Value>| items.into_iter().map(self::to_redis_value).collect();
     match value {
         Value::Null => Theirs::Nil,
         Value::Int(n) => Theirs::Int(n),
         Value::Double(n) => Theirs::Double(n),
-        Value::Bool(yes) => Theirs::Boolean(yes),
+        Value::Bool(flag) => Theirs::Boolean(flag),
         Value::Simple(text) if &text[..] == b"OK" => Theirs::Okay,
         Value::Simple(text) => Theirs::SimpleString(String::from_utf8_lossy(&text).into_owned()),
         Value::Bulk(bytes) | Value::BigNumber(bytes) => Theirs::BulkString(bytes.to_vec()),
@@ -151,17 +155,18 @@ fn value(value: Value) -> redis::Value {
         Value::Set(items) => Theirs::Set(all(items)),
         Value::Push(items) => Theirs::Array(all(items)),
         Value::Map(pairs) => {
-            let pair = |(key, of)| (self::value(key), self::value(of));
+            let pair =
+                |(key, entry_value)| (self::to_redis_value(key), self::to_redis_value(entry_value));
             Theirs::Map(pairs.into_iter().map(pair).collect())
         }
         Value::Error(error) => server_error(&error),
     }
 }
 
-fn error(error: Error) -> RedisError {
+fn to_redis_error(error: Error) -> RedisError {
     match error {
         Error::Server(reply) => match server_error(&reply) {
-            redis::Value::ServerError(theirs) => theirs.into(),
+            redis::Value::ServerError(server_error) => server_error.into(),
             _ => RedisError::from((ErrorKind::Client, "error reply", reply.text().to_owned())),
         },
         Error::CrossSlot | Error::NoRoute(_) | Error::Config(_) => {

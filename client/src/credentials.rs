@@ -1,4 +1,4 @@
-//! Who we say we are, also when that changes while connections are open.
+//! Credentials, and their rotation while connections are open.
 
 use std::fmt;
 use std::future::Future;
@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::request::Body;
 use crate::table::known;
 
-/// A user and a password. Never shown by `Debug`.
+/// A username and password. The `Debug` output omits the password.
 ///
 /// ```
 /// let ada = tsubame_client::Credentials::new("ada", "secret");
@@ -26,7 +26,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// A user of the server's access control list.
+    /// Creates credentials for an ACL user.
     ///
     /// ```
     /// let ada = tsubame_client::Credentials::new("ada", "secret");
@@ -35,7 +35,7 @@ impl Credentials {
         Self { username: username.into(), password: password.into() }
     }
 
-    /// The default user's password.
+    /// Creates credentials for the default user.
     ///
     /// ```
     /// use tsubame_client::Credentials;
@@ -50,7 +50,7 @@ impl Credentials {
         body.push(self.password.as_bytes());
     }
 
-    pub(crate) fn auth(&self) -> Body {
+    pub(crate) fn auth_command(&self) -> Body {
         let mut body = Body::new(&known::AUTH);
         self.push_to(&mut body);
         body
@@ -63,7 +63,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// What a [`CredentialsProvider`] gives.
+/// The credentials that a [`CredentialsProvider`] returns, with their lifetime.
 ///
 /// ```
 /// use tsubame_client::{Credentials, Issued};
@@ -72,19 +72,21 @@ impl fmt::Debug for Credentials {
 /// ```
 #[derive(Debug, Clone)]
 pub struct Issued {
-    /// The credentials.
+    /// The username and password.
     pub credentials: Credentials,
-    /// How long they hold; new ones are fetched when four fifths of it are over. `None`: for ever.
+    /// How long the credentials are valid. The client fetches new ones after 80% of this time.
+    /// `None` means that they never expire.
     pub valid_for: Option<Duration>,
 }
 
-/// The future of a provider or source.
+/// The boxed future that a [`CredentialsProvider`], [`SeedSource`](crate::SeedSource) or
+/// [`Resolver`](crate::Resolver) returns. Its error is a message.
 pub type Fetching<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
 
-/// Where credentials come from that expire: a vault, a cloud's token service, a file.
+/// A source of expiring credentials, such as a secrets manager, a cloud token service or a file.
 ///
-/// The client fetches once before it connects and again before what it has expires. Open
-/// connections are authenticated anew without being closed, and commands under way don't notice.
+/// The client fetches credentials before it connects, and again before they expire. It
+/// reauthenticates its shared connections without closing them or affecting commands in progress.
 ///
 /// ```
 /// use std::time::Duration;
@@ -95,27 +97,31 @@ pub type Fetching<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send
 /// impl CredentialsProvider for Vault {
 ///     fn fetch(&self) -> Fetching<'_, Issued> {
 ///         Box::pin(async {
-///             let credentials = Credentials::new("app", "a token of the vault");
+///             let credentials = Credentials::new("app", "vault-token");
 ///             Ok(Issued { credentials, valid_for: Some(Duration::from_secs(900)) })
 ///         })
 ///     }
 /// }
 /// ```
 pub trait CredentialsProvider: Send + Sync + 'static {
-    /// Fetches credentials that hold now.
+    /// Fetches currently valid credentials.
+    ///
+    /// An error on the first call makes the connection attempt fail. After a later error, the
+    /// client keeps the old credentials and retries in about a second.
     fn fetch(&self) -> Fetching<'_, Issued>;
 }
 
-/// Pause after a fetch that failed while old credentials still hold.
-const RETRY: Duration = Duration::from_secs(1);
+/// The lifetime assumed for the old credentials after a failed renewal. The retry follows after 80%
+/// of it.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Where the settings say that credentials come from.
+/// The configured source of credentials.
 #[derive(Clone, Default)]
 pub(crate) enum CredentialsConfig {
     #[default]
     None,
     Fixed(Credentials),
-    Provided(Arc<dyn CredentialsProvider>),
+    Provider(Arc<dyn CredentialsProvider>),
 }
 
 impl fmt::Debug for CredentialsConfig {
@@ -123,25 +129,26 @@ impl fmt::Debug for CredentialsConfig {
         f.write_str(match self {
             Self::None => "None",
             Self::Fixed(_) => "Fixed",
-            Self::Provided(_) => "Provided",
+            Self::Provider(_) => "Provider",
         })
     }
 }
 
-/// The credentials of new connections; they change under a clone too.
-pub(crate) type Current = watch::Receiver<Option<Credentials>>;
+/// The credentials for new connections. All clones observe updates.
+pub(crate) type CurrentCredentials = watch::Receiver<Option<Credentials>>;
 
-/// Fetches the first credentials and keeps them fresh as long as somebody looks at them.
-pub(crate) async fn start(config: &CredentialsConfig) -> Result<Current> {
+/// Fetches the initial credentials, and renews them in the background for as long as a receiver
+/// exists.
+pub(crate) async fn start(config: &CredentialsConfig) -> Result<CurrentCredentials> {
     let provider = match config {
         CredentialsConfig::None => return Ok(watch::channel(None).1),
         CredentialsConfig::Fixed(fixed) => return Ok(watch::channel(Some(fixed.clone())).1),
-        CredentialsConfig::Provided(provider) => provider.clone(),
+        CredentialsConfig::Provider(provider) => provider.clone(),
     };
     let first = provider
         .fetch()
         .await
-        .map_err(|why| Error::Config(format!("no credentials could be had: {why}")))?;
+        .map_err(|reason| Error::Config(format!("failed to fetch credentials: {reason}")))?;
     let (tx, rx) = watch::channel(Some(first.credentials));
     tokio::spawn(renew(provider, tx, first.valid_for));
     Ok(rx)
@@ -167,9 +174,9 @@ async fn renew(
                     changed
                 });
             }
-            Err(why) => {
-                crate::observe::log::credentials_failed(&why);
-                valid_for = Some(RETRY);
+            Err(reason) => {
+                crate::observe::log::credentials_failed(&reason);
+                valid_for = Some(RETRY_DELAY);
             }
         }
     }
@@ -180,23 +187,27 @@ async fn renew(
 mod tests {
     use super::*;
 
-    /// Invariant I23: a password is in no text that a log could take.
+    /// Invariant I23: passwords never appear in `Debug` output, which could reach a log.
     #[test]
     fn passwords_are_never_shown() {
         let secret = Credentials::new("ada", "hunter2");
         let issued = Issued { credentials: secret.clone(), valid_for: None };
-        let shown = format!("{secret:?} {issued:?} {:?}", CredentialsConfig::Fixed(secret.clone()));
-        assert!(shown.contains("ada") && !shown.contains("hunter2"), "{shown}");
+        let debug_output =
+            format!("{secret:?} {issued:?} {:?}", CredentialsConfig::Fixed(secret.clone()));
+        assert!(
+            debug_output.contains("ada") && !debug_output.contains("hunter2"),
+            "{debug_output}"
+        );
     }
 
-    struct Counting(std::sync::atomic::AtomicU32);
+    struct CountingProvider(std::sync::atomic::AtomicU32);
 
-    impl CredentialsProvider for Counting {
+    impl CredentialsProvider for CountingProvider {
         fn fetch(&self) -> Fetching<'_, Issued> {
             let n = self.0.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
             Box::pin(async move {
                 if n == 2 {
-                    return Err("out of order".to_owned());
+                    return Err("provider unavailable".to_owned());
                 }
                 let credentials = Credentials::password(&n.to_string());
                 Ok(Issued { credentials, valid_for: Some(Duration::from_secs(100)) })
@@ -205,18 +216,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn credentials_are_renewed_before_they_expire_and_a_failure_is_tried_again() {
-        let provider: Arc<dyn CredentialsProvider> = Arc::new(Counting(Default::default()));
-        let current = start(&CredentialsConfig::Provided(provider)).await.unwrap();
+    async fn credentials_are_renewed_before_expiry_and_failures_are_retried() {
+        let provider: Arc<dyn CredentialsProvider> = Arc::new(CountingProvider(Default::default()));
+        let current = start(&CredentialsConfig::Provider(provider)).await.unwrap();
         let now = || current.borrow().clone();
-        let is = |n: u32| Some(Credentials::password(&n.to_string()));
-        assert_eq!(now(), is(0));
+        let nth = |n: u32| Some(Credentials::password(&n.to_string()));
+        assert_eq!(now(), nth(0));
         sleep(Duration::from_secs(79)).await;
-        assert_eq!(now(), is(0));
+        assert_eq!(now(), nth(0));
         sleep(Duration::from_secs(2)).await;
-        assert_eq!(now(), is(1));
-        // The third fetch fails after another 80 s; the fourth follows soon.
+        assert_eq!(now(), nth(1));
+        // The third fetch fails after another 80 s, and the retry follows shortly.
         sleep(Duration::from_secs(82)).await;
-        assert_eq!(now(), is(3));
+        assert_eq!(now(), nth(3));
     }
 }

@@ -1,4 +1,4 @@
-//! What can go wrong, and whether the command may have been executed nevertheless.
+//! Error types. Each error reports whether the command may have been executed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::addr::NodeAddr;
 use crate::slot::Slot;
 
-/// Whether the server may have executed the command that ended in an error.
+/// Whether the server executed a command that returned an error. See [`Error::executed`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -18,15 +18,15 @@ use crate::slot::Slot;
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Executed {
-    /// It was not executed: it never left this process, or the server refused it.
+    /// The command was not executed. It was never sent, or the server rejected it.
     No,
-    /// It was written to a connection and no reply came: it may have been executed, once.
+    /// The command may have been executed, for example because it was sent and no reply arrived.
     Maybe,
-    /// It was executed; only its reply could not be used.
+    /// The command was executed, but its reply could not be converted.
     Yes,
 }
 
-/// An error reply, as the server worded it.
+/// An error reply from the server.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -48,7 +48,8 @@ impl ServerError {
         Self { text: String::from_utf8_lossy(text).into() }
     }
 
-    /// The first word, by which errors are told apart: `ERR`, `WRONGTYPE`, `NOSCRIPT`, ….
+    /// Returns the error code, which is the first word of the reply, such as `ERR`, `WRONGTYPE` or
+    /// `NOSCRIPT`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -62,7 +63,7 @@ impl ServerError {
         self.text.split(' ').next().unwrap_or_default()
     }
 
-    /// What follows the code.
+    /// Returns the text after the error code.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -76,21 +77,21 @@ impl ServerError {
         self.text.split_once(' ').map_or("", |(_, rest)| rest)
     }
 
-    /// The slot and the node that MOVED and ASK name; `asked` is who said it.
-    pub(crate) fn redirection(&self, asked: &NodeAddr) -> Option<(Slot, NodeAddr)> {
-        let mut words = self.message().split(' ');
-        let slot = Slot::new(words.next()?.parse().ok()?)?;
-        Some((slot, NodeAddr::from_redirect(words.next()?, asked)?))
+    /// Parses the slot and target node of a `MOVED` or `ASK` error from the node `origin`.
+    pub(crate) fn redirection(&self, origin: &NodeAddr) -> Option<(Slot, NodeAddr)> {
+        let mut fields = self.message().split(' ');
+        let slot = Slot::new(fields.next()?.parse().ok()?)?;
+        Some((slot, NodeAddr::from_redirect(fields.next()?, origin)?))
     }
 
-    /// The line without the arguments that some errors quote, for logs and for what is told about a
-    /// connection: among those of HELLO and AUTH is the password.
+    /// Returns the text without the command arguments that some errors quote. Use this for logs and
+    /// connection errors, because the arguments of `HELLO` and `AUTH` include the password.
     pub(crate) fn without_arguments(&self) -> &str {
         let end = self.text.find(", with args").unwrap_or(self.text.len());
         &self.text[..end]
     }
 
-    /// The whole line.
+    /// Returns the full error text, including the code.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -111,7 +112,9 @@ impl fmt::Display for ServerError {
     }
 }
 
-/// Why a command has no result.
+/// The error type of this crate.
+///
+/// Use [`Error::is_retryable`] and [`Error::executed`] to decide whether to repeat a command.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -119,7 +122,7 @@ impl fmt::Display for ServerError {
 /// match client.incr("visits").await {
 ///     Ok(visits) => println!("{visits}"),
 ///     Err(Error::Overloaded { node }) => println!("{node} is busy"),
-///     Err(error) if error.executed() == Executed::No && error.is_retryable() => println!("again"),
+///     Err(error) if error.executed() == Executed::No && error.is_retryable() => println!("safe to retry"),
 ///     Err(error) => return Err(error),
 /// }
 /// # Ok(()) });
@@ -127,101 +130,106 @@ impl fmt::Display for ServerError {
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The server answered with an error.
+    /// The server replied with an error.
     #[error("{0}")]
     Server(ServerError),
-    /// No reply within the deadline.
-    #[error("no reply within the deadline{}", if *.sent { " (the command was sent)" } else { "" })]
+    /// The timeout expired before a reply arrived.
+    #[error("timed out waiting for a reply{}", if *.sent { " (the command was sent)" } else { "" })]
     Timeout {
-        /// The command had been handed to a connection, so it may have been executed.
+        /// Whether the command had been handed to a connection, and may therefore have been
+        /// executed.
         sent: bool,
     },
-    /// The connection was lost after the command was written and before its reply; it was not sent
-    /// again because it is not known to be repeatable.
+    /// The connection was lost after the command was sent and before its reply arrived. The command
+    /// was not known to be safe to repeat, or could not be retried within the timeout and the retry
+    /// budget.
     #[error(
         "connection to {node} lost after the command was sent ({cause}); it may have been executed"
     )]
     MaybeExecuted {
-        /// The node that it was sent to.
+        /// The node that the command was sent to.
         node: NodeAddr,
-        /// What happened to the connection.
+        /// Why the connection was lost.
         cause: Arc<str>,
     },
-    /// The node can't be reached; the command was not sent.
+    /// The node is unreachable. The command was not sent.
     #[error("{node} is unavailable: {cause}")]
     Unavailable {
-        /// The node that serves the key.
+        /// The node that the command was routed to.
         node: NodeAddr,
-        /// Why the last attempt to connect failed.
+        /// Why the last connection attempt failed.
         cause: Arc<str>,
     },
-    /// The queue of a node is at its limit; the command was not sent.
+    /// The node's request queue or pool of dedicated connections is full. The command was not sent.
     #[error(
-        "too many requests are waiting for {node}: send fewer at once, or raise the builder's limits"
+        "too many pending requests for {node}: reduce concurrency or raise the builder's limits"
     )]
     Overloaded {
-        /// The node whose queue is full.
+        /// The node whose limit was reached.
         node: NodeAddr,
     },
-    /// The command was refused before any I/O because it is not known where to send it.
+    /// The client cannot determine a node for the command, or the command cannot use a shared
+    /// connection. The command was not executed.
     #[error("no route: {0}")]
     NoRoute(&'static str),
-    /// The keys belong to different slots and the command can't be split.
+    /// The keys are in different slots, and the command cannot be split.
     #[error(
-        "the keys are in different slots, which can't be served at once: give them a hash tag in common, \
-         as in {{user:1}}:name and {{user:1}}:mail, or send an MSET in parts, with non_atomic()"
+        "the keys are in different slots: use a common hash tag, as in {{user:1}}:name and \
+         {{user:1}}:mail, or allow MSET to be split with non_atomic()"
     )]
     CrossSlot,
-    /// No node serves the slot, as far as is known.
+    /// No node in the known topology serves the slot.
     #[error("no node serves slot {0}")]
     SlotNotCovered(Slot),
-    /// Redirected too often: the nodes disagree on who serves the slot.
-    #[error("redirected {hops} times, last to {target}")]
+    /// The command was redirected too many times, because the nodes disagree about the owner of the
+    /// slot.
+    #[error("too many redirections ({hops}), the last to {target}")]
     TooManyRedirects {
-        /// Number of redirections that were followed.
+        /// The number of redirections received.
         hops: u32,
-        /// Where the last one pointed.
+        /// The target of the last redirection.
         target: NodeAddr,
     },
-    /// The client could not learn from any server what it is a part of; each is listed with its cause.
-    #[error("no server could be used: {0}")]
+    /// The client could not get a topology from any seed. The message lists the cause for each one.
+    #[error("failed to connect to any server: {0}")]
     Topology(Arc<str>),
-    /// Some nodes did their part of a command that concerns several nodes, others did not.
-    #[error("{failed} of {total} parts failed, the first with: {first}")]
+    /// At least one part of a command that involves several nodes or slots failed. Other parts may
+    /// have been executed.
+    #[error("{failed} of {total} parts failed, first error: {first}")]
     Partial {
-        /// Number of parts that failed.
+        /// The number of parts that failed.
         failed: usize,
-        /// Number of parts (nodes or slots).
+        /// The total number of parts (nodes or slots).
         total: usize,
-        /// The first failure.
+        /// The first error.
         first: Box<Error>,
     },
-    /// A scan gave every key that it found, but can't tell whether these are all: slots went on
-    /// moving, or no node confirmed where they are. Going on with the scan looks again.
+    /// A scan may have missed keys, because slots kept moving or no node confirmed the topology.
+    /// Continue the scan to check again.
     #[error("the scan may have missed keys: {cause}")]
     ScanIncomplete {
-        /// Why it can't tell.
+        /// Why the scan could not be confirmed as complete.
         cause: &'static str,
     },
-    /// The reply does not have the type that was asked for. The command was executed.
+    /// The reply could not be converted to the requested type. The command was executed.
     #[error(
-        "expected {expected}, the reply is {got}{}",
-        if got == "null" { ": take what may be missing as an Option" } else { "" }
+        "expected {expected}, got {got}{}",
+        if got == "null" { ": read a value that may be missing as an Option" } else { "" }
     )]
     Convert {
-        /// What was asked for.
+        /// A description of the requested type.
         expected: &'static str,
-        /// What came.
+        /// A description of the actual reply.
         got: String,
     },
     /// The server sent an unexpected reply to `WATCH` or `EXEC`.
     #[error("protocol error: {0}")]
     Protocol(&'static str),
-    /// A setting or address can't be used.
+    /// A setting, address or argument is invalid.
     #[error("{0}")]
     Config(String),
-    /// A watched key had changed, so the transaction was not executed.
-    #[error("a watched key has changed; nothing was executed")]
+    /// A watched key was modified or its slot moved, so the transaction was not executed.
+    #[error("transaction aborted: a watched key was modified")]
     Aborted,
     /// The client was closed.
     #[error("the client is closed")]
@@ -229,16 +237,16 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the command may have been executed.
+    /// Returns whether the command may have been executed.
     ///
-    /// An error reply counts as [`Executed::No`], because servers refuse a command as a whole; an
-    /// error that a script raised may follow writes that the script made before.
+    /// An error reply counts as [`Executed::No`], because servers reject a command as a whole.
+    /// Scripts are an exception: a script may have made writes before it raised an error.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
     /// use tsubame_client::Executed;
     /// let error = client.set("k", "v").as_::<u64>().await.unwrap_err();
-    /// assert_eq!(error.executed(), Executed::Yes, "only its reply is no number");
+    /// assert_eq!(error.executed(), Executed::Yes, "only the conversion of the reply failed");
     /// # Ok(()) });
     /// ```
     pub fn executed(&self) -> Executed {
@@ -252,12 +260,12 @@ impl Error {
         }
     }
 
-    /// Whether the same command may succeed later, without a change of the program or the data.
-    /// Look at [`Error::executed`] before repeating a write.
+    /// Returns `true` if the error is transient, so that the same command may succeed later. Check
+    /// [`Error::executed`] before repeating a write.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
-    /// let error = client.cmd("GET").await.unwrap_err(); // without its key
+    /// let error = client.cmd("GET").await.unwrap_err(); // the key is missing
     /// assert!(!error.is_retryable());
     /// # Ok(()) });
     /// ```
@@ -281,9 +289,11 @@ impl Error {
         }
     }
 
-    /// What kind of error it is, in a word that is the same for all errors of a kind, as
-    /// OpenTelemetry's `error.type` wants it: the code of a server's error, or the variant's name.
-    /// It never contains anything that a caller has sent.
+    /// Returns a low-cardinality name for the error, suitable for OpenTelemetry's `error.type`.
+    ///
+    /// For a server error, this is the error code, or `_OTHER` if the reply does not start with
+    /// one. For other errors, it is the variant's name in snake case. It never contains command
+    /// arguments.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -314,18 +324,18 @@ impl Error {
         }
     }
 
-    /// The code of the server's error, if it looks like one: a script may raise an error that begins
-    /// with anything.
+    /// Returns the code of a server error if it is well-formed. An error raised by a script can
+    /// start with arbitrary text.
     pub(crate) fn status_code(&self) -> Option<&str> {
         let is_code = |code: &&str| {
-            let fits =
+            let is_code_byte =
                 |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_';
-            !code.is_empty() && code.len() <= 24 && code.bytes().all(fits)
+            !code.is_empty() && code.len() <= 24 && code.bytes().all(is_code_byte)
         };
         self.code().filter(is_code)
     }
 
-    /// The code of the server's error reply, if it is one.
+    /// Returns the code of a server error, or `None` for any other error.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -341,5 +351,5 @@ impl Error {
     }
 }
 
-/// Result of a command.
+/// A result whose error type defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;

@@ -1,7 +1,7 @@
-//! What happens to the cluster, told to whoever listens.
+//! Delivers topology events to listeners.
 //!
-//! Nobody waits for a listener: each has a bounded queue, and one that is too slow is told how much
-//! it missed.
+//! The client never waits for a listener. Each listener has a bounded queue, and a slow one
+//! receives the number of events that it missed.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::addr::NodeAddr;
 use crate::client::Client;
 use crate::slot::Slot;
 
-/// Events that wait for a slow listener.
+/// Maximum number of events queued per listener.
 const BUFFERED_MAX: usize = 256;
 
-/// Something that the client learned about the cluster; see [`Client::topology_events`].
+/// A change in the cluster that the client has observed. See [`Client::topology_events`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -36,41 +36,42 @@ const BUFFERED_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TopologyEvent {
-    /// Another topology was adopted.
+    /// The client adopted a new topology.
     Adopted {
-        /// Its [`version`](crate::Snapshot::version).
+        /// The [`version`](crate::Snapshot::version) of the new topology.
         version: u64,
-        /// Nodes that the one before did not have.
+        /// The nodes that were added.
         joined: Arc<[NodeAddr]>,
-        /// Nodes that only the one before had.
+        /// The nodes that were removed.
         left: Arc<[NodeAddr]>,
     },
-    /// These slots have another owner than before: a topology or a redirection said so.
+    /// These slots have a new owner, according to a topology refresh, a redirection or a detected
+    /// failover.
     SlotsMoved(Arc<[Slot]>),
-    /// A replica answered as the primary of its shard while the old primary was not to be reached.
+    /// A replica responded as the primary of its shard while the old primary was unreachable.
     Promoted {
         /// The old primary.
         from: NodeAddr,
-        /// The new one.
+        /// The new primary.
         to: NodeAddr,
     },
-    /// A node could not be reached at least twice in a row.
+    /// At least two consecutive connection attempts to a node failed.
     Down {
-        /// The node.
+        /// The address of the node.
         node: NodeAddr,
         /// Why the last attempt failed.
         cause: Arc<str>,
     },
-    /// A node that was down is connected again.
+    /// The client reconnected to a node that was down.
     Up {
-        /// The node.
+        /// The address of the node.
         node: NodeAddr,
     },
-    /// So many events are missing here, because the listener was too slow.
+    /// This many events were dropped because the listener was too slow.
     Missed(u64),
 }
 
-/// A stream of [`TopologyEvent`]s; it ends when the client is dropped.
+/// A stream of [`TopologyEvent`]s. It buffers up to 256 events and ends when the client is dropped.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -90,19 +91,19 @@ struct Listener {
     missed: u64,
 }
 
-/// Those who listen.
+/// Broadcasts topology events to all listeners.
 #[derive(Debug, Default)]
-pub(crate) struct Events {
+pub(crate) struct EventBus {
     /// `None` once the client is closed.
     listeners: Mutex<Option<Vec<Listener>>>,
 }
 
-impl Events {
+impl EventBus {
     pub(crate) fn new() -> Self {
         Self { listeners: Mutex::new(Some(Vec::new())) }
     }
 
-    pub(crate) fn listen(&self) -> TopologyEvents {
+    pub(crate) fn subscribe(&self) -> TopologyEvents {
         let (tx, queue) = mpsc::channel(BUFFERED_MAX);
         if let Some(listeners) = &mut *self.listeners.lock() {
             listeners.push(Listener { queue: tx, missed: 0 });
@@ -110,9 +111,9 @@ impl Events {
         TopologyEvents { queue }
     }
 
-    pub(crate) fn tell(&self, event: &TopologyEvent) {
+    pub(crate) fn emit(&self, event: &TopologyEvent) {
         if let Some(listeners) = &mut *self.listeners.lock() {
-            listeners.retain_mut(|listener| listener.tell(event));
+            listeners.retain_mut(|listener| listener.send(event));
         }
     }
 
@@ -122,8 +123,8 @@ impl Events {
 }
 
 impl Listener {
-    /// False if nobody listens any more.
-    fn tell(&mut self, event: &TopologyEvent) -> bool {
+    /// Queues `event`, or counts it as missed. Returns `false` if the receiver was dropped.
+    fn send(&mut self, event: &TopologyEvent) -> bool {
         if self.missed > 0 && self.queue.try_send(TopologyEvent::Missed(self.missed)).is_ok() {
             self.missed = 0;
         }
@@ -143,13 +144,13 @@ impl Listener {
 }
 
 impl TopologyEvents {
-    /// The next event; `None` when the client was dropped.
+    /// Waits for the next event. Returns `None` after the client has been dropped.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
     /// let mut events = client.topology_events();
     /// drop(client);
-    /// assert_eq!(events.next().await, None, "nothing can happen any more");
+    /// assert_eq!(events.next().await, None, "the stream has ended");
     /// # Ok(()) });
     /// ```
     pub async fn next(&mut self) -> Option<TopologyEvent> {
@@ -166,8 +167,8 @@ impl Stream for TopologyEvents {
 }
 
 impl Client {
-    /// What happens to the cluster from now on, as the client learns it: slots that move, nodes that
-    /// go and come. Listening asks the servers nothing.
+    /// Returns a stream of future topology events, such as slot migrations and node failures.
+    /// Listening sends no requests to the servers.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -180,7 +181,7 @@ impl Client {
     /// # drop(watching); Ok(()) });
     /// ```
     pub fn topology_events(&self) -> TopologyEvents {
-        self.core().events.listen()
+        self.core().events.subscribe()
     }
 }
 
@@ -189,20 +190,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_slow_listener_learns_how_much_it_missed() {
-        let events = Events::new();
-        let mut slow = events.listen();
+    async fn slow_listener_receives_the_number_of_missed_events() {
+        let events = EventBus::new();
+        let mut slow = events.subscribe();
         let up = |port| TopologyEvent::Up { node: NodeAddr::new("h", port) };
         let sent = BUFFERED_MAX as u16 + 10;
-        (1..=sent).for_each(|port| events.tell(&up(port)));
+        (1..=sent).for_each(|port| events.emit(&up(port)));
         for port in 1..=BUFFERED_MAX as u16 {
             assert_eq!(slow.next().await, Some(up(port)));
         }
-        events.tell(&up(1));
+        events.emit(&up(1));
         assert_eq!(slow.next().await, Some(TopologyEvent::Missed(10)));
         assert_eq!(slow.next().await, Some(up(1)));
         events.close();
         assert_eq!(slow.next().await, None);
-        assert_eq!(events.listen().next().await, None, "nothing happens to a closed client");
+        assert_eq!(events.subscribe().next().await, None, "a closed client emits no events");
     }
 }

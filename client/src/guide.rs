@@ -1,8 +1,8 @@
-//! Guides: a [cookbook], [coming from redis-rs or fred](migration), [cluster operations](operations) as
-//! the client sees them, and the [failure modes](failures).
+//! Guides: a [cookbook], [migrating from redis-rs or fred](migration), [cluster
+//! operations](operations) and [error handling](failures).
 
-/// Short programs for what most applications do. They are files in `examples/`: with a server on this
-/// machine, `cargo run --example queue` runs one.
+/// Example programs for common tasks. Their source is in `examples/`. To run one against a local
+/// server, use a command such as `cargo run --example queue`.
 pub mod cookbook {
     macro_rules! recipes {
         ($($(#[doc = $about:literal])+ $name:ident;)*) => {$(
@@ -16,15 +16,15 @@ pub mod cookbook {
     }
 
     recipes! {
-        /// What is read often is kept for a while, and dropped when it changes.
+        /// Caching database reads with a TTL and invalidating them on writes.
         cache_aside;
-        /// So many requests in so many seconds, counted for all servers of an application.
+        /// A fixed-window rate limiter that is shared by all instances of an application.
         rate_limiter;
-        /// Who is first, and who is next to me.
+        /// A leaderboard on a sorted set.
         leaderboard;
-        /// Jobs for workers, of which none is lost when a worker dies.
+        /// A reliable job queue that loses no jobs when a worker crashes.
         queue;
-        /// Every server of an application follows a setting.
+        /// Notifying all instances of an application when a setting changes.
         pub_sub;
     }
 }

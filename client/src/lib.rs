@@ -1,10 +1,10 @@
-//! A client for Redis, Valkey and Tsubame, made for clusters.
+//! A cluster-aware client for Redis, Valkey and Tsubame.
 //!
 //! ```
 //! # tsubame_client_testing::with_url(async |url| {
 //! use tsubame_client::Client;
 //!
-//! // Such as "redis://10.0.0.1:7000,10.0.0.2:7000".
+//! // For example, "redis://10.0.0.1:7000,10.0.0.2:7000".
 //! let client = Client::connect(&url).await?;
 //! client.set("user:1", "Ada").await?;
 //! let name: Option<String> = client.get("user:1").as_().await?;
@@ -12,31 +12,35 @@
 //! # Ok(()) });
 //! ```
 //!
-//! * One [`Client`] for everything: cheap to clone, all methods take `&self`, no connection objects,
-//!   no pool. Concurrent commands share a connection to each node and leave in common writes.
-//! * Commands are values: `client.set(k, v).ex(30).nx()`; awaiting one sends it.
-//! * What it asks the servers besides your commands is bounded by construction: at most 15 topology
-//!   requests in any minute once connected, whatever the servers answer, and never `COMMAND`.
-//!   Routing knowledge is compiled in. [`Client::stats`] counts what was asked.
-//! * A command that may have been executed is never sent again unless that does no harm; every
-//!   [`Error`] says whether the command [may have been executed](Error::executed).
-//! * Dropping a future never shifts replies: the reply of a dropped command is read and thrown away.
+//! * **One [`Client`] per application.** It is cheap to clone, all methods take `&self`, and there
+//!   is no pool to manage. Concurrent commands share a connection to each node and are pipelined
+//!   automatically.
+//! * **Commands are values.** Build one with `client.set(k, v).ex(30).nx()` and await it to send
+//!   it.
+//! * **Metadata traffic is bounded.** Once connected, the client sends at most 15 topology requests
+//!   in any minute, regardless of how the servers respond. It never sends `COMMAND`, because the
+//!   command table is compiled in. [`Client::stats`] counts these requests.
+//! * **Retries are safe.** A command that may have been executed is retried only if it is read-only
+//!   or idempotent. Every [`Error`] reports whether the command [may have been
+//!   executed](Error::executed).
+//! * **Futures can be dropped safely.** The reply to a dropped command is read and discarded, so it
+//!   never reaches another caller.
 //!
-//! The [cookbook](guide::cookbook) has short programs: cache-aside, a rate limiter, a leaderboard, a queue,
-//! publish and subscribe. The other parts of the [`guide`] tell how to come here from redis-rs or fred,
-//! what cluster operations look like from the client, and what goes wrong and what the application sees
-//! of it.
+//! The [cookbook](guide::cookbook) has example programs for cache-aside, a rate limiter, a
+//! leaderboard, a job queue and Pub/Sub. The rest of the [`guide`] covers migrating from redis-rs
+//! or fred, cluster operations and error handling.
 //!
 //! # Features
 //!
-//! None is on by default.
+//! All features are disabled by default.
 //!
-//! * `tls`: `rediss://` URLs and [`ClientBuilder::tls`], by rustls.
-//! * `sync`: [`sync::Client`] for programs without async.
-//! * `compat-redis-rs`: [`Client::redis_rs`], a connection for code that is written for redis-rs.
-//! * `tracing`: a span for each operation, in OpenTelemetry's terms, and log lines; Tsubame's logs of slow
-//!   commands can [name the trace](ClientBuilder::traceparent).
-//! * `metrics`: durations and connections for your metrics library, in the same terms ([`Metrics`]).
+//! * `tls`: `rediss://` URLs and [`ClientBuilder::tls`], using rustls.
+//! * `sync`: [`sync::Client`], a blocking API.
+//! * `compat-redis-rs`: [`Client::redis_rs`], an adapter for code written for redis-rs.
+//! * `tracing`: log events, and a span for each operation that follows the OpenTelemetry
+//!   conventions. Tsubame's slow log can [include the trace](ClientBuilder::traceparent).
+//! * `metrics`: operation and connection measurements that follow the same conventions
+//!   ([`Metrics`]).
 
 #![deny(missing_docs)]
 #![cfg_attr(
@@ -47,7 +51,7 @@
         feature = "tls",
         feature = "tracing"
     )),
-    allow(rustdoc::broken_intra_doc_links, reason = "some name what a feature adds")
+    allow(rustdoc::broken_intra_doc_links, reason = "some links refer to feature-gated items")
 )]
 
 mod addr;

@@ -1,10 +1,11 @@
-//! Subscriptions: a stream of messages that says where it has a hole.
+//! Pub/Sub subscriptions: message streams that report gaps.
 //!
-//! A subscription has a connection of its own, because a subscribed connection answers out of
-//! order. Messages may be lost with that connection, and while a slot moves: the stream gives a gap
-//! before the next message, never silence. What is wished (these channels, wherever they are) stays
-//! the same, and a task brings it about again whenever the server ends the subscription, the
-//! topology names another node, or the connection is lost or silent.
+//! Each subscription has a dedicated connection, because messages arrive independently of requests.
+//! Messages can be lost when that connection fails or a slot moves. The stream then yields a gap
+//! event before the next message.
+//!
+//! A background task resubscribes whenever the server ends the subscription, the topology assigns
+//! it to another node, or the connection is lost or unresponsive.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,23 +22,23 @@ use crate::addr::NodeAddr;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::events::TopologyEvents;
-use crate::net::{Connection, Purpose, dial};
+use crate::net::{ConnectOptions, Connection, dial};
 use crate::node::NodeHandle;
-use crate::observe::Seen;
-use crate::protocol::{next_push, text};
+use crate::observe::OperationHandle;
+use crate::protocol::{error_text, next_value};
 use crate::request::{Body, KeySlot};
-use crate::router::Query;
+use crate::router::RouteQuery;
 use crate::slot::Slot;
 use crate::table::{CommandInfo, known};
 use crate::value::{Arg, ArgWriter, Args, Value};
 use crate::view::{Core, Routed};
 
-/// Messages that wait for a slow reader; when there are more, the reader gets a gap.
+/// Maximum number of buffered events. Further messages are dropped and reported as a gap.
 const BUFFERED_MAX: usize = 1024;
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// What a subscription gives.
+/// An item of a [`Subscription`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -45,8 +46,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// fn show(event: Event) {
 ///     match event {
 ///         Event::Message(message) => println!("{:?}", message.payload),
-///         Event::Gap { reason } => println!("something may be missing: {reason}"),
-///         Event::Moved { to } => println!("from {to} now"),
+///         Event::Gap { reason } => println!("messages may have been lost: {reason}"),
+///         Event::Moved { to } => println!("resubscribed on {to}"),
 ///         _ => {}
 ///     }
 /// }
@@ -55,16 +56,17 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A message.
+    /// A published message.
     Message(Message),
-    /// Messages may have been missed here.
+    /// Messages may have been lost at this point in the stream.
     Gap {
-        /// Why.
+        /// A description of the cause.
         reason: Arc<str>,
     },
-    /// The subscription is at another node from here on. A gap comes before it.
+    /// The subscription has moved to another node. A [`Gap`](Event::Gap) always precedes this
+    /// event.
     Moved {
-        /// The node.
+        /// The new node.
         to: NodeAddr,
     },
 }
@@ -82,36 +84,37 @@ pub enum Event {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The channel that it was published on.
+    /// The channel that the message was published to.
     pub channel: Bytes,
-    /// The pattern that matched, if the subscription is by patterns.
+    /// The matching pattern for [`Client::psubscribe`], and otherwise `None`.
     pub pattern: Option<Bytes>,
-    /// The message.
+    /// The content of the message.
     pub payload: Bytes,
 }
 
-/// How a subscription asks and what it is answered with.
+/// The kind of subscription, which determines the subscribe command.
 #[derive(Debug, Clone, Copy)]
-enum Mode {
+enum SubscriptionKind {
     Channels,
     Patterns,
     Sharded,
 }
 
-impl Mode {
+impl SubscriptionKind {
     fn command(self) -> &'static CommandInfo {
         match self {
-            Mode::Channels => &known::SUBSCRIBE,
-            Mode::Patterns => &known::PSUBSCRIBE,
-            Mode::Sharded => &known::SSUBSCRIBE,
+            SubscriptionKind::Channels => &known::SUBSCRIBE,
+            SubscriptionKind::Patterns => &known::PSUBSCRIBE,
+            SubscriptionKind::Sharded => &known::SSUBSCRIBE,
         }
     }
 }
 
-/// A stream of [`Event`]s. Dropping it unsubscribes.
+/// A stream of [`Event`]s. It resubscribes automatically after a connection failure. Dropping it
+/// unsubscribes.
 ///
-/// It keeps up to 1,024 messages for a slow reader; beyond that messages are dropped, and the reader
-/// gets a gap in their place.
+/// It buffers up to 1,024 messages for a slow reader. Further messages are dropped, and the reader
+/// receives an [`Event::Gap`] before the next message.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -130,7 +133,7 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// The next event; `None` when the client was dropped.
+    /// Waits for the next event. Returns `None` after the client has been dropped.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -158,7 +161,8 @@ impl Stream for Subscription {
 }
 
 impl Client {
-    /// Subscribes to channels. Returns when the server confirmed all of them.
+    /// Subscribes to one or more channels (`SUBSCRIBE`), and waits until the server has confirmed
+    /// all of them.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -167,11 +171,17 @@ impl Client {
     /// assert!(messages.next().await.is_some());
     /// # Ok(()) });
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Config`] if `channels` is empty. Connection failures and error replies are
+    /// retried until the client's timeout expires, and then reported as [`Error::Timeout`].
     pub async fn subscribe<M>(&self, channels: impl Args<M>) -> Result<Subscription> {
-        start(self, Mode::Channels, collect(channels)).await
+        start_subscription(self, SubscriptionKind::Channels, encode_channels(channels)).await
     }
 
-    /// Subscribes to all channels that match a pattern.
+    /// Subscribes to all channels that match one of the glob-style patterns (`PSUBSCRIBE`). The
+    /// errors are the same as for [`Client::subscribe`].
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -183,12 +193,15 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub async fn psubscribe<M>(&self, patterns: impl Args<M>) -> Result<Subscription> {
-        start(self, Mode::Patterns, collect(patterns)).await
+        start_subscription(self, SubscriptionKind::Patterns, encode_channels(patterns)).await
     }
 
-    /// Subscribes to shard channels, which must be in one slot. When the slot moves, so does the
-    /// subscription: the stream gives [`Event::Gap`], because messages may have been lost meanwhile,
-    /// and [`Event::Moved`] once the new owner has confirmed it.
+    /// Subscribes to shard channels (`SSUBSCRIBE`). Returns [`Error::CrossSlot`] unless all
+    /// channels are in the same slot.
+    ///
+    /// When the slot moves, the subscription follows it. The stream yields [`Event::Gap`], because
+    /// messages may have been lost, and then [`Event::Moved`] once the new owner has confirmed the
+    /// subscription.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -198,63 +211,68 @@ impl Client {
     /// # Ok(()) });
     /// ```
     pub async fn ssubscribe<M>(&self, channels: impl Args<M>) -> Result<Subscription> {
-        start(self, Mode::Sharded, collect(channels)).await
+        start_subscription(self, SubscriptionKind::Sharded, encode_channels(channels)).await
     }
 }
 
-fn collect<M>(channels: impl Args<M>) -> Vec<Bytes> {
+fn encode_channels<M>(channels: impl Args<M>) -> Vec<Bytes> {
     let mut body = Body::default();
     channels.each().for_each(|channel| channel.write(ArgWriter::new(&mut body)));
     body.args().map(Bytes::copy_from_slice).collect()
 }
 
-async fn start(client: &Client, mode: Mode, channels: Vec<Bytes>) -> Result<Subscription> {
+async fn start_subscription(
+    client: &Client,
+    subscription_kind: SubscriptionKind,
+    channels: Vec<Bytes>,
+) -> Result<Subscription> {
     if channels.is_empty() {
-        return Err(Error::Config("a subscription needs a channel".to_owned()));
+        return Err(Error::Config("a subscription requires at least one channel".to_owned()));
     }
     let mut slot = KeySlot::None;
-    if matches!(mode, Mode::Sharded) {
+    if matches!(subscription_kind, SubscriptionKind::Sharded) {
         channels.iter().for_each(|channel| slot.add(Slot::of(channel)));
-        if slot == KeySlot::Several {
+        if slot == KeySlot::Multiple {
             return Err(Error::CrossSlot);
         }
     }
     let core = client.core_arc();
-    let seen = Seen::begin(&core, || mode.command().name.into(), 1);
+    let operation = OperationHandle::start(&core, || subscription_kind.command().name.into(), 1);
     let (events, receiver) = mpsc::channel(BUFFERED_MAX);
     let (ready, confirmed) = oneshot::channel();
-    let task = Task { core: core.clone(), mode, channels, slot, events };
+    let task =
+        SubscriptionTask { core: core.clone(), kind: subscription_kind, channels, slot, events };
     tokio::spawn(task.run(ready));
     let result = match timeout(core.config.timeout, confirmed).await {
         Ok(Ok(node)) => {
-            seen.at(&node);
+            operation.record_node(&node);
             Ok(Subscription { events: receiver })
         }
         Ok(Err(_)) => Err(Error::Closed),
         Err(_) => Err(Error::Timeout { sent: true }),
     };
-    seen.end(result.as_ref().err());
+    operation.end(result.as_ref().err());
     result
 }
 
-struct Task {
+struct SubscriptionTask {
     core: Arc<Core>,
-    mode: Mode,
+    kind: SubscriptionKind,
     channels: Vec<Bytes>,
     slot: KeySlot,
     events: mpsc::Sender<Event>,
 }
 
-/// What has to be told before the next message, as soon as the reader has room for it.
+/// Events that must be delivered before the next message, as soon as the buffer has capacity.
 #[derive(Default)]
-struct Untold {
+struct PendingEvents {
     gap: Option<Arc<str>>,
     moved: Option<NodeAddr>,
 }
 
-impl Untold {
-    /// True if everything is told.
-    fn tell(&mut self, events: &mpsc::Sender<Event>) -> bool {
+impl PendingEvents {
+    /// Delivers the pending events. Returns `true` if none remain.
+    fn flush(&mut self, events: &mpsc::Sender<Event>) -> bool {
         if let Some(reason) = &self.gap
             && events.try_send(Event::Gap { reason: reason.clone() }).is_ok()
         {
@@ -270,129 +288,138 @@ impl Untold {
     }
 }
 
-/// A subscription that its node has confirmed.
-struct Subscribed {
+/// A subscription that the server has confirmed.
+struct ActiveSubscription {
     connection: Connection,
     node: Arc<NodeHandle>,
-    /// Whom the topology named when `node` was found, which was perhaps its predecessor.
-    routed: NodeAddr,
+    /// The owner according to the topology when it was last checked. It differs from `node` after a
+    /// redirection.
+    routed_addr: NodeAddr,
 }
 
-/// Why a node did not take the subscription.
-enum Refused {
-    /// It says who has the slot.
+/// Why a subscribe attempt failed.
+enum SubscribeError {
+    /// The node replied with `MOVED`.
     Moved(NodeAddr),
     Failed(Arc<str>),
 }
 
-/// Why a subscription that was confirmed is over.
-enum Over {
-    /// The slot, or the node, is not where it was.
+/// Why a confirmed subscription ended.
+enum EndReason {
+    /// The slot moved, or the node left the topology.
     Moved(Arc<str>),
-    Lost(Arc<str>),
-    /// Nobody wants it any more.
+    Disconnected(Arc<str>),
+    /// The subscription or the client was dropped.
     Closed,
 }
 
-impl Task {
+impl SubscriptionTask {
     async fn run(self, ready: oneshot::Sender<NodeAddr>) {
         let mut ready = Some(ready);
-        let mut pause = PAUSE_MIN;
-        let mut untold = Untold::default();
-        let mut changes = self.core.events.listen();
-        let mut at: Option<NodeAddr> = None;
+        let mut backoff = BACKOFF_MIN;
+        let mut pending = PendingEvents::default();
+        let mut changes = self.core.events.subscribe();
+        let mut current_addr: Option<NodeAddr> = None;
         while !self.events.is_closed() && !self.core.hints.is_closed() {
-            let (reason, wait) = match self.connect().await {
+            let (reason, should_wait) = match self.connect().await {
                 Ok(mut subscribed) => {
                     let since = Instant::now();
                     let to = subscribed.node.addr();
-                    if at.as_ref().is_some_and(|before| before != to) {
-                        untold.moved = Some(to.clone());
-                        untold.tell(&self.events);
+                    if current_addr.as_ref().is_some_and(|previous| previous != to) {
+                        pending.moved = Some(to.clone());
+                        pending.flush(&self.events);
                     }
-                    at = Some(to.clone());
+                    current_addr = Some(to.clone());
                     if let Some(ready) = ready.take() {
                         let _ = ready.send(to.clone());
                     }
-                    let over = tokio::select! {
-                        over = self.receive(&mut subscribed, &mut changes, &mut untold) => over,
-                        () = self.events.closed() => Over::Closed,
+                    let end = tokio::select! {
+                        end = self.receive(&mut subscribed, &mut changes, &mut pending) => end,
+                        () = self.events.closed() => EndReason::Closed,
                     };
-                    // What did not last is not tried again without a pause.
-                    let lasted = since.elapsed() >= PAUSE_MAX;
-                    if lasted {
-                        pause = PAUSE_MIN;
+                    // Reset the backoff only after a long-lived subscription, to avoid a reconnect
+                    // loop.
+                    let was_stable = since.elapsed() >= BACKOFF_MAX;
+                    if was_stable {
+                        backoff = BACKOFF_MIN;
                     }
-                    match over {
-                        Over::Closed => return,
-                        Over::Moved(reason) => (reason, !lasted && pause > PAUSE_MIN),
-                        Over::Lost(reason) => (reason, true),
+                    match end {
+                        EndReason::Closed => return,
+                        EndReason::Moved(reason) => (reason, !was_stable && backoff > BACKOFF_MIN),
+                        EndReason::Disconnected(reason) => (reason, true),
                     }
                 }
                 Err(reason) => (reason, true),
             };
             if ready.is_none() {
-                untold.gap = Some(reason);
-                untold.tell(&self.events);
+                pending.gap = Some(reason);
+                pending.flush(&self.events);
             }
-            if wait {
-                sleep(pause.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
+            if should_wait {
+                sleep(backoff.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
             }
-            pause = (pause * 2).min(PAUSE_MAX);
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
-    /// The node that has the channels, as far as is known.
+    /// Returns the node to subscribe on, according to the current topology.
     fn owner(&self) -> Result<Arc<NodeHandle>> {
         match self.slot {
             KeySlot::None => self.core.view.load().any_primary(None),
             slot => {
-                let query =
-                    Query { info: Some(&known::SPUBLISH), slot, blocking: false, channel: None };
+                let query = RouteQuery {
+                    info: Some(&known::SPUBLISH),
+                    slot,
+                    is_blocking: false,
+                    channel: None,
+                };
                 match self.core.route(&query)? {
-                    Routed::Node(place) => Ok(place.node),
+                    Routed::Node(endpoint) => Ok(endpoint.node),
                     Routed::FanOut | Routed::Split => Err(Error::CrossSlot),
                 }
             }
         }
     }
 
-    /// Whether the topology has come to name another node for it.
-    fn is_elsewhere(&self, at: &mut Subscribed) -> bool {
+    /// Returns `true` if a topology change requires the subscription to move to another node.
+    fn has_moved(&self, active: &mut ActiveSubscription) -> bool {
         if self.slot == KeySlot::None {
-            // Any node of the cluster gets what is published on plain channels.
+            // Every node receives the messages of unsharded channels, so move only if this node has
+            // left.
             let view = self.core.view.load();
-            return view.snapshot.nodes().iter().all(|known| known.addr != *at.node.addr());
+            return view.snapshot.nodes().iter().all(|known| known.addr != *active.node.addr());
         }
         let Ok(owner) = self.owner() else { return false };
-        let is_new = *owner.addr() != at.routed;
-        at.routed = owner.addr().clone();
-        is_new && owner.addr() != at.node.addr()
+        let is_new = *owner.addr() != active.routed_addr;
+        active.routed_addr = owner.addr().clone();
+        is_new && owner.addr() != active.node.addr()
     }
 
-    /// Subscribes at the right node, also if only its predecessor knows which that is.
-    async fn connect(&self) -> Result<Subscribed, Arc<str>> {
-        let mut node = self.owner().map_err(text)?;
-        let routed = node.addr().clone();
+    /// Subscribes on the owner of the channels, following redirections.
+    async fn connect(&self) -> Result<ActiveSubscription, Arc<str>> {
+        let mut node = self.owner().map_err(error_text)?;
+        let routed_addr = node.addr().clone();
         for _ in 0..=self.core.config.redirects_max {
             let limit = self.core.config.connect_timeout;
-            let late = || Err(Refused::Failed("no connection in time".into()));
-            match timeout(limit, self.subscribe_at(&node)).await.unwrap_or_else(|_| late()) {
-                Ok(connection) => return Ok(Subscribed { connection, node, routed }),
-                Err(Refused::Moved(addr)) => node = self.core.stranger(&addr).map_err(text)?,
-                Err(Refused::Failed(why)) => return Err(why),
+            let timed_out = || Err(SubscribeError::Failed("connection timed out".into()));
+            match timeout(limit, self.subscribe_on(&node)).await.unwrap_or_else(|_| timed_out()) {
+                Ok(connection) => return Ok(ActiveSubscription { connection, node, routed_addr }),
+                Err(SubscribeError::Moved(addr)) => {
+                    node = self.core.redirect_target(&addr).map_err(error_text)?
+                }
+                Err(SubscribeError::Failed(reason)) => return Err(reason),
             }
         }
-        Err("redirected too often".into())
+        Err("too many redirections".into())
     }
 
-    async fn subscribe_at(&self, node: &NodeHandle) -> Result<Connection, Refused> {
-        let failed = |error: &dyn std::fmt::Display| Refused::Failed(text(error));
-        let mut connection = dial(node.addr(), &self.core.config, Purpose::default())
+    async fn subscribe_on(&self, node: &NodeHandle) -> Result<Connection, SubscribeError> {
+        let failed = |error: &dyn std::fmt::Display| SubscribeError::Failed(error_text(error));
+        let mut connection = dial(node.addr(), &self.core.config, ConnectOptions::default())
             .await
-            .map_err(|failure| Refused::Failed(failure.cause))?;
+            .map_err(|dial_error| SubscribeError::Failed(dial_error.cause))?;
         let Connection { stream, reader, .. } = &mut connection;
-        let mut body = Body::new(self.mode.command());
+        let mut body = Body::new(self.kind.command());
         self.channels.iter().for_each(|channel| body.push(channel));
         let mut out = BytesMut::new();
         body.write_frame(&mut out);
@@ -400,57 +427,57 @@ impl Task {
         stream.flush().await.map_err(|error| failed(&error))?;
         let mut confirmed = 0;
         while confirmed < self.channels.len() {
-            match next_push(stream, reader).await.map_err(Refused::Failed)? {
+            match next_value(stream, reader).await.map_err(SubscribeError::Failed)? {
                 Value::Error(error) => {
                     let redirect =
                         error.redirection(node.addr()).filter(|_| error.code() == "MOVED");
                     let Some((slot, addr)) = redirect else { return Err(failed(&error)) };
-                    self.core.hints.moved(slot, addr.clone());
-                    return Err(Refused::Moved(addr));
+                    self.core.hints.record_moved(slot, addr.clone());
+                    return Err(SubscribeError::Moved(addr));
                 }
-                Value::Push(items) if kind(&items).ends_with("subscribe") => confirmed += 1,
+                Value::Push(items) if push_kind(&items).ends_with("subscribe") => confirmed += 1,
                 _ => {}
             }
         }
         Ok(connection)
     }
 
-    /// Passes messages on until the subscription is over.
+    /// Forwards messages until the subscription ends.
     async fn receive(
         &self,
-        at: &mut Subscribed,
+        active: &mut ActiveSubscription,
         changes: &mut TopologyEvents,
-        untold: &mut Untold,
-    ) -> Over {
-        let silence = self.core.config.unresponsive_after;
-        let mut asked = false;
-        // What changed while it was subscribed.
-        if self.is_elsewhere(at) {
-            return Over::Moved("the slot moved".into());
+        pending: &mut PendingEvents,
+    ) -> EndReason {
+        let idle_timeout = self.core.config.unresponsive_after;
+        let mut is_ping_pending = false;
+        // The topology may have changed while the subscription was being set up.
+        if self.has_moved(active) {
+            return EndReason::Moved("the slot moved".into());
         }
         loop {
-            let Connection { stream, reader, .. } = &mut at.connection;
+            let Connection { stream, reader, .. } = &mut active.connection;
             let items = tokio::select! {
-                value = next_push(stream, reader) => match value {
+                value = next_value(stream, reader) => match value {
                     Ok(Value::Push(items)) => items,
-                    // A PONG, or an error in its place: the server is there.
+                    // Any reply to `PING`, even an error, shows that the server is alive.
                     Ok(_) => {
-                        asked = false;
+                        is_ping_pending = false;
                         continue;
                     }
-                    Err(reason) => return Over::Lost(reason),
+                    Err(reason) => return EndReason::Disconnected(reason),
                 },
                 change = changes.next() => match change {
-                    None => return Over::Closed,
-                    Some(_) if self.is_elsewhere(at) => {
-                        return Over::Moved("the slot moved".into());
+                    None => return EndReason::Closed,
+                    Some(_) if self.has_moved(active) => {
+                        return EndReason::Moved("the slot moved".into());
                     }
                     Some(_) => continue,
                 },
-                // Nothing is due on this connection, so only a question tells whether it is alive.
-                () = sleep(silence) => {
-                    if std::mem::replace(&mut asked, true) {
-                        return Over::Lost("the server does not answer".into());
+                // No reply is outstanding, so only a `PING` can detect a dead connection.
+                () = sleep(idle_timeout) => {
+                    if std::mem::replace(&mut is_ping_pending, true) {
+                        return EndReason::Disconnected("the server is not responding".into());
                     }
                     let mut out = BytesMut::new();
                     Body::new(&known::PING).write_frame(&mut out);
@@ -458,33 +485,34 @@ impl Task {
                         stream.write_all(&out).await?;
                         stream.flush().await
                     };
-                    match timeout(silence, written).await {
+                    match timeout(idle_timeout, written).await {
                         Ok(Ok(())) => continue,
-                        Ok(Err(error)) => return Over::Lost(text(error)),
-                        Err(_) => return Over::Lost("the server does not read".into()),
+                        Ok(Err(error)) => return EndReason::Disconnected(error_text(error)),
+                        Err(_) => return EndReason::Disconnected("timed out writing to the server".into()),
                     }
                 }
             };
-            asked = false;
-            // The server ends a sharded subscription when the slot goes elsewhere.
-            if kind(&items) == "sunsubscribe" {
-                return Over::Moved("the slot moved".into());
+            is_ping_pending = false;
+            // The server ends a sharded subscription when its slot moves.
+            if push_kind(&items) == "sunsubscribe" {
+                return EndReason::Moved("the slot moved".into());
             }
-            let Some(message) = message(items) else { continue };
-            if !untold.tell(&self.events) || self.events.try_send(Event::Message(message)).is_err()
+            let Some(message) = parse_message(items) else { continue };
+            if !pending.flush(&self.events)
+                || self.events.try_send(Event::Message(message)).is_err()
             {
-                untold.gap = Some("the reader is too slow".into());
+                pending.gap = Some("the reader is too slow".into());
             }
         }
     }
 }
 
-fn kind(items: &[Value]) -> &str {
+fn push_kind(items: &[Value]) -> &str {
     items.first().and_then(Value::as_str).unwrap_or_default()
 }
 
-fn message(items: Vec<Value>) -> Option<Message> {
-    let by_pattern = match kind(&items) {
+fn parse_message(items: Vec<Value>) -> Option<Message> {
+    let by_pattern = match push_kind(&items) {
         "message" | "smessage" => false,
         "pmessage" => true,
         _ => return None,

@@ -1,11 +1,11 @@
-//! Which node of a shard answers a read.
+//! Selects the node of a shard that serves a read.
 
 use std::sync::Arc;
 
-/// Who may answer commands that only read, in clusters with replicas.
+/// Selects the nodes that may serve read-only commands in a cluster with replicas.
 ///
-/// Replicas lag behind their primary, so a read may miss a write that was acknowledged. Commands
-/// that write go to the primary whatever is set here.
+/// Replication is asynchronous, so a read from a replica may miss an acknowledged write. Write
+/// commands always go to the primary.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -16,45 +16,56 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum ReadFrom {
-    /// The primary only.
+    /// Reads from the primary only.
     #[default]
     Primary,
-    /// The replicas in turn; the primary while none of them can be reached.
+    /// Reads from the replicas in round-robin order, or from the primary if no replica is
+    /// available.
     Replica,
-    /// All nodes of the shard in turn.
+    /// Reads from all nodes of the shard in round-robin order.
     Any,
-    /// The replicas of this availability zone in turn, else the primary if it is in the zone, else
-    /// other replicas, else the primary. Nodes tell their zone when they are dialled (Valkey's
-    /// `availability-zone`).
+    /// Prefers nodes in this availability zone.
+    ///
+    /// The order of preference is: replicas in the zone (round-robin), the primary if it is in the
+    /// zone, other replicas, the primary. A node reports its zone (Valkey's `availability-zone`
+    /// setting) when the client connects to it.
     Zone(Arc<str>),
 }
 
-/// A node that may answer.
+/// A node that could serve a read.
 #[derive(Debug, Clone)]
-pub(crate) struct Choice {
-    pub(crate) primary: bool,
-    pub(crate) usable: bool,
+pub(crate) struct ReadCandidate {
+    pub(crate) is_primary: bool,
+    pub(crate) is_usable: bool,
     pub(crate) zone: Option<Arc<str>>,
 }
 
-/// The index of the node that answers the `turn`-th read; `nodes` has the primary and its replicas.
-pub(crate) fn choose(from: &ReadFrom, nodes: &[Choice], turn: usize) -> Option<usize> {
-    let in_turn = |wanted: &dyn Fn(&Choice) -> bool| {
-        let fit = || (0..nodes.len()).filter(|at| nodes[*at].usable && wanted(&nodes[*at]));
-        let count = fit().count();
-        if count == 0 { None } else { fit().nth(turn % count) }
+/// Returns the index of the node that serves read number `sequence`. `nodes` contains the primary
+/// and its replicas.
+pub(crate) fn select_reader(
+    from: &ReadFrom,
+    nodes: &[ReadCandidate],
+    sequence: usize,
+) -> Option<usize> {
+    let round_robin = |filter: &dyn Fn(&ReadCandidate) -> bool| {
+        let eligible =
+            || (0..nodes.len()).filter(|index| nodes[*index].is_usable && filter(&nodes[*index]));
+        let count = eligible().count();
+        if count == 0 { None } else { eligible().nth(sequence % count) }
     };
-    let primary = || nodes.iter().position(|node| node.primary);
+    let primary = || nodes.iter().position(|node| node.is_primary);
     match from {
         ReadFrom::Primary => primary(),
-        ReadFrom::Replica => in_turn(&|node| !node.primary).or_else(primary),
-        ReadFrom::Any => in_turn(&|_| true).or_else(primary),
+        ReadFrom::Replica => round_robin(&|node| !node.is_primary).or_else(primary),
+        ReadFrom::Any => round_robin(&|_| true).or_else(primary),
         ReadFrom::Zone(zone) => {
-            // A node whose zone is not known yet is as good: it tells it when it is dialled.
-            let near = |node: &Choice| node.zone.as_ref().is_none_or(|of| of == zone);
-            in_turn(&|node| !node.primary && near(node))
-                .or_else(|| in_turn(&|node| node.primary && near(node)))
-                .or_else(|| in_turn(&|node| !node.primary))
+            // A node with an unknown zone counts as local, so that the client connects to it and
+            // learns the zone.
+            let is_in_zone =
+                |node: &ReadCandidate| node.zone.as_ref().is_none_or(|node_zone| node_zone == zone);
+            round_robin(&|node| !node.is_primary && is_in_zone(node))
+                .or_else(|| round_robin(&|node| node.is_primary && is_in_zone(node)))
+                .or_else(|| round_robin(&|node| !node.is_primary))
                 .or_else(primary)
         }
     }
@@ -65,34 +76,35 @@ mod tests {
     use super::*;
 
     fn check(from: ReadFrom, nodes: &[(&str, bool)], expected: &[usize]) {
-        let nodes: Vec<Choice> = nodes
+        let nodes: Vec<ReadCandidate> = nodes
             .iter()
             .enumerate()
-            .map(|(at, (zone, usable))| Choice {
-                primary: at == 0,
-                usable: *usable,
+            .map(|(index, (zone, usable))| ReadCandidate {
+                is_primary: index == 0,
+                is_usable: *usable,
                 zone: (!zone.is_empty()).then(|| (*zone).into()),
             })
             .collect();
-        let found: Vec<_> = (0..4).map(|turn| choose(&from, &nodes, turn).unwrap()).collect();
-        assert_eq!(found, expected, "{from:?} {nodes:?}");
+        let selected: Vec<_> =
+            (0..4).map(|sequence| select_reader(&from, &nodes, sequence).unwrap()).collect();
+        assert_eq!(selected, expected, "{from:?} {nodes:?}");
     }
 
     #[test]
-    fn reads_take_turns_among_those_who_may_answer() {
+    fn reads_rotate_over_eligible_nodes() {
         let all = [("a", true), ("b", true), ("c", true)];
         check(ReadFrom::Primary, &all, &[0, 0, 0, 0]);
         check(ReadFrom::Replica, &all, &[1, 2, 1, 2]);
         check(ReadFrom::Any, &all, &[0, 1, 2, 0]);
         let one_down = [("a", true), ("b", false), ("c", true)];
         check(ReadFrom::Replica, &one_down, &[2, 2, 2, 2]);
-        let alone = [("a", false), ("b", false)];
-        check(ReadFrom::Replica, &alone, &[0, 0, 0, 0]);
-        check(ReadFrom::Any, &alone, &[0, 0, 0, 0]);
+        let all_down = [("a", false), ("b", false)];
+        check(ReadFrom::Replica, &all_down, &[0, 0, 0, 0]);
+        check(ReadFrom::Any, &all_down, &[0, 0, 0, 0]);
     }
 
     #[test]
-    fn the_own_zone_comes_first() {
+    fn local_zone_is_preferred() {
         let zone = || ReadFrom::Zone("b".into());
         check(zone(), &[("a", true), ("b", true), ("c", true)], &[1, 1, 1, 1]);
         check(zone(), &[("b", true), ("a", true), ("c", true)], &[0, 0, 0, 0]);

@@ -1,7 +1,8 @@
-//! Where a command goes: a pure function of the command and an immutable snapshot.
+//! Routes commands. The route is a pure function of the command and an immutable snapshot.
 //!
-//! No I/O, no lock, no wait. What is not known is refused here, before anything is sent: a guess
-//! would cost a misroute, and misroutes are how refresh storms begin.
+//! Routing performs no I/O, takes no locks and never waits. A command with an unknown destination
+//! is rejected before it is sent, because a wrong guess causes a redirection, and redirections can
+//! start refresh storms.
 
 use crate::error::Error;
 use crate::request::KeySlot;
@@ -9,90 +10,90 @@ use crate::slot::Slot;
 use crate::table::{CommandInfo, Flags, RequestPolicy, ResponsePolicy};
 use crate::topology::{Kind, SlotOverlay, Snapshot};
 
-/// What the router has to know of a command.
+/// The properties of a command that determine its route.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Query {
+pub(crate) struct RouteQuery {
     pub(crate) info: Option<&'static CommandInfo>,
     pub(crate) slot: KeySlot,
-    /// It would wait on the server.
-    pub(crate) blocking: bool,
-    /// The slot of the channel that it publishes on: of the primaries that are equally right, it always
-    /// goes to the same one.
+    /// Whether the command can block on the server.
+    pub(crate) is_blocking: bool,
+    /// For `PUBLISH`, the slot of the channel. Any primary would accept the command, but the same
+    /// channel always uses the same primary, which preserves message order.
     pub(crate) channel: Option<Slot>,
 }
 
-/// Where it goes. `T` is what the overlay maps slots to.
+/// The destination of a command. `T` is the owner type of the slot overlay.
 #[derive(Debug)]
-pub(crate) enum Plan<'a, T> {
-    /// To the node with this index in the snapshot.
+pub(crate) enum RoutePlan<'a, T> {
+    /// The node with this index in the snapshot.
     Node(usize),
-    /// To an owner that a redirection taught.
-    Learned(&'a T),
-    /// To some primary; all are equally right.
+    /// A slot owner that was learned from a `MOVED` redirection.
+    Redirected(&'a T),
+    /// Any one primary.
     AnyPrimary,
-    /// To several nodes, and their replies are joined.
+    /// Several nodes, whose replies are merged.
     FanOut,
-    /// In parts, one for each slot.
+    /// Split into one command per slot.
     Split,
-    Refuse(Error),
+    Reject(Error),
 }
 
 pub(crate) fn route<'a, T: Clone>(
-    query: &Query,
+    query: &RouteQuery,
     snapshot: &Snapshot,
     overlay: &'a SlotOverlay<T>,
-) -> Plan<'a, T> {
-    if let Some(why) = unshareable(query) {
-        return Plan::Refuse(Error::NoRoute(why));
+) -> RoutePlan<'a, T> {
+    if let Some(reason) = shared_connection_error(query) {
+        return RoutePlan::Reject(Error::NoRoute(reason));
     }
-    let standalone = snapshot.kind() == Kind::Standalone;
+    let is_standalone = snapshot.kind() == Kind::Standalone;
     match query.slot {
-        KeySlot::One(slot) => by_slot(slot, snapshot, overlay),
-        KeySlot::Several if standalone => Plan::AnyPrimary,
-        KeySlot::Several => match query.info.map(|info| info.request) {
-            Some(RequestPolicy::MultiShard) => Plan::Split,
-            _ => Plan::Refuse(Error::CrossSlot),
+        KeySlot::One(slot) => route_by_slot(slot, snapshot, overlay),
+        KeySlot::Multiple if is_standalone => RoutePlan::AnyPrimary,
+        KeySlot::Multiple => match query.info.map(|info| info.request) {
+            Some(RequestPolicy::MultiShard) => RoutePlan::Split,
+            _ => RoutePlan::Reject(Error::CrossSlot),
         },
         KeySlot::None => match query.info {
-            None => Plan::Refuse(Error::NoRoute(
-                "the command is unknown: mark its keys with key(), or say where with on()",
+            None => RoutePlan::Reject(Error::NoRoute(
+                "unknown command: mark its keys with key(), or select a node with on()",
             )),
-            Some(_) if standalone => Plan::AnyPrimary,
+            Some(_) if is_standalone => RoutePlan::AnyPrimary,
             Some(info) => match (info.request, info.response) {
-                (RequestPolicy::One | RequestPolicy::MultiShard, _) => Plan::AnyPrimary,
-                (RequestPolicy::Special, _) | (_, ResponsePolicy::Special) => {
-                    Plan::Refuse(Error::NoRoute(
-                        "the command means something else on each node: say which with on()",
-                    ))
-                }
-                _ => Plan::FanOut,
+                (RequestPolicy::One | RequestPolicy::MultiShard, _) => RoutePlan::AnyPrimary,
+                (RequestPolicy::Special, _) | (_, ResponsePolicy::Special) => RoutePlan::Reject(
+                    Error::NoRoute("the command is node-specific: select a node with on()"),
+                ),
+                _ => RoutePlan::FanOut,
             },
         },
     }
 }
 
-/// Why the command can't be on a connection that others use too, and what is there instead.
-pub(crate) fn unshareable(query: &Query) -> Option<&'static str> {
-    if query.blocking {
-        return Some("it would hold up all others on the connection: use client.blocking()");
+/// Returns an error message that suggests an alternative if the command cannot use a shared
+/// connection, or `None` if it can.
+pub(crate) fn shared_connection_error(query: &RouteQuery) -> Option<&'static str> {
+    if query.is_blocking {
+        return Some("the command would block a shared connection: use client.blocking()");
     }
     let info = query.info.filter(|info| info.flags.has(Flags::CONNECTION))?;
     Some(match info.name {
         "MULTI" | "EXEC" | "DISCARD" => {
-            "the connection is shared: for a transaction use client.atomic()"
+            "the connection is shared: use client.atomic() for transactions"
         }
         "WATCH" | "UNWATCH" => "the connection is shared: use client.watch()",
         "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE" => {
             "the connection is shared: use client.subscribe(), psubscribe() or ssubscribe()"
         }
         "UNSUBSCRIBE" | "PUNSUBSCRIBE" | "SUNSUBSCRIBE" => {
-            "the connection is shared: a Subscription ends when it is dropped"
+            "the connection is shared: drop the Subscription to unsubscribe"
         }
         "SELECT" => {
-            "the connection is shared: the URL or the builder's database() chooses the database"
+            "the connection is shared: select the database in the URL or with the builder's \
+             database()"
         }
         "AUTH" | "HELLO" => {
-            "the connection is shared: the URL or the builder's credentials() logs in"
+            "the connection is shared: authenticate in the URL or with the builder's credentials()"
         }
         "CLIENT TRACKING" | "CLIENT CACHING" => {
             "the connection is shared: use the builder's client_side_cache()"
@@ -102,17 +103,17 @@ pub(crate) fn unshareable(query: &Query) -> Option<&'static str> {
     })
 }
 
-fn by_slot<'a, T: Clone>(
+fn route_by_slot<'a, T: Clone>(
     slot: Slot,
     snapshot: &Snapshot,
     overlay: &'a SlotOverlay<T>,
-) -> Plan<'a, T> {
+) -> RoutePlan<'a, T> {
     if let Some(owner) = overlay.get(slot) {
-        return Plan::Learned(owner);
+        return RoutePlan::Redirected(owner);
     }
     match snapshot.primary_of(slot) {
-        Some(node) => Plan::Node(node),
-        None => Plan::Refuse(Error::SlotNotCovered(slot)),
+        Some(node) => RoutePlan::Node(node),
+        None => RoutePlan::Reject(Error::SlotNotCovered(slot)),
     }
 }
 
@@ -121,38 +122,38 @@ mod tests {
     use super::*;
     use crate::addr::NodeAddr;
     use crate::request::Request;
-    use crate::topology::{Candidate, CandidateNode, Range};
+    use crate::topology::{Candidate, CandidateNode, SlotRange};
 
     fn snapshot(kind: Kind) -> Snapshot {
-        let range = |first, last, id: &str| Range {
+        let range = |first, last, id: &str| SlotRange {
             first,
             last,
             nodes: vec![CandidateNode { id: id.into(), addr: NodeAddr::new(id, 1) }],
         };
-        // bar is in slot 5061, foo in 12182; nobody has 16000 and above.
+        // `bar` is in slot 5061 and `foo` in slot 12182. Slots from 16000 up are unassigned.
         let ranges = vec![range(0, 8000, "a"), range(8001, 15999, "b")];
         Snapshot::new(1, &Candidate { kind, ranges })
     }
 
     fn check(kind: Kind, command: &str, expected: &str) {
-        let mut words = command.split(' ');
-        let mut request = Request::raw(words.next().unwrap());
-        words.for_each(|word| request.arg(word));
+        let mut args = command.split(' ');
+        let mut request = Request::raw(args.next().unwrap());
+        args.for_each(|arg| request.arg(arg));
         let mut overlay = SlotOverlay::default();
         overlay.set(Slot::of(b"learned"), "c");
-        let found = match route(&request.query(), &snapshot(kind), &overlay) {
-            Plan::Node(node) => format!("node {node}"),
-            Plan::Learned(node) => format!("learned {node}"),
-            Plan::AnyPrimary => "any".to_owned(),
-            Plan::FanOut => "all".to_owned(),
-            Plan::Split => "split".to_owned(),
-            Plan::Refuse(error) => error.to_string().chars().take(8).collect(),
+        let actual = match route(&request.query(), &snapshot(kind), &overlay) {
+            RoutePlan::Node(node) => format!("node {node}"),
+            RoutePlan::Redirected(node) => format!("learned {node}"),
+            RoutePlan::AnyPrimary => "any".to_owned(),
+            RoutePlan::FanOut => "all".to_owned(),
+            RoutePlan::Split => "split".to_owned(),
+            RoutePlan::Reject(error) => error.to_string().chars().take(8).collect(),
         };
-        assert_eq!(found, expected, "{command}");
+        assert_eq!(actual, expected, "{command}");
     }
 
     #[test]
-    fn every_kind_of_command_has_its_place() {
+    fn routes_each_kind_of_command() {
         let cluster = |command, expected| check(Kind::Cluster, command, expected);
         cluster("GET bar", "node 0");
         cluster("get foo", "node 1");
@@ -171,16 +172,16 @@ mod tests {
     }
 
     #[test]
-    fn a_single_server_takes_everything_that_shares_a_connection() {
+    fn standalone_server_accepts_cross_slot_and_keyless_commands() {
         check(Kind::Standalone, "RENAME foo bar", "any");
         check(Kind::Standalone, "DBSIZE", "any");
         check(Kind::Standalone, "SCAN 0", "any");
     }
 
-    /// Invariant I17: no blocking command and none that changes the connection is ever put on a
-    /// shared connection.
+    /// Invariant I17: a command that blocks or changes connection state is never sent on a shared
+    /// connection.
     #[test]
-    fn what_must_not_share_a_connection_is_refused() {
+    fn blocking_and_stateful_commands_are_rejected() {
         for kind in [Kind::Cluster, Kind::Standalone] {
             for command in [
                 "BLPOP foo 0",
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_that_nobody_serves_is_an_error_and_no_guess() {
+    fn uncovered_slot_is_an_error() {
         let key = (0..).map(|n| n.to_string()).find(|k| Slot::of(k.as_bytes()).get() >= 16000);
         check(Kind::Cluster, &format!("GET {}", key.unwrap()), "no node ");
     }

@@ -1,11 +1,11 @@
-//! All keys of a cluster, page by page.
+//! Cluster-wide key scans.
 //!
-//! SCAN promises that a key which is there from beginning to end is returned at least once, but
-//! only by its node. Over a cluster whose slots move meanwhile that needs a memory: a slot counts
-//! as done only when a node that owned it from the beginning to the end of its own scan has been
-//! gone through, and at the end the client asks once whether the slots are still where they were.
-//! What moved is gone through again at its new owner. When the slots don't come to rest, or nobody
-//! answers, the scan says that it does not know, instead of ending as if it did.
+//! `SCAN` returns every key that exists throughout the scan at least once, but only within one
+//! node. To extend this guarantee to a cluster whose slots move, the client tracks each slot. A
+//! slot is complete once a node that owned it for its whole scan has been scanned.
+//!
+//! At the end, the client refreshes the topology and rescans any moved slots on their new owners.
+//! If slots keep moving or no node responds, the scan returns an error instead of ending normally.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -22,16 +22,16 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::request::Route;
 use crate::slot::{SLOT_COUNT, Slot};
-use crate::topology::gate::REFILL;
 use crate::topology::hints::Hint;
+use crate::topology::rate_limiter::REFILL_INTERVAL;
 use crate::topology::{Kind, Snapshot};
 
-/// How often slots may turn out to have moved before the scan gives up.
+/// Maximum number of topology checks before the scan reports that it is incomplete.
 const CHECKS_MAX: u32 = 5;
-/// Between two looks whether the answer to a check is there.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// The interval for polling whether a topology refresh has finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What a scan looks for; see [`Client::scan`].
+/// Options for [`Client::scan_with`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -48,7 +48,7 @@ pub struct ScanOptions {
     kind: Option<String>,
 }
 
-/// A scan under way; made by [`Client::scan`] and [`Client::scan_with`].
+/// A scan in progress. Created by [`Client::scan`] or [`Client::scan_with`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -60,29 +60,29 @@ pub struct ScanOptions {
 /// # Ok(()) });
 /// ```
 #[derive(Debug)]
-#[must_use = "a scan does nothing until its next() is awaited"]
+#[must_use = "a scan does nothing until next() is awaited"]
 pub struct Scan<'c> {
     client: &'c Client,
     options: ScanOptions,
-    /// For each slot the node that was gone through for it.
-    done: Vec<Option<NodeAddr>>,
-    current: Option<Current>,
-    found: VecDeque<Bytes>,
+    /// For each slot, the node on which it was completely scanned.
+    scanned_on: Vec<Option<NodeAddr>>,
+    current: Option<NodeScan>,
+    keys: VecDeque<Bytes>,
     checks: u32,
-    finished: bool,
+    is_finished: bool,
 }
 
-/// A node that is being gone through.
+/// The scan of one node.
 #[derive(Debug)]
-struct Current {
+struct NodeScan {
     addr: NodeAddr,
     cursor: u64,
-    /// The slots that it had at the beginning and that are not done.
+    /// The incomplete slots that the node owned when its scan started.
     slots: Vec<Slot>,
 }
 
 impl ScanOptions {
-    /// All keys.
+    /// Creates options that match all keys.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -94,7 +94,7 @@ impl ScanOptions {
         Self::default()
     }
 
-    /// MATCH: only keys that match a pattern.
+    /// Returns only keys that match a glob-style pattern (`MATCH`).
     ///
     /// ```
     /// let options = tsubame_client::ScanOptions::new().matching("user:*");
@@ -104,7 +104,7 @@ impl ScanOptions {
         self
     }
 
-    /// COUNT: about how many keys a server looks at in one step.
+    /// Sets the approximate number of keys that a server examines per request (`COUNT`).
     ///
     /// ```
     /// let options = tsubame_client::ScanOptions::new().count(1000);
@@ -114,7 +114,7 @@ impl ScanOptions {
         self
     }
 
-    /// TYPE: only keys of values of a type, such as `hash`.
+    /// Returns only keys of one type, such as `hash` (`TYPE`).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -131,9 +131,11 @@ impl ScanOptions {
 }
 
 impl Client {
-    /// Goes through all keys of all primaries. A key that is there all the time is given at least
-    /// once, also when its slot moves; some keys may be given more than once. If that can't be made
-    /// sure, the last item is [`Error::ScanIncomplete`].
+    /// Scans the keys of all primaries.
+    ///
+    /// A key that exists throughout the scan is returned at least once, even if its slot moves. A
+    /// key may be returned more than once. If the client cannot confirm that the scan is complete,
+    /// it yields [`Error::ScanIncomplete`].
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -148,7 +150,7 @@ impl Client {
         self.scan_with(ScanOptions::default())
     }
 
-    /// Goes through those keys of all primaries that `options` describe.
+    /// Like [`Client::scan`], but with a pattern, type filter or page size.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -160,17 +162,17 @@ impl Client {
         Scan {
             client: self,
             options,
-            done: vec![None; SLOT_COUNT],
+            scanned_on: vec![None; SLOT_COUNT],
             current: None,
-            found: VecDeque::new(),
+            keys: VecDeque::new(),
             checks: 0,
-            finished: false,
+            is_finished: false,
         }
     }
 }
 
 impl<'c> Scan<'c> {
-    /// The scan as a [`Stream`](futures_core::Stream).
+    /// Converts the scan into a [`Stream`](futures_core::Stream).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -184,11 +186,13 @@ impl<'c> Scan<'c> {
     /// # Ok(()) });
     /// ```
     pub fn into_stream(self) -> ScanStream<'c> {
-        ScanStream { step: Some(step(self)) }
+        ScanStream { future: Some(next_future(self)) }
     }
 
-    /// The next key; `None` at the end. After an error the scan can go on: what the failed node was
-    /// to be asked for is asked for again.
+    /// Returns the next key, or `None` when the scan is complete.
+    ///
+    /// The scan can continue after an error. It then scans the slots of the failed node again from
+    /// the start.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -200,20 +204,20 @@ impl<'c> Scan<'c> {
     /// ```
     pub async fn next(&mut self) -> Option<Result<Bytes>> {
         loop {
-            if let Some(key) = self.found.pop_front() {
+            if let Some(key) = self.keys.pop_front() {
                 return Some(Ok(key));
             }
-            if self.finished {
+            if self.is_finished {
                 return None;
             }
-            if let Err(error) = self.step().await {
+            if let Err(error) = self.advance().await {
                 self.current = None;
                 return Some(Err(error));
             }
         }
     }
 
-    /// All keys that are left, or the first error.
+    /// Collects all remaining keys, or returns the first error.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -229,13 +233,13 @@ impl<'c> Scan<'c> {
         Ok(keys)
     }
 
-    /// Asks a node for a page, or finds out what is left to be asked.
-    async fn step(&mut self) -> Result<()> {
+    /// Fetches one page from the current node, or verifies the topology if no slots remain.
+    async fn advance(&mut self) -> Result<()> {
         let snapshot = self.client.topology();
         if self.current.is_none() {
             self.current = self.next_node(&snapshot);
         }
-        let Some(current) = &mut self.current else { return self.check().await };
+        let Some(current) = &mut self.current else { return self.verify_topology().await };
         let mut command = self.client.cmd("SCAN").arg(current.cursor);
         if let Some(pattern) = &self.options.pattern {
             command = command.arg("MATCH").arg(pattern);
@@ -248,15 +252,16 @@ impl<'c> Scan<'c> {
         }
         let route = Route::Node(current.addr.clone());
         let (cursor, keys) = command.on(route).idempotent().as_::<(u64, Vec<Bytes>)>().await?;
-        // Keys of slots that are done were given already.
-        let done = &self.done;
-        self.found.extend(keys.into_iter().filter(|key| done[Slot::of(key).index()].is_none()));
+        // The keys of completed slots have already been returned.
+        let scanned_on = &self.scanned_on;
+        self.keys
+            .extend(keys.into_iter().filter(|key| scanned_on[Slot::of(key).index()].is_none()));
         current.cursor = cursor;
         if cursor == 0 {
             let snapshot = self.client.topology();
             for slot in std::mem::take(&mut current.slots) {
                 if snapshot.primary_addr(slot) == Some(&current.addr) {
-                    self.done[slot.index()] = Some(current.addr.clone());
+                    self.scanned_on[slot.index()] = Some(current.addr.clone());
                 }
             }
             self.current = None;
@@ -264,59 +269,60 @@ impl<'c> Scan<'c> {
         Ok(())
     }
 
-    /// A node that has slots which are not done.
-    fn next_node(&self, snapshot: &Snapshot) -> Option<Current> {
-        let mut slots = Slot::all().filter(|slot| self.done[slot.index()].is_none());
+    /// Returns a scan of the next node that owns incomplete slots.
+    fn next_node(&self, snapshot: &Snapshot) -> Option<NodeScan> {
+        let mut slots = Slot::all().filter(|slot| self.scanned_on[slot.index()].is_none());
         let addr = slots.find_map(|slot| snapshot.primary_addr(slot))?.clone();
         let slots = Slot::all()
-            .filter(|slot| self.done[slot.index()].is_none())
+            .filter(|slot| self.scanned_on[slot.index()].is_none())
             .filter(|slot| snapshot.primary_addr(*slot) == Some(&addr))
             .collect();
-        Some(Current { addr, cursor: 0, slots })
+        Some(NodeScan { addr, cursor: 0, slots })
     }
 
-    /// Everything is done as far as is known: asks whether it is still so.
-    async fn check(&mut self) -> Result<()> {
+    /// Refreshes the topology after all slots have been scanned, and marks moved slots as
+    /// incomplete.
+    async fn verify_topology(&mut self) -> Result<()> {
         if self.client.topology().kind() == Kind::Standalone {
-            self.finished = true;
+            self.is_finished = true;
             return Ok(());
         }
         if self.checks == CHECKS_MAX {
-            // Who goes on after the error has as many again.
+            // A caller that continues after the error gets a new set of attempts.
             self.checks = 0;
-            return Err(Error::ScanIncomplete { cause: "slots went on moving" });
+            return Err(Error::ScanIncomplete { cause: "slots kept moving" });
         }
         self.checks += 1;
-        // An answer to what was asked before may be older than the last page.
-        let asked = self.client.stats().topology_requests;
-        let is_settled = || self.client.stats().topology_settled > asked;
+        // Wait for a new request, because the reply to an earlier one may predate the last page.
+        let requests_before = self.client.stats().topology_requests;
+        let is_settled = || self.client.stats().topology_settled > requests_before;
         self.client.core().hints.raise(Hint::User);
-        // The gate opens within its refill time; then a node has to answer.
-        let until = Instant::now() + self.client.core().config.timeout + REFILL;
+        // Allow one refill interval for the rate limiter, plus the timeout for the reply.
+        let deadline = Instant::now() + self.client.core().config.timeout + REFILL_INTERVAL;
         while !is_settled() {
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return Err(Error::ScanIncomplete { cause: "no node confirmed the topology" });
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         let snapshot = self.client.topology();
-        self.finished = true;
+        self.is_finished = true;
         for slot in Slot::all() {
-            let done = &mut self.done[slot.index()];
+            let scanned_on = &mut self.scanned_on[slot.index()];
             let owner = snapshot.primary_addr(slot);
-            if owner.is_some() && done.as_ref() != owner {
-                *done = None;
-                self.finished = false;
+            if owner.is_some() && scanned_on.as_ref() != owner {
+                *scanned_on = None;
+                self.is_finished = false;
             }
         }
         Ok(())
     }
 }
 
-type Found = Option<Result<Bytes>>;
-type Step<'c> = Pin<Box<dyn Future<Output = (Scan<'c>, Found)> + Send + 'c>>;
+type NextKey = Option<Result<Bytes>>;
+type NextFuture<'c> = Pin<Box<dyn Future<Output = (Scan<'c>, NextKey)> + Send + 'c>>;
 
-/// A [`Scan`] as a stream; made by [`Scan::into_stream`].
+/// A [`Scan`] as a stream. Created by [`Scan::into_stream`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -324,30 +330,30 @@ type Step<'c> = Pin<Box<dyn Future<Output = (Scan<'c>, Found)> + Send + 'c>>;
 /// # Ok(()) });
 /// ```
 pub struct ScanStream<'c> {
-    /// What comes next; `None` at the end.
-    step: Option<Step<'c>>,
+    /// The future of the next item, or `None` after the end.
+    future: Option<NextFuture<'c>>,
 }
 
 impl fmt::Debug for ScanStream<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ScanStream").field("ended", &self.step.is_none()).finish()
+        f.debug_struct("ScanStream").field("ended", &self.future.is_none()).finish()
     }
 }
 
-fn step(mut scan: Scan<'_>) -> Step<'_> {
+fn next_future(mut scan: Scan<'_>) -> NextFuture<'_> {
     Box::pin(async move {
-        let found = scan.next().await;
-        (scan, found)
+        let item = scan.next().await;
+        (scan, item)
     })
 }
 
 impl Stream for ScanStream<'_> {
     type Item = Result<Bytes>;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Found> {
-        let Some(next) = &mut self.step else { return Poll::Ready(None) };
-        let (scan, found) = ready!(next.as_mut().poll(cx));
-        self.step = found.is_some().then(|| step(scan));
-        Poll::Ready(found)
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<NextKey> {
+        let Some(next) = &mut self.future else { return Poll::Ready(None) };
+        let (scan, item) = ready!(next.as_mut().poll(cx));
+        self.future = item.is_some().then(|| next_future(scan));
+        Poll::Ready(item)
     }
 }

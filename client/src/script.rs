@@ -1,17 +1,17 @@
-//! Scripts by their hash, with the source sent only to servers that don't have it.
+//! Lua scripts, invoked by hash. The source is sent only if the server does not have the script.
 
 use sha1::{Digest, Sha1};
 use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::observe::Seen;
-use crate::request::{Request, send_and_follow};
+use crate::observe::OperationHandle;
+use crate::request::{Request, send_with_retries};
 use crate::table::known;
 use crate::value::{Arg, FromReply, Value};
 use crate::view::Routed;
 
-/// A Lua script and its SHA1.
+/// A Lua script and its SHA-1 digest.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -27,7 +27,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// A script from its source.
+    /// Creates a script from its source. Performs no I/O.
     ///
     /// ```
     /// let script = tsubame_client::Script::new("return 1");
@@ -38,7 +38,7 @@ impl Script {
         Self { source: source.to_owned(), sha1 }
     }
 
-    /// Hash of the source in hexadecimal, as EVALSHA wants it.
+    /// Returns the SHA-1 digest of the source in hexadecimal, as used by `EVALSHA`.
     ///
     /// ```
     /// assert_eq!(tsubame_client::Script::new("return 1").sha1().len(), 40);
@@ -47,7 +47,7 @@ impl Script {
         &self.sha1
     }
 
-    /// The source.
+    /// Returns the source code.
     ///
     /// ```
     /// assert_eq!(tsubame_client::Script::new("return 1").source(), "return 1");
@@ -56,7 +56,7 @@ impl Script {
         &self.source
     }
 
-    /// A call of the script: add keys and arguments, then run it.
+    /// Starts building a call. Add the keys and arguments, then call [`run`](ScriptCall::run).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -65,11 +65,11 @@ impl Script {
     /// # Ok(()) });
     /// ```
     pub fn call<'a>(&'a self, client: &'a Client) -> ScriptCall<'a> {
-        ScriptCall { script: self, client, keys: Vec::new(), args: Vec::new(), readonly: false }
+        ScriptCall { script: self, client, keys: Vec::new(), args: Vec::new(), is_read_only: false }
     }
 }
 
-/// A call of a [`Script`] that is being put together.
+/// A builder for one call of a [`Script`]. Created by [`Script::call`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -85,17 +85,17 @@ pub struct ScriptCall<'a> {
     client: &'a Client,
     keys: Vec<Vec<u8>>,
     args: Vec<Vec<u8>>,
-    readonly: bool,
+    is_read_only: bool,
 }
 
-fn bytes(arg: impl Arg) -> Vec<u8> {
+fn encode_arg(arg: impl Arg) -> Vec<u8> {
     let mut body = crate::request::Body::default();
     arg.write(crate::value::ArgWriter::new(&mut body));
     body.args().next().unwrap_or_default().to_vec()
 }
 
 impl ScriptCall<'_> {
-    /// Appends a key. All keys must be in one slot.
+    /// Appends a key to `KEYS`. In a cluster, all keys must be in the same slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -104,11 +104,11 @@ impl ScriptCall<'_> {
     /// # Ok(()) });
     /// ```
     pub fn key(mut self, key: impl Arg) -> Self {
-        self.keys.push(bytes(key));
+        self.keys.push(encode_arg(key));
         self
     }
 
-    /// Appends an argument.
+    /// Appends an argument to `ARGV`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -117,11 +117,12 @@ impl ScriptCall<'_> {
     /// # Ok(()) });
     /// ```
     pub fn arg(mut self, arg: impl Arg) -> Self {
-        self.args.push(bytes(arg));
+        self.args.push(encode_arg(arg));
         self
     }
 
-    /// Says that the script only reads: EVALSHA_RO, and it may be sent again when a reply is lost.
+    /// Declares that the script is read-only. The call then uses `EVALSHA_RO` and is retried if its
+    /// reply is lost.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -130,11 +131,12 @@ impl ScriptCall<'_> {
     /// # Ok(()) });
     /// ```
     pub fn read_only(mut self) -> Self {
-        self.readonly = true;
+        self.is_read_only = true;
         self
     }
 
-    /// Runs it: EVALSHA, and if the node does not have the script, EVAL on that node.
+    /// Runs the script with `EVALSHA` and converts the reply to `T`. If the node replies with
+    /// `NOSCRIPT`, falls back to `EVAL`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -143,38 +145,38 @@ impl ScriptCall<'_> {
     /// # Ok(()) });
     /// ```
     pub async fn run<T: FromReply>(self) -> Result<T> {
-        let name = if self.readonly { "EVALSHA_RO" } else { "EVALSHA" };
-        let seen = Seen::begin(self.client.core(), || name.into(), 1);
-        let result = self.call(&seen).await.and_then(T::from_reply);
-        seen.end(result.as_ref().err());
+        let name = if self.is_read_only { "EVALSHA_RO" } else { "EVALSHA" };
+        let operation = OperationHandle::start(self.client.core(), || name.into(), 1);
+        let result = self.call(&operation).await.and_then(T::from_reply);
+        operation.end(result.as_ref().err());
         result
     }
 
-    async fn call(&self, seen: &Seen) -> Result<Value> {
+    async fn call(&self, operation: &OperationHandle) -> Result<Value> {
         let core = self.client.core();
         let deadline = Instant::now() + core.config.timeout;
-        let (by_hash, by_source) = match self.readonly {
+        let (by_hash, by_source) = match self.is_read_only {
             false => (&known::EVALSHA, &known::EVAL),
             true => (&known::EVALSHA_RO, &known::EVAL_RO),
         };
         let mut request = self.request(Request::new(by_hash), &self.script.sha1);
-        request.seen = seen.clone();
-        let mut place = match core.route(&request.query())? {
-            Routed::Node(place) => place,
+        request.operation = operation.clone();
+        let mut endpoint = match core.route(&request.query())? {
+            Routed::Node(endpoint) => endpoint,
             Routed::FanOut | Routed::Split => return Err(Error::CrossSlot),
         };
-        match send_and_follow(core, &request, place.clone(), deadline).await {
+        match send_with_retries(core, &request, endpoint.clone(), deadline).await {
             Err(error) if error.code() == Some("NOSCRIPT") => {}
             result => return result,
         }
         let mut request = self.request(Request::new(by_source), &self.script.source);
-        request.seen = seen.clone();
-        if let Routed::Node(now) = core.route(&request.query())?
+        request.operation = operation.clone();
+        if let Routed::Node(current) = core.route(&request.query())?
             && request.slot().is_some()
         {
-            place = now;
+            endpoint = current;
         }
-        send_and_follow(core, &request, place, deadline).await
+        send_with_retries(core, &request, endpoint, deadline).await
     }
 
     fn request(&self, mut request: Request, script: &str) -> Request {

@@ -1,7 +1,7 @@
-//! Where the addresses come from that the topology is learned from.
+//! Seed nodes: the addresses from which the client discovers the topology.
 //!
-//! A source is asked when the client starts and whenever no node that is known can be reached; what
-//! it gave before is never forgotten until it gives something else.
+//! The client queries the seed source at startup and whenever no known node is reachable. For a
+//! standalone server it queries the source on every topology refresh.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,20 +14,21 @@ use tokio::time::timeout;
 use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::credentials::{Credentials, Fetching};
-use crate::net::{Purpose, Resolver, Resolving, dial};
+use crate::net::{ConnectOptions, Resolver, SharedResolver, dial};
 use crate::protocol::next_reply;
 use crate::request::Body;
 use crate::topology::parse_sentinel;
 use crate::value::Value;
 
-/// A source of seed nodes; see [`ClientBuilder::seed_source`](crate::ClientBuilder::seed_source).
+/// A dynamic source of seed nodes. See
+/// [`ClientBuilder::seed_source`](crate::ClientBuilder::seed_source).
 ///
 /// ```
 /// # tsubame_client_testing::with_cluster(async |client| {
 /// use std::sync::Arc;
 /// use tsubame_client::{Client, Fetching, NodeAddr, Resolver, SeedSource};
 ///
-/// /// Knows where the nodes are.
+/// /// A service registry that lists the nodes.
 /// struct Registry(Vec<NodeAddr>);
 ///
 /// impl SeedSource for Registry {
@@ -41,15 +42,19 @@ use crate::value::Value;
 /// # Ok(()) });
 /// ```
 pub trait SeedSource: Send + Sync + 'static {
-    /// The addresses that are right now. An error or an empty list leaves the ones before.
+    /// Returns the current seed addresses.
     ///
-    /// They may be names, which are resolved when they are dialled. A source that has to resolve names
-    /// itself asks `resolver`, which is [the client's](crate::ClientBuilder::resolver).
+    /// After an error or an empty list, the client uses its fixed seeds. If it has none, it keeps
+    /// the previous addresses.
+    ///
+    /// An address may contain a host name, which is resolved on each connection attempt. A source
+    /// that resolves names itself should use `resolver`, which is [the client's
+    /// resolver](crate::ClientBuilder::resolver).
     fn seeds<'a>(&'a self, resolver: &'a Arc<dyn Resolver>) -> Fetching<'a, Vec<NodeAddr>>;
 }
 
-/// All addresses behind a name, such as a headless service's, as the client's
-/// [resolver](crate::ClientBuilder::resolver) knows them.
+/// A seed source that returns all addresses of a DNS name, such as a Kubernetes headless service.
+/// It uses the client's [resolver](crate::ClientBuilder::resolver).
 ///
 /// ```
 /// use tsubame_client::{Client, DnsSeeds};
@@ -62,7 +67,7 @@ pub struct DnsSeeds {
 }
 
 impl DnsSeeds {
-    /// Asks for the A and AAAA records of `name`.
+    /// Creates a source that looks up the A and AAAA records of `name` and uses `port` for each.
     ///
     /// ```
     /// let source = tsubame_client::DnsSeeds::new("cluster.example", 6379);
@@ -81,7 +86,8 @@ impl SeedSource for DnsSeeds {
     }
 }
 
-/// A file with an address on each line; empty lines and those that begin with `#` don't count.
+/// A seed source that reads one address per line from a file. Empty lines and lines that start with
+/// `#` are ignored.
 ///
 /// ```
 /// # tsubame_client_testing::with_url(async |url| {
@@ -98,7 +104,7 @@ pub struct FileSeeds {
 }
 
 impl FileSeeds {
-    /// Reads `path` each time.
+    /// Creates a source that reads `path` again on every query.
     ///
     /// ```
     /// let source = tsubame_client::FileSeeds::new("/etc/shop/seeds");
@@ -123,7 +129,8 @@ impl SeedSource for FileSeeds {
     }
 }
 
-/// The primary that sentinels name. The client follows it when they name another.
+/// A seed source that gets the address of the primary from Sentinel. After a failover, the client
+/// switches to the new primary.
 ///
 /// ```
 /// use tsubame_client::{Client, SentinelSeeds};
@@ -139,7 +146,8 @@ pub struct SentinelSeeds {
 }
 
 impl SentinelSeeds {
-    /// Asks `sentinels` one after the other for the primary of that name, until one knows it.
+    /// Creates a source that queries `sentinels` in order until one returns an address for the
+    /// primary named `primary`.
     ///
     /// ```
     /// use tsubame_client::{Client, SentinelSeeds};
@@ -152,7 +160,7 @@ impl SentinelSeeds {
         Self { sentinels, primary: primary.to_owned(), config: Config::default() }
     }
 
-    /// How to authenticate to the sentinels themselves.
+    /// Sets the credentials for connections to the sentinels.
     ///
     /// ```
     /// use tsubame_client::{Credentials, SentinelSeeds};
@@ -161,11 +169,11 @@ impl SentinelSeeds {
     /// # Ok::<(), tsubame_client::Error>(())
     /// ```
     pub fn credentials(mut self, credentials: Credentials) -> Self {
-        self.config.current = tokio::sync::watch::channel(Some(credentials)).1;
+        self.config.current_credentials = tokio::sync::watch::channel(Some(credentials)).1;
         self
     }
 
-    /// Speaks TLS to the sentinels themselves.
+    /// Enables TLS for connections to the sentinels.
     ///
     /// ```
     /// use tsubame_client::{SentinelSeeds, Tls};
@@ -179,19 +187,25 @@ impl SentinelSeeds {
         self
     }
 
-    async fn ask(&self, sentinel: &NodeAddr, config: &Config) -> Result<NodeAddr, Arc<str>> {
-        let mut connection = dial(sentinel, config, Purpose::default()).await?;
+    async fn query_sentinel(
+        &self,
+        sentinel: &NodeAddr,
+        config: &Config,
+    ) -> Result<NodeAddr, Arc<str>> {
+        let mut connection = dial(sentinel, config, ConnectOptions::default()).await?;
         let mut body = Body::default();
-        for word in ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &self.primary] {
-            body.push(word.as_bytes());
+        for arg in ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", &self.primary] {
+            body.push(arg.as_bytes());
         }
         let mut out = BytesMut::new();
         body.write_frame(&mut out);
-        connection.stream.write_all(&out).await.map_err(crate::protocol::text)?;
+        connection.stream.write_all(&out).await.map_err(crate::protocol::error_text)?;
         match next_reply(&mut connection.stream, &mut connection.reader).await? {
             Value::Error(error) => Err(error.without_arguments().into()),
-            Value::Null => Err("it does not know that name".into()),
-            reply => parse_sentinel(&reply).ok_or_else(|| "its answer is no address".into()),
+            Value::Null => Err("unknown primary name".into()),
+            reply => {
+                parse_sentinel(&reply).ok_or_else(|| "the reply is not a valid address".into())
+            }
         }
     }
 }
@@ -200,13 +214,13 @@ impl SeedSource for SentinelSeeds {
     fn seeds<'a>(&'a self, resolver: &'a Arc<dyn Resolver>) -> Fetching<'a, Vec<NodeAddr>> {
         Box::pin(async {
             let mut config = self.config.clone();
-            config.seeds.resolver = Resolving(resolver.clone());
+            config.seeds.resolver = SharedResolver(resolver.clone());
             let mut causes = Vec::new();
             for sentinel in &self.sentinels {
-                let asking = timeout(config.connect_timeout, self.ask(sentinel, &config));
-                match asking.await.unwrap_or_else(|_| Err("no answer in time".into())) {
+                let query = timeout(config.connect_timeout, self.query_sentinel(sentinel, &config));
+                match query.await.unwrap_or_else(|_| Err("request timed out".into())) {
                     Ok(primary) => return Ok(vec![primary]),
-                    Err(why) => causes.push(format!("{sentinel}: {why}")),
+                    Err(reason) => causes.push(format!("{sentinel}: {reason}")),
                 }
             }
             Err(causes.join("; "))
@@ -214,13 +228,13 @@ impl SeedSource for SentinelSeeds {
     }
 }
 
-/// The seeds that the settings name, and the source that may know better.
+/// The configured seed addresses and the optional dynamic source.
 #[derive(Clone, Default)]
 pub(crate) struct Seeds {
     pub(crate) fixed: Vec<NodeAddr>,
     pub(crate) source: Option<Arc<dyn SeedSource>>,
-    /// Knows the addresses behind names, of seeds and of all other nodes.
-    pub(crate) resolver: Resolving,
+    /// Resolves the host names of seeds and of all other nodes.
+    pub(crate) resolver: SharedResolver,
 }
 
 impl fmt::Debug for Seeds {
@@ -230,7 +244,8 @@ impl fmt::Debug for Seeds {
 }
 
 impl Seeds {
-    /// The present list: fixed ones always, and what the source says.
+    /// Returns the fixed seeds plus those of the source, and the error message if the source
+    /// failed.
     pub(crate) async fn list(&self) -> (Vec<NodeAddr>, Option<String>) {
         let mut list = self.fixed.clone();
         let Some(source) = &self.source else { return (list, None) };
@@ -241,7 +256,7 @@ impl Seeds {
                 list.dedup();
                 (list, None)
             }
-            Err(why) => (list, Some(why)),
+            Err(reason) => (list, Some(reason)),
         }
     }
 }
@@ -255,9 +270,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_file_is_read_each_time_and_nonsense_is_told() {
+    async fn file_seeds_are_reread_and_invalid_lines_are_reported() {
         let path = std::env::temp_dir().join(format!("tsubame-seeds-{}", std::process::id()));
-        let (source, resolver) = (FileSeeds::new(&path), Resolving::default().0);
+        let (source, resolver) = (FileSeeds::new(&path), SharedResolver::default().0);
         assert!(source.seeds(&resolver).await.is_err());
         std::fs::write(&path, "# ours\n10.0.0.1:7000\n\n[::1]:7001\n").unwrap();
         let expected = [NodeAddr::new("10.0.0.1", 7000), NodeAddr::new("::1", 7001)];
@@ -268,16 +283,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_gives_all_its_addresses() {
+    async fn dns_seeds_resolve_the_name() {
         let source = DnsSeeds::new("localhost", 7000);
-        let found = source.seeds(&Resolving::default().0).await.unwrap();
+        let found = source.seeds(&SharedResolver::default().0).await.unwrap();
         assert!(found.contains(&NodeAddr::new("127.0.0.1", 7000)), "{found:?}");
     }
 
-    /// Says that every name stands for this address, and keeps the names that it was asked for.
-    struct Names(SocketAddr, Mutex<Vec<String>>);
+    /// Resolves every name to one address and records the requested names.
+    struct RecordingResolver(SocketAddr, Mutex<Vec<String>>);
 
-    impl Resolver for Names {
+    impl Resolver for RecordingResolver {
         fn resolve<'a>(&'a self, host: &'a str, _: u16) -> Fetching<'a, Vec<SocketAddr>> {
             self.1.lock().push(host.to_owned());
             Box::pin(async { Ok(vec![self.0]) })
@@ -285,22 +300,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_clients_resolver_is_asked_for_all_names() {
+    async fn seed_sources_use_the_client_resolver() {
         let sentinel = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let names = Arc::new(Names(sentinel.local_addr().unwrap(), Mutex::default()));
+        let names = Arc::new(RecordingResolver(sentinel.local_addr().unwrap(), Mutex::default()));
         let resolver: Arc<dyn Resolver> = names.clone();
         let expected = [NodeAddr::new("127.0.0.1", names.0.port())];
         assert_eq!(DnsSeeds::new("a.example", 1).seeds(&resolver).await.unwrap(), expected);
         let sentinels = vec![NodeAddr::new("b.example", 2), NodeAddr::new("c.example", 3)];
         let source = SentinelSeeds::new(sentinels, "mymaster");
-        // Both sentinels hang up on whom they should greet.
-        let greet = async {
+        // Both sentinels close the connection before the handshake completes.
+        let close_connections = async {
             for _ in 0..2 {
                 drop(sentinel.accept().await.unwrap());
             }
         };
-        let (why, ()) = tokio::join!(source.seeds(&resolver), greet);
-        assert!(why.unwrap_err().contains("c.example:3"));
+        let (reason, ()) = tokio::join!(source.seeds(&resolver), close_connections);
+        assert!(reason.unwrap_err().contains("c.example:3"));
         assert_eq!(*names.1.lock(), ["a.example", "b.example", "c.example"]);
     }
 }

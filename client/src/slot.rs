@@ -1,14 +1,14 @@
-//! Hash slots: which of the 16384 slots a key belongs to.
+//! Maps keys to the 16,384 hash slots of a cluster.
 
 use std::fmt;
 
-/// Number of hash slots of a cluster.
+/// The number of hash slots in a cluster.
 pub const SLOT_COUNT: usize = 16384;
 
 const CRC: crc::Crc<u16, crc::Table<16>> =
     crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
 
-/// A hash slot, 0 to 16383.
+/// A hash slot, from 0 to 16383.
 ///
 /// ```
 /// use tsubame_client::Slot;
@@ -18,7 +18,8 @@ const CRC: crc::Crc<u16, crc::Table<16>> =
 pub struct Slot(u16);
 
 impl Slot {
-    /// The slot of `key`: CRC16 of its hash tag if it has one, else of the whole key.
+    /// Returns the slot of `key`: the CRC16 of its hash tag, or of the whole key if it has no tag,
+    /// modulo 16384.
     ///
     /// ```
     /// use tsubame_client::Slot;
@@ -29,7 +30,7 @@ impl Slot {
         Self(CRC.checksum(hash_tag(key)) % SLOT_COUNT as u16)
     }
 
-    /// A slot by number; `None` if it is above 16383.
+    /// Returns the slot with this number, or `None` if the number is greater than 16383.
     ///
     /// ```
     /// use tsubame_client::Slot;
@@ -39,7 +40,7 @@ impl Slot {
         (usize::from(number) < SLOT_COUNT).then_some(Self(number))
     }
 
-    /// The slot's number.
+    /// Returns the slot number.
     ///
     /// ```
     /// assert_eq!(tsubame_client::Slot::of(b"foo").get(), 12182);
@@ -48,7 +49,7 @@ impl Slot {
         self.0
     }
 
-    /// All slots in their order.
+    /// Iterates over all slots in ascending order.
     pub(crate) fn all() -> impl Iterator<Item = Slot> {
         (0..SLOT_COUNT as u16).map(Self)
     }
@@ -64,8 +65,8 @@ impl fmt::Display for Slot {
     }
 }
 
-/// The part of `key` that is hashed: what stands between the first `{` and the next `}`, if that
-/// is not empty.
+/// Returns the part of `key` that is hashed: the bytes between the first `{` and the next `}`, or
+/// the whole key if there are none.
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = memchr::memchr(b'{', key) else { return key };
     let inner = &key[open + 1..];
@@ -80,18 +81,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_slots() {
+    fn keys_hash_to_known_slots() {
         for (key, slot) in [("foo", 12182), ("bar", 5061), ("", 0), ("123456789", 0x31c3)] {
             assert_eq!(Slot::of(key.as_bytes()).get(), slot, "{key}");
         }
     }
 
     #[test]
-    fn a_hash_tag_counts_only_when_it_is_closed_and_not_empty() {
-        let whole = |key: &[u8]| hash_tag(key) == key;
+    fn hash_tag_must_be_closed_and_non_empty() {
+        let hashes_whole_key = |key: &[u8]| hash_tag(key) == key;
         assert_eq!(hash_tag(b"a{b}c"), b"b");
         assert_eq!(hash_tag(b"{a}{b}"), b"a");
         assert_eq!(hash_tag(b"{{a}}"), b"{a");
-        assert!(whole(b"a{}b{c}") && whole(b"a{b") && whole(b"a}b{"));
+        assert!(
+            hashes_whole_key(b"a{}b{c}") && hashes_whole_key(b"a{b") && hashes_whole_key(b"a}b{")
+        );
     }
 }

@@ -1,10 +1,10 @@
-//! Counters of what the client does besides the user's commands.
+//! Client counters: topology requests, redirections, retries, connections and caching.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counters of one client and its clones since it was built; see [`Client::stats`].
+        /// Cumulative counters of a client and its clones. See [`Client::stats`].
         ///
         /// [`Client::stats`]: crate::Client::stats
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -23,59 +23,69 @@ macro_rules! counters {
 }
 
 counters! {
-    /// Requests for the topology, while booting and after.
+    /// Topology requests sent, including those at startup.
     topology_requests,
-    /// Most topology requests that were in flight at once.
+    /// The maximum number of topology requests that were in flight at the same time.
     topology_in_flight_max,
-    /// Topology requests after the first that were answered with a topology.
+    /// Topology requests after startup that returned a topology.
     topology_answers,
-    /// The latest topology request, counted from 1, whose answer was dealt with: it was as before, or
-    /// was adopted or refused once other nodes had been heard.
+    /// The sequence number, starting at 1, of the latest topology request that was fully processed.
+    /// Its topology was unchanged, adopted or rejected, and any confirmation by other nodes has
+    /// finished.
     topology_settled,
-    /// Topologies that were adopted.
+    /// Topologies adopted, including the initial one.
     topology_published,
-    /// Topology replies that were refused: unreadable, foreign, or not confirmed.
+    /// Topologies rejected after startup because they were invalid, belonged to another cluster or
+    /// were not confirmed by another node.
     topology_rejected,
-    /// MOVED redirections that were followed.
+    /// `MOVED` redirections received.
     moved,
-    /// ASK redirections that were followed.
+    /// `ASK` redirections received.
     ask,
-    /// Waits because a server answered TRYAGAIN, LOADING, CLUSTERDOWN or MASTERDOWN.
+    /// Backoff delays before another attempt. The client backs off after `TRYAGAIN`, `LOADING`,
+    /// `CLUSTERDOWN`, `MASTERDOWN` and errors caused by a role change (such as `READONLY`), before
+    /// a retry after a connection failure, and before each redirection of a command except the
+    /// first.
     backoffs,
-    /// Commands sent again because their connection was lost.
+    /// Retries after a shared connection failed. The commands of a batch that go to the same node
+    /// count once.
     retries,
-    /// Attempts to open a connection for commands.
+    /// Attempts to open a shared connection.
     dials,
-    /// Connections that were lost or replaced.
+    /// Shared connections that were lost or replaced.
     disconnects,
-    /// Replies that nobody waited for any more.
+    /// Replies that were discarded because the caller had timed out or dropped the future.
     orphans,
-    /// Commands refused because a node's queue was full.
+    /// Commands rejected because a connection's queue was full or a node had reached its limit of
+    /// dedicated connections.
     overloaded,
-    /// Commands that ended at their deadline.
+    /// Requests that timed out after they were handed to a connection for writing. A transaction
+    /// counts once, and a batch once per connection. Requests that time out earlier, such as while
+    /// waiting for a connection, are not counted.
     timeouts,
-    /// Commands refused because their node had not been reachable for some time.
+    /// Requests rejected because the circuit breaker of their node was open.
     circuit_rejected,
-    /// Requests that looked on a replica whether it had taken over.
+    /// Requests sent to a replica of an unreachable primary to detect a failover.
     probes,
-    /// Replicas that such a request found to be the primary.
+    /// Failovers that such a probe detected.
     promotions,
-    /// Connections opened for one use at a time: blocking commands and watched transactions.
+    /// Attempts to open a dedicated connection for a blocking command or `WATCH`.
     exclusive_dials,
-    /// Connections that were authenticated anew because the credentials changed.
+    /// Connections that were reauthenticated after the credentials changed.
     reauthentications,
-    /// Reads answered from the client-side cache.
+    /// Reads served from the client-side cache.
     cache_hits,
-    /// Reads that the cache had to pass on.
+    /// Cacheable reads that were not in the client-side cache.
     cache_misses,
-    /// Cached values that a server declared invalid.
+    /// Cache entries removed by invalidation messages from a server.
     cache_invalidations,
-    /// Reads that were sent to a replica.
+    /// Reads routed to a replica.
     replica_reads,
-    /// Requests to primaries for how far their replicas are behind; they share the budget of the
-    /// topology requests.
+    /// Requests to primaries for the replication lag. They share the rate limit of topology
+    /// requests.
     lag_requests,
-    /// Reads that a replica would have answered, had it not been too far behind.
+    /// The number of times that a replica was skipped for a read because its lag was too large or
+    /// unknown. A read counts once for each skipped replica.
     lagging_reads,
 }
 
@@ -91,7 +101,7 @@ impl Counter {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn raise_to(&self, n: u64) {
+    pub(crate) fn update_max(&self, n: u64) {
         self.0.fetch_max(n, Ordering::Relaxed);
     }
 }

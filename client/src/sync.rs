@@ -1,6 +1,6 @@
-//! The client for programs without async: every call waits for its result.
+//! A blocking API for programs that do not use async. Each call waits for its result.
 //!
-//! The work is done by one background thread of the client's own.
+//! The client performs its I/O on its own background thread.
 //!
 //! ```
 //! # tsubame_client_testing::with_url_blocking(|url| {
@@ -24,10 +24,7 @@ use crate::request::{Command, Detached, Replies, Ticket};
 use crate::value::{Args, FromReply};
 use crate::{ClientBuilder, Event};
 
-/// A client whose calls wait. Clones share everything.
-///
-/// Its methods must not be called from async code: they would block its runtime, and tokio panics
-/// then.
+/// A blocking client. Clones share the connections and the background thread.
 ///
 /// ```
 /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -36,6 +33,11 @@ use crate::{ClientBuilder, Event};
 /// client.run(commands::set("user:1", "Ada"))?;
 /// # Ok(()) });
 /// ```
+///
+/// # Panics
+///
+/// Methods that wait for a result panic if they are called from an async context, because they
+/// would block the Tokio runtime.
 #[derive(Debug, Clone)]
 pub struct Client {
     inner: crate::Client,
@@ -43,7 +45,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects with default settings; see [`ClientBuilder::url`] for the form of `url`.
+    /// Connects with the default settings. See [`ClientBuilder::url`] for the URL format.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -56,7 +58,7 @@ impl Client {
         Self::build(crate::Client::builder().url(url)?)
     }
 
-    /// Connects with the settings of `builder`.
+    /// Connects with the settings of `builder`. See [`ClientBuilder::connect`] for the errors.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -72,7 +74,9 @@ impl Client {
             .thread_name("tsubame-client")
             .enable_all()
             .build()
-            .map_err(|error| Error::Config(format!("no background thread: {error}")))?;
+            .map_err(|error| {
+                Error::Config(format!("failed to start the background runtime: {error}"))
+            })?;
         let inner = runtime.block_on(builder.connect())?;
         Ok(Self { inner, runtime: Arc::new(runtime) })
     }
@@ -90,7 +94,7 @@ impl Client {
         self.runtime.block_on(command.with(&self.inner).into_future())
     }
 
-    /// Executes a command that waits on the server, on a connection of its own.
+    /// Executes a blocking command, such as `BLPOP`, on a dedicated connection.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -105,7 +109,7 @@ impl Client {
         self.runtime.block_on(self.inner.blocking().run(command))
     }
 
-    /// Sends many commands at once; see [`Batch`](crate::Batch).
+    /// Creates an empty batch (pipeline). See [`Batch`](crate::Batch).
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -120,7 +124,7 @@ impl Client {
         Batch { client: self, inner: self.inner.batch() }
     }
 
-    /// Commands that are executed as one; see [`Atomic`](crate::Atomic).
+    /// Creates an empty `MULTI`/`EXEC` transaction. See [`Atomic`](crate::Atomic).
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -136,7 +140,7 @@ impl Client {
         Atomic { client: self, inner: self.inner.atomic() }
     }
 
-    /// Subscribes to channels.
+    /// Subscribes to one or more channels, and waits until the server has confirmed all of them.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -152,7 +156,7 @@ impl Client {
         Ok(Subscription { inner, runtime: self.runtime.clone() })
     }
 
-    /// The async client behind this one.
+    /// Returns the underlying asynchronous client.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -166,7 +170,7 @@ impl Client {
     }
 }
 
-/// Commands that are sent together; made by [`Client::batch`].
+/// A pipeline of commands that are sent together. Created by [`Client::batch`].
 ///
 /// ```
 /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -185,7 +189,7 @@ pub struct Batch<'c> {
 }
 
 impl Batch<'_> {
-    /// Appends a command.
+    /// Appends a command and returns the ticket for its reply.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -200,7 +204,7 @@ impl Batch<'_> {
         self.inner.push(command)
     }
 
-    /// Sends all commands and waits for all replies.
+    /// Sends all commands and waits for all replies. Errors are reported per command.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -216,7 +220,7 @@ impl Batch<'_> {
     }
 }
 
-/// Commands that are executed as one; made by [`Client::atomic`].
+/// A `MULTI`/`EXEC` transaction. Created by [`Client::atomic`].
 ///
 /// ```
 /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -235,7 +239,7 @@ pub struct Atomic<'c> {
 }
 
 impl Atomic<'_> {
-    /// Appends a command.
+    /// Appends a command and returns the ticket for its reply.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -250,7 +254,7 @@ impl Atomic<'_> {
         self.inner.push(command)
     }
 
-    /// Executes the transaction.
+    /// Executes the transaction. See [`Atomic::run`](crate::Atomic::run) for the errors.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -266,7 +270,8 @@ impl Atomic<'_> {
     }
 }
 
-/// Messages, and gaps between them; made by [`Client::subscribe`].
+/// A Pub/Sub subscription that yields messages and gap events. Created by [`Client::subscribe`].
+/// Dropping it unsubscribes.
 ///
 /// ```
 /// # tsubame_client_testing::with_url_blocking(|url| {
@@ -283,7 +288,8 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Waits up to `timeout` for the next event; `None` if there is none in that time.
+    /// Waits up to `timeout` for the next event. Returns `None` on timeout, or after the client has
+    /// been dropped.
     ///
     /// ```
     /// # tsubame_client_testing::with_url_blocking(|url| {

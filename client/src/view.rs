@@ -1,4 +1,5 @@
-//! What requests see: snapshot, node handles and learned slots, behind one atomic pointer.
+//! The routing state of a client: the topology snapshot, node handles and redirected slots, behind
+//! one atomic pointer.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,80 +13,81 @@ use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::cache::Cache;
 use crate::error::Error;
-use crate::events::{Events, TopologyEvent};
-use crate::node::{Mux, NodeHandle, NodeShared, Registry, Sending};
-use crate::replicas::{Choice, ReadFrom, choose};
+use crate::events::{EventBus, TopologyEvent};
+use crate::node::{Mux, NodeHandle, NodeShared, Registry, SendOptions};
+use crate::replicas::{ReadCandidate, ReadFrom, select_reader};
 use crate::request::{Body, Request};
-use crate::router::{Plan, Query, route};
+use crate::router::{RoutePlan, RouteQuery, route};
 use crate::slot::Slot;
 use crate::stats::Counters;
 use crate::table::{Flags, known};
-use crate::topology::actor::{Looking, Sink};
-use crate::topology::gate::REFILL;
+use crate::topology::actor::{LagCheck, TopologySink};
 use crate::topology::hints::{Hint, Hints};
-use crate::topology::{ReplicaState, Replication, SlotOverlay, Snapshot};
+use crate::topology::rate_limiter::REFILL_INTERVAL;
+use crate::topology::{ReplicaState, ReplicationInfo, SlotOverlay, Snapshot};
 
-/// An owner that a redirection taught, and when.
+/// A slot owner learned from a `MOVED` redirection.
 #[derive(Debug, Clone)]
-pub(crate) struct Learned {
+pub(crate) struct MovedOwner {
     node: Arc<NodeHandle>,
-    seen_at: Instant,
+    learned_at: Instant,
 }
 
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) snapshot: Arc<Snapshot>,
-    /// A handle for each node of the snapshot, in its order.
+    /// One handle per node of the snapshot, in the same order.
     handles: Vec<Arc<NodeHandle>>,
-    overlay: SlotOverlay<Learned>,
-    /// An answer that was asked for before is older than this view.
-    since: Instant,
+    overlay: SlotOverlay<MovedOwner>,
+    /// When the snapshot was installed. A topology that was requested earlier is stale.
+    updated_at: Instant,
 }
 
-/// A node, and whether it is to answer as a replica.
+/// A node, and whether to use its connection for replica reads.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct Endpoint {
     pub(crate) node: Arc<NodeHandle>,
-    pub(crate) replica: bool,
+    pub(crate) is_replica_read: bool,
 }
 
-impl Place {
-    pub(crate) fn of(node: Arc<NodeHandle>) -> Self {
-        Self { node, replica: false }
+impl Endpoint {
+    pub(crate) fn new(node: Arc<NodeHandle>) -> Self {
+        Self { node, is_replica_read: false }
     }
 
     pub(crate) fn mux(&self, slot: Option<Slot>) -> &Arc<Mux> {
-        if self.replica { self.node.replica_mux() } else { self.node.mux(slot) }
+        if self.is_replica_read { self.node.replica_mux() } else { self.node.mux(slot) }
     }
 
-    pub(crate) fn is(&self, other: &Place) -> bool {
-        Arc::ptr_eq(&self.node, &other.node) && self.replica == other.replica
+    pub(crate) fn same_as(&self, other: &Endpoint) -> bool {
+        Arc::ptr_eq(&self.node, &other.node) && self.is_replica_read == other.is_replica_read
     }
 }
 
-/// Where a request goes, with handles instead of indexes.
+/// The destination of a request, with node indexes resolved to handles.
 pub(crate) enum Routed {
-    Node(Place),
+    Node(Endpoint),
     FanOut,
     Split,
 }
 
-/// The state of a client that all its clones and tasks share.
+/// The state shared by all clones and background tasks of a client.
 #[derive(Debug)]
 pub(crate) struct Core {
     pub(crate) config: Arc<Config>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) hints: Arc<Hints>,
-    pub(crate) events: Arc<Events>,
+    pub(crate) events: Arc<EventBus>,
     pub(crate) cache: Option<Arc<Cache>>,
-    /// Counts reads, so that replicas take turns.
-    turn: AtomicUsize,
-    /// The shard whose replicas are looked at next.
-    looked_at: AtomicUsize,
+    /// A counter for round-robin selection of replicas.
+    read_sequence: AtomicUsize,
+    /// The index of the shard whose replication lag is checked next.
+    next_lag_shard: AtomicUsize,
     pub(crate) registry: Registry,
     pub(crate) view: ArcSwap<View>,
-    /// Only writers take it: the topology actor, and requests that found a promoted replica.
-    writing: Mutex<()>,
+    /// Serializes updates of `view`, by the topology actor and by requests that detect a failover.
+    /// Readers do not take it.
+    update_lock: Mutex<()>,
 }
 
 impl Core {
@@ -98,24 +100,28 @@ impl Core {
             hints: shared.hints.clone(),
             events: shared.events.clone(),
             cache: shared.cache.clone(),
-            turn: AtomicUsize::new(0),
-            looked_at: AtomicUsize::new(0),
+            read_sequence: AtomicUsize::new(0),
+            next_lag_shard: AtomicUsize::new(0),
             registry,
             view: ArcSwap::from_pointee(view),
-            writing: Mutex::new(()),
+            update_lock: Mutex::new(()),
         }
     }
 
-    /// Routes by the present view. One atomic load, no wait.
-    pub(crate) fn route(&self, query: &Query) -> Result<Routed, Error> {
+    /// Routes `query` with the current view. Takes one atomic load and never waits.
+    pub(crate) fn route(&self, query: &RouteQuery) -> Result<Routed, Error> {
         let view = self.view.load();
         match route(query, &view.snapshot, &view.overlay) {
-            Plan::Node(index) => Ok(Routed::Node(Place::of(view.handles[index].clone()))),
-            Plan::Learned(learned) => Ok(Routed::Node(Place::of(learned.node.clone()))),
-            Plan::AnyPrimary => view.any_primary(query.channel).map(Place::of).map(Routed::Node),
-            Plan::FanOut => Ok(Routed::FanOut),
-            Plan::Split => Ok(Routed::Split),
-            Plan::Refuse(error) => {
+            RoutePlan::Node(index) => Ok(Routed::Node(Endpoint::new(view.handles[index].clone()))),
+            RoutePlan::Redirected(moved_owner) => {
+                Ok(Routed::Node(Endpoint::new(moved_owner.node.clone())))
+            }
+            RoutePlan::AnyPrimary => {
+                view.any_primary(query.channel).map(Endpoint::new).map(Routed::Node)
+            }
+            RoutePlan::FanOut => Ok(Routed::FanOut),
+            RoutePlan::Split => Ok(Routed::Split),
+            RoutePlan::Reject(error) => {
                 if matches!(error, Error::SlotNotCovered(_)) {
                     self.hints.raise(Hint::Uncovered);
                 }
@@ -124,24 +130,24 @@ impl Core {
         }
     }
 
-    /// Routes `request`, to a replica if it only reads and that is wished.
-    pub(crate) fn place(&self, request: &mut Request) -> Result<Routed, Error> {
+    /// Routes `request`. A read-only command goes to a replica if the read policy selects one.
+    pub(crate) fn route_request(&self, request: &mut Request) -> Result<Routed, Error> {
         let query = request.query();
         let from = request.read_from.as_ref().unwrap_or(&self.config.read_from);
         if *from != ReadFrom::Primary
             && let Some(slot) = request.slot()
-            && !query.blocking
+            && !query.is_blocking
             && query.info.is_some_and(|info| info.flags.has(Flags::READONLY))
-            && let Some(place) = self.reader(from, slot)
+            && let Some(endpoint) = self.select_replica(from, slot)
         {
             self.counters.replica_reads.add(1);
-            return Ok(Routed::Node(place));
+            return Ok(Routed::Node(endpoint));
         }
         self.route(&query)
     }
 
-    /// The replica that answers the next read of `slot`; `None`: the primary.
-    fn reader(&self, from: &ReadFrom, slot: Slot) -> Option<Place> {
+    /// Returns the replica for the next read of `slot`, or `None` to use the primary.
+    fn select_replica(&self, from: &ReadFrom, slot: Slot) -> Option<Endpoint> {
         let view = self.view.load();
         if view.overlay.get(slot).is_some() {
             return None;
@@ -150,66 +156,70 @@ impl Core {
         let shards = view.snapshot.shards().len() as u32;
         let nodes: smallvec::SmallVec<[usize; 8]> =
             std::iter::once(shard.primary).chain(shard.replicas.iter().copied()).collect();
-        let choices: smallvec::SmallVec<[Choice; 8]> = nodes
+        let candidates: smallvec::SmallVec<[ReadCandidate; 8]> = nodes
             .iter()
             .enumerate()
             .map(|(at, index)| {
                 let handle = &view.handles[*index];
-                let usable = match at {
+                let is_usable = match at {
                     0 => !handle.is_down(),
-                    _ => !handle.replica_mux().is_down() && self.is_fresh(handle, shards),
+                    _ => !handle.replica_mux().is_down() && self.is_lag_acceptable(handle, shards),
                 };
-                Choice { primary: at == 0, usable, zone: handle.facts.availability_zone() }
+                ReadCandidate {
+                    is_primary: at == 0,
+                    is_usable,
+                    zone: handle.info.availability_zone(),
+                }
             })
             .collect();
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let chosen = choose(from, &choices, turn).filter(|at| *at != 0)?;
-        Some(Place { node: view.handles[nodes[chosen]].clone(), replica: true })
+        let sequence = self.read_sequence.fetch_add(1, Ordering::Relaxed);
+        let chosen = select_reader(from, &candidates, sequence).filter(|at| *at != 0)?;
+        Some(Endpoint { node: view.handles[nodes[chosen]].clone(), is_replica_read: true })
     }
 
-    /// Whether a replica was near enough to its primary when that was last looked at, and that is
-    /// not too long ago: the looks go round the `shards`.
-    fn is_fresh(&self, replica: &NodeHandle, shards: u32) -> bool {
+    /// Returns `true` if no lag limit is set, or if the replica's last measured lag is recent and
+    /// within the limit. Shards are checked in turn, so the allowed age grows with `shards`.
+    fn is_lag_acceptable(&self, replica: &NodeHandle, shards: u32) -> bool {
         let Some(max) = self.config.replica_lag_max else { return true };
-        let valid_for = REFILL * (2 * shards + 2);
-        let known = replica.facts.lag();
-        let fresh = known.is_some_and(|(lag, at)| lag <= max && at.elapsed() <= valid_for);
-        if !fresh {
+        let valid_for = REFILL_INTERVAL * (2 * shards + 2);
+        let known = replica.info.lag();
+        let is_acceptable = known.is_some_and(|(lag, at)| lag <= max && at.elapsed() <= valid_for);
+        if !is_acceptable {
             self.counters.lagging_reads.add(1);
         }
-        fresh
+        is_acceptable
     }
 
-    /// A replica of the shard whose primary `addr` can't be reached: it may have taken over.
-    pub(crate) fn successor(&self, addr: &NodeAddr) -> Option<Place> {
+    /// Returns a replica of the unreachable primary `addr`, to probe whether it has been promoted.
+    pub(crate) fn failover_candidate(&self, addr: &NodeAddr) -> Option<Endpoint> {
         let view = self.view.load();
         let nodes = view.snapshot.nodes();
         let shard =
             view.snapshot.shards().iter().find(|shard| nodes[shard.primary].addr == *addr)?;
         let up: smallvec::SmallVec<[usize; 8]> =
             shard.replicas.iter().copied().filter(|at| !view.handles[*at].is_down()).collect();
-        let at = *up.get(self.turn.fetch_add(1, Ordering::Relaxed) % up.len().max(1))?;
-        Some(Place::of(view.handles[at].clone()))
+        let at = *up.get(self.read_sequence.fetch_add(1, Ordering::Relaxed) % up.len().max(1))?;
+        Some(Endpoint::new(view.handles[at].clone()))
     }
 
-    /// `to` answered as the primary of the shard that `from` was the primary of.
+    /// Updates the routing after the replica `to` has responded as the primary in place of `from`.
     pub(crate) fn promote(&self, from: &NodeAddr, to: &NodeAddr) {
-        let _writing = self.writing.lock();
+        let _guard = self.update_lock.lock();
         let old = self.view.load_full();
-        let Some(snapshot) = old.snapshot.promoted(from, to) else { return };
+        let Some(snapshot) = old.snapshot.with_promotion(from, to) else { return };
         self.counters.promotions.add(1);
         let (handles, overlay) = (old.handles.clone(), old.overlay.clone());
         let snapshot = Arc::new(snapshot);
         let (from_addr, to_addr) = (from.clone(), to.clone());
-        self.events.tell(&TopologyEvent::Promoted { from: from_addr, to: to_addr });
-        let view = View { snapshot, handles, overlay, since: Instant::now() };
-        self.replace(&old, view, Slot::all());
+        self.events.emit(&TopologyEvent::Promoted { from: from_addr, to: to_addr });
+        let view = View { snapshot, handles, overlay, updated_at: Instant::now() };
+        self.replace_view(&old, view, Slot::all());
         old.handles.iter().filter(|h| h.addr() == from).for_each(|h| h.reroute_waiting());
     }
 
-    /// Routes by `new` from now on, forgets what was cached of those `slots` that have another owner
-    /// in it, and tells who listens.
-    fn replace(&self, old: &View, new: View, slots: impl Iterator<Item = Slot>) -> Arc<View> {
+    /// Installs the view `new`. For those of `slots` whose owner changed, invalidates cached values
+    /// and emits an event.
+    fn replace_view(&self, old: &View, new: View, slots: impl Iterator<Item = Slot>) -> Arc<View> {
         let mut moved: Vec<Slot> =
             slots.filter(|slot| old.owner(*slot) != new.owner(*slot)).collect();
         moved.sort_unstable();
@@ -219,40 +229,42 @@ impl Core {
             if let Some(cache) = &self.cache {
                 cache.slots_moved(|slot| moved.binary_search(&slot).is_ok());
             }
-            self.events.tell(&TopologyEvent::SlotsMoved(moved.into()));
+            self.events.emit(&TopologyEvent::SlotsMoved(moved.into()));
         }
         new
     }
 
-    /// The node that a redirection names, or why it is not followed.
-    pub(crate) fn stranger(&self, addr: &NodeAddr) -> Result<Arc<NodeHandle>, Error> {
-        self.redirected(addr).ok_or(Error::NoRoute("redirected to too many unknown nodes"))
+    /// Returns the target node of a redirection. Fails if there are too many nodes outside the
+    /// topology.
+    pub(crate) fn redirect_target(&self, addr: &NodeAddr) -> Result<Arc<NodeHandle>, Error> {
+        self.node_at(addr).ok_or(Error::NoRoute("redirected to too many unknown nodes"))
     }
 
-    /// The node that a redirection names.
-    pub(crate) fn redirected(&self, addr: &NodeAddr) -> Option<Arc<NodeHandle>> {
+    /// Returns the node at `addr`, or `None` if there are too many nodes outside the topology.
+    pub(crate) fn node_at(&self, addr: &NodeAddr) -> Option<Arc<NodeHandle>> {
         let known = self.view.load().handles.len();
-        self.registry.get_stranger(addr, known)
+        self.registry.get_bounded(addr, known)
     }
 }
 
 impl View {
-    fn new(snapshot: Arc<Snapshot>, registry: &Registry, overlay: SlotOverlay<Learned>) -> Self {
+    fn new(snapshot: Arc<Snapshot>, registry: &Registry, overlay: SlotOverlay<MovedOwner>) -> Self {
         let handles = snapshot.nodes().iter().map(|node| registry.get(&node.addr)).collect();
-        Self { snapshot, handles, overlay, since: Instant::now() }
+        Self { snapshot, handles, overlay, updated_at: Instant::now() }
     }
 
-    /// Where requests of `slot` go.
+    /// Returns the address of the primary for `slot`, taking redirections into account.
     pub(crate) fn owner(&self, slot: Slot) -> Option<&NodeAddr> {
         match self.overlay.get(slot) {
-            Some(learned) => Some(learned.node.addr()),
+            Some(moved_owner) => Some(moved_owner.node.addr()),
             None => self.snapshot.primary_addr(slot),
         }
     }
 
-    /// A primary that is not known to be down, if there is one: a random one, or for what is published
-    /// on a `channel` always the same, that of its slot if possible. Over changing nodes a message
-    /// would overtake those before it.
+    /// Returns a random primary, preferring those that are not known to be down.
+    ///
+    /// With a `channel`, the choice is deterministic and prefers the owner of that slot. Messages
+    /// published through different nodes could arrive out of order.
     pub(crate) fn any_primary(&self, channel: Option<Slot>) -> Result<Arc<NodeHandle>, Error> {
         let primaries: Vec<usize> = self.snapshot.primaries().collect();
         if primaries.is_empty() {
@@ -269,30 +281,35 @@ impl View {
         Ok(self.handles[*pick.unwrap_or(&primaries[start])].clone())
     }
 
-    /// All primaries, or all nodes.
-    pub(crate) fn fan(&self, replicas_too: bool) -> Vec<Arc<NodeHandle>> {
+    /// Returns all primaries, and also the replicas if `include_replicas` is set.
+    pub(crate) fn fan_out_nodes(&self, include_replicas: bool) -> Vec<Arc<NodeHandle>> {
         let nodes = self.snapshot.nodes().iter().zip(&self.handles);
-        nodes.filter(|(node, _)| replicas_too || !node.replica).map(|(_, h)| h.clone()).collect()
+        nodes
+            .filter(|(node, _)| include_replicas || !node.replica)
+            .map(|(_, h)| h.clone())
+            .collect()
     }
 }
 
-/// Seconds without an acknowledgement after which a replica counts as cut off: they come every
-/// second.
-const SILENT_S_MAX: u64 = 5;
+/// A replica counts as disconnected after more than this many seconds without an acknowledgement.
+/// Replicas acknowledge once per second.
+const ACK_AGE_S_MAX: u64 = 5;
 
-/// How far the replica at `addr` is behind; `None` if that is not known or it is cut off.
-fn lag_of(told: &Replication, addr: &NodeAddr) -> Option<u64> {
-    let same_port = || told.replicas.iter().filter(|replica| replica.port == addr.port());
-    // The primary may know it by another name than we do; then the port tells, if it is the only one.
+/// Returns the lag in bytes of the replica at `addr`, or `None` if it is unknown or the replica is
+/// disconnected.
+fn replica_lag(info: &ReplicationInfo, addr: &NodeAddr) -> Option<u64> {
+    let same_port = || info.replicas.iter().filter(|replica| replica.port == addr.port());
+    // The primary may know the replica under a different host. In that case, match by port if the
+    // port is unique.
     let found = same_port().find(|replica| replica.host == addr.host());
     let found: &ReplicaState = found.or_else(|| {
         let mut others = same_port();
         others.next().filter(|_| others.next().is_none())
     })?;
-    (found.online && found.silent_s <= SILENT_S_MAX).then(|| told.behind(found))
+    (found.is_online && found.ack_age_s <= ACK_AGE_S_MAX).then(|| info.lag_bytes(found))
 }
 
-fn adopted(old: &Snapshot, new: &Snapshot) -> TopologyEvent {
+fn adopted_event(old: &Snapshot, new: &Snapshot) -> TopologyEvent {
     let only_in = |one: &Snapshot, other: &Snapshot| -> Arc<[NodeAddr]> {
         let known: HashSet<&NodeAddr> = other.nodes().iter().map(|node| &node.addr).collect();
         let new = one.nodes().iter().filter(|node| !known.contains(&node.addr));
@@ -302,59 +319,61 @@ fn adopted(old: &Snapshot, new: &Snapshot) -> TopologyEvent {
     TopologyEvent::Adopted { version: new.version(), joined, left }
 }
 
-impl Sink for Core {
+impl TopologySink for Core {
     fn current(&self) -> Arc<Snapshot> {
         self.view.load().snapshot.clone()
     }
 
-    fn publish(&self, snapshot: Snapshot, asked_at: Instant) {
-        let _writing = self.writing.lock();
+    fn publish(&self, snapshot: Snapshot, requested_at: Instant) {
+        let _guard = self.update_lock.lock();
         let old = self.view.load_full();
-        if asked_at < old.since {
-            return; // asked for before what is known now was found out
+        if requested_at < old.updated_at {
+            return; // the request predates the current view
         }
-        // What was learned after the answer was asked for is newer than the answer.
+        // Keep redirections received after the request started, because they are newer than its
+        // result.
         let mut overlay = SlotOverlay::default();
-        for (slot, learned) in old.overlay.iter() {
+        for (slot, moved_owner) in old.overlay.iter() {
             let agrees = snapshot
                 .primary_of(slot)
-                .is_some_and(|node| snapshot.nodes()[node].addr == *learned.node.addr());
-            if learned.seen_at > asked_at && !agrees {
-                overlay.set(slot, learned.clone());
+                .is_some_and(|node| snapshot.nodes()[node].addr == *moved_owner.node.addr());
+            if moved_owner.learned_at > requested_at && !agrees {
+                overlay.set(slot, moved_owner.clone());
             }
         }
-        self.events.tell(&adopted(&old.snapshot, &snapshot));
+        self.events.emit(&adopted_event(&old.snapshot, &snapshot));
         let view = View::new(Arc::new(snapshot), &self.registry, overlay);
         let mut keep: HashSet<NodeAddr> =
             view.snapshot.nodes().iter().map(|node| node.addr.clone()).collect();
-        keep.extend(view.overlay.iter().map(|(_, learned)| learned.node.addr().clone()));
-        let view = self.replace(&old, view, Slot::all());
+        keep.extend(view.overlay.iter().map(|(_, moved_owner)| moved_owner.node.addr().clone()));
+        let view = self.replace_view(&old, view, Slot::all());
         self.registry.retain(&keep);
-        // Who waits for a node that is not connected may have a better place now.
+        // Requests that are waiting for a disconnected node may now have a different route.
         for handle in old.handles.iter().chain(&view.handles) {
             handle.reroute_waiting();
         }
     }
 
-    fn learn(&self, moved: HashMap<Slot, NodeAddr>) {
-        let _writing = self.writing.lock();
+    fn apply_moved(&self, moved: HashMap<Slot, NodeAddr>) {
+        let _guard = self.update_lock.lock();
         let old = self.view.load_full();
         let mut overlay = old.overlay.clone();
-        let seen_at = Instant::now();
+        let learned_at = Instant::now();
         for (slot, addr) in &moved {
-            if let Some(node) = self.registry.get_stranger(addr, old.handles.len()) {
-                overlay.set(*slot, Learned { node, seen_at });
+            if let Some(node) = self.registry.get_bounded(addr, old.handles.len()) {
+                overlay.set(*slot, MovedOwner { node, learned_at });
             }
         }
-        let (snapshot, handles, since) = (old.snapshot.clone(), old.handles.clone(), old.since);
-        self.replace(&old, View { snapshot, handles, overlay, since }, moved.into_keys());
+        let (snapshot, handles, updated_at) =
+            (old.snapshot.clone(), old.handles.clone(), old.updated_at);
+        self.replace_view(&old, View { snapshot, handles, overlay, updated_at }, moved.into_keys());
     }
 
-    fn is_contradicted(&self, asked_at: Instant) -> bool {
+    fn is_contradicted(&self, requested_at: Instant) -> bool {
         let view = self.view.load();
-        view.overlay.iter().any(|(slot, learned)| {
-            learned.seen_at <= asked_at
-                && view.snapshot.primary_addr(slot) != Some(learned.node.addr())
+        view.overlay.iter().any(|(slot, moved_owner)| {
+            moved_owner.learned_at <= requested_at
+                && view.snapshot.primary_addr(slot) != Some(moved_owner.node.addr())
         })
     }
 
@@ -363,30 +382,30 @@ impl Sink for Core {
         view.handles.iter().any(|handle| handle.addr() == addr && handle.is_down())
     }
 
-    fn look_at_replicas(&self) -> Option<Looking> {
+    fn start_lag_check(&self) -> Option<LagCheck> {
         let view = self.view.load_full();
         let shards = view.snapshot.shards();
-        let first = self.looked_at.load(Ordering::Relaxed);
-        let can_tell = |at: &usize| {
+        let first = self.next_lag_shard.load(Ordering::Relaxed);
+        let is_eligible = |at: &usize| {
             let shard = &shards[*at];
             !shard.replicas.is_empty() && !view.handles[shard.primary].is_down()
         };
-        let at = (0..shards.len()).map(|n| (first + n) % shards.len()).find(can_tell)?;
-        self.looked_at.store(at + 1, Ordering::Relaxed);
+        let at = (0..shards.len()).map(|n| (first + n) % shards.len()).find(is_eligible)?;
+        self.next_lag_shard.store(at + 1, Ordering::Relaxed);
         let primary = view.handles[shards[at].primary].clone();
         let replicas: Vec<Arc<NodeHandle>> =
             shards[at].replicas.iter().map(|at| view.handles[*at].clone()).collect();
         let deadline = Instant::now() + self.config.topology_timeout;
         let mut body = Body::new(&known::INFO);
         body.push(b"replication");
-        let sending = Sending { may_probe: false, ..Sending::now(deadline) };
-        let asked = primary.mux(None).submit(&body, sending).ok()?;
+        let options = SendOptions { may_probe: false, ..SendOptions::new(deadline) };
+        let rx = primary.mux(None).submit(&body, options).ok()?;
         Some(Box::pin(async move {
-            let Ok(Ok(reply)) = asked.await else { return };
-            let told = reply.as_str().and_then(Replication::parse);
+            let Ok(Ok(reply)) = rx.await else { return };
+            let info = reply.as_str().and_then(ReplicationInfo::parse);
             for replica in replicas {
-                let told = told.as_ref();
-                replica.facts.set_lag(told.and_then(|told| lag_of(told, replica.addr())));
+                let info = info.as_ref();
+                replica.info.set_lag(info.and_then(|info| replica_lag(info, replica.addr())));
             }
         }))
     }

@@ -1,24 +1,27 @@
-//! Transactions that depend on what was read before: WATCH, on a connection of their own.
+//! Optimistic transactions with `WATCH`, on a dedicated connection.
 
 use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::node::Exclusive;
-use crate::observe::{Seen, joint_name};
+use crate::node::ExclusiveConnection;
+use crate::observe::{OperationHandle, batch_name};
 use crate::request::{
-    Body, Command, Detached, KeySlot, Patience, Replies, Request, Step, Ticket, Told, common_slot,
-    judge, read_exec, route_slot,
+    Action, Body, Command, Detached, ExecResult, KeySlot, Replies, Request, RetryState, Ticket,
+    classify, common_slot, read_exec, route_slot,
 };
 use crate::table::known;
 use crate::value::{Args, FromReply, Value};
-use crate::view::Place;
+use crate::view::Endpoint;
 
-/// Watched keys, made by [`Client::watch`]: read them, push commands, and execute these if no key
-/// has changed meanwhile.
+/// An optimistic transaction, created by [`Client::watch`].
 ///
-/// It holds a connection that nobody else uses. Dropping it closes that connection, and with it the
-/// watch.
+/// Read the watched keys with [`run`](Watch::run), queue commands with [`push`](Watch::push), and
+/// call [`exec`](Watch::exec). The commands are executed only if no watched key was modified in the
+/// meantime.
+///
+/// It holds a dedicated connection. Dropping it before `exec` closes that connection, which cancels
+/// the watch.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -31,7 +34,7 @@ use crate::view::Place;
 ///     }
 ///     watch.push(commands::decr("stock"));
 ///     match watch.exec().await {
-///         Err(Error::Aborted) => continue, // somebody was quicker
+///         Err(Error::Aborted) => continue, // the key was modified, so retry
 ///         result => break drop(result?),
 ///     }
 /// }
@@ -40,16 +43,19 @@ use crate::view::Place;
 #[derive(Debug)]
 pub struct Watch<'c> {
     client: &'c Client,
-    connection: Exclusive,
-    place: Place,
+    connection: ExclusiveConnection,
+    endpoint: Endpoint,
     slot: KeySlot,
     requests: Vec<Request>,
     deadline: Instant,
 }
 
 impl Client {
-    /// Watches keys, which must be in one slot. All that is done with the watch has to end within
-    /// the client's [`timeout`](crate::ClientBuilder::timeout).
+    /// Watches one or more keys (`WATCH`) and starts an optimistic transaction. The whole
+    /// transaction must finish within the client's [`timeout`](crate::ClientBuilder::timeout).
+    ///
+    /// Returns [`Error::Config`] if `keys` is empty, and [`Error::CrossSlot`] if the keys are in
+    /// different slots of a cluster.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -64,17 +70,19 @@ impl Client {
         let mut request = Request::new(&known::WATCH);
         keys.each().for_each(|key| request.key(key));
         let slot = match request.body.slot {
-            KeySlot::None => return Err(Error::Config("a watch needs a key".to_owned())),
-            KeySlot::Several => {
-                let mut both = [request.clone()];
-                both[0].info = None;
-                common_slot(core, &mut both)?
+            KeySlot::None => {
+                return Err(Error::Config("WATCH requires at least one key".to_owned()));
+            }
+            KeySlot::Multiple => {
+                let mut requests = [request.clone()];
+                requests[0].info = None;
+                common_slot(core, &mut requests)?
             }
             one => one,
         };
-        let seen = Seen::begin(core, || "WATCH".into(), 1);
-        let result = self.start_watch(request, slot, &seen).await;
-        seen.end(result.as_ref().err());
+        let operation = OperationHandle::start(core, || "WATCH".into(), 1);
+        let result = self.start_watch(request, slot, &operation).await;
+        operation.end(result.as_ref().err());
         result
     }
 
@@ -82,77 +90,80 @@ impl Client {
         &self,
         mut request: Request,
         slot: KeySlot,
-        seen: &Seen,
+        operation: &OperationHandle,
     ) -> Result<Watch<'_>> {
         let core = self.core();
         let deadline = Instant::now() + core.config.timeout;
-        let mut patience = Patience::new(core, deadline);
-        let mut place = route_slot(core, slot)?;
+        let mut retry_state = RetryState::new(core, deadline);
+        let mut endpoint = route_slot(core, slot)?;
         loop {
-            seen.at(place.node.addr());
-            let outcome = match place.node.pool.take(Some(deadline)).await {
+            operation.record_node(endpoint.node.addr());
+            let outcome = match endpoint.node.pool.acquire(Some(deadline)).await {
                 Ok(mut connection) => match connection.call(&[&request.body], Some(deadline)).await
                 {
                     Ok(mut values) => match values.pop() {
                         Some(Value::Error(error)) => Ok(Value::Error(error)),
                         _ => {
-                            connection.keep_from_reuse();
+                            connection.prevent_reuse();
                             let (client, requests) = (self, Vec::new());
                             return Ok(Watch {
                                 client,
                                 connection,
-                                place,
+                                endpoint,
                                 slot,
                                 requests,
                                 deadline,
                             });
                         }
                     },
-                    Err(lost) => Err(lost),
+                    Err(failure) => Err(failure),
                 },
-                Err(lost) => Err(lost),
+                Err(failure) => Err(failure),
             };
-            // Watching twice does no harm.
+            // `WATCH` is safe to repeat.
             request.idempotent = true;
-            match judge(core, &request, &place.node, outcome) {
-                Step::Done(result) => {
+            match classify(core, &request, &endpoint.node, outcome) {
+                Action::Done(result) => {
                     result?;
-                    return Err(Error::Protocol("WATCH was not answered"));
+                    return Err(Error::Protocol("unexpected reply to WATCH"));
                 }
-                Step::Moved(_, addr) => {
-                    patience.hop(&addr).await?;
-                    place = Place::of(core.stranger(&addr)?);
+                Action::Moved(_, addr) => {
+                    retry_state.redirect(&addr).await?;
+                    endpoint = Endpoint::new(core.redirect_target(&addr)?);
                 }
-                // A slot on its way can't be watched: the keys are in two places.
-                Step::Ask(_) => {
+                // The slot is migrating and its keys are on two nodes, so they cannot be watched.
+                // Wait and retry.
+                Action::Ask(_) => {
                     let error = Error::SlotNotCovered(request.slot().unwrap_or_default());
-                    patience.wait(error).await?;
-                    place = route_slot(core, slot)?;
+                    retry_state.backoff(error).await?;
+                    endpoint = route_slot(core, slot)?;
                 }
-                Step::Later(error) | Step::Again { error, .. } => {
-                    patience.wait(error).await?;
-                    place = route_slot(core, slot)?;
+                Action::Backoff(error) | Action::Retry { error, .. } => {
+                    retry_state.backoff(error).await?;
+                    endpoint = route_slot(core, slot)?;
                 }
-                Step::Probe => place = route_slot(core, slot)?,
+                Action::Probe => endpoint = route_slot(core, slot)?,
             }
         }
     }
 }
 
 impl Watch<'_> {
-    fn check(&self, request: &mut Request) -> Result<()> {
+    fn check_slot(&self, request: &mut Request) -> Result<()> {
         let mut one = [std::mem::take(request)];
         let slot = common_slot(self.client.core(), &mut one);
-        let [back] = one;
-        *request = back;
+        let [checked] = one;
+        *request = checked;
         match (slot?, self.slot) {
             (KeySlot::One(a), KeySlot::One(b)) if a != b => Err(Error::CrossSlot),
             _ => Ok(()),
         }
     }
 
-    /// Executes a command now, on the connection that watches. Its keys must be in the slot of the
-    /// watched ones.
+    /// Executes a command immediately on the watching connection. The command is never retried.
+    ///
+    /// Returns [`Error::CrossSlot`] if its keys are not in the slot of the watched keys, and
+    /// [`Error::Aborted`] if that slot has moved.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -163,29 +174,29 @@ impl Watch<'_> {
     /// ```
     pub async fn run<T: FromReply, K>(&mut self, command: Command<T, K, Detached>) -> Result<T> {
         let mut request = command.detach();
-        request.observe(self.client.core());
-        let seen = request.seen.clone();
-        seen.at(self.place.node.addr());
+        request.start_operation(self.client.core());
+        let operation = request.operation.clone();
+        operation.record_node(self.endpoint.node.addr());
         let result = self.call(request).await.and_then(T::from_reply);
-        seen.end(result.as_ref().err());
+        operation.end(result.as_ref().err());
         result
     }
 
     async fn call(&mut self, mut request: Request) -> Result<Value> {
-        self.check(&mut request)?;
+        self.check_slot(&mut request)?;
         let values = self.connection.call(&[&request.body], Some(self.deadline)).await;
-        self.connection.keep_from_reuse();
+        self.connection.prevent_reuse();
         let outcome = values.map(|mut values| values.pop().unwrap_or(Value::Null));
         request.no_retry = true;
-        match judge(self.client.core(), &request, &self.place.node, outcome) {
-            Step::Done(result) => result,
-            Step::Later(error) | Step::Again { error, .. } => Err(error),
-            // The slot has gone: whatever was watched is not what counts any more.
-            Step::Moved(..) | Step::Ask(_) | Step::Probe => Err(Error::Aborted),
+        match classify(self.client.core(), &request, &self.endpoint.node, outcome) {
+            Action::Done(result) => result,
+            Action::Backoff(error) | Action::Retry { error, .. } => Err(error),
+            // The slot has moved, so the watch on this node no longer protects the keys.
+            Action::Moved(..) | Action::Ask(_) | Action::Probe => Err(Error::Aborted),
         }
     }
 
-    /// Appends a command to the transaction.
+    /// Appends a command to the transaction and returns the ticket for its reply.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -200,14 +211,14 @@ impl Watch<'_> {
         Ticket::new(self.requests.len() - 1)
     }
 
-    /// Executes the transaction, or fails with [`Error::Aborted`] if a watched key has changed or
-    /// its slot has moved: then nothing was executed.
+    /// Executes the transaction. Returns [`Error::Aborted`], without executing anything, if a
+    /// watched key was modified or its slot has moved.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
     /// use tsubame_client::{Error, commands};
     /// let mut watch = client.watch(["stock"]).await?;
-    /// client.incr("stock").await?; // somebody else
+    /// client.incr("stock").await?; // a concurrent write
     /// watch.push(commands::decr("stock"));
     /// assert!(matches!(watch.exec().await, Err(Error::Aborted)));
     /// # Ok(()) });
@@ -215,17 +226,17 @@ impl Watch<'_> {
     pub async fn exec(mut self) -> Result<Replies> {
         let mut requests = std::mem::take(&mut self.requests);
         let size = requests.len();
-        let name = || joint_name("MULTI", &mut requests);
-        let seen = Seen::begin(self.client.core(), name, size);
-        seen.at(self.place.node.addr());
+        let name = || batch_name("MULTI", &mut requests);
+        let operation = OperationHandle::start(self.client.core(), name, size);
+        operation.record_node(self.endpoint.node.addr());
         let result = self.execute(requests).await;
-        seen.end(result.as_ref().err());
+        operation.end(result.as_ref().err());
         result
     }
 
     async fn execute(mut self, mut requests: Vec<Request>) -> Result<Replies> {
         for request in &mut requests {
-            self.check(request)?;
+            self.check_slot(request)?;
         }
         let (multi, exec) = (Body::new(&known::MULTI), Body::new(&known::EXEC));
         let bodies: Vec<&Body> = std::iter::once(&multi)
@@ -234,30 +245,30 @@ impl Watch<'_> {
             .collect();
         let core = self.client.core();
         let outcome = match self.connection.call(&bodies, Some(self.deadline)).await {
-            Err(lost) => Err(lost),
+            Err(failure) => Err(failure),
             Ok(values) => match read_exec(values, requests.len()) {
-                Told::Executed(results) => {
-                    // EXEC ends the watch.
+                ExecResult::Executed(results) => {
+                    // `EXEC` clears the watch, so the connection can be reused.
                     self.connection.allow_reuse();
                     return Ok(Replies::new(results));
                 }
-                Told::Aborted => {
+                ExecResult::Aborted => {
                     self.connection.allow_reuse();
                     return Err(Error::Aborted);
                 }
-                Told::Refused(error, _) => Ok(error),
+                ExecResult::Rejected(error, _) => Ok(error),
             },
         };
-        self.connection.keep_from_reuse();
-        let mut whole = Request::new(&known::EXEC);
-        whole.no_retry = true;
-        match judge(core, &whole, &self.place.node, outcome) {
-            Step::Done(result) => match result {
-                Ok(_) => Err(Error::Protocol("EXEC gave no array")),
+        self.connection.prevent_reuse();
+        let mut exec_request = Request::new(&known::EXEC);
+        exec_request.no_retry = true;
+        match classify(core, &exec_request, &self.endpoint.node, outcome) {
+            Action::Done(result) => match result {
+                Ok(_) => Err(Error::Protocol("the reply to EXEC is not an array")),
                 Err(error) => Err(error),
             },
-            Step::Later(error) | Step::Again { error, .. } => Err(error),
-            Step::Moved(..) | Step::Ask(_) | Step::Probe => Err(Error::Aborted),
+            Action::Backoff(error) | Action::Retry { error, .. } => Err(error),
+            Action::Moved(..) | Action::Ask(_) | Action::Probe => Err(Error::Aborted),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Invariant I22, in part: a GET of a small value costs at most two allocations, the place of its
-//! reply and the value.
+//! Part of invariant I22: a `GET` of a small value makes at most two allocations, one for the reply
+//! slot and one for the value.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on panics")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 use std::io::{Read, Write};
 
@@ -11,7 +11,8 @@ use tsubame_client_testing::allocations::{Counting, count};
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// A server that answers every GET with the same 64 bytes and allocates nothing while it does.
+/// Runs a server that replies to every `GET` with the same 64 bytes, without allocating per
+/// request.
 fn serve(listener: std::net::TcpListener) {
     for stream in listener.incoming() {
         std::thread::spawn(move || {
@@ -52,8 +53,8 @@ fn a_get_costs_at_most_two_allocations() {
         for _ in 0..10_000 {
             assert_eq!(client.get("a key of usual length").await.unwrap().unwrap().len(), 64);
         }
-        let each = (count() - before) as f64 / 10_000.0;
-        // What is above two is the read buffer, which is replaced now and then.
-        assert!(each <= 2.01, "{each} allocations for each GET");
+        let per_get = (count() - before) as f64 / 10_000.0;
+        // The margin covers the occasional replacement of the read buffer.
+        assert!(per_get <= 2.01, "{per_get} allocations per GET");
     });
 }

@@ -1,8 +1,8 @@
-//! What observers see of operations: the spans and measurements that OpenTelemetry's conventions ask
-//! for, and (invariant I23) no argument and no secret, whatever goes wrong.
+//! Tests that spans and metrics follow the OpenTelemetry conventions, and that they never contain
+//! arguments or secrets, even after faults (invariant I23).
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on panics")]
-#![allow(unreachable_pub, reason = "the server is written as the library that it will become")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
+#![allow(unreachable_pub, reason = "the mock server is written like a library")]
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -16,27 +16,27 @@ use tsubame_client::{
     Client, ConnectionEvent, Credentials, Metrics, Operation, Route, Script, Slot, commands,
 };
 
-#[allow(dead_code, reason = "another test file uses the rest")]
+#[allow(dead_code, reason = "the rest is used by another test binary")]
 #[path = "hostile/server.rs"]
 mod server;
 
-use server::{Action, Hostile};
+use server::{Action, MockCluster};
 
-/// What must never be seen.
+/// Strings that must never appear in spans or logs.
 const SECRETS: [&str; 2] = ["pass-word-secret", "argument-secret"];
 
 type Fields = BTreeMap<String, String>;
 
-/// Keeps everything that any span or log line of the process says.
+/// Captures all spans and log events.
 #[derive(Default)]
 struct Capture {
     spans: Mutex<Vec<Fields>>,
     lines: Mutex<Vec<String>>,
 }
 
-struct Take<'a>(&'a mut Fields);
+struct FieldVisitor<'a>(&'a mut Fields);
 
-impl Visit for Take<'_> {
+impl Visit for FieldVisitor<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         self.0.insert(field.name().to_owned(), format!("{value:?}"));
     }
@@ -46,9 +46,9 @@ impl Visit for Take<'_> {
     }
 }
 
-struct Shared(Arc<Capture>);
+struct CaptureSubscriber(Arc<Capture>);
 
-impl Subscriber for Shared {
+impl Subscriber for CaptureSubscriber {
     fn enabled(&self, _: &Metadata<'_>) -> bool {
         true
     }
@@ -57,7 +57,7 @@ impl Subscriber for Shared {
         let mut fields = Fields::new();
         fields.insert("target".to_owned(), span.metadata().target().to_owned());
         fields.insert("span".to_owned(), span.metadata().name().to_owned());
-        span.record(&mut Take(&mut fields));
+        span.record(&mut FieldVisitor(&mut fields));
         let mut spans = self.0.spans.lock().unwrap();
         spans.push(fields);
         Id::from_u64(spans.len() as u64)
@@ -65,12 +65,12 @@ impl Subscriber for Shared {
 
     fn record(&self, span: &Id, values: &Record<'_>) {
         let at = span.into_u64() as usize - 1;
-        values.record(&mut Take(&mut self.0.spans.lock().unwrap()[at]));
+        values.record(&mut FieldVisitor(&mut self.0.spans.lock().unwrap()[at]));
     }
 
     fn event(&self, event: &Event<'_>) {
         let mut fields = Fields::new();
-        event.record(&mut Take(&mut fields));
+        event.record(&mut FieldVisitor(&mut fields));
         let line = format!("{} {fields:?}", event.metadata().target());
         self.0.lines.lock().unwrap().push(line);
     }
@@ -82,15 +82,15 @@ impl Subscriber for Shared {
 
 fn capture() -> (Arc<Capture>, tracing::Dispatch) {
     let capture = Arc::new(Capture::default());
-    (capture.clone(), tracing::Dispatch::new(Shared(capture)))
+    (capture.clone(), tracing::Dispatch::new(CaptureSubscriber(capture)))
 }
 
 impl Capture {
-    /// The client's spans since the last time.
+    /// Returns the client's spans since the last call.
     fn take(&self) -> Vec<Fields> {
         let mut spans = self.spans.lock().unwrap().clone();
         spans.retain(|span| span["target"] == "tsubame_client");
-        // Their numbers go on counting, so they stay.
+        // Span IDs are indexes into the list, so mark the spans instead of removing them.
         self.spans.lock().unwrap().iter_mut().for_each(|span| {
             span.insert("target".to_owned(), "taken".to_owned());
         });
@@ -98,8 +98,8 @@ impl Capture {
     }
 }
 
-/// One of everything that an application can ask for, with secrets for arguments.
-async fn everything(client: &Client) {
+/// Runs one operation of every kind, with secrets as arguments.
+async fn run_all_operations(client: &Client) {
     let key = "argument-secret-key";
     let value = "argument-secret";
     let _ = client.set(key, value).await;
@@ -133,46 +133,46 @@ async fn everything(client: &Client) {
     let _ = client.set(key, value).as_::<u64>().await;
 }
 
-/// What goes wrong, by its name.
+/// A named fault.
 type Fault = (&'static str, fn(&server::Call) -> Option<Action>);
 
 /// Invariant I23.
 #[tokio::test]
-async fn no_secret_and_no_argument_is_ever_seen() {
+async fn telemetry_never_contains_secrets_or_arguments() {
     let (capture, dispatch) = capture();
     let _guard = tracing::dispatcher::set_default(&dispatch);
     let faults: [Fault; 7] = [
         ("none", |_| None),
-        ("errors that quote", |call| {
+        ("errors that quote arguments", |call| {
             let quoted = format!(
                 "-ERR unknown command '{}', with args beginning with: '{}'\r\n",
                 call.name,
                 call.args.join("' '")
             );
-            Some(Action::Answer(quoted.into_bytes()))
+            Some(Action::Reply(quoted.into_bytes()))
         }),
-        ("errors with a code of one's own", |call| {
+        ("errors with a custom code", |call| {
             let error = b"-argument-secret, says the script\r\n".to_vec();
-            (!call.name.starts_with(['H', 'C'])).then_some(Action::Answer(error))
+            (!call.name.starts_with(['H', 'C'])).then_some(Action::Reply(error))
         }),
         ("loss", |call| (call.name != "HELLO").then_some(Action::ExecuteAndHangUp)),
         ("nonsense", |call| {
             let nonsense = b"argument-secret\r\n".to_vec();
-            (call.name != "HELLO").then_some(Action::Answer(nonsense))
+            (call.name != "HELLO").then_some(Action::Reply(nonsense))
         }),
         ("silence", |call| {
-            let late = Action::Late(Duration::from_secs(5));
+            let late = Action::Delay(Duration::from_secs(5));
             (call.name != "HELLO" && !call.name.starts_with("CLIENT")).then_some(late)
         }),
         ("refused credentials", |call| {
             let error = format!("-WRONGPASS not {:?}\r\n", call.name).into_bytes();
-            (call.name == "HELLO").then_some(Action::Answer(error))
+            (call.name == "HELLO").then_some(Action::Reply(error))
         }),
     ];
     for (name, fault) in faults {
-        let hostile = Hostile::start(2).await;
+        let cluster = MockCluster::start(2).await;
         let credentials = Credentials::new("ada", SECRETS[0]);
-        let client = hostile
+        let client = cluster
             .builder()
             .credentials(credentials)
             .client_side_cache(1 << 20)
@@ -181,11 +181,11 @@ async fn no_secret_and_no_argument_is_ever_seen() {
             .connect()
             .await
             .unwrap();
-        hostile.script(fault);
+        cluster.script(fault);
         if name == "refused credentials" {
-            hostile.hang_up();
+            cluster.hang_up();
         }
-        everything(&client).await;
+        run_all_operations(&client).await;
         client.refresh();
         tokio::time::sleep(Duration::from_millis(100)).await;
         let spans = capture.take();
@@ -200,12 +200,12 @@ async fn no_secret_and_no_argument_is_ever_seen() {
     }
 }
 
-fn expect(spans: &[Fields], name: &str, wanted: &[(&str, &str)]) {
+fn assert_span(spans: &[Fields], name: &str, wanted: &[(&str, &str)]) {
     let found: Vec<&Fields> =
         spans.iter().filter(|span| span["db.operation.name"] == name).collect();
     let has = |span: &&&Fields| {
         let is = |field: &str| span.get(field).map(String::as_str);
-        // An empty value means that the field is not there.
+        // An empty value means that the field must be absent.
         wanted
             .iter()
             .all(|(field, value)| is(field) == Some(value).filter(|v| !v.is_empty()).copied())
@@ -214,14 +214,14 @@ fn expect(spans: &[Fields], name: &str, wanted: &[(&str, &str)]) {
 }
 
 #[tokio::test]
-async fn spans_say_what_the_conventions_ask_for() {
+async fn spans_follow_opentelemetry_conventions() {
     let (capture, dispatch) = capture();
     let _guard = tracing::dispatcher::set_default(&dispatch);
-    let hostile = Hostile::start(2).await;
-    let client = hostile.client().await;
-    let owner = hostile.owner("k");
-    let port = hostile.world().ports[owner].to_string();
-    let there = [
+    let cluster = MockCluster::start(2).await;
+    let client = cluster.client().await;
+    let owner = cluster.owner("k");
+    let port = cluster.state().ports[owner].to_string();
+    let common = [
         ("span", "redis"),
         ("otel.kind", "client"),
         ("db.system.name", "redis"),
@@ -229,20 +229,20 @@ async fn spans_say_what_the_conventions_ask_for() {
         ("server.address", "127.0.0.1"),
         ("server.port", port.as_str()),
     ];
-    let with = |more: &[(&'static str, &'static str)]| [&there[..], more].concat();
+    let with = |more: &[(&'static str, &'static str)]| [&common[..], more].concat();
     let good = [("error.type", ""), ("otel.status_code", ""), ("db.operation.batch.size", "")];
     client.set("k", 1).await.unwrap();
-    expect(&capture.take(), "SET", &with(&good));
+    assert_span(&capture.take(), "SET", &with(&good));
     client.lpush("k", ["x"]).await.unwrap_err();
     let bad =
         [("error.type", "ERR"), ("db.response.status_code", "ERR"), ("otel.status_code", "ERROR")];
-    expect(&capture.take(), "LPUSH", &with(&bad));
+    assert_span(&capture.take(), "LPUSH", &with(&bad));
     let mut batch = client.batch();
     for n in 0..3 {
         batch.push(commands::set("k", n));
     }
     batch.run().await.all::<()>().unwrap();
-    expect(&capture.take(), "PIPELINE SET", &with(&[("db.operation.batch.size", "3")]));
+    assert_span(&capture.take(), "PIPELINE SET", &with(&[("db.operation.batch.size", "3")]));
     let mut batch = client.batch();
     for n in 0..30 {
         batch.push(commands::set(format!("k{n}"), n));
@@ -250,44 +250,48 @@ async fn spans_say_what_the_conventions_ask_for() {
     batch.push(commands::get("k"));
     batch.run().await.into_results();
     let several = [("db.operation.batch.size", "31"), ("server.address", ""), ("error.type", "")];
-    expect(&capture.take(), "PIPELINE", &several);
+    assert_span(&capture.take(), "PIPELINE", &several);
     let mut atomic = client.atomic();
     atomic.push(commands::incr("k"));
     atomic.push(commands::get("k"));
     atomic.run().await.unwrap();
-    expect(&capture.take(), "MULTI", &with(&[("db.operation.batch.size", "2")]));
-    // A redirected command says where it ended, and is one span.
+    assert_span(&capture.take(), "MULTI", &with(&[("db.operation.batch.size", "2")]));
+    // A redirected command has one span, with the address of the final node.
     let slot = Slot::of(b"k").get();
     let other = 1 - owner;
-    hostile.give(slot, other);
+    cluster.assign_slot(slot, other);
     client.get("k").await.unwrap();
-    let port = hostile.world().ports[other].to_string();
+    let port = cluster.state().ports[other].to_string();
     let spans = capture.take();
-    expect(&spans, "GET", &[("server.port", &port), ("error.type", "")]);
+    assert_span(&spans, "GET", &[("server.port", &port), ("error.type", "")]);
     assert_eq!(spans.len(), 1, "{spans:?}");
     client.cmd("NO.SUCH").arg("x").await.unwrap_err();
-    let nowhere =
+    let no_route =
         [("error.type", "no_route"), ("server.address", ""), ("db.response.status_code", "")];
-    expect(&capture.take(), "NO.SUCH", &nowhere);
-    hostile.script(|call| (call.name == "GET").then_some(Action::Silence));
+    assert_span(&capture.take(), "NO.SUCH", &no_route);
+    cluster.script(|call| (call.name == "GET").then_some(Action::Silence));
     client.get("k").timeout(Duration::from_millis(300)).await.unwrap_err();
-    expect(&capture.take(), "GET", &[("error.type", "timeout"), ("db.response.status_code", "")]);
+    assert_span(
+        &capture.take(),
+        "GET",
+        &[("error.type", "timeout"), ("db.response.status_code", "")],
+    );
     let call = std::future::IntoFuture::into_future(client.get("k"));
     tokio::time::timeout(Duration::from_millis(20), call).await.unwrap_err();
-    expect(&capture.take(), "GET", &[("error.type", "cancelled")]);
+    assert_span(&capture.take(), "GET", &[("error.type", "cancelled")]);
 }
 
-/// Counts as a metrics library would.
+/// The metrics that the client has reported.
 #[derive(Default)]
-struct Counted {
+struct RecordedMetrics {
     operations: Mutex<Vec<Vec<(&'static str, String)>>>,
-    /// Opened, closed, failed.
+    /// The numbers of opened, closed and failed connections.
     connections: Mutex<[usize; 3]>,
 }
 
-struct Counting(Arc<Counted>);
+struct MetricsRecorder(Arc<RecordedMetrics>);
 
-impl Metrics for Counting {
+impl Metrics for MetricsRecorder {
     fn operation(&self, operation: &Operation<'_>) {
         assert!(operation.duration < Duration::from_secs(60));
         let attributes = operation.attributes().map(|(name, value)| (name, value.into_owned()));
@@ -309,14 +313,15 @@ impl Metrics for Counting {
 }
 
 #[tokio::test]
-async fn measurements_are_given_for_operations_and_connections() {
-    // A place in the code that is first passed on a thread without a subscriber would count as
-    // interesting to nobody, on the threads of the other tests too.
+async fn metrics_are_reported_for_operations_and_connections() {
+    // If a tracing callsite is first hit on a thread without a subscriber, it is cached as disabled
+    // for the other tests too.
     let _guard = tracing::dispatcher::set_default(&capture().1);
-    let counted = Arc::new(Counted::default());
-    let mut hostile = Hostile::start(1).await;
+    let recorded = Arc::new(RecordedMetrics::default());
+    let mut cluster = MockCluster::start(1).await;
     let wait = Duration::from_millis(100);
-    let builder = hostile.builder().metrics(Counting(counted.clone())).unavailable_wait(wait);
+    let builder =
+        cluster.builder().metrics(MetricsRecorder(recorded.clone())).unavailable_wait(wait);
     let client = builder.connect().await.unwrap();
     client.set("k", 1).await.unwrap();
     let mut atomic = client.atomic();
@@ -325,7 +330,7 @@ async fn measurements_are_given_for_operations_and_connections() {
     }
     atomic.run().await.unwrap();
     client.lpush("k", ["x"]).await.unwrap_err();
-    let port = hostile.world().ports[0].to_string();
+    let port = cluster.state().ports[0].to_string();
     let attributes = |name: &str, more: &[(&'static str, &str)]| {
         let all = [
             ("db.system.name", "redis"),
@@ -338,7 +343,7 @@ async fn measurements_are_given_for_operations_and_connections() {
         all.sort();
         all
     };
-    let mut seen = counted.operations.lock().unwrap().clone();
+    let mut seen = recorded.operations.lock().unwrap().clone();
     seen.iter_mut().for_each(|attributes| attributes.sort());
     let error = [("error.type", "ERR"), ("db.response.status_code", "ERR")];
     assert_eq!(
@@ -350,17 +355,17 @@ async fn measurements_are_given_for_operations_and_connections() {
         ]
     );
     // One connection for the topology, which is closed, and one for commands.
-    assert_eq!(*counted.connections.lock().unwrap(), [2, 1, 0]);
-    hostile.stop(0);
-    while counted.connections.lock().unwrap()[2] == 0 {
+    assert_eq!(*recorded.connections.lock().unwrap(), [2, 1, 0]);
+    cluster.stop(0);
+    while recorded.connections.lock().unwrap()[2] == 0 {
         client.get("k").await.unwrap_err();
     }
-    assert_eq!(counted.connections.lock().unwrap()[..2], [2, 2]);
-    hostile.restart(0).await;
+    assert_eq!(recorded.connections.lock().unwrap()[..2], [2, 2]);
+    cluster.restart(0).await;
     while client.get("k").await.is_err() {}
     drop(client);
     let all_are_closed = || {
-        let connections = counted.connections.lock().unwrap();
+        let connections = recorded.connections.lock().unwrap();
         connections[0] == connections[1]
     };
     while !all_are_closed() {

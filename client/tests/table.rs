@@ -1,14 +1,14 @@
-//! Writes out `src/table/generated.rs` from `data/commands.tsv` and the typed commands of
-//! `src/commands/` from `data/typed.txt`, and keeps them equal.
+//! Generates `src/table/generated.rs` from `data/commands.tsv`, and the typed commands in
+//! `src/commands/` from `data/typed.txt`. Checks that the generated files are up to date.
 //!
-//! After a change of the facts: `TSUBAME_BLESS=1 cargo test -p tsubame-client --test table`.
+//! After changing the data, run `TSUBAME_BLESS=1 cargo test -p tsubame-client --test table`.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on panics")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// Key positions of the commands whose facts only say that the keys move.
+/// Key positions of the commands that `commands.tsv` only marks as `movablekeys`.
 const MOVABLE: &[(&str, &str)] = &[
     ("BLMPOP", "counted(2, 1, 0)"),
     ("BZMPOP", "counted(2, 1, 0)"),
@@ -35,7 +35,7 @@ const MOVABLE: &[(&str, &str)] = &[
     ("ZUNIONSTORE", "counted(2, 1, 1)"),
 ];
 
-/// Commands that change the state of their connection or answer out of order.
+/// Commands that change the state of their connection or reply out of order.
 const CONNECTION: &[&str] = &[
     "ASKING",
     "AUTH",
@@ -70,23 +70,23 @@ const CONNECTION: &[&str] = &[
     "WATCH",
 ];
 
-/// Writes that leave the same data and give a usable reply when they are executed twice in a row.
-/// SET is not here: between the two executions another client may have written, and with NX, GET or
-/// IFEQ the second answer differs.
+/// Commands that leave the same data and return a usable reply when they are executed twice. `SET`
+/// is not listed: another client may write between the two executions, and with `NX`, `GET` or
+/// `IFEQ` the second reply differs.
 const IDEMPOTENT: &[&str] = &["PING", "ECHO", "TIME", "SCRIPT LOAD", "SCRIPT EXISTS", "PUBSUB"];
 
-/// Reads whose answers change without a write of which clients that track their keys are told, though
-/// no tip says so: those that tell the time that is left, the state of consumers (a reader of the
-/// group changes it) and the memory of the server, and one whose purpose is what it does to the server.
-const CHANGING: &[&str] =
+/// Reads that must not be cached although they have no `nondeterministic_output` tip. Their replies
+/// change without an invalidation (remaining time, consumer group state, memory usage), or they are
+/// sent for their side effect (`TOUCH`).
+const VOLATILE_READS: &[&str] =
     &["HPTTL", "HTTL", "MEMORY USAGE", "TOUCH", "XINFO GROUPS", "XINFO STREAM"];
 
-/// The tip that an answer may differ though nothing was written.
+/// The command tip for replies that can change without a write.
 const NONDETERMINISTIC: &str = "nondeterministic_output";
 
-fn generate(facts: &str) -> String {
+fn generate_table(command_data: &str) -> String {
     let mut rows: Vec<Vec<&str>> =
-        facts.lines().skip(1).map(|line| line.split('\t').collect()).collect();
+        command_data.lines().skip(1).map(|line| line.split('\t').collect()).collect();
     rows.sort_by_key(|row| row[0].as_bytes());
     let mut out = String::from(
         "//! Written out by `tests/table.rs` from `data/commands.tsv`; do not edit.\n\n\
@@ -123,9 +123,12 @@ fn generate(facts: &str) -> String {
         {
             set.push_str(".or(Flags::IDEMPOTENT)");
         }
-        let told = tips.split(';').any(|tip| tip == NONDETERMINISTIC);
-        assert!(!told || !CHANGING.contains(&name), "{name}: the tip says it already");
-        if told || CHANGING.contains(&name) {
+        let has_tip = tips.split(';').any(|tip| tip == NONDETERMINISTIC);
+        assert!(
+            !has_tip || !VOLATILE_READS.contains(&name),
+            "{name} already has the nondeterministic_output tip"
+        );
+        if has_tip || VOLATILE_READS.contains(&name) {
             set.push_str(".or(Flags::CHANGING)");
         }
         let policy = |kind: &str| tips.split(';').find_map(|tip| tip.strip_prefix(kind));
@@ -169,79 +172,80 @@ fn generate(facts: &str) -> String {
 }
 
 #[test]
-fn the_checked_in_table_is_what_the_facts_give() {
+fn generated_table_is_up_to_date() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let facts = std::fs::read_to_string(root.join("data/commands.tsv")).unwrap();
+    let command_data = std::fs::read_to_string(root.join("data/commands.tsv")).unwrap();
     let path = root.join("src/table/generated.rs");
-    let text = generate(&facts);
+    let text = generate_table(&command_data);
     if std::env::var_os("TSUBAME_BLESS").is_some() {
         std::fs::write(&path, &text).unwrap();
     }
     assert!(
         std::fs::read_to_string(&path).unwrap() == text,
-        "src/table/generated.rs is not what data/commands.tsv gives; run this test with TSUBAME_BLESS=1"
+        "src/table/generated.rs is out of date with data/commands.tsv; run this test with \
+         TSUBAME_BLESS=1"
     );
 }
 
-/// Commands without a method of their own, and why.
+/// Commands without a typed method, each with the reason.
 const UNTYPED: &[(&str, &str)] = &[
-    ("ACL", "a container"),
+    ("ACL", "container command"),
     ("ASKING", "sent by redirections"),
-    ("AUTH", "the handshake's; see Credentials"),
-    ("CLIENT", "a container"),
+    ("AUTH", "sent by the handshake; see Credentials"),
+    ("CLIENT", "container command"),
     ("CLIENT CACHING", "sent by the cache"),
     ("CLIENT CAPA", "changes a shared connection"),
     ("CLIENT IMPORT-SOURCE", "changes a shared connection"),
     ("CLIENT NO-EVICT", "changes a shared connection"),
     ("CLIENT NO-TOUCH", "changes a shared connection"),
     ("CLIENT REPLY", "changes a shared connection"),
-    ("CLIENT SETINFO", "the handshake's"),
+    ("CLIENT SETINFO", "sent by the handshake"),
     ("CLIENT SETNAME", "see ClientBuilder::client_name"),
     ("CLIENT TRACE", "see ClientBuilder::traceparent"),
     ("CLIENT TRACKING", "see ClientBuilder::client_side_cache"),
-    ("CLUSTER", "a container"),
-    ("CLUSTER SYNCSLOTS", "between servers"),
+    ("CLUSTER", "container command"),
+    ("CLUSTER SYNCSLOTS", "internal to servers"),
     ("CLUSTERSCAN", "see Client::scan"),
-    ("COMMAND", "never sent: what it tells is compiled in"),
-    ("COMMANDLOG", "a container"),
-    ("CONFIG", "a container"),
-    ("DEBUG", "for tests of servers; use Client::cmd"),
+    ("COMMAND", "never sent: the command table is compiled in"),
+    ("COMMANDLOG", "container command"),
+    ("CONFIG", "container command"),
+    ("DEBUG", "for testing servers; use Client::cmd"),
     ("DISCARD", "see Client::watch"),
     ("EXEC", "see Client::atomic"),
-    ("FUNCTION", "a container"),
-    ("HELLO", "the handshake's"),
-    ("LATENCY", "a container"),
-    ("MEMORY", "a container"),
-    ("MODULE", "a container"),
-    ("MONITOR", "answers out of order for ever"),
+    ("FUNCTION", "container command"),
+    ("HELLO", "sent by the handshake"),
+    ("LATENCY", "container command"),
+    ("MEMORY", "container command"),
+    ("MODULE", "container command"),
+    ("MONITOR", "streams replies indefinitely"),
     ("MULTI", "see Client::atomic"),
-    ("OBJECT", "a container"),
-    ("PFDEBUG", "for tests of servers"),
-    ("PFSELFTEST", "for tests of servers"),
+    ("OBJECT", "container command"),
+    ("PFDEBUG", "for testing servers"),
+    ("PFSELFTEST", "for testing servers"),
     ("PSUBSCRIBE", "see Client::psubscribe"),
-    ("PSYNC", "between servers"),
-    ("PUBSUB", "a container"),
+    ("PSYNC", "internal to servers"),
+    ("PUBSUB", "container command"),
     ("PUNSUBSCRIBE", "dropping a Subscription"),
     ("QUIT", "dropping the Client"),
     ("READONLY", "see ReadFrom"),
     ("READWRITE", "see ReadFrom"),
-    ("REPLCONF", "between servers"),
+    ("REPLCONF", "internal to servers"),
     ("RESET", "changes a shared connection"),
-    ("RESTORE-ASKING", "between servers"),
+    ("RESTORE-ASKING", "internal to servers"),
     ("SCAN", "see Client::scan"),
-    ("SCRIPT", "a container"),
+    ("SCRIPT", "container command"),
     ("SCRIPT DEBUG", "changes a shared connection"),
     ("SELECT", "see ClientBuilder::database"),
-    ("SLOWLOG", "a container"),
+    ("SLOWLOG", "container command"),
     ("SSUBSCRIBE", "see Client::ssubscribe"),
     ("SUBSCRIBE", "see Client::subscribe"),
     ("SUNSUBSCRIBE", "dropping a Subscription"),
-    ("SYNC", "between servers"),
+    ("SYNC", "internal to servers"),
     ("UNSUBSCRIBE", "dropping a Subscription"),
     ("UNWATCH", "dropping a Watch"),
     ("WATCH", "see Client::watch"),
-    ("XGROUP", "a container"),
-    ("XINFO", "a container"),
+    ("XGROUP", "container command"),
+    ("XINFO", "container command"),
     ("BLMOVEM", "only Redis and Tsubame have it"),
     ("DELEX", "only Redis and Tsubame have it"),
     ("DIGEST", "only Redis and Tsubame have it"),
@@ -254,41 +258,42 @@ const UNTYPED: &[(&str, &str)] = &[
     ("LMOVEM", "only Redis and Tsubame have it"),
     ("SDIFFCARD", "only Redis and Tsubame have it"),
     ("SUNIONCARD", "only Redis and Tsubame have it"),
-    ("TRIMSLOTS", "between servers"),
+    ("TRIMSLOTS", "internal to servers"),
     ("XACKDEL", "only Redis and Tsubame have it"),
     ("XCFGSET", "only Redis and Tsubame have it"),
     ("XDELEX", "only Redis and Tsubame have it"),
-    ("XIDMPRECORD", "between servers"),
+    ("XIDMPRECORD", "internal to servers"),
     ("XNACK", "only Redis and Tsubame have it"),
 ];
 
-/// A command of `data/typed.txt`.
+/// A command in `data/typed.txt`.
 #[derive(Default)]
-struct Typed<'a> {
-    /// `GET get(key: key) -> Option<Bytes>`
+struct TypedCommand<'a> {
+    /// For example, `GET get(key: key) -> Option<Bytes>`.
     declaration: String,
     name: String,
     blocking: bool,
-    says: &'a str,
-    /// `with_cluster: client`: what starts the example's servers, and what it is given.
-    setting: Option<&'a str>,
+    summary: &'a str,
+    /// The function that starts the example's servers and its closure parameters, such as
+    /// `with_cluster: client`.
+    fixture: Option<&'a str>,
     example: Vec<&'a str>,
 }
 
-/// A module of `data/typed.txt`.
+/// A module in `data/typed.txt`.
 struct Module<'a> {
     name: &'a str,
-    about: &'a str,
-    commands: Vec<Typed<'a>>,
+    description: &'a str,
+    commands: Vec<TypedCommand<'a>>,
     options: Vec<&'a str>,
 }
 
-fn modules(text: &str) -> Vec<Module<'_>> {
+fn parse_modules(text: &str) -> Vec<Module<'_>> {
     let mut modules: Vec<Module<'_>> = Vec::new();
     for line in text.lines().filter(|line| !line.starts_with('#') && !line.is_empty()) {
         if let Some(head) = line.strip_prefix("== ") {
-            let (name, about) = head.split_once(": ").unwrap();
-            modules.push(Module { name, about, commands: Vec::new(), options: Vec::new() });
+            let (name, description) = head.split_once(": ").unwrap();
+            modules.push(Module { name, description, commands: Vec::new(), options: Vec::new() });
             continue;
         }
         let module = modules.last_mut().unwrap();
@@ -298,10 +303,10 @@ fn modules(text: &str) -> Vec<Module<'_>> {
             let command = module.commands.last_mut().unwrap();
             if let Some(code) = rest.strip_prefix("> ") {
                 command.example.push(code);
-            } else if let Some(setting) = rest.strip_prefix("@ ") {
-                command.setting = Some(setting);
+            } else if let Some(fixture) = rest.strip_prefix("@ ") {
+                command.fixture = Some(fixture);
             } else {
-                command.says = rest;
+                command.summary = rest;
             }
         } else {
             let (blocking, line) = match line.strip_prefix('!') {
@@ -314,14 +319,20 @@ fn modules(text: &str) -> Vec<Module<'_>> {
             let declaration =
                 format!("{} {}", name.replace([' ', '-'], "_"), with_parameters(method, rest));
             let name = name.to_owned();
-            module.commands.push(Typed { declaration, name, blocking, ..Typed::default() });
+            module.commands.push(TypedCommand {
+                declaration,
+                name,
+                blocking,
+                ..TypedCommand::default()
+            });
         }
     }
     modules
 }
 
-/// Forms that take one value as well as many, and are told which by a parameter of the function.
-const MANY: &[&str] = &[
+/// Argument forms that accept one value or many. A generic parameter of the method distinguishes
+/// the two.
+const VARIADIC_FORMS: &[&str] = &[
     "keys",
     "args",
     "keys_n",
@@ -335,7 +346,7 @@ const MANY: &[&str] = &[
     "streams",
 ];
 
-/// `del(keys: keys) -> u64` as `del<M>(keys: keys<M>) -> u64`.
+/// Adds the generic parameters: `del(keys: keys) -> u64` becomes `del<M>(keys: keys<M>) -> u64`.
 fn with_parameters(method: &str, rest: &str) -> String {
     let (arguments, reply) = rest[1..].split_once(')').unwrap();
     let mut letters = ["M", "N"].into_iter();
@@ -343,7 +354,7 @@ fn with_parameters(method: &str, rest: &str) -> String {
     let arguments: Vec<String> = arguments
         .split(", ")
         .map(|argument| match argument.split_once(": ") {
-            Some((_, form)) if MANY.contains(&form) => {
+            Some((_, form)) if VARIADIC_FORMS.contains(&form) => {
                 let letter = letters.next().expect("no command has three lists");
                 parameters.push(letter);
                 format!("{argument}<{letter}>")
@@ -358,8 +369,8 @@ fn with_parameters(method: &str, rest: &str) -> String {
     format!("{method}{parameters}({}){reply}", arguments.join(", "))
 }
 
-/// The file of a module.
-fn write_module(module: &Module<'_>) -> String {
+/// Returns the source code of a module.
+fn generate_module(module: &Module<'_>) -> String {
     let mut body = String::new();
     for (blocking, macro_name) in [(false, "commands"), (true, "blocking_commands")] {
         let mut commands = module.commands.iter().filter(|c| c.blocking == blocking).peekable();
@@ -368,10 +379,10 @@ fn write_module(module: &Module<'_>) -> String {
         }
         writeln!(body, "\n{macro_name}! {{").unwrap();
         for command in commands {
-            let says = command.says;
-            writeln!(body, "    /// `{}`: {says}.\n    ///", command.name).unwrap();
-            let setting = command.setting.unwrap_or("with_server: client");
-            let (start, given) = setting.split_once(": ").unwrap();
+            let summary = command.summary;
+            writeln!(body, "    /// `{}`: {summary}.\n    ///", command.name).unwrap();
+            let fixture = command.fixture.unwrap_or("with_server: client");
+            let (start, given) = fixture.split_once(": ").unwrap();
             body.push_str("    /// ```\n");
             writeln!(body, "    /// # tsubame_client_testing::{start}(async |{given}| {{").unwrap();
             command.example.iter().for_each(|code| writeln!(body, "    /// {code}").unwrap());
@@ -384,7 +395,7 @@ fn write_module(module: &Module<'_>) -> String {
     let all = format!("{body}{options}");
     let mut out = format!(
         "//! {}\n//!\n//! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.\n\n",
-        module.about
+        module.description
     );
     let has = |word: &str| all.contains(word);
     let collections: Vec<&str> =
@@ -408,15 +419,15 @@ fn write_module(module: &Module<'_>) -> String {
         [one] => writeln!(out, "use super::{one};").unwrap(),
         _ => writeln!(out, "use super::{{{}}};", macros.join(", ")).unwrap(),
     }
-    let ours: Vec<&str> = [("Command", "Command<"), ("Value", "Value")]
+    let crate_imports: Vec<&str> = [("Command", "Command<"), ("Value", "Value")]
         .into_iter()
         .filter(|(_, used)| has(used))
         .map(|(name, _)| name)
         .collect();
-    match ours[..] {
+    match crate_imports[..] {
         [] => {}
         [one] => writeln!(out, "use crate::{one};").unwrap(),
-        _ => writeln!(out, "use crate::{{{}}};", ours.join(", ")).unwrap(),
+        _ => writeln!(out, "use crate::{{{}}};", crate_imports.join(", ")).unwrap(),
     }
     out.push_str(&body);
     let rest = rest.join("\n");
@@ -428,42 +439,42 @@ fn write_module(module: &Module<'_>) -> String {
 }
 
 #[test]
-fn the_checked_in_typed_commands_are_what_their_source_gives() {
+fn generated_typed_commands_are_up_to_date() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(root.join("data/typed.txt")).unwrap();
-    for module in modules(&text) {
+    for module in parse_modules(&text) {
         let path = root.join("src/commands").join(module.name).with_extension("rs");
-        let text = write_module(&module);
+        let text = generate_module(&module);
         if std::env::var_os("TSUBAME_BLESS").is_some() {
             std::fs::write(&path, &text).unwrap();
         }
         assert!(
             std::fs::read_to_string(&path).unwrap_or_default() == text,
-            "{} is not what data/typed.txt gives; run this test with TSUBAME_BLESS=1",
+            "{} is out of date with data/typed.txt; run this test with TSUBAME_BLESS=1",
             path.display()
         );
     }
 }
 
-/// The whole command set is typed, but for what is named with a reason.
+/// Every command has a typed method, unless it is listed in `UNTYPED`.
 #[test]
-fn every_command_has_a_method_or_a_reason_to_have_none() {
+fn every_command_is_typed_or_exempt() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let typed = std::fs::read_to_string(root.join("data/typed.txt")).unwrap();
-    let modules = modules(&typed);
+    let modules = parse_modules(&typed);
     let has = |name: &str| modules.iter().any(|m| m.commands.iter().any(|c| c.name == name));
-    let facts = std::fs::read_to_string(root.join("data/commands.tsv")).unwrap();
+    let command_data = std::fs::read_to_string(root.join("data/commands.tsv")).unwrap();
     let names: Vec<&str> =
-        facts.lines().skip(1).filter_map(|line| line.split('\t').next()).collect();
+        command_data.lines().skip(1).filter_map(|line| line.split('\t').next()).collect();
     for name in &names {
-        let excused = UNTYPED.iter().any(|(other, _)| other == name) || name.ends_with(" HELP");
-        assert!(has(name) != excused, "{name}: typed {}, excused {excused}", has(name));
+        let is_exempt = UNTYPED.iter().any(|(other, _)| other == name) || name.ends_with(" HELP");
+        assert!(has(name) != is_exempt, "{name}: typed {}, exempt {is_exempt}", has(name));
     }
-    for name in CHANGING {
-        assert!(names.contains(name), "{name} is said to change but does not exist");
+    for name in VOLATILE_READS {
+        assert!(names.contains(name), "{name} is listed as a volatile read but does not exist");
     }
     for (name, _) in UNTYPED {
-        assert!(names.contains(name), "{name} is excused but does not exist");
+        assert!(names.contains(name), "{name} is listed in UNTYPED but does not exist");
     }
     for command in modules.iter().flat_map(|module| &module.commands) {
         assert!(names.contains(&command.name.as_str()), "{} does not exist", command.name);

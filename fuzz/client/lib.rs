@@ -1,6 +1,6 @@
-//! The client's readers of what servers send, and what the fuzz targets check of them.
+//! The client's parsers of server replies, and the properties that the fuzz targets check.
 
-#![allow(dead_code, unused_imports, reason = "only what the checks use is used")]
+#![allow(dead_code, unused_imports, reason = "the checks use only part of these modules")]
 
 #[path = "../../client/src/addr.rs"]
 mod addr;

@@ -1,18 +1,18 @@
-//! What servers tell of themselves and of others: CLUSTER SLOTS, HELLO, INFO replication,
-//! redirections, sentinels' answers.
+//! Checks the parsers of server metadata: `CLUSTER SLOTS`, `HELLO`, `INFO replication`,
+//! redirections and Sentinel replies.
 
 use bytes::Bytes;
 
 use crate::addr::NodeAddr;
 use crate::error::ServerError;
-use crate::protocol::Greeting;
+use crate::protocol::HelloReply;
 use crate::reply::read;
 use crate::slot::Slot;
-use crate::topology::{Change, Replication, Verdict, parse_sentinel, parse_slots, validate};
+use crate::topology::{Change, ReplicationInfo, Verdict, parse_sentinel, parse_slots, validate};
 use crate::value::Value;
 
-/// Takes each reply of `stream` for each of them: they are read or refused, and what a later server
-/// may add changes nothing (invariant I6).
+/// Feeds each reply in `stream` to every parser. It must be accepted or rejected without a panic,
+/// and fields that a future server might add must not change the result (invariant I6).
 pub fn check(stream: &[u8]) {
     let asked = NodeAddr::new("asked", 1);
     for reply in read(stream, stream.len()).0 {
@@ -28,18 +28,19 @@ pub fn check(stream: &[u8]) {
         if let Some(addr) = parse_sentinel(&reply) {
             assert!(addr.port() != 0 && !addr.host().is_empty());
         }
-        greeting(&reply);
+        hello(&reply);
         slots(reply, &asked);
     }
 }
 
-/// No owner is invented, and a topology that was adopted is the same when it is told again.
+/// Checks that the topology has only the reported owners, and that the same reply is then seen as
+/// unchanged.
 fn slots(reply: Value, asked: &NodeAddr) {
     let Ok(candidate) = parse_slots(&reply, asked) else { return };
-    assert_eq!(parse_slots(&lengthened(reply), asked).as_ref(), Ok(&candidate));
+    assert_eq!(parse_slots(&with_extra_elements(reply), asked).as_ref(), Ok(&candidate));
     let Verdict::Accept(snapshot, _) = validate(&candidate, None, 1) else { return };
-    let told = candidate.ranges.iter().map(|range| usize::from(range.last - range.first) + 1);
-    assert_eq!(snapshot.slots_covered(), told.sum::<usize>());
+    let reported = candidate.ranges.iter().map(|range| usize::from(range.last - range.first) + 1);
+    assert_eq!(snapshot.slots_covered(), reported.sum::<usize>());
     for range in &candidate.ranges {
         for slot in [range.first, range.last] {
             let owner = Slot::new(slot).and_then(|slot| snapshot.primary_addr(slot));
@@ -51,14 +52,15 @@ fn slots(reply: Value, asked: &NodeAddr) {
     for shard in snapshot.shards() {
         let node = |at: usize| &snapshot.nodes()[at];
         for replica in &shard.replicas {
-            let promoted = snapshot.promoted(&node(shard.primary).addr, &node(*replica).addr);
+            let promoted = snapshot.with_promotion(&node(shard.primary).addr, &node(*replica).addr);
             assert!(promoted.is_none_or(|new| new.slots_covered() == snapshot.slots_covered()));
         }
     }
 }
 
-/// CLUSTER SLOTS with an element more in every range, and in every node that has all that is known.
-fn lengthened(mut reply: Value) -> Value {
+/// Appends an element to every range of a `CLUSTER SLOTS` reply, and to every node that has all
+/// known fields.
+fn with_extra_elements(mut reply: Value) -> Value {
     let more = || Value::Bulk(Bytes::from_static(b"more"));
     let Value::Array(ranges) = &mut reply else { return reply };
     for range in ranges {
@@ -74,21 +76,21 @@ fn lengthened(mut reply: Value) -> Value {
     reply
 }
 
-fn greeting(hello: &Value) {
-    let greeting = Greeting::read(hello);
+fn hello(hello: &Value) {
+    let greeting = HelloReply::parse(hello);
     let Value::Map(pairs) = hello else { return };
     let mut longer = pairs.clone();
     longer.push((Value::Simple(Bytes::from_static(b"more")), Value::Array(vec![])));
-    assert_eq!(Greeting::read(&Value::Map(longer)), greeting);
+    assert_eq!(HelloReply::parse(&Value::Map(longer)), greeting);
 }
 
 fn replication(text: &str) {
-    let Some(told) = Replication::parse(text) else { return };
-    for replica in &told.replicas {
-        assert!(told.behind(replica) <= told.offset);
+    let Some(reported) = ReplicationInfo::parse(text) else { return };
+    for replica in &reported.replicas {
+        assert!(reported.behind(replica) <= reported.offset);
     }
     let longer = format!("{text}\r\nsome_new_field:1\r\n");
-    assert_eq!(Replication::parse(&longer), Some(told));
+    assert_eq!(ReplicationInfo::parse(&longer), Some(reported));
 }
 
 fn redirection(error: &ServerError, asked: &NodeAddr) {
@@ -98,7 +100,7 @@ fn redirection(error: &ServerError, asked: &NodeAddr) {
     assert_eq!(more.redirection(asked), Some((slot, addr)));
 }
 
-/// An address is written as it can be read.
+/// Checks that an address round-trips through its text form.
 fn address(text: &str) {
     let Ok(addr) = text.parse::<NodeAddr>() else { return };
     assert_eq!(addr.to_string().parse::<NodeAddr>().ok(), Some(addr));

@@ -1,4 +1,4 @@
-//! The decoder, the conversions of what it gives, and the encoder.
+//! Checks the reply decoder, the conversions of decoded values, and the request encoder.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -10,11 +10,11 @@ use crate::protocol::ReplyReader;
 use crate::request::Body;
 use crate::value::{FromReply, Value};
 
-/// What is read of `stream` when it comes in pieces of `step` bytes, and how that ends.
+/// Decodes `stream` in chunks of `step` bytes. Returns the values and the error, if any.
 pub(crate) fn read(stream: &[u8], step: usize) -> (Vec<Value>, Option<&'static str>) {
     let (mut reader, mut values) = (ReplyReader::new(), Vec::new());
     for piece in stream.chunks(step.max(1)) {
-        reader.space().extend_from_slice(piece);
+        reader.read_buffer().extend_from_slice(piece);
         loop {
             match reader.next() {
                 Ok(Some(value)) => values.push(value),
@@ -26,14 +26,14 @@ pub(crate) fn read(stream: &[u8], step: usize) -> (Vec<Value>, Option<&'static s
     (values, None)
 }
 
-/// How the stream is cut changes nothing of what is read of it, redis-protocol reads the same in
-/// it, and every reply converts or is refused.
+/// Checks that chunking does not affect the result, that redis-protocol decodes the same first
+/// reply, and that conversions never panic.
 pub fn check(stream: &[u8], step: usize) {
     let (values, end) = read(stream, stream.len());
-    // As text, because a NaN is not equal to itself.
-    let told = format!("{values:?} {end:?}");
+    // Compare as text, because NaN is not equal to itself.
+    let expected = format!("{values:?} {end:?}");
     let (pieces, end_of_pieces) = read(stream, step);
-    assert_eq!(told, format!("{pieces:?} {end_of_pieces:?}"), "cut into {step}");
+    assert_eq!(expected, format!("{pieces:?} {end_of_pieces:?}"), "chunk size {step}");
     if let (Some(ours), Ok(Some((theirs, len)))) = (values.first(), decode(stream)) {
         if let Some(theirs) = translated(theirs) {
             assert_eq!(*ours, theirs);
@@ -46,7 +46,8 @@ pub fn check(stream: &[u8], step: usize) {
     }
 }
 
-/// What redis-protocol read as ours; `None` where it keeps less of it than we do.
+/// Converts a redis-protocol frame to a `Value`. Returns `None` for errors, of which it keeps less
+/// than the client does.
 fn translated(frame: OwnedFrame) -> Option<Value> {
     Some(match frame {
         OwnedFrame::SimpleString(text) => Value::Simple(text.into()),
@@ -60,7 +61,7 @@ fn translated(frame: OwnedFrame) -> Option<Value> {
     })
 }
 
-/// Whatever was asked for and whatever came, it is converted or refused.
+/// Converts `value` to many types. Each conversion must succeed or fail without a panic.
 fn convert(value: &Value) {
     fn to<T: FromReply>(value: &Value) -> Option<T> {
         T::from_reply(value.clone()).ok()
@@ -78,7 +79,7 @@ fn convert(value: &Value) {
     to::<BTreeMap<String, Option<u64>>>(value);
 }
 
-/// The strings of a reply as a command: redis-protocol and our own reader find them in it again.
+/// Encodes the strings of a reply as a command and checks that decoding returns them.
 fn encode(value: &Value) {
     let Some(args) = value.as_slice().filter(|args| !args.is_empty()) else { return };
     let Some(args) = args.iter().map(Value::as_bytes).collect::<Option<Vec<_>>>() else { return };

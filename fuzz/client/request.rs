@@ -1,4 +1,4 @@
-//! The part of the client's `request` that encodes.
+//! The encoding side of the client's `request` module.
 
 #[path = "../../client/src/request/body.rs"]
 mod body;

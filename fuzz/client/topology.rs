@@ -1,4 +1,4 @@
-//! The part of the client's `topology` that reads and judges.
+//! The parts of the client's `topology` module that parse and validate.
 
 #[path = "../../client/src/topology/parse.rs"]
 mod parse;
@@ -10,5 +10,5 @@ mod snapshot;
 mod validate;
 
 pub(crate) use parse::{parse_sentinel, parse_slots};
-pub(crate) use replication::Replication;
+pub(crate) use replication::ReplicationInfo;
 pub(crate) use validate::{Change, Verdict, validate};

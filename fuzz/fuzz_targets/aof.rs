@@ -1,5 +1,5 @@
-//! Append-only files: however much was read before, the same commands come out, in ascending places, and the same
-//! fault ends them.
+//! Fuzzes the AOF reader. However many bytes were buffered in advance, it must return the same
+//! commands at ascending offsets and end with the same error.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

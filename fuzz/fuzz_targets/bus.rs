@@ -1,5 +1,5 @@
-//! The decoder of the cluster bus: it never panics, refuses lengths before they are buffered, and
-//! what it accepts is written back no longer than it came and read back as it was.
+//! Fuzzes the cluster bus decoder. It must not panic and must reject invalid lengths before
+//! buffering. An accepted message must round-trip and must not grow when it is encoded.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -13,24 +13,24 @@ fn check(packet: &[u8]) {
     let decoded = Message::decode(packet);
     match frame_len(start) {
         Ok(len) => assert!(decoded.is_err() || len == packet.len(), "bytes outside of the frame"),
-        Err(_) => assert!(decoded.is_err(), "a frame that cannot be was decoded"),
+        Err(_) => assert!(decoded.is_err(), "a frame with an invalid length was decoded"),
     }
     let Ok(message) = decoded else { return };
     let encoded = message.encode();
-    // Extensions may come with more padding than they need. Gossip with a damaged id is dropped as
-    // a whole, and of unknown messages only the header is kept.
-    assert!(encoded.len() <= packet.len(), "written longer than it came");
-    let kept = !matches!(message.body, Body::Beat { invalid_gossip: 1.., .. } | Body::Unknown(_));
-    let again = Message::decode(&encoded).expect("what was written can be read");
-    assert!(!kept || again == message, "read back as something else");
-    // Any other length is noticed.
-    assert!(Message::decode(&packet[..packet.len() - 1]).is_err(), "cut short");
-    assert!(Message::decode(&[packet, &[0]].concat()).is_err(), "with a byte too many");
+    // Encoding can shrink a message: extensions may have excess padding, gossip with an invalid ID
+    // is dropped, and only the header of an unknown message is kept.
+    assert!(encoded.len() <= packet.len(), "the encoded message is longer than the input");
+    let kept = !matches!(message.body, Body::Heartbeat { invalid_gossip: 1.., .. } | Body::Unknown(_));
+    let again = Message::decode(&encoded).expect("an encoded message should decode");
+    assert!(!kept || again == message, "the message did not round-trip");
+    // Any other length is rejected.
+    assert!(Message::decode(&packet[..packet.len() - 1]).is_err(), "a truncated message was accepted");
+    assert!(Message::decode(&[packet, &[0]].concat()).is_err(), "a message with a trailing byte was accepted");
 }
 
 fuzz_target!(|input: &[u8]| {
     check(input);
-    // Nearly every input would end at its signature or its length: set right, more of them go on.
+    // Almost every input has an invalid signature or length. Fix both to reach more of the decoder.
     let mut packet = input.to_vec();
     if packet.len() >= 8 {
         let length = (packet.len() as u32).to_be_bytes();

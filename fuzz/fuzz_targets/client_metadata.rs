@@ -1,5 +1,5 @@
-//! The client's readers of what servers tell of the cluster: they are total, invent no owner, and
-//! what is added to a reply changes nothing.
+//! Fuzzes the client's parsers of cluster metadata. They must not panic or invent slot owners, and
+//! must ignore fields added to a reply.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

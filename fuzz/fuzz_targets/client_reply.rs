@@ -1,5 +1,5 @@
-//! The client's decoder: it never panics, cutting the stream differently changes nothing, and it
-//! reads what the crate redis-protocol reads. The first byte says how the stream is cut.
+//! Fuzzes the client's reply decoder. It must not panic, must not depend on chunking, and must
+//! agree with the redis-protocol crate. The first input byte is the chunk size.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

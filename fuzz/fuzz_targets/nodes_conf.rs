@@ -1,5 +1,4 @@
-//! The reader of nodes.conf: it never panics, and what it reads it writes and reads again as the
-//! same.
+//! Fuzzes the `nodes.conf` parser. It must not panic, and accepted input must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -8,7 +7,7 @@ use tsubame_fuzz::cluster::nodes_conf::NodesConf;
 fuzz_target!(|text: &str| {
     if let Ok(conf) = NodesConf::parse(text) {
         let written = conf.to_text();
-        let again = NodesConf::parse(&written).expect("what was written can be read");
+        let again = NodesConf::parse(&written).expect("the written file should parse");
         assert_eq!(again.to_text(), written);
     }
 });

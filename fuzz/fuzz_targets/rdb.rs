@@ -1,4 +1,5 @@
-//! Files and payloads: they are read or refused, and what was read is written and read again as the same.
+//! Fuzzes RDB files and `DUMP` payloads. Decoding must not panic, and accepted payloads must
+//! round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -27,7 +28,7 @@ fuzz_target!(|input: (u8, &[u8])| {
 });
 
 fn check_file(file: &[u8]) {
-    let mut parser = Parser::new(file).without_checksum().taking_newer();
+    let mut parser = Parser::new(file).without_checksum().accepting_newer();
     loop {
         match parser.next() {
             Ok(Item::Key(record)) => _ = record.decode(&LIMITS(), 1000),
@@ -38,7 +39,7 @@ fn check_file(file: &[u8]) {
     assert!(parser.position() <= file.len() as u64);
 }
 
-/// The same bytes as libraries of functions.
+/// Decodes the same bytes as function libraries.
 fn check_functions(payload: &[u8]) {
     let read = |payload: &[u8]| restore_functions(payload, true)?.collect::<Result<Vec<_>, _>>();
     let Ok(codes) = read(payload) else { return };
@@ -47,21 +48,21 @@ fn check_functions(payload: &[u8]) {
     assert_eq!(read(&written), Ok(codes));
 }
 
-/// With a footer that is right, so that the content matters.
+/// Appends a valid footer, so that the content is decoded.
 fn check_payload(version: u8, content: &[u8]) {
     let mut payload = [content, &[version, 0]].concat();
-    payload.extend_from_slice(&Checksum::of(&payload).to_le_bytes());
+    payload.extend_from_slice(&Checksum::compute(&payload).to_le_bytes());
     check_functions(&payload);
     let Ok(Decoded::Entry(entry)) = restore(&payload, b"key", None, &LIMITS(), 0, true) else { return };
     let encoder = Encoder { format: Format::Valkey80, compress: version % 2 == 0 };
     let again = |entry: &Entry| {
-        let written = dump(&encoder, entry.value()).expect("this format has all types");
+        let written = dump(&encoder, entry.value()).expect("this format supports all types");
         match restore(&written, b"key", None, &LIMITS(), 0, true) {
             Ok(Decoded::Entry(entry)) => (entry, written.len()),
-            other => panic!("what was written cannot be read: {other:?} of {entry:?}"),
+            other => panic!("failed to restore the dump of {entry:?}: {other:?}"),
         }
     };
-    // A value may have come in a larger representation than it needs; after that it stays as it is.
+    // The input may use a larger encoding than necessary. After re-encoding, the size is stable.
     let (settled, _) = again(&entry);
     let (settled, len) = again(&settled);
     assert_eq!(again(&settled).1, len, "{entry:?}");

@@ -1,4 +1,4 @@
-//! What connections hold of their user.
+//! The handle through which connections refer to their user.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -7,68 +7,72 @@ use arc_swap::{ArcSwap, Guard};
 
 use super::user::User;
 
-/// It may do everything: nobody needs to look further.
-const FREE: u8 = 0;
-const LIMITED: u8 = 1;
-/// It is no user any more. Whoever is logged in as it is disconnected.
-const GONE: u8 = 2;
+/// The user has all permissions, so no further checks are needed.
+const UNRESTRICTED: u8 = 0;
+const RESTRICTED: u8 = 1;
+/// The user was deleted. Clients that are authenticated as this user are disconnected.
+const DELETED: u8 = 2;
 
-/// A user as its connections see it: always as it is now. Every command looks at it, so it does not share a
-/// cache line with the count of its holders, which changes with each connection.
+/// A shared handle to the current version of a user.
+///
+/// Every command reads it, so it is aligned to avoid false sharing with the `Arc` reference count,
+/// which changes with each connection.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct Account {
-    standing: AtomicU8,
+    status: AtomicU8,
     user: ArcSwap<User>,
 }
 
 impl Account {
     pub(super) fn new(user: User) -> Self {
-        let standing = AtomicU8::new(standing(&user));
-        Self { standing, user: ArcSwap::from_pointee(user) }
+        let status = AtomicU8::new(status_of(&user));
+        Self { status, user: ArcSwap::from_pointee(user) }
     }
 
-    /// That of who stands for a log: what is in it was allowed when it first ran.
-    pub fn of_log() -> Self {
+    /// Creates the unrestricted account for replayed commands, which were authorized when they
+    /// first ran.
+    pub fn superuser() -> Self {
         Self::new(User::default_user("(superuser)"))
     }
 
-    /// Whether it may do everything.
+    /// Returns `true` if the user has all permissions.
     #[inline]
-    pub fn is_free(&self) -> bool {
-        self.standing.load(Ordering::Relaxed) == FREE
+    pub fn is_unrestricted(&self) -> bool {
+        self.status.load(Ordering::Relaxed) == UNRESTRICTED
     }
 
-    pub fn is_gone(&self) -> bool {
-        self.standing.load(Ordering::Relaxed) == GONE
+    pub fn is_deleted(&self) -> bool {
+        self.status.load(Ordering::Relaxed) == DELETED
     }
 
-    /// The user as it is now.
+    /// Returns the current version of the user.
     pub fn user(&self) -> Guard<Arc<User>> {
         self.user.load()
     }
 
-    /// Whether a command may be called on a key of a database, its only one. `false`: one has to look closer.
+    /// The fast permission check for a single-key command. `false` is not a denial: the full check
+    /// must decide.
     #[inline]
-    pub fn may_on(&self, command: usize, database: u16, key: &[u8]) -> bool {
-        self.is_free() || self.user.load().may_on(command, database, key)
+    pub fn allows_key_fast(&self, command: usize, database: u16, key: &[u8]) -> bool {
+        self.is_unrestricted() || self.user.load().allows_key_fast(command, database, key)
     }
 
-    /// Changes the user; answers what it was.
-    pub(super) fn change(&self, user: User) -> Arc<User> {
-        let standing = standing(&user);
-        let before = self.user.swap(Arc::new(user));
-        self.standing.store(standing, Ordering::Release);
-        before
+    /// Replaces the user and returns the previous version.
+    pub(super) fn replace_user(&self, user: User) -> Arc<User> {
+        let status = status_of(&user);
+        let previous = self.user.swap(Arc::new(user));
+        self.status.store(status, Ordering::Release);
+        previous
     }
 
-    /// Takes everything away for good.
-    pub(super) fn end(&self) {
-        self.user.store(Arc::new(self.user.load().without_rights()));
-        self.standing.store(GONE, Ordering::Release);
+    /// Permanently revokes all permissions.
+    pub(super) fn mark_deleted(&self) {
+        self.user.store(Arc::new(self.user.load().without_permissions()));
+        self.status.store(DELETED, Ordering::Release);
     }
 }
 
-fn standing(user: &User) -> u8 {
-    if user.has_all_rights() { FREE } else { LIMITED }
+fn status_of(user: &User) -> u8 {
+    if user.is_unrestricted() { UNRESTRICTED } else { RESTRICTED }
 }

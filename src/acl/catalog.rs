@@ -1,34 +1,35 @@
-//! The commands as rules speak of them: names, families and categories.
+//! The command names, subcommands and categories that ACL rules can refer to.
 
 use std::collections::HashMap;
 
-/// Ids of commands are below this.
-pub(super) const IDS: usize = 1024;
+/// The exclusive upper bound of command IDs.
+pub(super) const COMMAND_IDS_MAX: usize = 1024;
 
-/// A command that rules can name.
+/// A command or subcommand in the [`Catalog`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
-    /// In lower case: `get`, or `config|get`.
+pub struct CatalogEntry {
+    /// The lowercase name, such as `get` or `config|get`.
     pub name: String,
-    /// A bit for each category.
+    /// A bit mask of ACL categories.
     pub categories: u32,
-    /// The command that this is a subcommand of.
+    /// The ID of the parent command, for a subcommand.
     pub parent: Option<usize>,
 }
 
-/// All commands by their ids, whatever `rename-command` has made of their names.
+/// All commands by ID, under their original names. `rename-command` does not affect them.
 #[derive(Debug, Default)]
 pub struct Catalog {
-    commands: Vec<Listed>,
+    commands: Vec<CatalogEntry>,
     subcommands: Vec<Vec<usize>>,
     ids: HashMap<Vec<u8>, usize>,
     categories: Vec<(&'static str, u32)>,
 }
 
 impl Catalog {
-    /// A command's id is its place among `commands`. Categories come with their bits.
-    pub fn new(commands: Vec<Listed>, categories: Vec<(&'static str, u32)>) -> Self {
-        assert!(commands.len() <= IDS, "there are more commands than a user's rights have bits");
+    /// Creates a catalog. A command's ID is its index in `commands`. `categories` maps names to
+    /// bits.
+    pub fn new(commands: Vec<CatalogEntry>, categories: Vec<(&'static str, u32)>) -> Self {
+        assert!(commands.len() <= COMMAND_IDS_MAX, "too many commands for the permission bitmap");
         let mut subcommands = vec![Vec::new(); commands.len()];
         for (id, command) in commands.iter().enumerate() {
             if let Some(parent) = command.parent {
@@ -40,7 +41,7 @@ impl Catalog {
         Self { commands, subcommands, ids, categories }
     }
 
-    /// The command, or the subcommand, of a name in lower case.
+    /// Looks up a command or subcommand by its lowercase name.
     pub(super) fn find(&self, name: &[u8]) -> Option<usize> {
         self.ids.get(name).copied()
     }
@@ -53,7 +54,7 @@ impl Catalog {
         &self.subcommands[id]
     }
 
-    /// The bit of a category.
+    /// Returns the bit of the named category.
     pub fn category(&self, name: &[u8]) -> Option<u32> {
         let mut categories = self.categories.iter();
         let found = categories.find(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
@@ -69,7 +70,7 @@ impl Catalog {
         commands.filter(move |(_, command)| command.categories & category != 0).map(|(id, _)| id)
     }
 
-    /// The names of all commands in a category.
+    /// Returns the names of all commands in a category.
     pub fn names_in(&self, category: u32) -> Vec<&str> {
         self.ids_in(category).map(|id| self.commands[id].name.as_str()).collect()
     }

@@ -1,30 +1,35 @@
-//! The file that `aclfile` names: a user on each line, as in a configuration file, but without quotes.
+//! Reads and writes the ACL file (`aclfile`). It has one user per line, as in the configuration
+//! file but without quoting.
 
 use std::io;
 use std::path::Path;
 
-use super::rule::{RuleError, Terms, whole_rules};
+use super::rule::{RuleContext, RuleError, merge_selector_args};
 use super::user::User;
 use crate::sys::{error_text, replace_file};
 
-/// Everything that is wrong with a file.
+/// All errors found in an ACL file, as one message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct FileError(String);
+pub struct AclFileError(String);
 
-/// What every report of errors ends with.
+/// The suffix of every error report.
 const UNCHANGED: &str = "WARNING: ACL errors detected, no change to the previously active ACL rules was \
                          performed";
 
-/// The users of a file. `name` is what errors call it.
-pub fn read_file(path: &Path, name: &str, terms: Terms<'_>) -> Result<Vec<User>, FileError> {
+/// Reads the users of an ACL file. `name` identifies the file in error messages.
+pub fn read_file(
+    path: &Path,
+    name: &str,
+    context: RuleContext<'_>,
+) -> Result<Vec<User>, AclFileError> {
     let content = std::fs::read(path).map_err(|error| {
-        FileError(format!("Error loading ACLs, opening file '{name}': {}", error_text(&error)))
+        AclFileError(format!("Error loading ACLs, opening file '{name}': {}", error_text(&error)))
     })?;
-    parse(&content, name, terms)
+    parse(&content, name, context)
 }
 
-/// Replaces a file by one that has these users.
+/// Atomically replaces the ACL file with the given users.
 pub fn write_file<'a>(path: &Path, users: impl Iterator<Item = &'a User>) -> io::Result<()> {
     let mut content = Vec::new();
     for user in users {
@@ -35,32 +40,35 @@ pub fn write_file<'a>(path: &Path, users: impl Iterator<Item = &'a User>) -> io:
     replace_file(path, &content)
 }
 
-fn parse(content: &[u8], name: &str, terms: Terms<'_>) -> Result<Vec<User>, FileError> {
+fn parse(content: &[u8], name: &str, context: RuleContext<'_>) -> Result<Vec<User>, AclFileError> {
     let mut users: Vec<User> = Vec::new();
     let mut errors = Vec::new();
     for (index, line) in content.split(|byte| *byte == b'\n').enumerate() {
-        let number = index + 1;
-        let words: Vec<&[u8]> = line.trim_ascii().split(|byte| *byte == b' ').collect();
-        match words.as_slice() {
+        let line_number = index + 1;
+        let tokens: Vec<&[u8]> = line.trim_ascii().split(|byte| *byte == b' ').collect();
+        match tokens.as_slice() {
             [b""] => {}
-            [b"user", user, ..] if !User::may_be_called(user) => {
+            [b"user", user, ..] if !User::is_valid_name(user) => {
                 let user = String::from_utf8_lossy(user);
                 errors.push(format!(
-                    "'{name}:{number}: username '{user}' contains invalid characters."
+                    "'{name}:{line_number}: username '{user}' contains invalid characters."
                 ));
             }
             [b"user", user, ..] if users.iter().any(|known| known.name == *user) => {
                 let user = String::from_utf8_lossy(user);
-                errors.push(format!("WARNING: Duplicate user '{user}' found on line {number}."));
+                errors
+                    .push(format!("WARNING: Duplicate user '{user}' found on line {line_number}."));
             }
             [b"user", user, rules @ ..] => {
-                let mut user = User::fresh(user, terms);
-                let wrong = apply(&mut user, rules, terms);
-                errors.extend(wrong.into_iter().map(|error| format!("{name}:{number}: {error}.")));
+                let mut user = User::new(user, context);
+                let rule_errors = apply_rules(&mut user, rules, context);
+                errors.extend(
+                    rule_errors.into_iter().map(|error| format!("{name}:{line_number}: {error}.")),
+                );
                 users.push(user);
             }
             _ => errors.push(format!(
-                "{name}:{number} should start with user keyword followed by the username."
+                "{name}:{line_number} should start with user keyword followed by the username."
             )),
         }
     }
@@ -68,26 +76,26 @@ fn parse(content: &[u8], name: &str, terms: Terms<'_>) -> Result<Vec<User>, File
         return Ok(users);
     }
     errors.push(UNCHANGED.to_owned());
-    Err(FileError(errors.join(" ")))
+    Err(AclFileError(errors.join(" ")))
 }
 
-/// Applies the rules of a line, and tells what is wrong with them: every command that there is not, and the
-/// first of all other mistakes, on which others may depend.
-fn apply(user: &mut User, rules: &[&[u8]], terms: Terms<'_>) -> Vec<String> {
-    let Ok(rules) = whole_rules(rules) else {
+/// Applies the rules of one line and returns their errors. Every unknown command is reported. Of
+/// the other errors only the first is, because it may cause the later ones.
+fn apply_rules(user: &mut User, rules: &[&[u8]], context: RuleContext<'_>) -> Vec<String> {
+    let Ok(rules) = merge_selector_args(rules) else {
         return vec!["Unmatched parenthesis in selector definition".to_owned()];
     };
     let mut errors = Vec::new();
-    let mut is_told = false;
+    let mut is_reported = false;
     for rule in &rules {
-        match user.apply(rule.trim_ascii(), terms) {
+        match user.apply(rule.trim_ascii(), context) {
             Ok(()) => {}
             Err(error @ RuleError::UnknownCommand) => {
                 let rule = String::from_utf8_lossy(rule);
                 errors.push(format!("Error in applying operation '{rule}': {error}"));
             }
-            Err(error) if !is_told => {
-                is_told = true;
+            Err(error) if !is_reported => {
+                is_reported = true;
                 errors.push(error.to_string());
             }
             Err(_) => {}
@@ -99,19 +107,19 @@ fn apply(user: &mut User, rules: &[&[u8]], terms: Terms<'_>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::user::tests::{parse as user, terms};
+    use crate::acl::user::tests::{parse as user, rule_context};
 
     fn read(content: &str) -> Result<Vec<User>, String> {
-        parse(content.as_bytes(), "FILE", terms()).map_err(|error| error.to_string())
+        parse(content.as_bytes(), "FILE", rule_context()).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn every_line_is_a_user_or_told_with_its_number() {
+    fn invalid_lines_are_reported_with_their_numbers() {
         let users =
-            read("user default off\r\n\n  user bob on >x ~* +@all (+get ~a)").expect("right");
+            read("user default off\r\n\n  user bob on >x ~* +@all (+get ~a)").expect("valid input");
         let names: Vec<&[u8]> = users.iter().map(|user| &user.name[..]).collect();
         assert_eq!(names, [b"default".as_slice(), b"bob"]);
-        assert_eq!(users[1], user("on >x ~* +@all (+get ~a)").expect("right"));
+        assert_eq!(users[1], user("on >x ~* +@all (+get ~a)").expect("valid input"));
         let check = |content: &str, errors: &str| {
             assert_eq!(read(content).unwrap_err(), format!("{errors} {UNCHANGED}"), "{content}");
         };
@@ -124,19 +132,20 @@ mod tests {
              FILE:5 should start with user keyword followed by the username.",
         );
         check("user eve (+get", "FILE:1: Unmatched parenthesis in selector definition.");
-        // Two blanks are two: between them stands a name without letters.
+        // Consecutive spaces are not merged, so the user name here is empty.
         check("user  z on", "FILE:1: Syntax error.");
-        let missing = read_file(Path::new("/nonexistent/x"), "x", terms()).unwrap_err().to_string();
+        let missing =
+            read_file(Path::new("/nonexistent/x"), "x", rule_context()).unwrap_err().to_string();
         assert_eq!(missing, "Error loading ACLs, opening file 'x': No such file or directory");
     }
 
     #[test]
-    fn a_written_file_is_read_back() {
+    fn written_file_round_trips() {
         let path = std::env::temp_dir().join(format!("tsubame-acl-{}", std::process::id()));
-        let users = [user("on >x %R~a\"b &c db=1 +@all -get (+get ~a) ()").expect("right")];
-        write_file(&path, users.iter()).expect("the folder is writable");
-        let read = read_file(&path, "x", terms());
-        std::fs::remove_file(&path).expect("it was written");
-        assert_eq!(read.expect("right"), users);
+        let users = [user("on >x %R~a\"b &c db=1 +@all -get (+get ~a) ()").expect("valid input")];
+        write_file(&path, users.iter()).expect("write the file");
+        let read = read_file(&path, "x", rule_context());
+        std::fs::remove_file(&path).expect("remove the file");
+        assert_eq!(read.expect("valid input"), users);
     }
 }

@@ -1,32 +1,32 @@
-//! ACL LOG: who was refused what.
+//! The ACL LOG, which records denied commands and failed authentications.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::demand::Reason;
+use super::access::DenialReason;
 
-/// What is the same again within this time is counted, and gets no entry of its own.
-const SAME_WITHIN_MS: u64 = 60_000;
+/// Identical denials within this time are counted in one entry.
+const GROUPING_WINDOW_MS: u64 = 60_000;
 
-/// How many of the newest entries are looked at for that.
-const LOOKED_AT: usize = 10;
+/// The number of recent entries that are searched for an identical denial.
+const GROUPING_SCAN_LEN: usize = 10;
 
-/// What is kept of the name in a login that failed: anybody can make one up.
+/// The length limit for the user name of a failed authentication, which is untrusted input.
 const NAME_BYTES_MAX: usize = 256;
 
-/// Where a command was refused.
+/// The context in which a command was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Context {
+pub enum DenialContext {
     Toplevel,
-    /// While MULTI queued it, or by EXEC.
+    /// When it was queued after MULTI, or during EXEC.
     Multi,
     Script,
 }
 
-impl Context {
-    pub fn word(self) -> &'static str {
+impl DenialContext {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Toplevel => "toplevel",
             Self::Multi => "multi",
@@ -35,23 +35,23 @@ impl Context {
     }
 }
 
-/// What was refused.
+/// The kind of access that was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RefusedFor {
-    /// A login.
+pub enum DenialKind {
+    /// Authentication with a password.
     Auth,
     Command,
     Key,
     Channel,
     Database,
-    /// A login by the name in a certificate.
+    /// Authentication with the name in a client certificate.
     Certificate,
 }
 
-impl RefusedFor {
+impl DenialKind {
     const COUNT: usize = 6;
 
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Auth => "auth",
             Self::Command => "command",
@@ -63,76 +63,77 @@ impl RefusedFor {
     }
 }
 
-impl From<Reason> for RefusedFor {
-    fn from(reason: Reason) -> Self {
+impl From<DenialReason> for DenialKind {
+    fn from(reason: DenialReason) -> Self {
         match reason {
-            Reason::Database => Self::Database,
-            Reason::Command => Self::Command,
-            Reason::Key => Self::Key,
-            Reason::Channel => Self::Channel,
+            DenialReason::Database => Self::Database,
+            DenialReason::Command => Self::Command,
+            DenialReason::Key => Self::Key,
+            DenialReason::Channel => Self::Channel,
         }
     }
 }
 
-/// Something that was refused.
+/// One denied command or failed authentication.
 #[derive(Debug, Clone)]
-pub struct Refusal {
-    pub refused: RefusedFor,
-    pub context: Context,
-    /// The command, the key, the channel or the database.
+pub struct DenialEvent {
+    pub kind: DenialKind,
+    pub context: DenialContext,
+    /// The denied command, key, channel or database.
     pub object: Vec<u8>,
     pub user: Vec<u8>,
-    /// The client as CLIENT LIST describes it.
+    /// The client's CLIENT LIST line.
     pub client: String,
-    /// Unix milliseconds.
+    /// The time in Unix milliseconds.
     pub at_ms: u64,
 }
 
-/// One or several refusals of the same.
+/// A group of identical denials.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub struct AclLogEntry {
     pub id: u64,
     pub count: u64,
-    /// The last of them.
-    pub refusal: Refusal,
+    /// The most recent denial.
+    pub event: DenialEvent,
     pub created_ms: u64,
 }
 
-impl Entry {
-    fn covers(&self, other: &Refusal) -> bool {
-        let own = &self.refusal;
-        own.refused == other.refused
+impl AclLogEntry {
+    fn matches(&self, other: &DenialEvent) -> bool {
+        let own = &self.event;
+        own.kind == other.kind
             && own.context == other.context
-            && own.at_ms.abs_diff(other.at_ms) <= SAME_WITHIN_MS
+            && own.at_ms.abs_diff(other.at_ms) <= GROUPING_WINDOW_MS
             && own.object == other.object
             && own.user == other.user
     }
 }
 
-/// The newest refusals, and how many there were of each kind since the start.
+/// The most recent denials, and the totals per kind since startup.
 #[derive(Debug, Default)]
-pub struct Log {
-    entries: Mutex<VecDeque<Entry>>,
+pub struct AclLog {
+    entries: Mutex<VecDeque<AclLogEntry>>,
     next_id: AtomicU64,
-    counts: [AtomicU64; RefusedFor::COUNT],
+    counts: [AtomicU64; DenialKind::COUNT],
 }
 
-impl Log {
-    /// Adds a refusal to a log that holds no more than `len_max` entries afterwards.
-    pub fn add(&self, mut refusal: Refusal, len_max: usize) {
-        if matches!(refusal.refused, RefusedFor::Auth | RefusedFor::Certificate) {
-            refusal.user.truncate(NAME_BYTES_MAX);
-            refusal.user.shrink_to_fit();
+impl AclLog {
+    /// Records a denial and truncates the log to `len_max` entries.
+    pub fn add(&self, mut event: DenialEvent, len_max: usize) {
+        if matches!(event.kind, DenialKind::Auth | DenialKind::Certificate) {
+            event.user.truncate(NAME_BYTES_MAX);
+            event.user.shrink_to_fit();
         }
-        self.counts[refusal.refused as usize].fetch_add(1, Ordering::Relaxed);
+        self.counts[event.kind as usize].fetch_add(1, Ordering::Relaxed);
         let mut entries = self.entries.lock();
         if len_max > 0 {
-            let known = entries.iter().take(LOOKED_AT).position(|entry| entry.covers(&refusal));
-            let entry = match known.and_then(|at| entries.remove(at)) {
-                Some(known) => Entry { count: known.count + 1, refusal, ..known },
+            let existing =
+                entries.iter().take(GROUPING_SCAN_LEN).position(|entry| entry.matches(&event));
+            let entry = match existing.and_then(|at| entries.remove(at)) {
+                Some(existing) => AclLogEntry { count: existing.count + 1, event, ..existing },
                 None => {
                     let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-                    Entry { id, count: 1, created_ms: refusal.at_ms, refusal }
+                    AclLogEntry { id, count: 1, created_ms: event.at_ms, event }
                 }
             };
             entries.push_front(entry);
@@ -140,8 +141,8 @@ impl Log {
         entries.truncate(len_max);
     }
 
-    /// The newest entries, the newest first.
-    pub fn newest(&self, count: usize) -> Vec<Entry> {
+    /// Returns up to `count` entries, newest first.
+    pub fn newest(&self, count: usize) -> Vec<AclLogEntry> {
         self.entries.lock().iter().take(count).cloned().collect()
     }
 
@@ -149,9 +150,9 @@ impl Log {
         self.entries.lock().clear();
     }
 
-    /// How often something was refused.
-    pub fn count(&self, refused: RefusedFor) -> u64 {
-        self.counts[refused as usize].load(Ordering::Relaxed)
+    /// Returns the total number of denials of a kind.
+    pub fn count(&self, kind: DenialKind) -> u64 {
+        self.counts[kind as usize].load(Ordering::Relaxed)
     }
 }
 
@@ -159,10 +160,10 @@ impl Log {
 mod tests {
     use super::*;
 
-    fn refusal(object: &str, at_ms: u64) -> Refusal {
-        Refusal {
-            refused: RefusedFor::Key,
-            context: Context::Toplevel,
+    fn event(object: &str, at_ms: u64) -> DenialEvent {
+        DenialEvent {
+            kind: DenialKind::Key,
+            context: DenialContext::Toplevel,
             object: object.into(),
             user: b"bob".to_vec(),
             client: format!("at {at_ms}"),
@@ -171,38 +172,38 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(log: &Log, expected: &[(u64, &str, u64, u64)]) {
+    fn check(log: &AclLog, expected: &[(u64, &str, u64, u64)]) {
         let entries = log.newest(usize::MAX);
-        let shown: Vec<_> = entries
+        let actual: Vec<_> = entries
             .iter()
-            .map(|e| (e.id, std::str::from_utf8(&e.refusal.object).unwrap(), e.count, e.created_ms))
+            .map(|e| (e.id, std::str::from_utf8(&e.event.object).unwrap(), e.count, e.created_ms))
             .collect();
-        assert_eq!(shown, expected);
+        assert_eq!(actual, expected);
     }
 
     #[test]
-    fn the_same_within_a_minute_is_one_entry_at_the_front() {
-        let log = Log::default();
+    fn repeats_within_a_minute_are_grouped_at_the_front() {
+        let log = AclLog::default();
         for (object, at_ms) in [("a", 1), ("b", 2), ("a", 60_001), ("a", 120_001), ("b", 120_002)] {
-            log.add(refusal(object, at_ms), 10);
+            log.add(event(object, at_ms), 10);
         }
         check(&log, &[(2, "b", 1, 120_002), (0, "a", 3, 1), (1, "b", 1, 2)]);
-        assert_eq!(log.newest(2)[1].refusal.client, "at 120001");
-        assert_eq!(log.count(RefusedFor::Key), 5);
-        let other = Refusal { context: Context::Multi, ..refusal("b", 120_003) };
+        assert_eq!(log.newest(2)[1].event.client, "at 120001");
+        assert_eq!(log.count(DenialKind::Key), 5);
+        let other = DenialEvent { context: DenialContext::Multi, ..event("b", 120_003) };
         log.add(other, 10);
         assert_eq!(log.newest(1)[0].id, 3);
     }
 
     #[test]
-    fn a_log_is_as_long_as_it_may_be() {
-        let log = Log::default();
-        (0..5).for_each(|at| log.add(refusal(&at.to_string(), at), 3));
+    fn log_is_truncated_to_its_maximum_length() {
+        let log = AclLog::default();
+        (0..5).for_each(|at| log.add(event(&at.to_string(), at), 3));
         check(&log, &[(4, "4", 1, 4), (3, "3", 1, 3), (2, "2", 1, 2)]);
-        log.add(refusal("x", 9), 0);
+        log.add(event("x", 9), 0);
         check(&log, &[]);
-        assert_eq!(log.count(RefusedFor::Key), 6);
-        log.add(refusal("y", 9), 3);
+        assert_eq!(log.count(DenialKind::Key), 6);
+        log.add(event("y", 9), 3);
         log.clear();
         check(&log, &[]);
     }

@@ -1,30 +1,32 @@
-//! Who may log in, and what they may do: users, from the `user` lines of a configuration file, from a file
-//! of their own, from `requirepass` and from ACL SETUSER.
+//! Access control lists: users, authentication and permissions.
 //!
-//! A user is an immutable value ([`User`]) with everything that its rules come to. Connections hold the
-//! user's [`Account`], where a changed value takes the place of the old one, so a change holds for all of
-//! them from the moment in which it was made. Whoever may do everything is known by one look.
+//! Users come from the `user` lines of the configuration file, the ACL file, `requirepass` and ACL
+//! SETUSER. A [`User`] is an immutable value that holds its compiled rules. Connections share the
+//! user's [`Account`], in which a change swaps that value atomically, so it applies to all of them
+//! at once. An unrestricted user is recognized with a single atomic load.
 //!
-//! Knows no connections. Of commands it knows what rules speak of ([`Catalog`]), and of a call what it
-//! wants to touch ([`Demand`]).
+//! This module does not depend on connections. It knows commands only through the [`Catalog`], and
+//! calls only through an [`AccessRequest`].
 
+mod access;
 mod account;
 mod catalog;
-mod command_rights;
-mod demand;
+mod command_permissions;
 mod file;
 mod log;
-mod rights;
+mod permissions;
 mod rule;
 mod user;
 mod users;
 
+pub use access::{AccessRequest, ChannelAccess, DatabaseAccess, Denial, DenialReason, KeyAccess};
 pub use account::Account;
-pub use catalog::{Catalog, Listed};
-pub use demand::{ChannelUse, DatabaseUse, Demand, Denial, KeyUse, Reason};
-pub use file::{FileError, read_file, write_file};
-pub use log::{Context, Entry, Log, Refusal, RefusedFor};
-pub use rights::Rights;
-pub use rule::{Declared, RuleError, Terms};
+pub use catalog::{Catalog, CatalogEntry};
+pub use file::{AclFileError, read_file, write_file};
+pub use log::{AclLog, AclLogEntry, DenialContext, DenialEvent, DenialKind};
+pub use permissions::Permissions;
+pub use rule::{RuleContext, RuleError, UserDeclaration};
 pub use user::User;
-pub use users::{ChangeError, DEFAULT_USER, Narrowed, Replaced, Users, declared_users};
+pub use users::{
+    ChannelRevocation, DEFAULT_USER, ReloadOutcome, SetUserError, Users, declared_users,
+};

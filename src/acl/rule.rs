@@ -1,10 +1,10 @@
-//! Rules as they are written, before anybody has them: why one is none, what their meaning depends on, and
-//! those that a configuration file has for later.
+//! ACL rule syntax: errors, the context needed to interpret rules, and the `user` lines of the
+//! configuration file.
 
 use super::catalog::Catalog;
 use super::user::User;
 
-/// Why a rule is none; the text is Valkey 9.1's.
+/// The reason that a rule is invalid. The messages match Valkey 9.1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
     #[error("Syntax error")]
@@ -33,39 +33,40 @@ pub enum RuleError {
     #[error("The provided database ID is out of range")]
     DatabaseOutOfRange,
     #[error("Wrong format")]
-    Unmatched,
+    UnmatchedParenthesis,
 }
 
-/// What the meaning of rules depends on.
+/// The server state that is needed to interpret rules.
 #[derive(Debug, Clone, Copy)]
-pub struct Terms<'a> {
+pub struct RuleContext<'a> {
     pub catalog: &'a Catalog,
-    /// `acl-pubsub-default`: whether who is new may use all channels.
+    /// Whether new users and selectors may use all channels (`acl-pubsub-default`).
     pub all_channels: bool,
 }
 
-/// A `user` line of a configuration file: it is read before the commands are there.
+/// A `user` line of the configuration file. It is parsed before the command table exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Declared {
+pub struct UserDeclaration {
     pub name: Vec<u8>,
-    /// Those in parentheses put together.
+    /// The rules, with each parenthesized selector merged into one.
     pub rules: Vec<Vec<u8>>,
 }
 
-impl Declared {
-    /// Reads a line's rules and refuses what would be wrong whatever commands there are. An error comes
-    /// with the place of its rule.
+impl UserDeclaration {
+    /// Parses the rules of a line and validates everything except command names. An error includes
+    /// the index of its rule.
     pub fn parse(
         name: &[u8],
-        words: &[&[u8]],
+        tokens: &[&[u8]],
         all_channels: bool,
     ) -> Result<Self, (usize, RuleError)> {
-        let rules = whole_rules(words).map_err(|at| (at, RuleError::Unmatched))?;
+        let rules =
+            merge_selector_args(tokens).map_err(|at| (at, RuleError::UnmatchedParenthesis))?;
         let catalog = &Catalog::default();
-        let terms = Terms { catalog, all_channels };
-        let mut user = User::fresh(name, terms);
+        let context = RuleContext { catalog, all_channels };
+        let mut user = User::new(name, context);
         for (at, rule) in rules.iter().enumerate() {
-            match user.apply(rule, terms) {
+            match user.apply(rule, context) {
                 Ok(()) | Err(RuleError::UnknownCommand) => {}
                 Err(error) => return Err((at, error)),
             }
@@ -74,25 +75,25 @@ impl Declared {
     }
 }
 
-/// The rules with those in parentheses put together; an error is the place where a parenthesis opens that
-/// nothing closes.
-pub(super) fn whole_rules(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, usize> {
+/// Merges the arguments of each parenthesized selector into one rule. The error is the index of an
+/// unmatched opening parenthesis.
+pub(super) fn merge_selector_args(tokens: &[&[u8]]) -> Result<Vec<Vec<u8>>, usize> {
     let mut rules: Vec<Vec<u8>> = Vec::new();
-    let mut begin = None;
-    for (at, word) in words.iter().enumerate() {
-        match (begin, rules.last_mut()) {
+    let mut open_index = None;
+    for (at, token) in tokens.iter().enumerate() {
+        match (open_index, rules.last_mut()) {
             (Some(_), Some(rule)) => {
                 rule.push(b' ');
-                rule.extend_from_slice(word);
+                rule.extend_from_slice(token);
             }
-            _ => rules.push(word.to_vec()),
+            _ => rules.push(token.to_vec()),
         }
-        if begin.is_none() && word.starts_with(b"(") {
-            begin = Some(at);
+        if open_index.is_none() && token.starts_with(b"(") {
+            open_index = Some(at);
         }
-        if word.ends_with(b")") {
-            begin = None;
+        if token.ends_with(b")") {
+            open_index = None;
         }
     }
-    begin.map_or(Ok(rules), Err)
+    open_index.map_or(Ok(rules), Err)
 }

@@ -1,230 +1,236 @@
-//! One user: how it logs in, and what it may do.
+//! An ACL user: credentials and permissions.
 
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use super::demand::{Demand, Denial};
-use super::rights::Rights;
-use super::rule::{RuleError, Terms};
+use super::access::{AccessRequest, Denial};
+use super::permissions::Permissions;
+use super::rule::{RuleContext, RuleError};
 
-/// SHA-256 of a password, all that is kept of it.
-type Hash = [u8; 32];
+/// The SHA-256 hash of a password. The password itself is not stored.
+type PasswordHash = [u8; 32];
 
-/// A user with everything that its rules come to.
+/// A user with its compiled rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     pub name: Vec<u8>,
-    is_on: bool,
-    needs_no_password: bool,
-    hashes: Vec<Hash>,
-    /// What it may do; each has to do by itself. The first is that of the rules outside of parentheses.
-    selectors: Vec<Rights>,
+    is_enabled: bool,
+    is_nopass: bool,
+    hashes: Vec<PasswordHash>,
+    /// Each selector is checked on its own. The first is the root selector, from the rules outside
+    /// parentheses.
+    selectors: Vec<Permissions>,
 }
 
 impl User {
-    /// The user that every connection is at first: on, without a password, and with all rights.
+    /// Creates a user like the initial default user: enabled, `nopass` and unrestricted.
     pub(super) fn default_user(name: &str) -> Self {
         let name = name.as_bytes().to_vec();
-        let selectors = vec![Rights::all()];
-        Self { name, is_on: true, needs_no_password: true, hashes: Vec::new(), selectors }
+        let selectors = vec![Permissions::all()];
+        Self { name, is_enabled: true, is_nopass: true, hashes: Vec::new(), selectors }
     }
 
-    pub(super) fn fresh(name: &[u8], terms: Terms<'_>) -> Self {
+    pub(super) fn new(name: &[u8], context: RuleContext<'_>) -> Self {
         Self {
             name: name.to_vec(),
-            is_on: false,
-            needs_no_password: false,
+            is_enabled: false,
+            is_nopass: false,
             hashes: Vec::new(),
-            selectors: vec![Rights::fresh(terms.all_channels)],
+            selectors: vec![Permissions::new(context.all_channels)],
         }
     }
 
-    /// Who stands for nobody, and may do nothing.
-    pub fn nobody() -> Arc<Self> {
-        Arc::new(Self::default_user("").without_rights())
+    /// Returns a nameless placeholder user without any permissions.
+    pub fn deny_all() -> Arc<Self> {
+        Arc::new(Self::default_user("").without_permissions())
     }
 
-    /// Whether a name is one: what has a blank in it could not be written back.
-    pub fn may_be_called(name: &[u8]) -> bool {
+    /// Returns `true` if `name` has no whitespace or NUL, which could not be written to an ACL
+    /// file.
+    pub fn is_valid_name(name: &[u8]) -> bool {
         !name.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b))
     }
 
-    /// One of the same name who may do nothing.
-    pub(super) fn without_rights(&self) -> Self {
+    /// Returns a disabled user with the same name and no permissions.
+    pub(super) fn without_permissions(&self) -> Self {
         Self {
             name: self.name.clone(),
-            is_on: false,
-            needs_no_password: false,
+            is_enabled: false,
+            is_nopass: false,
             hashes: Vec::new(),
-            selectors: vec![Rights::fresh(false)],
+            selectors: vec![Permissions::new(false)],
         }
     }
 
     // Rules ---------------------------------------------------------------------------------------
 
-    /// Applies rules one after the other; an error comes with the place of its rule.
+    /// Applies rules in order. An error includes the index of its rule.
     pub(super) fn apply_all(
         &mut self,
         rules: &[Vec<u8>],
-        terms: Terms<'_>,
+        context: RuleContext<'_>,
     ) -> Result<(), (usize, RuleError)> {
         let mut rules = rules.iter().enumerate();
-        rules.try_for_each(|(at, rule)| self.apply(rule, terms).map_err(|error| (at, error)))
+        rules.try_for_each(|(at, rule)| self.apply(rule, context).map_err(|error| (at, error)))
     }
 
-    pub(super) fn apply(&mut self, rule: &[u8], terms: Terms<'_>) -> Result<(), RuleError> {
+    pub(super) fn apply(&mut self, rule: &[u8], context: RuleContext<'_>) -> Result<(), RuleError> {
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
-            b"on" => self.is_on = true,
-            b"off" => self.is_on = false,
+            b"on" => self.is_enabled = true,
+            b"off" => self.is_enabled = false,
             b"nopass" => self.set_password(b""),
             b"resetpass" => {
-                self.needs_no_password = false;
+                self.is_nopass = false;
                 self.hashes.clear();
             }
-            b"reset" => *self = Self::fresh(&self.name, terms),
+            b"reset" => *self = Self::new(&self.name, context),
             b"clearselectors" => self.selectors.truncate(1),
-            // Every payload is checked; the words are those of older files.
+            // Accepted for compatibility with older files. Payloads are always validated.
             b"sanitize-payload" | b"skip-sanitize-payload" => {}
             _ => match rule {
-                [b'>', password @ ..] => self.add(Sha256::digest(password).into()),
-                [b'#', hash @ ..] => self.add(parse_hash(hash)?),
-                [b'<', password @ ..] => self.remove(Sha256::digest(password).into())?,
-                [b'!', hash @ ..] => self.remove(parse_hash(hash)?)?,
+                [b'>', password @ ..] => self.add_password(Sha256::digest(password).into()),
+                [b'#', hash @ ..] => self.add_password(parse_hash(hash)?),
+                [b'<', password @ ..] => self.remove_password(Sha256::digest(password).into())?,
+                [b'!', hash @ ..] => self.remove_password(parse_hash(hash)?)?,
                 [b'(', inner @ .., b')'] => {
-                    let mut selector = Rights::fresh(terms.all_channels);
-                    let words =
-                        inner.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-                    for word in words {
-                        selector.apply(word, terms)?;
+                    let mut selector = Permissions::new(context.all_channels);
+                    let tokens =
+                        inner.split(u8::is_ascii_whitespace).filter(|token| !token.is_empty());
+                    for token in tokens {
+                        selector.apply(token, context)?;
                     }
                     self.selectors.push(selector);
                 }
-                _ => self.selectors[0].apply(rule, terms)?,
+                _ => self.selectors[0].apply(rule, context)?,
             },
         }
         Ok(())
     }
 
-    fn add(&mut self, hash: Hash) {
-        self.needs_no_password = false;
+    fn add_password(&mut self, hash: PasswordHash) {
+        self.is_nopass = false;
         if !self.hashes.contains(&hash) {
             self.hashes.push(hash);
         }
     }
 
-    fn remove(&mut self, hash: Hash) -> Result<(), RuleError> {
-        let at = self.hashes.iter().position(|have| *have == hash);
+    fn remove_password(&mut self, hash: PasswordHash) -> Result<(), RuleError> {
+        let at = self.hashes.iter().position(|stored| *stored == hash);
         self.hashes.remove(at.ok_or(RuleError::NoSuchPassword)?);
         Ok(())
     }
 
-    /// The only password from now on; an empty one stands for none.
+    /// Replaces all passwords with `password`. An empty password sets `nopass`.
     pub(super) fn set_password(&mut self, password: &[u8]) {
         self.hashes.clear();
-        self.needs_no_password = password.is_empty();
+        self.is_nopass = password.is_empty();
         if !password.is_empty() {
-            self.add(Sha256::digest(password).into());
+            self.add_password(Sha256::digest(password).into());
         }
     }
 
-    // Decisions -----------------------------------------------------------------------------------
+    // Permission checks
 
-    pub fn is_on(&self) -> bool {
-        self.is_on
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
     }
 
-    pub fn needs_no_password(&self) -> bool {
-        self.needs_no_password
+    pub fn is_nopass(&self) -> bool {
+        self.is_nopass
     }
 
-    /// Whether this is a password of a user who may log in.
-    pub(super) fn accepts(&self, password: &[u8]) -> bool {
-        let hash: Hash = Sha256::digest(password).into();
-        // Hashes are compared as a whole, whatever the first difference: it tells nothing of a password.
-        let is_known = self.hashes.iter().fold(false, |known, have| known | same(have, &hash));
-        self.is_on && (self.needs_no_password || is_known)
+    /// Returns `true` if the user is enabled and accepts `password`.
+    pub(super) fn accepts_password(&self, password: &[u8]) -> bool {
+        let hash: PasswordHash = Sha256::digest(password).into();
+        // Compare all hashes in constant time, so that timing reveals nothing about a password.
+        let is_known =
+            self.hashes.iter().fold(false, |known, stored| known | constant_time_eq(stored, &hash));
+        self.is_enabled && (self.is_nopass || is_known)
     }
 
-    /// Whether there is nothing that it may not do.
-    pub(super) fn has_all_rights(&self) -> bool {
-        self.selectors.iter().any(Rights::are_all)
+    /// Returns `true` if the user has all permissions.
+    pub(super) fn is_unrestricted(&self) -> bool {
+        self.selectors.iter().any(Permissions::is_unrestricted)
     }
 
-    /// Whether it may do what a call wants.
-    pub fn check(&self, demand: &Demand<'_>) -> Result<(), Denial> {
-        let mut told = None;
+    /// Checks that at least one selector allows the whole request.
+    pub fn check(&self, request: &AccessRequest<'_>) -> Result<(), Denial> {
+        let mut worst = None;
         for selector in &self.selectors {
-            match selector.check(demand) {
+            match selector.check(request) {
                 Ok(()) => return Ok(()),
-                Err(denial) => told = told.max(Some(denial)),
+                Err(denial) => worst = worst.max(Some(denial)),
             }
         }
-        told.map_or(Ok(()), Err)
+        worst.map_or(Ok(()), Err)
     }
 
-    /// Whether it may call a command on a key of a database, as far as that is seen at a glance.
+    /// The fast permission check for a single-key command. `false` is not a denial: [`Self::check`]
+    /// must decide.
     #[inline]
-    pub(super) fn may_on(&self, command: usize, database: u16, key: &[u8]) -> bool {
-        self.selectors.iter().any(|selector| selector.give_all_on(command, database, key))
+    pub(super) fn allows_key_fast(&self, command: usize, database: u16, key: &[u8]) -> bool {
+        self.selectors.iter().any(|selector| selector.allows_read_write(command, database, key))
     }
 
-    /// Whether it may do what a call wants, and read any key beside.
-    pub fn may_read_all_keys(&self, demand: &Demand<'_>) -> bool {
+    /// Returns `true` if one selector allows both the request and reading any key, as SORT with BY
+    /// or GET requires.
+    pub fn allows_with_all_keys_readable(&self, request: &AccessRequest<'_>) -> bool {
         let mut selectors = self.selectors.iter();
-        selectors.any(|selector| selector.read_all_keys() && selector.check(demand).is_ok())
+        selectors.any(|selector| selector.can_read_all_keys() && selector.check(request).is_ok())
     }
 
-    /// Whether it may listen to a channel, or to a pattern.
-    pub fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
-        self.selectors.iter().any(|selector| selector.gives(channel, is_pattern))
+    /// Returns `true` if the user may subscribe to the channel or pattern.
+    pub fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+        self.selectors.iter().any(|selector| selector.allows_channel(channel, is_pattern))
     }
 
-    /// Whether every channel that it might use as `earlier` is plainly there still.
-    pub(super) fn keeps_channels_of(&self, earlier: &User) -> bool {
+    /// Returns `true` if every channel pattern of `previous` is still allowed. Patterns are
+    /// compared literally.
+    pub(super) fn keeps_channels_of(&self, previous: &User) -> bool {
         let has = |pattern: &Vec<u8>| {
-            self.selectors.iter().any(|ours| ours.channel_patterns().contains(pattern))
+            self.selectors.iter().any(|selector| selector.channel_patterns().contains(pattern))
         };
-        self.selectors.iter().any(Rights::has_all_channels)
-            || earlier.selectors.iter().all(|before| {
+        self.selectors.iter().any(Permissions::has_all_channels)
+            || previous.selectors.iter().all(|before| {
                 !before.has_all_channels() && before.channel_patterns().iter().all(has)
             })
     }
 
-    // Descriptions --------------------------------------------------------------------------------
+    // Formatting
 
-    /// What ACL GETUSER calls flags.
+    /// Returns the flags that ACL GETUSER reports.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> {
-        let nopass = self.needs_no_password.then_some("nopass");
-        [if self.is_on { "on" } else { "off" }].into_iter().chain(nopass)
+        let nopass = self.is_nopass.then_some("nopass");
+        [if self.is_enabled { "on" } else { "off" }].into_iter().chain(nopass)
     }
 
-    /// The hashes of its passwords, in hexadecimal.
+    /// Returns the password hashes in hexadecimal.
     pub fn passwords(&self) -> impl ExactSizeIterator<Item = String> {
-        let hex = |hash: &Hash| hash.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = |hash: &PasswordHash| hash.iter().map(|byte| format!("{byte:02x}")).collect();
         self.hashes.iter().map(hex)
     }
 
-    /// What the rules outside of parentheses give, and then each pair of parentheses.
-    pub fn selectors(&self) -> &[Rights] {
+    /// Returns the root selector, followed by the additional selectors.
+    pub fn selectors(&self) -> &[Permissions] {
         &self.selectors
     }
 
-    /// Name and rules as Valkey 9.1 writes them.
+    /// Formats the name and rules as Valkey 9.1 does.
     pub fn describe(&self) -> Vec<u8> {
-        let mut words = vec![self.name.clone()];
-        words.extend(self.flags().map(|flag| flag.as_bytes().to_vec()));
-        words.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
+        let mut tokens = vec![self.name.clone()];
+        tokens.extend(self.flags().map(|flag| flag.as_bytes().to_vec()));
+        tokens.extend(self.passwords().map(|hash| format!("#{hash}").into_bytes()));
         for (index, selector) in self.selectors.iter().enumerate() {
             let rules = selector.describe();
-            words.push(if index == 0 { rules } else { [b"(".as_slice(), &rules, b")"].concat() });
+            tokens.push(if index == 0 { rules } else { [b"(".as_slice(), &rules, b")"].concat() });
         }
-        words.join(&b' ')
+        tokens.join(&b' ')
     }
 }
 
-fn parse_hash(text: &[u8]) -> Result<Hash, RuleError> {
+fn parse_hash(text: &[u8]) -> Result<PasswordHash, RuleError> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Ok(byte - b'0'),
         b'a'..=b'f' => Ok(byte - b'a' + 10),
@@ -240,7 +246,7 @@ fn parse_hash(text: &[u8]) -> Result<Hash, RuleError> {
     Ok(hash)
 }
 
-fn same(a: &Hash, b: &Hash) -> bool {
+fn constant_time_eq(a: &PasswordHash, b: &PasswordHash) -> bool {
     a.iter().zip(b).fold(0, |differing, (x, y)| differing | (x ^ y)) == 0
 }
 

@@ -1,6 +1,6 @@
 //! The body of `POST /api/commands`, translated from JSON to RESP while it is parsed.
 //!
-//! The body is a list of commands, each a list of words. A word is a string, an integer or
+//! The body is a list of commands, each a list of arguments. An argument is a string, an integer or
 //! `{"base64": …}`. No tree is built, since that would take up to 30 times the size of the body.
 
 use std::fmt;
@@ -14,13 +14,13 @@ use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor}
 /// RESP, which exist once in the command and once in the batch, in vectors that grow by doubling.
 pub(super) const PARSING_FACTOR: usize = 12;
 
-/// Commands in RESP.
+/// A list of RESP-encoded commands.
 #[derive(Default)]
 pub(super) struct Batch {
     wire: Vec<u8>,
     /// The offset in `wire` at which each command ends.
     ends: Vec<u32>,
-    /// Whether a command is empty or has a word that is not valid Base64.
+    /// Whether a command is empty or has an argument that is not valid Base64.
     pub(super) is_invalid: bool,
 }
 
@@ -33,7 +33,8 @@ impl Batch {
         self.wire.capacity() + self.ends.capacity() * size_of::<u32>()
     }
 
-    /// Groups of up to `size` commands: how many they are, and their bytes.
+    /// Splits the batch into groups of up to `size` commands. Yields the command count and the
+    /// bytes of each group.
     pub(super) fn groups(&self, size: usize) -> impl Iterator<Item = (usize, &[u8])> {
         let mut start = 0;
         self.ends.chunks(size).map(move |ends| {
@@ -58,8 +59,8 @@ impl<'de> Visitor<'de> for Batch {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut commands: A) -> Result<Self, A::Error> {
         while let Some(command) = commands.next_element::<Command>()? {
-            self.is_invalid |= command.is_invalid || command.words == 0;
-            write!(self.wire, "*{}\r\n", command.words).map_err(A::Error::custom)?;
+            self.is_invalid |= command.is_invalid || command.arg_count == 0;
+            write!(self.wire, "*{}\r\n", command.arg_count).map_err(A::Error::custom)?;
             self.wire.extend_from_slice(&command.wire);
             self.ends.push(self.wire.len().try_into().map_err(A::Error::custom)?);
         }
@@ -67,11 +68,11 @@ impl<'de> Visitor<'de> for Batch {
     }
 }
 
-/// The words of one command as bulk strings.
+/// The arguments of one command, encoded as bulk strings.
 #[derive(Default)]
 struct Command {
     wire: Vec<u8>,
-    words: usize,
+    arg_count: usize,
     is_invalid: bool,
 }
 
@@ -85,55 +86,55 @@ impl<'de> Visitor<'de> for Command {
     type Value = Self;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("a list of words")
+        out.write_str("a list of arguments")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut words: A) -> Result<Self, A::Error> {
-        while let Some(Word(word)) = words.next_element()? {
-            self.is_invalid |= word.is_none();
-            let word = word.unwrap_or_default();
-            write!(self.wire, "${}\r\n", word.len()).map_err(A::Error::custom)?;
-            self.wire.extend_from_slice(&word);
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut args: A) -> Result<Self, A::Error> {
+        while let Some(Arg(arg)) = args.next_element()? {
+            self.is_invalid |= arg.is_none();
+            let arg = arg.unwrap_or_default();
+            write!(self.wire, "${}\r\n", arg.len()).map_err(A::Error::custom)?;
+            self.wire.extend_from_slice(&arg);
             self.wire.extend_from_slice(b"\r\n");
-            self.words += 1;
+            self.arg_count += 1;
         }
         Ok(self)
     }
 }
 
-/// The bytes of a word, or `None` if its Base64 is invalid.
-struct Word(Option<Vec<u8>>);
+/// The bytes of an argument, or `None` if its Base64 is invalid.
+struct Arg(Option<Vec<u8>>);
 
-impl<'de> Deserialize<'de> for Word {
+impl<'de> Deserialize<'de> for Arg {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(WordVisitor)
+        from.deserialize_any(ArgVisitor)
     }
 }
 
-struct WordVisitor;
+struct ArgVisitor;
 
-impl<'de> Visitor<'de> for WordVisitor {
-    type Value = Word;
+impl<'de> Visitor<'de> for ArgVisitor {
+    type Value = Arg;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(r#"a string, an integer or {"base64": string}"#)
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<Word, E> {
-        Ok(Word(Some(text.into())))
+    fn visit_str<E: Error>(self, text: &str) -> Result<Arg, E> {
+        Ok(Arg(Some(text.into())))
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<Word, E> {
+    fn visit_i64<E: Error>(self, number: i64) -> Result<Arg, E> {
         self.visit_str(itoa::Buffer::new().format(number))
     }
 
-    fn visit_u64<E: Error>(self, number: u64) -> Result<Word, E> {
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Arg, E> {
         self.visit_str(itoa::Buffer::new().format(number))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Word, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Arg, A::Error> {
         match fields.next_entry::<String, String>()? {
-            Some((name, text)) if name == "base64" => Ok(Word(BASE64_STANDARD.decode(text).ok())),
+            Some((name, text)) if name == "base64" => Ok(Arg(BASE64_STANDARD.decode(text).ok())),
             _ => Err(A::Error::missing_field("base64")),
         }
     }

@@ -14,7 +14,7 @@ use crate::server::Server;
 
 /// A charge of up to this size is always granted, so small requests work while the limit is
 /// reached. The limit on connections bounds their sum.
-const GRANTED_BYTES: usize = 16 << 10;
+const ALWAYS_GRANTED_BYTES: usize = 16 << 10;
 
 /// The connection is closed if the client takes longer than this to read a response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,36 +22,36 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// A buffer would exceed its own limit or that of the admin port.
 #[derive(Debug, thiserror::Error)]
 #[error("the admin port's buffers are full; try again later")]
-pub(super) struct Full;
+pub(super) struct BufferFull;
 
-impl From<Full> for io::Error {
-    fn from(full: Full) -> Self {
+impl From<BufferFull> for io::Error {
+    fn from(full: BufferFull) -> Self {
         Self::new(io::ErrorKind::OutOfMemory, full)
     }
 }
 
-impl From<Full> for (StatusCode, String) {
-    fn from(full: Full) -> Self {
+impl From<BufferFull> for (StatusCode, String) {
+    fn from(full: BufferFull) -> Self {
         (StatusCode::SERVICE_UNAVAILABLE, full.to_string())
     }
 }
 
 /// Bytes that count as admin port memory until this is dropped.
-pub(super) struct Charge {
+pub(super) struct MemoryCharge {
     server: Arc<Server>,
     bytes: usize,
 }
 
-impl Charge {
+impl MemoryCharge {
     pub(super) fn new(server: &Arc<Server>) -> Self {
         Self { server: server.clone(), bytes: 0 }
     }
 
     /// Changes the amount, if the limit allows it.
-    pub(super) fn try_resize(&mut self, bytes: usize) -> Result<(), Full> {
-        let more = bytes.saturating_sub(self.bytes) as u64;
-        if bytes > GRANTED_BYTES && more > self.server.admin_memory_available() {
-            return Err(Full);
+    pub(super) fn try_resize(&mut self, bytes: usize) -> Result<(), BufferFull> {
+        let growth = bytes.saturating_sub(self.bytes) as u64;
+        if bytes > ALWAYS_GRANTED_BYTES && growth > self.server.admin_memory_available() {
+            return Err(BufferFull);
         }
         self.resize(bytes);
         Ok(())
@@ -64,7 +64,7 @@ impl Charge {
     }
 }
 
-impl Drop for Charge {
+impl Drop for MemoryCharge {
     fn drop(&mut self) {
         self.resize(0);
     }
@@ -74,19 +74,19 @@ impl Drop for Charge {
 pub(super) struct Buffer {
     bytes: Vec<u8>,
     len_max: usize,
-    charge: Charge,
+    charge: MemoryCharge,
 }
 
 impl Buffer {
     pub(super) fn new(server: &Arc<Server>, len_max: usize) -> Self {
-        Self { bytes: Vec::new(), len_max, charge: Charge::new(server) }
+        Self { bytes: Vec::new(), len_max, charge: MemoryCharge::new(server) }
     }
 
     /// Appends bytes, if the limits allow it.
-    pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), Full> {
+    pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), BufferFull> {
         let len = self.bytes.len() + bytes.len();
         if len > self.len_max {
-            return Err(Full);
+            return Err(BufferFull);
         }
         if len > self.bytes.capacity() {
             let capacity = len.next_power_of_two().min(self.len_max);
@@ -115,7 +115,7 @@ impl Buffer {
             tokio::time::sleep(SEND_TIMEOUT).await;
             peer.close.notify_one();
         });
-        let body = Body::from(Bytes::from_owner(Sending { buffer: self, _timer: timer }));
+        let body = Body::from(Bytes::from_owner(InFlightBody { buffer: self, _timer: timer }));
         ([(header::CONTENT_TYPE, content_type)], body).into_response()
     }
 }
@@ -138,12 +138,12 @@ impl io::Write for Buffer {
 }
 
 /// A response body in flight. Dropping it cancels its timeout.
-struct Sending {
+struct InFlightBody {
     buffer: Buffer,
     _timer: JoinSet<()>,
 }
 
-impl AsRef<[u8]> for Sending {
+impl AsRef<[u8]> for InFlightBody {
     fn as_ref(&self) -> &[u8] {
         self.buffer.as_ref()
     }

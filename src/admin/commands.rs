@@ -1,8 +1,9 @@
-//! `POST /api/commands`: commands of the user who is logged in, for the dashboard.
+//! `POST /api/commands`: runs the dashboard's commands as the authenticated user.
 //!
-//! The body is a list of commands, each a list of words; the answer is the list of replies ([`answer`]). All of them run on one
-//! connection, which ends with the request. Browsers send JSON to other sites only if those permit it, and this one does not,
-//! so no page of somebody else's can use the login of whoever looks at it.
+//! The body is a list of commands, and the response is the list of their replies ([`reply_json`]).
+//! All commands run on one connection, which is closed after the request. Browsers send JSON across
+//! origins only if the server allows it. This server does not, which prevents cross-site request
+//! forgery.
 
 use std::future::poll_fn;
 use std::io;
@@ -20,22 +21,22 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::auth::Login;
 use super::batch::{Batch, PARSING_FACTOR};
-use super::buffer::{Buffer, Charge};
-use super::login::Login;
+use super::buffer::{Buffer, MemoryCharge};
 use super::service::Peer;
-use super::{Admin, answer, link};
+use super::{AdminServer, loopback, reply_json};
 use crate::oplog::write_command;
 use crate::server::Server;
 use crate::session::{ADMIN_REPLY_BYTES_MAX, Relay};
 
 /// The time limit for receiving the body, and again for running its commands.
-const TIME_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const BODY_BYTES_MAX: usize = 2 << 20;
 
 /// A batch is sent in at most this many groups, each after the replies to the previous one. This
-/// applies backpressure to the event loop and stops the batch soon after a limit is reached.
+/// applies backpressure to the worker and stops the batch soon after a limit is reached.
 const GROUPS_MAX: usize = 64;
 
 /// Replaces the first reply that exceeds a limit. The page recognizes the code and asks for less.
@@ -48,42 +49,43 @@ const TOO_LONG_AGAIN: &[u8] = br#",{"error":"TOOLONG"}"#;
 type Failure = (StatusCode, String);
 
 pub(super) async fn run(
-    State(admin): State<Arc<Admin>>,
+    State(admin): State<Arc<AdminServer>>,
     login: Login,
     Extension(peer): Extension<Arc<Peer>>,
     request: Request,
 ) -> Response {
-    // It ends its task when the caller is gone.
+    // Dropping the set aborts the task if the client disconnects.
     let mut task = JoinSet::new();
-    let thread = admin.commands.clone();
+    let thread = admin.command_runtime.clone();
     let work = async move {
-        let replies = replies(&admin, &login, &peer, request).await;
+        let replies = handle_batch(&admin, &login, &peer, request).await;
         replies.map(|json| json.into_response("application/json", &peer)).into_response()
     };
     task.spawn_on(work, &thread);
-    let answer = task.join_next().await.and_then(Result::ok);
-    answer.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response())
+    let response = task.join_next().await.and_then(Result::ok);
+    response.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response())
 }
 
-async fn replies(
-    admin: &Admin,
+async fn handle_batch(
+    admin: &AdminServer,
     login: &Login,
     peer: &Peer,
     request: Request,
 ) -> Result<Buffer, Failure> {
     let server = &admin.server;
-    let mut charge = Charge::new(server);
-    let batch = timeout(TIME_MAX, read_batch(server, request, &mut charge)).await;
-    let batch =
-        batch.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "the body is late".to_owned()))??;
-    // Reserved now, so that a request whose commands have run can always be answered.
+    let mut charge = MemoryCharge::new(server);
+    let batch = timeout(REQUEST_TIMEOUT, read_batch(server, request, &mut charge)).await;
+    let batch = batch.map_err(|_| {
+        (StatusCode::REQUEST_TIMEOUT, "timed out reading the request body".to_owned())
+    })??;
+    // Reserved now, so that a response can always be sent once the commands have run.
     charge.try_resize(batch.heap_bytes() + batch.len() * TOO_LONG_AGAIN.len())?;
-    let _hold = admin.room.hold(&peer.place).await;
+    let _pin = admin.limiter.pin(&peer.slot).await;
     let mut replies =
         Replies { json: Buffer::new(server, ADMIN_REPLY_BYTES_MAX), count: 0, end: 0 };
     replies.json.push(b"[")?;
     let relay = Arc::new(Relay::default());
-    match timeout(TIME_MAX, call(server, login, &relay, &batch, &mut replies)).await {
+    match timeout(REQUEST_TIMEOUT, execute(server, login, &relay, &batch, &mut replies)).await {
         Ok(Ok(())) => {}
         Ok(Err(error))
             if error.kind() == io::ErrorKind::OutOfMemory
@@ -98,7 +100,7 @@ async fn replies(
 async fn read_batch(
     server: &Arc<Server>,
     request: Request,
-    charge: &mut Charge,
+    charge: &mut MemoryCharge,
 ) -> Result<Batch, Failure> {
     let (head, mut body) = request.into_parts();
     let mut json = Buffer::new(server, BODY_BYTES_MAX);
@@ -121,17 +123,17 @@ async fn read_batch(
     Ok(batch)
 }
 
-/// The JSON list of replies while it is written.
+/// The JSON list of replies under construction.
 struct Replies {
     json: Buffer,
-    /// How many replies are complete.
+    /// Number of complete replies.
     count: usize,
     /// The length of `json` after the last complete reply.
     end: usize,
 }
 
 impl Replies {
-    /// Ends the list, with an error in place of each of the `total` replies that is missing.
+    /// Closes the list, adding an error for each of the `total` replies that is missing.
     fn finish(mut self, total: usize) -> Buffer {
         self.json.truncate(self.end.max(1));
         let missing = total - self.count;
@@ -145,14 +147,14 @@ impl Replies {
 }
 
 /// Runs the commands as the user. Fails with `OutOfMemory` when a limit is reached.
-async fn call(
+async fn execute(
     server: &Arc<Server>,
     login: &Login,
     relay: &Arc<Relay>,
     batch: &Batch,
     replies: &mut Replies,
 ) -> io::Result<()> {
-    let (from, mut to) = link::open(server, login.0.clone(), relay.clone())?.into_split();
+    let (from, mut to) = loopback::open(server, login.0.clone(), relay.clone())?.into_split();
     let mut from = BufReader::new(from.take(ADMIN_REPLY_BYTES_MAX as u64));
     let mut scratch = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
 
@@ -162,10 +164,10 @@ async fn call(
         ["HELLO", "3", "SETNAME", "dashboard"].into_iter().map(str::as_bytes),
     );
     to.write_all(&hello).await?;
-    let mut greeting = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
-    answer::translate(&mut from, &mut scratch, &mut greeting).await?;
-    if greeting.as_ref().starts_with(br#"{"error":"#) {
-        return Err(io::Error::other(String::from_utf8_lossy(greeting.as_ref())));
+    let mut hello_reply = Buffer::new(server, ADMIN_REPLY_BYTES_MAX);
+    reply_json::translate(&mut from, &mut scratch, &mut hello_reply).await?;
+    if hello_reply.as_ref().starts_with(br#"{"error":"#) {
+        return Err(io::Error::other(String::from_utf8_lossy(hello_reply.as_ref())));
     }
 
     for (count, wire) in batch.groups(batch.len().div_ceil(GROUPS_MAX).max(1)) {
@@ -174,7 +176,7 @@ async fn call(
                 if replies.count > 0 {
                     replies.json.push(b",")?;
                 }
-                answer::translate(&mut from, &mut scratch, &mut replies.json).await?;
+                reply_json::translate(&mut from, &mut scratch, &mut replies.json).await?;
                 (replies.count, replies.end) = (replies.count + 1, replies.json.as_ref().len());
             }
             Ok(())

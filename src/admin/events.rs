@@ -1,4 +1,5 @@
-//! What happened to the cluster and to replication, as this node saw it: kept, so that a failover can be read afterwards.
+//! A log of cluster and replication events as seen by this node, so that a failover can be reviewed
+//! afterwards.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,16 +13,16 @@ use crate::replication::{LinkState, ReplicaState};
 use crate::server::Server;
 use crate::sys::unix_ms;
 
-/// How many are kept.
+/// Number of events kept.
 const EVENTS_MAX: usize = 400;
 
-/// Slots that go the same way within this time are one event.
-const MOVE_PAUSE_MS: u64 = 10_000;
+/// Slot moves between the same two nodes within this interval are merged into one event.
+const SLOT_MOVE_MERGE_MS: u64 = 10_000;
 
-/// How bad it is.
+/// The severity of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Tone {
+enum Severity {
     Good,
     Info,
     Warning,
@@ -31,41 +32,41 @@ enum Tone {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Event {
     id: u64,
-    /// Unix milliseconds; the second is when it last grew.
+    /// When the event started (`at`) and was last extended (`until`), in Unix milliseconds.
     at: u64,
     until: u64,
-    tone: Tone,
+    tone: Severity,
     text: String,
-    /// For slots that move: from whom to whom, and how many so far.
+    /// For a slot move: the source, the target and the number of slots so far.
     #[serde(skip)]
     slots: Option<(Option<NodeKey>, Option<NodeKey>, usize)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Health {
-    Answers,
+    Reachable,
     Suspected,
     Failed,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct SeenNode {
+struct NodeView {
     name: String,
     health: Health,
-    /// Whom it follows; a primary follows nobody.
+    /// The primary that this node replicates, or `None` for a primary.
     primary: Option<NodeKey>,
     is_primary: bool,
 }
 
-impl SeenNode {
-    fn of(node: &Node) -> Self {
+impl NodeView {
+    fn new(node: &Node) -> Self {
         let health = match node {
-            _ if node.is(NodeFlags::FAIL) => Health::Failed,
-            _ if node.is(NodeFlags::PFAIL) => Health::Suspected,
-            _ => Health::Answers,
+            _ if node.has_flag(NodeFlags::FAIL) => Health::Failed,
+            _ if node.has_flag(NodeFlags::PFAIL) => Health::Suspected,
+            _ => Health::Reachable,
         };
         let name = match node.announce.human_nodename.as_str() {
-            "" if node.is(NodeFlags::MYSELF) => "this node".to_owned(),
+            "" if node.has_flag(NodeFlags::MYSELF) => "this node".to_owned(),
             "" if node.address.ip.contains(':') => {
                 format!("[{}]:{}", node.address.ip, node.address.port)
             }
@@ -77,20 +78,20 @@ impl SeenNode {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct SeenCluster {
+struct ClusterView {
     is_ok: bool,
-    nodes: BTreeMap<NodeKey, SeenNode>,
+    nodes: BTreeMap<NodeKey, NodeView>,
     owners: Vec<Option<NodeKey>>,
     version: u64,
 }
 
-impl SeenCluster {
-    fn of(cluster: &Cluster, before: Option<&Self>) -> Self {
+impl ClusterView {
+    fn new(cluster: &Cluster, before: Option<&Self>) -> Self {
         let version = cluster.version();
-        let nodes = cluster.nodes().filter(|(_, node)| !node.is(NodeFlags::HANDSHAKE));
+        let nodes = cluster.nodes().filter(|(_, node)| !node.has_flag(NodeFlags::HANDSHAKE));
         Self {
             is_ok: cluster.is_ok(),
-            nodes: nodes.map(|(key, node)| (key, SeenNode::of(node))).collect(),
+            nodes: nodes.map(|(key, node)| (key, NodeView::new(node))).collect(),
             owners: match before {
                 Some(before) if before.version == version => before.owners.clone(),
                 _ => (0..SLOTS).map(|slot| cluster.owner(slot)).collect(),
@@ -101,82 +102,84 @@ impl SeenCluster {
 
     fn name(&self, key: Option<NodeKey>) -> &str {
         match key {
-            Some(key) => self.nodes.get(&key).map_or("a node that is gone", |node| &node.name),
-            None => "nobody",
+            Some(key) => self.nodes.get(&key).map_or("a removed node", |node| &node.name),
+            None => "(unassigned)",
         }
     }
 }
 
-/// This server's place in replication.
+/// The replication links of this server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct SeenLinks {
-    /// Whom it follows, and how far that is.
-    primary: Option<(String, Link)>,
+struct ReplicationView {
+    /// The address of its primary and the status of that link.
+    primary: Option<(String, LinkStatus)>,
     replicas: Vec<(String, ReplicaState)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Link {
-    Lost,
-    Syncs,
+enum LinkStatus {
+    Down,
+    Syncing,
     Up,
 }
 
-impl SeenLinks {
-    fn of(server: &Server) -> Self {
+impl ReplicationView {
+    fn new(server: &Server) -> Self {
         let primary = server.replication.primary().map(|primary| {
             let link = match primary.link {
-                LinkState::Connected => Link::Up,
-                LinkState::Sync { .. } => Link::Syncs,
-                _ => Link::Lost,
+                LinkState::Connected => LinkStatus::Up,
+                LinkState::Sync { .. } => LinkStatus::Syncing,
+                _ => LinkStatus::Down,
             };
             (format!("{}:{}", primary.host, primary.port), link)
         });
         let replicas = server.replication.replicas();
         let replicas = replicas.iter();
-        let replicas = replicas.map(|one| (format!("{}:{}", one.ip, one.port), one.state()));
+        let replicas =
+            replicas.map(|replica| (format!("{}:{}", replica.ip, replica.port), replica.state()));
         Self { primary, replicas: replicas.collect() }
     }
 }
 
-/// See the module.
+/// The recent events, and the last observed state from which new ones are derived.
 #[derive(Debug, Default)]
-pub(super) struct Events {
+pub(super) struct EventLog {
     events: VecDeque<Event>,
     count: u64,
-    cluster: Option<SeenCluster>,
-    links: Option<SeenLinks>,
+    cluster: Option<ClusterView>,
+    replication: Option<ReplicationView>,
 }
 
-impl Events {
-    /// Looks what has changed; to be called several times a second.
-    pub(super) fn follow(&mut self, server: &Server) {
+impl EventLog {
+    /// Records events for all changes since the last call. Called several times per second.
+    pub(super) fn poll(&mut self, server: &Server) {
         let now = unix_ms();
         if let Some(handle) = &server.cluster {
-            self.follow_cluster(handle, now);
+            self.poll_cluster(handle, now);
         }
-        let links = SeenLinks::of(server);
-        if let Some(before) = self.links.replace(links.clone()) {
-            self.compare_links(&before, &links, now);
+        let replication = ReplicationView::new(server);
+        if let Some(before) = self.replication.replace(replication.clone()) {
+            self.compare_replication(&before, &replication, now);
         }
     }
 
-    fn follow_cluster(&mut self, handle: &ClusterHandle, now: u64) {
-        let seen = handle.note(|cluster, _| SeenCluster::of(cluster, self.cluster.as_ref()));
+    fn poll_cluster(&mut self, handle: &ClusterHandle, now: u64) {
+        let current = handle
+            .with_deferred_save(|cluster, _| ClusterView::new(cluster, self.cluster.as_ref()));
         if let Some(before) = self.cluster.take()
-            && before != seen
+            && before != current
         {
-            self.compare_clusters(&before, &seen, now);
+            self.compare_clusters(&before, &current, now);
         }
-        self.cluster = Some(seen);
+        self.cluster = Some(current);
     }
 
-    /// Events that are new, or have grown, since a moment.
+    /// Returns the events that were added or extended after `since` (Unix milliseconds).
     pub(super) fn since(&self, since: u64) -> impl Iterator<Item = &Event> {
         self.events.iter().filter(move |event| event.until > since)
     }
 
-    fn add(&mut self, now: u64, tone: Tone, text: String) {
+    fn add(&mut self, now: u64, tone: Severity, text: String) {
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
         }
@@ -189,113 +192,138 @@ impl Events {
         self.events.push_back(event);
     }
 
-    fn compare_clusters(&mut self, before: &SeenCluster, seen: &SeenCluster, now: u64) {
-        for (key, node) in &seen.nodes {
+    fn compare_clusters(&mut self, before: &ClusterView, current: &ClusterView, now: u64) {
+        for (key, node) in &current.nodes {
             let name = &node.name;
             let Some(old) = before.nodes.get(key) else {
-                self.add(now, Tone::Info, format!("{name} joined the cluster"));
+                self.add(now, Severity::Info, format!("{name} joined the cluster"));
                 continue;
             };
             match (old.health, node.health) {
                 (old, new) if old == new => {}
                 (_, Health::Suspected) => {
-                    self.add(now, Tone::Warning, format!("{name} does not answer"));
+                    self.add(now, Severity::Warning, format!("{name} is not responding"));
                 }
                 (_, Health::Failed) => {
-                    self.add(now, Tone::Bad, format!("{name} has failed, says the majority"));
+                    self.add(
+                        now,
+                        Severity::Bad,
+                        format!("{name} was marked as failed by the majority"),
+                    );
                 }
-                (_, Health::Answers) => {
-                    self.add(now, Tone::Good, format!("{name} answers again"));
+                (_, Health::Reachable) => {
+                    self.add(now, Severity::Good, format!("{name} is responding again"));
                 }
             }
             if node.is_primary && !old.is_primary {
                 let old = before.name(old.primary);
-                self.add(now, Tone::Good, format!("{name} is a primary now; it followed {old}"));
+                self.add(
+                    now,
+                    Severity::Good,
+                    format!("{name} was promoted to primary; it was a replica of {old}"),
+                );
             } else if !node.is_primary && node.primary.is_some() && node.primary != old.primary {
-                let new = seen.name(node.primary);
-                self.add(now, Tone::Info, format!("{name} follows {new}"));
+                let new = current.name(node.primary);
+                self.add(now, Severity::Info, format!("{name} is now a replica of {new}"));
             }
         }
         for (key, node) in &before.nodes {
-            if !seen.nodes.contains_key(key) {
-                self.add(now, Tone::Info, format!("{} was forgotten", node.name));
+            if !current.nodes.contains_key(key) {
+                self.add(
+                    now,
+                    Severity::Info,
+                    format!("{} was removed from the cluster", node.name),
+                );
             }
         }
         let mut moved: BTreeMap<(Option<NodeKey>, Option<NodeKey>), usize> = BTreeMap::new();
-        for (from, to) in before.owners.iter().zip(&seen.owners).filter(|(from, to)| from != to) {
+        for (from, to) in before.owners.iter().zip(&current.owners).filter(|(from, to)| from != to)
+        {
             *moved.entry((*from, *to)).or_default() += 1;
         }
         for ((from, to), count) in moved {
-            self.note_move(seen, (from, to), count, now);
+            self.record_slot_move(current, (from, to), count, now);
         }
-        if before.is_ok != seen.is_ok {
-            match seen.is_ok {
-                true => self.add(now, Tone::Good, "The cluster serves all slots".into()),
-                false => self.add(now, Tone::Bad, "The cluster is down".into()),
+        if before.is_ok != current.is_ok {
+            match current.is_ok {
+                true => self.add(now, Severity::Good, "The cluster serves all slots".into()),
+                false => self.add(now, Severity::Bad, "The cluster is down".into()),
             }
         }
     }
 
-    fn note_move(
+    fn record_slot_move(
         &mut self,
-        seen: &SeenCluster,
+        current: &ClusterView,
         (from, to): (Option<NodeKey>, Option<NodeKey>),
         count: usize,
         now: u64,
     ) {
         let is_same = |event: &Event| {
-            event.until + MOVE_PAUSE_MS > now
+            event.until + SLOT_MOVE_MERGE_MS > now
                 && event.slots.is_some_and(|(old_from, old_to, _)| (old_from, old_to) == (from, to))
         };
         let known = self.events.iter().rposition(is_same);
         let count = count + known.and_then(|at| self.events[at].slots).map_or(0, |slots| slots.2);
         let slots = if count == 1 { "1 slot".to_owned() } else { format!("{count} slots") };
-        let text = format!("{slots} went from {} to {}", seen.name(from), seen.name(to));
+        let text = format!("{slots} moved from {} to {}", current.name(from), current.name(to));
         let at = known.unwrap_or_else(|| {
-            self.add(now, Tone::Info, String::new());
+            self.add(now, Severity::Info, String::new());
             self.events.len() - 1
         });
         let event = &mut self.events[at];
         (event.until, event.text, event.slots) = (now, text, Some((from, to, count)));
     }
 
-    fn compare_links(&mut self, before: &SeenLinks, seen: &SeenLinks, now: u64) {
-        match (&before.primary, &seen.primary) {
+    fn compare_replication(
+        &mut self,
+        before: &ReplicationView,
+        current: &ReplicationView,
+        now: u64,
+    ) {
+        match (&before.primary, &current.primary) {
             (old, new) if old == new => {}
-            (Some(_), None) => self.add(now, Tone::Good, "This node takes writes now".into()),
+            (Some(_), None) => self.add(now, Severity::Good, "This node now accepts writes".into()),
             (old, Some((name, link))) => {
                 if old.as_ref().is_none_or(|(old, _)| old != name) {
-                    self.add(now, Tone::Info, format!("This node copies {name} from now on"));
+                    self.add(now, Severity::Info, format!("This node now replicates {name}"));
                 }
-                let was = old.as_ref().map_or(Link::Lost, |(_, link)| *link);
+                let previous = old.as_ref().map_or(LinkStatus::Down, |(_, link)| *link);
                 match link {
-                    _ if was == *link => {}
-                    Link::Lost => {
-                        self.add(now, Tone::Warning, format!("The link to {name} is lost"));
+                    _ if previous == *link => {}
+                    LinkStatus::Down => {
+                        self.add(now, Severity::Warning, format!("The link to {name} is down"));
                     }
-                    Link::Syncs => self.add(now, Tone::Info, format!("Loading all of {name}")),
-                    Link::Up => self.add(now, Tone::Good, format!("In sync with {name}")),
+                    LinkStatus::Syncing => {
+                        self.add(now, Severity::Info, format!("Full sync from {name} started"))
+                    }
+                    LinkStatus::Up => self.add(now, Severity::Good, format!("In sync with {name}")),
                 }
             }
             (None, None) => {}
         }
-        for (name, state) in &seen.replicas {
-            let was = before.replicas.iter().find(|(old, _)| old == name).map(|(_, state)| *state);
-            if was != Some(*state) {
+        for (name, state) in &current.replicas {
+            let previous =
+                before.replicas.iter().find(|(old, _)| old == name).map(|(_, state)| *state);
+            if previous != Some(*state) {
                 match state {
                     ReplicaState::Online => {
-                        self.add(now, Tone::Good, format!("Replica {name} is in sync"));
+                        self.add(now, Severity::Good, format!("Replica {name} is in sync"));
                     }
-                    ReplicaState::TakesSnapshot => {
-                        self.add(now, Tone::Info, format!("Replica {name} loads all data"));
+                    ReplicaState::WaitSnapshotEnd => {
+                        self.add(
+                            now,
+                            Severity::Info,
+                            format!("Replica {name} started a full sync"),
+                        );
                     }
-                    ReplicaState::WaitsForSnapshot | ReplicaState::TakesFile => {}
+                    ReplicaState::WaitSnapshotStart | ReplicaState::SendBulk => {}
                 }
             }
         }
         for (name, _) in &before.replicas {
-            if !seen.replicas.iter().any(|(new, _)| new == name) {
-                self.add(now, Tone::Warning, format!("Replica {name} is gone"));
+            if !current.replicas.iter().any(|(new, _)| new == name) {
+                self.add(now, Severity::Warning, format!("Replica {name} disconnected"));
             }
         }
     }
@@ -305,19 +333,19 @@ impl Events {
 mod tests {
     use super::*;
 
-    fn node(name: &str, primary: Option<u32>) -> SeenNode {
-        SeenNode {
+    fn node(name: &str, primary: Option<u32>) -> NodeView {
+        NodeView {
             name: name.into(),
-            health: Health::Answers,
+            health: Health::Reachable,
             primary: primary.map(NodeKey),
             is_primary: primary.is_none(),
         }
     }
 
-    /// Two primaries, `a` and `b`, and a replica of the first.
-    fn cluster() -> SeenCluster {
+    /// Two primaries, `a` and `b`, and a replica of `a`.
+    fn cluster() -> ClusterView {
         let nodes = [node("a", None), node("b", None), node("this node", Some(0))];
-        SeenCluster {
+        ClusterView {
             is_ok: true,
             nodes: (0..).map(NodeKey).zip(nodes).collect(),
             owners: (0..SLOTS).map(|slot| Some(NodeKey(u32::from(slot >= 100)))).collect(),
@@ -325,17 +353,17 @@ mod tests {
         }
     }
 
-    fn check(steps: &[SeenCluster], expected: &[&str]) {
-        let mut events = Events::default();
+    fn check(steps: &[ClusterView], expected: &[&str]) {
+        let mut events = EventLog::default();
         for (pair, now) in steps.windows(2).zip(1..) {
             events.compare_clusters(&pair[0], &pair[1], now * 1000);
         }
-        let told: Vec<&str> = events.since(0).map(|event| event.text.as_str()).collect();
-        assert_eq!(told, expected);
+        let texts: Vec<&str> = events.since(0).map(|event| event.text.as_str()).collect();
+        assert_eq!(texts, expected);
     }
 
     #[test]
-    fn a_failover_is_told_step_by_step() {
+    fn failover_is_reported_step_by_step() {
         let (mut silent, mut failed) = (cluster(), cluster());
         silent.nodes.get_mut(&NodeKey(0)).expect("there").health = Health::Suspected;
         failed.nodes.get_mut(&NodeKey(0)).expect("there").health = Health::Failed;
@@ -344,35 +372,35 @@ mod tests {
         healed.nodes.get_mut(&NodeKey(0)).expect("there").health = Health::Failed;
         healed.nodes.insert(NodeKey(2), node("this node", None));
         healed.owners[..100].fill(Some(NodeKey(2)));
-        let told = [
-            "a does not answer",
-            "a has failed, says the majority",
+        let texts = [
+            "a is not responding",
+            "a was marked as failed by the majority",
             "The cluster is down",
-            "This node is a primary now; it followed a",
-            "100 slots went from a to this node",
+            "This node was promoted to primary; it was a replica of a",
+            "100 slots moved from a to this node",
             "The cluster serves all slots",
         ];
-        check(&[cluster(), silent, failed, healed], &told);
+        check(&[cluster(), silent, failed, healed], &texts);
     }
 
     #[test]
-    fn slots_that_go_the_same_way_are_one_event() {
+    fn slot_moves_between_the_same_nodes_are_merged() {
         let moved = |count: usize| {
             let mut cluster = cluster();
             cluster.owners[..count].fill(Some(NodeKey(1)));
             cluster
         };
-        check(&[moved(0), moved(1)], &["1 slot went from a to b"]);
-        check(&[moved(0), moved(1), moved(30), moved(40)], &["40 slots went from a to b"]);
-        let both_ways = ["20 slots went from a to b", "20 slots went from b to a"];
+        check(&[moved(0), moved(1)], &["1 slot moved from a to b"]);
+        check(&[moved(0), moved(1), moved(30), moved(40)], &["40 slots moved from a to b"]);
+        let both_ways = ["20 slots moved from a to b", "20 slots moved from b to a"];
         check(&[moved(0), moved(20), moved(0)], &both_ways);
     }
 
     #[test]
-    fn only_the_latest_are_kept() {
-        let mut events = Events::default();
+    fn only_the_latest_events_are_kept() {
+        let mut events = EventLog::default();
         for number in 0..=EVENTS_MAX as u64 {
-            events.add(number, Tone::Info, number.to_string());
+            events.add(number, Severity::Info, number.to_string());
         }
         assert_eq!(events.since(0).count(), EVENTS_MAX);
         assert_eq!(events.events[0].text, "1");

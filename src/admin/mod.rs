@@ -1,40 +1,41 @@
-//! The admin port: HTTP for probes, metrics and the dashboard.
+//! The admin port: an HTTP server for probes, metrics and the dashboard.
 //!
-//! It has a thread of its own and reads what threads share, so probes and metrics are answered however busy the event
-//! loops are. What the dashboard wants of keys it gets as any client does, by commands over a connection ([`link`]),
-//! with the rights of the user who has logged in ([`login`]).
+//! It runs on its own thread and reads shared state, so probes and metrics work while the workers
+//! are busy. The dashboard accesses keys like any other client: it sends commands over an internal
+//! connection ([`loopback`]) with the permissions of the authenticated user ([`auth`]).
 //!
-//! Knows nothing of shards, and of commands only how they are called.
+//! This module does not access shards or command handlers directly.
 
-mod answer;
+mod auth;
 mod batch;
 mod buffer;
 mod commands;
+mod dashboard;
 mod events;
 mod history;
-mod link;
-mod login;
+mod limiter;
+mod loopback;
 mod metrics;
-mod page;
 mod probes;
-mod room;
+mod reply_json;
 mod service;
 
-pub use service::{Running, StartError, start};
+pub use service::{AdminThreads, StartError, start};
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::server::{Pulse, Server};
+use crate::server::{Server, Watchdog};
 
-/// What answers are made from.
-struct Admin {
+/// State shared by all HTTP handlers.
+struct AdminServer {
     server: Arc<Server>,
-    pulse: Pulse,
-    keys: metrics::Keys,
-    past: Mutex<page::Past>,
-    room: room::Room,
-    /// The thread that turns JSON into commands and replies into JSON, which may take longer than a probe can wait.
-    commands: tokio::runtime::Handle,
+    watchdog: Watchdog,
+    key_counts: metrics::KeyCountCache,
+    recorder: Mutex<dashboard::Recorder>,
+    limiter: limiter::ConnectionLimiter,
+    /// The thread that translates between JSON and RESP. It is separate so that large requests do
+    /// not delay probes.
+    command_runtime: tokio::runtime::Handle,
 }

@@ -1,51 +1,62 @@
-//! `/health` and `/ready`, for whoever starts, watches and replaces servers. They need no login and ask no other node.
+//! The liveness and readiness probes, `/health` and `/ready`. They need no authentication and
+//! contact no other node.
 
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 
-use super::Admin;
-use crate::persistence::Obstacle;
+use super::AdminServer;
+use crate::persistence::RejectReason;
 use crate::replication::{LinkState, PromotionBlocker};
 
-/// A loop that does nothing for so long in the middle of its work hangs.
-const STUCK_MS: u64 = 10_000;
+/// A busy worker that makes no progress for this long is considered stalled.
+const STALL_TIMEOUT_MS: u64 = 10_000;
 
-type Answer = (StatusCode, &'static str);
+type ProbeResponse = (StatusCode, &'static str);
 
-const fn no(why: &'static str) -> Answer {
-    (StatusCode::SERVICE_UNAVAILABLE, why)
+const fn unavailable(reason: &'static str) -> ProbeResponse {
+    (StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-/// Whether the process does its work: a server that loads, or runs a long command, is healthy.
-pub(super) async fn health(State(admin): State<Arc<Admin>>) -> Answer {
-    match admin.pulse.has_stopped(&admin.server, STUCK_MS) {
-        true => no("an event loop hangs\n"),
+/// Liveness: fails only if a worker is stalled. A server that is loading or running a long command
+/// is healthy.
+pub(super) async fn health(State(admin): State<Arc<AdminServer>>) -> ProbeResponse {
+    match admin.watchdog.is_stalled(&admin.server, STALL_TIMEOUT_MS) {
+        true => unavailable("a worker is stalled\n"),
         false => (StatusCode::OK, "ok\n"),
     }
 }
 
-/// Whether clients can be sent here: the data are loaded and, on a replica, have all come from the primary. A replica that
-/// has lost its primary stays ready, since it is the one that takes over; but not if it refuses its readers meanwhile.
-pub(super) async fn ready(State(admin): State<Arc<Admin>>) -> Answer {
+/// Readiness: succeeds if the dataset is loaded and, on a replica, the first sync is complete. A
+/// replica that has lost its primary stays ready, because it may be promoted, unless it refuses to
+/// serve stale data.
+pub(super) async fn ready(State(admin): State<Arc<AdminServer>>) -> ProbeResponse {
     let server = &admin.server;
     if server.is_stopping() || server.shutdown.deadline_ms().is_some() {
-        return no("shutting down\n");
+        return unavailable("shutting down\n");
     }
-    if server.persistence.refuses(Obstacle::Loading) {
-        return no("loading\n");
+    if server.persistence.is_rejecting(RejectReason::Loading) {
+        return unavailable("loading\n");
     }
     match server.promotion_blocker() {
-        Some(PromotionBlocker::IncompleteSync) => return no("synchronizing\n"),
-        Some(PromotionBlocker::Halted) => return no("replication has stopped at a command\n"),
-        Some(PromotionBlocker::AofError) => return no("the append-only file cannot be written\n"),
+        Some(PromotionBlocker::IncompleteSync) => return unavailable("synchronizing\n"),
+        Some(PromotionBlocker::Halted) => {
+            return unavailable("replication has stopped at a command\n");
+        }
+        Some(PromotionBlocker::AofError) => {
+            return unavailable("the append-only file cannot be written\n");
+        }
         None => {}
     }
     match server.replication.primary() {
-        Some(primary) if matches!(primary.link, LinkState::Sync { .. }) => no("synchronizing\n"),
-        Some(primary) if !primary.was_in_sync => no("not in sync with the primary yet\n"),
-        _ if server.is_stale() => no("the primary is lost, and stale data are not served\n"),
+        Some(primary) if matches!(primary.link, LinkState::Sync { .. }) => {
+            unavailable("synchronizing\n")
+        }
+        Some(primary) if !primary.was_in_sync => unavailable("not in sync with the primary yet\n"),
+        _ if server.is_stale() => {
+            unavailable("the link to the primary is down and stale data is not served\n")
+        }
         _ => (StatusCode::OK, "ready\n"),
     }
 }

@@ -1,4 +1,4 @@
-//! The thread: takes connections and says who answers which path.
+//! The admin threads: accepts connections and routes requests.
 
 use std::convert::Infallible;
 use std::io;
@@ -21,92 +21,92 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
-use super::buffer::Charge;
-use super::page::{self, Past};
-use super::room::{Place, Room};
-use super::{Admin, commands, metrics, probes};
+use super::buffer::MemoryCharge;
+use super::dashboard::{self, Recorder};
+use super::limiter::{ConnectionLimiter, ConnectionSlot};
+use super::{AdminServer, commands, metrics, probes};
 use crate::net::{ListenError, Stream, bind_admin};
-use crate::server::{Pulse, Server};
+use crate::server::{Server, Watchdog};
 use crate::tls::user_names;
 
-/// How long a client may take to say what it wants.
+/// Timeout for the TLS handshake and for reading the request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is kept of a request before anybody has logged in.
+/// Maximum request data that is buffered before authentication.
 const HEADER_BYTES_MAX: usize = 16 * 1024;
 
-/// An estimate of what a connection takes without request and response bodies.
+/// Estimated memory of a connection, without request and response bodies.
 const CONNECTION_BYTES: usize = 48 * 1024;
 
-/// The other end of a connection.
+/// The client of an admin connection.
 #[derive(Debug)]
 pub(super) struct Peer {
     pub(super) addr: SocketAddr,
-    /// Where it has called.
+    /// The local address that the client connected to.
     pub(super) laddr: SocketAddr,
-    /// The users whom its certificate may mean. `None`: it has shown none.
-    pub(super) certified: Option<Vec<Vec<u8>>>,
-    pub(super) place: Arc<Place>,
+    /// The candidate user names from the client certificate, or `None` if there is no certificate.
+    pub(super) cert_names: Option<Vec<Vec<u8>>>,
+    pub(super) slot: Arc<ConnectionSlot>,
     /// Closes the connection when it is notified.
     pub(super) close: Notify,
 }
 
-/// The running threads, each with what is dropped to end it.
+/// The admin threads, each with a sender that stops it when dropped.
 #[derive(Debug)]
-pub struct Running(Vec<(JoinHandle<()>, oneshot::Sender<Infallible>)>);
+pub struct AdminThreads(Vec<(JoinHandle<()>, oneshot::Sender<Infallible>)>);
 
-impl Running {
-    /// Ends the threads, whatever they are doing.
+impl AdminThreads {
+    /// Stops the threads and cancels their tasks.
     pub fn stop(self) {
-        for (thread, end) in self.0 {
-            drop(end);
+        for (thread, stop_tx) in self.0 {
+            drop(stop_tx);
             if thread.join().is_err() {
-                tracing::error!("A thread of the admin port ended by a panic");
+                tracing::error!("An admin port thread panicked");
             }
         }
     }
 
-    /// Starts another, which runs the tasks that it is given.
-    fn add(&mut self, name: &str) -> io::Result<Handle> {
+    /// Spawns a thread with its own Tokio runtime, and returns the runtime's handle.
+    fn spawn_runtime(&mut self, name: &str) -> io::Result<Handle> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let tasks = runtime.handle().clone();
-        let (end, ended) = oneshot::channel();
+        let handle = runtime.handle().clone();
+        let (stop_tx, stop_rx) = oneshot::channel();
         let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
-            // There is nothing that could be sent, so this is the sender's end.
-            let _ = runtime.block_on(ended);
+            // No value can be sent, so this returns when the sender is dropped.
+            let _ = runtime.block_on(stop_rx);
         })?;
-        self.0.push((thread, end));
-        Ok(tasks)
+        self.0.push((thread, stop_tx));
+        Ok(handle)
     }
 }
 
-/// Starts the threads, if `admin-port` asks for it.
-pub fn start(server: Arc<Server>) -> Result<Option<Running>, StartError> {
+/// Starts the admin threads. Returns `None` if `admin-port` is disabled.
+pub fn start(server: Arc<Server>) -> Result<Option<AdminThreads>, StartError> {
     let listeners = bind_admin(&server.config)?;
     if listeners.is_empty() {
         return Ok(None);
     }
-    let mut running = Running(Vec::new());
-    let tasks = running.add("admin")?;
-    let _within = tasks.enter();
-    let admin = Arc::new(Admin {
+    let mut threads = AdminThreads(Vec::new());
+    let handle = threads.spawn_runtime("admin")?;
+    let _runtime_guard = handle.enter();
+    let admin = Arc::new(AdminServer {
         server: server.clone(),
-        pulse: Pulse::default(),
-        keys: metrics::Keys::default(),
-        past: Mutex::new(Past::new(&server)),
-        room: Room::new(),
-        commands: running.add("admin-commands")?,
+        watchdog: Watchdog::default(),
+        key_counts: metrics::KeyCountCache::default(),
+        recorder: Mutex::new(Recorder::new(&server)),
+        limiter: ConnectionLimiter::new(),
+        command_runtime: threads.spawn_runtime("admin-commands")?,
     });
-    tasks.spawn(page::remember(admin.clone()));
+    handle.spawn(dashboard::run_recorder(admin.clone()));
     let routes = routes(admin.clone());
     for listener in listeners {
-        tasks.spawn(accept(TcpListener::from_std(listener)?, admin.clone(), routes.clone()));
+        handle.spawn(accept(TcpListener::from_std(listener)?, admin.clone(), routes.clone()));
     }
     tracing::info!("Ready to accept connections admin on port {}", server.config.admin_port.get());
-    Ok(Some(running))
+    Ok(Some(threads))
 }
 
-/// Why there is no admin port.
+/// The admin port could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -115,31 +115,31 @@ pub enum StartError {
     Io(#[from] io::Error),
 }
 
-fn routes(admin: Arc<Admin>) -> Router {
-    page::files(Router::new())
+fn routes(admin: Arc<AdminServer>) -> Router {
+    dashboard::add_file_routes(Router::new())
         .route("/health", get(probes::health))
         .route("/ready", get(probes::ready))
         .route("/metrics", get(metrics::metrics))
         .route("/api/commands", post(commands::run))
-        .route("/api/past/{step}/{since}", get(page::past))
+        .route("/api/past/{step}/{since}", get(dashboard::past))
         .with_state(admin)
 }
 
-async fn accept(listener: TcpListener, admin: Arc<Admin>, routes: Router) {
+async fn accept(listener: TcpListener, admin: Arc<AdminServer>, routes: Router) {
     loop {
         match listener.accept().await {
             Ok((socket, peer)) => {
-                admin.room.admit(|place| {
-                    // Whoever hangs up or speaks something else is no matter for the log.
-                    let served = serve(socket, peer, place, admin.server.clone(), routes.clone());
+                admin.limiter.admit(|slot| {
+                    // Disconnects and protocol errors are not logged.
+                    let served = serve(socket, peer, slot, admin.server.clone(), routes.clone());
                     tokio::spawn(served).abort_handle()
                 });
-                // Who is here is answered before a crowd can push him out.
+                // Let this connection run before a flood of new ones can evict it.
                 tokio::task::yield_now().await;
             }
             Err(error) => {
-                // Out of files, say: it is tried again when some may have been closed.
-                tracing::warn!("Accepting an admin connection: {error}");
+                // Probably out of file descriptors. Retry after some may have been closed.
+                tracing::warn!("Failed to accept an admin connection: {error}");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -149,22 +149,23 @@ async fn accept(listener: TcpListener, admin: Arc<Admin>, routes: Router) {
 async fn serve(
     socket: TcpStream,
     peer: SocketAddr,
-    place: Arc<Place>,
+    slot: Arc<ConnectionSlot>,
     server: Arc<Server>,
     routes: Router,
 ) -> io::Result<()> {
-    let mut charge = Charge::new(&server);
+    let mut charge = MemoryCharge::new(&server);
     charge.resize(CONNECTION_BYTES);
     let _ = socket.set_nodelay(true);
     let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
     let (addr, laddr) = (canonical(peer), canonical(socket.local_addr()?));
-    let tls = server.tls.wanted(server.config.admin_tls.get())?;
-    let stream = timeout(HEADER_TIMEOUT, Stream::called_by_admin(socket, tls)).await??;
-    let shown = stream.session().filter(|session| !session.peer_certificates().is_empty());
-    let certified = shown.map(|shown| user_names(shown, server.config.tls_auth_clients_user.get()));
-    let peer = Arc::new(Peer { addr, laddr, certified, place, close: Notify::new() });
-    let answer = service_fn(|request: Request<Incoming>| {
-        peer.place.renew();
+    let tls = server.tls.context_if(server.config.admin_tls.get())?;
+    let stream = timeout(HEADER_TIMEOUT, Stream::accept_admin(socket, tls)).await??;
+    let cert_session = stream.session().filter(|session| !session.peer_certificates().is_empty());
+    let cert_names = cert_session
+        .map(|cert_session| user_names(cert_session, server.config.tls_auth_clients_user.get()));
+    let peer = Arc::new(Peer { addr, laddr, cert_names, slot, close: Notify::new() });
+    let service = service_fn(|request: Request<Incoming>| {
+        peer.slot.touch();
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(peer.clone());
         tower_service::Service::call(&mut routes.clone(), request)
@@ -175,7 +176,7 @@ async fn serve(
         .max_buf_size(HEADER_BYTES_MAX)
         // Otherwise hyper copies each body into a buffer of its own, which is not charged.
         .writev(true)
-        .serve_connection(TokioIo::new(stream), answer);
+        .serve_connection(TokioIo::new(stream), service);
     tokio::select! {
         served = connection => served.map_err(io::Error::other),
         () = peer.close.notified() => Err(io::ErrorKind::TimedOut.into()),

@@ -1,35 +1,36 @@
-//! What CLUSTER NODES, INFO, SLOTS, SHARDS and LINKS show, in Valkey's form but not yet as RESP.
+//! Builds the content of CLUSTER NODES, INFO, SLOTS, SHARDS and LINKS, matching Valkey. The
+//! commands encode it as RESP.
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use super::NodeId;
-use super::message::{Kind, NodeFlags};
+use super::message::{MessageType, NodeFlags};
 use super::node::{Node, NodeKey};
 use super::nodes_conf::{OpenSlot, flag_names, push_slots};
 use super::settings::{EndpointType, Millis};
-use super::slot_map::{Endpoint, Viewer, is_shown};
+use super::slot_map::{AddressKind, Endpoint, is_visible};
 use super::state::Cluster;
 
-/// CLUSTER NODES: a line per node.
-pub fn nodes(cluster: &Cluster, viewer: Viewer) -> String {
+/// Returns the text of CLUSTER NODES, one line per node.
+pub fn nodes(cluster: &Cluster, address_kind: AddressKind) -> String {
     let mut out = String::new();
     for (key, _) in cluster.nodes() {
-        out.push_str(&node_line(cluster, key, viewer));
+        out.push_str(&node_line(cluster, key, address_kind));
         out.push('\n');
     }
     out
 }
 
-/// One line of CLUSTER NODES and CLUSTER REPLICAS, without its end.
-pub fn node_line(cluster: &Cluster, key: NodeKey, viewer: Viewer) -> String {
+/// Returns one line of CLUSTER NODES or CLUSTER REPLICAS, without the trailing newline.
+pub fn node_line(cluster: &Cluster, key: NodeKey, address_kind: AddressKind) -> String {
     let node = cluster.node(key);
-    let endpoint = Endpoint::of(node);
+    let endpoint = Endpoint::from_node(node);
     let mut out = format!(
         "{} {}:{}@{}",
         node.id,
-        endpoint.ip(viewer),
-        endpoint.port(viewer),
+        endpoint.ip(address_kind),
+        endpoint.port(address_kind),
         node.address.bus_port
     );
     if !endpoint.hostname().is_empty() {
@@ -43,8 +44,8 @@ pub fn node_line(cluster: &Cluster, key: NodeKey, viewer: Viewer) -> String {
         " {} {} {} {} {} {}",
         flag_names(node.flags),
         primary.as_ref().map_or("-", NodeId::as_str),
-        cluster.on_wall(node.ping_sent),
-        cluster.on_wall(node.pong_received),
+        cluster.to_wall_time(node.ping_sent),
+        cluster.to_wall_time(node.pong_received),
         cluster.epoch_of(key),
         if connected { "connected" } else { "disconnected" }
     );
@@ -58,10 +59,10 @@ pub fn node_line(cluster: &Cluster, key: NodeKey, viewer: Viewer) -> String {
     out
 }
 
-/// CLUSTER INFO: `field:value` lines.
+/// Returns the `field:value` lines of CLUSTER INFO.
 pub fn info(cluster: &Cluster) -> String {
     #[derive(Default)]
-    struct Count {
+    struct Counts {
         assigned: usize,
         ok: usize,
         pfail: usize,
@@ -71,10 +72,10 @@ pub fn info(cluster: &Cluster) -> String {
         voting_pfail: usize,
         voting_fail: usize,
     }
-    let mut count = Count::default();
+    let mut count = Counts::default();
     for (_, node) in cluster.nodes() {
         let slots = usize::from(node.slots.len());
-        let (pfail, fail) = (node.is(NodeFlags::PFAIL), node.is(NodeFlags::FAIL));
+        let (pfail, fail) = (node.has_flag(NodeFlags::PFAIL), node.has_flag(NodeFlags::FAIL));
         count.assigned += slots;
         match (fail, pfail) {
             (true, _) => count.fail += slots,
@@ -109,7 +110,7 @@ pub fn info(cluster: &Cluster) -> String {
     line("cluster_my_epoch", cluster.epoch_of(cluster.my_key()));
     let stats = cluster.stats();
     for (counts, direction) in [(&stats.sent, "sent"), (&stats.received, "received")] {
-        for kind in Kind::ALL {
+        for kind in MessageType::ALL {
             let count = counts[kind as usize];
             if count > 0 {
                 line(&format!("cluster_stats_messages_{}_{direction}", kind.name()), count);
@@ -130,70 +131,70 @@ pub fn info(cluster: &Cluster) -> String {
     format!("cluster_state:{state}\r\n{out}")
 }
 
-/// A node in CLUSTER SLOTS. These are always four elements.
+/// A node in the CLUSTER SLOTS reply, which always has four elements per node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotNode {
-    /// Null where clients are to keep the host they have.
+    /// `None` (a null in the reply) tells the client to keep using its current host.
     pub host: Option<String>,
     pub port: u16,
     pub id: NodeId,
-    /// What is known of it besides the preferred endpoint.
-    pub more: Vec<(&'static str, String)>,
+    /// Addresses and attributes other than the preferred endpoint.
+    pub metadata: Vec<(&'static str, String)>,
 }
 
-/// The shards that serve slots, in CLUSTER SLOTS: the nodes of each, the primary first.
-pub fn slot_shards(cluster: &Cluster, viewer: Viewer) -> Vec<Vec<SlotNode>> {
+/// Returns the nodes of each shard that owns slots, primary first, for CLUSTER SLOTS.
+pub fn slot_shards(cluster: &Cluster, address_kind: AddressKind) -> Vec<Vec<SlotNode>> {
     let nodes_of = |(key, node): (NodeKey, &Node)| {
-        // Replicas that have not synchronised yet have nothing to answer.
+        // Omit failed replicas and those that have not synchronized yet: they cannot serve reads.
         let available = |key: &&NodeKey| {
-            !cluster.node(**key).is(NodeFlags::FAIL) && cluster.repl_offset_of(**key) != 0
+            !cluster.node(**key).has_flag(NodeFlags::FAIL) && cluster.repl_offset_of(**key) != 0
         };
         let nodes = std::iter::once(&key).chain(node.replicas.iter().filter(available));
         nodes
-            .map(|key| slot_node(cluster.node(*key), cluster.preferred_endpoint(), viewer))
+            .map(|key| slot_node(cluster.node(*key), cluster.preferred_endpoint(), address_kind))
             .collect()
     };
-    serving(cluster).map(nodes_of).collect()
+    slot_owners(cluster).map(nodes_of).collect()
 }
 
-/// First and last slot of each run of slots, and which of [`slot_shards`] serves it.
+/// Returns the sorted slot ranges as (first slot, last slot, index into [`slot_shards`]).
 pub fn slot_ranges(cluster: &Cluster) -> Vec<(u16, u16, usize)> {
     let ranges_of = |(shard, (_, node)): (usize, (NodeKey, &Node))| {
         node.slots.ranges().into_iter().map(move |(from, to)| (from, to, shard))
     };
-    let mut ranges: Vec<_> = serving(cluster).enumerate().flat_map(ranges_of).collect();
+    let mut ranges: Vec<_> = slot_owners(cluster).enumerate().flat_map(ranges_of).collect();
     ranges.sort_unstable();
     ranges
 }
 
-fn serving(cluster: &Cluster) -> impl Iterator<Item = (NodeKey, &Node)> {
+fn slot_owners(cluster: &Cluster) -> impl Iterator<Item = (NodeKey, &Node)> {
     cluster.nodes().filter(|(_, node)| !node.slots.is_empty())
 }
 
-fn slot_node(node: &Node, preferred: EndpointType, viewer: Viewer) -> SlotNode {
-    let endpoint = Endpoint::of(node);
-    let mut more = Vec::new();
+fn slot_node(node: &Node, preferred: EndpointType, address_kind: AddressKind) -> SlotNode {
+    let endpoint = Endpoint::from_node(node);
+    let mut metadata = Vec::new();
     if preferred != EndpointType::Ip {
-        more.push(("ip", endpoint.ip(viewer).to_owned()));
+        metadata.push(("ip", endpoint.ip(address_kind).to_owned()));
     }
     if preferred != EndpointType::Hostname && !endpoint.hostname().is_empty() {
-        more.push(("hostname", endpoint.hostname().to_owned()));
+        metadata.push(("hostname", endpoint.hostname().to_owned()));
     }
     if !endpoint.availability_zone().is_empty() {
-        more.push(("availability-zone", endpoint.availability_zone().to_owned()));
+        metadata.push(("availability-zone", endpoint.availability_zone().to_owned()));
     }
     let host = match preferred {
         EndpointType::Unknown => None,
-        _ => Some(endpoint.host(viewer, preferred).to_owned()),
+        _ => Some(endpoint.host(address_kind, preferred).to_owned()),
     };
-    SlotNode { host, port: endpoint.port(viewer), id: node.id, more }
+    SlotNode { host, port: endpoint.port(address_kind), id: node.id, metadata }
 }
 
 /// A shard in CLUSTER SHARDS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shard {
     pub id: NodeId,
-    /// First and last slot of each run.
+    /// Inclusive slot ranges.
     pub slots: Vec<(u16, u16)>,
     pub nodes: Vec<ShardNode>,
 }
@@ -212,30 +213,32 @@ pub struct ShardNode {
     pub availability_zone: Option<String>,
 }
 
-/// CLUSTER SHARDS, in the order in which the shards came to be known.
-pub fn shards(cluster: &Cluster, viewer: Viewer) -> Vec<Shard> {
+/// Returns the shards for CLUSTER SHARDS, in the order in which they were discovered.
+pub fn shards(cluster: &Cluster, address_kind: AddressKind) -> Vec<Shard> {
     let mut shards: Vec<Shard> = Vec::new();
-    for (key, node) in cluster.nodes().filter(|(_, node)| is_shown(node)) {
-        let at = shards.iter().position(|shard| shard.id == node.shard).unwrap_or_else(|| {
+    for (key, node) in cluster.nodes().filter(|(_, node)| is_visible(node)) {
+        let index = shards.iter().position(|shard| shard.id == node.shard).unwrap_or_else(|| {
             shards.push(Shard { id: node.shard, slots: Vec::new(), nodes: Vec::new() });
             shards.len() - 1
         });
-        let shard = &mut shards[at];
+        let shard = &mut shards[index];
         if shard.slots.is_empty() {
             shard.slots = node.slots.ranges();
         }
-        shard.nodes.push(shard_node(cluster, key, viewer));
+        shard.nodes.push(shard_node(cluster, key, address_kind));
     }
     shards
 }
 
-fn shard_node(cluster: &Cluster, key: NodeKey, viewer: Viewer) -> ShardNode {
+fn shard_node(cluster: &Cluster, key: NodeKey, address_kind: AddressKind) -> ShardNode {
     let node = cluster.node(key);
-    let endpoint = Endpoint::of(node);
+    let endpoint = Endpoint::from_node(node);
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let port = |real: u16, tls: bool| (real != 0).then(|| endpoint.port(Viewer { tls, ..viewer }));
+    let port = |real: u16, tls: bool| {
+        (real != 0).then(|| endpoint.port(AddressKind { tls, ..address_kind }))
+    };
     let offset = cluster.repl_offset_of(key);
-    let health = if node.is(NodeFlags::FAIL) {
+    let health = if node.has_flag(NodeFlags::FAIL) {
         "fail"
     } else if node.is_replica() && offset == 0 {
         "loading"
@@ -246,8 +249,8 @@ fn shard_node(cluster: &Cluster, key: NodeKey, viewer: Viewer) -> ShardNode {
         id: node.id,
         port: port(node.address.port, false),
         tls_port: port(node.address.tls_port, true),
-        ip: endpoint.ip(viewer).to_owned(),
-        endpoint: endpoint.host(viewer, cluster.preferred_endpoint()).to_owned(),
+        ip: endpoint.ip(address_kind).to_owned(),
+        endpoint: endpoint.host(address_kind, cluster.preferred_endpoint()).to_owned(),
         hostname: text(endpoint.hostname()),
         role: if node.is_replica() { "replica" } else { "master" },
         replication_offset: offset,
@@ -256,18 +259,18 @@ fn shard_node(cluster: &Cluster, key: NodeKey, viewer: Viewer) -> ShardNode {
     }
 }
 
-/// A connection in CLUSTER LINKS.
+/// A bus connection in CLUSTER LINKS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkInfo {
     pub direction: &'static str,
     pub node: NodeId,
     pub created: Millis,
-    /// `r`, and `w` while something waits to be sent.
+    /// `r`, or `rw` while output is pending. Empty if the link is not connected yet.
     pub events: &'static str,
     pub buffered: usize,
 }
 
-/// CLUSTER LINKS.
+/// Returns the entries of CLUSTER LINKS.
 pub fn links(cluster: &Cluster) -> Vec<LinkInfo> {
     let mut links = Vec::new();
     for (_, node) in cluster.nodes() {
@@ -275,7 +278,7 @@ pub fn links(cluster: &Cluster) -> Vec<LinkInfo> {
             let Some(link) = link.and_then(|link| cluster.link(link)) else {
                 continue;
             };
-            let events = match (link.connected, link.queued.load(Ordering::Relaxed)) {
+            let events = match (link.connected, link.queued_bytes.load(Ordering::Relaxed)) {
                 (false, _) => "",
                 (true, 0) => "r",
                 (true, _) => "rw",
@@ -283,7 +286,7 @@ pub fn links(cluster: &Cluster) -> Vec<LinkInfo> {
             links.push(LinkInfo {
                 direction,
                 node: node.id,
-                created: cluster.on_wall(link.created),
+                created: cluster.to_wall_time(link.created),
                 events,
                 buffered: link.buffered(),
             });

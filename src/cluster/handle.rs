@@ -1,8 +1,8 @@
-//! The cluster as the rest of the process holds it.
+//! Shared access to the cluster state from commands and from the bus thread.
 //!
-//! The state machine is behind a mutex that is held for the length of a call and never across
-//! input or output, by the bus as by commands, so neither makes the other wait for long. What a
-//! command causes is queued here; the bus wakes and does it. Routing takes no lock at all.
+//! The state machine is protected by a mutex. Commands and the bus hold it for one call and never
+//! across I/O, so neither blocks the other for long. The outputs of a command are queued here, and
+//! the bus is woken to perform them. Routing takes no lock.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -19,54 +19,54 @@ use super::SlotSet;
 use super::nodes_conf::NodesFile;
 use super::settings::Millis;
 use super::slot_map::SlotMap;
-use super::state::{CROWD_BYTES, Cluster, Output};
-use crate::shard::SlotMarks;
+use super::state::{BACKPRESSURE_BYTES, Cluster, Output};
+use crate::shard::AtomicSlotSet;
 
-/// See the module.
+/// A thread-safe handle to the cluster state machine, the slot map and `nodes.conf`.
 pub struct ClusterHandle {
     shared: Mutex<Shared>,
     map: ArcSwap<SlotMap>,
-    /// Taken before `shared` where both are.
-    file: Mutex<Saved>,
-    /// Slots that were lost, whose keys are still here.
-    leftovers: Arc<SlotMarks>,
+    /// Lock order: `file` before `shared`.
+    file: Mutex<SavedFile>,
+    /// Slots that this shard has lost but whose keys have not been deleted yet.
+    pending_deletion: Arc<AtomicSlotSet>,
     wake: Notify,
     stopping: AtomicBool,
     /// `cluster-config-save-behavior sync`: the process exits if `nodes.conf` cannot be written.
     exits_on_save_error: AtomicBool,
-    /// Some node takes published messages too slowly.
-    is_crowded: AtomicBool,
-    /// The tick of [`Ticks`] from which on this node takes no writes.
+    /// Set while a node reads published messages too slowly.
+    has_backpressure: AtomicBool,
+    /// The [`Ticks`] value at which this node stops accepting writes.
     writable_until: AtomicU64,
     ticks: Ticks,
     clock: fn() -> Clocks,
 }
 
-/// How a thread gives orders: see [`ClusterHandle::with_several`].
+/// When the current thread saves `nodes.conf`. See [`ClusterHandle::with_batched_save`].
 #[derive(Debug, Clone, Copy)]
-enum Orders {
-    Single,
-    /// Whether `nodes.conf` is to be written because of those so far, and synced or not.
-    Several(Option<bool>),
+enum SaveMode {
+    Immediate,
+    /// Save at the end of the batch. Holds `Some(fsync)` once a save is needed.
+    Batched(Option<bool>),
 }
 
 thread_local! {
-    static ORDERS: Cell<Orders> = const { Cell::new(Orders::Single) };
+    static SAVE_MODE: Cell<SaveMode> = const { Cell::new(SaveMode::Immediate) };
 }
 
-/// What time it is.
+/// The current time on both clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Clocks {
-    /// By a clock that nobody sets.
+    /// Monotonic time.
     pub steady: Millis,
     pub wall: Millis,
 }
 
 struct Shared {
     cluster: Cluster,
-    /// Not yet done by the bus.
+    /// Outputs that the bus has not performed yet.
     outputs: VecDeque<Output>,
-    /// Counts the states that were to be saved.
+    /// Incremented for each state change that must be saved.
     save_serial: u64,
     /// This node's slots after the last change of the state.
     owned_slots: SlotSet,
@@ -74,15 +74,15 @@ struct Shared {
     unsynced_claim: Option<u64>,
 }
 
-/// The file, and which states are in it.
-struct Saved {
+/// `nodes.conf`, with the serial numbers of the last written and the last fsynced state.
+struct SavedFile {
     file: NodesFile,
     written: u64,
     synced: u64,
 }
 
-impl Saved {
-    fn holds(&self, serial: u64, fsync: bool) -> bool {
+impl SavedFile {
+    fn is_saved(&self, serial: u64, fsync: bool) -> bool {
         serial <= if fsync { self.synced } else { self.written }
     }
 }
@@ -90,7 +90,7 @@ impl Saved {
 impl ClusterHandle {
     pub fn new(cluster: Cluster, file: NodesFile, clock: fn() -> Clocks) -> ClusterHandle {
         ClusterHandle {
-            map: ArcSwap::from_pointee(SlotMap::of(&cluster)),
+            map: ArcSwap::from_pointee(SlotMap::from_cluster(&cluster)),
             shared: Mutex::new(Shared {
                 owned_slots: cluster.myself().slots.clone(),
                 unsynced_claim: None,
@@ -98,71 +98,75 @@ impl ClusterHandle {
                 outputs: VecDeque::new(),
                 save_serial: 0,
             }),
-            file: Mutex::new(Saved { file, written: 0, synced: 0 }),
-            leftovers: Arc::default(),
+            file: Mutex::new(SavedFile { file, written: 0, synced: 0 }),
+            pending_deletion: Arc::default(),
             wake: Notify::new(),
             stopping: AtomicBool::new(false),
             exits_on_save_error: AtomicBool::new(false),
-            is_crowded: AtomicBool::new(false),
+            has_backpressure: AtomicBool::new(false),
             writable_until: AtomicU64::new(0),
             ticks: Ticks::new(),
             clock,
         }
     }
 
-    /// Who serves what, as of now.
+    /// Returns the current slot map.
     pub fn map(&self) -> Guard<Arc<SlotMap>> {
         self.map.load()
     }
 
-    /// Whether this node may take writes at a tick of the processor's clock ([`Ticks::raw`]): not if it has not heard from
-    /// a majority for a node timeout, be it that the bus itself stands still.
+    /// Returns `true` if this node may accept writes at `tick`, a [`Ticks::raw`] value.
+    ///
+    /// Returns `false` once the node has not heard from a majority for a node timeout, even if the
+    /// bus thread itself is stalled.
     #[inline]
     pub fn is_writable(&self, tick: u64) -> bool {
         tick < self.writable_until.load(Ordering::Relaxed)
     }
 
-    /// Whether who publishes has to wait. The bus says when that is over.
+    /// Returns `true` if publishers must wait. The bus wakes them when the backpressure ends.
     #[inline]
-    pub fn is_crowded(&self) -> bool {
-        self.is_crowded.load(Ordering::Relaxed)
+    pub fn has_backpressure(&self) -> bool {
+        self.has_backpressure.load(Ordering::Relaxed)
     }
 
-    /// Some of what waited on a link has gone.
-    pub(super) fn note_room(&self, left: usize) {
-        if left < CROWD_BYTES / 2 && self.is_crowded() {
+    /// Called after a link has written output. Wakes the bus if the backpressure may have ended.
+    pub(super) fn record_drained(&self, queued_bytes: usize) {
+        if queued_bytes < BACKPRESSURE_BYTES / 2 && self.has_backpressure() {
             self.wake.notify_one();
         }
     }
 
-    /// Looks whether there is room again for what clients publish. `true`: they can go on.
-    pub(super) fn end_crowd(&self) -> bool {
-        let is_over = self.is_crowded() && !self.shared.lock().cluster.is_crowded();
-        if is_over {
-            self.is_crowded.store(false, Ordering::Relaxed);
+    /// Clears the backpressure flag if the queues have drained. Returns `true` if publishers should
+    /// be woken.
+    pub(super) fn try_clear_backpressure(&self) -> bool {
+        let is_cleared = self.has_backpressure() && !self.shared.lock().cluster.has_backpressure();
+        if is_cleared {
+            self.has_backpressure.store(false, Ordering::Relaxed);
         }
-        is_over
+        is_cleared
     }
 
-    /// Tells the other nodes of a message; `here` tells those who listen to this one. As one, so that all hear of
-    /// messages in the same order.
+    /// Sends a published message to the other nodes and calls `deliver_locally` for local
+    /// subscribers. Both happen under one lock, so that all subscribers see messages in the same
+    /// order.
     pub fn publish<R>(
         &self,
         sharded: bool,
         channel: &[u8],
         message: &[u8],
-        here: impl FnOnce() -> R,
+        deliver_locally: impl FnOnce() -> R,
     ) -> R {
         self.with(|cluster, _| {
             cluster.publish(sharded, channel, message);
-            if cluster.is_crowded() {
-                self.is_crowded.store(true, Ordering::Relaxed);
+            if cluster.has_backpressure() {
+                self.has_backpressure.store(true, Ordering::Relaxed);
             }
-            here()
+            deliver_locally()
         })
     }
 
-    fn note_contact(&self, until: Option<Millis>, now: Millis) {
+    fn set_write_deadline(&self, until: Option<Millis>, now: Millis) {
         let until = until.map_or(u64::MAX, |until| {
             let nanos = until.saturating_sub(now) * 1_000_000;
             let nanos_per_tick = self.ticks.delta_as_nanos(0, 1 << 32) as f64 / (1u64 << 32) as f64;
@@ -171,104 +175,108 @@ impl ClusterHandle {
         self.writable_until.store(until, Ordering::Relaxed);
     }
 
-    /// Looks at the state, or gives it an order; `now` is passed on. What an order changes is
-    /// published for routing and saved before this returns, and the bus is told to do the rest.
-    pub fn with<R>(&self, call: impl FnOnce(&mut Cluster, Millis) -> R) -> R {
-        let (result, save) = self.call(call);
-        match ORDERS.get() {
-            Orders::Single => self.end_order(save),
-            Orders::Several(so_far) => ORDERS.set(Orders::Several(so_far.max(save))),
+    /// Calls `f` with the state machine and the current time.
+    ///
+    /// Changes are published in the slot map and saved to `nodes.conf` before this returns. The bus
+    /// is woken to perform the remaining outputs.
+    pub fn with<R>(&self, f: impl FnOnce(&mut Cluster, Millis) -> R) -> R {
+        let (result, save) = self.apply(f);
+        match SAVE_MODE.get() {
+            SaveMode::Immediate => self.finish_command(save),
+            SaveMode::Batched(pending) => SAVE_MODE.set(SaveMode::Batched(pending.max(save))),
         }
         result
     }
 
-    /// Does something that gives several orders from this thread. They are saved once, before this returns.
-    /// The caller must hold every shard, because new slots are published before they are saved.
-    pub fn with_several<R>(&self, act: impl FnOnce() -> R) -> R {
-        ORDERS.set(Orders::Several(None));
-        let result = act();
-        if let Orders::Several(save) = ORDERS.replace(Orders::Single) {
+    /// Runs `f`, which may call [`Self::with`] several times on this thread, and saves `nodes.conf`
+    /// once before returning. The caller must hold every shard, because new slots are published
+    /// before they are saved.
+    pub fn with_batched_save<R>(&self, f: impl FnOnce() -> R) -> R {
+        SAVE_MODE.set(SaveMode::Batched(None));
+        let result = f();
+        if let SaveMode::Batched(save) = SAVE_MODE.replace(SaveMode::Immediate) {
             self.sync_claims(&mut self.shared.lock());
-            self.end_order(save);
+            self.finish_command(save);
         }
         result
     }
 
-    fn end_order(&self, save: Option<bool>) {
-        // An error is met again, and dealt with, by the bus, whose turn it then still is.
+    fn finish_command(&self, save: Option<bool>) {
+        // If the save fails, it stays queued. The bus retries it and handles the error.
         if let Some(fsync) = save
             && self.save_or_exit(fsync)
         {
-            self.strike_out_saves();
+            self.remove_completed_saves();
         }
         if !self.shared.lock().outputs.is_empty() {
             self.wake.notify_one();
         }
     }
 
-    /// Tells the state of something that has happened. Saving and all else is left to the bus, so this waits
-    /// for no disk, unless this node gains slots (see [`Self::sync_claims`]).
-    pub fn note<R>(&self, call: impl FnOnce(&mut Cluster, Millis) -> R) -> R {
-        let (result, _) = self.call(call);
+    /// Like [`Self::with`], but leaves saving to the bus thread. It waits for the disk only if this
+    /// node gains slots (see [`Self::sync_claims`]).
+    pub fn with_deferred_save<R>(&self, f: impl FnOnce(&mut Cluster, Millis) -> R) -> R {
+        let (result, _) = self.apply(f);
         if !self.shared.lock().outputs.is_empty() {
             self.wake.notify_one();
         }
         result
     }
 
-    /// The bus is not woken to save what is saved. Until here it would have been, before it sent
-    /// anything that the state promised.
-    fn strike_out_saves(&self) {
+    /// Removes queued saves that are already on disk, to avoid waking the bus for them. They stay
+    /// queued until now so that the bus never announces a state before it is saved.
+    fn remove_completed_saves(&self) {
         let saved = self.file.lock();
         let mut shared = self.shared.lock();
         let serial = shared.save_serial;
         shared.outputs.retain(|output| match output {
-            Output::Save { fsync } => !saved.holds(serial, *fsync),
+            Output::Save { fsync } => !saved.is_saved(serial, *fsync),
             _ => true,
         });
     }
 
-    /// As [`Self::with`], for the bus itself: what is to be done comes back.
-    pub(super) fn with_outputs(&self, call: impl FnOnce(&mut Cluster, Millis)) -> VecDeque<Output> {
-        self.call(call);
+    /// Like [`Self::with`], for the bus thread. Returns all outputs that are waiting to be
+    /// performed.
+    pub(super) fn with_outputs(&self, f: impl FnOnce(&mut Cluster, Millis)) -> VecDeque<Output> {
+        self.apply(f);
         let mut shared = self.shared.lock();
-        self.note_contact(shared.cluster.writable_until(), (self.clock)().steady);
+        self.set_write_deadline(shared.cluster.writable_until(), (self.clock)().steady);
         std::mem::take(&mut shared.outputs)
     }
 
-    /// With the result comes whether `nodes.conf` is to be written, and synced or not.
-    fn call<R>(&self, call: impl FnOnce(&mut Cluster, Millis) -> R) -> (R, Option<bool>) {
+    /// Runs `f` and queues its outputs. Also returns `Some(fsync)` if `nodes.conf` must be saved.
+    fn apply<R>(&self, f: impl FnOnce(&mut Cluster, Millis) -> R) -> (R, Option<bool>) {
         let mut shared = self.shared.lock();
         let Clocks { steady: now, wall } = (self.clock)();
         let Shared { cluster, outputs, save_serial, owned_slots, unsynced_claim } = &mut *shared;
         cluster.set_wall_clock(now, wall);
-        let result = call(cluster, now);
-        let fresh = cluster.flush(now);
-        let save = fresh.iter().find_map(|output| match output {
+        let result = f(cluster, now);
+        let new_outputs = cluster.flush(now);
+        let save = new_outputs.iter().find_map(|output| match output {
             Output::Save { fsync } => Some(*fsync),
             _ => None,
         });
         *save_serial += u64::from(save.is_some());
-        for output in &fresh {
+        for output in &new_outputs {
             if let Output::SlotsLost(slots) = output {
-                slots.iter().for_each(|slot| self.leftovers.insert(slot));
+                slots.iter().for_each(|slot| self.pending_deletion.insert(slot));
             }
         }
-        outputs.extend(fresh);
+        outputs.extend(new_outputs);
         if self.map.load().version != cluster.version() {
             let slots = &cluster.myself().slots;
-            if !slots.without(owned_slots).is_empty() {
+            if !slots.difference(owned_slots).is_empty() {
                 *save_serial += 1;
                 *unsynced_claim = Some(*save_serial);
             }
             owned_slots.clone_from(slots);
-            if matches!(ORDERS.get(), Orders::Single) {
+            if matches!(SAVE_MODE.get(), SaveMode::Immediate) {
                 self.sync_claims(&mut shared);
             }
             let cluster = &shared.cluster;
-            self.map.store(Arc::new(SlotMap::of(cluster)));
+            self.map.store(Arc::new(SlotMap::from_cluster(cluster)));
             if cluster.myself().is_replica() {
-                self.forget_returned();
+                self.unmark_returned_slots();
             }
         }
         (result, save)
@@ -298,22 +306,22 @@ impl ClusterHandle {
         self.exits_on_save_error.store(exits, Ordering::Relaxed);
     }
 
-    /// Writes `nodes.conf` as the state is now.
+    /// Writes the current state to `nodes.conf`.
     pub fn save(&self, fsync: bool) -> io::Result<()> {
         self.save_unless(fsync, |_, _| false)
     }
 
-    /// The same, unless it holds everything that was to be saved.
+    /// Like [`Self::save`], but does nothing if the file is up to date.
     pub(super) fn save_pending(&self, fsync: bool) -> io::Result<()> {
-        self.save_unless(fsync, |saved, serial| saved.holds(serial, fsync))
+        self.save_unless(fsync, |saved, serial| saved.is_saved(serial, fsync))
     }
 
     fn save_unless(
         &self,
         fsync: bool,
-        is_saved: impl FnOnce(&Saved, u64) -> bool,
+        is_saved: impl FnOnce(&SavedFile, u64) -> bool,
     ) -> io::Result<()> {
-        // In this order the text that is written last is the newest.
+        // Locking the file first guarantees that the last write contains the newest state.
         let mut saved = self.file.lock();
         let (text, serial) = {
             let shared = self.shared.lock();
@@ -330,40 +338,41 @@ impl ClusterHandle {
         Ok(())
     }
 
-    /// Whether the keys of a slot are left from before this node lost it. Who asks holds the slot's shard, and
-    /// drops them: true but once for each time that the slot was lost.
-    pub fn take_leftover(&self, slot: u16) -> bool {
-        self.leftovers.remove(slot)
+    /// Clears the pending deletion of `slot` and returns whether there was one.
+    ///
+    /// If it returns `true`, the caller, which holds the latch of the slot's shard, must delete the
+    /// keys. This happens once for each time that the slot was lost.
+    pub fn take_pending_deletion(&self, slot: u16) -> bool {
+        self.pending_deletion.remove(slot)
     }
 
-    /// Keys of these slots are here and belong to nobody.
-    pub fn add_leftovers(&self, slots: &SlotSet) {
-        slots.iter().for_each(|slot| self.leftovers.insert(slot));
+    /// Marks the keys of `slots` for deletion.
+    pub fn add_pending_deletions(&self, slots: &SlotSet) {
+        slots.iter().for_each(|slot| self.pending_deletion.insert(slot));
     }
 
-    /// The same set, for whoever shows keys.
-    pub fn leftovers(&self) -> Arc<SlotMarks> {
-        self.leftovers.clone()
+    /// Returns the shared set of slots that are pending deletion, whose keys must be hidden.
+    pub fn pending_deletion(&self) -> Arc<AtomicSlotSet> {
+        self.pending_deletion.clone()
     }
 
-    /// A replica does not drop them itself. Whatever slot its shard serves or is taking over was emptied before it came
-    /// back.
-    fn forget_returned(&self) {
+    /// Unmarks slots that this shard owns or has open again. A replica does not delete the keys
+    /// itself: its primary emptied such a slot before it came back.
+    fn unmark_returned_slots(&self) {
         let map = self.map.load();
-        let has_returned = |slot: &u16| map.is_of_my_shard(*slot) || map.is_open(*slot);
-        self.leftovers.iter().filter(has_returned).for_each(|slot| {
-            self.leftovers.remove(slot);
+        let has_returned = |slot: &u16| map.is_owned_by_my_shard(*slot) || map.is_open(*slot);
+        self.pending_deletion.iter().filter(has_returned).for_each(|slot| {
+            self.pending_deletion.remove(slot);
         });
     }
 
-    /// This node begins to lead: which slots hold keys that its shard has lost, and that the former primary did not get
-    /// round to drop.
-    pub fn inherited_leftovers(&self) -> SlotSet {
-        self.forget_returned();
-        self.leftovers.iter().collect()
+    /// Returns the lost slots whose keys the former primary has not deleted. Called on promotion.
+    pub fn inherited_pending_deletions(&self) -> SlotSet {
+        self.unmark_returned_slots();
+        self.pending_deletion.iter().collect()
     }
 
-    /// Asks the bus to end.
+    /// Asks the bus thread to stop.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::SeqCst);
         self.wake.notify_one();
@@ -373,7 +382,7 @@ impl ClusterHandle {
         self.stopping.load(Ordering::SeqCst)
     }
 
-    pub(super) async fn woken(&self) {
+    pub(super) async fn wait_for_wakeup(&self) {
         self.wake.notified().await;
     }
 }
@@ -384,59 +393,59 @@ mod tests {
     use super::super::state::SetSlot;
     use super::*;
 
-    fn handle_in(folder: &std::path::Path) -> ClusterHandle {
-        std::fs::create_dir_all(folder).unwrap();
-        let (file, conf) = NodesFile::open(&folder.join("nodes.conf")).unwrap();
+    fn handle_in(dir: &std::path::Path) -> ClusterHandle {
+        std::fs::create_dir_all(dir).unwrap();
+        let (file, conf) = NodesFile::open(&dir.join("nodes.conf")).unwrap();
         assert_eq!(conf, None);
         let settings = Arc::new(ClusterSettings::default());
         ClusterHandle::new(Cluster::new(settings, 7, 1), file, || Clocks { steady: 1, wall: 1 })
     }
 
-    /// What is left for the bus of an order that changes `nodes.conf` and nothing that others see.
-    fn left_of_an_order(handle: &ClusterHandle) -> Vec<Output> {
-        handle.with(|cluster, _| cluster.take_slots([5])).unwrap();
+    /// Runs a command that only changes `nodes.conf`, and returns the outputs left for the bus.
+    fn outputs_after_command(handle: &ClusterHandle) -> Vec<Output> {
+        handle.with(|cluster, _| cluster.add_slots([5])).unwrap();
         handle.with_outputs(|_, _| {});
         handle.with(|cluster, _| cluster.set_slot(5, SetSlot::Stable, 0)).unwrap();
         handle.shared.lock().outputs.drain(..).collect()
     }
 
     #[test]
-    fn the_bus_is_not_woken_for_what_an_order_has_saved() {
-        let folder = std::env::temp_dir().join(format!("handle-saved-{}", std::process::id()));
-        let handle = handle_in(&folder);
-        let left = left_of_an_order(&handle);
-        assert!(left.is_empty(), "{left:?}");
-        let text = std::fs::read_to_string(folder.join("nodes.conf")).unwrap();
+    fn bus_is_not_woken_if_the_command_saved_the_config() {
+        let dir = std::env::temp_dir().join(format!("handle-saved-{}", std::process::id()));
+        let handle = handle_in(&dir);
+        let outputs = outputs_after_command(&handle);
+        assert!(outputs.is_empty(), "{outputs:?}");
+        let text = std::fs::read_to_string(dir.join("nodes.conf")).unwrap();
         assert_eq!(text, handle.shared.lock().cluster.nodes_conf().to_text());
-        std::fs::remove_dir_all(folder).unwrap();
+        std::fs::remove_dir_all(dir).unwrap();
     }
 
-    /// As `redis-cli --cluster fix` gives them, four for each of thousands of slots.
+    /// `redis-cli --cluster fix` sends four commands for each of thousands of slots.
     #[test]
-    fn orders_that_are_given_together_are_saved_once() {
-        let folder = std::env::temp_dir().join(format!("handle-several-{}", std::process::id()));
-        let handle = handle_in(&folder);
-        let saved = || std::fs::read_to_string(folder.join("nodes.conf")).unwrap_or_default();
+    fn batched_commands_are_saved_once() {
+        let dir = std::env::temp_dir().join(format!("handle-several-{}", std::process::id()));
+        let handle = handle_in(&dir);
+        let saved = || std::fs::read_to_string(dir.join("nodes.conf")).unwrap_or_default();
         let before = saved();
-        handle.with_several(|| {
+        handle.with_batched_save(|| {
             for slot in 5..8 {
-                handle.with(|cluster, _| cluster.take_slots([slot])).unwrap();
+                handle.with(|cluster, _| cluster.add_slots([slot])).unwrap();
             }
             assert_eq!(saved(), before);
         });
         assert_eq!(saved(), handle.shared.lock().cluster.nodes_conf().to_text());
-        handle.with(|cluster, _| cluster.take_slots([8])).unwrap();
+        handle.with(|cluster, _| cluster.add_slots([8])).unwrap();
         assert_eq!(saved(), handle.shared.lock().cluster.nodes_conf().to_text());
-        std::fs::remove_dir_all(folder).unwrap();
+        std::fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
-    fn what_an_order_could_not_save_is_left_to_the_bus() {
-        let folder = std::env::temp_dir().join(format!("handle-unsaved-{}", std::process::id()));
-        let handle = handle_in(&folder);
-        std::fs::remove_dir_all(&folder).unwrap();
-        let left = left_of_an_order(&handle);
-        assert!(matches!(left[..], [Output::Save { .. }]), "{left:?}");
+    fn failed_save_is_left_to_the_bus() {
+        let dir = std::env::temp_dir().join(format!("handle-unsaved-{}", std::process::id()));
+        let handle = handle_in(&dir);
+        std::fs::remove_dir_all(&dir).unwrap();
+        let outputs = outputs_after_command(&handle);
+        assert!(matches!(outputs[..], [Output::Save { .. }]), "{outputs:?}");
         assert!(handle.save_pending(false).is_err());
     }
 }

@@ -1,16 +1,17 @@
 //! Redis Cluster: membership, failure detection, slot ownership and routing.
 //!
-//! The node talks Redis Cluster's own binary bus protocol (header version 1), so it can sit in one
-//! cluster with Valkey and Redis nodes. Three layers, each knowing only those above it in this list:
+//! The node speaks the binary bus protocol of Redis Cluster (header version 1), so it can share a
+//! cluster with Valkey and Redis nodes. There are three layers, and each depends only on those
+//! listed before it:
 //!
-//! - [`message`] turns bytes of the bus into values and back; it knows no cluster state.
-//! - [`state`] is the cluster as this node sees it, a state machine without sockets, clocks or files:
-//!   `(input, now) → outputs`. Everything the protocol decides is decided there.
-//! - [`bus`] is the service thread: sockets, timers and `nodes.conf` around the state machine.
+//! - [`message`] encodes and decodes bus messages. It has no cluster state.
+//! - [`state`] is this node's view of the cluster: a state machine, `(input, now) → outputs`,
+//!   without sockets, clocks or files. It makes all protocol decisions.
+//! - [`bus`] is the service thread that owns the sockets, the timers and `nodes.conf`.
 //!
-//! Commands read the published [`slot_map::SlotMap`] without a lock, or ask the machine through
-//! [`handle::ClusterHandle`]; [`describe`] puts what they show into Valkey's form. Nothing here
-//! knows keys, values, clients or RESP.
+//! Commands read the published [`slot_map::SlotMap`] without a lock, or access the state machine
+//! through [`handle::ClusterHandle`]. [`describe`] formats the state as Valkey does. This module
+//! does not know about keys, values, clients or RESP.
 
 pub mod bus;
 pub mod describe;

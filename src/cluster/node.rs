@@ -1,4 +1,4 @@
-//! A node as the others see it.
+//! The state that this node keeps about each node of the cluster.
 
 use std::fmt;
 
@@ -6,16 +6,16 @@ use super::message::{NodeFlags, Ports};
 use super::settings::{ClientAnnounce, Millis};
 use super::{NodeId, SlotSet};
 
-/// A node's place in the table of nodes. Unlike its id it never changes, not even at the end of a
-/// handshake, and is never used again after the node was deleted.
+/// A key into the node table. Unlike the node ID, it does not change at the end of a handshake.
+/// Keys of deleted nodes are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeKey(pub u32);
 
-/// A connection of the bus. Never used again after it was closed.
+/// Identifies a bus connection. IDs are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
-/// Where a node can be reached. A port of 0 is not open; an empty `ip` is not known.
+/// The address of a node. A port of 0 is disabled, and an empty `ip` is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Address {
     pub ip: String,
@@ -37,60 +37,62 @@ impl Address {
         Ports { port, secondary, bus: self.bus_port }
     }
 
-    /// Where it sends its data and takes others'.
+    /// Returns the port used for replication and migration.
     pub fn data_port(&self, tls_replication: bool) -> u16 {
         if tls_replication { self.tls_port } else { self.port }
     }
 }
 
-/// A voting primary said that it cannot reach the node.
+/// A report from a voting primary that it cannot reach a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailureReport {
     pub from: NodeKey,
-    /// Rounded up to the next second, which gives slow reporters some grace.
+    /// The time of the report, rounded up to the next second as a grace period for slow reporters.
     pub at: Millis,
 }
 
+/// A node of the cluster, as seen by this node. Times are monotonic.
 #[derive(Debug, Clone)]
 pub struct Node {
     pub id: NodeId,
     pub shard: NodeId,
     pub flags: NodeFlags,
     pub config_epoch: u64,
-    /// The greatest epoch of the cluster that it has spoken of: what it says of an older one was said before.
-    pub said_epoch: u64,
+    /// The highest current epoch in this node's messages. A message with a lower one is stale.
+    pub max_seen_epoch: u64,
     pub slots: SlotSet,
-    /// Sorted by id.
+    /// Sorted by node ID.
     pub replicas: Vec<NodeKey>,
-    /// `None` for a replica whose primary is not known.
+    /// `None` for a primary, and for a replica whose primary is unknown.
     pub replica_of: Option<NodeKey>,
     pub repl_offset: u64,
     pub address: Address,
     pub announce: ClientAnnounce,
     pub created: Millis,
-    /// When the ping was sent that is not answered yet; 0 if there is none.
+    /// When the outstanding ping was sent, or 0 if there is none.
     pub ping_sent: Millis,
     pub pong_received: Millis,
     pub data_received: Millis,
     pub meet_sent: Millis,
     pub fail_time: Millis,
-    pub connect_attempt: Millis,
-    /// Its address led nowhere, or to another node: it is looked for by its host name next.
-    pub is_lost: bool,
-    pub inbound_lost: Millis,
-    /// Since when it is a primary without the replicas that it ought to have.
+    pub last_connect_at: Millis,
+    /// Its IP address was unreachable or belongs to another node, so the next connection attempt
+    /// uses its hostname.
+    pub use_hostname: bool,
+    pub inbound_closed_at: Millis,
+    /// When this primary was first seen without a working replica.
     pub orphan_since: Option<Millis>,
-    /// The connection this node made to it.
+    /// The outbound link to the node.
     pub link: Option<LinkId>,
-    /// The connection it made to this node.
+    /// The inbound link from the node.
     pub inbound: Option<LinkId>,
-    /// Since when more than [`super::state::CROWD_BYTES`] wait to be sent to it, though it may have got a new connection
-    /// meanwhile, and whether what clients publish is dropped for that.
-    pub crowded_since: Option<Millis>,
-    pub is_skipped: bool,
+    /// When the node's send queue exceeded [`super::state::BACKPRESSURE_BYTES`]. Survives
+    /// reconnection. After a node timeout, published messages for the node are dropped.
+    pub backpressure_since: Option<Millis>,
+    pub is_dropping_publishes: bool,
     pub reports: Vec<FailureReport>,
-    /// The last ping whose gossip it was in, so that no ping names a node twice.
-    pub gossiped_in: u64,
+    /// The serial number of the last heartbeat that gossiped about the node. Prevents duplicates.
+    pub last_gossip_serial: u64,
 }
 
 impl Node {
@@ -100,7 +102,7 @@ impl Node {
             shard,
             flags,
             config_epoch: 0,
-            said_epoch: 0,
+            max_seen_epoch: 0,
             slots: SlotSet::new(),
             replicas: Vec::new(),
             replica_of: None,
@@ -113,38 +115,38 @@ impl Node {
             data_received: 0,
             meet_sent: 0,
             fail_time: 0,
-            connect_attempt: 0,
-            is_lost: false,
-            inbound_lost: now,
+            last_connect_at: 0,
+            use_hostname: false,
+            inbound_closed_at: now,
             orphan_since: None,
             link: None,
             inbound: None,
-            crowded_since: None,
-            is_skipped: false,
+            backpressure_since: None,
+            is_dropping_publishes: false,
             reports: Vec::new(),
-            gossiped_in: 0,
+            last_gossip_serial: 0,
         }
     }
 
-    pub fn is(&self, flags: NodeFlags) -> bool {
+    pub fn has_flag(&self, flags: NodeFlags) -> bool {
         self.flags.any(flags)
     }
 
     pub fn is_primary(&self) -> bool {
-        self.is(NodeFlags::PRIMARY)
+        self.has_flag(NodeFlags::PRIMARY)
     }
 
     pub fn is_replica(&self) -> bool {
-        self.is(NodeFlags::REPLICA)
+        self.has_flag(NodeFlags::REPLICA)
     }
 
-    /// Primaries that serve slots decide on failures and elections.
+    /// Returns `true` for a primary that owns slots. Only these vote on failures and in elections.
     pub fn is_voting(&self) -> bool {
         self.is_primary() && !self.slots.is_empty()
     }
 }
 
-/// For the log: the name that was given to the node, or else its address.
+/// Formats the node for the log: its ID, then its human-readable name or its address.
 impl fmt::Display for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.announce.human_nodename.as_str() {

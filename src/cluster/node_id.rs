@@ -1,27 +1,26 @@
-//! The 40-character names of nodes and shards.
+//! The 40-character IDs of nodes and shards.
 
 use std::fmt;
 
 use rand::Rng;
 
-/// A node id or a shard id: 40 characters, each a lowercase letter or a digit.
+/// A node ID or shard ID: always 40 lowercase letters or digits.
 ///
-/// Nodes make up their own from random hexadecimal digits, but what a peer or an operator may name
-/// is the wider set, as in Valkey. A value of this type always holds 40 such characters.
+/// Generated IDs are hexadecimal. As in Valkey, the wider set is accepted from peers and operators.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId([u8; NodeId::LEN]);
 
 impl NodeId {
     pub const LEN: usize = 40;
 
-    /// Reads an id; `None` if it is not 40 lowercase letters and digits.
+    /// Parses an ID. Returns `None` unless `text` is 40 lowercase letters or digits.
     pub fn parse(text: &[u8]) -> Option<NodeId> {
         let bytes: [u8; Self::LEN] = text.try_into().ok()?;
         let valid = bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
         valid.then_some(NodeId(bytes))
     }
 
-    /// A new random id of hexadecimal digits.
+    /// Generates a random hexadecimal ID.
     pub fn random(rng: &mut impl Rng) -> NodeId {
         NodeId(std::array::from_fn(|_| b"0123456789abcdef"[rng.random_range(0..16)]))
     }
@@ -31,7 +30,7 @@ impl NodeId {
     }
 
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("only ASCII is ever stored")
+        std::str::from_utf8(&self.0).expect("node IDs are ASCII")
     }
 }
 
@@ -54,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_forty_lowercase_letters_and_digits_are_an_id() {
+    fn id_must_be_forty_lowercase_letters_or_digits() {
         assert!(NodeId::parse(&[b'z'; 40]).is_some());
         assert!(NodeId::parse(&[b'Z'; 40]).is_none());
         assert!(NodeId::parse(&[0; 40]).is_none());
@@ -63,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_random_id_reads_back() {
+    fn random_id_round_trips() {
         let id = NodeId::random(&mut StdRng::seed_from_u64(7));
         assert_eq!(NodeId::parse(id.as_str().as_bytes()), Some(id));
     }

@@ -1,6 +1,7 @@
-//! `nodes.conf`: the node's memory of the cluster, in Valkey's format.
+//! Reads and writes `nodes.conf`, the persistent cluster state, in Valkey's format.
 //!
-//! One line per node and one with variables; what CLUSTER NODES shows and some fields more:
+//! The file has one line per node, as in CLUSTER NODES but with additional fields, and one line of
+//! variables:
 //!
 //! ```text
 //! <id> <ip>:<port>@<bus port>,<hostname>[,<field>=<value>]… <flags> <primary|-> <ping sent>
@@ -9,8 +10,8 @@
 //! vars currentEpoch <n> lastVoteEpoch <n>
 //! ```
 //!
-//! The file is replaced as a whole: written beside it, synced, renamed, and the directory synced.
-//! A lock on the file keeps two processes from being the same node.
+//! It is replaced atomically: write a temporary file, fsync it, rename it and fsync the directory.
+//! A file lock prevents two processes from using the same node identity.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -23,7 +24,7 @@ use super::node::Address;
 use super::settings::{BUS_PORT_OFFSET, ClientAnnounce};
 use super::{NodeId, SLOTS, SlotSet};
 
-/// Why a node cannot start with its file. The texts are those of Valkey's log.
+/// An error in opening or parsing the file. The messages match Valkey's log.
 #[derive(Debug, thiserror::Error)]
 pub enum NodesConfError {
     #[error("Can't open {path} in order to acquire a lock: {error}")]
@@ -41,12 +42,12 @@ pub enum NodesConfError {
     Corrupted(String),
 }
 
-/// The content of the file.
+/// The parsed contents of `nodes.conf`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodesConf {
     pub nodes: Vec<SavedNode>,
     pub current_epoch: u64,
-    /// `None`: the file does not say, or the node did not know.
+    /// `None` if the file has no such variable, which is also how an unknown epoch is saved.
     pub last_vote_epoch: Option<u64>,
     /// A primary's replication offset at a clean shutdown. Redis and Valkey skip this variable.
     pub shutdown_offset: Option<u64>,
@@ -57,7 +58,7 @@ pub struct NodesConf {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedNode {
     pub id: NodeId,
-    /// Missing in the files of versions before 7.2.
+    /// Missing in files written by versions before 7.2.
     pub shard: Option<NodeId>,
     pub address: Address,
     pub announce: ClientAnnounce,
@@ -68,19 +69,20 @@ pub struct SavedNode {
     pub config_epoch: u64,
     pub connected: bool,
     pub slots: SlotSet,
-    /// Slots open at this node, in their order.
-    pub open: Vec<OpenSlot>,
+    /// The importing and migrating slots of this node, sorted by slot.
+    pub open_slots: Vec<OpenSlot>,
 }
 
+/// A slot in the importing or migrating state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenSlot {
     pub slot: u16,
-    /// The other side: the target of a migration, or the source of an import.
+    /// The target of a migration, or the source of an import.
     pub peer: NodeId,
     pub importing: bool,
 }
 
-/// The flags that are written, in this order.
+/// The persisted flags and their names, in output order.
 pub const FLAG_NAMES: &[(NodeFlags, &str)] = &[
     (NodeFlags::MYSELF, "myself"),
     (NodeFlags::PRIMARY, "master"),
@@ -92,7 +94,7 @@ pub const FLAG_NAMES: &[(NodeFlags, &str)] = &[
     (NodeFlags::NOFAILOVER, "nofailover"),
 ];
 
-/// `master,fail` and the like.
+/// Formats flags as a comma-separated list, such as `master,fail`.
 pub fn flag_names(flags: NodeFlags) -> String {
     let set = FLAG_NAMES.iter().filter(|(flag, _)| flags.any(*flag)).map(|(_, name)| *name);
     let names: Vec<&str> = set.collect();
@@ -100,8 +102,8 @@ pub fn flag_names(flags: NodeFlags) -> String {
 }
 
 impl SavedNode {
-    /// The fields behind the address that clients are not shown.
-    fn fields(&self, out: &mut String) {
+    /// Appends the auxiliary fields that follow the address. CLUSTER NODES omits them.
+    fn push_aux_fields(&self, out: &mut String) {
         let announce = &self.announce;
         let mut field = |name: &str, value: &str| {
             if !value.is_empty() {
@@ -127,7 +129,7 @@ impl NodesConf {
             let Address { ip, port, bus_port, .. } = &node.address;
             let hostname = &node.announce.hostname;
             out.push_str(&format!("{} {ip}:{port}@{bus_port},{hostname}", node.id));
-            node.fields(&mut out);
+            node.push_aux_fields(&mut out);
             let primary = node.replica_of.as_ref().map_or("-", NodeId::as_str);
             let link = if node.connected { "connected" } else { "disconnected" };
             out.push_str(&format!(
@@ -138,7 +140,7 @@ impl NodesConf {
                 node.config_epoch
             ));
             push_slots(&mut out, &node.slots);
-            for OpenSlot { slot, peer, importing } in &node.open {
+            for OpenSlot { slot, peer, importing } in &node.open_slots {
                 let arrow = if *importing { "-<-" } else { "->-" };
                 out.push_str(&format!(" [{slot}{arrow}{peer}]"));
             }
@@ -159,7 +161,7 @@ impl NodesConf {
         out
     }
 
-    /// Reads the text of a file. The error shows the line that is wrong.
+    /// Parses the contents of a file. The error includes the invalid line.
     pub fn parse(text: &str) -> Result<NodesConf, NodesConfError> {
         let mut conf = NodesConf::default();
         for line in text.lines() {
@@ -167,13 +169,13 @@ impl NodesConf {
                 continue;
             }
             let corrupted = || NodesConfError::Corrupted(line.to_owned());
-            let words: Vec<&str> = line.split_ascii_whitespace().collect();
-            match words.first() {
+            let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+            match fields.first() {
                 Some(first) if first.eq_ignore_ascii_case("vars") => {
-                    conf.read_vars(&words[1..]).ok_or_else(corrupted)?;
+                    conf.parse_vars(&fields[1..]).ok_or_else(corrupted)?;
                 }
                 _ => {
-                    let node = read_node(&words).ok_or_else(corrupted)?;
+                    let node = parse_node(&fields).ok_or_else(corrupted)?;
                     if conf.nodes.iter().any(|known| known.id == node.id) {
                         return Err(corrupted());
                     }
@@ -189,11 +191,11 @@ impl NodesConf {
         Ok(conf)
     }
 
-    fn read_vars(&mut self, words: &[&str]) -> Option<()> {
-        if !words.len().is_multiple_of(2) {
+    fn parse_vars(&mut self, fields: &[&str]) -> Option<()> {
+        if !fields.len().is_multiple_of(2) {
             return None;
         }
-        for pair in words.chunks_exact(2) {
+        for pair in fields.chunks_exact(2) {
             if pair[0].eq_ignore_ascii_case("currentEpoch") {
                 self.current_epoch = pair[1].parse().ok()?;
             } else if pair[0].eq_ignore_ascii_case("lastVoteEpoch") {
@@ -210,7 +212,7 @@ impl NodesConf {
     }
 }
 
-/// ` 0-5 7`: runs of slots, each after a space.
+/// Appends slot ranges, each preceded by a space: ` 0-5 7`.
 pub fn push_slots(out: &mut String, slots: &SlotSet) {
     let mut digits = itoa::Buffer::new();
     for (first, last) in slots.ranges() {
@@ -223,11 +225,11 @@ pub fn push_slots(out: &mut String, slots: &SlotSet) {
     }
 }
 
-fn read_node(words: &[&str]) -> Option<SavedNode> {
-    let [id, place, flags, primary, ping, pong, epoch, link, slots @ ..] = words else {
+fn parse_node(fields: &[&str]) -> Option<SavedNode> {
+    let [id, address_field, flags, primary, ping, pong, epoch, link, slots @ ..] = fields else {
         return None;
     };
-    let (address, announce, shard) = read_place(place)?;
+    let (address, announce, shard) = parse_address(address_field)?;
     let replica_of = match primary {
         p if p.starts_with('-') => None,
         p => Some(NodeId::parse(p.as_bytes())?),
@@ -237,21 +239,21 @@ fn read_node(words: &[&str]) -> Option<SavedNode> {
         shard,
         address,
         announce,
-        flags: read_flags(flags)?,
+        flags: parse_flags(flags)?,
         replica_of,
         ping_sent: ping.parse().ok()?,
         pong_received: pong.parse().ok()?,
         config_epoch: epoch.parse().ok()?,
         connected: *link == "connected",
         slots: SlotSet::new(),
-        open: Vec::new(),
+        open_slots: Vec::new(),
     };
-    for word in slots {
-        if let Some(open) = word.strip_prefix('[') {
-            node.open.push(read_open_slot(open)?);
+    for field in slots {
+        if let Some(open) = field.strip_prefix('[') {
+            node.open_slots.push(parse_open_slot(open)?);
             continue;
         }
-        let (first, last) = word.split_once('-').unwrap_or((word, word));
+        let (first, last) = field.split_once('-').unwrap_or((field, field));
         let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
         if first >= SLOTS || last >= SLOTS {
             return None;
@@ -263,9 +265,9 @@ fn read_node(words: &[&str]) -> Option<SavedNode> {
     Some(node)
 }
 
-/// `<slot>->-<id>]` or `<slot>-<-<id>]`.
-fn read_open_slot(word: &str) -> Option<OpenSlot> {
-    let (slot, rest) = word.strip_suffix(']')?.split_once('-')?;
+/// Parses `<slot>->-<id>]` or `<slot>-<-<id>]`.
+fn parse_open_slot(text: &str) -> Option<OpenSlot> {
+    let (slot, rest) = text.strip_suffix(']')?.split_once('-')?;
     let slot = slot.parse().ok().filter(|slot| *slot < SLOTS)?;
     let (direction, peer) = rest.split_once('-')?;
     let importing = match direction {
@@ -276,29 +278,30 @@ fn read_open_slot(word: &str) -> Option<OpenSlot> {
     Some(OpenSlot { slot, peer: NodeId::parse(peer.as_bytes())?, importing })
 }
 
-/// The name under which a snapshot for replicas has the open slots.
-pub const OPEN_SLOTS_FACT: &str = "cluster-slot-states";
+/// The RDB auxiliary field that carries the open slots to a replica.
+pub const OPEN_SLOTS_AUX_FIELD: &str = "cluster-slot-states";
 
-/// Open slots as a snapshot tells a replica of them, in Valkey's words: `<slot>><target id>,` and `<slot><<source id>,`.
-pub fn open_slots_word(open: &[OpenSlot]) -> String {
-    let word = |OpenSlot { slot, peer, importing }: &OpenSlot| {
+/// Encodes open slots for a replication snapshot, in Valkey's format: `<slot>><target id>,` or
+/// `<slot><<source id>,`.
+pub fn encode_open_slots(open: &[OpenSlot]) -> String {
+    let encode = |OpenSlot { slot, peer, importing }: &OpenSlot| {
         format!("{slot}{}{peer},", if *importing { '<' } else { '>' })
     };
-    open.iter().map(word).collect()
+    open.iter().map(encode).collect()
 }
 
-/// Reads what [`open_slots_word`] writes, up to what makes no sense.
-pub fn read_open_slots(word: &str) -> Vec<OpenSlot> {
-    let read = |word: &str| {
-        let (slot, peer) = word.split_once(['<', '>'])?;
-        let importing = word[slot.len()..].starts_with('<');
+/// Decodes the output of [`encode_open_slots`], stopping at the first invalid entry.
+pub fn decode_open_slots(text: &str) -> Vec<OpenSlot> {
+    let read = |text: &str| {
+        let (slot, peer) = text.split_once(['<', '>'])?;
+        let importing = text[slot.len()..].starts_with('<');
         let slot = slot.parse().ok().filter(|slot| *slot < SLOTS)?;
         Some(OpenSlot { slot, peer: NodeId::parse(peer.as_bytes())?, importing })
     };
-    word.split(',').map_while(read).collect()
+    text.split(',').map_while(read).collect()
 }
 
-fn read_flags(text: &str) -> Option<NodeFlags> {
+fn parse_flags(text: &str) -> Option<NodeFlags> {
     let mut flags = NodeFlags(0);
     for name in text.split(',') {
         let flag = match name.to_ascii_lowercase().as_str() {
@@ -315,8 +318,8 @@ fn read_flags(text: &str) -> Option<NodeFlags> {
     Some(flags)
 }
 
-/// `ip:port[@bus port][,hostname[,field=value]…]`
-fn read_place(text: &str) -> Option<(Address, ClientAnnounce, Option<NodeId>)> {
+/// Parses `ip:port[@bus port][,hostname[,field=value]…]`.
+fn parse_address(text: &str) -> Option<(Address, ClientAnnounce, Option<NodeId>)> {
     let mut parts = text.split(',');
     let (ip, ports) = parts.next()?.rsplit_once(':')?;
     let (port, bus_port) = match ports.split_once('@') {
@@ -348,7 +351,7 @@ fn read_place(text: &str) -> Option<(Address, ClientAnnounce, Option<NodeId>)> {
     Some((address, announce, shard))
 }
 
-/// The file itself. As long as this lives no other process can be the same node.
+/// The locked `nodes.conf` file. While it exists, no other process can run as the same node.
 #[derive(Debug)]
 pub struct NodesFile {
     path: PathBuf,
@@ -356,8 +359,8 @@ pub struct NodesFile {
 }
 
 impl NodesFile {
-    /// Locks the file, making an empty one where there is none, and reads it. `None` is a node
-    /// that starts for the first time.
+    /// Locks and parses the file, creating it if necessary. Returns `None` as the configuration if
+    /// the file is empty, which means that the node is new.
     pub fn open(path: &Path) -> Result<(NodesFile, Option<NodesConf>), NodesConfError> {
         let name = path.display().to_string();
         let lock = OpenOptions::new()
@@ -383,29 +386,29 @@ impl NodesFile {
         &self.path
     }
 
-    /// Replaces the content. After `fsync` it survives a crash of the machine.
+    /// Atomically replaces the contents. With `fsync`, they survive a crash of the machine.
     ///
-    /// The new file is locked before it takes the name, so the name never stands for an unlocked
-    /// file.
+    /// The new file is locked before it is renamed, so the path never refers to an unlocked file.
     pub fn save(&mut self, text: &str, fsync: bool) -> io::Result<()> {
-        let beside = PathBuf::from(format!("{}.tmp-{}", self.path.display(), std::process::id()));
-        let saved = self.write_and_rename(&beside, text, fsync);
+        let temp_path =
+            PathBuf::from(format!("{}.tmp-{}", self.path.display(), std::process::id()));
+        let saved = self.write_and_rename(&temp_path, text, fsync);
         if saved.is_err() {
-            // Nothing more can be done about a file that cannot even be removed.
-            let _ = fs::remove_file(&beside);
+            // Best-effort cleanup.
+            let _ = fs::remove_file(&temp_path);
         }
         self.lock = saved?;
         Ok(())
     }
 
-    fn write_and_rename(&self, beside: &Path, text: &str, fsync: bool) -> io::Result<File> {
-        let mut file = File::create(beside)?;
+    fn write_and_rename(&self, temp_path: &Path, text: &str, fsync: bool) -> io::Result<File> {
+        let mut file = File::create(temp_path)?;
         flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         file.write_all(text.as_bytes())?;
         if fsync {
             file.sync_all()?;
         }
-        fs::rename(beside, &self.path)?;
+        fs::rename(temp_path, &self.path)?;
         if fsync {
             let directory = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
             File::open(directory.unwrap_or(Path::new(".")))?.sync_all()?;
@@ -420,8 +423,8 @@ mod tests {
 
     use super::*;
 
-    /// Written by Valkey 9.1.2, with everything announced that can be.
-    const OF_VALKEY: &str = "\
+    /// Written by Valkey 9.1.2 with all announce settings in use.
+    const VALKEY_NODES_CONF: &str = "\
 85d9a2a4bd5327cba25cc3c2d2c8baf8c4af0ad9 127.0.0.1:27003@37003,,tls-port=0,shard-id=7fe37b9a8c6acc39f6df7e4c2ea12b59ae41b3f4 master - 0 1795310651000 1 connected 10001-16383
 f387e54faba22a6d7e40b7e4282a64e4212bb705 127.0.0.1:27001@37001,one.example,availability-zone=az-1,client-tls-port=7778,client-tcp-port=7777,client-ipv6=::7,client-ipv4=10.1.2.3,tls-port=0,nodename=first,shard-id=e38e7fa14db06001ce41d5ad807be2a21bc4d9f5 myself,master - 0 0 0 connected 0-5000 [7->-85d9a2a4bd5327cba25cc3c2d2c8baf8c4af0ad9] [9000-<-85d9a2a4bd5327cba25cc3c2d2c8baf8c4af0ad9]
 7eb0bac4671be482fe35ddba1b9e47fbe118fd52 127.0.0.1:27002@28002,,tls-port=0,shard-id=3d61aaf525241125e97d08e41e51eaab09a0123b master - 0 1795310651335 2 connected 5001 5003-10000
@@ -429,35 +432,35 @@ vars currentEpoch 2 lastVoteEpoch 0
 ";
 
     #[test]
-    fn a_file_of_valkey_is_read_and_written_to_the_letter() {
-        let conf = NodesConf::parse(OF_VALKEY).expect("what Valkey wrote");
-        assert_eq!(conf.to_text(), OF_VALKEY);
+    fn valkey_file_round_trips_exactly() {
+        let conf = NodesConf::parse(VALKEY_NODES_CONF).expect("valid file");
+        assert_eq!(conf.to_text(), VALKEY_NODES_CONF);
         assert_eq!(conf.current_epoch, 2);
         let me = &conf.nodes[1];
         assert_eq!(me.announce.availability_zone, "az-1");
         assert_eq!((me.announce.port, me.announce.tls_port), (7777, 7778));
         assert_eq!(me.address.bus_port, 37001);
         assert_eq!(conf.nodes[2].slots.ranges(), [(5001, 5001), (5003, 10000)]);
-        assert_eq!(me.open.len(), 2);
-        assert!(!me.open[0].importing && me.open[1].importing);
+        assert_eq!(me.open_slots.len(), 2);
+        assert!(!me.open_slots[0].importing && me.open_slots[1].importing);
     }
 
     #[test]
-    fn open_slots_are_told_in_valkeys_words() {
-        let open = &NodesConf::parse(OF_VALKEY).expect("what Valkey wrote").nodes[1].open;
+    fn open_slots_use_the_valkey_encoding() {
+        let open = &NodesConf::parse(VALKEY_NODES_CONF).expect("valid file").nodes[1].open_slots;
         let peer = open[0].peer;
-        let word = open_slots_word(open);
-        assert_eq!(word, format!("7>{peer},9000<{peer},"));
-        assert_eq!(read_open_slots(&word), *open);
-        assert_eq!(read_open_slots(&format!("{word}16384<{peer},1<{peer},")), *open);
-        assert_eq!(read_open_slots("7>abc,,<,"), []);
+        let encoded = encode_open_slots(open);
+        assert_eq!(encoded, format!("7>{peer},9000<{peer},"));
+        assert_eq!(decode_open_slots(&encoded), *open);
+        assert_eq!(decode_open_slots(&format!("{encoded}16384<{peer},1<{peer},")), *open);
+        assert_eq!(decode_open_slots("7>abc,,<,"), []);
     }
 
     #[test]
-    fn a_file_without_bus_ports_and_shards_is_understood() {
+    fn old_file_without_bus_ports_or_shard_ids_is_parsed() {
         let text = "\n85d9a2a4bd5327cba25cc3c2d2c8baf8c4af0ad9 ::1:7000 myself,primary - 0 0 3 \
                     connected\nvars other 1 currentEpoch 9\n";
-        let conf = NodesConf::parse(text).expect("an old file");
+        let conf = NodesConf::parse(text).expect("valid old file");
         let address = &conf.nodes[0].address;
         assert_eq!((address.ip.as_str(), address.port, address.bus_port), ("::1", 7000, 17000));
         assert_eq!((conf.nodes[0].shard, conf.current_epoch), (None, 9));
@@ -465,9 +468,9 @@ vars currentEpoch 2 lastVoteEpoch 0
 
     #[track_caller]
     fn check_corrupted(change: impl Fn(&str) -> String) {
-        let line = OF_VALKEY.lines().nth(1).expect("the line of this node");
-        let text = OF_VALKEY.replace(line, &change(line));
-        let error = NodesConf::parse(&text).expect_err("a damaged file").to_string();
+        let line = VALKEY_NODES_CONF.lines().nth(1).expect("line of this node");
+        let text = VALKEY_NODES_CONF.replace(line, &change(line));
+        let error = NodesConf::parse(&text).expect_err("corrupted file").to_string();
         assert!(
             error.starts_with("Unrecoverable error: corrupted cluster config file \""),
             "{error}"
@@ -475,7 +478,7 @@ vars currentEpoch 2 lastVoteEpoch 0
     }
 
     #[test]
-    fn damage_is_told_and_not_guessed_at() {
+    fn corrupted_file_is_rejected() {
         check_corrupted(|line| line.replace("f387", "F387"));
         check_corrupted(|line| line.replace("client-ipv4=", "colour="));
         check_corrupted(|line| line.replace("0-5000", "0-16384"));
@@ -490,34 +493,38 @@ vars currentEpoch 2 lastVoteEpoch 0
     }
 
     #[test]
-    fn a_locked_file_is_refused_even_after_it_was_replaced() {
+    fn file_stays_locked_after_it_is_replaced() {
         let dir = std::env::temp_dir().join(format!("nodes-conf-test-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("a directory to test in");
+        fs::create_dir_all(&dir).expect("create the test directory");
         let path = dir.join("nodes.conf");
-        let (mut file, conf) = NodesFile::open(&path).expect("nobody else has it");
+        let (mut file, conf) = NodesFile::open(&path).expect("file is not locked");
         assert_eq!(conf, None);
         let locked = |path: &Path| matches!(NodesFile::open(path), Err(NodesConfError::Locked(_)));
         assert!(locked(&path));
-        file.save(OF_VALKEY, true).expect("saved");
+        file.save(VALKEY_NODES_CONF, true).expect("saved");
         assert!(locked(&path));
         drop(file);
-        let (_file, conf) = NodesFile::open(&path).expect("the lock is gone");
-        assert_eq!(conf.expect("it was saved").to_text(), OF_VALKEY);
-        assert_eq!(fs::read_dir(&dir).expect("our directory").count(), 1, "a file was left");
-        fs::remove_dir_all(&dir).expect("our directory");
+        let (_file, conf) = NodesFile::open(&path).expect("lock was released");
+        assert_eq!(conf.expect("file was saved").to_text(), VALKEY_NODES_CONF);
+        assert_eq!(
+            fs::read_dir(&dir).expect("read the test directory").count(),
+            1,
+            "a temporary file was left behind"
+        );
+        fs::remove_dir_all(&dir).expect("remove the test directory");
     }
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text in "[ -~\n]{0,300}") {
+        fn arbitrary_text_does_not_panic(text in "[ -~\n]{0,300}") {
             let _ = NodesConf::parse(&text);
         }
 
         #[test]
-        fn a_damaged_file_is_read_or_refused(
+        fn corrupted_file_does_not_panic(
             at in any::<prop::sample::Index>(), byte in b' '..=b'~'
         ) {
-            let mut text = OF_VALKEY.as_bytes().to_vec();
+            let mut text = VALKEY_NODES_CONF.as_bytes().to_vec();
             let at = at.index(text.len());
             text[at] = byte;
             let _ = NodesConf::parse(std::str::from_utf8(&text).expect("still ASCII"));

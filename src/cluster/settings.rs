@@ -1,64 +1,65 @@
-//! What the configuration says about the cluster, as one value.
+//! A snapshot of the cluster-related settings.
 //!
-//! The state machine and the bus see this value only, so neither depends on the configuration; the
-//! bus takes a fresh one at every tick, which is how CONFIG SET reaches them.
+//! The state machine and the bus use only this value, so neither depends on the `config` module.
+//! The bus takes a new snapshot at every tick, which is how CONFIG SET takes effect.
 
-/// Milliseconds; as a point in time, since the Unix epoch.
+/// A duration or a point in time, in milliseconds.
 pub type Millis = u64;
 
-/// How far the bus port lies above the client port unless `cluster-port` is set.
+/// The offset of the bus port from the client port, unless `cluster-port` is set.
 pub const BUS_PORT_OFFSET: u16 = 10000;
 
-/// `cluster-preferred-endpoint-type`: what clients are told to connect to.
+/// `cluster-preferred-endpoint-type`: the kind of address that is sent to clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EndpointType {
     #[default]
     Ip,
     Hostname,
-    /// Nothing: the client stays with the address that it used.
+    /// No host is sent, and the client keeps using its current one.
     Unknown,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterSettings {
-    /// `port`, as this process listens.
+    /// `port`: the port that this process listens on.
     pub port: u16,
     pub tls_port: u16,
-    /// `tls-cluster`: which of the two ports comes first in what nodes tell each other.
+    /// `tls-cluster`: whether the TLS port is the primary port in bus messages.
     pub tls_cluster: bool,
-    /// `tls-replication`: on which of the two ports nodes send each other data.
+    /// `tls-replication`: whether nodes transfer data over the TLS port.
     pub tls_replication: bool,
-    /// `cluster-port`; 0 is the client port + 10000.
+    /// `cluster-port`; 0 means the client port + 10000.
     pub bus_port: u16,
     pub announce: AnnounceSettings,
     pub preferred_endpoint: EndpointType,
     pub node_timeout: Millis,
-    /// 0 is half of `node_timeout`.
+    /// 0 means half of `node_timeout`.
     pub ping_interval: Millis,
-    /// Entries of gossip in a ping, in percent of the known nodes.
+    /// Number of gossip entries per ping, as a percentage of the known nodes.
     pub gossip_percent: u32,
     pub require_full_coverage: bool,
     pub allow_reads_when_down: bool,
     pub allow_shard_publish_when_down: bool,
     pub replica_no_failover: bool,
-    /// `cluster-replica-validity-factor`: a replica that has not heard its primary for so many node timeouts
-    /// does not replace it; 0: whatever it has.
+    /// `cluster-replica-validity-factor`: a replica does not fail over if it has been disconnected
+    /// from its primary for this many node timeouts. 0 disables the check.
     pub replica_validity_factor: u64,
-    /// `repl-ping-replica-period`: how long a primary may be silent.
+    /// `repl-ping-replica-period`: how long a healthy primary may be silent.
     pub ping_replica_period: Millis,
     pub manual_failover_timeout: Millis,
-    /// `cluster-migration-barrier`: how many replicas have to stay where one leaves for a primary without any.
+    /// `cluster-migration-barrier`: the number of replicas that must remain when one migrates to an
+    /// orphaned primary.
     pub migration_barrier: usize,
-    /// `cluster-allow-replica-migration`: a primary whose last slot went to another shard follows
-    /// its new owner.
+    /// `cluster-allow-replica-migration`: whether replicas migrate to orphaned primaries, and
+    /// whether a node whose shard lost its last slot replicates the new owner.
     pub allow_replica_migration: bool,
-    /// Seconds.
+    /// In seconds.
     pub blacklist_ttl: u64,
-    /// `cluster-link-sendbuf-limit` in bytes; 0 is none.
+    /// `cluster-link-sendbuf-limit` in bytes; 0 means unlimited.
     pub link_buffer_max: usize,
 }
 
-/// `cluster-announce-*` and `availability-zone`; empty and 0 mean that nothing is announced.
+/// `cluster-announce-*` and `availability-zone`. An empty string or 0 means not set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AnnounceSettings {
     pub ip: String,
@@ -68,7 +69,7 @@ pub struct AnnounceSettings {
     pub client: ClientAnnounce,
 }
 
-/// What a node announces for its clients' eyes and not for the bus.
+/// Announced values that are meant for clients. They are also gossiped to other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClientAnnounce {
     pub hostname: String,
@@ -109,7 +110,7 @@ impl Default for ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// The port that the bus listens on; `None`: there is none so far above the client port.
+    /// Returns the port that the bus listens on, or `None` if the default would exceed 65535.
     pub fn bus_listen_port(&self) -> Option<u16> {
         let client = if self.tls_cluster { self.tls_port } else { self.port };
         if self.bus_port != 0 { Some(self.bus_port) } else { client.checked_add(BUS_PORT_OFFSET) }

@@ -1,8 +1,7 @@
-//! Who serves which slot, as an immutable value that every core reads without a lock.
+//! The routing table: an immutable map from slots to nodes that workers read without a lock.
 //!
-//! The bus publishes a new one whenever something changed. A command asks [`SlotMap::route`]; for a
-//! slot that is being moved the answer depends on which of its keys are here, see
-//! [`Route::with_keys`].
+//! A new map is published after every change. Commands call [`SlotMap::route`]. For a slot that is
+//! being migrated, the result also depends on which keys exist locally; see [`Route::with_keys`].
 
 use std::collections::HashMap;
 use std::fmt;
@@ -13,14 +12,14 @@ use super::settings::{ClientAnnounce, EndpointType};
 use super::state::Cluster;
 use super::{NodeId, SLOTS, SlotSet};
 
-/// Who asks: addresses are told in the form that the client can use.
+/// How a client is connected. Selects the IP address and port that are reported to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Viewer {
+pub struct AddressKind {
     pub tls: bool,
     pub ipv6: bool,
 }
 
-/// How clients reach a node.
+/// The client-facing addresses of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     pub id: NodeId,
@@ -31,7 +30,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    pub fn of(node: &Node) -> Endpoint {
+    pub fn from_node(node: &Node) -> Endpoint {
         Endpoint {
             id: node.id,
             ip: node.address.ip.clone(),
@@ -41,18 +40,18 @@ impl Endpoint {
         }
     }
 
-    pub fn ip(&self, viewer: Viewer) -> &str {
-        let announced = if viewer.ipv6 { &self.announce.ipv6 } else { &self.announce.ipv4 };
+    pub fn ip(&self, address_kind: AddressKind) -> &str {
+        let announced = if address_kind.ipv6 { &self.announce.ipv6 } else { &self.announce.ipv4 };
         if announced.is_empty() { &self.ip } else { announced }
     }
 
-    pub fn port(&self, viewer: Viewer) -> u16 {
-        let (announced, real) = if viewer.tls {
+    pub fn port(&self, address_kind: AddressKind) -> u16 {
+        let (announced, actual) = if address_kind.tls {
             (self.announce.tls_port, self.tls_port)
         } else {
             (self.announce.port, self.port)
         };
-        if announced != 0 { announced } else { real }
+        if announced != 0 { announced } else { actual }
     }
 
     /// Empty if none is announced.
@@ -65,11 +64,10 @@ impl Endpoint {
         &self.announce.availability_zone
     }
 
-    /// What stands before the port in a redirection. Where it is empty the client keeps the host
-    /// that it has.
-    pub fn host(&self, viewer: Viewer, preferred: EndpointType) -> &str {
+    /// Returns the host part of a redirect. An empty host tells the client to keep its current one.
+    pub fn host(&self, address_kind: AddressKind, preferred: EndpointType) -> &str {
         match preferred {
-            EndpointType::Ip => self.ip(viewer),
+            EndpointType::Ip => self.ip(address_kind),
             EndpointType::Hostname if self.announce.hostname.is_empty() => "?",
             EndpointType::Hostname => &self.announce.hostname,
             EndpointType::Unknown => "",
@@ -77,11 +75,11 @@ impl Endpoint {
     }
 }
 
-/// What a command does, as far as routing is concerned.
+/// The properties of a command that affect routing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Access {
     pub write: bool,
-    /// A command of sharded publish and subscribe.
+    /// The command is a sharded pub/sub command.
     pub shard_pubsub: bool,
     /// The client sent ASKING just before, or the command implies it.
     pub asking: bool,
@@ -89,41 +87,42 @@ pub struct Access {
     pub readonly: bool,
 }
 
-/// Why nobody serves a command.
+/// The reason for a `CLUSTERDOWN` error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Down {
+pub enum DownError {
     /// The slot has no owner.
     Unbound,
     State,
-    /// Reads would be served.
+    /// The cluster is down and accepts only reads.
     ReadOnly,
 }
 
-/// Where a command on one slot is to be run.
+/// Where a command on one slot must run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route<'a> {
-    /// Here.
+    /// On this node.
     Mine,
     Moved(&'a Endpoint),
-    /// The slot is being handed over to this node: what is not here any more is there.
+    /// The slot is migrating to the given node. Keys that are missing here may be there.
     Migrating(&'a Endpoint),
-    /// The slot is being taken over, and the client was sent here for it.
+    /// The slot is being imported, and the client sent ASKING.
     Importing,
-    Down(Down),
+    DownError(DownError),
 }
 
-/// What a client is told instead of a result.
+/// A redirect or cluster error that is sent instead of running the command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Redirect<'a> {
     Moved(&'a Endpoint),
     Ask(&'a Endpoint),
     TryAgain,
-    Down(Down),
+    DownError(DownError),
 }
 
 impl<'a> Route<'a> {
-    /// The decision, given the command's keys of the slot: how many are here, how many are not,
-    /// and whether they are all one and the same key. Only an open slot needs them counted.
+    /// Makes the final routing decision from the number of the command's keys that are `present`
+    /// and `missing` on this node. `one_key` is `true` if they are all the same key. The counts
+    /// matter only for an importing or migrating slot.
     pub fn with_keys(
         self,
         present: usize,
@@ -133,7 +132,7 @@ impl<'a> Route<'a> {
         match self {
             Route::Mine => Ok(()),
             Route::Moved(owner) => Err(Redirect::Moved(owner)),
-            Route::Down(reason) => Err(Redirect::Down(reason)),
+            Route::DownError(reason) => Err(Redirect::DownError(reason)),
             Route::Migrating(_) if missing == 0 => Ok(()),
             Route::Migrating(_) if present > 0 => Err(Redirect::TryAgain),
             Route::Migrating(target) => Err(Redirect::Ask(target)),
@@ -143,13 +142,13 @@ impl<'a> Route<'a> {
     }
 }
 
-/// No owner.
-const NOBODY: u16 = u16::MAX;
+/// The node index of an unassigned slot.
+const NO_OWNER: u16 = u16::MAX;
 
-/// See the module.
+/// An immutable snapshot of slot ownership.
 #[derive(Debug, Clone)]
 pub struct SlotMap {
-    /// Grows with every change.
+    /// Increases with every change.
     pub version: u64,
     ok: bool,
     reads_when_down: bool,
@@ -159,31 +158,32 @@ pub struct SlotMap {
     owners: Box<[u16]>,
     nodes: Vec<Endpoint>,
     myself: u16,
-    /// This node, or the one at the head of its shard.
+    /// This node if it is a primary, otherwise its primary.
     my_primary: u16,
     migrating: HashMap<u16, u16>,
     importing: HashMap<u16, u16>,
-    /// Served here whatever the command is: mine, not being moved, the cluster ok.
-    settled: SlotSet,
+    /// Slots that this node owns and is not migrating or importing. Empty while the cluster is
+    /// down.
+    stable: SlotSet,
 }
 
 impl SlotMap {
-    pub fn of(cluster: &Cluster) -> SlotMap {
+    pub fn from_cluster(cluster: &Cluster) -> SlotMap {
         let mut index: HashMap<NodeKey, u16> = HashMap::new();
         let mut nodes = Vec::new();
         for (key, node) in cluster.nodes() {
             index.insert(key, nodes.len() as u16);
-            nodes.push(Endpoint::of(node));
+            nodes.push(Endpoint::from_node(node));
         }
-        let at = |key: NodeKey| index.get(&key).copied().unwrap_or(NOBODY);
+        let index_of = |key: NodeKey| index.get(&key).copied().unwrap_or(NO_OWNER);
         let owners: Box<[u16]> =
-            (0..SLOTS).map(|slot| cluster.owner(slot).map_or(NOBODY, at)).collect();
+            (0..SLOTS).map(|slot| cluster.owner(slot).map_or(NO_OWNER, index_of)).collect();
         let open = |slots: &std::collections::BTreeMap<u16, NodeKey>| {
-            slots.iter().map(|(slot, key)| (*slot, at(*key))).collect::<HashMap<u16, u16>>()
+            slots.iter().map(|(slot, key)| (*slot, index_of(*key))).collect::<HashMap<u16, u16>>()
         };
         let (migrating, importing) = (open(cluster.migrating()), open(cluster.importing()));
-        let myself = at(cluster.my_key());
-        let settled = |slot: &u16| {
+        let myself = index_of(cluster.my_key());
+        let stable = |slot: &u16| {
             cluster.is_ok()
                 && owners[*slot as usize] == myself
                 && !migrating.contains_key(slot)
@@ -196,8 +196,8 @@ impl SlotMap {
             reads_when_down: settings.allow_reads_when_down,
             shard_pubsub_when_down: settings.allow_shard_publish_when_down,
             preferred: settings.preferred_endpoint,
-            settled: (0..SLOTS).filter(settled).collect(),
-            my_primary: at(cluster.primary_of(cluster.my_key())),
+            stable: (0..SLOTS).filter(stable).collect(),
+            my_primary: index_of(cluster.primary_of(cluster.my_key())),
             owners,
             nodes,
             myself,
@@ -206,7 +206,7 @@ impl SlotMap {
         }
     }
 
-    /// Whether the cluster is up.
+    /// Returns `true` if the cluster state is `ok`.
     pub fn is_ok(&self) -> bool {
         self.ok
     }
@@ -215,8 +215,8 @@ impl SlotMap {
         &self.nodes[self.myself as usize].id
     }
 
-    /// Whether this node, or the primary that it follows, serves the slot.
-    pub fn is_of_my_shard(&self, slot: u16) -> bool {
+    /// Returns `true` if this node or its primary owns the slot.
+    pub fn is_owned_by_my_shard(&self, slot: u16) -> bool {
         self.owners[slot as usize] == self.my_primary
     }
 
@@ -224,13 +224,14 @@ impl SlotMap {
         self.nodes.get(usize::from(self.owners[slot as usize])).map(|node| &node.id)
     }
 
-    /// Served here, whatever the command is: ours and not being moved, and the cluster is up.
+    /// Returns `true` if any command on the slot can run here: this node owns the slot, it is not
+    /// being migrated, and the cluster is up.
     #[inline]
-    pub fn is_settled(&self, slot: u16) -> bool {
-        self.settled.contains(slot)
+    pub fn is_stable(&self, slot: u16) -> bool {
+        self.stable.contains(slot)
     }
 
-    /// Whether any slot is being moved from or to here.
+    /// Returns `true` if any slot is importing or migrating.
     pub fn has_open_slots(&self) -> bool {
         !self.migrating.is_empty() || !self.importing.is_empty()
     }
@@ -239,30 +240,30 @@ impl SlotMap {
         self.migrating.contains_key(&slot) || self.importing.contains_key(&slot)
     }
 
-    /// Whether this node is at the head of its shard.
-    pub fn i_am_primary(&self) -> bool {
+    /// Returns `true` if this node is the primary of its shard.
+    pub fn is_primary(&self) -> bool {
         self.myself == self.my_primary
     }
 
-    /// Where a command on `slot` is to be run.
+    /// Returns where a command on `slot` must run.
     #[inline]
     pub fn route(&self, slot: u16, access: Access) -> Route<'_> {
-        if self.settled.contains(slot) {
+        if self.stable.contains(slot) {
             return Route::Mine;
         }
-        self.route_unsettled(slot, access)
+        self.route_slow(slot, access)
     }
 
     #[cold]
-    fn route_unsettled(&self, slot: u16, access: Access) -> Route<'_> {
+    fn route_slow(&self, slot: u16, access: Access) -> Route<'_> {
         let owner = self.owners[slot as usize];
         let Some(endpoint) = self.nodes.get(owner as usize) else {
-            return Route::Down(Down::Unbound);
+            return Route::DownError(DownError::Unbound);
         };
-        if let Some(reason) = self.refused_while_down(access) {
-            return Route::Down(reason);
+        if let Some(reason) = self.down_error(access) {
+            return Route::DownError(reason);
         }
-        if self.i_am_primary() || access.readonly && !access.write {
+        if self.is_primary() || access.readonly && !access.write {
             let target = self.migrating.get(&slot).filter(|_| owner == self.my_primary);
             if let Some(target) = target.and_then(|target| self.nodes.get(*target as usize)) {
                 return Route::Migrating(target);
@@ -271,81 +272,87 @@ impl SlotMap {
                 return Route::Importing;
             }
         }
-        let reads_here = (access.readonly || access.shard_pubsub) && !access.write;
-        if owner == self.myself || (reads_here && owner == self.my_primary) {
+        let can_read_locally = (access.readonly || access.shard_pubsub) && !access.write;
+        if owner == self.myself || (can_read_locally && owner == self.my_primary) {
             return Route::Mine;
         }
         Route::Moved(endpoint)
     }
 
-    fn refused_while_down(&self, access: Access) -> Option<Down> {
+    fn down_error(&self, access: Access) -> Option<DownError> {
         if self.ok {
             return None;
         }
         match access {
             Access { shard_pubsub: true, .. } => {
-                (!self.shard_pubsub_when_down).then_some(Down::State)
+                (!self.shard_pubsub_when_down).then_some(DownError::State)
             }
-            _ if !self.reads_when_down => Some(Down::State),
-            Access { write: true, .. } => Some(Down::ReadOnly),
+            _ if !self.reads_when_down => Some(DownError::State),
+            Access { write: true, .. } => Some(DownError::ReadOnly),
             _ => None,
         }
     }
 
-    /// For a client that waits for keys of `slot`: why it must not wait any longer.
-    pub fn ends_wait(&self, slot: u16, access: Access) -> Option<Redirect<'_>> {
+    /// Returns the redirect for a client that is blocked on keys of `slot`, or `None` if it may
+    /// keep waiting.
+    pub fn redirect_blocked(&self, slot: u16, access: Access) -> Option<Redirect<'_>> {
         if !self.ok {
-            return Some(Redirect::Down(Down::State));
+            return Some(Redirect::DownError(DownError::State));
         }
         let owner = self.owners[slot as usize];
-        let here = owner == self.myself
+        let is_local = owner == self.myself
             || self.importing.contains_key(&slot)
             || (access.readonly && !access.write && owner == self.my_primary);
         match self.nodes.get(owner as usize) {
-            _ if here => None,
-            None => Some(Redirect::Down(Down::Unbound)),
+            _ if is_local => None,
+            None => Some(Redirect::DownError(DownError::Unbound)),
             Some(owner) => Some(Redirect::Moved(owner)),
         }
     }
 
-    /// `host:port` as it stands in a redirection.
-    pub fn host_and_port(&self, endpoint: &Endpoint, viewer: Viewer) -> String {
-        format!("{}:{}", endpoint.host(viewer, self.preferred), endpoint.port(viewer))
+    /// Formats `host:port` for a redirect.
+    pub fn host_and_port(&self, endpoint: &Endpoint, address_kind: AddressKind) -> String {
+        format!("{}:{}", endpoint.host(address_kind, self.preferred), endpoint.port(address_kind))
     }
 
-    /// The error that tells a client.
-    pub fn error(&self, slot: u16, redirect: Redirect<'_>, viewer: Viewer) -> RedirectError {
+    /// Builds the error reply for a redirect.
+    pub fn error(
+        &self,
+        slot: u16,
+        redirect: Redirect<'_>,
+        address_kind: AddressKind,
+    ) -> RedirectError {
         match redirect {
             Redirect::Moved(endpoint) => {
-                RedirectError::Moved { slot, endpoint: self.host_and_port(endpoint, viewer) }
+                RedirectError::Moved { slot, endpoint: self.host_and_port(endpoint, address_kind) }
             }
             Redirect::Ask(endpoint) => {
-                RedirectError::Ask { slot, endpoint: self.host_and_port(endpoint, viewer) }
+                RedirectError::Ask { slot, endpoint: self.host_and_port(endpoint, address_kind) }
             }
             Redirect::TryAgain => RedirectError::TryAgain,
-            Redirect::Down(reason) => RedirectError::Down(reason),
+            Redirect::DownError(reason) => RedirectError::DownError(reason),
         }
     }
 }
 
-impl fmt::Display for Down {
+impl fmt::Display for DownError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.text())
     }
 }
 
-impl Down {
-    /// Behind `CLUSTERDOWN`.
+impl DownError {
+    /// Returns the message that follows `CLUSTERDOWN`.
     pub fn text(self) -> &'static str {
         match self {
-            Down::Unbound => "Hash slot not served",
-            Down::State => "The cluster is down",
-            Down::ReadOnly => "The cluster is down and only accepts read commands",
+            DownError::Unbound => "Hash slot not served",
+            DownError::State => "The cluster is down",
+            DownError::ReadOnly => "The cluster is down and only accepts read commands",
         }
     }
 }
 
-/// The error line of a redirection, in the words of Valkey 9.1.
+/// The error reply for a redirect. The messages match Valkey 9.1.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RedirectError {
     #[error("MOVED {slot} {endpoint}")]
@@ -355,12 +362,12 @@ pub enum RedirectError {
     #[error("TRYAGAIN Multiple keys request during rehashing of slot")]
     TryAgain,
     #[error("CLUSTERDOWN {0}")]
-    Down(Down),
+    DownError(DownError),
 }
 
-/// Whether a node may be shown to clients at all.
-pub fn is_shown(node: &Node) -> bool {
-    !node.is(NodeFlags::HANDSHAKE)
+/// Returns `true` if the node may be reported to clients.
+pub fn is_visible(node: &Node) -> bool {
+    !node.has_flag(NodeFlags::HANDSHAKE)
 }
 
 #[cfg(test)]
@@ -376,8 +383,8 @@ mod tests {
     const ME: &str = "1111111111111111111111111111111111111111";
     const OTHER: &str = "2222222222222222222222222222222222222222";
 
-    /// This node has 0-8191 and hands 100 over; the other has 8192-16382 and 9000 is taken over
-    /// from it. Nobody has 16383.
+    /// This node owns 0-8191, migrates slot 100 and imports slot 9000. The other node owns
+    /// 8192-16382. Slot 16383 is unassigned.
     fn cluster(change: impl Fn(&mut ClusterSettings), ok: bool) -> Cluster {
         let conf = format!(
             "{ME} 10.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-8191 [100->-{OTHER}] \
@@ -402,10 +409,10 @@ mod tests {
         cluster
     }
 
-    fn shown(map: &SlotMap, slot: u16, access: Access, keys: (usize, usize, bool)) -> String {
+    fn route_text(map: &SlotMap, slot: u16, access: Access, keys: (usize, usize, bool)) -> String {
         match map.route(slot, access).with_keys(keys.0, keys.1, keys.2) {
             Ok(()) => "here".to_owned(),
-            Err(redirect) => map.error(slot, redirect, Viewer::default()).to_string(),
+            Err(redirect) => map.error(slot, redirect, AddressKind::default()).to_string(),
         }
     }
 
@@ -413,90 +420,90 @@ mod tests {
         Access { asking: true, write: false, shard_pubsub: false, readonly: false };
 
     #[test]
-    fn commands_go_where_their_slot_is() {
-        let map = SlotMap::of(&cluster(|_| {}, true));
+    fn commands_are_routed_to_the_slot_owner() {
+        let map = SlotMap::from_cluster(&cluster(|_| {}, true));
         let plain = Access::default();
         let one = (0, 1, true);
-        assert_eq!(shown(&map, 0, plain, one), "here");
-        assert_eq!(shown(&map, 8192, plain, one), "MOVED 8192 8.8.8.8:7001");
-        assert_eq!(shown(&map, 16383, plain, one), "CLUSTERDOWN Hash slot not served");
+        assert_eq!(route_text(&map, 0, plain, one), "here");
+        assert_eq!(route_text(&map, 8192, plain, one), "MOVED 8192 8.8.8.8:7001");
+        assert_eq!(route_text(&map, 16383, plain, one), "CLUSTERDOWN Hash slot not served");
 
-        assert_eq!(shown(&map, 100, plain, (1, 0, true)), "here");
-        assert_eq!(shown(&map, 100, plain, (0, 2, false)), "ASK 100 8.8.8.8:7001");
+        assert_eq!(route_text(&map, 100, plain, (1, 0, true)), "here");
+        assert_eq!(route_text(&map, 100, plain, (0, 2, false)), "ASK 100 8.8.8.8:7001");
         assert_eq!(
-            shown(&map, 100, plain, (1, 1, false)),
+            route_text(&map, 100, plain, (1, 1, false)),
             "TRYAGAIN Multiple keys request during rehashing of slot"
         );
 
-        assert_eq!(shown(&map, 9000, plain, one), "MOVED 9000 8.8.8.8:7001");
-        assert_eq!(shown(&map, 9000, ASKING, one), "here");
-        assert_eq!(shown(&map, 9000, ASKING, (2, 0, false)), "here");
+        assert_eq!(route_text(&map, 9000, plain, one), "MOVED 9000 8.8.8.8:7001");
+        assert_eq!(route_text(&map, 9000, ASKING, one), "here");
+        assert_eq!(route_text(&map, 9000, ASKING, (2, 0, false)), "here");
         assert_eq!(
-            shown(&map, 9000, ASKING, (1, 1, false)),
+            route_text(&map, 9000, ASKING, (1, 1, false)),
             "TRYAGAIN Multiple keys request during rehashing of slot"
         );
-        assert_eq!(shown(&map, 8192, ASKING, one), "MOVED 8192 8.8.8.8:7001");
+        assert_eq!(route_text(&map, 8192, ASKING, one), "MOVED 8192 8.8.8.8:7001");
     }
 
     #[test]
-    fn the_host_of_a_redirection_follows_the_preferred_endpoint() {
-        let moved = |preferred, viewer| {
-            let map = SlotMap::of(&cluster(|s| s.preferred_endpoint = preferred, true));
+    fn redirect_uses_the_preferred_endpoint_type() {
+        let moved = |preferred, address_kind| {
+            let map = SlotMap::from_cluster(&cluster(|s| s.preferred_endpoint = preferred, true));
             let redirect = map.route(8192, Access::default()).with_keys(0, 0, true);
-            map.error(8192, redirect.expect_err("not here"), viewer).to_string()
+            map.error(8192, redirect.expect_err("redirected"), address_kind).to_string()
         };
-        let v4 = Viewer::default();
+        let v4 = AddressKind::default();
         assert_eq!(moved(EndpointType::Hostname, v4), "MOVED 8192 two.example:7001");
         assert_eq!(moved(EndpointType::Unknown, v4), "MOVED 8192 :7001");
-        let v6 = Viewer { ipv6: true, ..v4 };
+        let v6 = AddressKind { ipv6: true, ..v4 };
         assert_eq!(moved(EndpointType::Ip, v6), "MOVED 8192 10.0.0.2:7001");
-        let tls = Viewer { tls: true, ..v4 };
+        let tls = AddressKind { tls: true, ..v4 };
         assert_eq!(moved(EndpointType::Ip, tls), "MOVED 8192 8.8.8.8:0");
     }
 
     #[test]
-    fn a_cluster_that_is_down_serves_what_it_was_told_to_serve() {
+    fn down_cluster_honors_the_allow_when_down_settings() {
         let read = Access::default();
         let write = Access { write: true, ..read };
         let spublish = Access { shard_pubsub: true, ..read };
         let keys = (0, 1, true);
-        let map = SlotMap::of(&cluster(|_| {}, false));
-        assert_eq!(shown(&map, 0, read, keys), "CLUSTERDOWN The cluster is down");
-        assert_eq!(shown(&map, 0, spublish, keys), "here");
-        assert_eq!(shown(&map, 16383, read, keys), "CLUSTERDOWN Hash slot not served");
-        let map = SlotMap::of(&cluster(
+        let map = SlotMap::from_cluster(&cluster(|_| {}, false));
+        assert_eq!(route_text(&map, 0, read, keys), "CLUSTERDOWN The cluster is down");
+        assert_eq!(route_text(&map, 0, spublish, keys), "here");
+        assert_eq!(route_text(&map, 16383, read, keys), "CLUSTERDOWN Hash slot not served");
+        let map = SlotMap::from_cluster(&cluster(
             |settings| {
                 settings.allow_reads_when_down = true;
                 settings.allow_shard_publish_when_down = false;
             },
             false,
         ));
-        assert_eq!(shown(&map, 0, read, keys), "here");
+        assert_eq!(route_text(&map, 0, read, keys), "here");
         assert_eq!(
-            shown(&map, 0, write, keys),
+            route_text(&map, 0, write, keys),
             "CLUSTERDOWN The cluster is down and only accepts read commands"
         );
-        assert_eq!(shown(&map, 0, spublish, keys), "CLUSTERDOWN The cluster is down");
+        assert_eq!(route_text(&map, 0, spublish, keys), "CLUSTERDOWN The cluster is down");
     }
 
     #[test]
-    fn waiting_ends_where_the_slot_goes_away() {
+    fn blocked_client_is_redirected_when_the_slot_moves() {
         let mut cluster = cluster(|_| {}, true);
         let access = Access { write: true, ..Access::default() };
-        let map = SlotMap::of(&cluster);
-        assert_eq!(map.ends_wait(100, access), None, "still ours");
-        assert_eq!(map.ends_wait(9000, access), None, "being taken over");
-        cluster.set_slot(100, SetSlot::Node(OTHER.as_bytes()), 0).expect("both are known");
-        let map = SlotMap::of(&cluster);
-        let redirect = map.ends_wait(100, access).expect("gone");
-        let error = map.error(100, redirect, Viewer::default()).to_string();
+        let map = SlotMap::from_cluster(&cluster);
+        assert_eq!(map.redirect_blocked(100, access), None, "still owned");
+        assert_eq!(map.redirect_blocked(9000, access), None, "importing");
+        cluster.set_slot(100, SetSlot::Node(OTHER.as_bytes()), 0).expect("both nodes are known");
+        let map = SlotMap::from_cluster(&cluster);
+        let redirect = map.redirect_blocked(100, access).expect("gone");
+        let error = map.error(100, redirect, AddressKind::default()).to_string();
         assert_eq!(error, "MOVED 100 8.8.8.8:7001");
     }
 
     #[test]
-    fn handshakes_are_not_shown() {
+    fn nodes_in_handshake_are_hidden() {
         let mut cluster = cluster(|_| {}, true);
         cluster.meet(2_000_000, IpAddr::V4(Ipv4Addr::LOCALHOST), 1, 2);
-        assert_eq!(cluster.nodes().filter(|(_, node)| is_shown(node)).count(), 2);
+        assert_eq!(cluster.nodes().filter(|(_, node)| is_visible(node)).count(), 2);
     }
 }

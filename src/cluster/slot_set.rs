@@ -1,9 +1,9 @@
-//! A set of hash slots as the bus carries it: a bitmap of 2048 bytes, slot 0 in the lowest bit of
+//! A set of hash slots in the bus format: a bitmap of 2048 bytes, with slot 0 in the lowest bit of
 //! the first byte.
 
 use std::fmt;
 
-/// How many hash slots the key space is cut into.
+/// The number of hash slots.
 pub const SLOTS: u16 = 16384;
 
 const BYTES: usize = SLOTS as usize / 8;
@@ -39,14 +39,14 @@ impl SlotSet {
         self.len == 0
     }
 
-    /// A slot outside of the key space is in no set.
+    /// Returns `true` if the set contains `slot`, and `false` for a slot that is out of range.
     pub fn contains(&self, slot: u16) -> bool {
         self.bits.get(slot as usize / 8).is_some_and(|byte| byte & (1 << (slot % 8)) != 0)
     }
 
-    /// Adds `slot`; true if it was not there.
+    /// Adds `slot`. Returns `true` if it was not present.
     pub fn insert(&mut self, slot: u16) -> bool {
-        assert!(slot < SLOTS, "slot {slot} is outside of the key space");
+        assert!(slot < SLOTS, "slot {slot} is out of range");
         let new = !self.contains(slot);
         self.bits[slot as usize / 8] |= 1 << (slot % 8);
         self.len += u16::from(new);
@@ -59,8 +59,8 @@ impl SlotSet {
         }
     }
 
-    /// What is in this set and not in `others`.
-    pub fn without(&self, others: &SlotSet) -> SlotSet {
+    /// Returns the slots that are in this set but not in `others`.
+    pub fn difference(&self, others: &SlotSet) -> SlotSet {
         let mut rest = self.clone();
         // Every heartbeat calls this, usually with one empty set.
         if !self.is_empty() && !others.is_empty() {
@@ -69,7 +69,7 @@ impl SlotSet {
         rest
     }
 
-    /// Removes `slot`; true if it was there.
+    /// Removes `slot`. Returns `true` if it was present.
     pub fn remove(&mut self, slot: u16) -> bool {
         let old = self.contains(slot);
         if old {
@@ -79,7 +79,7 @@ impl SlotSet {
         old
     }
 
-    /// The slots in ascending order.
+    /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = u16> + '_ {
         self.bits.iter().enumerate().flat_map(|(index, &byte)| {
             (0..8)
@@ -88,22 +88,22 @@ impl SlotSet {
         })
     }
 
-    /// The maximal runs of consecutive slots, first and last slot of each, in ascending order.
+    /// Returns the maximal inclusive ranges of consecutive slots, in ascending order.
     pub fn ranges(&self) -> Vec<(u16, u16)> {
         let mut ranges: Vec<(u16, u16)> = Vec::new();
         for (index, &byte) in self.bits.iter().enumerate() {
-            // A byte has up to four runs.
-            let (mut bits, mut at) = (u32::from(byte), index as u16 * 8);
+            // A byte contains up to four ranges.
+            let (mut bits, mut offset) = (u32::from(byte), index as u16 * 8);
             while bits != 0 {
                 let skipped = bits.trailing_zeros();
                 let run = (bits >> skipped).trailing_ones();
-                let first = at + skipped as u16;
+                let first = offset + skipped as u16;
                 let end = first + run as u16;
                 match ranges.last_mut() {
                     Some((_, last)) if *last + 1 == first => *last = end - 1,
                     _ => ranges.push((first, end - 1)),
                 }
-                (bits, at) = (bits >> skipped >> run, end);
+                (bits, offset) = (bits >> skipped >> run, end);
             }
         }
         ranges
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bitmap_has_slot_zero_in_the_lowest_bit() {
+    fn slot_zero_is_the_lowest_bit() {
         let set: SlotSet = [0, 9, 16383].into_iter().collect();
         assert_eq!((set.as_bytes()[0], set.as_bytes()[1], set.as_bytes()[2047]), (1, 2, 0x80));
         assert_eq!(SlotSet::from_bytes(set.as_bytes()), set);
@@ -150,7 +150,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_an_ordered_set(
+        fn behaves_like_a_btree_set(
             ops in proptest::collection::vec((any::<bool>(), 0..SLOTS), 0..100)
         ) {
             let (mut set, mut model) = (SlotSet::new(), BTreeSet::new());
@@ -163,11 +163,11 @@ mod tests {
             }
             prop_assert_eq!(set.len() as usize, model.len());
             prop_assert!(set.iter().eq(model.iter().copied()));
-            let mut spread = Vec::new();
+            let mut expanded = Vec::new();
             for (first, last) in set.ranges() {
-                spread.extend(first..=last);
+                expanded.extend(first..=last);
             }
-            prop_assert!(spread.iter().eq(model.iter()));
+            prop_assert!(expanded.iter().eq(model.iter()));
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Commands as rights see them: the catalog that rules are read with, and what a call wants to touch.
+//! Connects commands to the ACL system: builds the catalog that ACL rules are resolved against, and
+//! the access request of a call.
 
 use std::sync::LazyLock;
 
@@ -7,46 +8,53 @@ use smallvec::SmallVec;
 use super::cx::Cx;
 use super::spec::{Acl, Channels, Flags, KeyFlags};
 use super::table::{Command, CommandTable};
-use crate::acl::{Catalog, ChannelUse, DatabaseUse, Demand, KeyUse, Listed};
+use crate::acl::{AccessRequest, Catalog, CatalogEntry, ChannelAccess, DatabaseAccess, KeyAccess};
 use crate::protocol::{Args, parse_i64};
 
-/// All commands by the names that they are declared with: rules hold whatever `rename-command` says.
+/// Returns the catalog of all commands under their declared names. ACL rules are not affected by
+/// `rename-command`.
 pub fn catalog() -> &'static Catalog {
     static CATALOG: LazyLock<Catalog> = LazyLock::new(|| {
-        let listed = |command: &Command| Listed {
+        let to_entry = |command: &Command| CatalogEntry {
             name: command.full_name.clone(),
             categories: command.spec.acl_categories().0,
             parent: command.parent,
         };
-        let commands = CommandTable::declared().all().iter().map(listed).collect();
+        let commands = CommandTable::declared().all().iter().map(to_entry).collect();
         let categories = Acl::NAMES.iter().map(|(category, name)| (*name, category.0)).collect();
         Catalog::new(commands, categories)
     });
     &CATALOG
 }
 
-/// Whether the client may do what the running command wants, and read any key beside.
+/// Returns `true` if the client is allowed to run the current command and to read every key.
 pub(super) fn may_read_all_keys(cx: &Cx<'_>, args: &Args<'_>) -> bool {
     let (Some(command), Some(account)) = (CommandTable::get().find(args.at(0)), &cx.client.user)
     else {
         return false;
     };
-    let demand = command.demand(args, cx.client.db, cx.server.store.databases());
-    account.user().may_read_all_keys(&demand)
+    let request = command.access_request(args, cx.client.db, cx.server.store.databases());
+    account.user().allows_with_all_keys_readable(&request)
 }
 
 impl Command {
-    /// What a call wants to touch, made in the database `db` of so many.
-    pub fn demand<'a>(&self, args: &Args<'a>, db: u16, databases: u16) -> Demand<'a> {
-        let keys = self.keys(args).unwrap_or_default().into_iter().map(|key| KeyUse {
-            at: key.index,
+    /// Returns the keys, channels and databases that a call accesses. `db` is the selected database
+    /// and `databases` is the number of databases.
+    pub fn access_request<'a>(
+        &self,
+        args: &Args<'a>,
+        db: u16,
+        databases: u16,
+    ) -> AccessRequest<'a> {
+        let keys = self.keys(args).unwrap_or_default().into_iter().map(|key| KeyAccess {
+            arg_index: key.index,
             name: args.at(key.index),
             reads: key.flags.has(KeyFlags::ACCESS),
             writes: key.flags.has(KeyFlags::INSERT.or(KeyFlags::DELETE).or(KeyFlags::UPDATE)),
         });
-        Demand {
+        AccessRequest {
             command: self.id,
-            is_open: self.flags.has(Flags::NO_AUTH),
+            is_no_auth: self.flags.has(Flags::NO_AUTH),
             first_arg: args.get(1),
             databases: self.databases(args, db, databases),
             keys: keys.collect(),
@@ -54,7 +62,7 @@ impl Command {
         }
     }
 
-    fn channels<'a>(&self, args: &Args<'a>) -> SmallVec<[ChannelUse<'a>; 2]> {
+    fn channels<'a>(&self, args: &Args<'a>) -> SmallVec<[ChannelAccess<'a>; 2]> {
         let count = match self.spec.channels {
             Channels::None => 0,
             Channels::First => 1,
@@ -62,33 +70,37 @@ impl Command {
         };
         let is_pattern = self.spec.channels == Channels::Patterns;
         let channels = args.iter().enumerate().skip(1).take(count);
-        channels.map(|(at, name)| ChannelUse { at, name, is_pattern }).collect()
+        channels.map(|(at, name)| ChannelAccess { arg_index: at, name, is_pattern }).collect()
     }
 
-    /// The databases that a call names, if there are all of them, and its own if it looks into that.
-    fn databases(&self, args: &Args<'_>, db: u16, count: u16) -> SmallVec<[DatabaseUse; 2]> {
+    /// Returns the databases that a call accesses: those in its arguments, provided that all of
+    /// them are valid, and the selected one if the command uses it.
+    fn databases(&self, args: &Args<'_>, db: u16, db_count: u16) -> SmallVec<[DatabaseAccess; 2]> {
         if self.flags.has(Flags::ALL_DBS) {
-            return (0..count).map(|number| DatabaseUse { number, at: 0 }).collect();
+            return (0..db_count).map(|number| DatabaseAccess { number, arg_index: 0 }).collect();
         }
-        let named = self.spec.find_databases.map(|find| find(args)).unwrap_or_default();
+        let db_args = self.spec.find_databases.map(|find| find(args)).unwrap_or_default();
         let number = |at: usize| {
             let number = parse_i64(args.get(at)?).and_then(|number| u16::try_from(number).ok())?;
-            (number < count).then_some(DatabaseUse { number, at })
+            (number < db_count).then_some(DatabaseAccess { number, arg_index: at })
         };
-        let named: Option<SmallVec<[DatabaseUse; 2]>> = named.into_iter().map(number).collect();
-        let mut uses = named.unwrap_or_default();
-        if self.looks_into_its_database() {
-            uses.push(DatabaseUse { number: db, at: 0 });
+        let db_args: Option<SmallVec<[DatabaseAccess; 2]>> =
+            db_args.into_iter().map(number).collect();
+        let mut uses = db_args.unwrap_or_default();
+        if self.uses_selected_db() {
+            uses.push(DatabaseAccess { number: db, arg_index: 0 });
         }
         uses
     }
 
-    fn looks_into_its_database(&self) -> bool {
+    fn uses_selected_db(&self) -> bool {
         let has_keys = self.spec.keys.iter().any(|spec| !spec.flags.has(KeyFlags::NOT_KEY));
-        let data = Acl::KEYSPACE.or(Acl::READ).or(Acl::WRITE);
-        // SWAPDB has no keys of its own database, and says which it means.
-        let names_all = self.spec.find_databases.is_some() && !has_keys;
-        !names_all
-            && (has_keys || self.spec.find_keys.is_some() || self.spec.acl_categories().has(data))
+        let data_categories = Acl::KEYSPACE.or(Acl::READ).or(Acl::WRITE);
+        // SWAPDB has no keys in the selected database and names its databases explicitly.
+        let names_all_dbs = self.spec.find_databases.is_some() && !has_keys;
+        !names_all_dbs
+            && (has_keys
+                || self.spec.find_keys.is_some()
+                || self.spec.acl_categories().has(data_categories))
     }
 }

@@ -1,77 +1,78 @@
-//! What a running command is given.
+//! The context that is passed to a command handler.
 
 use super::error::CommandError;
-use super::goal::LogGoal;
 use super::spec::{CommandSpec, Run};
+use super::wait_target::WaitTarget;
 use crate::config::ClientClass;
 use crate::keyspace::{BlockedKind, Keyspace, StrRef};
 use crate::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use crate::server::Server;
-use crate::session::{Client, ClientFlags, REPLY_ROOM_MAX};
+use crate::session::{Client, ClientFlags, REPLY_BUFFER_BYTES_MAX};
 
-/// What running a command comes to. On `Err` the error is the reply, and nothing was changed.
+/// The result of a command. On `Err`, the error is the reply and nothing was modified.
 pub type CommandResult = Result<(), CommandError>;
 
-/// What a blocked client is told when its time is up.
+/// The reply that a blocked client receives on timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimeoutReply {
     Null,
     NullArray,
-    /// WAIT and WAITAOF: who has the client's changes by then.
-    Progress(LogGoal),
+    /// WAIT and WAITAOF: the number of acknowledgements of the client's writes at that time.
+    Progress(WaitTarget),
 }
 
-/// A wish to wait for keys.
+/// A command's request to block the client on keys.
 #[derive(Debug, Clone)]
 pub struct BlockRequest {
     pub keys: Vec<Box<[u8]>>,
     pub kind: BlockedKind,
-    /// Unix milliseconds; `None` waits for ever.
+    /// The deadline in Unix milliseconds. `None` blocks indefinitely.
     pub deadline_ms: Option<u64>,
     pub on_timeout: TimeoutReply,
-    /// What is run again, if not the command as it came.
+    /// The command to execute on wake-up, if it differs from the original one.
     pub args: Option<OwnedArgs>,
-    /// When it is to be run again though no key was changed, in Unix milliseconds.
+    /// When to retry the command even if no key has changed, in Unix milliseconds.
     pub retry_ms: Option<u64>,
 }
 
-/// The context of one command. The fields are apart so that they can be borrowed apart.
+/// The context of one command. The fields are public so that they can be borrowed independently.
 pub struct Cx<'a> {
     pub ks: Keyspace<'a>,
     pub reply: Reply<'a>,
     pub client: &'a mut Client,
     pub server: &'a Server,
     pub spec: &'static CommandSpec,
-    /// The core that runs the command.
-    pub core: usize,
-    /// Not inside MULTI or a script: the client may be made to wait.
+    /// The index of the worker that executes the command.
+    pub worker: usize,
+    /// Whether the client may block. `false` inside MULTI and scripts.
     pub can_block: bool,
-    /// It may run on a thread of its own, if it says that it is heavy.
-    pub can_go_apart: bool,
-    /// Set by [`Cx::block`]; dispatch does the rest.
+    /// Whether the command may be offloaded to another thread if it is expensive.
+    pub can_offload: bool,
+    /// Set by [`Cx::block`]. The dispatcher blocks the client after the handler returns.
     pub blocked: Option<BlockRequest>,
 }
 
-/// What an element of a reply takes at least.
+/// The minimum encoded size of a reply element.
 const ELEMENT_BYTES_MIN: u64 = 6;
 
 impl<'a> Cx<'a> {
-    /// As [`Keyspace::untouched`], for code that needs the whole context.
-    pub fn untouched<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
-        let before = std::mem::replace(&mut self.ks.no_touch, true);
+    /// Runs `f` without counting its key lookups. Like [`Keyspace::without_touch`], for code that needs
+    /// the whole context.
+    pub fn without_touch<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
+        let was_no_touch = std::mem::replace(&mut self.ks.no_touch, true);
         let result = f(self);
-        self.ks.no_touch = before;
+        self.ks.no_touch = was_no_touch;
         result
     }
 
-    /// For a heavy command on its own thread: it runs to its end.
-    pub fn apart(
+    /// Creates the context of an offloaded command, which can neither block nor be offloaded again.
+    pub fn for_offload(
         ks: Keyspace<'a>,
         reply: Reply<'a>,
         client: &'a mut Client,
         server: &'a Server,
         spec: &'static CommandSpec,
-        core: usize,
+        worker: usize,
     ) -> Self {
         Self {
             ks,
@@ -79,15 +80,15 @@ impl<'a> Cx<'a> {
             client,
             server,
             spec,
-            core,
+            worker,
             can_block: false,
-            can_go_apart: false,
+            can_offload: false,
             blocked: None,
         }
     }
 
-    /// Makes the client wait for one of `keys`: the command is run again when one of them gets a
-    /// value of `kind`. Where nobody may wait it answers as if the time was up.
+    /// Blocks the client on `keys`. The command is executed again when one of them receives a value
+    /// of `kind`. If the client cannot block, writes the timeout reply instead.
     pub fn block<'k>(
         &mut self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -104,30 +105,43 @@ impl<'a> Cx<'a> {
             Some(BlockRequest { keys, kind, deadline_ms, on_timeout, args: None, retry_ms: None });
     }
 
-    /// Has the keys that `names` tells of held beside those among the arguments, for a command that finds
-    /// out on its way which they are ([`Run::Reaching`]). It asks before it changes anything. On `Err` it
-    /// returns at once: they are in other hands, and it runs again from its start, with all of them.
-    pub fn reach(&mut self, names: impl FnOnce(&mut dyn FnMut(&[u8]))) -> CommandResult {
-        debug_assert!(matches!(self.spec.run, Run::Reaching(_)), "{} may not", self.spec.name);
-        // Nobody sees this reply.
-        if self.ks.reach(names) { Ok(()) } else { Err(CommandError::Replied) }
+    /// Adds the keys that `visit_keys` reports to the lock set, for a command that discovers its
+    /// keys while it runs ([`Run::Extending`]).
+    ///
+    /// The handler must call this before it modifies anything. `Err` means a lock conflict: the
+    /// handler must return immediately, and is restarted with the larger lock set.
+    pub fn extend_lock_set(
+        &mut self,
+        visit_keys: impl FnOnce(&mut dyn FnMut(&[u8])),
+    ) -> CommandResult {
+        debug_assert!(
+            matches!(self.spec.run, Run::Extending(_)),
+            "{} is not allowed to extend its lock set",
+            self.spec.name
+        );
+        // The command is restarted, so this result never reaches the client.
+        if self.ks.extend_lock_set(visit_keys) { Ok(()) } else { Err(CommandError::Replied) }
     }
 
-    /// The length of the output from which on the client will be closed instead of answered, so that
-    /// writing more is in vain. Scripts read their replies themselves.
+    /// Returns the output length at which the client is disconnected for exceeding its output
+    /// buffer limit, so that writing more is pointless. There is no limit for scripts, which
+    /// consume their replies themselves.
     pub fn reply_len_max(&self) -> usize {
         if self.client.flags.has(ClientFlags::PROXY) {
             return usize::MAX;
         }
         match self.server.output_bytes_max(&self.client.info, ClientClass::Normal) {
             0 => usize::MAX,
-            hard => self.reply.len() + hard as usize + 2 * REPLY_ROOM_MAX as usize,
+            hard_limit => {
+                self.reply.len() + hard_limit as usize + 2 * REPLY_BUFFER_BYTES_MAX as usize
+            }
         }
     }
 
-    /// As [`Cx::reply_len_max`] for a reply of as many elements as the caller likes. It is no longer than
-    /// a string may be: nobody takes all the memory with one short command.
-    pub fn drawn_len_max(&self, elements: u64) -> Result<usize, CommandError> {
+    /// Like [`Cx::reply_len_max`], for a reply whose number of elements is chosen by the client.
+    /// Also caps the reply at `proto-max-bulk-len`, so that one short command cannot exhaust the
+    /// memory.
+    pub fn random_reply_len_max(&self, elements: u64) -> Result<usize, CommandError> {
         let (len_max, bytes_max) =
             (self.reply_len_max(), self.server.config.proto_max_bulk_len.get());
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
@@ -138,9 +152,10 @@ impl<'a> Cx<'a> {
         Ok(len_max.min(self.reply.len().saturating_add(bytes_max)))
     }
 
-    /// Ends a reply that began at `start` and has passed [`Cx::drawn_len_max`]: a client with a limit is
-    /// closed for it, others are told.
-    pub fn refuse_drawn(&mut self, start: usize) -> CommandResult {
+    /// Ends a reply that began at `start` and has exceeded [`Cx::random_reply_len_max`]. A client
+    /// with an output buffer limit is disconnected for it. Any other client receives an error
+    /// instead of the reply.
+    pub fn reject_oversized_reply(&mut self, start: usize) -> CommandResult {
         if self.reply_len_max() != usize::MAX {
             return Ok(());
         }
@@ -148,7 +163,7 @@ impl<'a> Cx<'a> {
         Err(CommandError::OutOfRange)
     }
 
-    /// The value of a string key, as a bulk string.
+    /// Writes the value of a string key as a bulk string.
     pub fn bulk_str_ref(reply: &mut Reply<'_>, value: StrRef<'_>) {
         match value {
             StrRef::Bytes(bytes) => reply.bulk(bytes),
@@ -158,16 +173,17 @@ impl<'a> Cx<'a> {
     }
 }
 
-/// Writes what a client whose time is up is told.
+/// Writes the reply for a blocked client that has timed out.
 pub fn write_timeout(reply: &mut Reply<'_>, kind: TimeoutReply, server: &Server) {
     match kind {
         TimeoutReply::Null => reply.null(),
         TimeoutReply::NullArray => reply.null_array(),
-        TimeoutReply::Progress(goal) => goal.write(server, reply),
+        TimeoutReply::Progress(goal) => goal.write_reply(server, reply),
     }
 }
 
-/// The number of a database, which Valkey holds in 32 bits; whether it exists is another question.
+/// Parses a database index, which must fit in 32 bits as in Valkey. Does not check that the
+/// database exists.
 pub fn db_arg(args: &Args<'_>, index: usize) -> Result<i64, CommandError> {
     let number = int_arg(args, index)?;
     if i32::try_from(number).is_err() {
@@ -178,7 +194,7 @@ pub fn db_arg(args: &Args<'_>, index: usize) -> Result<i64, CommandError> {
     Ok(number)
 }
 
-/// An integer argument, or "value is not an integer or out of range".
+/// Parses an integer argument. Fails with "value is not an integer or out of range".
 pub fn int_arg(args: &Args<'_>, index: usize) -> Result<i64, CommandError> {
     parse_i64(args.at(index)).ok_or(CommandError::NotInteger)
 }

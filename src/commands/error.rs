@@ -1,14 +1,14 @@
-//! Why a command was refused.
+//! The errors that commands return.
 
 use std::borrow::Cow;
 
 use crate::config::Config;
 use crate::keyspace::WrongType;
-use crate::protocol::{Args, shown};
+use crate::protocol::{Args, escape_arg};
 use crate::types::hll;
 
-/// An error reply. Clients match on the first word, so every code is a variant; `Err` carries the
-/// text behind `ERR`.
+/// An error reply. Clients match on the first word, so every error code has a variant. `Err`
+/// carries the text that follows `ERR`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
@@ -43,9 +43,9 @@ pub enum CommandError {
          report errors during writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). \
          Please check the {0} logs for details about the RDB error."
     )]
-    Unsaved(&'static str),
+    RdbSaveFailed(&'static str),
     #[error("MISCONF Errors writing to the AOF file: {0}")]
-    Unwritten(String),
+    AofWriteFailed(String),
     #[error("NOREPLICAS Not enough good replicas to write.")]
     NoReplicas,
     #[error("READONLY You can't write against a read only replica.")]
@@ -75,7 +75,7 @@ pub enum CommandError {
     #[error("EXECABORT Transaction discarded because of previous errors.")]
     ExecAbort,
     #[error("EXECABORT Transaction discarded because of: {0}")]
-    ExecRefused(String),
+    ExecRejected(String),
     #[error("BUSY {0}")]
     Busy(Cow<'static, str>),
     #[error("BUSYKEY Target key name already exists.")]
@@ -98,48 +98,50 @@ pub enum CommandError {
     ClusterDown(&'static str),
     #[error("ERR {0}")]
     Err(Cow<'static, str>),
-    /// A whole error line, code included: what a script raised.
+    /// A complete error line including its code, such as an error raised by a script.
     #[error("{0}")]
-    Line(String),
-    /// No reply yet, and nothing done: see [`super::weight`].
+    Raw(String),
+    /// Not a reply: the command has done nothing and must be offloaded. See [`super::cost`].
     #[error("")]
-    Heavy,
-    /// No reply yet: see [`super::Awaited`].
+    Offload,
+    /// Not a reply: the result is not available yet. See [`super::PendingReply`].
     #[error("")]
-    Awaited,
-    /// The reply is already written (an error from a nested call); nothing is added.
+    Pending,
+    /// The reply has already been written, for example the error of a nested call. Nothing is
+    /// added.
     #[error("")]
     Replied,
 }
 
 impl CommandError {
-    /// An `ERR` with a fixed text.
+    /// Creates an `ERR` error with a static message.
     pub const fn err(text: &'static str) -> Self {
         Self::Err(Cow::Borrowed(text))
     }
 
-    /// A script, or a function, has been running for too long.
+    /// Creates the `BUSY` error for a script or function that has been running for too long.
     pub fn busy(config: &Config, is_function: bool) -> Self {
-        let (name, of) = (config.product_name(), if is_function { "FUNCTION" } else { "SCRIPT" });
+        let (name, container) =
+            (config.product_name(), if is_function { "FUNCTION" } else { "SCRIPT" });
         Self::Busy(
             format!(
-                "{name} is busy running a script. You can only call {of} KILL or SHUTDOWN NOSAVE."
+                "{name} is busy running a script. You can only call {container} KILL or SHUTDOWN NOSAVE."
             )
             .into(),
         )
     }
 
-    /// Arguments that a subcommand can do nothing with.
-    pub fn misused(args: &Args<'_>) -> Self {
-        let given = args.at(1);
-        let given = shown(&given[..given.len().min(128)]);
-        let command = shown(args.at(0)).to_uppercase();
+    /// Creates the error for an unknown subcommand or a wrong number of subcommand arguments.
+    pub fn subcommand_syntax(args: &Args<'_>) -> Self {
+        let subcommand = args.at(1);
+        let subcommand = escape_arg(&subcommand[..subcommand.len().min(128)]);
+        let command = escape_arg(args.at(0)).to_uppercase();
         Self::text(format!(
-            "unknown subcommand or wrong number of arguments for '{given}'. Try {command} HELP."
+            "unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP."
         ))
     }
 
-    /// An `ERR` with a composed text.
+    /// Creates an `ERR` error with a formatted message.
     pub fn text(text: String) -> Self {
         Self::Err(Cow::Owned(text))
     }

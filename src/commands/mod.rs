@@ -1,23 +1,23 @@
-//! Commands: a folder per group of COMMAND DOCS, one declaration each.
+//! Command declarations and handlers, with one directory per COMMAND DOCS group.
 //!
-//! A command reads its arguments, works on [`Cx::ks`] and writes [`Cx::reply`]. It does not know
-//! from which thread, connection or script it is called, nor what is locked: `dispatch` reads
-//! that off its [`CommandSpec`].
+//! A handler parses its arguments, operates on [`Cx::ks`] and writes to [`Cx::reply`]. It does not
+//! know which thread, connection or script called it, or which latches are held. `dispatch` derives
+//! the locking from the [`CommandSpec`].
 
 mod access;
-mod awaited;
 pub mod bitmap;
 pub mod cluster;
 pub mod connection;
+pub mod cost;
 mod cx;
 mod error;
-mod flow;
 pub mod generic;
 pub mod geo;
-mod goal;
 pub mod hash;
 pub mod hyperloglog;
 pub mod list;
+mod manual_cx;
+mod pending;
 pub mod pubsub;
 pub mod random;
 pub mod scan_args;
@@ -31,25 +31,25 @@ pub mod string;
 mod table;
 mod timeout;
 pub mod transactions;
-pub mod weight;
+mod wait_target;
 
 pub use access::catalog;
-pub use awaited::{Answer, Awaited, Ending};
-pub use cluster::SlotsReplies;
-pub(crate) use cluster::viewer as cluster_viewer;
+pub use cluster::SlotsReplyCache;
+pub(crate) use cluster::address_kind as cluster_viewer;
 pub(crate) use connection::describe_client;
 pub use cx::{BlockRequest, CommandResult, Cx, TimeoutReply, db_arg, int_arg, write_timeout};
 pub use error::CommandError;
-pub use flow::{Flow, Hold, Locks};
-pub use goal::LogGoal;
+pub use manual_cx::{LockProvider, LockScope, ManualCx};
+pub use pending::{Completion, Outcome, PendingReply};
 pub use spec::{
-    Acl, Arg, ArgKind, Arity, Begin, Channels, CommandSpec, Find, FindDatabasesFn, FindKeysFn,
-    FindScriptFn, Flags, Group, KeyFlags, KeySpec, Run, RunFn, ScriptFlagsFn,
+    Acl, Arg, ArgKind, Arity, BeginSearch, Channels, CommandSpec, FindDatabasesFn, FindKeys,
+    FindKeysFn, FindScriptFn, Flags, Group, KeyFlags, KeySpec, Run, RunFn, ScriptFlagsFn,
 };
 pub use table::{Command, CommandTable, KeyPosition, KeyPositions, is_declared, set_renames};
+pub use wait_target::WaitTarget;
 
-/// Every family's commands. A spec that is missing in its family's list is dead code.
-static FAMILIES: &[&[&[&CommandSpec]]] = &[
+/// The commands of every group. A spec that is missing from its group's list is dead code.
+static GROUPS: &[&[&[&CommandSpec]]] = &[
     bitmap::COMMANDS,
     cluster::COMMANDS,
     connection::COMMANDS,

@@ -1,9 +1,10 @@
-//! What SRANDMEMBER, HRANDFIELD and ZRANDMEMBER have in common.
+//! Argument parsing shared by SRANDMEMBER, HRANDFIELD and ZRANDMEMBER.
 
 use crate::commands::CommandError;
 use crate::protocol::parse_i64;
 
-/// A count of elements to draw: negative to draw each from all. Its absolute value is in range.
+/// Parses the number of elements to sample. A negative count allows repetitions. Rejects
+/// `i64::MIN`, so the absolute value cannot overflow.
 pub fn count_arg(text: &[u8]) -> Result<i64, CommandError> {
     let count = parse_i64(text).ok_or(CommandError::NotInteger)?;
     if count == i64::MIN {
@@ -16,7 +17,7 @@ pub fn count_arg(text: &[u8]) -> Result<i64, CommandError> {
     Ok(count)
 }
 
-/// As [`count_arg`] where each element takes two places in the reply.
+/// Like [`count_arg`], for replies with two items per element.
 pub fn pair_count_arg(text: &[u8]) -> Result<i64, CommandError> {
     let count = count_arg(text)?;
     if count.unsigned_abs() > i64::MAX as u64 / 2 {

@@ -1,36 +1,36 @@
-//! What SCAN and its kin for one key have in common: cursor, MATCH, COUNT, and the reply.
+//! The cursor, options and reply format shared by SCAN, HSCAN, SSCAN and ZSCAN.
 
 use crate::commands::CommandError;
 use crate::glob;
 use crate::protocol::{Args, Reply, parse_i64};
 
-/// Words that only some of the commands take.
+/// The command-specific options that a scan command accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Words {
+pub struct AllowedOptions {
     pub novalues: bool,
     pub noscores: bool,
 }
 
-impl Words {
+impl AllowedOptions {
     pub const NONE: Self = Self { novalues: false, noscores: false };
     pub const NOVALUES: Self = Self { novalues: true, ..Self::NONE };
     pub const NOSCORES: Self = Self { noscores: true, ..Self::NONE };
 }
 
-/// The options of one call.
+/// The parsed options of a scan command.
 #[derive(Debug, Clone, Copy)]
 pub struct ScanArgs<'a> {
-    /// `None` lets everything through.
+    /// The MATCH pattern. `None` matches everything.
     pattern: Option<&'a [u8]>,
-    /// About how many to visit; at least 1.
+    /// The approximate number of elements to visit, at least 1.
     pub count: usize,
     pub novalues: bool,
     pub noscores: bool,
 }
 
 impl<'a> ScanArgs<'a> {
-    /// Reads the options behind the cursor.
-    pub fn parse(args: &Args<'a>, words: Words) -> Result<Self, CommandError> {
+    /// Parses the options that follow the cursor.
+    pub fn parse(args: &Args<'a>, allowed: AllowedOptions) -> Result<Self, CommandError> {
         let mut options = Self { pattern: None, count: 10, novalues: false, noscores: false };
         let mut index = 0;
         while index < args.len() {
@@ -50,14 +50,14 @@ impl<'a> ScanArgs<'a> {
                 options.pattern = (value != b"*").then_some(value);
                 index += 2;
             } else if args.is(index, "novalues") {
-                if !words.novalues {
+                if !allowed.novalues {
                     let text = "NOVALUES option can only be used in HSCAN";
                     return Err(CommandError::err(text));
                 }
                 options.novalues = true;
                 index += 1;
             } else if args.is(index, "noscores") {
-                if !words.noscores {
+                if !allowed.noscores {
                     let text = "NOSCORES option can only be used in ZSCAN";
                     return Err(CommandError::err(text));
                 }
@@ -70,14 +70,14 @@ impl<'a> ScanArgs<'a> {
         Ok(options)
     }
 
-    /// Whether MATCH lets a name through.
+    /// Returns `true` if `name` matches the MATCH pattern.
     pub fn matches(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, name))
     }
 }
 
-/// Reads a cursor as C's `strtoull` would, but for trailing bytes.
-pub fn cursor(text: &[u8]) -> Result<u64, CommandError> {
+/// Parses a cursor like C's `strtoull`, but rejects trailing bytes and a minus sign.
+pub fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
     let digits = text.trim_ascii_start();
     let digits = digits.strip_prefix(b"+").unwrap_or(digits);
     let number = digits.iter().try_fold(0u64, |number, byte| {
@@ -87,26 +87,27 @@ pub fn cursor(text: &[u8]) -> Result<u64, CommandError> {
     number.filter(|_| !digits.is_empty()).ok_or(CommandError::err("invalid cursor"))
 }
 
-/// The reply for a key that is not there.
-pub fn empty_reply(reply: &mut Reply<'_>) {
-    Items::default().reply(reply, 0);
+/// Writes the reply for a key that does not exist.
+pub fn write_empty_reply(reply: &mut Reply<'_>) {
+    ScanItems::default().write_reply(reply, 0);
 }
 
-/// What a scan came upon, kept until the next cursor, which goes first, is known.
+/// The results of a scan. They are buffered because the reply starts with the next cursor, which is
+/// known only at the end.
 #[derive(Debug, Default)]
-pub struct Items {
+pub struct ScanItems {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Items {
+impl ScanItems {
     pub fn push(&mut self, item: &[u8]) {
         self.bytes.extend_from_slice(item);
         self.ends.push(self.bytes.len());
     }
 
-    /// Writes cursor and items.
-    pub fn reply(&self, reply: &mut Reply<'_>, cursor: u64) {
+    /// Writes the cursor and the items.
+    pub fn write_reply(&self, reply: &mut Reply<'_>, cursor: u64) {
         reply.array(2);
         reply.bulk(itoa::Buffer::new().format(cursor).as_bytes());
         reply.array(self.ends.len());
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursors_are_read_as_loosely_as_valkey_does() {
+    fn cursor_parsing_is_as_lenient_as_valkey() {
         for (text, expected) in [
             ("0", Some(0)),
             ("18446744073709551615", Some(u64::MAX)),
@@ -136,7 +137,7 @@ mod tests {
             ("0x5", None),
             ("18446744073709551616", None),
         ] {
-            assert_eq!(cursor(text.as_bytes()).ok(), expected, "{text:?}");
+            assert_eq!(parse_cursor(text.as_bytes()).ok(), expected, "{text:?}");
         }
     }
 }

@@ -1,16 +1,17 @@
-//! What a command declares about itself. Everything else about it is derived from here.
+//! Command declarations. Arity checks, key extraction, locking, ACL categories and COMMAND replies
+//! are all derived from a [`CommandSpec`].
 
 use smallvec::SmallVec;
 
 use super::cx::{CommandResult, Cx};
 use super::error::CommandError;
-use super::flow::Flow;
+use super::manual_cx::ManualCx;
 use super::table::KeyPositions;
 use crate::config::{Config, ProtectedAction};
 use crate::protocol::Args;
 use crate::scripting::{Callee, ScriptFlags, Scripting};
 
-/// The group of COMMAND DOCS.
+/// The group of a command in COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Group {
     Bitmap,
@@ -56,7 +57,7 @@ impl Group {
     }
 }
 
-/// How many arguments a command takes, its name (and its container's) counted.
+/// The number of arguments that a command takes, including the command and subcommand names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arity {
     Exactly(usize),
@@ -71,8 +72,8 @@ impl Arity {
         }
     }
 
-    /// As COMMAND INFO tells it: negative for "at least".
-    pub fn number(self) -> i64 {
+    /// Returns the arity as COMMAND INFO reports it: negative means "at least".
+    pub fn to_signed(self) -> i64 {
         match self {
             Self::Exactly(n) => n as i64,
             Self::AtLeast(n) => -(n as i64),
@@ -90,7 +91,7 @@ macro_rules! bit_set {
             pub const NONE: Self = Self(0);
             $($(#[$bit_doc])* pub const $bit: Self = Self(1 << $value);)*
 
-            /// Every bit with its name on the wire, in the order in which replies list them.
+            /// Every flag with its protocol name, in the order in which replies list them.
             pub const NAMES: &'static [(Self, &'static str)] = &[$((Self::$bit, $text)),*];
 
             pub const fn or(self, other: Self) -> Self {
@@ -105,7 +106,7 @@ macro_rules! bit_set {
                 self.0 & other.0 != 0
             }
 
-            /// The names of the bits that are set.
+            /// Returns the names of the flags that are set.
             pub fn names(self) -> impl Iterator<Item = &'static str> {
                 let shown = move |(bit, name): &&(Self, &str)| self.has(*bit) && !name.is_empty();
                 Self::NAMES.iter().filter(shown).map(|(_, name)| *name)
@@ -115,7 +116,7 @@ macro_rules! bit_set {
 }
 
 bit_set! {
-    /// Command flags, as COMMAND INFO names them.
+    /// Command flags, with the names that COMMAND INFO reports.
     Flags(u32) {
         WRITE = 0, "write";
         READONLY = 1, "readonly";
@@ -132,22 +133,22 @@ bit_set! {
         ASKING = 12, "asking";
         FAST = 13, "fast";
         NO_AUTH = 14, "no_auth";
-        /// Not a write, but replicas are told all the same. COMMAND does not show it.
+        /// The command is not a write but may be propagated to replicas. Not shown by COMMAND.
         MAY_REPLICATE = 15, "";
         NO_MANDATORY_KEYS = 16, "no_mandatory_keys";
         NO_ASYNC_LOADING = 17, "no_async_loading";
         NO_MULTI = 18, "no_multi";
-        /// Derived: the keys cannot be told by first, last and step.
+        /// Derived from the key specs: first key, last key and step cannot describe the keys.
         MOVABLE_KEYS = 19, "movablekeys";
         ALLOW_BUSY = 20, "allow_busy";
-        /// One needs a right to every database. COMMAND does not show it.
+        /// The command requires permission for every database. Not shown by COMMAND.
         ALL_DBS = 21, "";
     }
 }
 
 bit_set! {
     /// ACL categories. `@read`, `@write`, `@admin`, `@dangerous`, `@pubsub`, `@fast`, `@slow` and
-    /// `@blocking` also follow from the flags, see [`CommandSpec::acl_categories`].
+    /// `@blocking` are also derived from the flags. See [`CommandSpec::acl_categories`].
     Acl(u32) {
         KEYSPACE = 0, "keyspace";
         READ = 1, "read";
@@ -174,7 +175,7 @@ bit_set! {
 }
 
 bit_set! {
-    /// What is done to a key.
+    /// How a command accesses a key.
     KeyFlags(u32) {
         RO = 0, "RO";
         RW = 1, "RW";
@@ -190,11 +191,12 @@ bit_set! {
     }
 }
 
-/// Where the search for keys begins.
+/// Where the search for keys starts (`begin_search` in a key spec).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Begin {
+pub enum BeginSearch {
     Index(usize),
-    /// Behind this word; looked for from `start` on (negative: from the end, backwards).
+    /// After this keyword, which is searched for from index `start`. A negative `start` counts from
+    /// the end and searches backwards.
     Keyword {
         word: &'static str,
         start: i32,
@@ -202,17 +204,19 @@ pub enum Begin {
     Unknown,
 }
 
-/// Which arguments from there are keys.
+/// Which arguments are keys, counted from the start of the search (`find_keys` in a key spec).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Find {
-    /// Up to `last` (relative to the beginning; negative: from the end), every `step`-th. With
-    /// `last` -1 and `limit` > 1 only the first 1/`limit` of them.
+pub enum FindKeys {
+    /// Every `step`-th argument up to `last`, which is relative to the start, or to the end if
+    /// negative. If `last` is -1 and `limit` > 1, only the first 1/`limit` of the arguments are
+    /// keys.
     Range {
         last: i32,
         step: usize,
         limit: usize,
     },
-    /// An argument at `count_at` tells how many keys start at `first`, both relative.
+    /// The argument at `count_at` gives the number of keys, which start at `first`. Both indexes
+    /// are relative to the start of the search.
     KeyNum {
         count_at: usize,
         first: usize,
@@ -221,49 +225,59 @@ pub enum Find {
     Unknown,
 }
 
-/// One group of a command's keys.
+/// The positions and access flags of one group of a command's keys.
 #[derive(Debug, Clone, Copy)]
 pub struct KeySpec {
-    pub begin: Begin,
-    pub find: Find,
+    pub begin: BeginSearch,
+    pub find: FindKeys,
     pub flags: KeyFlags,
     pub notes: Option<&'static str>,
 }
 
 impl KeySpec {
-    /// One key at an index.
+    /// A single key at `index`.
     pub const fn at(index: usize) -> Self {
         Self::range(index, 0, 1)
     }
 
-    /// Keys from `first` on; `last` relative to it, negative from the end.
+    /// Keys from index `first` on. `last` is relative to `first`, or to the end if negative.
     pub const fn range(first: usize, last: i32, step: usize) -> Self {
         Self {
-            begin: Begin::Index(first),
-            find: Find::Range { last, step, limit: 0 },
+            begin: BeginSearch::Index(first),
+            find: FindKeys::Range { last, step, limit: 0 },
             flags: KeyFlags::NONE,
             notes: None,
         }
     }
 
-    /// Keys that the arguments do not tell.
+    /// Keys that cannot be determined from the arguments.
     pub const fn unknown() -> Self {
-        Self { begin: Begin::Unknown, find: Find::Unknown, flags: KeyFlags::NONE, notes: None }
+        Self {
+            begin: BeginSearch::Unknown,
+            find: FindKeys::Unknown,
+            flags: KeyFlags::NONE,
+            notes: None,
+        }
     }
 
-    /// A count at `count_at`, and as many keys right behind it.
+    /// A key count at `count_at`, followed by that many keys.
     pub const fn counted(count_at: usize) -> Self {
         Self {
-            begin: Begin::Index(count_at),
-            find: Find::KeyNum { count_at: 0, first: 1, step: 1 },
+            begin: BeginSearch::Index(count_at),
+            find: FindKeys::KeyNum { count_at: 0, first: 1, step: 1 },
             flags: KeyFlags::NONE,
             notes: None,
         }
     }
 
-    /// Keys behind a word.
-    pub const fn behind(word: &'static str, start: i32, find: Find) -> Self {
-        Self { begin: Begin::Keyword { word, start }, find, flags: KeyFlags::NONE, notes: None }
+    /// Keys that follow a keyword.
+    pub const fn after_keyword(word: &'static str, start: i32, find: FindKeys) -> Self {
+        Self {
+            begin: BeginSearch::Keyword { word, start },
+            find,
+            flags: KeyFlags::NONE,
+            notes: None,
+        }
     }
 
     pub const fn with(mut self, flags: KeyFlags) -> Self {
@@ -271,18 +285,18 @@ impl KeySpec {
         self
     }
 
-    pub const fn note(mut self, notes: &'static str) -> Self {
+    pub const fn with_notes(mut self, notes: &'static str) -> Self {
         self.notes = Some(notes);
         self
     }
 
-    /// Only looked at, and answered: `RO access`.
+    /// Marks the key as read and returned to the client: `RO access`.
     pub const fn read_only(self) -> Self {
         self.with(KeyFlags::RO.or(KeyFlags::ACCESS))
     }
 }
 
-/// The kind of an argument in COMMAND DOCS.
+/// The type of an argument in COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArgKind {
     String,
@@ -312,15 +326,15 @@ impl ArgKind {
     }
 }
 
-/// One argument, for COMMAND DOCS.
+/// The description of an argument in COMMAND DOCS.
 #[derive(Debug, Clone, Copy)]
 pub struct Arg {
     pub name: &'static str,
     pub kind: ArgKind,
-    /// What is shown instead of the name, if not the name.
+    /// The display text, if it differs from the name.
     pub display: Option<&'static str>,
     pub token: Option<&'static str>,
-    /// Which of the command's key specs a key belongs to; Valkey also tells it of some counts.
+    /// The index of the key spec that a key belongs to. Valkey also reports it for some key counts.
     pub key_spec: Option<usize>,
     pub optional: bool,
     pub multiple: bool,
@@ -373,8 +387,8 @@ impl Arg {
         Self::new(name, ArgKind::UnixTime)
     }
 
-    /// A word that is an argument by itself.
-    pub const fn word(name: &'static str, token: &'static str) -> Self {
+    /// A keyword without a value, such as `NX`.
+    pub const fn pure_token(name: &'static str, token: &'static str) -> Self {
         Self::new(name, ArgKind::PureToken).token(token)
     }
 
@@ -432,40 +446,41 @@ impl Arg {
     }
 }
 
-/// A command's code.
+/// A command handler.
 pub type RunFn = fn(&mut Cx<'_>, &Args<'_>) -> CommandResult;
 
-/// Finds the script or function that a command calls, and how many keys it is given.
+/// Returns the script or function that a command calls, and its number of keys.
 pub type FindScriptFn = fn(&Scripting, &Args<'_>) -> Result<(Callee, usize), CommandError>;
 
-/// What the script that a command calls has declared; `None` if nothing, or there is no such script.
+/// Returns the flags declared by the script that a command calls, or `None` if the script declares
+/// none or does not exist.
 pub type ScriptFlagsFn = fn(&Scripting, &Args<'_>) -> Option<ScriptFlags>;
 
-/// How a command is run, which says what is locked meanwhile.
+/// How a command is executed, which determines the locks that are held while it runs.
 #[derive(Clone, Copy)]
 pub enum Run {
-    /// The shards of its keys are held.
+    /// The shards of the command's keys are latched.
     OnShard(RunFn),
-    /// The same, but on its way it may ask for more: see [`Cx::reach`].
-    Reaching(RunFn),
-    /// It touches no key: nothing is held.
+    /// Like `OnShard`, but the handler may lock more keys. See [`Cx::extend_lock_set`].
+    Extending(RunFn),
+    /// The command accesses no keys and holds no locks.
     Local(RunFn),
-    /// The gate is closed: every shard is held.
-    Gated(RunFn),
-    /// It decides itself what to hold: SCAN, INFO.
-    Flow(fn(&mut Flow<'_>, &Args<'_>) -> CommandResult),
-    /// It runs what MULTI has queued.
+    /// The command runs under the global barrier, with exclusive access to all shards.
+    Exclusive(RunFn),
+    /// The handler acquires its own locks, as SCAN and INFO do.
+    Manual(fn(&mut ManualCx<'_>, &Args<'_>) -> CommandResult),
+    /// The command executes the commands queued by MULTI.
     Exec,
-    /// It runs a script or function, which may be forbidden to write.
+    /// The command runs a script or function. `read_only` forbids writes.
     Script { find: FindScriptFn, declared: ScriptFlagsFn, read_only: bool },
-    /// It only has subcommands.
+    /// The command only has subcommands.
     Container,
 }
 
-/// Finds the keys of a command whose key specs do not tell all.
+/// Finds the keys of a command whose key specs are incomplete.
 pub type FindKeysFn = fn(&Args<'_>) -> Option<KeyPositions>;
 
-/// Which arguments are channels that one needs a right to.
+/// Which arguments are channels that require ACL permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Channels {
     None,
@@ -473,16 +488,16 @@ pub enum Channels {
     First,
     /// All arguments.
     All,
-    /// All arguments, and they are patterns.
+    /// All arguments, as patterns.
     Patterns,
 }
 
-/// Finds the arguments that name databases.
+/// Returns the positions of the arguments that are database indexes.
 pub type FindDatabasesFn = fn(&Args<'_>) -> SmallVec<[usize; 2]>;
 
 /// The declaration of a command or subcommand.
 pub struct CommandSpec {
-    /// In lower case; of a subcommand without its container's.
+    /// The lowercase name. For a subcommand, this excludes the container's name.
     pub name: &'static str,
     pub summary: &'static str,
     pub since: &'static str,
@@ -492,36 +507,37 @@ pub struct CommandSpec {
     pub flags: Flags,
     pub acl: Acl,
     pub keys: &'static [KeySpec],
-    /// For the few commands whose keys the specs cannot tell.
+    /// Overrides `keys` for the few commands whose keys cannot be described by key specs.
     pub find_keys: Option<FindKeysFn>,
-    /// What is done to the keys of a call, where that depends on its options.
+    /// Computes the key flags of a call, for commands where they depend on the options.
     pub key_flags: Option<fn(&Args<'_>) -> KeyFlags>,
     pub channels: Channels,
     pub find_databases: Option<FindDatabasesFn>,
     pub args: &'static [Arg],
     pub tips: &'static [&'static str],
-    /// What changed in which version.
+    /// Pairs of a version and the change that it introduced.
     pub history: &'static [(&'static str, &'static str)],
     pub deprecated_since: Option<&'static str>,
     pub replaced_by: Option<&'static str>,
-    /// Who may call it at all, where a directive says so.
+    /// For a protected command, returns the setting that controls which clients may call it.
     pub permission: Option<fn(&Config) -> ProtectedAction>,
-    /// `syscmd` in COMMAND DOCS.
+    /// Reported as `syscmd` in COMMAND DOCS.
     pub is_system: bool,
-    /// It sends its keys to another server, also while their slot is being moved.
-    pub sends_keys: bool,
+    /// The command sends its keys to another server, and may run while their slot is being
+    /// migrated.
+    pub migrates_keys: bool,
     pub subcommands: &'static [&'static CommandSpec],
-    /// Runs at once between MULTI and EXEC instead of being queued.
+    /// The command runs immediately between MULTI and EXEC instead of being queued.
     pub runs_in_multi: bool,
-    /// A RESP2 client that is subscribed may call it.
-    pub runs_subscribed: bool,
-    /// Its replies are messages, which CLIENT REPLY does not silence.
-    pub is_pushed: bool,
+    /// The command is allowed for a RESP2 client in subscribed mode.
+    pub allowed_when_subscribed: bool,
+    /// The command replies with push messages, which CLIENT REPLY does not suppress.
+    pub replies_with_push: bool,
     pub run: Run,
 }
 
 impl CommandSpec {
-    /// What most commands leave out.
+    /// Default values for the fields that most commands omit.
     pub const DEFAULT: Self = Self {
         name: "",
         summary: "",
@@ -543,17 +559,17 @@ impl CommandSpec {
         replaced_by: None,
         permission: None,
         is_system: false,
-        sends_keys: false,
+        migrates_keys: false,
         subcommands: &[],
         runs_in_multi: false,
-        runs_subscribed: false,
-        is_pushed: false,
+        allowed_when_subscribed: false,
+        replies_with_push: false,
         run: Run::Container,
     };
 
-    /// The declared categories and those that follow from the flags.
+    /// Returns the declared ACL categories and those implied by the flags.
     pub fn acl_categories(&self) -> Acl {
-        let mut all = self.acl;
+        let mut categories = self.acl;
         for (flag, category) in [
             (Flags::WRITE, Acl::WRITE),
             (Flags::READONLY, Acl::READ),
@@ -562,43 +578,47 @@ impl CommandSpec {
             (Flags::BLOCKING, Acl::BLOCKING),
         ] {
             if self.flags.has(flag) {
-                all = all.or(category);
+                categories = categories.or(category);
             }
         }
-        // Commands for scripts only read what they are given.
-        if all.has(Acl::READ) && self.acl.has(Acl::SCRIPTING) {
-            all = Acl(all.0 & !Acl::READ.0 | self.acl.0);
+        // The read-only scripting commands are not in `@read`, unless they declare it.
+        if categories.has(Acl::READ) && self.acl.has(Acl::SCRIPTING) {
+            categories = Acl(categories.0 & !Acl::READ.0 | self.acl.0);
         }
-        all.or(if self.flags.has(Flags::FAST) { Acl::FAST } else { Acl::SLOW })
+        categories.or(if self.flags.has(Flags::FAST) { Acl::FAST } else { Acl::SLOW })
     }
 
-    /// The flags with those that follow from the key specs.
+    /// Returns the declared flags and those implied by the key specs.
     pub fn all_flags(&self) -> Flags {
-        let simple = |spec: &KeySpec| {
-            matches!(spec.begin, Begin::Index(_))
-                && matches!(spec.find, Find::Range { limit: 0 | 1, .. })
+        let is_simple = |spec: &KeySpec| {
+            matches!(spec.begin, BeginSearch::Index(_))
+                && matches!(spec.find, FindKeys::Range { limit: 0 | 1, .. })
         };
-        let movable =
-            self.keys.iter().any(|spec| !simple(spec) || spec.flags.has(KeyFlags::INCOMPLETE))
+        let has_movable_keys =
+            self.keys.iter().any(|spec| !is_simple(spec) || spec.flags.has(KeyFlags::INCOMPLETE))
                 || self.find_keys.is_some();
-        if movable { self.flags.or(Flags::MOVABLE_KEYS) } else { self.flags }
+        if has_movable_keys { self.flags.or(Flags::MOVABLE_KEYS) } else { self.flags }
     }
 
-    /// First key, last key and step of the old form of COMMAND, zeros if there is none.
-    pub fn key_range(&self) -> (i64, i64, i64) {
+    /// Returns the first key, last key and step for the legacy fields of COMMAND, or zeros if there
+    /// is no such range.
+    pub fn legacy_key_range(&self) -> (i64, i64, i64) {
         let (mut first, mut last, mut step) = (0i64, 0i64, 0i64);
         for spec in self.keys {
-            let (Begin::Index(begin), Find::Range { last: to, step: by, limit: 0 | 1 }) =
-                (spec.begin, spec.find)
+            let (
+                BeginSearch::Index(begin),
+                FindKeys::Range { last: range_last, step: range_step, limit: 0 | 1 },
+            ) = (spec.begin, spec.find)
             else {
                 continue;
             };
             let begin = begin as i64;
-            let end = if to >= 0 { begin + i64::from(to) } else { i64::from(to) };
+            let end =
+                if range_last >= 0 { begin + i64::from(range_last) } else { i64::from(range_last) };
             if first == 0 {
-                (first, last, step) = (begin, end, by as i64);
+                (first, last, step) = (begin, end, range_step as i64);
             } else if begin == last + step {
-                // Adjoining ranges are told as one.
+                // Merge adjacent ranges.
                 last = end;
             } else {
                 break;
@@ -607,7 +627,7 @@ impl CommandSpec {
         (first, last, step)
     }
 
-    /// Whether it may change data.
+    /// Returns `true` if the command may modify data.
     pub fn is_write(&self) -> bool {
         self.flags.has(Flags::WRITE)
     }

@@ -1,56 +1,57 @@
-//! All commands by name, with ids for statistics and what dispatch derives from their specs.
+//! The command table: lookup by name, command IDs for statistics, and key extraction.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, OnceLock};
 
 use smallvec::SmallVec;
 
-use super::FAMILIES;
-use super::spec::{Begin, CommandSpec, Find, Flags, KeyFlags, KeySpec, Run};
+use super::GROUPS;
+use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Run};
 use crate::protocol::{Args, parse_i64};
 
-/// Names longer than this are not commands.
+/// The maximum length of a command name.
 const NAME_BYTES_MAX: usize = 256;
 
-/// A command or subcommand at run time.
+/// A command or subcommand in the command table.
 pub struct Command {
-    /// Its index in [`CommandTable::all`], and in every core's statistics.
+    /// The index in [`CommandTable::all`] and in the statistics of every worker.
     pub id: usize,
     pub spec: &'static CommandSpec,
     /// `get`, or `config|get` for a subcommand.
     pub full_name: String,
-    /// What clients call it: its name, unless `rename-command` gave it another.
-    called: String,
-    /// `rename-command` took it out.
+    /// The name that clients use. It differs from the declared name after `rename-command`.
+    effective_name: String,
+    /// Whether `rename-command` has disabled the command.
     is_removed: bool,
-    /// The flags of the spec with those that follow from its keys.
+    /// The declared flags and those implied by the key specs.
     pub flags: Flags,
-    /// The place of the key, for commands whose only key has a fixed place and whose shard is all
-    /// that must be held: nearly all traffic.
+    /// Set for commands that have one key at a fixed position and need only the latch of its shard.
+    /// This covers nearly all traffic.
     single_key: Option<SingleKey>,
     pub parent: Option<usize>,
     subcommands: Vec<usize>,
 }
 
-/// Where a command has its key, as long as that is the only one.
+/// The position of a command's key, for calls that have only one.
 #[derive(Debug, Clone, Copy)]
 struct SingleKey {
     index: usize,
-    /// With more arguments there are more keys.
+    /// The maximum argument count. A longer call has several keys.
     args_max: usize,
 }
 
 impl SingleKey {
-    fn of(spec: &CommandSpec) -> Option<Self> {
+    fn from_spec(spec: &CommandSpec) -> Option<Self> {
         let (Run::OnShard(_), [keys], None) = (spec.run, spec.keys, spec.find_keys) else {
             return None;
         };
         match (keys.begin, keys.find) {
-            (Begin::Index(index), Find::Range { last: 0, .. }) => {
+            (BeginSearch::Index(index), FindKeys::Range { last: 0, .. }) => {
                 Some(Self { index, args_max: usize::MAX })
             }
-            // `DEL key [key ...]` and `MSET key value [key value ...]`, mostly given one.
-            (Begin::Index(index), Find::Range { last: -1, step, limit: 0 }) => {
+            // `DEL key [key ...]` and `MSET key value [key value ...]` are usually called with one
+            // key.
+            (BeginSearch::Index(index), FindKeys::Range { last: -1, step, limit: 0 }) => {
                 Some(Self { index, args_max: index + step })
             }
             _ => None,
@@ -64,14 +65,14 @@ impl std::fmt::Debug for Command {
     }
 }
 
-/// A key among the arguments.
+/// The position of a key in the arguments, and how it is accessed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyPosition {
     pub index: usize,
     pub flags: KeyFlags,
 }
 
-/// The keys of one command: most have few.
+/// The keys of one call. Stored inline, because most calls have few keys.
 pub type KeyPositions = SmallVec<[KeyPosition; 16]>;
 
 impl Command {
@@ -79,17 +80,19 @@ impl Command {
         !self.subcommands.is_empty()
     }
 
-    /// The index of the key among so many arguments, if it is the only one and its shard all that must be held.
+    /// Returns the index of the key if a call with `argc` arguments has exactly one key and needs
+    /// only the latch of its shard.
     #[inline]
-    pub fn single_key(&self, args: usize) -> Option<usize> {
-        self.single_key.filter(|key| args <= key.args_max && key.index < args).map(|key| key.index)
+    pub fn single_key(&self, argc: usize) -> Option<usize> {
+        self.single_key.filter(|key| argc <= key.args_max && key.index < argc).map(|key| key.index)
     }
 
     pub fn is_write(&self) -> bool {
         self.flags.has(Flags::WRITE)
     }
 
-    /// The keys among `args`; `None` if the arguments do not make sense (the command will say so).
+    /// Returns the keys in `args`, or `None` if the arguments are malformed. The handler reports
+    /// the error in that case.
     pub fn keys(&self, args: &Args<'_>) -> Option<KeyPositions> {
         if let Some(find) = self.spec.find_keys {
             return find(args);
@@ -97,7 +100,7 @@ impl Command {
         let mut found = KeyPositions::new();
         for spec in self.spec.keys {
             if !spec.flags.has(KeyFlags::NOT_KEY) {
-                positions(spec, args, &mut found)?;
+                collect_key_positions(spec, args, &mut found)?;
             }
         }
         if let Some(flags) = self.spec.key_flags {
@@ -106,22 +109,22 @@ impl Command {
         Some(found)
     }
 
-    /// As [`Command::keys`], with the arguments that merely hash like keys: shard channels.
+    /// Like [`Command::keys`], but includes shard channels, which hash to slots like keys.
     pub fn routing_keys(&self, args: &Args<'_>) -> Option<KeyPositions> {
         let mut found = self.keys(args)?;
         for spec in self.spec.keys.iter().filter(|spec| spec.flags.has(KeyFlags::NOT_KEY)) {
-            positions(spec, args, &mut found)?;
+            collect_key_positions(spec, args, &mut found)?;
         }
         Some(found)
     }
 }
 
-fn positions(spec: &KeySpec, args: &Args<'_>, found: &mut KeyPositions) -> Option<()> {
+fn collect_key_positions(spec: &KeySpec, args: &Args<'_>, found: &mut KeyPositions) -> Option<()> {
     let len = args.len() as i64;
     let begin = match spec.begin {
-        Begin::Index(index) => index as i64,
-        Begin::Unknown => return Some(()),
-        Begin::Keyword { word, start } => {
+        BeginSearch::Index(index) => index as i64,
+        BeginSearch::Unknown => return Some(()),
+        BeginSearch::Keyword { word, start } => {
             let start = i64::from(start);
             let at = if start > 0 {
                 (start..len).find(|at| args.is(*at as usize, word))
@@ -135,8 +138,8 @@ fn positions(spec: &KeySpec, args: &Args<'_>, found: &mut KeyPositions) -> Optio
         }
     };
     let (first, last, step) = match spec.find {
-        Find::Unknown => return Some(()),
-        Find::Range { last, step, limit } => {
+        FindKeys::Unknown => return Some(()),
+        FindKeys::Range { last, step, limit } => {
             let last = if last >= 0 {
                 begin + i64::from(last)
             } else if limit <= 1 {
@@ -146,7 +149,7 @@ fn positions(spec: &KeySpec, args: &Args<'_>, found: &mut KeyPositions) -> Optio
             };
             (begin, last, step as i64)
         }
-        Find::KeyNum { count_at, first, step } => {
+        FindKeys::KeyNum { count_at, first, step } => {
             let count_at = begin + count_at as i64;
             let count = parse_i64(args.get(usize::try_from(count_at).ok()?)?)?;
             if count < 0 || count > len {
@@ -171,53 +174,56 @@ fn positions(spec: &KeySpec, args: &Args<'_>, found: &mut KeyPositions) -> Optio
 pub struct CommandTable {
     all: Vec<Command>,
     names: HashMap<Vec<u8>, usize>,
-    /// Open addressing by a hash of the name's word: the first step of every command.
-    buckets: Box<[Option<Name>]>,
+    /// An open-addressing hash table, keyed by name fingerprint. Every request starts with a lookup
+    /// here.
+    buckets: Box<[Option<Bucket>]>,
 }
 
-/// A name as the table looks for it.
+/// An entry of the lookup table.
 #[derive(Debug, Clone, Copy)]
-struct Name {
-    word: u64,
+struct Bucket {
+    fingerprint: u64,
     len: u16,
     id: u16,
-    /// Word and length say all: no other name has them.
+    /// Whether the fingerprint and the length identify the name, so that no string comparison is
+    /// needed.
     is_exact: bool,
 }
 
-/// Places for names: so many that most names are found at once.
-const BUCKETS: usize = 1024;
+/// The size of the lookup table. It is large enough that most lookups succeed on the first probe.
+const BUCKET_COUNT: usize = 1024;
 
 static TABLE: LazyLock<CommandTable> = LazyLock::new(CommandTable::build);
 
-/// What `rename-command` said, in order.
+/// The `rename-command` directives, in order.
 static RENAMES: OnceLock<Vec<(Vec<u8>, Vec<u8>)>> = OnceLock::new();
 
-/// Whether a command of this name is declared, in any case.
+/// Returns `true` if a command with this name is declared, ignoring case.
 pub fn is_declared(name: &[u8]) -> bool {
-    let mut specs = FAMILIES.iter().copied().flatten().copied().flatten();
+    let mut specs = GROUPS.iter().copied().flatten().copied().flatten();
     specs.any(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Renames commands (to nothing: removes them). Only before the table is first used.
+/// Registers command renames. An empty new name disables the command. Must be called before the
+/// table is first used.
 pub fn set_renames(renames: Vec<(Vec<u8>, Vec<u8>)>) {
-    // A second call comes too late, and is a mistake of the program.
-    assert!(RENAMES.set(renames).is_ok(), "commands are renamed once, at the start");
+    // A second call would have no effect and is a programming error.
+    assert!(RENAMES.set(renames).is_ok(), "commands are renamed only once, at startup");
 }
 
 impl CommandTable {
-    /// The process's table.
+    /// Returns the global command table.
     pub fn get() -> &'static CommandTable {
         &TABLE
     }
 
-    /// All commands as they are declared.
+    /// Builds a table of all commands under their declared names, without the lookup buckets.
     pub(super) fn declared() -> Self {
         let mut table = Self { all: Vec::new(), names: HashMap::new(), buckets: Box::default() };
-        for spec in FAMILIES.iter().copied().flatten().copied().flatten() {
+        for spec in GROUPS.iter().copied().flatten().copied().flatten() {
             let id = table.add(spec, None);
-            let earlier = table.names.insert(spec.name.as_bytes().to_vec(), id);
-            assert!(earlier.is_none(), "{} is declared twice", spec.name);
+            let previous = table.names.insert(spec.name.as_bytes().to_vec(), id);
+            assert!(previous.is_none(), "{} is declared twice", spec.name);
         }
         table
     }
@@ -227,27 +233,27 @@ impl CommandTable {
         for (from, to) in RENAMES.get().into_iter().flatten() {
             table.rename(from, to);
         }
-        table.buckets = vec![None; BUCKETS].into_boxed_slice();
+        table.buckets = vec![None; BUCKET_COUNT].into_boxed_slice();
         for (name, &id) in table.names.iter().filter(|(name, _)| name.len() <= NAME_BYTES_MAX) {
-            let word = name_word(name);
-            let mut at = home_of(word, name.len());
-            while table.buckets[at % BUCKETS].is_some() {
+            let fingerprint = name_fingerprint(name);
+            let mut at = home_bucket(fingerprint, name.len());
+            while table.buckets[at % BUCKET_COUNT].is_some() {
                 at += 1;
             }
             let is_exact = name.len() <= 8 && name.iter().all(u8::is_ascii_alphabetic);
-            let name = Name { word, len: name.len() as u16, id: id as u16, is_exact };
-            table.buckets[at % BUCKETS] = Some(name);
+            let name = Bucket { fingerprint, len: name.len() as u16, id: id as u16, is_exact };
+            table.buckets[at % BUCKET_COUNT] = Some(name);
         }
         table
     }
 
-    /// Gives a command another name, or takes it out if that is empty.
+    /// Renames a command, or disables it if `to` is empty.
     fn rename(&mut self, from: &[u8], to: &[u8]) {
         let Some(id) = self.names.remove(&from.to_ascii_lowercase()) else { return };
         if to.is_empty() {
             self.all[id].is_removed = true;
         } else {
-            self.all[id].called = String::from_utf8_lossy(to).into_owned();
+            self.all[id].effective_name = String::from_utf8_lossy(to).into_owned();
             self.names.insert(to.to_ascii_lowercase(), id);
         }
     }
@@ -262,10 +268,10 @@ impl CommandTable {
             id,
             spec,
             full_name,
-            called: spec.name.to_owned(),
+            effective_name: spec.name.to_owned(),
             is_removed: false,
             flags: spec.all_flags(),
-            single_key: SingleKey::of(spec),
+            single_key: SingleKey::from_spec(spec),
             parent,
             subcommands: Vec::new(),
         });
@@ -276,38 +282,38 @@ impl CommandTable {
         id
     }
 
-    /// Every command and subcommand, also those that were taken out; a command's index is its id.
+    /// Returns all commands and subcommands, including disabled ones, indexed by ID.
     pub fn all(&self) -> &[Command] {
         &self.all
     }
 
-    /// Top-level commands that can be called.
-    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+    /// Returns the enabled top-level commands.
+    pub fn top_level(&self) -> impl Iterator<Item = &Command> {
         self.all.iter().filter(|command| command.parent.is_none() && !command.is_removed)
     }
 
-    /// Commands and subcommands that can be called.
+    /// Returns the enabled commands and subcommands.
     pub fn callable(&self) -> impl Iterator<Item = &Command> {
         self.all.iter().filter(|command| !self.all[command.parent.unwrap_or(command.id)].is_removed)
     }
 
-    pub fn subcommands<'t>(&'t self, of: &'t Command) -> impl Iterator<Item = &'t Command> {
-        self.all.iter().filter(move |command| command.parent == Some(of.id))
+    pub fn subcommands<'t>(&'t self, parent: &'t Command) -> impl Iterator<Item = &'t Command> {
+        self.all.iter().filter(move |command| command.parent == Some(parent.id))
     }
 
-    /// A top-level command by name, whatever the case.
+    /// Looks up a top-level command by name, ignoring case.
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<&Command> {
         if name.len() > NAME_BYTES_MAX {
             return None;
         }
-        let word = name_word(name);
-        let mut at = home_of(word, name.len());
+        let fingerprint = name_fingerprint(name);
+        let mut at = home_bucket(fingerprint, name.len());
         loop {
-            let found = self.buckets[at % BUCKETS].as_ref()?;
-            if found.word == word && usize::from(found.len) == name.len() {
-                let command = &self.all[usize::from(found.id)];
-                if found.is_exact || command.called.as_bytes().eq_ignore_ascii_case(name) {
+            let bucket = self.buckets[at % BUCKET_COUNT].as_ref()?;
+            if bucket.fingerprint == fingerprint && usize::from(bucket.len) == name.len() {
+                let command = &self.all[usize::from(bucket.id)];
+                if bucket.is_exact || command.effective_name.as_bytes().eq_ignore_ascii_case(name) {
                     return Some(command);
                 }
             }
@@ -315,33 +321,35 @@ impl CommandTable {
         }
     }
 
-    /// The command, or the subcommand, that a command line calls.
+    /// Returns the command or subcommand that `args` calls.
     #[inline]
-    pub fn find_called(&self, args: &Args<'_>) -> Option<&Command> {
+    pub fn resolve(&self, args: &Args<'_>) -> Option<&Command> {
         let command = self.find(args.at(0))?;
         if !command.has_subcommands() || args.len() == 1 {
             return Some(command);
         }
-        self.find_sub(command, args.at(1))
+        self.find_subcommand(command, args.at(1))
     }
 
-    /// A subcommand of `command` by name, whatever the case.
-    pub fn find_sub(&self, command: &Command, name: &[u8]) -> Option<&Command> {
+    /// Looks up a subcommand of `command` by name, ignoring case.
+    pub fn find_subcommand(&self, command: &Command, name: &[u8]) -> Option<&Command> {
         let mut subcommands = command.subcommands.iter().map(|id| &self.all[*id]);
         subcommands.find(|sub| sub.spec.name.as_bytes().eq_ignore_ascii_case(name))
     }
 }
 
-/// What there is of a name in eight bytes, all with bit 5 set, which tells a lower-case letter: of two names
-/// of one length up to 8, both of letters, the words are the same if the names are, whatever the case.
+/// Packs a name into eight bytes, setting bit 5 of each byte to fold letters to lowercase.
+///
+/// Two alphabetic names of the same length, at most 8, have the same fingerprint exactly if they
+/// are equal ignoring case.
 #[inline]
-fn name_word(name: &[u8]) -> u64 {
+fn name_fingerprint(name: &[u8]) -> u64 {
     const LOWER: u64 = 0x2020_2020_2020_2020;
-    // Loads that may overlap, and no copy: its length would be unknown to the compiler.
+    // Use overlapping loads instead of a copy, whose length the compiler would not know.
     if let (Some(first), Some(last)) = (name.first_chunk(), name.last_chunk()) {
         let (first, last) = (u64::from_le_bytes(*first), u64::from_le_bytes(*last));
-        let more = if name.len() > 8 { (last | LOWER).rotate_left(1) } else { 0 };
-        return (first | LOWER) ^ more;
+        let tail = if name.len() > 8 { (last | LOWER).rotate_left(1) } else { 0 };
+        return (first | LOWER) ^ tail;
     }
     if let (Some(first), Some(last)) = (name.first_chunk(), name.last_chunk()) {
         let (first, last) = (u32::from_le_bytes(*first), u32::from_le_bytes(*last));
@@ -356,21 +364,21 @@ fn name_word(name: &[u8]) -> u64 {
     }
 }
 
-/// Where a name is looked for first.
+/// Returns the first bucket to probe for a name.
 #[inline]
-fn home_of(word: u64, len: usize) -> usize {
-    ((word ^ (len as u64) << 56).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 50) as usize
+fn home_bucket(fingerprint: u64, len: usize) -> usize {
+    ((fingerprint ^ (len as u64) << 56).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 50) as usize
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Every byte of every name, with every bit changed: found is what is the name in another case.
+    /// Flips every bit of every name. The lookup must succeed only if just the case has changed.
     #[test]
-    fn names_are_found_in_any_case_and_nothing_else_is() {
+    fn lookup_ignores_case_and_matches_nothing_else() {
         let table = CommandTable::get();
-        for command in table.commands() {
+        for command in table.top_level() {
             let name = command.spec.name.as_bytes();
             assert_eq!(table.find(name).map(|found| found.id), Some(command.id));
             assert_eq!(
@@ -392,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_takes_several_keys_has_a_single_one_if_it_is_given_one() {
+    fn variadic_command_with_one_key_is_single_key() {
         for (name, args, key) in [
             ("get", 2, Some(1)),
             ("get", 1, None),
@@ -410,7 +418,8 @@ mod tests {
             ("object|encoding", 3, Some(2)),
         ] {
             let mut all = CommandTable::get().all().iter();
-            let command = all.find(|command| command.full_name == name).expect("a command");
+            let command =
+                all.find(|command| command.full_name == name).expect("the command exists");
             assert_eq!(command.single_key(args), key, "{name} with {args} arguments");
         }
     }

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use super::words::{quote, split_words};
+use super::words::{quote, split_args};
 
-/// What the command line asks for.
+/// The action selected by the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Invocation {
     /// Start a server with this configuration.
@@ -15,22 +15,22 @@ pub enum Invocation {
     Help,
 }
 
-/// Where the configuration of a server comes from: three texts that are read as one, in this
-/// order, so that the command line wins.
+/// The sources of the configuration: a file, standard input and command-line options. They are
+/// concatenated in this order, so the command line takes precedence.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ConfigSource {
     /// The file named by the first argument, as an absolute path.
     pub file: Option<PathBuf>,
     /// Whether the last argument is `-`.
     pub from_stdin: bool,
-    /// What was read from standard input, if it was asked for.
+    /// The data read from standard input, if `from_stdin` is set.
     pub stdin: Vec<u8>,
     /// The options as lines of a configuration file.
     pub options: Vec<u8>,
 }
 
 impl Invocation {
-    /// Reads the arguments that follow the program's name.
+    /// Parses the arguments after the program name.
     pub fn parse(args: &[Vec<u8>]) -> Self {
         match args {
             [first, ..] if matches!(first.as_slice(), b"-v" | b"--version") => Self::Version,
@@ -61,16 +61,17 @@ fn parse_serve(args: &[Vec<u8>]) -> ConfigSource {
     source
 }
 
-/// The options as lines: `--port 7000` becomes `port "7000"`. A word with two dashes is an option
-/// only where one may begin: after an option's first value, so that a value may begin with dashes.
+/// Converts options to configuration lines: `--port 7000` becomes `port "7000"`. An argument with
+/// two dashes starts a new option only after the previous option's first value, so that a value can
+/// begin with dashes.
 fn option_lines(args: &[Vec<u8>]) -> Vec<u8> {
     let mut lines = Vec::new();
-    let mut may_begin = true;
+    let mut expects_option = true;
     for (index, arg) in args.iter().enumerate() {
-        let Some(option) = arg.strip_prefix(b"--").filter(|_| may_begin) else {
+        let Some(option) = arg.strip_prefix(b"--").filter(|_| expects_option) else {
             lines.extend(quote(arg));
             lines.push(b' ');
-            may_begin = true;
+            expects_option = true;
             continue;
         };
         if !lines.is_empty() {
@@ -78,12 +79,12 @@ fn option_lines(args: &[Vec<u8>]) -> Vec<u8> {
         }
         lines.extend_from_slice(option);
         lines.push(b' ');
-        // `"--port 7000"` as one argument brings its value along.
-        may_begin = split_words(arg).is_none_or(|words| words.len() != 1);
+        // A single argument such as `"--port 7000"` already includes its value.
+        expects_option = split_args(arg).is_none_or(|words| words.len() != 1);
         let next_is_option = args.get(index + 1).is_none_or(|next| next.starts_with(b"--"));
-        if !may_begin && arg.eq_ignore_ascii_case(b"--save") && next_is_option {
+        if !expects_option && arg.eq_ignore_ascii_case(b"--save") && next_is_option {
             lines.extend_from_slice(b"\"\"");
-            may_begin = true;
+            expects_option = true;
         }
     }
     lines
@@ -95,12 +96,14 @@ mod tests {
 
     fn check(args: &[&str], options: &str) {
         let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.as_bytes().to_vec()).collect();
-        let Invocation::Serve(source) = Invocation::parse(&args) else { panic!("not a server") };
+        let Invocation::Serve(source) = Invocation::parse(&args) else {
+            panic!("expected Invocation::Serve")
+        };
         assert_eq!(String::from_utf8_lossy(&source.options), options);
     }
 
     #[test]
-    fn options_become_lines() {
+    fn options_are_converted_to_config_lines() {
         check(&["--port", "7000", "--bind", "a", "b"], "port \"7000\" \nbind \"a\" \"b\" ");
         check(&["--port 7000", "--hz", "-1"], "port 7000 \nhz \"-1\" ");
         check(&["--save", "--port", "1"], "save \"\"\nport \"1\" ");
@@ -109,9 +112,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_comes_first_and_standard_input_last() {
+    fn file_is_the_first_argument_and_stdin_the_last() {
         let args = [b"/etc/t.conf".to_vec(), b"--hz".to_vec(), b"5".to_vec(), b"-".to_vec()];
-        let Invocation::Serve(source) = Invocation::parse(&args) else { panic!("not a server") };
+        let Invocation::Serve(source) = Invocation::parse(&args) else {
+            panic!("expected Invocation::Serve")
+        };
         assert_eq!(source.file, Some(PathBuf::from("/etc/t.conf")));
         assert!(source.from_stdin);
         assert_eq!(source.options, b"hz \"5\" ");

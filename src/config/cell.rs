@@ -1,4 +1,4 @@
-//! The cells that hold values: what the rest of the server reads, lock-free.
+//! The cells that hold configuration values. The server reads them without locking.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, O
 
 use arc_swap::ArcSwap;
 
-use super::check::{Check, Refusal, TextCheck};
+use super::check::{Check, CheckError, TextCheck};
 use super::directive::{Cell, Rewrite, Source};
-use super::enums::{BitWords, Choice};
+use super::enums::{Choice, FlagSet};
 use super::manual::Syntax;
 use super::memory::{format_memory, parse_memory};
 use super::words::quote;
@@ -18,13 +18,13 @@ use super::words::quote;
 pub struct Bool(AtomicBool);
 
 impl Bool {
-    /// The value now.
+    /// Returns the current value.
     #[inline]
     pub fn get(&self) -> bool {
         self.0.load(Relaxed)
     }
 
-    /// Stores a value that the server itself decided, such as the outcome of a detection.
+    /// Sets the value from within the server, without validation or hooks.
     pub fn store(&self, value: bool) {
         self.0.store(value, Relaxed);
     }
@@ -68,30 +68,31 @@ fn yes_no_word(value: bool) -> &'static str {
     if value { "yes" } else { "no" }
 }
 
-/// A signed number; also sizes that fit 63 bits.
+/// A signed integer, or a size that fits in 63 bits.
 #[derive(Debug)]
 pub struct Int(AtomicI64);
 
 impl Int {
-    /// The value now. A percentage (only `maxmemory-clients`) is negative.
+    /// Returns the current value. A percentage (only in `maxmemory-clients`) is stored as a
+    /// negative number.
     #[inline]
     pub fn get(&self) -> i64 {
         self.0.load(Relaxed)
     }
 
-    /// The value as a count; a negative value counts as zero.
+    /// Returns the value as a `usize`, or 0 if it is negative.
     #[inline]
     pub fn get_usize(&self) -> usize {
         usize::try_from(self.get()).unwrap_or(0)
     }
 
-    /// Stores a value that the server itself decided, such as a limit lowered at start.
+    /// Sets the value from within the server, without validation or hooks.
     pub fn store(&self, value: i64) {
         self.0.store(value, Relaxed);
     }
 }
 
-/// How a number is spelled.
+/// The notation of a number.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     Plain,
@@ -111,8 +112,8 @@ pub(super) struct IntSpec {
 }
 
 impl IntSpec {
-    fn parse(&self, word: &[u8]) -> Result<i64, Refusal> {
-        let (value, refusal) = match self.unit {
+    fn parse(&self, word: &[u8]) -> Result<i64, CheckError> {
+        let (value, error) = match self.unit {
             Unit::Plain => (parse_i64(word), "argument couldn't be parsed into an integer"),
             Unit::Octal => (parse_octal(word), "argument couldn't be parsed as an octal number"),
             Unit::Memory => {
@@ -127,7 +128,7 @@ impl IntSpec {
                 "argument must be a memory or percent value",
             ),
         };
-        value.ok_or(refusal)
+        value.ok_or(error)
     }
 
     fn check_bounds(&self, value: i64) -> Result<(), String> {
@@ -199,14 +200,14 @@ impl Cell for Int {
             Unit::Memory | Unit::MemoryOrNone if bound >= 0 => format_memory(bound as u64),
             _ => bound.to_string(),
         };
-        // Bounds of the type that holds the value say nothing of the directive.
+        // Omit bounds that come only from the integer type.
         let low = Some(spec.min).filter(|min| *min > i64::from(i32::MIN)).map(show);
         let high = Some(spec.max).filter(|max| *max < i64::from(i32::MAX)).map(show);
-        Syntax::form(form).within(low, high)
+        Syntax::form(form).with_range(low, high)
     }
 }
 
-/// A canonical decimal: no plus sign, no leading zero, no space.
+/// Parses a canonical decimal: no plus sign, leading zeros or whitespace.
 fn parse_i64(word: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(word).ok()?;
     let value: i64 = text.parse().ok()?;
@@ -231,7 +232,7 @@ fn parse_percent(word: &[u8]) -> Option<i64> {
 pub struct Size(AtomicU64);
 
 impl Size {
-    /// The value now.
+    /// Returns the current value.
     #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
@@ -264,33 +265,33 @@ impl Cell for Size {
     }
 }
 
-/// Bytes of any kind: a path, a password, a name.
+/// An arbitrary byte string, such as a path, password or name.
 #[derive(Debug)]
 pub struct Text(ArcSwap<Vec<u8>>);
 
 impl Text {
-    /// The value now.
+    /// Returns the current value.
     pub fn get(&self) -> Arc<Vec<u8>> {
         self.0.load_full()
     }
 
-    /// Whether nothing is set.
+    /// Returns `true` if the value is empty.
     pub fn is_empty(&self) -> bool {
         self.0.load().is_empty()
     }
 
-    /// The value as text, with bytes that are not UTF-8 replaced.
+    /// Returns the value as a string, replacing invalid UTF-8.
     pub fn string(&self) -> String {
         String::from_utf8_lossy(&self.0.load()).into_owned()
     }
 
-    /// The value as a path.
+    /// Returns the value as a path.
     pub fn path(&self) -> std::path::PathBuf {
         use std::os::unix::ffi::OsStringExt;
         std::ffi::OsString::from_vec(self.0.load().to_vec()).into()
     }
 
-    /// Stores a value that the server itself decided.
+    /// Sets the value from within the server, without validation or hooks.
     pub fn store(&self, value: impl Into<Vec<u8>>) {
         self.0.store(Arc::new(value.into()));
     }
@@ -298,7 +299,7 @@ impl Text {
 
 #[derive(Clone, Copy)]
 pub(super) struct TextSpec {
-    /// `None` where an empty value means "not set" and is never written to a file.
+    /// `None` if an empty value means "not set" and is never written to a file.
     pub(super) default: Option<&'static str>,
     pub(super) check: Option<TextCheck>,
 }
@@ -342,18 +343,18 @@ impl Cell for Text {
     }
 }
 
-/// One of a closed set of words.
+/// One of a fixed set of keywords.
 #[derive(Debug)]
 pub struct Enum<E: Choice>(AtomicU8, PhantomData<E>);
 
 impl<E: Choice> Enum<E> {
-    /// The value now.
+    /// Returns the current value.
     #[inline]
     pub fn get(&self) -> E {
         E::at(self.0.load(Relaxed))
     }
 
-    /// Stores a value that the server itself decided.
+    /// Sets the value from within the server, without validation or hooks.
     pub fn store(&self, value: E) {
         self.0.store(value.index(), Relaxed);
     }
@@ -371,7 +372,8 @@ impl<E: Choice> Cell for Enum<E> {
             [word] => E::WORDS.iter().find(|(w, _)| word.eq_ignore_ascii_case(w.as_bytes())),
             _ => None,
         };
-        let (_, value) = value.ok_or_else(|| one_of(E::WORDS.iter().map(|(word, _)| *word)))?;
+        let (_, value) =
+            value.ok_or_else(|| one_of_error(E::WORDS.iter().map(|(word, _)| *word)))?;
         Ok(self.0.swap(value.index(), Relaxed) != value.index())
     }
 
@@ -388,20 +390,20 @@ impl<E: Choice> Cell for Enum<E> {
     }
 }
 
-/// Valkey cuts this message off at 255 bytes.
-fn one_of<'a>(words: impl Iterator<Item = &'a str>) -> String {
+/// Returns the error for an unknown keyword. Valkey truncates it to 255 bytes.
+fn one_of_error<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let words: Vec<&str> = words.collect();
     let mut text = format!("argument(s) must be one of the following: {}", words.join(", "));
     text.truncate(255);
     text
 }
 
-/// Several words of a set of bits.
+/// A set of flags, written as a list of keywords.
 #[derive(Debug)]
-pub struct Flags<B: BitWords>(AtomicU32, PhantomData<B>);
+pub struct Flags<B: FlagSet>(AtomicU32, PhantomData<B>);
 
-impl<B: BitWords> Flags<B> {
-    /// The value now.
+impl<B: FlagSet> Flags<B> {
+    /// Returns the current value.
     pub fn get(&self) -> B {
         B::from_bits(self.0.load(Relaxed))
     }
@@ -421,7 +423,7 @@ pub(super) struct FlagsSpec {
     pub(super) check: Check<u32>,
 }
 
-impl<B: BitWords> Cell for Flags<B> {
+impl<B: FlagSet> Cell for Flags<B> {
     type Spec = FlagsSpec;
 
     fn new(_: &FlagsSpec) -> Self {
@@ -429,14 +431,14 @@ impl<B: BitWords> Cell for Flags<B> {
     }
 
     fn set(&self, spec: &FlagsSpec, words: &[&[u8]], _: Source) -> Result<bool, String> {
-        let refuse = || one_of(B::WORDS.iter().map(|(word, _)| *word));
+        let invalid = || one_of_error(B::WORDS.iter().map(|(word, _)| *word));
         if words.is_empty() {
-            return Err(refuse());
+            return Err(invalid());
         }
         let mut bits = 0;
         for word in words {
             let found = B::WORDS.iter().find(|(w, _)| word.eq_ignore_ascii_case(w.as_bytes()));
-            bits |= found.ok_or_else(refuse)?.1;
+            bits |= found.ok_or_else(invalid)?.1;
         }
         (spec.check)(bits)?;
         Ok(self.0.swap(bits, Relaxed) != bits)

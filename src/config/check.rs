@@ -1,19 +1,19 @@
-//! Conditions on values that their type does not express, with Valkey's words for a refusal.
+//! Validation beyond the type of a value. The error messages match Valkey's.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::cell::Text;
 use super::enums::ShutdownFlags;
 
-/// Why a value is refused.
-pub(super) type Refusal = &'static str;
-/// A condition on a value.
-pub(super) type Check<T> = fn(T) -> Result<(), Refusal>;
-/// A condition on a text.
-pub(super) type TextCheck = fn(&[u8]) -> Result<(), Refusal>;
+/// The reason why a value is invalid.
+pub(super) type CheckError = &'static str;
+/// A validation function.
+pub(super) type Check<T> = fn(T) -> Result<(), CheckError>;
+/// A validation function for a string.
+pub(super) type TextCheck = fn(&[u8]) -> Result<(), CheckError>;
 
-/// Scripts see the version as one number, with a byte for each part.
-pub(super) fn redis_version(value: &[u8]) -> Result<(), Refusal> {
+/// Scripts see the version as one number with one byte per component.
+pub(super) fn redis_version(value: &[u8]) -> Result<(), CheckError> {
     let parts: Vec<&[u8]> = value.split(|byte| *byte == b'.').collect();
     let is_number =
         |part: &&[u8]| part.first().is_some_and(u8::is_ascii_digit) && parse::<u8>(part);
@@ -23,21 +23,21 @@ pub(super) fn redis_version(value: &[u8]) -> Result<(), Refusal> {
     }
 }
 
-pub(super) fn shutdown_flags(bits: u32) -> Result<(), Refusal> {
+pub(super) fn shutdown_flags(bits: u32) -> Result<(), CheckError> {
     if ShutdownFlags(bits).has(ShutdownFlags::SAVE | ShutdownFlags::NOSAVE) {
         return Err("shutdown options SAVE and NOSAVE can't be used simultaneously");
     }
     Ok(())
 }
 
-pub(super) fn ipv4(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn ipv4(value: &[u8]) -> Result<(), CheckError> {
     match parse::<Ipv4Addr>(value) {
         true => Ok(()),
         false => Err("Invalid IPv4 address"),
     }
 }
 
-pub(super) fn ipv6(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn ipv6(value: &[u8]) -> Result<(), CheckError> {
     match parse::<Ipv6Addr>(value) {
         true => Ok(()),
         false => Err("Invalid IPv6 address"),
@@ -48,29 +48,29 @@ fn parse<T: std::str::FromStr>(value: &[u8]) -> bool {
     value.is_empty() || std::str::from_utf8(value).is_ok_and(|text| text.parse::<T>().is_ok())
 }
 
-/// nodes.conf separates its fields with spaces, commas and the like; a name must hold none.
-fn is_node_text(value: &[u8]) -> bool {
+/// A name must not contain the characters that nodes.conf uses as separators.
+fn is_valid_node_name(value: &[u8]) -> bool {
     !value.iter().any(|b| b.is_ascii_control() || b"!#$%&()*+'\",;<>?@[\\]^{|}~= ".contains(b))
 }
 
-pub(super) fn nodename(value: &[u8]) -> Result<(), Refusal> {
-    match is_node_text(value) {
+pub(super) fn nodename(value: &[u8]) -> Result<(), CheckError> {
+    match is_valid_node_name(value) {
         true => Ok(()),
         false => Err("Announced human node name contained invalid character"),
     }
 }
 
-pub(super) fn announce_ip(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn announce_ip(value: &[u8]) -> Result<(), CheckError> {
     if value.len() > 45 {
         return Err("cluster-announce-ip is too long");
     }
-    match is_node_text(value) {
+    match is_valid_node_name(value) {
         true => Ok(()),
         false => Err("cluster-announce-ip contains invalid character"),
     }
 }
 
-pub(super) fn hostname(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn hostname(value: &[u8]) -> Result<(), CheckError> {
     if value.len() >= 256 {
         return Err("Hostnames must be less than 256 characters");
     }
@@ -80,18 +80,18 @@ pub(super) fn hostname(value: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-pub(super) fn cluster_config_file(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn cluster_config_file(value: &[u8]) -> Result<(), CheckError> {
     match value {
         b"" => Err("cluster-config-file can't be empty"),
         _ => Ok(()),
     }
 }
 
-pub(super) fn dbfilename(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn dbfilename(value: &[u8]) -> Result<(), CheckError> {
     base_name(value, "dbfilename can't be empty", "dbfilename can't be a path, just a filename")
 }
 
-pub(super) fn appendfilename(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn appendfilename(value: &[u8]) -> Result<(), CheckError> {
     base_name(
         value,
         "appendfilename can't be empty",
@@ -99,7 +99,7 @@ pub(super) fn appendfilename(value: &[u8]) -> Result<(), Refusal> {
     )
 }
 
-pub(super) fn appenddirname(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn appenddirname(value: &[u8]) -> Result<(), CheckError> {
     base_name(
         value,
         "appenddirname can't be empty",
@@ -107,7 +107,7 @@ pub(super) fn appenddirname(value: &[u8]) -> Result<(), Refusal> {
     )
 }
 
-fn base_name(value: &[u8], empty: Refusal, path: Refusal) -> Result<(), Refusal> {
+fn base_name(value: &[u8], empty: CheckError, path: CheckError) -> Result<(), CheckError> {
     match value {
         b"" => Err(empty),
         _ if value.iter().any(|b| matches!(b, b'/' | b'\\')) => Err(path),
@@ -115,7 +115,7 @@ fn base_name(value: &[u8], empty: Refusal, path: Refusal) -> Result<(), Refusal>
     }
 }
 
-pub(super) fn hash_seed(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn hash_seed(value: &[u8]) -> Result<(), CheckError> {
     match value.len() {
         0..=256 => Ok(()),
         _ => Err("hash-seed must be less than or equal to 256 characters"),
@@ -123,7 +123,7 @@ pub(super) fn hash_seed(value: &[u8]) -> Result<(), Refusal> {
 }
 
 /// Accepts the C locale and names such as `en_US.UTF-8`.
-pub(super) fn locale(value: &[u8]) -> Result<(), Refusal> {
+pub(super) fn locale(value: &[u8]) -> Result<(), CheckError> {
     let name = value.split(|byte| b".@".contains(byte)).next().unwrap_or_default();
     let is_named = matches!(
         name,
@@ -133,7 +133,7 @@ pub(super) fn locale(value: &[u8]) -> Result<(), Refusal> {
     if is_named || is_c_locale(value) { Ok(()) } else { Err("Invalid locale name") }
 }
 
-/// The server sorts by the C locale only.
+/// Returns the locale unless it is the C locale, the only one that the server sorts by.
 pub(super) fn ignored_locale(locale: &Text) -> Option<String> {
     (!is_c_locale(&locale.get())).then(|| locale.string())
 }
@@ -142,9 +142,9 @@ fn is_c_locale(value: &[u8]) -> bool {
     matches!(value, b"" | b"C" | b"POSIX" | b"C.UTF-8" | b"C.utf8")
 }
 
-/// Braces must pair, and only these names may stand between them.
-pub(super) fn proc_title_template(value: &[u8]) -> Result<(), Refusal> {
-    const REFUSAL: Refusal = "template format is invalid or contains unknown variables";
+/// Checks that braces are balanced and contain only known variables.
+pub(super) fn proc_title_template(value: &[u8]) -> Result<(), CheckError> {
+    const ERROR: CheckError = "template format is invalid or contains unknown variables";
     const NAMES: [&[u8]; 7] = [
         b"title",
         b"listen-addr",
@@ -155,14 +155,14 @@ pub(super) fn proc_title_template(value: &[u8]) -> Result<(), Refusal> {
         b"config-file",
     ];
     if value.is_empty() {
-        return Err(REFUSAL);
+        return Err(ERROR);
     }
     let mut rest = value;
     while let Some(open) = memchr::memchr(b'{', rest) {
         let name = &rest[open + 1..];
-        let close = memchr::memchr(b'}', name).ok_or(REFUSAL)?;
+        let close = memchr::memchr(b'}', name).ok_or(ERROR)?;
         if !NAMES.contains(&&name[..close]) {
-            return Err(REFUSAL);
+            return Err(ERROR);
         }
         rest = &name[close + 1..];
     }

@@ -1,5 +1,5 @@
-//! What a directive is: a name, flags and a cell of [`Config`], behind one interface for every
-//! type of value.
+//! The declaration of a directive: a name, properties and a cell of [`Config`], behind one
+//! interface for all value types.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -8,12 +8,12 @@ use super::cell::{
     Bool, BoolSpec, Enum, Flags, FlagsSpec, Int, IntSpec, Size, Text, TextSpec, Unit,
 };
 use super::check::{Check, TextCheck};
-use super::enums::{BitWords, Choice};
+use super::enums::{Choice, FlagSet};
 use super::manual::{Description, Syntax};
 use super::special::Bind;
 use super::table::{Config, DIRECTIVES};
 
-/// Where a new value comes from.
+/// The origin of a new value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     /// A configuration file or the command line, where a repeated `save` adds save points.
@@ -22,11 +22,12 @@ pub(super) enum Source {
     ConfigSet,
 }
 
-/// What CONFIG REWRITE does about a directive.
+/// The output of `CONFIG REWRITE` for one directive.
 pub(super) enum Rewrite {
-    /// Lines that set it are removed from the file.
+    /// Removes the directive's lines from the file.
     Absent,
-    /// These lines (without the name). A line that is not forced is only written over an old one.
+    /// The values to write, each with a `force` flag. A value that is not forced is written only to
+    /// replace an existing line.
     Lines(Vec<(Vec<u8>, bool)>),
 }
 
@@ -36,24 +37,24 @@ impl Rewrite {
     }
 }
 
-/// A type of value. Only declarations and the code behind CONFIG use this; the server reads a
-/// cell through its own methods.
+/// A value type. Only declarations and the `CONFIG` implementation use this trait; the server reads
+/// a cell through its inherent methods.
 pub(super) trait Cell: Send + Sync + Sized + 'static {
-    /// What a declaration says about one directive of this type.
+    /// The parameters of one directive of this type, such as its default and bounds.
     type Spec: Copy + Send + Sync + 'static;
 
-    /// A cell with the default value.
+    /// Creates a cell with the default value.
     fn new(spec: &Self::Spec) -> Self;
-    /// Checks and stores; says whether the value is another one than before.
+    /// Validates and stores a value. Returns `true` if it changed.
     fn set(&self, spec: &Self::Spec, words: &[&[u8]], source: Source) -> Result<bool, String>;
-    /// The value as CONFIG GET shows it; `set` accepts it back.
+    /// Formats the value for `CONFIG GET`. `set` accepts the result.
     fn show(&self, spec: &Self::Spec) -> Vec<u8>;
-    /// The value as CONFIG REWRITE writes it.
+    /// Formats the value for `CONFIG REWRITE`.
     fn rewrite(&self, spec: &Self::Spec) -> Rewrite;
-    /// How a value is spelled.
+    /// Describes the accepted syntax.
     fn syntax(spec: &Self::Spec) -> Syntax;
 
-    /// What holds where nobody says anything, as in a file.
+    /// Returns the default value in the syntax of the configuration file.
     fn default_text(spec: &Self::Spec) -> String {
         let cell = Self::new(spec);
         let bytes = match cell.rewrite(spec) {
@@ -65,30 +66,31 @@ pub(super) trait Cell: Send + Sync + Sized + 'static {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Whether something else is wanted than what holds where nobody says anything.
+    /// Returns `true` if the value differs from the default.
     fn is_changed(&self, spec: &Self::Spec) -> bool {
         self.show(spec) != Self::new(spec).show(spec)
     }
 }
 
-/// Properties beside the value.
+/// The flags of a directive.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Properties {
     /// CONFIG SET is refused.
     pub(super) immutable: bool,
-    /// Takes several words.
+    /// Takes several arguments.
     pub(super) multi: bool,
-    /// CONFIG GET shows it by its exact name only.
+    /// `CONFIG GET` returns it only for its exact name, not for a pattern.
     pub(super) hidden: bool,
-    /// The value is kept out of logs.
+    /// The value is redacted in logs.
     pub(super) sensitive: bool,
     /// CONFIG SET needs `enable-protected-configs`.
     pub(super) protected: bool,
     /// CONFIG SET is refused while a dataset is loading.
     pub(super) deny_loading: bool,
-    /// Setting the same value again counts as a change: what it names may have changed.
+    /// Setting the same value again counts as a change, because the file that it names may have
+    /// changed.
     pub(super) volatile: bool,
-    /// Nothing in the server follows the value yet, which is told to whoever changes it.
+    /// The directive is accepted but not implemented. Changing it logs a warning.
     pub(super) without_effect: bool,
 }
 
@@ -158,14 +160,14 @@ impl<C: Cell> Declaration<C> {
         self
     }
 
-    /// For a directive that is only read, shown and written back. Take the mark away when something
-    /// follows the value.
+    /// Marks a directive that is only parsed, shown and rewritten. Remove the mark when it is
+    /// implemented.
     pub(super) const fn without_effect(mut self) -> Self {
         self.properties.without_effect = true;
         self
     }
 
-    /// For a directive of which only some values are implemented.
+    /// Marks a directive of which only some values are implemented.
     pub(super) const fn partly_without_effect(mut self, part: fn(&C) -> Option<String>) -> Self {
         self.ignored_part = part;
         self
@@ -237,12 +239,12 @@ pub(super) const fn size(name: &'static str, default: u64) -> Declaration<Size> 
     Declaration::new(name, default)
 }
 
-/// A text that is not set by default; empty means not set.
+/// Declares a string that is unset by default. An empty value means unset.
 pub(super) const fn text(name: &'static str) -> Declaration<Text> {
     Declaration::new(name, TextSpec { default: None, check: None })
 }
 
-/// A text that has a default.
+/// Declares a string with a default value.
 pub(super) const fn text_or(name: &'static str, default: &'static str) -> Declaration<Text> {
     Declaration::new(name, TextSpec { default: Some(default), check: None })
 }
@@ -251,19 +253,19 @@ pub(super) const fn choice<E: Choice>(name: &'static str, default: E) -> Declara
     Declaration::new(name, default)
 }
 
-pub(super) const fn flags<B: BitWords>(
+pub(super) const fn flags<B: FlagSet>(
     name: &'static str,
     check: Check<u32>,
 ) -> Declaration<Flags<B>> {
     Declaration::new(name, FlagsSpec { check }).multi()
 }
 
-/// Addresses to listen on.
+/// Declares a list of listen addresses.
 pub(super) const fn addresses(name: &'static str, default: [&'static str; 2]) -> Declaration<Bind> {
     Declaration::new(name, default).multi()
 }
 
-/// A value with a syntax of its own.
+/// Declares a value with a custom syntax.
 pub(super) const fn special<C: Cell<Spec = ()>>(name: &'static str) -> Declaration<C> {
     Declaration::new(name, ())
 }
@@ -271,7 +273,7 @@ pub(super) const fn special<C: Cell<Spec = ()>>(name: &'static str) -> Declarati
 /// A declaration and the field of [`Config`] that it describes.
 pub(super) struct Bound<C: Cell> {
     pub(super) declaration: Declaration<C>,
-    /// Lines of the comment on the declaration.
+    /// The lines of the declaration's doc comment.
     pub(super) summary: &'static [&'static str],
     pub(super) cell: fn(&Config) -> &C,
 }
@@ -281,13 +283,13 @@ pub(super) trait Directive: Sync {
     fn name(&self) -> &'static str;
     fn alias(&self) -> Option<&'static str>;
     fn properties(&self) -> Properties;
-    /// Checks and stores; says whether what depends on the value must be told.
+    /// Validates and stores a value. Returns `true` if the change hooks must run.
     fn set(&self, config: &Config, words: &[&[u8]], source: Source) -> Result<bool, String>;
     fn show(&self, config: &Config) -> Vec<u8>;
     fn rewrite(&self, config: &Config) -> Rewrite;
-    /// Whether somebody wants something by it that the server does not do.
-    fn is_unheeded(&self, config: &Config) -> bool;
-    /// The part of the value that has no effect, if the rest has one.
+    /// Returns `true` if the directive has no effect and is set to a non-default value.
+    fn is_set_without_effect(&self, config: &Config) -> bool;
+    /// Returns the part of the value that has no effect, for a partly implemented directive.
     fn ignored_part(&self, config: &Config) -> Option<String>;
     fn describe(&self) -> Description;
 }
@@ -318,7 +320,7 @@ impl<C: Cell> Directive for Bound<C> {
         (self.cell)(config).rewrite(&self.declaration.spec)
     }
 
-    fn is_unheeded(&self, config: &Config) -> bool {
+    fn is_set_without_effect(&self, config: &Config) -> bool {
         self.declaration.properties.without_effect
             && (self.cell)(config).is_changed(&self.declaration.spec)
     }
@@ -341,7 +343,7 @@ impl<C: Cell> Directive for Bound<C> {
     }
 }
 
-/// The index of a directive in the table, by lower-case name or alias.
+/// Maps lower-case names and aliases to their index in the table.
 static BY_NAME: LazyLock<HashMap<&'static str, usize>> = LazyLock::new(|| {
     let entries = DIRECTIVES.iter().enumerate();
     entries
@@ -352,7 +354,7 @@ static BY_NAME: LazyLock<HashMap<&'static str, usize>> = LazyLock::new(|| {
         .collect()
 });
 
-/// The index in [`DIRECTIVES`] of the directive of this name or alias, in any case.
+/// Returns the index in [`DIRECTIVES`] for a name or alias, ignoring case.
 pub(super) fn lookup(name: &[u8]) -> Option<usize> {
     let name = name.to_ascii_lowercase();
     BY_NAME.get(std::str::from_utf8(&name).ok()?).copied()

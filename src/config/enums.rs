@@ -1,15 +1,15 @@
-//! The directives' closed sets of words.
+//! The keyword enums of directives.
 
-/// A set of words that a directive accepts, in the order in which the error message lists them.
+/// The keywords that a directive accepts, in the order in which the error message lists them.
 pub trait Choice: Copy + Eq + Send + Sync + 'static {
-    /// Every word with its meaning. Two words may mean the same; the first is shown.
+    /// Each keyword and its value. If several keywords have the same value, the first is displayed.
     const WORDS: &'static [(&'static str, Self)];
-    /// A small number for storage.
+    /// Returns the index under which the value is stored.
     fn index(self) -> u8;
-    /// The value that `index` gave.
+    /// Returns the value for an `index`.
     fn at(index: u8) -> Self;
 
-    /// The word that CONFIG GET shows.
+    /// Returns the keyword that `CONFIG GET` shows.
     fn word(self) -> &'static str {
         Self::WORDS.iter().find(|(_, value)| *value == self).map_or("unknown", |(word, _)| word)
     }
@@ -50,18 +50,18 @@ choices! {
         User = "user", Local0 = "local0", Local1 = "local1", Local2 = "local2", Local3 = "local3",
         Local4 = "local4", Local5 = "local5", Local6 = "local6", Local7 = "local7",
     }
-    /// The least important line that is logged.
+    /// The minimum level of logged messages.
     LogLevel {
         Debug = "debug", Verbose = "verbose", Notice = "notice", Warning = "warning",
         Nothing = "nothing",
     }
-    /// Which service manager is told that the server is ready.
+    /// The service manager to notify when the server is ready.
     Supervised { Upstart = "upstart", Systemd = "systemd", Auto = "auto", No = "no" }
-    /// Who can read the snapshots that are written.
+    /// The RDB format to write, named after the server and RDB version.
     RdbFormat { Valkey80 = "valkey80", Redis12 = "redis12", Redis11 = "redis11", Redis10 = "redis10" }
-    /// When the append only file is synced.
+    /// When the append-only file is fsynced.
     AppendFsync { EverySec = "everysec", Always = "always", No = "no" }
-    /// How a replica loads a snapshot that comes over the socket.
+    /// How a replica loads a snapshot that it receives from its primary.
     DisklessLoad {
         Disabled = "disabled", OnEmptyDb = "on-empty-db", Swapdb = "swapdb",
         FlushBeforeLoad = "flush-before-load" | "flushdb",
@@ -70,34 +70,34 @@ choices! {
     SanitizePayload { No = "no", Yes = "yes", Clients = "clients" }
     /// What a replica does with a command of its primary that it does not support.
     UnsupportedCommand { Stop = "stop", Resync = "resync", Skip = "skip" }
-    /// Whether TLS clients must show a certificate.
+    /// Whether TLS clients must present a certificate.
     TlsAuthClients { No = "no", Yes = "yes", Optional = "optional" }
-    /// Which field of a client's certificate names its user.
+    /// The field of a client certificate that holds the user name.
     TlsAuthClientsUser { Cn = "CN", Uri = "URI", Off = "off" }
-    /// Whether the process changes its score for the out-of-memory killer.
+    /// Whether the process adjusts its OOM killer score.
     OomScoreAdj { No = "no", Relative = "yes" | "relative", Absolute = "absolute" }
-    /// The channels of a user that is created without any.
+    /// The default channel permissions of new users.
     AclPubsubDefault { AllChannels = "allchannels", ResetChannels = "resetchannels" }
-    /// Who may use a dangerous command or change a protected directive.
+    /// Which clients may run a protected command or change a protected directive.
     ProtectedAction { No = "no", Yes = "yes", Local = "local" }
-    /// What a redirection names a node by.
+    /// How redirections identify a node.
     EndpointType { Ip = "ip", Hostname = "hostname", UnknownEndpoint = "unknown-endpoint" }
     /// What happens when a replicated command fails.
     PropagationErrorBehavior {
         Ignore = "ignore", Panic = "panic", PanicOnReplicas = "panic-on-replicas",
     }
-    /// How a log line looks.
+    /// The format of log lines.
     LogFormat { Legacy = "legacy", Logfmt = "logfmt", Json = "json" }
-    /// How a log line's time looks.
+    /// The format of log timestamps.
     LogTimestampFormat { Legacy = "legacy", Iso8601 = "iso8601", Milliseconds = "milliseconds" }
-    /// Whether a snapshot of a version from the future may be loaded.
+    /// Whether an RDB file with an unknown, newer version may be loaded.
     RdbVersionCheck { Strict = "strict", Relaxed = "relaxed" }
     /// What happens when nodes.conf cannot be saved.
     ConfigSaveBehavior { Sync = "sync", BestEffort = "best-effort" }
 }
 
 impl ProtectedAction {
-    /// Whether a client may do it, given that it is on this machine or not.
+    /// Returns `true` if the action is allowed for a local or remote client.
     pub fn allows(self, client_is_local: bool) -> bool {
         match self {
             Self::No => false,
@@ -107,15 +107,15 @@ impl ProtectedAction {
     }
 }
 
-/// A set of bits spelled as several words.
-pub trait BitWords: Copy + Eq + Send + Sync + 'static {
-    /// Every word with its bits; a word of no bits stands for the empty set.
+/// A set of flags that is written as a list of keywords.
+pub trait FlagSet: Copy + Eq + Send + Sync + 'static {
+    /// Each keyword and its bits. A keyword without bits denotes the empty set.
     const WORDS: &'static [(&'static str, u32)];
-    /// The set of these bits.
+    /// Creates the set from its bits.
     fn from_bits(bits: u32) -> Self;
 }
 
-/// What `shutdown-on-sigint` and `shutdown-on-sigterm` ask for.
+/// The options of `shutdown-on-sigint` and `shutdown-on-sigterm`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ShutdownFlags(pub u32);
 
@@ -126,20 +126,20 @@ impl ShutdownFlags {
     pub const NOSAVE: u32 = 1 << 1;
     /// Do not wait for replicas.
     pub const NOW: u32 = 1 << 2;
-    /// Let no error prevent the shutdown.
+    /// Ignore errors that would prevent the shutdown.
     pub const FORCE: u32 = 1 << 3;
-    /// Refuse where data or slots would be lost.
+    /// Refuse to shut down if data or slots would be lost.
     pub const SAFE: u32 = 1 << 4;
-    /// Hand over to a replica first.
+    /// Fail over to a replica first.
     pub const FAILOVER: u32 = 1 << 5;
 
-    /// Whether all these bits are set.
+    /// Returns `true` if all of `bits` are set.
     pub fn has(self, bits: u32) -> bool {
         self.0 & bits == bits
     }
 }
 
-impl BitWords for ShutdownFlags {
+impl FlagSet for ShutdownFlags {
     const WORDS: &'static [(&'static str, u32)] = &[
         ("default", 0),
         ("save", Self::SAVE),
@@ -156,27 +156,27 @@ impl BitWords for ShutdownFlags {
 }
 
 impl MaxmemoryPolicy {
-    /// Whether keys are evicted by how often they were used, not by how long ago.
+    /// Returns `true` if the least frequently used keys are evicted.
     pub fn is_lfu(self) -> bool {
         matches!(self, Self::AllkeysLfu | Self::VolatileLfu)
     }
 
-    /// Whether keys are evicted by how long ago they were used.
+    /// Returns `true` if the least recently used keys are evicted.
     pub fn is_lru(self) -> bool {
         matches!(self, Self::AllkeysLru | Self::VolatileLru)
     }
 
-    /// Whether keys are evicted by how long ago they were modified.
+    /// Returns `true` if the least recently modified keys are evicted.
     pub fn is_lrm(self) -> bool {
         matches!(self, Self::AllkeysLrm | Self::VolatileLrm)
     }
 
-    /// Whether keys are evicted at random.
+    /// Returns `true` if random keys are evicted.
     pub fn is_random(self) -> bool {
         matches!(self, Self::AllkeysRandom | Self::VolatileRandom)
     }
 
-    /// Whether only keys with an expiry time may be evicted.
+    /// Returns `true` if only keys with an expiry time may be evicted.
     pub fn is_volatile(self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! Configuration files: their lines, `include`, and the report of a fatal error.
+//! Loads configuration files, including `include` directives, and reports fatal errors.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use super::directive::{Source, lookup};
 use super::enums::AclPubsubDefault;
 use super::table::{Config, DIRECTIVES};
-use super::words::split_words;
+use super::words::split_args;
 use super::{ConfigSource, VALKEY_VERSION};
-use crate::acl::Declared;
+use crate::acl::UserDeclaration;
 use crate::glob;
 use crate::sys::error_text;
 
-/// Directives of the past, which are read (with one value) and have no effect.
+/// Obsolete directives. They are accepted with one argument and ignored.
 const DEPRECATED: [&str; 5] = [
     "list-max-ziplist-entries",
     "list-max-ziplist-value",
@@ -21,21 +21,22 @@ const DEPRECATED: [&str; 5] = [
     "events-per-io-thread",
 ];
 
-/// An include of an include of an include … of itself ends here instead of on the stack's end.
+/// Limits the nesting of `include`, so that a cycle does not overflow the stack.
 const INCLUDE_DEPTH_MAX: usize = 64;
 
-/// Why the server cannot start with this configuration.
+/// A configuration error that prevents startup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoadError {
-    /// A line, or the configuration as a whole, is wrong: [`std::fmt::Display`] is the report for
+    /// An invalid line or combination of settings. [`std::fmt::Display`] formats the report for
     /// standard error.
     Fatal {
-        /// Number (from 1) and text of the line, unless the whole is meant.
+        /// The 1-based number and the text of the line, or `None` if the error concerns the whole
+        /// configuration.
         line: Option<(usize, String)>,
-        /// What is wrong.
+        /// The error message.
         reason: String,
     },
-    /// The log line to end with, for standard output or the log file.
+    /// An error that is written to the log instead of standard error.
     Logged(String),
 }
 
@@ -57,25 +58,25 @@ impl std::fmt::Display for LoadError {
 
 impl std::error::Error for LoadError {}
 
-/// What a configuration says beside the values of directives.
+/// The parts of a configuration that are not directive values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Declarations {
     /// `rename-command OLD NEW`, in order; an empty NEW removes the command.
     pub renames: Vec<(Vec<u8>, Vec<u8>)>,
     /// The `user` lines.
-    pub users: Vec<Declared>,
+    pub users: Vec<UserDeclaration>,
 }
 
-/// Reads configurations into a [`Config`].
+/// Applies configuration text to a [`Config`].
 pub(super) struct Loader<'a> {
     pub(super) config: &'a Config,
     pub(super) declarations: Declarations,
-    /// Whether a command of this name exists, for `rename-command`.
+    /// Returns `true` if a command with this name exists, for `rename-command`.
     pub(super) is_command: &'a dyn Fn(&[u8]) -> bool,
 }
 
 impl Loader<'_> {
-    /// The content of a file, or of all files that a pattern matches.
+    /// Reads a file, or the concatenation of all files that match a glob pattern.
     pub(super) fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
         use std::os::unix::ffi::OsStrExt;
         let cannot_open = |path: &Path, error: &io::Error| {
@@ -88,54 +89,54 @@ impl Loader<'_> {
         if !glob::is_pattern(path.as_os_str().as_bytes()) {
             return match std::fs::read(path) {
                 Ok(content) => Ok(content),
-                // A folder opens and has no lines, as fopen and fgets see it.
+                // With `fopen` and `fgets`, a directory reads as an empty file.
                 Err(error) if error.kind() == io::ErrorKind::IsADirectory => Ok(Vec::new()),
                 Err(error) => Err(cannot_open(path, &error)),
             };
         }
         let mut content = Vec::new();
-        for file in expand(path) {
+        for file in expand_glob(path) {
             content.extend(std::fs::read(&file).map_err(|error| cannot_open(&file, &error))?);
         }
         Ok(content)
     }
 
-    /// Takes every line of `content` into effect, then checks the whole.
+    /// Applies every line of `content`, then validates the resulting configuration.
     pub(super) fn load(&mut self, content: &[u8], depth: usize) -> Result<(), LoadError> {
         for (index, line) in content.split(|b| *b == b'\n').enumerate() {
             let line = trim(line);
             if matches!(line, [] | [b'#', ..]) {
                 continue;
             }
-            self.line(line, depth).map_err(|error| match error {
+            self.load_line(line, depth).map_err(|error| match error {
                 LineError::Reason(reason) => {
-                    LoadError::Fatal { line: Some((index + 1, shown_line(line))), reason }
+                    LoadError::Fatal { line: Some((index + 1, redacted_line(line))), reason }
                 }
                 LineError::Included(error) => error,
             })?;
         }
-        self.check_whole()
+        self.validate()
     }
 
-    fn line(&mut self, line: &[u8], depth: usize) -> Result<(), LineError> {
-        let words = split_words(line).ok_or("Unbalanced quotes in configuration line")?;
+    fn load_line(&mut self, line: &[u8], depth: usize) -> Result<(), LineError> {
+        let words = split_args(line).ok_or("Unbalanced quotes in configuration line")?;
         let Some((name, values)) = words.split_first() else { return Ok(()) };
         let name = name.to_ascii_lowercase();
         let values: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
         match lookup(&name) {
-            Some(index) => Ok(self.directive(index, &values)?),
-            None => self.declaration(&name, &values, depth),
+            Some(index) => Ok(self.set_directive(index, &values)?),
+            None => self.load_declaration(&name, &values, depth),
         }
     }
 
-    fn directive(&self, index: usize, values: &[&[u8]]) -> Result<(), String> {
+    fn set_directive(&self, index: usize, values: &[&[u8]]) -> Result<(), String> {
         let directive = DIRECTIVES[index];
         match (directive.properties().multi, values) {
             (false, [_]) => {}
             (false, _) => return Err("wrong number of arguments".to_owned()),
-            // `--save "900 1"`: one quoted argument may hold all the words.
+            // One quoted argument may hold all values, as in `--save "900 1"`.
             (true, [words]) if !words.is_empty() => {
-                let words = split_words(words).unwrap_or_default();
+                let words = split_args(words).unwrap_or_default();
                 let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
                 return directive.set(self.config, &words, Source::File).map(drop);
             }
@@ -144,7 +145,7 @@ impl Loader<'_> {
         directive.set(self.config, values, Source::File).map(drop)
     }
 
-    fn declaration(
+    fn load_declaration(
         &mut self,
         name: &[u8],
         values: &[&[u8]],
@@ -160,8 +161,8 @@ impl Loader<'_> {
                 let content = Self::read(path).map_err(LineError::Included)?;
                 self.load(&content, depth + 1).map_err(LineError::Included)
             }
-            (b"rename-command", [from, to]) => Ok(self.rename(from, to)?),
-            (b"user", [name, rules @ ..]) => Ok(self.user(name, rules)?),
+            (b"rename-command", [from, to]) => Ok(self.load_rename(from, to)?),
+            (b"user", [name, rules @ ..]) => Ok(self.load_user(name, rules)?),
             (b"loadmodule", [path, ..]) => {
                 let path = String::from_utf8_lossy(path);
                 let text = format!("Can't load module from {path}: server aborting");
@@ -181,34 +182,34 @@ impl Loader<'_> {
         }
     }
 
-    /// The place of the rule is counted from the word `user`, as Valkey 9.1 does it, and so names
-    /// another word than the wrong one.
-    fn user(&mut self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
-        let refusal = |word: &[u8], reason: &str| {
+    /// Parses a `user` line. Like Valkey 9.1, an error counts the position of the invalid rule from
+    /// the word `user`, and so quotes the wrong argument.
+    fn load_user(&mut self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
+        let user_error = |word: &[u8], reason: &str| {
             format!("Error in user declaration '{}': {reason}", String::from_utf8_lossy(word))
         };
         if name.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
-            return Err(refusal(name, "Spaces not allowed in ACL usernames"));
+            return Err(user_error(name, "Spaces not allowed in ACL usernames"));
         }
         let users = &mut self.declarations.users;
         if users.iter().any(|user| user.name == name) {
             let reason = "Duplicate user found. A user can only be defined once in config files";
-            return Err(refusal(name, reason));
+            return Err(user_error(name, reason));
         }
         let all_channels = self.config.acl_pubsub_default.get() == AclPubsubDefault::AllChannels;
-        let user = Declared::parse(name, rules, all_channels).map_err(|(at, error)| {
+        let user = UserDeclaration::parse(name, rules, all_channels).map_err(|(at, error)| {
             let words: Vec<&[u8]> = [b"user", name].iter().chain(rules).copied().collect();
-            refusal(words[at], &error.to_string())
+            user_error(words[at], &error.to_string())
         })?;
         users.push(user);
         Ok(())
     }
 
-    fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), &'static str> {
+    fn load_rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), &'static str> {
         let renames = &mut self.declarations.renames;
         let same = |a: &[u8], b: &[u8]| a.eq_ignore_ascii_case(b);
         let exists = |name: &[u8], renames: &[(Vec<u8>, Vec<u8>)]| {
-            // The last line that speaks of the name decides.
+            // The last `rename-command` that mentions the name decides.
             let last = renames.iter().rev().find_map(|(from, to)| {
                 if same(to, name) { Some(true) } else { same(from, name).then_some(false) }
             });
@@ -224,7 +225,7 @@ impl Loader<'_> {
         Ok(())
     }
 
-    fn check_whole(&self) -> Result<(), LoadError> {
+    fn validate(&self) -> Result<(), LoadError> {
         let fatal = |reason: String| Err(LoadError::Fatal { line: None, reason });
         if !self.config.logfile.is_empty() {
             let mut options = std::fs::OpenOptions::new();
@@ -243,7 +244,7 @@ impl Loader<'_> {
 
 enum LineError {
     Reason(String),
-    /// An error that is not about this line: it happened in an included file.
+    /// An error that is reported unchanged, such as one from an included file.
     Included(LoadError),
 }
 
@@ -259,8 +260,8 @@ impl From<String> for LineError {
     }
 }
 
-/// A line for an error report, without the value of a sensitive directive.
-fn shown_line(line: &[u8]) -> String {
+/// Returns a line for an error report, with the value of a sensitive directive redacted.
+fn redacted_line(line: &[u8]) -> String {
     let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
     match Config::is_sensitive(name) {
         true => format!("{} (redacted)", String::from_utf8_lossy(name)),
@@ -275,9 +276,9 @@ fn trim(line: &[u8]) -> &[u8] {
     &line[start..end]
 }
 
-/// The existing paths that a pattern matches, sorted; wildcards may stand in any component, and
-/// do not match a leading dot.
-fn expand(pattern: &Path) -> Vec<PathBuf> {
+/// Returns the sorted paths that match a glob pattern. Wildcards can appear in any component and do
+/// not match a leading dot.
+fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
     use std::os::unix::ffi::OsStrExt;
     let mut paths = vec![PathBuf::new()];
     for component in pattern.components() {
@@ -286,16 +287,16 @@ fn expand(pattern: &Path) -> Vec<PathBuf> {
             paths.iter_mut().for_each(|path| path.push(component));
             continue;
         }
-        paths = paths.iter().flat_map(|folder| matching(folder, name)).collect();
+        paths = paths.iter().flat_map(|dir| matching_entries(dir, name)).collect();
     }
     paths.retain(|path| path.exists());
     paths.sort();
     paths
 }
 
-fn matching(folder: &Path, pattern: &[u8]) -> Vec<PathBuf> {
+fn matching_entries(dir: &Path, pattern: &[u8]) -> Vec<PathBuf> {
     use std::os::unix::ffi::OsStrExt;
-    let listed = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
+    let listed = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
     let Ok(entries) = std::fs::read_dir(listed) else { return Vec::new() };
     let names = entries.flatten().map(|entry| entry.file_name());
     names
@@ -304,12 +305,12 @@ fn matching(folder: &Path, pattern: &[u8]) -> Vec<PathBuf> {
             let dots_agree = !bytes.starts_with(b".") || pattern.starts_with(b".");
             dots_agree && glob::matches(pattern, bytes)
         })
-        .map(|name| folder.join(name))
+        .map(|name| dir.join(name))
         .collect()
 }
 
 impl Config {
-    /// Reads one configuration text into this configuration.
+    /// Loads the file, standard input and options of `source`.
     pub fn load(
         &self,
         source: &ConfigSource,
@@ -321,7 +322,7 @@ impl Config {
         };
         content.extend_from_slice(&source.stdin);
         if !source.options.is_empty() {
-            // The line numbers of a report count this newline, even without a file.
+            // Line numbers in error reports count this newline, even without a file.
             content.push(b'\n');
             content.extend_from_slice(&source.options);
         }
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_take_effect() {
+    fn config_lines_are_applied() {
         let (config, declarations) = load(
             "# comment\n  PORT 7000 \r\n\nsave 1 2\nsave 3 4\nbind 127.0.0.1 -::1\n\
              client-output-buffer-limit \"pubsub 1 2 3\"\nuser bob on >x\nrename-command GET G\n\
@@ -365,11 +366,14 @@ mod tests {
         );
         assert_eq!(config.hz.get(), 500);
         assert_eq!(declarations.renames, [(b"GET".to_vec(), b"G".to_vec())]);
-        assert_eq!(declarations.users, [Declared::parse(b"bob", &[b"on", b">x"], false).unwrap()]);
+        assert_eq!(
+            declarations.users,
+            [UserDeclaration::parse(b"bob", &[b"on", b">x"], false).unwrap()]
+        );
     }
 
     #[test]
-    fn a_wrong_user_line_is_told_by_the_word_that_valkey_names() {
+    fn invalid_user_line_reports_the_same_argument_as_valkey() {
         let check = |text: &str, reason: &str| {
             let error = load(text).map(drop).unwrap_err().to_string();
             let expected = format!("Error in user declaration {reason}");
@@ -384,8 +388,8 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_reported_as_valkey_reports_it() {
-        // The options begin on the second line: a newline parts them from the file.
+    fn invalid_line_report_matches_valkey() {
+        // Options start on line 2, because a newline separates them from the file.
         let at = |line: &str, text: &str, reason: &str| {
             format!("Reading the configuration file, at line {line}\n>>> '{text}'\n{reason}")
         };
@@ -408,11 +412,11 @@ mod tests {
 
     #[test]
     fn included_files_report_their_own_line() {
-        let folder = std::env::temp_dir().join(format!("tsubame-load-{}", std::process::id()));
-        std::fs::create_dir_all(&folder).unwrap();
-        std::fs::write(folder.join("a.conf"), "timeout 5\n").unwrap();
-        std::fs::write(folder.join("b.conf"), "\nbogus 1\n").unwrap();
-        let path = folder.display();
+        let dir = std::env::temp_dir().join(format!("tsubame-load-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        std::fs::write(dir.join("a.conf"), "timeout 5\n").unwrap();
+        std::fs::write(dir.join("b.conf"), "\nbogus 1\n").unwrap();
+        let path = dir.display();
         let (config, _) =
             load(&format!("include {path}/a*.conf\ninclude {path}/none*.conf")).unwrap();
         assert_eq!(config.timeout.get(), 5);
@@ -421,8 +425,8 @@ mod tests {
         let report = load(&format!("include {path}/none.conf")).err().unwrap();
         let expected = format!("Fatal error, can't open config file '{path}/none.conf': ");
         assert_eq!(report, expected + "No such file or directory");
-        std::fs::write(folder.join("c.conf"), format!("include {path}/c.conf\n")).unwrap();
+        std::fs::write(dir.join("c.conf"), format!("include {path}/c.conf\n")).unwrap();
         assert!(load(&format!("include {path}/c.conf")).is_err());
-        std::fs::remove_dir_all(&folder).unwrap();
+        std::fs::remove_dir_all(&dir).unwrap();
     }
 }

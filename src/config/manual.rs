@@ -1,15 +1,16 @@
-//! What a manual can say of the directives: all of it comes from their declarations.
+//! Descriptions of directives for the man page and shell completions, derived from their
+//! declarations.
 
 use super::table::DIRECTIVES;
 
-/// How the value of a directive is spelled.
+/// The syntax of a directive's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Syntax {
-    /// The words to choose from, if the value is of such.
+    /// The accepted keywords, or empty if the value is free-form.
     pub words: Vec<&'static str>,
-    /// What to write, with a name for each word that is free.
+    /// The synopsis of the value, such as `yes|no` or `host port`.
     pub form: String,
-    /// A sentence on the numbers that are allowed, if it says something.
+    /// A sentence that states the allowed range, or empty.
     pub range: String,
 }
 
@@ -27,7 +28,7 @@ impl Syntax {
         Self { words, form, range: String::new() }
     }
 
-    pub(super) fn within(mut self, low: Option<String>, high: Option<String>) -> Self {
+    pub(super) fn with_range(mut self, low: Option<String>, high: Option<String>) -> Self {
         self.range = match (low, high) {
             (Some(low), Some(high)) => format!("From {low} to {high}."),
             (Some(low), None) if low != "0" => format!("At least {low}."),
@@ -38,24 +39,24 @@ impl Syntax {
     }
 }
 
-/// What there is to say of a directive.
+/// The documentation of one directive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description {
     pub name: &'static str,
-    /// A second name, mostly an older one.
+    /// An alternative name, usually an older one.
     pub alias: Option<&'static str>,
-    /// A sentence or two; what stands between backticks is typed as it is.
+    /// One or two sentences. Backticks mark literal text.
     pub summary: String,
     pub syntax: Syntax,
-    /// As it would stand in a file; empty where nothing is set.
+    /// The default in configuration file syntax, or empty if unset.
     pub default: String,
-    /// Only the configuration file and the command line can set it.
+    /// It can be set only in the configuration file or on the command line.
     pub is_immutable: bool,
-    /// The server does something about it.
+    /// `false` if the directive is accepted but ignored.
     pub has_effect: bool,
 }
 
-/// Every directive that is no secret, alphabetically.
+/// Returns all directives that are not hidden, in alphabetical order.
 pub fn describe() -> impl Iterator<Item = Description> {
     DIRECTIVES.iter().filter(|directive| !directive.properties().hidden).map(|it| it.describe())
 }
@@ -65,18 +66,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_directive_has_a_comment_that_the_manual_can_show() {
+    fn every_directive_has_a_well_formed_doc_comment() {
         for Description { name, summary, .. } in describe() {
             let is_sentence = summary.ends_with('.') && summary.matches('`').count() % 2 == 0;
             assert!(
                 is_sentence,
-                "{name} in src/config/table.rs has no `/// …` that can be shown: {summary:?}"
+                "{name} in src/config/table.rs needs a doc comment that ends with a period: \
+                 {summary:?}"
             );
         }
     }
 
     #[test]
-    fn a_description_follows_from_the_declaration() {
+    fn description_is_derived_from_the_declaration() {
         let find = |name| describe().find(|found| found.name == name).expect("declared");
         let port = find("port");
         assert_eq!((port.syntax.form.as_str(), port.default.as_str()), ("number", "6379"));

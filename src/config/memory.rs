@@ -1,7 +1,7 @@
-//! Memory sizes as configuration files spell them: `100`, `64kb` (1024), `5m` (1000 × 1000).
+//! Parses and formats memory sizes such as `100`, `64kb` (units of 1024) and `5m` (units of 1000).
 
-/// Reads a size with its unit; `None` if it is not one. Like Valkey, a product beyond 64 bits
-/// wraps, and a unit without digits is not a size.
+/// Parses a size with an optional unit. As in Valkey, the multiplication wraps at 64 bits, and a
+/// unit without digits is zero.
 pub(crate) fn parse_memory(text: &[u8]) -> Option<u64> {
     let digits = text.iter().take_while(|b| b.is_ascii_digit()).count();
     let (number, unit) = text.split_at(digits);
@@ -16,14 +16,14 @@ pub(crate) fn parse_memory(text: &[u8]) -> Option<u64> {
         _ => return None,
     };
     if number.is_empty() {
-        // What strtoull makes of no digits at all: zero.
+        // `strtoull` returns zero if there are no digits.
         return Some(0);
     }
     let number: u64 = std::str::from_utf8(number).ok()?.parse().ok()?;
     Some(number.wrapping_mul(factor))
 }
 
-/// The shortest exact spelling with a unit, as CONFIG REWRITE writes it.
+/// Formats a size with the largest unit that is exact, as `CONFIG REWRITE` does.
 pub(crate) fn format_memory(bytes: u64) -> String {
     match bytes {
         0 => "0".to_owned(),

@@ -1,12 +1,12 @@
 //! Configuration: every directive of Valkey 9.1, declared once.
 //!
-//! A directive is one line of [`table`]. From that line follow the field of [`Config`] that the
-//! server reads (a relaxed atomic or a swapped pointer: no lock, no parsing), its place in the
-//! configuration file and on the command line, CONFIG GET, CONFIG SET with its checks and error
-//! texts, CONFIG REWRITE, and what the manual says of it.
+//! Each directive is one entry in [`table`]. The entry generates a field of [`Config`], which the
+//! server reads without locking or parsing (a relaxed atomic or a swapped pointer). It also drives
+//! the configuration file and command-line parsers, `CONFIG GET`, `CONFIG SET` with its validation,
+//! `CONFIG REWRITE` and the man page.
 //!
-//! Knows nothing of clients, keys or the event loop: a part of the server that must act when a
-//! value changes registers a hook with [`Config::on_change`].
+//! This module does not know about clients, keys or event loops. Code that must react to a change
+//! registers a hook with [`Config::on_change`].
 
 mod args;
 mod cell;
@@ -35,9 +35,10 @@ pub use special::{
     OutputBufferLimits, Percentiles, RdmaBind, ReplicaOf, SavePoint, SavePoints, SlotStatsEnabled,
 };
 pub use table::Config;
-pub use words::{quote, split_words};
+pub use words::{quote, split_args};
 
-/// The version of Valkey whose behaviour the server has, for `valkey_version` and error texts.
+/// The Valkey version that the server is compatible with, used in `valkey_version` and error
+/// messages.
 pub const VALKEY_VERSION: &str = "9.1.2";
-/// Our own version.
+/// The version of Tsubame.
 pub const TSUBAME_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,4 +1,5 @@
-//! CONFIG GET and CONFIG SET: many directives at once, all or none, with hooks that may object.
+//! `CONFIG GET` and `CONFIG SET`. Setting several directives is all-or-nothing, and change hooks
+//! can reject it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,25 +10,25 @@ use super::directive::{Directive, Source, lookup};
 use super::table::{Config, DIRECTIVES};
 use crate::glob;
 
-/// Acts on a change; its error text undoes the whole CONFIG SET.
+/// Applies a change. An error rolls back the whole `CONFIG SET`.
 type Hook = Box<dyn Fn(&Config) -> Result<(), String> + Send + Sync>;
 
-/// Gives the `user` lines without their first word, or `None` if users live elsewhere.
+/// Returns the `user` lines without their first word, or `None` if users are stored elsewhere.
 pub(super) type DescribeUsers = Box<dyn Fn() -> Option<Vec<Vec<u8>>> + Send + Sync>;
 
-/// What belongs to a configuration beside the values.
+/// The state of a [`Config`] other than its values.
 #[derive(Default)]
 pub(super) struct Runtime {
     hooks: RwLock<Vec<(Vec<&'static str>, Hook)>>,
-    /// Held by whoever changes several values together.
-    changing: Mutex<()>,
-    /// The absolute path of the file that was read at start.
+    /// Serializes calls to [`Config::set`].
+    set_lock: Mutex<()>,
+    /// The absolute path of the file that was loaded at startup.
     pub(super) file: RwLock<Option<PathBuf>>,
-    /// Says which `user` lines a rewritten file holds.
+    /// Supplies the `user` lines for `CONFIG REWRITE`.
     pub(super) users: RwLock<Option<DescribeUsers>>,
 }
 
-/// Who asks for a change, and when.
+/// The client's permissions and the server state that restrict a `CONFIG SET`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SetContext {
     /// Whether `enable-protected-configs` allows this client to change protected directives.
@@ -36,18 +37,19 @@ pub struct SetContext {
     pub loading: bool,
 }
 
-/// Why CONFIG SET changed nothing. The text is the reply without its `ERR` code.
+/// A `CONFIG SET` failure, after which nothing has changed. The message is the error reply without
+/// its `ERR` code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {
     /// There is no such directive.
     #[error("Unknown option or number of arguments for CONFIG SET - '{0}'")]
     Unknown(String),
-    /// The directive does not take this value, now or ever.
+    /// The value is invalid or could not be applied.
     #[error("CONFIG SET failed (possibly related to argument '{name}') - {reason}")]
     Failed {
-        /// The directive.
+        /// The name of the directive.
         name: String,
-        /// Why.
+        /// The cause of the failure.
         reason: String,
     },
     /// The directive cannot be changed while a dataset is loading; the reply has the code LOADING.
@@ -56,9 +58,9 @@ pub enum SetError {
 }
 
 impl Config {
-    /// Has `hook` called after CONFIG SET changed one of `names`, once for all of them. The new
-    /// values are already visible; if the hook objects, all old values come back, the hooks that
-    /// ran before are called again, and the client gets the text.
+    /// Registers a hook that runs once after `CONFIG SET` has changed any of `names`. The new
+    /// values are already visible. If the hook fails, all old values are restored, the hooks that
+    /// have run are called again, and the client receives the error.
     pub fn on_change(
         &self,
         names: &[&'static str],
@@ -66,30 +68,29 @@ impl Config {
     ) {
         for name in names {
             let known = lookup(name.as_bytes()).is_some_and(|i| DIRECTIVES[i].name() == *name);
-            assert!(known, "a hook on the unknown directive {name}");
+            assert!(known, "hook registered for unknown directive {name}");
         }
         self.runtime.hooks.write().push((names.to_vec(), Box::new(hook)));
     }
 
-    /// Calls the hooks on a directive though it stays as it is: what they make of it depends on something
-    /// that has changed.
-    pub fn revisit(&self, name: &str) {
+    /// Runs the hooks of an unchanged directive, after other state that they depend on has changed.
+    pub fn rerun_hooks(&self, name: &str) {
         for (_, hook) in self.runtime.hooks.read().iter().filter(|(names, _)| names.contains(&name))
         {
-            // There is no client to be told; whoever objects writes a line to the log.
+            // There is no client to report to. A failing hook logs the error itself.
             let _ = hook(self);
         }
     }
 
-    /// What error texts call the server: clients know them from there.
+    /// Returns the server name for error messages that clients match on.
     pub fn product_name(&self) -> &'static str {
         if self.extended_redis_compatibility.get() { "Redis" } else { "Valkey" }
     }
 
-    /// CONFIG GET: names and values of everything that a pattern matches, sorted by name. A
-    /// pattern without wildcards is a name in any case, and is answered as it was spelled.
+    /// `CONFIG GET`: returns the names and values that match any pattern, sorted by name. A pattern
+    /// without wildcards matches a name in any case and is returned as given.
     pub fn get(&self, patterns: &[&[u8]]) -> Vec<(Vec<u8>, Vec<u8>)> {
-        // Lower-case name → the spelling to answer with and the directive.
+        // Maps the lower-case name to the spelling for the reply and the directive's index.
         let mut found: BTreeMap<Vec<u8>, (Vec<u8>, usize)> = BTreeMap::new();
         for pattern in patterns {
             if !glob::is_pattern(pattern) {
@@ -111,25 +112,25 @@ impl Config {
                 }
             }
         }
-        let mut answer: Vec<_> = found.into_values().collect();
-        answer.sort();
-        answer.into_iter().map(|(name, index)| (name, DIRECTIVES[index].show(self))).collect()
+        let mut sorted: Vec<_> = found.into_values().collect();
+        sorted.sort();
+        sorted.into_iter().map(|(name, index)| (name, DIRECTIVES[index].show(self))).collect()
     }
 
-    /// The value of one directive as CONFIG GET shows it.
+    /// Returns the value of one directive, formatted as by `CONFIG GET`.
     pub fn show(&self, name: &str) -> Option<Vec<u8>> {
         Some(DIRECTIVES[lookup(name.as_bytes())?].show(self))
     }
 
-    /// Whether the value of this directive must be kept out of logs and MONITOR.
+    /// Returns `true` if the value of this directive must be redacted in logs and `MONITOR`.
     pub fn is_sensitive(name: &[u8]) -> bool {
         lookup(name).is_some_and(|index| DIRECTIVES[index].properties().sensitive)
     }
 
-    /// CONFIG SET: all pairs take effect, or none.
+    /// `CONFIG SET`: applies all pairs, or none.
     pub fn set(&self, pairs: &[(&[u8], &[u8])], context: SetContext) -> Result<(), SetError> {
         let directives = resolve(pairs, context)?;
-        let _changing = self.runtime.changing.lock();
+        let _guard = self.runtime.set_lock.lock();
         let old: Vec<Vec<u8>> = directives.iter().map(|d| d.show(self)).collect();
         let mut changed: Vec<&'static str> = Vec::new();
         for (count, (directive, (name, value))) in directives.iter().zip(pairs).enumerate() {
@@ -138,43 +139,43 @@ impl Config {
                 Ok(false) => {}
                 Err(reason) => {
                     self.restore(&directives[..=count], &old);
-                    return Err(SetError::Failed { name: known_name(name), reason });
+                    return Err(SetError::Failed { name: lowercase_name(name), reason });
                 }
             }
         }
         self.normalize();
         self.run_hooks(&directives, &old, &changed)?;
-        self.warn_of_ignored(&directives);
+        self.warn_if_ignored(&directives);
         Ok(())
     }
 
-    /// Has every directive named in the log that somebody has set and that nothing follows yet.
-    pub fn tell_unheeded(&self) {
-        self.warn_of_ignored(DIRECTIVES);
+    /// Logs a warning for each directive that is set but has no effect.
+    pub fn warn_about_ignored_directives(&self) {
+        self.warn_if_ignored(DIRECTIVES);
     }
 
-    fn warn_of_ignored(&self, directives: &[&dyn Directive]) {
+    fn warn_if_ignored(&self, directives: &[&dyn Directive]) {
         for directive in directives {
-            if directive.is_unheeded(self) {
-                tracing::warn!("{}", without_effect(directive.name()));
+            if directive.is_set_without_effect(self) {
+                tracing::warn!("{}", no_effect_message(directive.name()));
             } else if let Some(part) = directive.ignored_part(self) {
-                tracing::warn!("{}", without_effect(&format!("{} {part}", directive.name())));
+                tracing::warn!("{}", no_effect_message(&format!("{} {part}", directive.name())));
             }
         }
     }
 
-    /// Whether somebody wants something by this directive that the server does not do yet.
-    pub fn is_unheeded(&self, name: &str) -> bool {
-        lookup(name.as_bytes()).is_some_and(|index| DIRECTIVES[index].is_unheeded(self))
+    /// Returns `true` if the directive has no effect and is set to a non-default value.
+    pub fn is_set_without_effect(&self, name: &str) -> bool {
+        lookup(name.as_bytes()).is_some_and(|index| DIRECTIVES[index].is_set_without_effect(self))
     }
 
-    /// Some values are hints: any is accepted, and brought into its bounds.
+    /// Clamps the directives that accept out-of-range values.
     pub(super) fn normalize(&self) {
         self.hz.store(self.hz.get().clamp(1, 500));
         self.repl_backlog_size.store(self.repl_backlog_size.get().max(16 << 10));
     }
 
-    /// The port that the server goes by: `port`, or `tls-port` where it has only that.
+    /// Returns `port`, or `tls-port` if the plain port is disabled.
     pub fn client_port(&self) -> i64 {
         match self.port.get() {
             0 => self.tls_port.get(),
@@ -182,8 +183,8 @@ impl Config {
         }
     }
 
-    /// How many event loops to run: `threads`, or the CPUs that this process may use (by its
-    /// affinity and its cgroup's quota).
+    /// Returns the number of workers: `threads`, or the CPUs available to the process according to
+    /// its affinity and cgroup quota.
     pub fn thread_count(&self) -> usize {
         match self.threads.get_usize() {
             0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -200,7 +201,7 @@ impl Config {
         directive.set(self, &words, Source::ConfigSet)
     }
 
-    /// Calls each hook on a changed directive, in the order of the directives.
+    /// Runs the hooks of the changed directives, in the order of the directives.
     fn run_hooks(
         &self,
         directives: &[&'static dyn Directive],
@@ -247,27 +248,27 @@ impl Config {
     }
 }
 
-fn without_effect(name: &str) -> String {
+fn no_effect_message(name: &str) -> String {
     format!("'{name}' has no effect in this version of Tsubame")
 }
 
-/// A name that is known to exist, as it is declared: in lower case, alias or not.
-fn known_name(name: &[u8]) -> String {
+/// Returns a known name or alias in lower case, as it is declared.
+fn lowercase_name(name: &[u8]) -> String {
     String::from_utf8_lossy(name).to_ascii_lowercase()
 }
 
-/// The directives of the pairs, if each may be set. The first unknown name is reported before
-/// anything else that comes later in the line.
+/// Looks up the directives of `pairs` and checks that each may be set. Reports the first error in
+/// argument order.
 fn resolve(
     pairs: &[(&[u8], &[u8])],
     context: SetContext,
 ) -> Result<Vec<&'static dyn Directive>, SetError> {
     let mut directives: Vec<&'static dyn Directive> = Vec::new();
     for (position, (name, _)) in pairs.iter().enumerate() {
-        let spelled = || String::from_utf8_lossy(name).into_owned();
+        let given_name = || String::from_utf8_lossy(name).into_owned();
         let failed =
-            |reason: &str| Err(SetError::Failed { name: spelled(), reason: reason.to_owned() });
-        let Some(index) = lookup(name) else { return Err(SetError::Unknown(spelled())) };
+            |reason: &str| Err(SetError::Failed { name: given_name(), reason: reason.to_owned() });
+        let Some(index) = lookup(name) else { return Err(SetError::Unknown(given_name())) };
         let directive = DIRECTIVES[index];
         let properties = directive.properties();
         if properties.immutable {
@@ -279,7 +280,7 @@ fn resolve(
         if properties.deny_loading && context.loading {
             return Err(SetError::Loading);
         }
-        // Like Valkey, a name beside its own alias is let through; the later one wins.
+        // As in Valkey, a name and its alias may both appear. The later one wins.
         if pairs[..position].iter().any(|(earlier, _)| earlier.eq_ignore_ascii_case(name)) {
             return failed("duplicate parameter");
         }
@@ -295,11 +296,11 @@ mod tests {
 
     use super::*;
 
-    const MAY: SetContext = SetContext { protected_allowed: false, loading: false };
+    const CONTEXT: SetContext = SetContext { protected_allowed: false, loading: false };
 
     fn set(config: &Config, pairs: &[(&str, &str)]) -> Result<(), String> {
         let pairs: Vec<_> = pairs.iter().map(|(n, v)| (n.as_bytes(), v.as_bytes())).collect();
-        config.set(&pairs, MAY).map_err(|error| error.to_string())
+        config.set(&pairs, CONTEXT).map_err(|error| error.to_string())
     }
 
     fn show(config: &Config, name: &str) -> String {
@@ -307,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_value_undoes_the_good_ones() {
+    fn invalid_value_rolls_back_all_pairs() {
         let config = Config::default();
         let error = set(&config, &[("maxmemory", "100mb"), ("maxmemory-samples", "65")]);
         assert_eq!(
@@ -321,12 +322,12 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_that_objects_undoes_everything_and_is_told() {
+    fn failing_hook_rolls_back_and_runs_again() {
         let config = Config::default();
         let seen = Arc::new(AtomicI64::new(0));
-        let told = seen.clone();
+        let hook_seen = seen.clone();
         config.on_change(&["maxclients"], move |c| {
-            told.store(c.maxclients.get(), Relaxed);
+            hook_seen.store(c.maxclients.get(), Relaxed);
             if c.maxclients.get() > 20_000 { Err("too many".to_owned()) } else { Ok(()) }
         });
         let error = set(&config, &[("timeout", "7"), ("maxclients", "30000")]).unwrap_err();
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn names_come_sorted_with_aliases_and_without_the_hidden() {
+    fn get_is_sorted_includes_aliases_and_omits_hidden() {
         let config = Config::default();
         let names = |patterns: &[&[u8]]| -> Vec<String> {
             let found = config.get(patterns);
@@ -374,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shown_value_is_accepted_back() {
+    fn every_value_round_trips_through_get_and_set() {
         let config = Config::default();
         for directive in DIRECTIVES {
             let value = directive.show(&config);
@@ -388,7 +389,7 @@ mod tests {
         }
     }
 
-    /// Sets the directive to something else than its default, if there is anything else.
+    /// Sets the directive to a non-default value. Returns `false` if no candidate is accepted.
     fn change(config: &Config, directive: &dyn Directive) -> bool {
         const VALUES: &str = "yes,no,7,70000,70000000,1 2,1 2 3,h 1,127.0.0.1,::1,C,x,normal 1 1 1,\
                               debug,json,iso8601,local1,systemd,now,hostname,allchannels,\
@@ -400,11 +401,15 @@ mod tests {
     }
 
     #[test]
-    fn whoever_sets_what_has_no_effect_is_told() {
-        let unheeded = |config: &Config| -> Vec<&str> {
-            DIRECTIVES.iter().filter(|d| d.is_unheeded(config)).map(|d| d.name()).collect()
+    fn setting_a_directive_without_effect_is_detected() {
+        let ineffective = |config: &Config| -> Vec<&str> {
+            DIRECTIVES
+                .iter()
+                .filter(|d| d.is_set_without_effect(config))
+                .map(|d| d.name())
+                .collect()
         };
-        assert_eq!(unheeded(&Config::default()), [""; 0]);
+        assert_eq!(ineffective(&Config::default()), [""; 0]);
         let mut unchangeable = Vec::new();
         for directive in DIRECTIVES.iter().filter(|d| d.name() != "dir") {
             let config = Config::default();
@@ -414,13 +419,13 @@ mod tests {
                 continue;
             }
             let expected = if is_marked { &[directive.name()][..] } else { &[] };
-            assert_eq!(unheeded(&config), expected, "{}", directive.name());
+            assert_eq!(ineffective(&config), expected, "{}", directive.name());
         }
         assert_eq!(unchangeable, ["rdb-format", "redis-version"]);
     }
 
     #[test]
-    fn the_guide_names_what_has_no_effect_and_nothing_else() {
+    fn settings_guide_lists_exactly_the_ignored_directives() {
         let guide = include_str!("../../docs/settings.md");
         let rows = guide.lines().filter(|line| line.starts_with("| `"));
         let cells = rows.map(|row| row.split('|').nth(1).unwrap_or_default());
@@ -431,12 +436,13 @@ mod tests {
         assert_eq!(named, marked.map(|directive| directive.name()).collect::<Vec<_>>());
     }
 
-    /// A directive whose field no part of the server reads is marked. What is read may still be
-    /// without effect, and only its reader knows.
+    /// A directive whose field is never read must be marked `without_effect`. The test cannot
+    /// detect a field that is read but has no effect.
     #[test]
-    fn what_nobody_reads_is_marked() {
-        fn sources(folder: &std::path::Path, text: &mut String) {
-            for entry in std::fs::read_dir(folder).expect("the sources are there").flatten() {
+    fn unread_directives_are_marked_without_effect() {
+        fn sources(dir: &std::path::Path, text: &mut String) {
+            for entry in std::fs::read_dir(dir).expect("the source directory is readable").flatten()
+            {
                 let path = entry.path();
                 if path.is_dir() && !path.ends_with("src/config") {
                     sources(&path, text);
@@ -448,9 +454,9 @@ mod tests {
         }
         let mut text = String::new();
         sources(std::path::Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src")), &mut text);
-        // These two act as soon as they are set.
-        const ACTING: [&str; 2] = ["dir", "locale-collate"];
-        for directive in DIRECTIVES.iter().filter(|d| !ACTING.contains(&d.name())) {
+        // These two take effect when they are set.
+        const APPLIED_ON_SET: [&str; 2] = ["dir", "locale-collate"];
+        for directive in DIRECTIVES.iter().filter(|d| !APPLIED_ON_SET.contains(&d.name())) {
             let is_read = text.contains(&format!(".{}.", directive.name().replace('-', "_")));
             let is_marked = directive.properties().without_effect;
             assert!(is_read || is_marked, "nothing reads {}", directive.name());
@@ -458,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_shown_as_valkey_shows_them() {
+    fn value_formatting_matches_valkey() {
         let config = Config::default();
         let check = |name: &str, given: &str, shown: &str| {
             set(&config, &[(name, given)]).unwrap_or_else(|error| panic!("{name}: {error}"));

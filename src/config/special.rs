@@ -1,4 +1,4 @@
-//! Values with a syntax of their own: save points, buffer limits, event classes, addresses.
+//! Values with a custom syntax: save points, buffer limits, event classes and addresses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -10,14 +10,14 @@ use super::manual::Syntax;
 use super::memory::{format_memory, parse_memory};
 use super::words::quote;
 
-fn text_of(word: &[u8]) -> Option<&str> {
+fn as_utf8(word: &[u8]) -> Option<&str> {
     std::str::from_utf8(word).ok()
 }
 
-/// A number as strtoll reads it: spaces before it are skipped, nothing at all is zero, and what
-/// does not fit is the nearest that does.
-fn lenient_int(word: &[u8]) -> Option<i64> {
-    let text = text_of(word)?.trim_start();
+/// Parses a number like `strtoll`: leading whitespace is skipped, an empty string is zero, and
+/// overflow saturates.
+fn parse_lenient_int(word: &[u8]) -> Option<i64> {
+    let text = as_utf8(word)?.trim_start();
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if text.is_empty() {
         return Some(0);
@@ -32,7 +32,7 @@ fn join<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// "Save if at least `changes` happened within `seconds`."
+/// Triggers a save once `seconds` have passed and at least `changes` writes have occurred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SavePoint {
     /// Seconds since the last save.
@@ -45,13 +45,13 @@ pub struct SavePoint {
 #[derive(Debug)]
 pub struct SavePoints {
     points: ArcSwap<Vec<SavePoint>>,
-    /// Whether somebody has set them. A file's first `save` line replaces the defaults, the
-    /// following ones add to it.
+    /// Whether `save` was set explicitly. The first `save` line of a file replaces the defaults,
+    /// and later lines add to it.
     is_set: AtomicBool,
 }
 
 impl SavePoints {
-    /// The save points now.
+    /// Returns the current save points.
     pub fn get(&self) -> Arc<Vec<SavePoint>> {
         self.points.load_full()
     }
@@ -73,22 +73,22 @@ impl Cell for SavePoints {
     }
 
     fn set(&self, (): &(), words: &[&[u8]], source: Source) -> Result<bool, String> {
-        const REFUSAL: &str = "Invalid save parameters";
+        const ERROR: &str = "Invalid save parameters";
         let (words, cleared) = match words {
             [b""] => (&[][..], true),
             _ => (words, false),
         };
         let parse = |pair: &[&[u8]]| match *pair {
             [seconds, changes] => {
-                let seconds = lenient_int(seconds).filter(|n| *n >= 1)?;
-                let changes = lenient_int(changes).filter(|n| *n >= 0)?;
+                let seconds = parse_lenient_int(seconds).filter(|n| *n >= 1)?;
+                let changes = parse_lenient_int(changes).filter(|n| *n >= 0)?;
                 // Valkey keeps the low 32 bits.
                 Some(SavePoint { seconds: seconds as u64, changes: changes as u32 })
             }
             _ => None,
         };
         let added: Option<Vec<SavePoint>> = words.chunks(2).map(parse).collect();
-        let added = added.ok_or(REFUSAL)?;
+        let added = added.ok_or(ERROR)?;
         let is_first = !self.is_set.swap(true, Relaxed);
         let replace = is_first || cleared || source == Source::ConfigSet;
         let mut points = if replace { Vec::new() } else { self.points.load().to_vec() };
@@ -101,7 +101,8 @@ impl Cell for SavePoints {
         self.words().into_bytes()
     }
 
-    /// Points that nobody has set are not written: read back, they would count as set.
+    /// Default save points are not written, because they would count as explicitly set when the
+    /// file is loaded.
     fn rewrite(&self, (): &()) -> Rewrite {
         let is_set = self.is_set.load(Relaxed);
         match self.words() {
@@ -118,7 +119,7 @@ impl Cell for SavePoints {
 /// The classes of clients that have an output buffer limit each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientClass {
-    /// Everybody else.
+    /// Any other client.
     Normal,
     /// A replica of this server.
     Replica,
@@ -126,12 +127,12 @@ pub enum ClientClass {
     Pubsub,
 }
 
-/// The limit of one class. Zero means none.
+/// The output buffer limit of one client class. Zero means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BufferLimit {
-    /// A client with more bytes waiting is closed at once.
+    /// A client whose output buffer exceeds this many bytes is disconnected immediately.
     pub hard: u64,
-    /// A client with more bytes waiting for `soft_seconds` is closed.
+    /// A client whose output buffer exceeds this many bytes for `soft_seconds` is disconnected.
     pub soft: u64,
     /// How long `soft` may be exceeded.
     pub soft_seconds: u64,
@@ -171,7 +172,7 @@ impl OutputBufferLimits {
         BufferLimit { hard: 32 << 20, soft: 8 << 20, soft_seconds: 60 },
     ];
 
-    /// The limit of a class of clients.
+    /// Returns the limit of a client class.
     #[inline]
     pub fn get(&self, class: ClientClass) -> BufferLimit {
         self.0[class as usize].load()
@@ -209,7 +210,7 @@ impl Cell for OutputBufferLimits {
                 Some(BufferLimit {
                     hard: parse_memory(group[1])?,
                     soft: parse_memory(group[2])?,
-                    soft_seconds: lenient_int(group[3]).and_then(|n| n.try_into().ok())?,
+                    soft_seconds: parse_lenient_int(group[3]).and_then(|n| n.try_into().ok())?,
                 })
             })();
             limits.push((
@@ -249,14 +250,14 @@ impl Cell for OutputBufferLimits {
     }
 }
 
-/// `oom-score-adj-values`: for a primary, a replica and a background process.
+/// `oom-score-adj-values`: the adjustments for a primary, a replica and a background process.
 #[derive(Debug)]
 pub struct OomScoreAdjValues([AtomicI32; 3]);
 
 impl OomScoreAdjValues {
     const DEFAULTS: [i32; 3] = [0, 200, 800];
 
-    /// The three values.
+    /// Returns the three adjustments.
     pub fn get(&self) -> [i32; 3] {
         [0, 1, 2].map(|i: usize| self.0[i].load(Relaxed))
     }
@@ -275,15 +276,15 @@ impl Cell for OomScoreAdjValues {
         }
         let mut values = [0; 3];
         for (value, word) in values.iter_mut().zip(words) {
-            *value = lenient_int(word)
+            *value = parse_lenient_int(word)
                 .filter(|n| (-2000..=2000).contains(n))
                 .ok_or("Invalid oom-score-adj-values, elements must be between -2000 and 2000.")?
                 as i32;
         }
         if !values.is_sorted() {
             tracing::warn!(
-                "oom-score-adj-values do not rise from primary to replica to background process: \
-                 without privileges the kernel refuses to lower a score again"
+                "oom-score-adj-values should increase from primary to replica to background \
+                 process: an unprivileged process cannot lower its score again"
             );
         }
         let changed = self.get() != values;
@@ -354,7 +355,7 @@ impl KeyspaceEventClasses {
     /// The classes of Redis 8.8 that are accepted but never published.
     const UNSUPPORTED: u32 = 0x7f << 24;
 
-    /// In the order in which CONFIG GET shows them. Those from `K` on stand beside `A`.
+    /// In the order used by `CONFIG GET`. The letters from `K` on are shown in addition to `A`.
     const LETTERS: [(u8, u32); 21] = [
         (b'g', Self::GENERIC),
         (b'$', Self::STRING),
@@ -379,13 +380,13 @@ impl KeyspaceEventClasses {
         (b'V', 1 << 30),
     ];
 
-    /// The letters that are set but have no effect.
+    /// Returns the letters that are set but have no effect.
     pub(super) fn ignored(&self) -> Option<String> {
         let letters = Self::letters(self.get() & Self::UNSUPPORTED);
         (!letters.is_empty()).then(|| String::from_utf8_lossy(&letters).into_owned())
     }
 
-    /// The bits of the classes that are on; zero when nothing is published.
+    /// Returns the bits of the enabled classes, or 0 if notifications are disabled.
     #[inline]
     pub fn get(&self) -> u32 {
         self.0.load(Relaxed)
@@ -402,7 +403,7 @@ impl KeyspaceEventClasses {
         let all = bits & Self::ALL == Self::ALL;
         let mut letters = if all { vec![b'A'] } else { Vec::new() };
         for (letter, bit) in Self::LETTERS {
-            // Valkey leaves `n` out beside `A`, although `A` does not contain it.
+            // Valkey omits `n` when it shows `A`, although `A` does not include it.
             let covered = all && (bit & (Self::ALL | Self::NEW) != 0);
             if bits & bit != 0 && !covered {
                 letters.push(letter);
@@ -452,13 +453,13 @@ impl SlotStatsEnabled {
     const WORDS: [(&str, u32); 5] =
         [("yes", Self::YES), ("no", 0), ("cpu", Self::CPU), ("net", Self::NET), ("mem", Self::MEM)];
 
-    /// Whether CPU time and traffic are counted. Either word enables both.
+    /// Returns `true` if CPU time and traffic are counted. `cpu` and `net` each enable both.
     #[inline]
     pub fn get(&self) -> bool {
         self.0.load(Relaxed) & !Self::MEM != 0
     }
 
-    /// Memory is not counted per slot.
+    /// Returns `mem` if it is set, because memory is not counted per slot.
     pub(super) fn ignored(&self) -> Option<String> {
         (self.0.load(Relaxed) & Self::MEM != 0).then(|| "mem".to_owned())
     }
@@ -496,12 +497,12 @@ impl Cell for SlotStatsEnabled {
     }
 }
 
-/// `bind` and `admin-bind`: the addresses to listen on. A leading `-` marks one that may be missing.
+/// `bind` and `admin-bind`: the listen addresses. A leading `-` marks an address as optional.
 #[derive(Debug)]
 pub struct Bind(ArcSwap<Vec<String>>);
 
 impl Bind {
-    /// The addresses now.
+    /// Returns the current addresses.
     pub fn get(&self) -> Arc<Vec<String>> {
         self.0.load_full()
     }
@@ -516,7 +517,7 @@ fn addresses(words: &[&[u8]]) -> Result<Vec<String>, String> {
 }
 
 impl Cell for Bind {
-    /// The addresses by default.
+    /// The default addresses.
     type Spec = [&'static str; 2];
 
     fn new(default: &Self::Spec) -> Self {
@@ -546,7 +547,7 @@ impl Cell for Bind {
     }
 }
 
-/// `rdma-bind`: known, but there is no RDMA to bind to.
+/// `rdma-bind`: accepted, although RDMA is not supported.
 #[derive(Debug)]
 pub struct RdmaBind(ArcSwap<Vec<String>>);
 
@@ -579,17 +580,17 @@ impl Cell for RdmaBind {
     }
 }
 
-/// `replicaof`: the primary to follow from the start.
+/// `replicaof`: the primary to replicate.
 #[derive(Debug)]
 pub struct ReplicaOf(ArcSwap<Option<(String, u16)>>);
 
 impl ReplicaOf {
-    /// Host and port, if there is a primary.
+    /// Returns the host and port of the primary, if there is one.
     pub fn get(&self) -> Option<(String, u16)> {
         self.0.load().as_ref().clone()
     }
 
-    /// Stores what REPLICAOF decided at run time.
+    /// Stores the primary that `REPLICAOF` has set at run time.
     pub fn store(&self, primary: Option<(String, u16)>) {
         self.0.store(Arc::new(primary));
     }
@@ -608,8 +609,9 @@ impl Cell for ReplicaOf {
             self.store(None);
             return Ok(true);
         }
-        let port =
-            lenient_int(port).and_then(|n| n.try_into().ok()).ok_or("Invalid primary port")?;
+        let port = parse_lenient_int(port)
+            .and_then(|n| n.try_into().ok())
+            .ok_or("Invalid primary port")?;
         self.store(Some((String::from_utf8_lossy(host).into_owned(), port)));
         Ok(true)
     }
@@ -638,12 +640,12 @@ impl Cell for ReplicaOf {
 pub struct Percentiles(ArcSwap<Vec<f64>>);
 
 impl Percentiles {
-    /// The percentiles now, each from 0 to 100.
+    /// Returns the current percentiles, each from 0 to 100.
     pub fn get(&self) -> Arc<Vec<f64>> {
         self.0.load_full()
     }
 
-    /// A percentile as CONFIG and INFO write it: six decimals without the zeros at the end.
+    /// Formats a percentile for `CONFIG` and `INFO`: up to six decimals, without trailing zeros.
     pub fn format(percentile: f64) -> String {
         let text = format!("{percentile:.6}");
         text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -665,7 +667,7 @@ impl Cell for Percentiles {
         let words = if let [b""] = words { &[] } else { words };
         let mut percentiles = Vec::new();
         for word in words {
-            let value: f64 = text_of(word)
+            let value: f64 = as_utf8(word)
                 .and_then(|text| text.parse().ok())
                 .filter(|p: &f64| !p.is_nan())
                 .ok_or("Invalid latency-tracking-info-percentiles parameters")?;
@@ -696,12 +698,12 @@ impl Cell for Percentiles {
     }
 }
 
-/// `dir`: the working directory of the process itself.
+/// `dir`: the working directory of the process.
 #[derive(Debug)]
 pub struct Dir(());
 
 impl Dir {
-    /// The directory now.
+    /// Returns the current directory.
     pub fn get(&self) -> std::path::PathBuf {
         std::env::current_dir().unwrap_or_default()
     }
@@ -741,7 +743,7 @@ impl Cell for Dir {
         Syntax::form("path")
     }
 
-    /// Where the server is started, whatever that is here.
+    /// The default is the directory in which the server is started.
     fn default_text((): &()) -> String {
         ".".to_owned()
     }

@@ -1,10 +1,10 @@
-//! The table of directives: name, type, default, bounds and properties of each, alphabetically.
+//! The table of directives, in alphabetical order: name, type, default, bounds and properties.
 //!
-//! Names, defaults, bounds and properties are those of Valkey 9.1.2 (a test asks a live one, where
-//! there is one). The field is the name with `_` for `-`. An alias is a second name that CONFIG
-//! GET, CONFIG SET and files accept. What nothing in the server follows yet is marked
-//! `without_effect`, and whoever sets it is told so. The comment on a directive is what the manual and
-//! the completions of shells say of it.
+//! Names, defaults, bounds and properties match Valkey 9.1.2; a test compares them with a live
+//! server if one is available. The field name is the directive name with `_` for `-`. An alias is
+//! accepted by `CONFIG GET`, `CONFIG SET` and configuration files. A directive that is not
+//! implemented is marked `without_effect`, and setting it logs a warning. The doc comment of a
+//! directive is its text in the man page, and its first sentence appears in shell completions.
 
 use super::cell::{Bool, Enum, Flags, Int, Size, Text};
 use super::check;
@@ -27,7 +27,7 @@ const UINT_MAX: i64 = u32::MAX as i64;
 
 macro_rules! directives {
     ($($(#[doc = $summary:literal])* $field:ident: $cell:ty = $declaration:expr),+ $(,)?) => {
-        /// Every directive's value, and what CONFIG SET and CONFIG REWRITE need beside them.
+        /// The values of all directives, and the state that `CONFIG SET` and `CONFIG REWRITE` need.
         pub struct Config {
             $($(#[doc = $summary])* pub $field: $cell,)+
             pub(super) runtime: Runtime,
@@ -40,7 +40,7 @@ macro_rules! directives {
         }
 
         impl Default for Config {
-            /// What holds where no file and no option says otherwise.
+            /// Creates a configuration with the default values.
             fn default() -> Self {
                 $(let $field: Declaration<$cell> = $declaration;)+
                 let config = Self {
@@ -54,7 +54,7 @@ macro_rules! directives {
             }
         }
 
-        /// Every directive, alphabetically.
+        /// All directives, in alphabetical order.
         pub(super) static DIRECTIVES: &[&dyn Directive] = &[
             $(&Bound::<$cell> {
                 declaration: $declaration,
@@ -66,628 +66,653 @@ macro_rules! directives {
 }
 
 directives! {
-    /// Whether new users may use every pub/sub channel or none.
+    /// Default Pub/Sub permissions of new users: all channels or none.
     acl_pubsub_default: Enum<AclPubsubDefault> =
         choice("acl-pubsub-default", AclPubsubDefault::ResetChannels),
-    /// The file that users are read from and saved to.
+    /// File from which ACL users are loaded and to which they are saved.
     aclfile: Text = text_or("aclfile", "").immutable(),
-    /// How many refusals `ACL LOG` remembers.
+    /// Maximum number of entries in `ACL LOG`.
     acllog_max_len: Int = int("acllog-max-len", 128, 0, i64::MAX),
-    /// The most CPU that defragmentation may take, in percent.
+    /// Maximum CPU percentage for active defragmentation.
     active_defrag_cycle_max: Int = int("active-defrag-cycle-max", 25, 1, 99).without_effect(),
-    /// The least CPU that defragmentation takes, in percent.
+    /// Minimum CPU percentage for active defragmentation.
     active_defrag_cycle_min: Int = int("active-defrag-cycle-min", 1, 1, 99).without_effect(),
-    /// How long one step of defragmentation takes, in microseconds.
+    /// Duration of one defragmentation cycle, in microseconds.
     active_defrag_cycle_us: Int = int("active-defrag-cycle-us", 500, 0, 100000).without_effect(),
-    /// Waste below which memory is not defragmented.
+    /// Minimum amount of fragmented memory that starts defragmentation.
     active_defrag_ignore_bytes: Int = memory("active-defrag-ignore-bytes", 100 * MB, 1, i64::MAX).without_effect(),
-    /// Collections with more elements are defragmented in steps.
+    /// Collections with more elements than this are defragmented incrementally.
     active_defrag_max_scan_fields: Int = int("active-defrag-max-scan-fields", 1000, 1, i64::MAX).without_effect(),
-    /// Waste in percent at which defragmentation begins.
+    /// Fragmentation percentage at which defragmentation starts.
     active_defrag_threshold_lower: Int = int("active-defrag-threshold-lower", 10, 0, 1000).without_effect(),
-    /// Waste in percent at which defragmentation takes the most CPU.
+    /// Fragmentation percentage at which defragmentation uses its maximum CPU.
     active_defrag_threshold_upper: Int = int("active-defrag-threshold-upper", 100, 0, 1000).without_effect(),
-    /// How eagerly expired keys are looked for; more takes more CPU.
+    /// Effort spent on deleting expired keys in the background. Higher values use more CPU.
     active_expire_effort: Int = int("active-expire-effort", 1, 1, 10),
-    /// Whether memory is defragmented while the server runs.
+    /// Enables active memory defragmentation.
     activedefrag: Bool = yes_no("activedefrag", false).without_effect(),
-    /// Whether hash tables grow in idle time, too.
+    /// Enables rehashing of hash tables during idle time.
     activerehashing: Bool = yes_no("activerehashing", true).without_effect(),
-    // Ours, like the two below.
-    /// Addresses to listen on for `admin-port`.
+    // The next three directives are specific to Tsubame.
+    /// Listen addresses for `admin-port`.
     admin_bind: Bind = addresses("admin-bind", ["127.0.0.1", "-::1"]).immutable(),
-    /// The port for HTTP: probes (`/health`, `/ready`), metrics and the dashboard; 0: none.
+    /// HTTP port for health probes, metrics and the dashboard. 0 disables it.
     admin_port: Int = int("admin-port", 0, 0, 65535).immutable(),
-    /// Whether that port speaks HTTPS, with the server's certificate.
+    /// Serves the admin port over HTTPS, using the server certificate.
     admin_tls: Bool = yes_no("admin-tls", false).immutable(),
-    /// Whether the log begins with a logo even if it is no terminal.
+    /// Prints the startup logo even if the log is not a terminal.
     always_show_logo: Bool = yes_no("always-show-logo", false).immutable(),
     /// Keeps append-only files that are no longer needed.
     aof_disable_auto_gc: Bool = yes_no("aof-disable-auto-gc", false).hidden(),
-    // Of Redis 8.
-    /// How many corrupt bytes at the end of the append-only file are dropped at startup.
+    // From Redis 8.
+    /// Maximum number of corrupt bytes to discard from the end of the append-only file at startup.
     aof_load_corrupt_tail_max_size: Int =
         int("aof-load-corrupt-tail-max-size", 0, 0, i64::MAX).hidden().without_effect(),
-    /// Whether an append-only file whose end is cut off is loaded up to there.
+    /// Loads a truncated append-only file up to its last complete command.
     aof_load_truncated: Bool = yes_no("aof-load-truncated", true),
-    /// CPUs for rewriting the append-only file.
+    /// CPU affinity for append-only file rewrites.
     aof_rewrite_cpulist: Text =
         text("aof-rewrite-cpulist").alias("aof_rewrite_cpulist").immutable().without_effect(),
-    /// Whether a rewrite syncs its file bit by bit instead of once at the end.
+    /// Syncs the file incrementally during an append-only file rewrite, instead of once at the end.
     aof_rewrite_incremental_fsync: Bool = yes_no("aof-rewrite-incremental-fsync", true),
-    /// Whether the append-only file has time stamps, so that it can be cut back to a moment.
+    /// Adds timestamps to the append-only file, for point-in-time recovery.
     aof_timestamp_enabled: Bool = yes_no("aof-timestamp-enabled", false),
-    /// Whether the base of the append-only file is in the format of snapshots, which is smaller and loads faster.
+    /// Writes the base of the append-only file in RDB format, which is smaller and loads faster.
     aof_use_rdb_preamble: Bool = yes_no("aof-use-rdb-preamble", true),
-    /// The folder of the append-only files, inside `dir`.
+    /// Directory of the append-only files, relative to `dir`.
     appenddirname: Text =
         text_or("appenddirname", "appendonlydir").immutable().check(check::appenddirname),
-    /// How the names of the append-only files begin.
+    /// Name prefix of the append-only files.
     appendfilename: Text =
         text_or("appendfilename", "appendonly.aof").immutable().check(check::appendfilename),
-    /// When the append-only file is synced to disk: for every reply, every second, or when the system likes.
+    /// When the append-only file is synced to disk. `always` syncs before replying, `everysec` once
+    /// per second, and `no` leaves it to the operating system.
     appendfsync: Enum<AppendFsync> = choice("appendfsync", AppendFsync::EverySec),
-    /// Whether every change is logged to a file, from which the data are loaded at the start.
+    /// Enables the append-only file, which logs every write and is replayed at startup.
     appendonly: Bool = yes_no("appendonly", false).deny_loading(),
-    // Of Redis 8.
-    /// The number of elements in a slice of an array.
+    // From Redis 8.
+    /// Number of elements in a slice of an array.
     array_slice_size: Int = int("array-slice-size", 4096, 256, 65536).hidden().without_effect(),
-    // Of Redis 8.
-    /// A sparse slice of an array with more elements becomes dense.
+    // From Redis 8.
+    /// A sparse array slice with more elements than this becomes dense.
     array_sparse_kmax: Int = int("array-sparse-kmax", 10, 0, 256).hidden().without_effect(),
-    // Of Redis 8.
-    /// A dense slice of an array with fewer elements becomes sparse.
+    // From Redis 8.
+    /// A dense array slice with fewer elements than this becomes sparse.
     array_sparse_kmin: Int = int("array-sparse-kmin", 5, 0, 256).hidden().without_effect(),
-    /// Up to this size the append-only file is not rewritten by itself.
+    /// Minimum size of the append-only file for an automatic rewrite.
     auto_aof_rewrite_min_size: Int = memory("auto-aof-rewrite-min-size", 64 * MB, 0, i64::MAX),
-    /// The append-only file is rewritten when it has grown by so many percent; 0: never by itself.
+    /// Growth of the append-only file, in percent, that triggers a rewrite. 0 disables automatic
+    /// rewrites.
     auto_aof_rewrite_percentage: Int = int("auto-aof-rewrite-percentage", 100, 0, INT_MAX),
-    /// Where this server runs, for clients that prefer near ones.
+    /// Availability zone reported to clients, so that they can prefer nearby servers.
     availability_zone: Text = text_or("availability-zone", ""),
-    /// CPUs for saving snapshots.
+    /// CPU affinity for background saves.
     bgsave_cpulist: Text = text("bgsave-cpulist").alias("bgsave_cpulist").immutable().without_effect(),
-    /// Addresses to listen on; one that begins with `-` may be missing.
+    /// Addresses to listen on. An address prefixed with `-` is skipped if it is unavailable.
     bind: Bind = addresses("bind", ["*", "-::*"]),
-    /// The address that connections to other servers come from.
+    /// Local address for outgoing connections to other servers.
     bind_source_addr: Text = text("bind-source-addr"),
-    /// CPUs for the threads that work in the background.
+    /// CPU affinity for background threads.
     bio_cpulist: Text = text("bio-cpulist").alias("bio_cpulist").immutable(),
-    /// Milliseconds after which others are told that a script is still running.
+    /// Milliseconds that a script may run before waiting clients receive a `BUSY` error.
     busy_reply_threshold: Int =
         int("busy-reply-threshold", 5000, 0, i64::MAX).alias("lua-time-limit"),
-    /// When a client is cut off that does not read its replies: at once over the first size, or over the second for so
-    /// many seconds.
+    /// Output buffer limits per client class. A client is disconnected when it exceeds the first
+    /// size, or stays above the second size for the given number of seconds.
     client_output_buffer_limit: OutputBufferLimits = special("client-output-buffer-limit").multi(),
-    /// How much a client may send before a request is complete.
+    /// Maximum amount of unprocessed input per client.
     client_query_buffer_limit: Int = memory("client-query-buffer-limit", 1024 * MB, MB, i64::MAX),
-    /// Whether shard channels work while the cluster is down.
+    /// Allows sharded Pub/Sub while the cluster is down.
     cluster_allow_pubsubshard_when_down: Bool = yes_no("cluster-allow-pubsubshard-when-down", true),
-    /// Whether this node answers reads while the cluster is down.
+    /// Allows this node to serve reads while the cluster is down.
     cluster_allow_reads_when_down: Bool = yes_no("cluster-allow-reads-when-down", false),
-    /// Whether a replica moves to a primary that has none.
+    /// Allows a replica to migrate automatically to a primary that has no replicas.
     cluster_allow_replica_migration: Bool = yes_no("cluster-allow-replica-migration", true),
-    /// The port of the cluster bus that others are told.
+    /// Cluster bus port announced to other nodes.
     cluster_announce_bus_port: Int = int("cluster-announce-bus-port", 0, 0, 65535),
-    /// The IPv4 address that clients are told.
+    /// IPv4 address announced to clients.
     cluster_announce_client_ipv4: Text = text("cluster-announce-client-ipv4").check(check::ipv4),
-    /// The IPv6 address that clients are told.
+    /// IPv6 address announced to clients.
     cluster_announce_client_ipv6: Text = text("cluster-announce-client-ipv6").check(check::ipv6),
-    /// The port that clients are told.
+    /// Port announced to clients.
     cluster_announce_client_port: Int = int("cluster-announce-client-port", 0, 0, 65535),
-    /// The TLS port that clients are told.
+    /// TLS port announced to clients.
     cluster_announce_client_tls_port: Int = int("cluster-announce-client-tls-port", 0, 0, 65535),
-    /// The host name of this node. Clients can be sent to it, and other nodes look there when the address does not
-    /// answer.
+    /// Host name announced for this node. Clients can be redirected to it, and other nodes resolve
+    /// it when the known address is unreachable.
     cluster_announce_hostname: Text = text("cluster-announce-hostname").check(check::hostname),
-    /// A name of this node for logs.
+    /// Human-readable name of this node, used in logs.
     cluster_announce_human_nodename: Text =
         text("cluster-announce-human-nodename").check(check::nodename),
-    /// The address that other nodes and clients are told.
+    /// IP address announced to other nodes and to clients.
     cluster_announce_ip: Text = text("cluster-announce-ip").check(check::announce_ip),
-    /// The port that other nodes and clients are told.
+    /// Port announced to other nodes and to clients.
     cluster_announce_port: Int = int("cluster-announce-port", 0, 0, 65535),
-    /// The TLS port that other nodes and clients are told.
+    /// TLS port announced to other nodes and to clients.
     cluster_announce_tls_port: Int = int("cluster-announce-tls-port", 0, 0, 65535),
-    /// Seconds for which a forgotten node is not added again.
+    /// Seconds for which a node removed with `CLUSTER FORGET` cannot be added again.
     cluster_blacklist_ttl: Int = int("cluster-blacklist-ttl", 60, i64::MIN, i64::MAX),
-    // Ours, like the two below.
-    /// Whether a node that has `cluster-bus-secret` refuses peers without it. Set it to `no` only
+    // The next three directives are specific to Tsubame.
+    /// Rejects cluster bus peers that do not have `cluster-bus-secret`, if it is set. Use `no` only
     /// while adding the secret to a running cluster.
     cluster_bus_auth_required: Bool = yes_no("cluster-bus-auth-required", true),
-    /// A second secret that is valid on the cluster bus while `cluster-bus-secret` is rotated.
+    /// A second secret that the cluster bus accepts while `cluster-bus-secret` is rotated.
     cluster_bus_previous_secret: Text = text("cluster-bus-previous-secret").sensitive(),
-    /// The secret that authenticates nodes on the cluster bus. Leave it unset in a cluster that has
-    /// Valkey or Redis nodes.
+    /// Shared secret that authenticates nodes on the cluster bus. Leave it unset in a cluster that
+    /// has Valkey or Redis nodes.
     cluster_bus_secret: Text = text("cluster-bus-secret").sensitive(),
-    // Of Redis 8.
-    /// The percentage of commands that are checked for whether a cluster would take them.
+    // From Redis 8.
+    /// Percentage of commands that are checked for compatibility with cluster mode.
     cluster_compatibility_sample_ratio: Int =
         int("cluster-compatibility-sample-ratio", 0, 0, 100).hidden().without_effect(),
-    /// Where this node keeps what it knows of the cluster; written by the server.
+    /// File in which this node saves the cluster state. It is written by the server.
     cluster_config_file: Text =
         text_or("cluster-config-file", "nodes.conf").immutable().check(check::cluster_config_file),
-    /// Whether the server ends when that file cannot be saved.
+    /// What happens if `cluster-config-file` cannot be saved. With `sync` the server exits, and
+    /// with `best-effort` it continues.
     cluster_config_save_behavior: Enum<ConfigSaveBehavior> =
         choice("cluster-config-save-behavior", ConfigSaveBehavior::Sync),
-    /// How many databases there are in a cluster.
+    /// Number of databases in cluster mode.
     cluster_databases: Int = int("cluster-databases", 1, 1, INT_MAX).immutable(),
-    /// Whether this server is a node of a cluster.
+    /// Enables cluster mode.
     cluster_enabled: Bool = yes_no("cluster-enabled", false).immutable(),
-    /// A link to another node is closed when more waits to be sent; 0: no limit.
+    /// Maximum send buffer of a cluster bus link, above which the link is closed. 0 means no limit.
     cluster_link_sendbuf_limit: Size = size("cluster-link-sendbuf-limit", 0),
-    /// Milliseconds that a failover by `CLUSTER FAILOVER` may take.
+    /// Timeout for `CLUSTER FAILOVER`, in milliseconds.
     cluster_manual_failover_timeout: Int = int("cluster-manual-failover-timeout", 5000, 1, INT_MAX),
-    /// How many of the nodes a heartbeat speaks of, in percent.
+    /// Percentage of the nodes that are included in each gossip message.
     cluster_message_gossip_perc: Int = int("cluster-message-gossip-perc", 10, 1, 100).hidden(),
-    /// Replicas that a primary keeps when another has none.
+    /// Minimum number of replicas that a primary keeps when one migrates to another primary.
     cluster_migration_barrier: Int = int("cluster-migration-barrier", 1, 0, INT_MAX),
-    /// Milliseconds after which a silent node is held for failing.
+    /// Milliseconds after which an unreachable node is considered failing.
     cluster_node_timeout: Int = int("cluster-node-timeout", 15000, 0, i64::MAX),
-    /// Milliseconds between heartbeats to a node; 0: half the node timeout.
+    /// Milliseconds between pings to a node. 0 means half of `cluster-node-timeout`.
     cluster_ping_interval: Int = int("cluster-ping-interval", 0, 0, i64::MAX).hidden(),
-    /// The port of the cluster bus; 0: that of the clients and 10000.
+    /// Port of the cluster bus. 0 means the client port plus 10000.
     cluster_port: Int = int("cluster-port", 0, 0, 65535).immutable(),
-    /// What clients are sent to: an address, a host name, or the one that they know.
+    /// How redirections identify a node. `unknown-endpoint` tells clients to reuse the host that
+    /// they connected to.
     cluster_preferred_endpoint_type: Enum<EndpointType> =
         choice("cluster-preferred-endpoint-type", EndpointType::Ip),
-    /// Whether this node never takes over by itself when its primary fails.
+    /// Prevents this replica from failing over automatically.
     cluster_replica_no_failover: Bool =
         yes_no("cluster-replica-no-failover", false).alias("cluster-slave-no-failover"),
-    /// A replica that has not heard its primary for so many node timeouts does not take over; 0: it always does.
+    /// Number of node timeouts without contact to its primary after which a replica no longer fails
+    /// over. 0 disables the check.
     cluster_replica_validity_factor: Int =
         int("cluster-replica-validity-factor", 10, 0, INT_MAX)
             .alias("cluster-slave-validity-factor"),
-    /// Whether nothing is served while some slots have no node.
+    /// Stops serving requests while any slot is not covered by a node.
     cluster_require_full_coverage: Bool = yes_no("cluster-require-full-coverage", true),
-    // Of Redis 8.
-    /// The lag below which a slot migration pauses writes and hands the slots over.
+    // From Redis 8.
+    /// Replication lag below which a slot migration pauses writes and transfers the slots.
     cluster_slot_migration_handoff_max_lag_bytes: Int =
         memory("cluster-slot-migration-handoff-max-lag-bytes", MB, 0, i64::MAX)
             .hidden()
             .without_effect(),
-    /// How many finished slot migrations are remembered.
+    /// Number of finished slot migrations to keep in the history.
     cluster_slot_migration_log_max_len: Int =
         int("cluster-slot-migration-log-max-len", 1000, 0, i64::MAX),
-    // Of Redis 8.
-    /// How many finished slot migrations are kept.
+    // From Redis 8.
+    /// Number of finished slot migrations to keep.
     cluster_slot_migration_max_archived_tasks: Int =
         int("cluster-slot-migration-max-archived-tasks", 32, 1, INT_MAX).hidden().without_effect(),
-    // Of Redis 8.
+    // From Redis 8.
     /// Milliseconds that the target of a slot migration may take to catch up.
     cluster_slot_migration_sync_buffer_drain_timeout: Int =
         int("cluster-slot-migration-sync-buffer-drain-timeout", 60000, 0, i64::MAX)
             .hidden()
             .without_effect(),
-    // Of Redis 8.
+    // From Redis 8.
     /// Milliseconds for which a slot migration may pause writes.
     cluster_slot_migration_write_pause_timeout: Int =
         int("cluster-slot-migration-write-pause-timeout", 10000, 0, i64::MAX)
             .hidden()
             .without_effect(),
-    /// Whether CPU time and traffic are counted for each slot.
+    /// Enables per-slot statistics of CPU time and network traffic.
     cluster_slot_stats_enabled: SlotStatsEnabled =
         special("cluster-slot-stats-enabled").multi().partly_without_effect(SlotStatsEnabled::ignored),
-    /// Microseconds from which on a command goes to the slow log; -1: none does.
+    /// Execution time in microseconds at which a command is added to the slow log. -1 disables the
+    /// log.
     commandlog_execution_slower_than: Int =
         int("commandlog-execution-slower-than", 10000, -1, i64::MAX)
             .alias("slowlog-log-slower-than"),
-    /// How many large replies the command log remembers.
+    /// Maximum number of entries in the log of large replies.
     commandlog_large_reply_max_len: Int = int("commandlog-large-reply-max-len", 128, 0, i64::MAX),
-    /// How many large requests the command log remembers.
+    /// Maximum number of entries in the log of large requests.
     commandlog_large_request_max_len: Int =
         int("commandlog-large-request-max-len", 128, 0, i64::MAX),
-    /// Bytes from which on a reply counts as large; -1: none does.
+    /// Reply size in bytes at which a command is logged. -1 disables the log.
     commandlog_reply_larger_than: Int = int("commandlog-reply-larger-than", MB, -1, i64::MAX),
-    /// Bytes from which on a request counts as large; -1: none does.
+    /// Request size in bytes at which a command is logged. -1 disables the log.
     commandlog_request_larger_than: Int = int("commandlog-request-larger-than", MB, -1, i64::MAX),
-    /// How many slow commands are remembered.
+    /// Maximum number of entries in the slow log.
     commandlog_slow_execution_max_len: Int =
         int("commandlog-slow-execution-max-len", 128, 0, i64::MAX).alias("slowlog-max-len"),
-    /// Whether a crash leaves a report in the log.
+    /// Writes a crash report to the log.
     crash_log_enabled: Bool = yes_no("crash-log-enabled", true),
-    /// Whether memory is tested after a crash.
+    /// Runs a memory test after a crash.
     crash_memcheck_enabled: Bool = yes_no("crash-memcheck-enabled", true).without_effect(),
-    /// Whether the server goes to the background.
+    /// Runs the server in the background as a daemon.
     daemonize: Bool = yes_no("daemonize", false).immutable(),
-    /// How many databases there are.
+    /// Number of databases.
     databases: Int = int("databases", 16, 1, INT_MAX).immutable(),
-    /// The name of the snapshot file, inside `dir`.
+    /// Name of the RDB snapshot file in `dir`.
     dbfilename: Text = text_or("dbfilename", "dump.rdb").protected().check(check::dbfilename),
-    /// A note for crash reports.
+    /// Text to include in crash reports.
     debug_context: Text = text_or("debug-context", "").hidden().without_effect(),
-    /// The folder of snapshots, append-only files and the cluster's configuration.
+    /// Working directory for snapshots, append-only files and the cluster configuration.
     dir: Dir = special("dir").protected().deny_loading(),
-    /// Whether huge pages are turned off for this process; see `huge-pages`.
+    /// Disables transparent huge pages for the process. Use `huge-pages` instead.
     disable_thp: Bool = yes_no("disable-thp", true).immutable().without_effect(),
-    /// Whether a full synchronisation has a connection of its own.
+    /// Uses a separate connection for the snapshot of a full sync.
     dual_channel_replication_enabled: Bool = yes_no("dual-channel-replication-enabled", false).without_effect(),
-    // Of Redis 8.
-    /// Whether `hz` rises with the number of clients.
+    // From Redis 8.
+    /// Raises `hz` with the number of clients.
     dynamic_hz: Bool = yes_no("dynamic-hz", true).hidden().without_effect(),
-    /// Whether costly checks are made.
+    /// Enables expensive internal assertions.
     enable_debug_assert: Bool = yes_no("enable-debug-assert", false).immutable().hidden().without_effect(),
-    /// Who may use `DEBUG`: nobody, everybody, or clients on this machine.
+    /// Allows the `DEBUG` command. `local` allows it only for local connections.
     enable_debug_command: Enum<ProtectedAction> =
         choice("enable-debug-command", ProtectedAction::No).immutable(),
-    /// Who may use `MODULE`: nobody, everybody, or clients on this machine.
+    /// Allows the `MODULE` command. `local` allows it only for local connections.
     enable_module_command: Enum<ProtectedAction> =
         choice("enable-module-command", ProtectedAction::No).immutable(),
-    /// Who may change protected directives such as `dir`: nobody, everybody, or clients on this machine.
+    /// Allows `CONFIG SET` to change protected directives such as `dir`. `local` allows it only for
+    /// local connections.
     enable_protected_configs: Enum<ProtectedAction> =
         choice("enable-protected-configs", ProtectedAction::No).immutable(),
-    /// Whether the server calls itself Redis where clients ask for its name.
+    /// Makes the server identify itself to clients as Redis.
     extended_redis_compatibility: Bool = yes_no("extended-redis-compatibility", false),
-    /// Hashes with more fields get a hash table.
+    /// Maximum number of fields in a hash with the compact listpack encoding.
     hash_max_listpack_entries: Int =
         int("hash-max-listpack-entries", 512, 0, i64::MAX).alias("hash-max-ziplist-entries"),
-    /// Hashes with a longer field or value get a hash table.
+    /// Maximum length of a field or value in a hash with the compact listpack encoding.
     hash_max_listpack_value: Int =
         memory("hash-max-listpack-value", 64, 0, i64::MAX).alias("hash-max-ziplist-value"),
-    /// The seed of the hash tables. A `SCAN` can go on at another server that has the same; without one it is random.
+    /// Seed of the hash function, random by default. A `SCAN` cursor is valid on all servers that
+    /// have the same seed.
     hash_seed: Text = text("hash-seed").immutable().check(check::hash_seed),
-    /// Whether keys and values are kept out of the log.
+    /// Keeps keys and values out of the log.
     hide_user_data_from_log: Bool = yes_no("hide-user-data-from-log", true),
-    /// A HyperLogLog that is longer is stored densely.
+    /// Maximum size of a HyperLogLog with the sparse encoding.
     hll_sparse_max_bytes: Int = memory("hll-sparse-max-bytes", 3000, 0, i64::MAX),
-    // Ours: Valkey's `disable-thp` is about its forks, and there are none here.
-    /// Whether the data lie in pages of 2 MB, where the kernel has them for who asks.
+    // Specific to Tsubame. Valkey's `disable-thp` concerns forks, which this server does not use.
+    /// Uses transparent huge pages for the dataset if the kernel allows them.
     huge_pages: Bool = yes_no("huge-pages", true).immutable(),
-    /// How often a second background work is done.
+    /// Frequency of periodic background tasks, in runs per second.
     hz: Int = int("hz", 10, 0, INT_MAX),
-    /// Warnings about the system that do not prevent the start.
+    /// System warnings that should not prevent startup.
     ignore_warnings: Text = text_or("ignore-warnings", "").without_effect(),
-    /// Whether keys stay when they expire, while another server sends its data here.
+    /// Keeps expired keys while data is imported from another server.
     import_mode: Bool = yes_no("import-mode", false),
-    /// Valkey's threads for connections; see `threads`.
+    /// Number of I/O threads in Valkey. Use `threads` instead.
     io_threads: Int = int("io-threads", 1, 1, 256).without_effect(),
-    /// Whether these threads are kept busy.
+    /// Keeps the I/O threads active regardless of the load.
     io_threads_always_active: Bool = yes_no("io-threads-always-active", false).hidden().without_effect(),
-    /// Whether the allocator returns memory in a thread of its own.
+    /// Enables the jemalloc background thread, which returns unused memory.
     jemalloc_bg_thread: Bool = yes_no("jemalloc-bg-thread", true).without_effect(),
-    /// Microseconds to wait for each key that is loaded, for tests.
+    /// Delay in microseconds after loading each key, for tests.
     key_load_delay: Int = int("key-load-delay", 0, INT_MIN, INT_MAX).hidden(),
-    // Of Redis 8.
-    /// Whether histograms of the memory of keys are collected.
+    // From Redis 8.
+    /// Enables histograms of memory usage per key.
     key_memory_histograms: Bool = yes_no("key-memory-histograms", false).hidden().without_effect(),
-    /// Milliseconds from which on `LATENCY` remembers what took long; 0: off.
+    /// Minimum duration in milliseconds of the events that `LATENCY` records. 0 disables the
+    /// latency monitor.
     latency_monitor_threshold: Int = int("latency-monitor-threshold", 0, 0, i64::MAX),
-    /// Whether the latency of each command is counted.
+    /// Enables per-command latency histograms.
     latency_tracking: Bool = yes_no("latency-tracking", true),
-    /// Which percentiles of it `INFO latencystats` shows.
+    /// Latency percentiles shown by `INFO latencystats`.
     latency_tracking_info_percentiles: Percentiles =
         special("latency-tracking-info-percentiles").multi(),
-    // Of Redis 8.
-    /// Whether SCAN and RANDOMKEY delete expired keys inside a transaction or script.
+    // From Redis 8.
+    /// Lets `SCAN` and `RANDOMKEY` delete expired keys inside a transaction or script.
     lazyexpire_nested_arbitrary_keys: Bool =
         yes_no("lazyexpire-nested-arbitrary-keys", true).hidden().without_effect(),
-    /// Whether evicted values are freed in the background.
+    /// Frees evicted values in the background.
     lazyfree_lazy_eviction: Bool = yes_no("lazyfree-lazy-eviction", true),
-    /// Whether expired values are freed in the background.
+    /// Frees expired values in the background.
     lazyfree_lazy_expire: Bool = yes_no("lazyfree-lazy-expire", true),
-    /// Whether replaced values are freed in the background.
+    /// Frees overwritten values in the background.
     lazyfree_lazy_server_del: Bool = yes_no("lazyfree-lazy-server-del", true).without_effect(),
-    /// Whether `DEL` frees values in the background, as `UNLINK` does.
+    /// Makes `DEL` free values in the background, like `UNLINK`.
     lazyfree_lazy_user_del: Bool = yes_no("lazyfree-lazy-user-del", true).without_effect(),
-    /// Whether `FLUSHALL` and `FLUSHDB` free in the background if they do not say.
+    /// Makes `FLUSHALL` and `FLUSHDB` asynchronous by default.
     lazyfree_lazy_user_flush: Bool = yes_no("lazyfree-lazy-user-flush", true),
-    /// Minutes after which a key's count of uses is lowered.
+    /// Minutes without an access after which the LFU counter of a key is decremented.
     lfu_decay_time: Int = int("lfu-decay-time", 1, 0, INT_MAX),
-    /// How slowly that count grows.
+    /// Logarithmic factor of the LFU counter. Higher values make it grow more slowly.
     lfu_log_factor: Int = int("lfu-log-factor", 10, 0, INT_MAX),
-    /// Nodes at each end of a list that are not compressed; 0: none is.
+    /// Number of uncompressed nodes at each end of a list. 0 disables compression.
     list_compress_depth: Int = int("list-compress-depth", 0, 0, INT_MAX).without_effect(),
-    /// The size of a list's nodes: elements, or -1 to -5 for 4 to 64 KB.
+    /// Maximum size of a list node. A positive value is a number of elements, and -1 to -5 select 4
+    /// to 64 KB.
     list_max_listpack_size: Int =
         int("list-max-listpack-size", -2, INT_MIN, INT_MAX).alias("list-max-ziplist-size"),
-    /// How often clients are looked after while data are loaded.
+    /// Bytes to load between checks for client requests.
     loading_process_events_interval_bytes: Int =
         int("loading-process-events-interval-bytes", 2 * MB, 1024, INT_MAX).hidden().without_effect(),
-    /// The locale by which `SORT ALPHA` compares.
+    /// Locale that `SORT ALPHA` uses for comparisons. Only the C locale is implemented.
     locale_collate: Text =
         text_or("locale-collate", "").check(check::locale).partly_without_effect(check::ignored_locale),
-    /// How lines of the log look.
+    /// Format of log lines.
     log_format: Enum<LogFormat> = choice("log-format", LogFormat::Legacy),
-    /// How times in the log look.
+    /// Format of log timestamps.
     log_timestamp_format: Enum<LogTimestampFormat> =
         choice("log-timestamp-format", LogTimestampFormat::Legacy),
-    /// The file of the log; empty: standard output.
+    /// Path of the log file. An empty value logs to standard output.
     logfile: Text = text_or("logfile", "").immutable(),
-    /// The least important lines that are logged.
+    /// Minimum level of logged messages.
     loglevel: Enum<LogLevel> = choice("loglevel", LogLevel::Notice),
-    // Of Redis 8.
-    /// How many pipelined commands are parsed ahead.
+    // From Redis 8.
+    /// Number of pipelined commands to parse ahead.
     lookahead: Int = int("lookahead", 16, 1, INT_MAX).hidden().without_effect(),
-    /// Whether scripts have functions of Lua that are not safe.
+    /// Exposes insecure Lua functions to scripts.
     lua_enable_insecure_api: Bool =
         yes_no("lua-enable-insecure-api", false)
             .alias("lua-enable-deprecated-api")
             .hidden()
             .protected(),
-    /// How many connections are accepted at a time.
+    /// Maximum number of connections accepted per event loop iteration.
     max_new_connections_per_cycle: Int = int("max-new-connections-per-cycle", 10, 1, 1000),
-    /// How many TLS connections are accepted at a time.
+    /// Maximum number of TLS connections accepted per event loop iteration.
     max_new_tls_connections_per_cycle: Int = int("max-new-tls-connections-per-cycle", 1, 1, 1000),
-    /// How many clients may be connected.
+    /// Maximum number of connected clients.
     maxclients: Int = int("maxclients", 10000, 1, UINT_MAX),
-    /// How much memory the data may take before keys are evicted; 0: no limit.
+    /// Memory limit at which `maxmemory-policy` applies. 0 means no limit.
     maxmemory: Size = size("maxmemory", 0),
-    /// How much memory all clients may take together, also in percent of `maxmemory`; 0: no limit.
+    /// Memory limit for all clients together, as a size or a percentage of `maxmemory`. 0 means no
+    /// limit.
     maxmemory_clients: Int = memory_or_percent("maxmemory-clients", 0, -100, i64::MAX),
-    /// How long eviction may take at a time; 100: until it is done.
+    /// How long eviction may run at a time. 100 evicts until memory usage is below the limit.
     maxmemory_eviction_tenacity: Int = int("maxmemory-eviction-tenacity", 10, 0, 100),
-    /// Which keys are evicted: among all or those that expire, the least recently used, the least often used, any, or
-    /// the next to expire.
+    /// How keys are selected for eviction at `maxmemory`. `allkeys-*` policies consider all keys,
+    /// and `volatile-*` policies only keys with an expiry time. They evict the least recently used
+    /// (`lru`), least frequently used (`lfu`) or least recently modified (`lrm`) key, a `random`
+    /// key, or the key that expires next (`ttl`). `noeviction` rejects writes that need memory
+    /// instead.
     maxmemory_policy: Enum<MaxmemoryPolicy> =
         choice("maxmemory-policy", MaxmemoryPolicy::NoEviction),
-    /// How many keys are compared to find one to evict.
+    /// Number of keys sampled for each eviction.
     maxmemory_samples: Int = int("maxmemory-samples", 5, 1, 64),
-    /// From so many threads on replies are sent without a copy.
+    /// Minimum number of I/O threads for zero-copy replies.
     min_io_threads_avoid_copy_reply: Int =
         int("min-io-threads-avoid-copy-reply", 7, 0, INT_MAX).hidden().without_effect(),
-    /// Seconds for which a replica may be silent and still count for `min-replicas-to-write`.
+    /// Maximum seconds since the last acknowledgement for a replica to count towards
+    /// `min-replicas-to-write`.
     min_replicas_max_lag: Int =
         int("min-replicas-max-lag", 10, 0, INT_MAX).alias("min-slaves-max-lag"),
-    /// Writes are refused with fewer replicas in sync.
+    /// Minimum number of healthy replicas required to accept writes.
     min_replicas_to_write: Int =
         int("min-replicas-to-write", 0, 0, INT_MAX).alias("min-slaves-to-write"),
-    /// Strings from which on replies are sent without a copy.
+    /// Minimum string size for zero-copy replies.
     min_string_size_avoid_copy_reply: Int =
         int("min-string-size-avoid-copy-reply", 16 * KB, 0, INT_MAX).hidden().without_effect(),
-    /// The same with several threads.
+    /// Minimum string size for zero-copy replies with I/O threads.
     min_string_size_avoid_copy_reply_threaded: Int =
         int("min-string-size-avoid-copy-reply-threaded", 64 * KB, 0, INT_MAX).hidden().without_effect(),
-    /// Whether clients may use Multipath TCP.
+    /// Enables Multipath TCP for client connections.
     mptcp: Bool = yes_no("mptcp", false).immutable().without_effect(),
-    /// Whether the append-only file is not synced while a snapshot or rewrite is written.
+    /// Suspends syncing of the append-only file during a background save or rewrite.
     no_appendfsync_on_rewrite: Bool = yes_no("no-appendfsync-on-rewrite", false),
-    /// Which events of keys are published: `K` or `E` with the letters of their classes, `A` for most of them.
+    /// Keyspace notifications to publish. Combine `K` or `E` with the letters of the event classes,
+    /// or with `A` for most classes.
     notify_keyspace_events: KeyspaceEventClasses =
         special("notify-keyspace-events").partly_without_effect(KeyspaceEventClasses::ignored),
-    /// Whether the kernel is told whom to end first when memory runs out.
+    /// Adjusts the score of the process for the kernel's OOM killer.
     oom_score_adj: Enum<OomScoreAdj> = choice("oom-score-adj", OomScoreAdj::No),
-    /// What it is told: for a primary, a replica, and a process that saves.
+    /// OOM score adjustments for a primary, a replica and a background process.
     oom_score_adj_values: OomScoreAdjValues = special("oom-score-adj-values").multi(),
-    /// The file that the process's number is written to.
+    /// File to which the process ID is written.
     pidfile: Text = text("pidfile").immutable(),
-    /// The port for clients; 0: none.
+    /// TCP port for clients. 0 disables it.
     port: Int = int("port", 6379, 0, 65535),
-    /// How many commands have their keys fetched into the cache together.
+    /// Number of commands whose keys are prefetched together.
     prefetch_batch_max_size: Int = int("prefetch-batch-max-size", 16, 0, 128).without_effect(),
-    /// The password to log in with at the primary.
+    /// Password with which a replica authenticates to its primary.
     primaryauth: Text = text("primaryauth").alias("masterauth").sensitive(),
-    /// The user to log in as at the primary.
+    /// User name with which a replica authenticates to its primary.
     primaryuser: Text = text("primaryuser").alias("masteruser").sensitive(),
-    /// How the process is called in lists of processes.
+    /// Template for the process title shown by `ps`.
     proc_title_template: Text =
         text_or("proc-title-template", "{title} {listen-addr} {server-mode}")
             .check(check::proc_title_template),
-    /// Whether a read-only replica ignores a write of its primary that conflicts with its data, or stops replicating.
+    /// Whether a read-only replica ignores a replicated write that conflicts with its data, or
+    /// stops replicating.
     propagation_error_behavior: Enum<PropagationErrorBehavior> =
         choice("propagation-error-behavior", PropagationErrorBehavior::Ignore),
-    /// Whether only clients on this machine are served while there is no password.
+    /// Accepts only local connections while the default user has no password.
     protected_mode: Bool = yes_no("protected-mode", true),
-    /// How long a string may be.
+    /// Maximum length of a string.
     proto_max_bulk_len: Int = memory("proto-max-bulk-len", 512 * MB, MB, i64::MAX),
-    /// Whether a replica without persistence deletes the snapshot that it received.
+    /// Deletes the RDB file received in a full sync on a replica without persistence.
     rdb_del_sync_files: Bool = yes_no("rdb-del-sync-files", false),
-    // Ours.
-    /// The format of snapshots, by the oldest server that reads it: Valkey 9, or Redis 7.4, 7.2 or 7.0.
+    // Specific to Tsubame.
+    /// RDB format of snapshots. The values are readable from Valkey 9, Redis 7.4, Redis 7.2 and
+    /// Redis 7.0, respectively.
     rdb_format: Enum<RdbFormat> = choice("rdb-format", RdbFormat::Valkey80),
-    /// Microseconds to wait for each key that is saved, for tests.
+    /// Delay in microseconds after saving each key, for tests.
     rdb_key_save_delay: Int = int("rdb-key-save-delay", 0, INT_MIN, INT_MAX).hidden(),
-    /// Whether a snapshot is synced bit by bit instead of once at the end.
+    /// Syncs a snapshot incrementally instead of once at the end.
     rdb_save_incremental_fsync: Bool = yes_no("rdb-save-incremental-fsync", true),
-    // Ours.
-    /// Whether a snapshot is loaded without the module data outside its keys, such as search indexes.
+    // Specific to Tsubame.
+    /// Skips module data outside keys, such as search indexes, when loading a snapshot.
     rdb_skip_module_aux: Bool = yes_no("rdb-skip-module-aux", false),
-    /// Whether snapshots and values of versions that are not known yet are refused, or read as far as all in them is known.
+    /// How snapshots and `RESTORE` payloads with an unknown RDB version are handled. `strict`
+    /// rejects them, and `relaxed` accepts them if all their contents are supported.
     rdb_version_check: Enum<RdbVersionCheck> = choice("rdb-version-check", RdbVersionCheck::Strict),
-    /// Whether snapshots have a checksum.
+    /// Adds a checksum to snapshots.
     rdbchecksum: Bool = yes_no("rdbchecksum", true).immutable(),
-    /// Whether strings in snapshots are compressed.
+    /// Compresses strings in snapshots.
     rdbcompression: Bool = yes_no("rdbcompression", true),
-    /// Addresses to listen on for RDMA.
+    /// Listen addresses for RDMA.
     rdma_bind: RdmaBind = special("rdma-bind").multi().without_effect(),
-    /// The completion vector of RDMA.
+    /// Completion vector for RDMA.
     rdma_completion_vector: Int = int("rdma-completion-vector", -1, -1, 1024).immutable().without_effect(),
-    /// The port for RDMA.
+    /// Port for RDMA.
     rdma_port: Int = int("rdma-port", 0, 0, 65535).without_effect(),
-    /// The receive buffer of an RDMA connection.
+    /// Receive buffer size of an RDMA connection.
     rdma_rx_size: Int = int("rdma-rx-size", MB, 64 * KB, 16 * MB).immutable().without_effect(),
-    // Ours.
-    /// The version of Redis that the server reports as `redis_version`. Clients enable features by it.
+    // Specific to Tsubame.
+    /// Redis version that the server reports as `redis_version`. Clients use it to detect features.
     redis_version: Text =
         text_or("redis-version", "7.4.0").immutable().check(check::redis_version),
-    /// How much of the latest changes is kept for replicas that were away for a while.
+    /// Size of the replication backlog, which lets a disconnected replica resume without a full
+    /// sync.
     repl_backlog_size: Int = memory("repl-backlog-size", 10 * MB, 1, i64::MAX),
-    /// Seconds after which it is freed when there is no replica; 0: never.
+    /// Seconds without replicas after which the backlog is freed. 0 keeps it forever.
     repl_backlog_ttl: Int = int("repl-backlog-ttl", 3600, 0, i64::MAX),
-    /// Whether changes for replicas are held back to send fewer packets.
+    /// Disables TCP_NODELAY on replica connections, to send fewer packets.
     repl_disable_tcp_nodelay: Bool = yes_no("repl-disable-tcp-nodelay", false).without_effect(),
-    /// How a replica loads what it is sent: from a file, or right from the connection.
+    /// Whether a replica loads a full sync from a file or directly from the socket.
     repl_diskless_load: Enum<DisklessLoad> =
         choice("repl-diskless-load", DisklessLoad::Disabled).deny_loading(),
-    /// Whether replicas are sent snapshots without a file.
+    /// Sends snapshots to replicas without writing them to disk.
     repl_diskless_sync: Bool = yes_no("repl-diskless-sync", true),
-    /// Seconds to wait for more replicas before such a snapshot.
+    /// Seconds to wait for more replicas before a diskless sync.
     repl_diskless_sync_delay: Int = int("repl-diskless-sync-delay", 5, 0, INT_MAX),
-    /// That wait ends when so many are there; 0: never early.
+    /// Number of waiting replicas that starts a diskless sync before the delay ends. 0 always
+    /// waits.
     repl_diskless_sync_max_replicas: Int = int("repl-diskless-sync-max-replicas", 0, 0, INT_MAX),
-    /// Whether replication uses Multipath TCP.
+    /// Enables Multipath TCP for replication.
     repl_mptcp: Bool = yes_no("repl-mptcp", false).immutable().without_effect(),
-    /// Seconds between signs of life to replicas.
+    /// Seconds between pings to replicas.
     repl_ping_replica_period: Int =
         int("repl-ping-replica-period", 10, 1, INT_MAX).alias("repl-ping-slave-period"),
-    // Of Redis 8.
-    /// Whether a full sync sends the snapshot on a separate connection.
+    // From Redis 8.
+    /// Sends the snapshot of a full sync on a separate connection.
     repl_rdb_channel: Bool = yes_no("repl-rdb-channel", true).hidden().without_effect(),
-    /// Seconds after which a silent replica or primary is given up.
+    /// Seconds without traffic after which a replication link is closed.
     repl_timeout: Int = int("repl-timeout", 60, 1, INT_MAX),
-    /// The address that this replica tells its primary.
+    /// IP address that this replica announces to its primary.
     replica_announce_ip: Text = text("replica-announce-ip").alias("slave-announce-ip"),
-    /// The port that this replica tells its primary.
+    /// Port that this replica announces to its primary.
     replica_announce_port: Int =
         int("replica-announce-port", 0, 0, 65535).alias("slave-announce-port"),
-    /// Whether Sentinel tells others of this replica.
+    /// Lets Sentinel report this replica to clients.
     replica_announced: Bool = yes_no("replica-announced", true),
-    // Of Redis 8.
-    /// Bytes of changes that a replica gathers while it loads a snapshot.
+    // From Redis 8.
+    /// Maximum bytes of writes that a replica buffers while it loads a snapshot.
     replica_full_sync_buffer_limit: Int =
         memory("replica-full-sync-buffer-limit", 0, 0, i64::MAX).hidden().without_effect(),
-    /// Whether a replica goes on when it cannot write to disk.
+    /// Lets a replica continue when it cannot write to disk.
     replica_ignore_disk_write_errors: Bool = yes_no("replica-ignore-disk-write-errors", false).without_effect(),
-    /// Whether a replica leaves eviction to its primary.
+    /// Makes a replica ignore `maxmemory` and leave eviction to its primary.
     replica_ignore_maxmemory: Bool =
         yes_no("replica-ignore-maxmemory", true).alias("slave-ignore-maxmemory"),
-    /// Whether a replica frees its old data in the background.
+    /// Frees the old data of a replica in the background during a full sync.
     replica_lazy_flush: Bool = yes_no("replica-lazy-flush", true).alias("slave-lazy-flush").without_effect(),
-    // Ours.
-    /// What a replica does with a command that it does not support: stop before it, request a full synchronization, or skip it and lose its data.
+    // Specific to Tsubame.
+    /// What a replica does with an unsupported command from its primary. `stop` halts replication
+    /// before the command, `resync` requests a full sync, and `skip` ignores the command and loses
+    /// its data.
     replica_on_unsupported_command: Enum<UnsupportedCommand> =
         choice("replica-on-unsupported-command", UnsupportedCommand::Stop),
-    /// Sentinel promotes the replica with the lowest number; 0: never this one.
+    /// Priority for promotion by Sentinel, where lower numbers are preferred. 0 prevents promotion.
     replica_priority: Int = int("replica-priority", 100, 0, INT_MAX).alias("slave-priority"),
-    /// Whether clients cannot write to a replica.
+    /// Rejects writes from clients on a replica.
     replica_read_only: Bool = yes_no("replica-read-only", true).alias("slave-read-only"),
-    /// Whether a replica answers while it has no connection to its primary.
+    /// Lets a replica serve reads while the link to its primary is down.
     replica_serve_stale_data: Bool =
         yes_no("replica-serve-stale-data", true).alias("slave-serve-stale-data"),
-    /// The primary to follow; `no one`: none.
+    /// Primary to replicate. `no one` disables replication.
     replicaof: ReplicaOf = special("replicaof").alias("slaveof").multi().immutable(),
-    /// The password of the user `default`.
+    /// Password of the `default` user.
     requirepass: Text = text("requirepass").sensitive(),
-    // Of Redis 8.
-    /// Whether snapshots and RESTORE payloads are validated in depth.
+    // From Redis 8.
+    /// Validates snapshots and `RESTORE` payloads in depth.
     sanitize_dump_payload: Enum<SanitizePayload> =
         choice("sanitize-dump-payload", SanitizePayload::No).hidden().without_effect(),
-    /// Snapshots are written after so many seconds if there were so many changes; an empty text: never by itself.
+    /// Saves a snapshot after the given number of seconds if at least the given number of changes
+    /// occurred. An empty string disables automatic snapshots.
     save: SavePoints = special("save").multi(),
-    /// CPUs for the threads that serve clients, such as `0-7:2`.
+    /// CPU affinity for the worker threads, such as `0-7:2`.
     server_cpulist: Text = text("server-cpulist").alias("server_cpulist").immutable(),
-    /// Sets of more integers get a hash table.
+    /// Maximum number of members in a set with the compact intset encoding.
     set_max_intset_entries: Int = int("set-max-intset-entries", 512, 0, i64::MAX),
-    /// Sets with more members get a hash table.
+    /// Maximum number of members in a set with the compact listpack encoding.
     set_max_listpack_entries: Int = int("set-max-listpack-entries", 128, 0, i64::MAX),
-    /// Sets with a longer member get a hash table.
+    /// Maximum length of a member in a set with the compact listpack encoding.
     set_max_listpack_value: Int = int("set-max-listpack-value", 64, 0, i64::MAX),
-    /// Whether the process's title tells what it does.
+    /// Sets the process title according to `proc-title-template`.
     set_proc_title: Bool = yes_no("set-proc-title", true).immutable(),
-    /// What `SHUTDOWN` is told on SIGINT.
+    /// `SHUTDOWN` options to use on SIGINT.
     shutdown_on_sigint: Flags<ShutdownFlags> = flags("shutdown-on-sigint", check::shutdown_flags),
-    /// What `SHUTDOWN` is told on SIGTERM. `failover` has a replica take over first.
+    /// `SHUTDOWN` options to use on SIGTERM. `failover` promotes a replica first.
     shutdown_on_sigterm: Flags<ShutdownFlags> = flags("shutdown-on-sigterm", check::shutdown_flags),
-    /// Seconds for which the end waits for replicas.
+    /// Maximum seconds that a shutdown waits for replicas to catch up.
     shutdown_timeout: Int = int("shutdown-timeout", 10, 0, INT_MAX),
-    /// A slot moves once no more than this is left to send.
+    /// Maximum amount of unsent data at which a slot migration transfers ownership.
     slot_migration_max_failover_repl_bytes: Int =
         memory_or_none("slot-migration-max-failover-repl-bytes", 0, -1, i64::MAX),
-    // Of Redis 8.
-    /// How many arguments an entry of the command log keeps.
+    // From Redis 8.
+    /// Maximum number of arguments in a command log entry.
     slowlog_entry_max_argc: Int = int("slowlog-entry-max-argc", 32, 2, INT_MAX).hidden(),
-    // Of Redis 8.
-    /// How many bytes of each argument an entry of the command log keeps.
+    // From Redis 8.
+    /// Maximum bytes of each argument in a command log entry.
     slowlog_entry_max_string_len: Int =
         int("slowlog-entry-max-string-len", 128, 1, i64::MAX).hidden(),
-    /// A mark on all packets, for firewalls.
+    /// Mark set on sockets, for routing and firewall rules.
     socket_mark_id: Int = int("socket-mark-id", 0, 0, UINT_MAX).immutable().without_effect(),
-    // Ours.
-    /// Free disk space that spill files leave for the append-only file, beyond room for a snapshot.
+    // Specific to Tsubame.
+    /// Free disk space that spill files leave for the append-only file, in addition to the space
+    /// for a snapshot.
     spill_disk_reserve: Int = memory("spill-disk-reserve", 128 * MB, 0, i64::MAX),
-    /// Whether writes are refused after a snapshot could not be saved.
+    /// Rejects writes after a background save has failed.
     stop_writes_on_bgsave_error: Bool = yes_no("stop-writes-on-bgsave-error", true),
-    // Of Redis 8.
-    /// Seconds for which a stream remembers idempotent ids, unless XCFGSET says otherwise.
+    // From Redis 8.
+    /// Default number of seconds for which a stream keeps idempotent IDs. `XCFGSET` overrides it.
     stream_idmp_duration: Int = int("stream-idmp-duration", 100, 1, 86400).hidden(),
-    // Of Redis 8.
-    /// How many idempotent ids a stream remembers per producer, unless XCFGSET says otherwise.
+    // From Redis 8.
+    /// Default number of idempotent IDs that a stream keeps per producer. `XCFGSET` overrides it.
     stream_idmp_maxsize: Int = int("stream-idmp-maxsize", 100, 1, 10000).hidden(),
-    /// The size of a stream's nodes; 0: no limit.
+    /// Maximum size of a stream node. 0 means no limit.
     stream_node_max_bytes: Int = memory("stream-node-max-bytes", 4 * KB, 0, i64::MAX),
-    /// How many entries a stream's node has; 0: no limit.
+    /// Maximum number of entries in a stream node. 0 means no limit.
     stream_node_max_entries: Int = int("stream-node-max-entries", 100, 0, i64::MAX),
-    /// Which service manager is told that the server is ready.
+    /// Service manager to notify when the server is ready.
     supervised: Enum<Supervised> = choice("supervised", Supervised::No).immutable(),
-    /// Whether the log goes to syslog, too.
+    /// Also sends the log to syslog.
     syslog_enabled: Bool = yes_no("syslog-enabled", false).immutable(),
-    /// The facility of these lines.
+    /// Facility of syslog messages.
     syslog_facility: Enum<SyslogFacility> =
         choice("syslog-facility", SyslogFacility::Local0).immutable(),
-    /// The name before these lines.
+    /// Program name in syslog messages.
     syslog_ident: Text = text_or("syslog-ident", "valkey").immutable(),
-    /// How many connections may wait to be accepted.
+    /// Maximum number of connections waiting to be accepted.
     tcp_backlog: Int = int("tcp-backlog", 511, 0, INT_MAX).immutable(),
-    /// Seconds of silence after which it is tested whether a client is still there; 0: never.
+    /// Idle seconds before TCP keepalive probes are sent to a client. 0 disables them.
     tcp_keepalive: Int = int("tcp-keepalive", 300, 0, INT_MAX),
-    // Ours.
-    /// Event loops, with a thread each; 0: as many as there are CPUs.
+    // Specific to Tsubame.
+    /// Number of worker threads. 0 starts one per available CPU.
     threads: Int = int("threads", 0, 0, 1024).immutable(),
-    /// Seconds after which an idle client is disconnected; 0: never.
+    /// Seconds after which an idle client is disconnected. 0 disables the timeout.
     timeout: Int = int("timeout", 0, 0, INT_MAX),
-    /// Whether clients must show a certificate.
+    /// Whether TLS clients must present a certificate.
     tls_auth_clients: Enum<TlsAuthClients> = choice("tls-auth-clients", TlsAuthClients::Yes),
-    /// The field of a client's certificate that names its user.
+    /// Field of the client certificate that holds the ACL user name.
     tls_auth_clients_user: Enum<TlsAuthClientsUser> =
         choice("tls-auth-clients-user", TlsAuthClientsUser::Off),
-    /// Seconds after which certificates are read again if they have changed; 0: never.
+    /// Seconds between checks for changed certificate files. 0 disables automatic reloading.
     tls_auto_reload_interval: Int = int("tls-auto-reload-interval", 0, 0, INT_MAX),
-    /// A folder with certificates of trusted authorities.
+    /// Directory of trusted CA certificates.
     tls_ca_cert_dir: Text = text("tls-ca-cert-dir").volatile(),
-    /// A file with certificates of trusted authorities.
+    /// File of trusted CA certificates.
     tls_ca_cert_file: Text = text("tls-ca-cert-file").volatile(),
-    /// The server's certificate.
+    /// File with the server certificate.
     tls_cert_file: Text = text("tls-cert-file").volatile(),
-    /// Ciphers for TLS 1.2.
+    /// Cipher suites for TLS 1.2.
     tls_ciphers: Text = text("tls-ciphers"),
-    /// Ciphers for TLS 1.3.
+    /// Cipher suites for TLS 1.3.
     tls_ciphersuites: Text = text("tls-ciphersuites"),
-    /// The certificate for connections to other servers; without it the server's.
+    /// Certificate for outgoing connections to other servers. The default is `tls-cert-file`.
     tls_client_cert_file: Text = text("tls-client-cert-file").volatile(),
-    /// The key of that certificate.
+    /// Private key for `tls-client-cert-file`.
     tls_client_key_file: Text = text("tls-client-key-file").volatile(),
-    /// The password of that key.
+    /// Passphrase of `tls-client-key-file`.
     tls_client_key_file_pass: Text = text("tls-client-key-file-pass").sensitive(),
-    /// Whether the cluster bus is encrypted.
+    /// Enables TLS on the cluster bus.
     tls_cluster: Bool = yes_no("tls-cluster", false),
-    /// Parameters for Diffie-Hellman.
+    /// File with Diffie-Hellman parameters.
     tls_dh_params_file: Text = text("tls-dh-params-file").volatile().without_effect(),
-    /// The key of the server's certificate.
+    /// Private key for `tls-cert-file`.
     tls_key_file: Text = text("tls-key-file").volatile(),
-    /// The password of that key.
+    /// Passphrase of `tls-key-file`.
     tls_key_file_pass: Text = text("tls-key-file-pass").sensitive(),
-    /// The port for clients with TLS; 0: none.
+    /// TLS port for clients. 0 disables it.
     tls_port: Int = int("tls-port", 0, 0, 65535),
-    /// Whether the server's order of ciphers counts.
+    /// Prefers the cipher order of the server over that of the client.
     tls_prefer_server_ciphers: Bool = yes_no("tls-prefer-server-ciphers", false),
-    /// The versions of TLS that are allowed.
+    /// Allowed TLS protocol versions.
     tls_protocols: Text = text("tls-protocols"),
-    /// Whether the connection to the primary is encrypted.
+    /// Enables TLS for the connection to the primary.
     tls_replication: Bool = yes_no("tls-replication", false),
-    /// How many TLS sessions can be resumed; 0: no limit.
+    /// Maximum number of cached TLS sessions. 0 means no limit.
     tls_session_cache_size: Int = int("tls-session-cache-size", 20 * KB, 0, INT_MAX),
-    /// Seconds for which a TLS session can be resumed.
+    /// Seconds for which a cached TLS session can be resumed.
     tls_session_cache_timeout: Int = int("tls-session-cache-timeout", 300, 0, INT_MAX),
-    /// Whether TLS sessions can be resumed.
+    /// Enables TLS session resumption.
     tls_session_caching: Bool = yes_no("tls-session-caching", true),
-    /// How many keys are remembered for client-side caches; 0: no limit.
+    /// Maximum number of keys tracked for client-side caching. 0 means no limit.
     tracking_table_max_keys: Int = int("tracking-table-max-keys", 1000000, 0, i64::MAX),
-    /// The path of a socket for clients on this machine.
+    /// Path of the Unix socket for clients.
     unixsocket: Text = text("unixsocket").immutable(),
-    /// The group of that socket.
+    /// Group that owns the Unix socket.
     unixsocketgroup: Text = text("unixsocketgroup").immutable(),
-    /// The permissions of that socket.
+    /// File permissions of the Unix socket.
     unixsocketperm: Int = octal("unixsocketperm", 0, 0, 0o777).immutable(),
-    /// Whether a panic exits instead of aborting.
+    /// Exits instead of aborting on a panic.
     use_exit_on_panic: Bool = yes_no("use-exit-on-panic", false).hidden().without_effect(),
-    // Of Redis 8.
-    /// Whether commands on vector sets do without threads of their own.
+    // From Redis 8.
+    /// Runs vector set commands without additional threads.
     vset_force_single_threaded_execution: Bool =
         yes_no("vset-force-single-threaded-execution", false).hidden().without_effect(),
-    /// Milliseconds after which the log tells what a slow command does.
+    /// Milliseconds after which the state of a slow command is logged.
     watchdog_period: Int = int("watchdog-period", 0, 0, INT_MAX).hidden().without_effect(),
-    /// Sorted sets with more members get a skip list.
+    /// Maximum number of members in a sorted set with the compact listpack encoding.
     zset_max_listpack_entries: Int =
         int("zset-max-listpack-entries", 128, 0, i64::MAX).alias("zset-max-ziplist-entries"),
-    /// Sorted sets with a longer member get a skip list.
+    /// Maximum length of a member in a sorted set with the compact listpack encoding.
     zset_max_listpack_value: Int =
         memory("zset-max-listpack-value", 64, 0, i64::MAX).alias("zset-max-ziplist-value"),
 }

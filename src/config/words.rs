@@ -1,10 +1,10 @@
-//! Splitting a line into words and quoting a value: the syntax shared by configuration files,
-//! the command line and inline commands.
+//! Splits lines into arguments and quotes values, in the syntax shared by configuration files, the
+//! command line and inline commands.
 
-/// Splits `line` at white space; words may be quoted with `"` (escapes `\n \r \t \b \a \xHH \c`)
-/// or `'` (only `\'` is an escape). `None` if quotes do not balance, or if a closing quote is
-/// followed by something other than white space.
-pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+/// Splits `line` at whitespace. An argument may be quoted with `"` (escapes
+/// `\n \r \t \b \a \xHH \c`) or `'` (only `\'` is an escape). Returns `None` if quotes are
+/// unbalanced, or if a closing quote is not followed by whitespace.
+pub fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     let mut rest = line;
     loop {
@@ -23,7 +23,8 @@ pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-/// One word, from its first byte: plain text in which quoted parts may start anywhere.
+/// Parses one argument and returns it with the remaining input. A quoted part can start anywhere in
+/// it.
 fn take_word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut word = Vec::new();
     loop {
@@ -39,7 +40,7 @@ fn take_word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-/// The quoted part of a word, which ends the word.
+/// Parses the quoted part of an argument, which must also end the argument.
 fn take_quoted(mut rest: &[u8], mut word: Vec<u8>, quote: u8) -> Option<(Vec<u8>, &[u8])> {
     loop {
         match rest {
@@ -89,7 +90,7 @@ fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\n' | b'\r' | b'\t' | 0x0b | 0x0c)
 }
 
-/// The value between double quotes, with everything that is not printable ASCII escaped.
+/// Returns the value in double quotes, escaping everything that is not printable ASCII.
 pub fn quote(value: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + 2);
     out.push(b'"');
@@ -115,12 +116,12 @@ mod tests {
     use proptest::prelude::*;
 
     fn check(line: &str, words: &[&str]) {
-        let got = split_words(line.as_bytes()).expect("the quotes balance");
+        let got = split_args(line.as_bytes()).expect("the quotes balance");
         assert_eq!(got, words.iter().map(|w| w.as_bytes().to_vec()).collect::<Vec<_>>());
     }
 
     #[test]
-    fn words_may_be_quoted() {
+    fn arguments_can_be_quoted() {
         check("port 6379", &["port", "6379"]);
         check("  save \"\"  ", &["save", ""]);
         check(r#"a "b c\x41\n" 'd\'e\n'"#, &["a", "b cA\n", "d'e\\n"]);
@@ -131,14 +132,14 @@ mod tests {
     #[test]
     fn unbalanced_quotes_are_refused() {
         for line in ["a \"b", "a 'b", "\"a\"b", "'a'b"] {
-            assert_eq!(split_words(line.as_bytes()), None, "{line}");
+            assert_eq!(split_args(line.as_bytes()), None, "{line}");
         }
     }
 
     proptest! {
         #[test]
-        fn a_quoted_value_reads_back(value in proptest::collection::vec(any::<u8>(), 0..40)) {
-            prop_assert_eq!(split_words(&quote(&value)), Some(vec![value]));
+        fn quoted_value_round_trips(value in proptest::collection::vec(any::<u8>(), 0..40)) {
+            prop_assert_eq!(split_args(&quote(&value)), Some(vec![value]));
         }
     }
 }

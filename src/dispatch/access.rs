@@ -1,81 +1,88 @@
-//! What users may do: the one gate for commands of clients, of transactions and scripts, and of clients that
-//! have waited.
+//! ACL checks for commands from clients, transactions, scripts and blocked clients.
 //!
-//! Refusals go to ACL LOG when the command is over: a script that has to run again is not refused twice.
+//! Denials are buffered and added to `ACL LOG` when the command ends, so a script that is rolled
+//! back and retried logs each denial only once.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::core::Core;
-use crate::acl::{Context, Denial, Reason, Refusal, User};
+use super::executor::Executor;
+use crate::acl::{Denial, DenialContext, DenialEvent, DenialReason, User};
 use crate::commands::{Command, CommandError, describe_client};
 use crate::protocol::{Args, parse_i64};
 use crate::session::Client;
 
-/// A command that was refused.
+/// A command that the user is not permitted to run.
 #[derive(Debug)]
-pub(super) struct Denied {
+pub(super) struct PermissionDenied {
     user: Arc<User>,
     command: &'static str,
     pub denial: Denial,
 }
 
-impl Denied {
-    /// What the client is told.
+impl PermissionDenied {
+    /// Returns the `NOPERM` error for the client.
     pub(super) fn error(&self) -> CommandError {
-        CommandError::NoPerm(self.text())
+        CommandError::NoPerm(self.message())
     }
 
-    pub(super) fn text(&self) -> String {
-        self.denial.text(&self.user, self.command)
+    pub(super) fn message(&self) -> String {
+        self.denial.message(&self.user, self.command)
     }
 }
 
-/// Refuses a command that the client's user may not call, and notes that for ACL LOG.
+/// Checks that the client's user may run the command. A denial is buffered for `ACL LOG`.
 #[inline]
 pub(super) fn check(
-    core: &mut Core,
+    executor: &mut Executor,
     client: &Client,
     command: &'static Command,
     args: &Args<'_>,
-    context: Context,
-) -> Result<(), Denied> {
-    if client.is_free() { Ok(()) } else { look_closer(core, client, command, args, context) }
+    context: DenialContext,
+) -> Result<(), PermissionDenied> {
+    if client.is_unrestricted() {
+        Ok(())
+    } else {
+        check_restricted_user(executor, client, command, args, context)
+    }
 }
 
 #[inline(never)]
-fn look_closer(
-    core: &mut Core,
+fn check_restricted_user(
+    executor: &mut Executor,
     client: &Client,
     command: &'static Command,
     args: &Args<'_>,
-    context: Context,
-) -> Result<(), Denied> {
-    let user = client.user.as_ref().map_or_else(User::nobody, |account| account.user().clone());
-    let databases = core.server.store.databases();
-    let db = database_of_transaction(client, databases).unwrap_or(client.db);
-    let Err(denial) = user.check(&command.demand(args, db, databases)) else { return Ok(()) };
-    let object = match (denial.reason, denial.at) {
-        (Reason::Command, _) | (Reason::Database, 0) => command.full_name.as_bytes(),
-        (_, at) => args.at(at),
+    context: DenialContext,
+) -> Result<(), PermissionDenied> {
+    let user = client.user.as_ref().map_or_else(User::deny_all, |account| account.user().clone());
+    let databases = executor.server.store.databases();
+    let db = db_selected_in_multi(client, databases).unwrap_or(client.db);
+    let Err(denial) = user.check(&command.access_request(args, db, databases)) else {
+        return Ok(());
     };
-    if !core.is_nested() {
-        // CLIENT LIST tells of it though it does not run.
+    let object = match (denial.reason, denial.arg_index) {
+        (DenialReason::Command, _) | (DenialReason::Database, 0) => command.full_name.as_bytes(),
+        (_, arg_index) => args.at(arg_index),
+    };
+    if !executor.is_nested() {
+        // `CLIENT LIST` shows the command even though it does not run.
         client.info.last_command.store(command.id as u32 + 1, Ordering::Relaxed);
     }
-    core.refusals.push(Refusal {
-        refused: denial.reason.into(),
+    executor.acl_denials.push(DenialEvent {
+        kind: denial.reason.into(),
         context,
         object: object.to_vec(),
         user: user.name.clone(),
-        client: describe_client(&core.server, &client.info, core.now_ms),
-        at_ms: core.now_ms,
+        client: describe_client(&executor.server, &client.info, executor.now_ms),
+        at_ms: executor.now_ms,
     });
-    Err(Denied { user, command: &command.full_name, denial })
+    Err(PermissionDenied { user, command: &command.full_name, denial })
 }
 
-/// The database that MULTI's next command will find: that of the last SELECT before it.
-fn database_of_transaction(client: &Client, databases: u16) -> Option<u16> {
+/// Returns the database of the last valid `SELECT` queued in `MULTI`, if any. The next queued
+/// command will run in it.
+fn db_selected_in_multi(client: &Client, databases: u16) -> Option<u16> {
     let queue = &client.multi.as_ref()?.queue;
     queue.iter().rev().filter(|queued| queued.command.spec.name == "select").find_map(|queued| {
         let number = parse_i64(queued.args.view().get(1)?)?;
@@ -83,13 +90,15 @@ fn database_of_transaction(client: &Client, databases: u16) -> Option<u16> {
     })
 }
 
-impl Core {
-    /// Puts what was refused lately into ACL LOG.
+impl Executor {
+    /// Moves the buffered denials to `ACL LOG`.
     #[inline]
-    pub(super) fn log_refusals(&mut self) {
-        if !self.refusals.is_empty() {
+    pub(super) fn flush_acl_log(&mut self) {
+        if !self.acl_denials.is_empty() {
             let len_max = self.server.config.acllog_max_len.get() as usize;
-            self.refusals.drain(..).for_each(|refusal| self.server.users.log.add(refusal, len_max));
+            self.acl_denials
+                .drain(..)
+                .for_each(|refusal| self.server.users.log.add(refusal, len_max));
         }
     }
 }

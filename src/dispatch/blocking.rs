@@ -1,120 +1,122 @@
-//! Waiting for keys, and serving those who wait.
+//! Blocks clients on keys and serves them when the keys change.
 //!
-//! The writer that changes a key runs the waiter's command for it, under its own locks, and
-//! posts the reply to the waiter's core. So a waiter sees the key before anybody else does, in the
-//! order in which the waiters came.
+//! The worker that changes a key runs the blocked command itself, under its own latches, and posts
+//! the reply to the blocked client's worker. Blocked clients therefore see the key before any other
+//! client does, in the order in which they blocked.
 //!
-//! # Locks
-//! A waiter's command may need other shards than the writer's. [`Core::with_shards`] takes these too if
-//! somebody waits for one of the noted keys. What is changed beside those, by a script or a command that
-//! serves a waiter, may be locked too narrowly to serve everybody: then the key stays among
-//! [`Effects::ready`](crate::keyspace::Effects::ready), and [`serve_late`] comes back with the locks.
+//! # Latches
+//! A blocked command may need other shards than the writer. [`Executor::with_shards`] also latches
+//! these if one of the writer's keys has waiters. A script or a served command can change further
+//! keys, whose waiters may need shards that are not latched. Such a key stays in
+//! [`Effects::ready`](crate::keyspace::Effects::ready) until [`serve_deferred_keys`] retries it
+//! with the right latches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::call::{Origin, call, write_error};
-use super::core::Core;
-use super::routing::{shards_of, shards_of_keys};
-use super::{access, departure, redirect};
-use crate::acl::{Account, Context};
+use super::executor::Executor;
+use super::routing::{shards_of, shards_of_current_keys};
+use super::{access, key_locks, redirect};
+use crate::acl::{Account, DenialContext};
 use crate::commands::{BlockRequest, Command};
 use crate::keyspace::{Key, KeyHint, ReadyKey, Waiter};
 use crate::protocol::{Args, OwnedArgs, RespVersion};
 use crate::pubsub::Tracker;
-use crate::session::{Blocked, Client, ClientFlags, ClientInfo, Message};
+use crate::session::{BlockedState, Client, ClientFlags, ClientInfo, Message};
 use crate::shard::{ShardSet, Ticket};
 
-/// What serving a client takes over from it.
-const TRACKED: ClientFlags = ClientFlags::TRACKING.or(ClientFlags::CACHING);
+/// The flags that the proxy client inherits from the blocked client.
+const TRACKING_FLAGS: ClientFlags = ClientFlags::TRACKING.or(ClientFlags::CACHING);
 
-/// A waiting client's command, to be run by whoever makes one of its keys ready.
+/// The command of a blocked client. The worker that makes one of its keys ready runs it.
 #[derive(Debug)]
 pub(super) struct BlockedCall {
     pub command: &'static Command,
     args: Arc<OwnedArgs>,
-    /// Ticks that it took until it began to wait.
-    spent: u64,
+    /// Execution time before the command blocked.
+    spent_ticks: u64,
     info: Arc<ClientInfo>,
     user: Option<Arc<Account>>,
     db: u16,
     resp: RespVersion,
-    /// With tracking on, what it is served from is noted as read.
+    /// Set if tracking is on. The keys that the command reads when it is served are then tracked.
     tracking: Option<Arc<Tracker>>,
     flags: ClientFlags,
     ticket: Arc<Ticket>,
     shards: ShardSet,
-    retry_ms: Option<Arc<AtomicU64>>,
+    retry_at_ms: Option<Arc<AtomicU64>>,
 }
 
-/// Registers the client's wait in the shards of its keys, which are held. The command began at the
-/// tick `start`.
-pub(super) fn begin_wait(
-    core: &mut Core,
+/// Blocks the client and registers it in the shards of its keys, which must be latched. `start` is
+/// the tick at which the command started.
+pub(super) fn block_client(
+    executor: &mut Executor,
     client: &mut Client,
     command: &'static Command,
     args: &Args<'_>,
     request: BlockRequest,
     (origin, start): (Origin, u64),
 ) {
-    if matches!(origin, Origin::Waiter { .. }) {
-        // Run on behalf of a waiter and not satisfied: it just goes on waiting.
-        core.retry_ms = request.retry_ms;
+    if matches!(origin, Origin::BlockedClient { .. }) {
+        // The command was retried for a blocked client and would block again. Keep the existing
+        // registration.
+        executor.retry_at_ms = request.retry_ms;
         client.set_flag(ClientFlags::BLOCKED, true);
         return;
     }
-    let server = core.server.clone();
-    // Under the locks of its keys, so that the numbers ascend in every queue.
-    let ticket = Arc::new(Ticket::new(server.waits.fetch_add(1, Ordering::Relaxed)));
+    let server = executor.server.clone();
+    // The ticket is numbered under the latches of the keys, so numbers ascend in every wait queue.
+    let ticket = Arc::new(Ticket::new(server.next_wait_number.fetch_add(1, Ordering::Relaxed)));
     let shards = shards_of(&server.store.shards, command, args);
-    let owned = Arc::new(request.args.unwrap_or_else(|| OwnedArgs::copy(args)));
-    let spent = core.ticks().wrapping_sub(start);
+    let owned_args = Arc::new(request.args.unwrap_or_else(|| OwnedArgs::copy(args)));
+    let spent_ticks = executor.ticks().wrapping_sub(start);
     let retry_ms = request.retry_ms.map(|at| Arc::new(AtomicU64::new(at)));
     let call = Arc::new(BlockedCall {
         command,
-        args: owned.clone(),
-        spent,
+        args: owned_args.clone(),
+        spent_ticks,
         info: client.info.clone(),
         user: client.user.clone(),
         db: client.db,
         resp: client.resp,
         tracking: client.tracking.clone(),
-        flags: ClientFlags(client.flags.0 & TRACKED.0),
+        flags: ClientFlags(client.flags.0 & TRACKING_FLAGS.0),
         ticket: ticket.clone(),
         shards,
-        retry_ms: retry_ms.clone(),
+        retry_at_ms: retry_ms.clone(),
     });
     for key in &request.keys {
         let waiter = Waiter { ticket: ticket.clone(), kind: request.kind, call: call.clone() };
         let key = Key::new(key);
         let shard = server.store.shards.of_slot(key.slot);
-        let data = server.store.shards.data_mut(&mut core.held, shard);
+        let data = server.store.shards.data_mut(&mut executor.held, shard);
         data.waiters.add(client.db, &key, waiter, &shards);
     }
     let has_deadline = request.deadline_ms.is_some();
-    client.blocked = Some(Box::new(Blocked {
+    client.blocked = Some(Box::new(BlockedState {
         ticket,
-        ending: None,
+        cancel_reason: None,
         db: client.db,
         keys: request.keys,
         deadline_ms: request.deadline_ms,
         on_timeout: request.on_timeout,
         command,
-        args: owned,
-        spent,
+        args: owned_args,
+        spent_ticks,
         wire_bytes: args.wire_bytes(),
-        retry_ms,
+        retry_at_ms: retry_ms,
     }));
     client.set_flag(ClientFlags::HAS_DEADLINE, has_deadline);
     client.set_flag(ClientFlags::BLOCKED, true);
 }
 
-/// Takes a client's wait, which is over, out of the shards; `false` if one was busy and the caller should
-/// come again for the keys that are left.
-pub fn end_wait(core: &mut Core, blocked: &mut Blocked) -> bool {
+/// Removes a finished wait from the wait queues of its keys. Returns `false` if a shard is busy;
+/// the caller must call again for the remaining keys.
+pub fn unregister_blocked(executor: &mut Executor, blocked: &mut BlockedState) -> bool {
     while let Some(name) = blocked.keys.last() {
         let key = Key::new(name);
-        let is_done = core.tidy_shard(key.slot, |data| {
+        let is_done = executor.try_update_shard_metadata(key.slot, |data| {
             data.waiters.remove(blocked.db, &key, &blocked.ticket);
         });
         if !is_done {
@@ -125,128 +127,141 @@ pub fn end_wait(core: &mut Core, blocked: &mut Blocked) -> bool {
     true
 }
 
-/// Serves the waiters of all keys that were changed, until none can be served any more. What needs other
-/// locks than are held stays ready.
+/// Serves the clients blocked on changed keys until no more can be served. A key whose waiter needs
+/// further latches stays ready.
 ///
-/// A transaction or a script may have run for long at one and the same time; whoever is served after
-/// it sees the keys as they are by then.
-pub(super) fn serve_ready(core: &mut Core) {
-    core.read_clock();
-    let mut late = Vec::new();
-    while !core.effects.ready.is_empty() {
-        for ready in std::mem::take(&mut core.effects.ready) {
-            if !serve_key(core, &ready) {
-                late.push(ready);
+/// The clock is read first. Time is frozen during a transaction, but the served commands must see
+/// expiry as of now.
+pub(super) fn serve_ready_keys(executor: &mut Executor) {
+    executor.read_clock();
+    let mut deferred = Vec::new();
+    while !executor.effects.ready.is_empty() {
+        for ready in std::mem::take(&mut executor.effects.ready) {
+            if !serve_key(executor, &ready) {
+                deferred.push(ready);
             }
         }
     }
-    core.effects.ready = late;
+    executor.effects.ready = deferred;
 }
 
-/// Serves the waiters whose keys were changed under too few locks. If a shard is busy they stay ready, and
-/// the core is told when to try again.
-pub fn serve_late(core: &mut Core) {
-    if core.effects.ready.is_empty() {
+/// Serves the ready keys that were deferred for lack of latches. If a shard is busy, the keys stay
+/// ready and the worker is woken when it can retry.
+pub fn serve_deferred_keys(executor: &mut Executor) {
+    if executor.effects.ready.is_empty() {
         return;
     }
-    core.keys.clear();
-    let keys = core.effects.ready.iter().map(|ready| KeyHint::of(&Key::new(&ready.key)));
-    core.keys.extend(keys);
-    let set = shards_of_keys(core);
-    // The section has nothing to do but what every section ends with.
-    let _ = core.with_shards(&set, |_| ());
-    core.keys.clear();
-    core.log_refusals();
+    executor.keys.clear();
+    let keys = executor.effects.ready.iter().map(|ready| KeyHint::new(&Key::new(&ready.key)));
+    executor.keys.extend(keys);
+    let set = shards_of_current_keys(executor);
+    // The closure is empty because every section ends by serving the ready keys.
+    let _ = executor.with_shards(&set, |_| ());
+    executor.keys.clear();
+    executor.flush_acl_log();
 }
 
-/// Whether somebody waits for one of the noted keys who cannot be served now, since another of his keys is away. What
-/// came for him meanwhile, the next to ask would get.
-pub(super) fn is_anybody_held_up(core: &Core) -> bool {
-    let shards = &core.server.store.shards;
-    let held = core.keys.iter().filter(|key| core.held.contains(shards.of_slot(key.slot)));
-    held.flat_map(|key| shards.data(&core.held, shards.of_slot(key.slot)).waiters.of_hash(key.hash))
-        .filter_map(|waiter| waiter.call.downcast_ref::<BlockedCall>())
-        .any(|waiting| departure::holds_up_part(core, waiting.command, &waiting.args.view()))
+/// Returns `true` if a client blocked on one of the current keys cannot be served because another
+/// of its keys is locked. The write must then wait, or a later client could take the data first.
+pub(super) fn has_waiter_with_locked_key(executor: &Executor) -> bool {
+    let shards = &executor.server.store.shards;
+    let held = executor.keys.iter().filter(|key| executor.held.contains(shards.of_slot(key.slot)));
+    held.flat_map(|key| {
+        shards.data(&executor.held, shards.of_slot(key.slot)).waiters.for_hash(key.hash)
+    })
+    .filter_map(|waiter| waiter.call.downcast_ref::<BlockedCall>())
+    .any(|blocked_call| {
+        key_locks::has_locked_key(executor, blocked_call.command, &blocked_call.args.view())
+    })
 }
 
-/// Serves who waits for a key. `false`: somebody can be served, but not under these locks.
-fn serve_key(core: &mut Core, ready: &ReadyKey) -> bool {
-    let server = core.server.clone();
+/// Serves the clients blocked on one key. Returns `false` if a waiter needs a shard that is not
+/// latched or a key that is locked.
+fn serve_key(executor: &mut Executor, ready: &ReadyKey) -> bool {
+    let server = executor.server.clone();
     let key = Key::new(&ready.key);
     let shard = server.store.shards.of_slot(key.slot);
-    if !core.held.contains(shard) {
+    if !executor.held.contains(shard) {
         return false;
     }
-    server.store.shards.data_mut(&mut core.held, shard).waiters.forget_change(ready.db, &key);
-    // Those that were tried in vain keep their place in the queue.
-    let mut last = None;
+    server.store.shards.data_mut(&mut executor.held, shard).waiters.clear_ready(ready.db, &key);
+    // Waiters that block again keep their position in the queue, so continue after the last ticket
+    // tried.
+    let mut last_ticket = None;
     loop {
-        let data = server.store.shards.data_mut(&mut core.held, shard);
+        let data = server.store.shards.data_mut(&mut executor.held, shard);
         let kind = data.db(ready.db).find(&key).map(|entry| entry.kind());
-        let Some(waiter) = data.waiters.next(ready.db, &key, last, kind) else { break };
-        last = Some(waiter.ticket.number);
-        let Ok(waiting) = waiter.call.downcast::<BlockedCall>() else { break };
-        let is_held = waiting.shards.iter().all(|shard| core.held.contains(shard));
-        if !is_held || departure::holds_up_part(core, waiting.command, &waiting.args.view()) {
-            // Nor are those served who came after it.
+        let Some(waiter) = data.waiters.next(ready.db, &key, last_ticket, kind) else { break };
+        last_ticket = Some(waiter.ticket.number);
+        let Ok(blocked_call) = waiter.call.downcast::<BlockedCall>() else { break };
+        let is_held = blocked_call.shards.iter().all(|shard| executor.held.contains(shard));
+        if !is_held
+            || key_locks::has_locked_key(executor, blocked_call.command, &blocked_call.args.view())
+        {
+            // Stop here to keep FIFO order: later waiters must not overtake this one.
             return false;
         }
-        if serve(core, &waiting) {
-            let data = server.store.shards.data_mut(&mut core.held, shard);
-            data.waiters.remove(ready.db, &key, &waiting.ticket);
+        if serve_blocked_client(executor, &blocked_call) {
+            let data = server.store.shards.data_mut(&mut executor.held, shard);
+            data.waiters.remove(ready.db, &key, &blocked_call.ticket);
         }
     }
     true
 }
 
-/// Runs a waiter's command. `false`: it could not be satisfied, or its own core has ended the wait.
-fn serve(core: &mut Core, waiting: &Arc<BlockedCall>) -> bool {
-    // Whoever waits to write on a replica does since before it was one, and is about to hear that it is in vain.
-    let may_serve = !core.server.refuses_writes() || !waiting.command.is_write();
-    if !may_serve || waiting.info.is_dismissed() || !waiting.ticket.hold() {
+/// Runs the command of a blocked client. Returns `false` if it would block again or if the client's
+/// worker has cancelled the wait.
+fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>) -> bool {
+    // A client blocked in a write on a read-only replica blocked before the role change. It is
+    // about to be unblocked with an error.
+    let may_serve = !executor.server.refuses_writes() || !blocked_call.command.is_write();
+    if !may_serve || blocked_call.info.is_killed_or_unblocked() || !blocked_call.ticket.try_claim()
+    {
         return false;
     }
-    let (info, user) = (waiting.info.clone(), waiting.user.clone());
-    let mut client = Client::proxy(info, user, waiting.db, waiting.resp);
-    client.flags.set(waiting.flags, true);
-    client.tracking = waiting.tracking.clone();
+    let (info, user) = (blocked_call.info.clone(), blocked_call.user.clone());
+    let mut client = Client::proxy(info, user, blocked_call.db, blocked_call.resp);
+    client.flags.set(blocked_call.flags, true);
+    client.tracking = blocked_call.tracking.clone();
     let mut reply = Vec::new();
-    let args = waiting.args.view();
-    let writer_ticks = core.last_ticks;
-    // Its user may have fewer rights than when it began to wait.
-    match access::check(core, &client, waiting.command, &args, Context::Toplevel) {
+    let args = blocked_call.args.view();
+    let writer_ticks = executor.last_ticks;
+    // The user may have lost permissions while the client was blocked.
+    match access::check(executor, &client, blocked_call.command, &args, DenialContext::Toplevel) {
         Ok(()) => {
-            let origin = Origin::Waiter { spent: waiting.spent };
-            let _ = call(core, &mut client, waiting.command, &args, &mut reply, origin);
+            let origin = Origin::BlockedClient { spent_ticks: blocked_call.spent_ticks };
+            let _ = call(executor, &mut client, blocked_call.command, &args, &mut reply, origin);
         }
         Err(denied) => {
-            core.stats.commands[waiting.command.id].rejected.add(1);
-            write_error(core, &mut reply, &client, &denied.error());
+            executor.stats.commands[blocked_call.command.id].rejected.add(1);
+            write_error(executor, &mut reply, &client, &denied.error());
         }
     }
-    let ticks = std::mem::replace(&mut core.last_ticks, writer_ticks);
+    let ticks = std::mem::replace(&mut executor.last_ticks, writer_ticks);
     let is_served = !client.flags.has(ClientFlags::BLOCKED);
-    if let (Some(retry_ms), Some(next_ms)) = (&waiting.retry_ms, core.retry_ms.take()) {
+    if let (Some(retry_ms), Some(next_ms)) =
+        (&blocked_call.retry_at_ms, executor.retry_at_ms.take())
+    {
         retry_ms.store(next_ms, Ordering::Relaxed);
     }
-    if !is_served && waiting.ticket.put_back() {
+    if !is_served && blocked_call.ticket.unclaim() {
         return false;
     }
     if is_served {
-        waiting.ticket.settle();
-        waiting.info.note_served();
-        if core.counts_slots()
-            && let Some(slot) = redirect::slot_of(waiting.command, &args)
+        blocked_call.ticket.complete();
+        blocked_call.info.mark_served();
+        if executor.has_slot_stats()
+            && let Some(slot) = redirect::slot_of(blocked_call.command, &args)
         {
-            // What it took before is counted at the client's core.
-            core.stats.slots.add(slot, ticks.saturating_sub(waiting.spent), 0, 0);
+            // The client's own worker counts the time spent before blocking.
+            executor.stats.slots.add(slot, ticks.saturating_sub(blocked_call.spent_ticks), 0, 0);
         }
     }
-    // Before anybody hears of it.
-    core.log_changes();
-    let (conn, ticket) = (waiting.info.conn, waiting.ticket.clone());
-    let served = is_served.then_some((reply, core.logged));
-    let message = Message::Unblocked { conn, ticket, served };
-    core.server.post(usize::from(conn.core), message);
+    // Log the changes before the reply can reach the client.
+    executor.log_changes();
+    let (conn, ticket) = (blocked_call.info.conn, blocked_call.ticket.clone());
+    let served = is_served.then_some((reply, executor.write_offset));
+    let message = Message::ServeResult { conn, ticket, served };
+    executor.server.post(usize::from(conn.worker), message);
     is_served
 }

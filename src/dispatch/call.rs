@@ -1,228 +1,252 @@
-//! Running a command under the locks it needs: the one place where command code is called.
+//! Runs a command handler under the locks that it needs, and records its statistics.
 
-use super::core::Core;
-use super::flow::{self, Stopped};
+use super::executor::Executor;
+use super::flow::{self, StopReason};
 use super::{blocking, hot_keys, tracking};
 use crate::commands::{BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Run, RunFn};
-use crate::keyspace::{Expired, Key, KeyHint, Keyspace};
+use crate::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
 use crate::protocol::{Args, Reply};
-use crate::session::{Blocked, Client, ClientFlags, ClientInfo};
-use crate::stats::Cost;
+use crate::session::{BlockedState, Client, ClientFlags, ClientInfo};
+use crate::stats::CommandCost;
 
-/// Who calls.
+/// The context in which a command is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// A client's own command, which may make the client wait.
+    /// A top-level command of a client. It may block.
     Client,
-    /// The same in a window, with its key; none of these waits.
+    /// A fast-path command of a client, with its only key. It never blocks.
     Window(KeyHint),
-    /// What was logged, and is done again.
-    Log,
-    /// EXEC.
-    Transaction,
+    /// A command replayed from the AOF or a replication stream.
+    Replay,
+    /// A command queued by `MULTI`.
+    Exec,
     Script,
-    /// A writer that serves a waiting client, whose command took so many ticks until it waited.
-    Waiter {
-        spent: u64,
+    /// The command of a blocked client, run by the writer that serves it. `spent_ticks` is its
+    /// execution time before it blocked.
+    BlockedClient {
+        spent_ticks: u64,
     },
 }
 
-/// Runs a command and writes its reply, or its error, at the end of `out`. Counts and times it.
+/// Runs a command, appends its reply or error to `out`, and updates its statistics.
 ///
-/// The locks that its `Run` asks for are held; those that take their own may be stopped by that.
+/// The caller holds the locks that the command's `Run` declares. Returns an error, and leaves no
+/// reply, if the command is expensive, waits for another thread, or takes its own locks and was
+/// stopped while doing so.
 pub(super) fn call(
-    core: &mut Core,
+    executor: &mut Executor,
     client: &mut Client,
     command: &'static Command,
     args: &Args<'_>,
     out: &mut Vec<u8>,
     origin: Origin,
-) -> Result<(), Stopped> {
-    let start = core.ticks();
-    if matches!(origin, Origin::Client | Origin::Log) {
-        core.refresh_clock(start);
+) -> Result<(), StopReason> {
+    let start = executor.ticks();
+    if matches!(origin, Origin::Client | Origin::Replay) {
+        executor.refresh_clock(start);
     }
-    let before = out.len();
+    let reply_start = out.len();
     let result = match command.spec.run {
-        Run::Reaching(_) | Run::Flow(_) | Run::Exec | Run::Script { .. } => {
-            match flow::run(core, client, command, args, out, origin) {
+        Run::Extending(_) | Run::Manual(_) | Run::Exec | Run::Script { .. } => {
+            match flow::run(executor, client, command, args, out, origin) {
                 Ok(result) => result,
                 Err(stopped) => {
-                    out.truncate(before);
+                    out.truncate(reply_start);
                     return Err(stopped);
                 }
             }
         }
-        Run::OnShard(run) | Run::Local(run) | Run::Gated(run) => {
-            let (result, blocked) = execute(core, client, command, run, args, out, origin);
+        Run::OnShard(handler) | Run::Local(handler) | Run::Exclusive(handler) => {
+            let (result, blocked) = execute(executor, client, command, handler, args, out, origin);
             if let Some(request) = blocked {
-                blocking::begin_wait(core, client, command, args, request, (origin, start));
+                blocking::block_client(executor, client, command, args, request, (origin, start));
             }
             result
         }
-        Run::Container => unreachable!("containers have no code; lookup gives a subcommand"),
+        Run::Container => unreachable!("lookup resolves a container command to a subcommand"),
     };
-    if let Err(CommandError::Awaited | CommandError::Heavy) = result {
-        out.truncate(before);
-        let is_heavy = result == Err(CommandError::Heavy);
-        return Err(if is_heavy { Stopped::Heavy } else { Stopped::Busy });
+    if let Err(CommandError::Pending | CommandError::Offload) = result {
+        out.truncate(reply_start);
+        let is_expensive = result == Err(CommandError::Offload);
+        return Err(if is_expensive { StopReason::Expensive } else { StopReason::Busy });
     }
-    if core.server.reach.holds_replies() {
-        await_changes(core, command, args);
+    if executor.server.durable_offset.holds_replies() {
+        hold_reply_until_durable(executor, command, args);
     }
     if client.flags.has(ClientFlags::BLOCKED) {
-        // Counted once, when it is served or its time is up.
+        // A blocked command is counted once, when it is served or times out.
         return Ok(());
     }
-    // As if it had begun right before it was served: the wait is nobody's work.
+    // Count the execution time before blocking, but not the wait itself.
     let start = match origin {
-        Origin::Waiter { spent } => start.wrapping_sub(spent),
+        Origin::BlockedClient { spent_ticks } => start.wrapping_sub(spent_ticks),
         _ => start,
     };
-    finish(core, client, command, args, out, result, (start, before));
-    if core.hot_keys.is_on() && origin != Origin::Script && core.hot_keys.is_due() {
-        hot_keys::look_at(core, (command, args), None, out, before);
+    finish_call(executor, client, command, args, out, result, (start, reply_start));
+    if executor.hot_keys.is_active()
+        && origin != Origin::Script
+        && executor.hot_keys.should_sample()
+    {
+        hot_keys::sample(executor, (command, args), None, out, reply_start);
     }
     Ok(())
 }
 
-/// Has the reply wait until nothing that it tells can be lost: so no longer than the last changes of its keys take.
+/// Holds the reply until the data that it reveals is durable. A command with keys waits only for
+/// the last changes of those keys.
 #[cold]
-pub(super) fn await_changes(core: &mut Core, command: &Command, args: &Args<'_>) {
-    let server = core.server.clone();
-    let sees_data = command.flags.has(Flags::READONLY) || command.is_write();
-    let until = match command.spec.run {
+pub(super) fn hold_reply_until_durable(
+    executor: &mut Executor,
+    command: &Command,
+    args: &Args<'_>,
+) {
+    let server = executor.server.clone();
+    let accesses_data = command.flags.has(Flags::READONLY) || command.is_write();
+    let offset = match command.spec.run {
         Run::OnShard(_) => {
             let keys = command.keys(args).unwrap_or_default();
             let keys = keys.iter().map(|key| Key::new(args.at(key.index)));
-            keys.map(|key| server.reach.of_key(key.hash)).max().unwrap_or(0)
+            keys.map(|key| server.durable_offset.required_for_key(key.hash)).max().unwrap_or(0)
         }
-        // They may tell of any key.
-        Run::Gated(_) | Run::Flow(_) if sees_data => server.oplog.end(),
+        // These commands can reveal any key.
+        Run::Exclusive(_) | Run::Manual(_) if accesses_data => server.oplog.end(),
         _ => 0,
     };
-    core.await_log(until);
+    executor.hold_replies_until(offset);
 }
 
-/// Calls a command's code; the one place where a command gets its context. What is seldom is not looked at
-/// for a command of a window, whose client is in no special state.
+/// Builds the command context and calls the handler. For a fast-path command it skips the checks
+/// that apply only to clients in a special state.
 #[inline(always)]
 pub(super) fn execute(
-    core: &mut Core,
+    executor: &mut Executor,
     client: &mut Client,
     command: &'static Command,
-    run: RunFn,
+    handler: RunFn,
     args: &Args<'_>,
     out: &mut Vec<u8>,
     origin: Origin,
 ) -> (CommandResult, Option<BlockRequest>) {
-    let Core { id, server, stats, held, effects, now_ms, unit_us, keys, request, shared, .. } =
-        core;
-    let (store, held) = match &mut core.aside {
-        Some(aside) if origin == Origin::Script => (&aside.store, &mut aside.held),
+    let Executor {
+        worker_id: id,
+        server,
+        stats,
+        held,
+        effects,
+        now_ms,
+        transaction_time_us: unit_us,
+        keys,
+        request_buffer: request,
+        shared_reply_parts: shared,
+        ..
+    } = executor;
+    let (store, held) = match &mut executor.detached {
+        Some(detached) if origin == Origin::Script => (&detached.store, &mut detached.held),
         _ => (&server.store, held),
     };
     let mut ks = Keyspace::new(store, held, effects, stats, client.db, *now_ms);
-    let is_nested = matches!(origin, Origin::Transaction | Origin::Script);
+    let is_nested = matches!(origin, Origin::Exec | Origin::Script);
     let mut window_key = None;
     let mut reply = Reply::new(out, client.resp);
     if let Origin::Window(key) = origin {
-        ks.expect_keys(std::slice::from_ref(window_key.insert(key)));
+        ks.set_key_hints(std::slice::from_ref(window_key.insert(key)));
         if server.replication.is_replica() {
-            ks.expired = Expired::Stays;
+            ks.expiry_policy = ExpiryPolicy::Hide;
         }
-        reply = reply.sharing(shared);
+        reply = reply.with_shared_parts(shared);
     } else {
-        ks.unit_us = is_nested.then_some(unit_us);
+        ks.frozen_time_us = is_nested.then_some(unit_us);
         ks.is_script = origin == Origin::Script;
-        if matches!(origin, Origin::Client | Origin::Log) {
-            ks.expect_keys(keys);
+        if matches!(origin, Origin::Client | Origin::Replay) {
+            ks.set_key_hints(keys);
             ks.request = request.as_ref();
-            reply = reply.sharing(shared);
+            reply = reply.with_shared_parts(shared);
         }
         ks.no_touch = client.flags.has(ClientFlags::NO_TOUCH);
-        ks.author = client.id;
-        ks.expired = server.expired(client, *now_ms);
+        ks.writer_id = client.id;
+        ks.expiry_policy = server.expired_key_policy(client, *now_ms);
     }
-    let can_block = !is_nested && origin != Origin::Log;
+    let can_block = !is_nested && origin != Origin::Replay;
     let mut cx = Cx {
         ks,
         reply,
         client,
         server,
         spec: command.spec,
-        core: *id,
+        worker: *id,
         can_block,
-        can_go_apart: can_block || core.weighs_part,
+        can_offload: can_block || executor.can_offload_nested,
         blocked: None,
     };
-    let result = run(&mut cx, args);
-    // A window has its own way.
+    let result = handler(&mut cx, args);
+    // The fast path tracks its reads separately.
     if !matches!(origin, Origin::Window(_))
         && cx.client.flags.has(ClientFlags::TRACKING)
         && command.flags.has(Flags::READONLY)
     {
-        tracking::note_reads(&mut cx, command, args);
+        tracking::track_reads(&mut cx, command, args);
     }
     let blocked = cx.blocked.take();
-    if cx.ks.effects.log.is_due() {
-        log(&mut cx.ks, args, is_nested);
+    if cx.ks.effects.log.needs_end_command() {
+        propagate(&mut cx.ks, args, is_nested);
     }
     (result, blocked)
 }
 
-/// Has what a command has done travel; it is a step by itself unless it `is_nested`.
+/// Adds the effects of a command to the pending log record. Unless `is_nested`, the command forms
+/// an atomic unit of its own.
 #[inline(never)]
-pub(super) fn log(ks: &mut Keyspace<'_>, args: &Args<'_>, is_nested: bool) {
+pub(super) fn propagate(ks: &mut Keyspace<'_>, args: &Args<'_>, is_nested: bool) {
     ks.effects.log.end_command(ks.db, args);
     if !is_nested {
-        ks.effects.log.end_unit();
+        ks.effects.log.end_transaction();
     }
 }
 
-/// Counts a command whose client waited in vain, once it has its reply, which may be an error. As in
-/// Valkey 9.1 that is one of a command that was refused, though it counts as called, too.
-pub fn finish_wait(
-    core: &Core,
+/// Records the statistics of a blocked command that ended without being served. As in Valkey 9.1,
+/// an error reply counts the command as both called and rejected.
+pub fn record_unserved_call(
+    executor: &Executor,
     info: &ClientInfo,
-    blocked: &Blocked,
+    blocked: &BlockedState,
     reply_bytes: usize,
     error: Option<&str>,
 ) {
     let (command, args) = (blocked.command, blocked.args.view());
-    count_call(core, info, command, &args, (blocked.spent, reply_bytes));
+    record_call(executor, info, command, &args, (blocked.spent_ticks, reply_bytes));
     if let Some(text) = error {
-        core.stats.commands[command.id].rejected.add(1);
-        core.stats.errors.add(1);
-        core.server.journal.errors.add(text);
+        executor.stats.commands[command.id].rejected.add(1);
+        executor.stats.errors.add(1);
+        executor.server.journal.errors.add(text);
     }
 }
 
-/// Notes that a command was called, which took so many ticks and was answered so many bytes.
+/// Records a call in the command statistics, the latency histogram and the command logs.
 #[inline]
-pub(super) fn count_call(
-    core: &Core,
+pub(super) fn record_call(
+    executor: &Executor,
     info: &ClientInfo,
     command: &Command,
     args: &Args<'_>,
     (ticks, reply_bytes): (u64, usize),
 ) {
-    let stats = &core.stats.commands[command.id];
+    let stats = &executor.stats.commands[command.id];
     stats.calls.add(1);
     stats.ticks.add(ticks);
-    core.stats.commands_processed.add(1);
-    let nanos = core.nanos(ticks);
-    let config = &core.server.config;
+    executor.stats.commands_processed.add(1);
+    let nanos = executor.nanos(ticks);
+    let config = &executor.server.config;
     if config.latency_tracking.get() {
         stats.latency.record(nanos);
     }
-    let cost = Cost { micros: nanos / 1000, reply_bytes: reply_bytes as u64 };
-    core.server.journal.note_command(config, command, args, info, cost, core.now_ms);
+    let cost = CommandCost { micros: nanos / 1000, reply_bytes: reply_bytes as u64 };
+    executor.server.journal.record_command(config, command, args, info, cost, executor.now_ms);
 }
 
-/// Writes the error, if any, and counts the call, which began at a tick and with `out` of a length.
-pub(super) fn finish(
-    core: &mut Core,
+/// Writes the error reply, if any, and records the call. `start` is the tick at which the command
+/// started, and `reply_start` the offset of its reply in `out`.
+pub(super) fn finish_call(
+    executor: &mut Executor,
     client: &mut Client,
     command: &'static Command,
     args: &Args<'_>,
@@ -231,30 +255,35 @@ pub(super) fn finish(
     (start, reply_start): (u64, usize),
 ) {
     client.commands += 1;
-    core.last_end = core.ticks();
-    let ticks = core.last_end.wrapping_sub(start);
-    core.last_ticks = ticks;
+    executor.last_end = executor.ticks();
+    let ticks = executor.last_end.wrapping_sub(start);
+    executor.last_ticks = ticks;
     if let Err(error) = &result {
-        core.stats.commands[command.id].failed.add(1);
-        write_error(core, out, client, error);
+        executor.stats.commands[command.id].failed.add(1);
+        write_error(executor, out, client, error);
         if let (CommandError::Replied, Some(b'-')) = (error, out.get(reply_start)) {
             let text = String::from_utf8_lossy(&out[reply_start + 1..]);
-            core.server.journal.errors.add_made_up(&text);
+            executor.server.journal.errors.add_custom(&text);
         }
     }
-    let reply_bytes = core.reply_bytes(out, reply_start);
-    count_call(core, &client.info, command, args, (ticks, reply_bytes));
+    let reply_bytes = executor.reply_bytes(out, reply_start);
+    record_call(executor, &client.info, command, args, (ticks, reply_bytes));
     debug_assert!(
         !command.flags.has(Flags::BLOCKING) || client.blocked.is_none() || result.is_ok()
     );
 }
 
-/// Writes an error reply and counts it; what is already replied stays as it is.
-pub(super) fn write_error(core: &Core, out: &mut Vec<u8>, client: &Client, error: &CommandError) {
-    core.stats.errors.add(1);
+/// Counts an error and writes its reply, unless the handler has already written one.
+pub(super) fn write_error(
+    executor: &Executor,
+    out: &mut Vec<u8>,
+    client: &Client,
+    error: &CommandError,
+) {
+    executor.stats.errors.add(1);
     if *error != CommandError::Replied {
         let text = error.to_string();
-        core.server.journal.errors.add(&text);
+        executor.server.journal.errors.add(&text);
         Reply::new(out, client.resp).error(&text);
     }
 }

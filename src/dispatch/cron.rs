@@ -1,207 +1,216 @@
-//! What a core does for its home shards now and then.
+//! Periodic maintenance of a worker's home shards: active expiry, and deleting the keys of lost
+//! slots.
+//!
+//! Shard `s` is a home shard of worker `s % worker_count`.
 
 use std::sync::atomic::Ordering;
 
-use super::core::{Busy, Core};
-use super::work::{Progress, TURN_US, Work};
+use super::executor::{Busy, Executor};
+use super::task::{TASK_SLICE_US, Task, TaskProgress};
 use crate::cluster::SlotSet;
 use crate::config::Config;
-use crate::keyspace::{Key, Volatile};
-use crate::server::PauseFor;
-use crate::stats::CoreStats;
+use crate::keyspace::{Key, VolatileCounts};
+use crate::server::PausePurpose;
+use crate::stats::WorkerStats;
 
-/// What ticks may spend on expiry, in percent of the time, and how much more for each step of
-/// `active-expire-effort` above the first.
+/// The share of time that active expiry may use, and the increase for each level of
+/// `active-expire-effort` above 1.
 const EXPIRE_PERCENT: u64 = 5;
-const EXPIRE_PERCENT_MORE: u64 = 2;
+const EXPIRE_PERCENT_PER_EFFORT: u64 = 2;
 
-/// What a tick may spend on the keys that a replica has to expire itself.
-const REPLICA_KEYS_US: u64 = 1000;
+/// Time per cron tick for expiring keys that were written directly to a replica.
+const REPLICA_EXPIRE_BUDGET_US: u64 = 1000;
 
-/// How much of what a tick of expiry looked at was there after its time.
+/// The numbers of expired and examined keys and hashes in one expiry cycle.
 #[derive(Default)]
-struct Staleness {
-    expired: Volatile,
-    /// As it was before, so far as it is known: shards in which nothing was due are not counted
-    /// again.
-    looked_at: Volatile,
+struct ExpireCycleStats {
+    expired: VolatileCounts,
+    /// Volatile keys and hashes before the cycle. Shards with nothing due contribute their last
+    /// known counts.
+    examined: VolatileCounts,
 }
 
-impl Staleness {
-    /// Lets the shares of this tick into the averages.
-    fn note(&self, stats: &CoreStats) {
-        let share = |part: usize, whole: usize| match whole {
+impl ExpireCycleStats {
+    /// Adds this cycle's ratios of expired keys and hashes to the moving averages.
+    fn record(&self, stats: &WorkerStats) {
+        let ppm = |part: usize, total: usize| match total {
             0 => 0,
-            _ => part as u64 * 1_000_000 / whole as u64,
+            _ => part as u64 * 1_000_000 / total as u64,
         };
-        stats.stale_keys_ppm.approach(share(self.expired.keys, self.looked_at.keys));
-        stats.stale_hashes_ppm.approach(share(self.expired.hashes, self.looked_at.hashes));
+        stats.stale_keys_ppm.update_average(ppm(self.expired.keys, self.examined.keys));
+        stats.stale_hashes_ppm.update_average(ppm(self.expired.hashes, self.examined.hashes));
     }
 }
 
-/// What one tick may spend on expiry.
+/// Returns the time budget of one expiry cycle.
 fn expire_budget_us(config: &Config) -> u64 {
-    let more = config.active_expire_effort.get().saturating_sub(1) as u64 * EXPIRE_PERCENT_MORE;
-    1_000_000 / ticks_per_second(config) * (EXPIRE_PERCENT + more) / 100
+    let extra_percent =
+        config.active_expire_effort.get().saturating_sub(1) as u64 * EXPIRE_PERCENT_PER_EFFORT;
+    1_000_000 / ticks_per_second(config) * (EXPIRE_PERCENT + extra_percent) / 100
 }
 
-/// How often the loop does what is to be done now and then.
+/// Returns the cron frequency: `hz`, clamped to its valid range.
 pub fn ticks_per_second(config: &Config) -> u64 {
     config.hz.get().clamp(1, 500) as u64
 }
 
-impl Core {
-    /// Removes expired keys and hash fields from the home shards, for a bounded time.
-    pub fn expire_some(&mut self) {
+impl Executor {
+    /// Deletes expired keys and hash fields from the home shards, within the time budget.
+    pub fn active_expire_cycle(&mut self) {
         let server = self.server.clone();
-        let is_held_still = !server.testing.active_expire.load(Ordering::Relaxed)
+        let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed)
             || server.keeps_expired(self.now_ms);
-        if is_held_still || !self.enter() {
+        if is_disabled || !self.enter_batch() {
             return;
         }
         let budget_us = expire_budget_us(&server.config);
-        let begin = self.ticks();
-        let mut untold = begin;
-        let (shards, cores) = (server.store.shards.count(), server.cores());
-        let homes = (shards - self.id).div_ceil(cores);
-        let mut stale = Staleness::default();
-        for _ in 0..homes {
-            // A tick that was cut short goes on where the one before ended, so that all have a turn.
-            let home = self.expire_next % homes;
-            let shard = self.id + home * cores;
-            let mut finished = server.store.min_deadline(shard) > self.now_ms;
+        let start = self.ticks();
+        let mut unreported_since = start;
+        let (shards, worker_count) = (server.store.shards.count(), server.worker_count());
+        let home_shard_count = (shards - self.worker_id).div_ceil(worker_count);
+        let mut cycle = ExpireCycleStats::default();
+        for _ in 0..home_shard_count {
+            // Resume where the previous cycle ran out of time, so that every shard is visited.
+            let home = self.expire_cursor % home_shard_count;
+            let shard = self.worker_id + home * worker_count;
+            let mut finished = server.store.min_expiry(shard) > self.now_ms;
             if finished {
-                stale.looked_at += self.volatile.get(home).copied().unwrap_or_default();
+                cycle.examined += self.volatile.get(home).copied().unwrap_or_default();
             }
-            while !finished && self.is_entered() {
-                // A busy shard is in use, and its keys are expired by that use.
+            while !finished && self.is_in_batch() {
+                // Skip a busy shard. The commands that use it expire keys lazily.
                 if !server.store.shards.try_lock(&mut self.held, shard) {
                     break;
                 }
-                let swept = self.keyspace(0).sweep(shard);
-                // Whoever takes the shard next and misses the keys finds the event told.
-                self.tell_of_expiry(&mut untold);
+                let swept = self.keyspace(0).active_expire_step(shard);
+                // Report before releasing the latch, so that a client that finds the keys gone also
+                // finds the latency event.
+                self.report_expire_latency(&mut unreported_since);
                 self.commit();
                 finished = swept.finished;
-                stale.expired += swept.expired;
-                stale.looked_at += swept.expired;
+                cycle.expired += swept.expired;
+                cycle.examined += swept.expired;
                 if finished {
-                    stale.looked_at += swept.left;
-                    self.volatile.resize(homes, Volatile::default());
-                    self.volatile[home] = swept.left;
+                    cycle.examined += swept.remaining;
+                    self.volatile.resize(home_shard_count, VolatileCounts::default());
+                    self.volatile[home] = swept.remaining;
                 }
-                if self.micros(self.ticks().wrapping_sub(begin)) > budget_us {
+                if self.micros(self.ticks().wrapping_sub(start)) > budget_us {
                     self.stats.expire_capped.add(1);
-                    stale.note(&self.stats);
-                    return self.end_expiry(begin, untold);
+                    cycle.record(&self.stats);
+                    return self.finish_expire_cycle(start, unreported_since);
                 }
             }
-            self.expire_next = (self.expire_next + 1) % homes;
+            self.expire_cursor = (self.expire_cursor + 1) % home_shard_count;
         }
-        stale.note(&self.stats);
-        self.end_expiry(begin, untold);
+        cycle.record(&self.stats);
+        self.finish_expire_cycle(start, unreported_since);
     }
 
-    /// Removes what has expired of the keys that clients of this replica have set: nobody else tells it.
+    /// Deletes expired keys that clients wrote directly to this replica. The primary does not know
+    /// them and never deletes them.
     pub fn expire_replica_keys(&mut self) {
         let server = self.server.clone();
         let keys = &server.store.replica_keys;
-        let is_held_still = !server.testing.active_expire.load(Ordering::Relaxed);
-        if keys.is_empty() || is_held_still || !self.enter() {
+        let is_disabled = !server.debug.active_expire.load(Ordering::Relaxed);
+        if keys.is_empty() || is_disabled || !self.enter_batch() {
             return;
         }
-        let begin = self.ticks();
-        while let Some((db, name)) = keys.take() {
+        let start = self.ticks();
+        while let Some((db, name)) = keys.pop() {
             let key = Key::new(&name);
             let shard = server.store.shards.of_slot(key.slot);
             let is_held = server.store.shards.try_lock(&mut self.held, shard);
-            // A server that leads by now expires them as any other key.
-            let stays = server.replication.is_replica()
+            // After a promotion, the normal expiry cycle handles these keys.
+            let keep_tracking = server.replication.is_replica()
                 && (!is_held
-                    || self.keyspace(db).peek(&key).is_some_and(|k| k.deadline().is_some()));
+                    || self.keyspace(db).peek(&key).is_some_and(|k| k.expires_at_ms().is_some()));
             self.commit();
-            if stays {
-                keys.remember(db, &name);
+            if keep_tracking {
+                keys.insert(db, &name);
             }
-            if self.micros(self.ticks().wrapping_sub(begin)) > REPLICA_KEYS_US {
+            if self.micros(self.ticks().wrapping_sub(start)) > REPLICA_EXPIRE_BUDGET_US {
                 break;
             }
         }
-        self.leave();
+        self.leave_batch();
     }
 
-    /// Leaves the batch that expiry began at a tick.
-    fn end_expiry(&mut self, begin: u64, mut untold: u64) {
-        self.tell_of_expiry(&mut untold);
-        self.stats.expire_ticks.add(self.ticks().wrapping_sub(begin));
-        self.leave();
+    /// Records the duration of the expiry cycle that started at the tick `start`, and leaves the
+    /// batch.
+    fn finish_expire_cycle(&mut self, start: u64, mut unreported_since: u64) {
+        self.report_expire_latency(&mut unreported_since);
+        self.stats.expire_ticks.add(self.ticks().wrapping_sub(start));
+        self.leave_batch();
     }
 
-    /// Tells how long expiry has taken since the tick `untold`, and what in it did, if that is long
-    /// enough to be told.
-    fn tell_of_expiry(&mut self, untold: &mut u64) {
-        self.tell_of_delays();
+    /// Reports pending latency events, and the time since the tick `unreported_since` if it reaches
+    /// the latency threshold.
+    fn report_expire_latency(&mut self, unreported_since: &mut u64) {
+        self.report_latency_events();
         let now = self.ticks();
-        let millis = self.micros(now.wrapping_sub(*untold)) / 1000;
+        let millis = self.micros(now.wrapping_sub(*unreported_since)) / 1000;
         let server = &self.server;
-        if server.journal.note_delay(&server.config, "expire-cycle", millis, self.now_ms) {
-            *untold = now;
+        if server.journal.record_latency(&server.config, "expire-cycle", millis, self.now_ms) {
+            *unreported_since = now;
         }
     }
 }
 
-/// Drops the keys of slots that this node lost, so far as they lie in the home shards of the core that does
-/// it. Until then they are only in the way, since nobody is served them: clients go first.
-pub fn drop_slots(mut slots: SlotSet) -> Work {
+/// Returns a task that deletes the keys of lost slots from the home shards of the worker that runs
+/// it. The keys are already hidden, so it runs in the background and clients have priority.
+pub fn drop_slots(mut slots: SlotSet) -> Task {
     let mut cursor = 0;
-    Work::in_turns(move |core| {
-        let (server, begin) = (core.server.clone(), core.ticks());
-        // Replicas are catching up with the end of the log, which must not move meanwhile.
-        let handovers = [PauseFor::Failover, PauseFor::Shutdown];
-        if handovers.iter().any(|why| server.pause.is_for(*why, core.now_ms)) {
-            return Progress::Busy;
+    Task::background(move |executor| {
+        let (server, start) = (executor.server.clone(), executor.ticks());
+        // Replicas are catching up for a failover or shutdown, so the log must not grow.
+        let handovers = [PausePurpose::Failover, PausePurpose::Shutdown];
+        if handovers.iter().any(|reason| server.pause.is_active_for(*reason, executor.now_ms)) {
+            return TaskProgress::Busy;
         }
-        let is_late = |core: &Core| core.micros(core.ticks().wrapping_sub(begin)) >= TURN_US;
+        let is_slice_over = |executor: &Executor| {
+            executor.micros(executor.ticks().wrapping_sub(start)) >= TASK_SLICE_US
+        };
         for slot in slots.clone().iter() {
             let shard = server.store.shards.of_slot(slot);
-            if shard % server.cores() != core.id {
+            if shard % server.worker_count() != executor.worker_id {
                 slots.remove(slot);
                 continue;
             }
-            while slots.contains(slot) && server.store.shards.try_lock(&mut core.held, shard) {
-                let step = core.drop_leftover_step(slot, &mut cursor);
-                core.commit();
-                match step {
+            while slots.contains(slot) && server.store.shards.try_lock(&mut executor.held, shard) {
+                let result = executor.drop_lost_slot_step(slot, &mut cursor);
+                executor.commit();
+                match result {
                     Ok(true) => _ = slots.remove(slot),
                     Ok(false) => {}
                     Err(Busy) => break,
                 }
-                if is_late(core) {
-                    return Progress::More;
+                if is_slice_over(executor) {
+                    return TaskProgress::More;
                 }
             }
         }
-        if slots.is_empty() { Progress::Done } else { Progress::Busy }
+        if slots.is_empty() { TaskProgress::Done } else { TaskProgress::Busy }
     })
 }
 
-impl Core {
-    /// Drops some keys of a lost slot, whose shard is locked. Returns whether nothing is left to
-    /// do, or [`Busy`] while an offloaded command has some of the keys. A replica drops nothing:
-    /// only its primary's stream changes its data.
-    fn drop_leftover_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, Busy> {
+impl Executor {
+    /// Deletes some keys of a lost slot, whose shard must be latched. Returns `true` if nothing is
+    /// left to do, or [`Busy`] while some of the keys are detached. A replica deletes nothing: only
+    /// its primary's stream changes its data.
+    fn drop_lost_slot_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, Busy> {
         let server = self.server.clone();
-        // The mark is gone if the slot has been emptied because it comes back.
-        if !server.store.leftovers.has(slot) || server.replication.is_replica() {
+        // The slot is no longer pending deletion if it was already emptied for a new import.
+        if !server.store.pending_deletion.contains(slot) || server.replication.is_replica() {
             return Ok(true);
         }
-        if !server.store.leaving.is_slot_whole(slot, self.now_ms) {
+        if !server.store.lock_table.is_slot_attached(slot, self.now_ms) {
             return Err(Busy);
         }
         if self.keyspace(0).shrink_slot(slot, cursor) {
             return Ok(false);
         }
-        server.store.leftovers.remove(slot);
+        server.store.pending_deletion.remove(slot);
         self.keyspace(0).drop_slot(slot);
         Ok(true)
     }
@@ -212,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expiry_takes_the_same_share_of_the_time_however_often_it_runs() {
+    fn expire_budget_is_the_same_share_of_time_at_any_hz() {
         let config = Config::default();
         let budget = |hz, effort| {
             config.hz.store(hz);

@@ -1,10 +1,10 @@
-//! The fast path: a command on one key, from a client in no special state.
+//! The fast path, for single-key commands of clients in no special state.
 
 use std::sync::Arc;
 
-use super::call::{Origin, execute, finish};
-use super::core::Core;
-use super::{hot_keys, slot_usage};
+use super::call::{Origin, execute, finish_call};
+use super::executor::Executor;
+use super::{hot_keys, slot_stats};
 use crate::acl::Account;
 use crate::commands::{Command, CommandError, CommandTable, Run};
 use crate::keyspace::{Key, KeyHint};
@@ -12,7 +12,7 @@ use crate::protocol::Args;
 use crate::server::Server;
 use crate::session::{Client, ClientFlags};
 
-/// A command that may run in a window.
+/// A command that can run in a window.
 #[derive(Debug, Clone, Copy)]
 pub struct FastCommand {
     pub command: &'static Command,
@@ -21,74 +21,83 @@ pub struct FastCommand {
     pub key: KeyHint,
 }
 
-/// What the fast path makes of a command.
+/// Whether a command qualifies for the fast path.
 #[derive(Debug, Clone, Copy)]
-pub enum Fast {
+pub enum FastPath {
     Yes(FastCommand),
-    /// `process` will know.
+    /// The command must go through `process`.
     No,
 }
 
-/// Looks a command of a client up. Nothing is refused here: what is not plainly in order takes the other way.
+/// Looks up a command and checks whether it qualifies for the fast path. Never rejects a command:
+/// `process` handles all errors and unclear cases.
 #[inline]
-pub fn fast(server: &Server, client: &Client, args: &Args<'_>) -> Fast {
+pub fn check_fast_path(server: &Server, client: &Client, args: &Args<'_>) -> FastPath {
     if args.is_empty() {
-        return Fast::No;
+        return FastPath::No;
     }
-    let Some(command) = CommandTable::get().find_called(args) else { return Fast::No };
-    let Some(index) = command.single_key(args.len()) else { return Fast::No };
+    let Some(command) = CommandTable::get().resolve(args) else { return FastPath::No };
+    let Some(index) = command.single_key(args.len()) else { return FastPath::No };
     if !command.spec.arity.accepts(args.len()) {
-        return Fast::No;
+        return FastPath::No;
     }
     let db = client.db;
     let name = args.at(index);
-    if !client.is_free() && !may_on(client, command, name) {
-        return Fast::No;
+    if !client.is_unrestricted() && !is_permitted_on_key(client, command, name) {
+        return FastPath::No;
     }
     let key = Key::new(name);
     let shard = server.store.shards.of_slot(key.slot);
-    Fast::Yes(FastCommand { command, shard, db, key: KeyHint::of(&key) })
+    FastPath::Yes(FastCommand { command, shard, db, key: KeyHint::new(&key) })
 }
 
-/// Whether a client with fewer rights than all plainly has those that it takes. A command that names databases,
-/// such as MOVE, may take more.
+/// Returns `true` if a restricted user may certainly run the command on `key`. Commands that name
+/// databases, such as `MOVE`, need the full check.
 #[inline(never)]
-fn may_on(client: &Client, command: &Command, key: &[u8]) -> bool {
-    let may = |account: &Arc<Account>| account.may_on(command.id, client.db, key);
-    command.spec.find_databases.is_none() && client.user.as_ref().is_some_and(may)
+fn is_permitted_on_key(client: &Client, command: &Command, key: &[u8]) -> bool {
+    let is_permitted = |account: &Arc<Account>| account.allows_key_fast(command.id, client.db, key);
+    command.spec.find_databases.is_none() && client.user.as_ref().is_some_and(is_permitted)
 }
 
-/// Whether the client's commands may take the fast path now.
 impl Client {
+    /// Returns `true` if the client is in no state, such as `MULTI`, that rules out the fast path.
     #[inline]
-    pub fn is_plain(&self) -> bool {
+    pub fn can_use_fast_path(&self) -> bool {
         !self.flags.has(ClientFlags::SLOW_PATH)
     }
 }
 
-/// Runs a command whose shard is held and that begins at the tick `start`; answers at which it ended. `None`: it is
-/// heavy, and nothing was done.
+/// Runs a fast-path command whose shard is latched. `start` is the current tick. Returns the tick
+/// at which the command ended, or `None` if it is expensive and has done nothing.
 #[inline]
 pub fn run_fast(
-    core: &mut Core,
+    executor: &mut Executor,
     client: &mut Client,
     FastCommand { command, key, .. }: FastCommand,
     args: &Args<'_>,
     out: &mut Vec<u8>,
     start: u64,
 ) -> Option<u64> {
-    let Run::OnShard(run) = command.spec.run else { unreachable!("only these are fast") };
-    let before = out.len();
-    let (result, _) = execute(core, client, command, run, args, out, Origin::Window(key));
-    if let Err(CommandError::Heavy) = result {
+    let Run::OnShard(handler) = command.spec.run else {
+        unreachable!("only OnShard commands take the fast path")
+    };
+    let reply_start = out.len();
+    let (result, _) = execute(executor, client, command, handler, args, out, Origin::Window(key));
+    if let Err(CommandError::Offload) = result {
         return None;
     }
-    finish(core, client, command, args, out, result, (start, before));
-    if core.counts_slots() {
-        slot_usage::count(core, key.slot, args, 0, core.reply_bytes(out, before));
+    finish_call(executor, client, command, args, out, result, (start, reply_start));
+    if executor.has_slot_stats() {
+        slot_stats::record_command(
+            executor,
+            key.slot,
+            args,
+            0,
+            executor.reply_bytes(out, reply_start),
+        );
     }
-    if core.hot_keys.is_on() && core.hot_keys.is_due() {
-        hot_keys::look_at(core, (command, args), Some(key), out, before);
+    if executor.hot_keys.is_active() && executor.hot_keys.should_sample() {
+        hot_keys::sample(executor, (command, args), Some(key), out, reply_start);
     }
-    Some(start.wrapping_add(core.last_ticks))
+    Some(start.wrapping_add(executor.last_ticks))
 }

@@ -1,197 +1,231 @@
-//! Locks for a command that decides itself what to hold: EXEC, EVAL, SCAN, SORT.
+//! Locking for commands that choose their own locks, such as `EXEC`, `EVAL`, `SCAN` and `SORT`.
 
-use super::call::{Origin, execute, log};
-use super::core::{Busy, Core};
+use super::call::{Origin, execute, propagate};
+use super::executor::{Busy, Executor};
 use super::process::drop_reply;
-use super::unit::Lack;
-use super::{claims, departure, exec, redirect, routing, script};
-use crate::commands::{Command, CommandError, CommandResult, Flags, Flow, Hold, Locks, Run, RunFn};
+use super::restartable::LockConflict;
+use super::{exec, key_locks, redirect, reservations, routing, script};
+use crate::commands::{
+    Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
+};
 use crate::keyspace::Keyspace;
 use crate::protocol::{Args, Reply};
 use crate::session::{Client, ClientFlags};
 use crate::shard::ShardSet;
 
-/// Why such a command ended before it had done anything.
+/// Why a command stopped without having any effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Stopped {
-    /// Locks were not to be had: it runs again later, from its start.
+pub(super) enum StopReason {
+    /// A lock was not available. The command is retried from the start later.
     Busy,
-    /// It is heavy: others would wait for it for too long.
-    Heavy,
-    /// Under its locks it turned out not to be for this node, or not now.
-    Refused(CommandError),
+    /// The command is too expensive to run on the worker and must be offloaded.
+    Expensive,
+    /// The check under the locks found that this node cannot serve the command, at least not now.
+    Rejected(CommandError),
 }
 
-/// What it takes its locks with.
-pub(super) struct OwnLocks<'a> {
-    pub core: &'a mut Core,
+/// The handle through which a command acquires its locks.
+pub(super) struct CommandLocks<'a> {
+    pub executor: &'a mut Executor,
     pub client: &'a mut Client,
     pub command: &'static Command,
     pub args: &'a Args<'a>,
-    /// A client's own command, and no part of a transaction or a script.
-    pub is_own: bool,
-    stopped: Option<Stopped>,
+    /// The command is not part of an `EXEC` or a script.
+    pub is_top_level: bool,
+    stop_reason: Option<StopReason>,
 }
 
-/// Runs such a command; it may be stopped.
+/// Runs a command that takes its own locks. Returns the handler's result, or the reason why it was
+/// stopped.
 pub(super) fn run(
-    core: &mut Core,
+    executor: &mut Executor,
     client: &mut Client,
     command: &'static Command,
     args: &Args<'_>,
     out: &mut Vec<u8>,
     origin: Origin,
-) -> Result<CommandResult, Stopped> {
-    let (server, now_ms) = (core.server.clone(), core.now_ms);
-    let (db, resp, id) = (client.db, client.resp, core.id);
-    let is_own = matches!(origin, Origin::Client | Origin::Log);
-    let is_replay = client.flags.has(ClientFlags::LOG);
-    let mut awaited = client.awaited.take();
-    let mut locks = OwnLocks { core, client, command, args, is_own, stopped: None };
+) -> Result<CommandResult, StopReason> {
+    let (server, now_ms) = (executor.server.clone(), executor.now_ms);
+    let (db, resp, worker_id) = (client.db, client.resp, executor.worker_id);
+    let is_top_level = matches!(origin, Origin::Client | Origin::Replay);
+    let is_replay = client.flags.has(ClientFlags::REPLAY);
+    let mut pending_reply = client.pending_reply.take();
+    let mut locks =
+        CommandLocks { executor, client, command, args, is_top_level, stop_reason: None };
     let result = match command.spec.run {
         Run::Exec => exec::exec(&mut locks, out),
         Run::Script { find, read_only, .. } => script::eval(&mut locks, find, read_only, out),
-        Run::Reaching(run) => reaching(&mut locks, run, out, origin),
-        Run::Flow(run) => {
+        Run::Extending(handler) => run_with_extensible_locks(&mut locks, handler, out, origin),
+        Run::Manual(handler) => {
             let reply = Reply::new(out, resp);
             let server = &server;
-            let awaited = is_own.then_some(&mut awaited);
+            let pending_reply = is_top_level.then_some(&mut pending_reply);
             let locks = &mut locks;
-            run(&mut Flow { server, reply, db, now_ms, locks, core: id, is_replay, awaited }, args)
+            handler(
+                &mut ManualCx {
+                    server,
+                    reply,
+                    db,
+                    now_ms,
+                    locks,
+                    worker: worker_id,
+                    is_replay,
+                    pending_reply,
+                },
+                args,
+            )
         }
-        _ => unreachable!("the locks of other commands follow from what they declare"),
+        _ => unreachable!("other commands declare their locks"),
     };
-    let result = locks.stopped.map_or(Ok(result), Err);
-    client.awaited = awaited;
+    let result = locks.stop_reason.map_or(Ok(result), Err);
+    client.pending_reply = pending_reply;
     result
 }
 
-/// Runs a command that may ask for more shards than those of its keys.
-fn reaching(
-    locks: &mut OwnLocks<'_>,
-    run: RunFn,
+/// Runs a command that may extend its lock set beyond the shards of its declared keys.
+fn run_with_extensible_locks(
+    locks: &mut CommandLocks<'_>,
+    handler: RunFn,
     out: &mut Vec<u8>,
     origin: Origin,
 ) -> CommandResult {
     let (command, args) = (locks.command, locks.args);
-    // A part of a unit begins with the locks that it has.
-    let set = if locks.is_own { routing::shards_of_keys(locks.core) } else { ShardSet::EMPTY };
-    locks.run_unit(&set, |core, client| {
-        let before = out.len();
-        let (result, _) = execute(core, client, command, run, args, out, origin);
-        let Some(lack) = core.effects.lack.take() else { return Ok(result) };
-        drop_reply(core, out, before);
-        Err(Lack::Shards(lack))
+    // A nested command starts with the latches that its transaction holds.
+    let set = if locks.is_top_level {
+        routing::shards_of_current_keys(locks.executor)
+    } else {
+        ShardSet::EMPTY
+    };
+    locks.run_restartable(&set, |executor, client| {
+        let reply_start = out.len();
+        let (result, _) = execute(executor, client, command, handler, args, out, origin);
+        let Some(conflict) = executor.effects.lock_conflict.take() else { return Ok(result) };
+        drop_reply(executor, out, reply_start);
+        Err(LockConflict::Shards(conflict))
     })?
 }
 
-impl OwnLocks<'_> {
-    /// Runs `f` with the shards of `set` held. On `Err` the command returns at once.
+impl CommandLocks<'_> {
+    /// Runs `f` with the shards of `set` latched. On `Err`, the handler must return immediately.
     pub(super) fn with_shards<R>(
         &mut self,
         set: &ShardSet,
-        f: impl FnOnce(&mut Core, &mut Client) -> R,
+        f: impl FnOnce(&mut Executor, &mut Client) -> R,
     ) -> Result<R, CommandError> {
-        let Self { core, client, command, args, is_own, .. } = self;
-        let result = core.with_shards(set, |core| {
-            admit(core, client, command, args, *is_own)?;
-            Ok(f(core, client))
+        let Self { executor, client, command, args, is_top_level, .. } = self;
+        let result = executor.with_shards(set, |executor| {
+            recheck_under_locks(executor, client, command, args, *is_top_level)?;
+            Ok(f(executor, client))
         });
-        self.noted(result)
+        self.record_stop(result)
     }
 
-    /// As [`OwnLocks::with_shards`], with every shard held.
-    pub(super) fn with_gate<R>(
+    /// Like [`CommandLocks::with_shards`], but under the global barrier.
+    pub(super) fn with_barrier<R>(
         &mut self,
-        f: impl FnOnce(&mut Core, &mut Client) -> R,
+        f: impl FnOnce(&mut Executor, &mut Client) -> R,
     ) -> Result<R, CommandError> {
-        let Self { core, client, command, args, is_own, .. } = self;
-        let result = core.with_gate(|core| {
-            admit(core, client, command, args, *is_own)?;
-            Ok(f(core, client))
+        let Self { executor, client, command, args, is_top_level, .. } = self;
+        let result = executor.with_barrier(|executor| {
+            recheck_under_locks(executor, client, command, args, *is_top_level)?;
+            Ok(f(executor, client))
         });
-        self.noted(result)
+        self.record_stop(result)
     }
 
-    /// Runs `f` as a unit, with the shards of `set` held at first: see [`Core::run_unit`].
-    pub(super) fn run_unit<R>(
+    /// Runs `f` as a restartable transaction that starts with the shards of `set`. See
+    /// [`Executor::run_restartable`].
+    pub(super) fn run_restartable<R>(
         &mut self,
         set: &ShardSet,
-        mut f: impl FnMut(&mut Core, &mut Client) -> Result<R, Lack>,
+        mut f: impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
     ) -> Result<R, CommandError> {
-        let Self { core, client, command, args, is_own, .. } = self;
-        let mut wider = client.wider.take();
-        // Between its parts others may take keys along.
-        let is_undoable = matches!(command.spec.run, Run::Exec);
-        let result = core.run_unit(set, &mut wider, is_undoable, |core| {
-            match admit(core, client, command, args, *is_own) {
-                Ok(()) => f(core, client).map(Ok),
-                Err(stopped) => Ok(Err(stopped)),
-            }
-        });
-        self.client.wider = wider;
-        self.noted(result)
+        let Self { executor, client, command, args, is_top_level, .. } = self;
+        let mut retry_shards = client.retry_shards.take();
+        // Other work can lock keys while an `EXEC` is suspended between its commands, so it needs
+        // the undo log even with one worker.
+        let always_undoable = matches!(command.spec.run, Run::Exec);
+        let result =
+            executor.run_restartable(set, &mut retry_shards, always_undoable, |executor| {
+                match recheck_under_locks(executor, client, command, args, *is_top_level) {
+                    Ok(()) => f(executor, client).map(Ok),
+                    Err(reason) => Ok(Err(reason)),
+                }
+            });
+        self.client.retry_shards = retry_shards;
+        self.record_stop(result)
     }
 
-    fn noted<R>(&mut self, result: Result<Result<R, Stopped>, Busy>) -> Result<R, CommandError> {
-        let stopped = match result {
+    fn record_stop<R>(
+        &mut self,
+        result: Result<Result<R, StopReason>, Busy>,
+    ) -> Result<R, CommandError> {
+        let reason = match result {
             Ok(Ok(result)) => return Ok(result),
-            Ok(Err(stopped)) => stopped,
-            Err(Busy) => Stopped::Busy,
+            Ok(Err(reason)) => reason,
+            Err(Busy) => StopReason::Busy,
         };
-        self.stopped = Some(stopped);
+        self.stop_reason = Some(reason);
         Err(CommandError::Replied)
     }
 }
 
-impl Locks for OwnLocks<'_> {
-    fn hold(&mut self, wanted: Hold<'_>, f: &mut dyn FnMut(&mut Keyspace<'_>)) -> CommandResult {
-        let (args, is_own) = (self.args, self.is_own);
-        // SCAN and RANDOMKEY meet keys by chance: that these have expired is no step of theirs.
-        let is_apart = is_own && self.command.flags.has(Flags::READONLY);
-        let mut run = |core: &mut Core, client: &mut Client| {
-            let expired = core.server.expired(client, core.now_ms);
-            let mut ks = core.keyspace(client.db);
-            ks.expired = expired;
-            ks.effects.log.is_apart = is_apart;
-            ks.author = client.id;
+impl LockProvider for CommandLocks<'_> {
+    fn with_locks(
+        &mut self,
+        wanted: LockScope<'_>,
+        f: &mut dyn FnMut(&mut Keyspace<'_>),
+    ) -> CommandResult {
+        let (args, is_top_level) = (self.args, self.is_top_level);
+        // `SCAN` and `RANDOMKEY` come across expired keys incidentally, so these deletions are not
+        // logged as one atomic unit.
+        let logs_separately = is_top_level && self.command.flags.has(Flags::READONLY);
+        let mut run = |executor: &mut Executor, client: &mut Client| {
+            let expired = executor.server.expired_key_policy(client, executor.now_ms);
+            let mut ks = executor.keyspace(client.db);
+            ks.expiry_policy = expired;
+            ks.effects.log.skip_multi = logs_separately;
+            ks.writer_id = client.id;
             f(&mut ks);
-            ks.effects.log.is_apart = false;
-            if ks.effects.log.is_due() {
-                log(&mut ks, args, !is_own);
+            ks.effects.log.skip_multi = false;
+            if ks.effects.log.needs_end_command() {
+                propagate(&mut ks, args, !is_top_level);
             }
         };
         match wanted {
-            Hold::Shards(set) => self.with_shards(set, run),
-            Hold::Names => {
-                let Self { core, client, command, .. } = self;
-                let result = core.with_names(|core| {
-                    admit(core, client, command, args, is_own)?;
-                    run(core, client);
+            LockScope::Shards(set) => self.with_shards(set, run),
+            LockScope::KeyNames => {
+                let Self { executor, client, command, .. } = self;
+                let result = executor.with_barrier_for_names(|executor| {
+                    recheck_under_locks(executor, client, command, args, is_top_level)?;
+                    run(executor, client);
                     Ok(())
                 });
-                self.noted(result)
+                self.record_stop(result)
             }
-            Hold::Everything => self.with_gate(run),
+            LockScope::All => self.with_barrier(run),
         }
     }
 }
 
-/// Looks again, with the locks held, at what may have changed since a client's command was looked at:
-/// whose its slot is, and whether its keys are about to leave. What a transaction or a script calls was looked at with it.
-pub(super) fn admit(
-    core: &Core,
+/// Repeats, under the locks, the checks whose result may have changed since admission: key locks,
+/// reservations and slot ownership. Nested commands are covered by the checks of their transaction.
+pub(super) fn recheck_under_locks(
+    executor: &Executor,
     client: &Client,
     command: &Command,
     args: &Args<'_>,
-    is_own: bool,
-) -> Result<(), Stopped> {
-    if is_own {
-        // First, since nobody can tell yet whether a key that is lent will be there.
-        if departure::holds_up(core, command) || core.is_step && claims::goes_first(core, client) {
-            return Err(Stopped::Busy);
+    is_top_level: bool,
+) -> Result<(), StopReason> {
+    if is_top_level {
+        // Check key locks first. The redirect check depends on whether keys exist, which is unknown
+        // for detached keys.
+        if key_locks::must_wait(executor, command)
+            || executor.is_transaction && reservations::is_reserved_by_other(executor, client)
+        {
+            return Err(StopReason::Busy);
         }
-        redirect::check(core, client, command, args, true).map_err(Stopped::Refused)?;
+        redirect::check(executor, client, command, args, true).map_err(StopReason::Rejected)?;
     }
     Ok(())
 }

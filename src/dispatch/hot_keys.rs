@@ -1,34 +1,34 @@
-//! Telling HOTKEYS what the commands of clients cost their keys. Of a script only the whole counts, on the keys that it
-//! was given; of a transaction its commands.
+//! Reports the per-key cost of commands to `HOTKEYS`. A script counts as a whole, for its declared
+//! keys. The commands of an `EXEC` count individually.
 
 use smallvec::SmallVec;
 
-use super::core::Core;
+use super::executor::Executor;
 use crate::commands::Command;
 use crate::keyspace::{Key, KeyHint};
 use crate::protocol::Args;
 use crate::stats::KeyCost;
 
-/// Looks at the command that has just been run, whose reply begins in `out` at `before`. Of one in a window the key is
-/// known.
+/// Samples the command that has just run. Its reply starts at `reply_start` in `out`. `window_key`
+/// is the key of a fast-path command.
 #[cold]
-pub(super) fn look_at(
-    core: &mut Core,
+pub(super) fn sample(
+    executor: &mut Executor,
     (command, args): (&Command, &Args<'_>),
-    known: Option<KeyHint>,
+    window_key: Option<KeyHint>,
     out: &[u8],
-    before: usize,
+    reply_start: usize,
 ) {
-    let known = known.zip(command.single_key(args.len()));
-    let keys: SmallVec<[Key<'_>; 4]> = match known {
-        Some((key, index)) => key.fits(args.at(index)).into_iter().collect(),
+    let window_key = window_key.zip(command.single_key(args.len()));
+    let keys: SmallVec<[Key<'_>; 4]> = match window_key {
+        Some((key, index)) => key.resolve(args.at(index)).into_iter().collect(),
         None => {
             let keys = command.keys(args).unwrap_or_default();
             keys.iter().map(|key| Key::new(args.at(key.index))).collect()
         }
     };
-    let bytes = args.wire_bytes() + core.reply_bytes(out, before) as u64;
-    let cost = KeyCost { ticks: core.last_ticks, bytes };
-    let found = core.server.hot_keys.keys();
-    core.hot_keys.note(found, core.id, core.now_ms, cost, &keys);
+    let bytes = args.wire_bytes() + executor.reply_bytes(out, reply_start) as u64;
+    let cost = KeyCost { ticks: executor.last_ticks, bytes };
+    let found = executor.server.hot_keys.keys();
+    executor.hot_keys.record(found, executor.worker_id, executor.now_ms, cost, &keys);
 }

@@ -7,23 +7,24 @@
 
 use smallvec::SmallVec;
 
-use super::core::Core;
+use super::executor::Executor;
 use super::script;
 use crate::commands::{Command, Flags, Run};
 use crate::config::MaxmemoryPolicy;
-use crate::keyspace::{Candidate, Census, Entry, Pool, Verdict};
-use crate::persistence::Obstacle;
+use crate::keyspace::{CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool};
+use crate::persistence::RejectReason;
 use crate::protocol::Args;
 use crate::session::Client;
-use crate::shard::Release;
-use crate::sys::lazy_free::{FreeMark, LARGE_BYTES};
-use crate::sys::{RoomCheck, temporary};
+use crate::shard::WakeSet;
+use crate::sys::lazy_free::{FreeSequence, LARGE_BYTES};
+use crate::sys::{CapacityCheck, temporary};
 
 /// Eviction attempts between two readings of the clock.
-const LOOK_EVERY: usize = 16;
+const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
 
-/// Attempts in a row that find no key, after which eviction is blocked: MIGRATE holds the keys.
-const FRUITLESS_MAX: usize = 8;
+/// Number of consecutive attempts without an evictable key after which eviction counts as blocked.
+/// `MIGRATE` has locked the keys in that case.
+const EMPTY_ATTEMPTS_MAX: usize = 8;
 
 /// While eviction is blocked, writes may exceed `maxmemory` by this fraction before they wait.
 const SLACK_DIVISOR: u64 = 64;
@@ -32,13 +33,13 @@ const SLACK_DIVISOR: u64 = 64;
 /// of the eligible keys. Skipping more would evict other keys in their place.
 const SKIPPED_DIVISOR: u64 = 32;
 
-/// A census serves for this fraction of its keys, for at most so many attempts, and for at most a
-/// millisecond.
+/// A census of the eligible keys is valid for as many attempts as this fraction of its keys, for at
+/// most `CENSUS_ATTEMPTS_MAX` attempts, and for at most a millisecond.
 const CENSUS_DIVISOR: u64 = 32;
 const CENSUS_ATTEMPTS_MAX: u64 = 256;
 
-/// Keys are evicted only by an accounting that was corrected within this time: an untracked thread
-/// may have freed memory since.
+/// Eviction requires that the memory accounting was corrected within this time, because an
+/// untracked thread may have freed memory since.
 const CORRECTION_AGE_MS: u64 = 10;
 
 /// A change of a worker's balance that may come from its buffers having grown.
@@ -46,9 +47,9 @@ const GROWTH_BYTES: u64 = 64 << 10;
 
 /// A worker's view of the memory limit.
 #[derive(Debug, Default)]
-pub struct Ceiling {
+pub struct EvictionState {
     /// The limit is exceeded and no key can be evicted: commands that need memory are refused.
-    pub is_out: bool,
+    pub is_oom: bool,
     /// The limit is exceeded and the time for eviction ran out.
     pub is_behind: bool,
     /// The limit is exceeded and eviction waits for a lock, or for memory that is being freed.
@@ -65,14 +66,14 @@ pub struct Ceiling {
 struct Sampler {
     /// The policy that the other fields belong to.
     policy: MaxmemoryPolicy,
-    pool: Pool,
-    census: Census,
+    pool: EvictionPool,
+    census: EvictableCounts,
     census_ms: u64,
-    /// The attempts that the census still serves for.
+    /// The number of attempts for which the census remains valid.
     census_attempts: u64,
-    /// A shard that was drawn but locked. It is sampled next: drawing again would spare the keys
-    /// of busy shards.
-    awaited: Option<usize>,
+    /// A shard that was drawn but was busy. It is sampled next, because drawing again would bias
+    /// eviction against idle shards.
+    retry_shard: Option<usize>,
     /// The keys of the locked shards that were skipped since this round of eviction began.
     skipped: u64,
     delays_long_commands: bool,
@@ -80,25 +81,25 @@ struct Sampler {
 
 /// Why eviction stops although the limit is exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stop {
+enum EvictionStop {
     NothingEligible,
     Blocked,
-    TimeUp,
+    TimedOut,
 }
 
-impl Ceiling {
-    /// Whether commands that need memory are refused or delayed.
+impl EvictionState {
+    /// Returns `true` if commands that need memory are refused or delayed.
     #[inline]
     pub fn limits_writes(&self) -> bool {
-        self.is_out || self.is_stalled
+        self.is_oom || self.is_stalled
     }
 
-    /// Whether commands that need memory have to wait.
+    /// Returns `true` if commands that need memory must wait.
     pub fn is_stalled(&self) -> bool {
         self.is_stalled
     }
 
-    /// Whether clients were parked for memory and may now try again. Returns `true` once.
+    /// Returns `true`, once, when clients that were parked for memory can be retried.
     #[inline]
     pub fn take_resumable(&mut self) -> bool {
         !self.is_stalled && std::mem::take(&mut self.has_parked_clients)
@@ -106,7 +107,7 @@ impl Ceiling {
 
     #[inline]
     fn reset(&mut self) {
-        (self.is_out, self.is_behind) = (false, false);
+        (self.is_oom, self.is_behind) = (false, false);
         (self.is_blocked, self.is_stalled) = (false, false);
     }
 }
@@ -115,39 +116,39 @@ impl Sampler {
     fn new(policy: MaxmemoryPolicy) -> Box<Self> {
         Box::new(Self {
             policy,
-            pool: Pool::default(),
-            census: Census::default(),
+            pool: EvictionPool::default(),
+            census: EvictableCounts::default(),
             census_ms: 0,
             census_attempts: 0,
-            awaited: None,
+            retry_shard: None,
             skipped: 0,
             delays_long_commands: false,
         })
     }
 
-    /// Whether eviction may go on without `keys` more of the eligible keys.
+    /// Returns `true` if eviction may skip another `keys` eligible keys.
     fn may_skip(&self, keys: u64) -> bool {
-        (self.skipped + self.census.held() + keys) * SKIPPED_DIVISOR <= self.census.total()
+        (self.skipped + self.census.locked() + keys) * SKIPPED_DIVISOR <= self.census.total()
     }
 
-    /// Skips a locked shard, if it has few enough keys.
+    /// Skips a busy shard if it has few enough keys. Returns `false` otherwise.
     fn skip(&mut self, shard: usize) -> bool {
-        let keys = self.census.of_shard(shard);
+        let keys = self.census.in_shard(shard);
         let may_skip = self.may_skip(keys);
         self.skipped += if may_skip { keys } else { 0 };
         may_skip
     }
 }
 
-/// Whether a command, or the transaction that it executes, may need more memory.
+/// Returns `true` if the command, or for `EXEC` any queued command, may need more memory.
 pub(super) fn may_allocate(
-    core: &Core,
+    executor: &Executor,
     client: &Client,
     command: &Command,
     args: &Args<'_>,
 ) -> bool {
     let allocates = |command: &Command, args: &Args<'_>| {
-        let flags = script::flags_of(&core.server, command, args);
+        let flags = script::effective_flags(&executor.server, command, args);
         // A script that declares no flags may call any command.
         let is_script = matches!(command.spec.run, Run::Script { .. });
         flags.has(Flags::DENYOOM) || is_script && flags.has(Flags::MAY_REPLICATE)
@@ -158,134 +159,144 @@ pub(super) fn may_allocate(
             && queue.any(|queued| allocates(queued.command, &queued.args.view()))
 }
 
-impl Core {
-    /// Evicts keys if `maxmemory` is exceeded. No shard may be held.
+impl Executor {
+    /// Evicts keys if `maxmemory` is exceeded. No latch may be held.
     #[inline]
-    pub fn make_room(&mut self) {
+    pub fn evict_if_needed(&mut self) {
         match self.server.config.maxmemory.get() {
-            0 => self.ceiling.reset(),
-            max => self.keep_below(max),
+            0 => self.eviction.reset(),
+            max => self.enforce_maxmemory(max),
         }
     }
 
-    /// The same for commands that no client sent. Returns whether those that need memory fail.
-    pub fn lacks_memory(&mut self) -> bool {
-        self.forget_census();
-        self.make_room();
-        self.ceiling.is_out
+    /// Like [`Executor::evict_if_needed`], but with a fresh census. Returns `true` if commands that
+    /// need memory must fail.
+    pub fn check_oom(&mut self) -> bool {
+        self.invalidate_census();
+        self.evict_if_needed();
+        self.eviction.is_oom
     }
 
-    /// Decides on a command that needs memory while [`Ceiling::limits_writes`]. Returns whether
-    /// the client has to be parked.
+    /// Returns `true` if a command that needs memory must be parked. Call it while
+    /// [`EvictionState::limits_writes`] is `true`.
     #[cold]
     pub(super) fn must_wait_for_memory(&mut self) -> bool {
-        if self.ceiling.is_out {
+        if self.eviction.is_oom {
             // A key may have become eligible since the census.
-            self.lacks_memory();
+            self.check_oom();
         }
-        self.ceiling.has_parked_clients |= self.ceiling.is_stalled;
-        self.ceiling.is_stalled
+        self.eviction.has_parked_clients |= self.eviction.is_stalled;
+        self.eviction.is_stalled
     }
 
-    /// Publishes this worker's memory balance. Only between commands.
+    /// Publishes this worker's memory balance. Call only between commands.
     #[inline]
     pub fn publish_memory(&mut self) {
-        if temporary::counted_balance().abs_diff(self.ceiling.measured_balance) > GROWTH_BYTES {
-            self.check_room(&mut RoomCheck::new(false));
-            self.ceiling.measured_balance = temporary::counted_balance();
+        if temporary::counted_balance().abs_diff(self.eviction.measured_balance) > GROWTH_BYTES {
+            self.check_capacity(&mut CapacityCheck::new(false));
+            self.eviction.measured_balance = temporary::counted_balance();
         }
-        self.server.accounting.share(self.id).publish();
+        self.server.accounting.share(self.worker_id).publish();
     }
 
-    fn keep_below(&mut self, max: u64) {
+    fn enforce_maxmemory(&mut self, max: u64) {
         let server = self.server.clone();
         if server.replication.is_replica() && server.config.replica_ignore_maxmemory.get() {
             // The primary decides which keys are evicted.
-            return self.ceiling.reset();
+            return self.eviction.reset();
         }
-        // While a file is loaded, its next commands may change any key.
+        // Do not evict during a pause or while loading: later commands in the file may change any
+        // key.
         if server.pause.until(self.now_ms).is_some()
-            || server.persistence.refuses(Obstacle::Loading)
+            || server.persistence.is_rejecting(RejectReason::Loading)
         {
-            let is_out = self.ceiling.is_out;
-            self.ceiling.reset();
-            self.ceiling.is_out = is_out;
+            let is_oom = self.eviction.is_oom;
+            self.eviction.reset();
+            self.eviction.is_oom = is_oom;
             return;
         }
-        if self.is_nested() || !self.is_entered() {
+        if self.is_nested() || !self.is_in_batch() {
             return;
         }
         self.publish_memory();
-        self.ceiling.reset();
+        self.eviction.reset();
         let stop = if server.memory_above(max) == 0 { None } else { self.evict_some(max).err() };
-        self.ceiling.is_out = stop == Some(Stop::NothingEligible);
-        self.ceiling.is_behind = stop == Some(Stop::TimeUp);
-        self.ceiling.is_blocked = stop == Some(Stop::Blocked);
-        if self.ceiling.is_blocked {
+        self.eviction.is_oom = stop == Some(EvictionStop::NothingEligible);
+        self.eviction.is_behind = stop == Some(EvictionStop::TimedOut);
+        self.eviction.is_blocked = stop == Some(EvictionStop::Blocked);
+        if self.eviction.is_blocked {
             // The lazy-free thread publishes only when it has freed a whole value or database.
-            let freed = server.accounting.share(server.cores()).freed_since_published();
-            let slack = if self.policy().is_some() { max / SLACK_DIVISOR } else { 0 };
-            self.ceiling.is_stalled = server.memory_above(max) > freed + slack;
+            let freed = server.accounting.share(server.worker_count()).freed_since_published();
+            let slack = if self.eviction_policy().is_some() { max / SLACK_DIVISOR } else { 0 };
+            self.eviction.is_stalled = server.memory_above(max) > freed + slack;
         }
-        server.overrun.note(stop.is_some(), self.now_ms);
+        server.overrun.update(stop.is_some(), self.now_ms);
     }
 
-    /// The policy by which keys may be evicted now.
-    fn policy(&self) -> Option<MaxmemoryPolicy> {
+    /// Returns the eviction policy, or `None` if keys may not be evicted now.
+    fn eviction_policy(&self) -> Option<MaxmemoryPolicy> {
         let config = &self.server.config;
         let policy = config.maxmemory_policy.get();
         (policy != MaxmemoryPolicy::NoEviction && !config.import_mode.get()).then_some(policy)
     }
 
-    fn forget_census(&mut self) {
-        self.ceiling.sampler.iter_mut().for_each(|sampler| sampler.census_attempts = 0);
+    fn invalidate_census(&mut self) {
+        self.eviction.sampler.iter_mut().for_each(|sampler| sampler.census_attempts = 0);
     }
 
     /// Evicts until the memory in use is within `max`.
-    fn evict_some(&mut self, max: u64) -> Result<(), Stop> {
-        let Some(policy) = self.policy() else {
-            return self.check_limit(max)?.map_or(Ok(()), |_| Err(Stop::NothingEligible));
+    fn evict_some(&mut self, max: u64) -> Result<(), EvictionStop> {
+        let Some(policy) = self.eviction_policy() else {
+            return self
+                .check_memory_limit(max)?
+                .map_or(Ok(()), |_| Err(EvictionStop::NothingEligible));
         };
-        let sampler = self.ceiling.sampler.take().filter(|sampler| sampler.policy == policy);
+        let sampler = self.eviction.sampler.take().filter(|sampler| sampler.policy == policy);
         let mut sampler = sampler.unwrap_or_else(|| Sampler::new(policy));
         sampler.skipped = 0;
-        let begin = self.ticks();
-        let result = self.evict_with(&mut sampler, max, begin);
-        self.ceiling.sampler = Some(sampler);
-        self.note_latency("eviction-cycle", begin);
+        let start = self.ticks();
+        let result = self.evict_with(&mut sampler, max, start);
+        self.eviction.sampler = Some(sampler);
+        self.record_latency("eviction-cycle", start);
         result
     }
 
-    fn evict_with(&mut self, sampler: &mut Sampler, max: u64, begin: u64) -> Result<(), Stop> {
+    fn evict_with(
+        &mut self,
+        sampler: &mut Sampler,
+        max: u64,
+        start: u64,
+    ) -> Result<(), EvictionStop> {
         let budget_us = budget_us(self.server.config.maxmemory_eviction_tenacity.get());
-        let (mut attempts, mut fruitless) = (0, 0);
-        while let Some(mark) = self.check_limit(max)? {
+        let (mut attempts, mut empty_attempts) = (0, 0);
+        while let Some(mark) = self.check_memory_limit(max)? {
             attempts += 1;
-            if attempts % LOOK_EVERY == 0
-                && self.micros(self.ticks().wrapping_sub(begin)) > budget_us
+            if attempts % ATTEMPTS_PER_CLOCK_CHECK == 0
+                && self.micros(self.ticks().wrapping_sub(start)) > budget_us
             {
-                return Err(Stop::TimeUp);
+                return Err(EvictionStop::TimedOut);
             }
             self.refresh_census(sampler)?;
-            self.sample(sampler)?;
-            fruitless += 1;
-            while let Some(candidate) = sampler.pool.take() {
+            self.sample_keys(sampler)?;
+            empty_attempts += 1;
+            while let Some(candidate) = sampler.pool.pop() {
                 if self.evict(sampler, candidate, mark)? {
-                    fruitless = 0;
+                    empty_attempts = 0;
                     break;
                 }
             }
-            if fruitless == FRUITLESS_MAX {
-                return Err(Stop::Blocked);
+            if empty_attempts == EMPTY_ATTEMPTS_MAX {
+                return Err(EvictionStop::Blocked);
             }
         }
         Ok(())
     }
 
-    /// Returns a mark if the limit is exceeded by memory that is not being freed.
-    fn check_limit(&self, max: u64) -> Result<Option<FreeMark>, Stop> {
+    /// Returns a mark if the limit is exceeded and eviction may proceed, or `None` if memory is
+    /// within the limit. Fails with `Blocked` while memory is being freed.
+    fn check_memory_limit(&self, max: u64) -> Result<Option<FreeSequence>, EvictionStop> {
         let (server, accounting) = (&self.server, &self.server.accounting);
-        let mark = accounting.frees.mark();
+        let mark = accounting.frees.sequence();
         if server.memory_above(max) == 0 {
             return Ok(None);
         }
@@ -294,19 +305,20 @@ impl Core {
             return Ok(None);
         }
         // The keys of slots that this primary has lost are about to be dropped.
-        let drops_slots = server.store.leftovers.is_any() && !server.replication.is_replica();
-        if drops_slots || accounting.frees.is_any_since(mark) {
-            return Err(Stop::Blocked);
+        let drops_slots =
+            server.store.pending_deletion.has_any() && !server.replication.is_replica();
+        if drops_slots || accounting.frees.any_since(mark) {
+            return Err(EvictionStop::Blocked);
         }
         Ok(Some(mark))
     }
 
-    /// Makes sure that the census is recent and has keys to draw.
-    fn refresh_census(&mut self, sampler: &mut Sampler) -> Result<(), Stop> {
+    /// Takes a new census if the last one is stale. Fails if there are no keys to sample.
+    fn refresh_census(&mut self, sampler: &mut Sampler) -> Result<(), EvictionStop> {
         let server = self.server.clone();
         if sampler.census_attempts == 0 || sampler.census_ms != self.now_ms {
             let volatile = sampler.policy.is_volatile();
-            sampler.census.take(&server.store, volatile, |shard| {
+            sampler.census.refresh(&server.store, volatile, |shard| {
                 // The keys of a locked shard count as eligible until that can be checked.
                 let is_held = server.store.shards.try_lock(&mut self.held, shard);
                 let keys = is_held.then(|| self.keyspace(0).importing_keys(shard, volatile));
@@ -317,43 +329,46 @@ impl Core {
             sampler.census_attempts = attempts.clamp(1, CENSUS_ATTEMPTS_MAX);
             sampler.census_ms = self.now_ms;
         }
-        let leaving = &server.store.leaving;
+        let lock_table = &server.store.lock_table;
         if !sampler.may_skip(0) {
-            if self.ceiling.has_parked_clients {
+            if self.eviction.has_parked_clients {
                 // Keeps a series of long commands from starving the parked clients.
-                leaving.line.note_refusal(self.now_ms);
+                lock_table.starvation_guard.record_failure(self.now_ms);
                 sampler.delays_long_commands = true;
             }
-            return Err(Stop::Blocked);
+            return Err(EvictionStop::Blocked);
         }
-        if std::mem::take(&mut sampler.delays_long_commands) && leaving.line.note_closed() {
-            server.tell(Release::ALL);
+        if std::mem::take(&mut sampler.delays_long_commands)
+            && lock_table.starvation_guard.record_success()
+        {
+            server.wake(WakeSet::ALL);
         }
         if sampler.census.total() == 0 {
-            return Err(Stop::NothingEligible);
+            return Err(EvictionStop::NothingEligible);
         }
         sampler.census_attempts -= 1;
         Ok(())
     }
 
     /// Offers `maxmemory-samples` independently drawn keys to the pool.
-    fn sample(&mut self, sampler: &mut Sampler) -> Result<(), Stop> {
+    fn sample_keys(&mut self, sampler: &mut Sampler) -> Result<(), EvictionStop> {
         let server = self.server.clone();
         let policy = sampler.policy;
-        let wanted = if policy.is_random() { 1 } else { server.config.maxmemory_samples.get() };
+        let sample_count =
+            if policy.is_random() { 1 } else { server.config.maxmemory_samples.get() };
         let mut rng = rand::rng();
         let mut shards = SmallVec::<[usize; 8]>::new();
-        while shards.len() < wanted as usize {
-            let awaited = sampler.awaited.take();
-            let shard = awaited.unwrap_or_else(|| sampler.census.draw(&mut rng));
+        while shards.len() < sample_count as usize {
+            let retry_shard = sampler.retry_shard.take();
+            let shard = retry_shard.unwrap_or_else(|| sampler.census.sample_shard(&mut rng));
             if server.store.shards.spin_lock(&mut self.held, shard) {
                 shards.push(shard);
-            } else if awaited.is_some() && sampler.census.of_shard(shard) > 0
+            } else if retry_shard.is_some() && sampler.census.in_shard(shard) > 0
                 || !sampler.skip(shard)
             {
-                sampler.awaited = Some(shard);
+                sampler.retry_shard = Some(shard);
                 self.release();
-                return Err(Stop::Blocked);
+                return Err(EvictionStop::Blocked);
             }
         }
         if !self.keyspace(0).sample_for_eviction(&shards, policy, &mut sampler.pool) {
@@ -367,9 +382,9 @@ impl Core {
     fn evict(
         &mut self,
         sampler: &mut Sampler,
-        candidate: Candidate,
-        mark: FreeMark,
-    ) -> Result<bool, Stop> {
+        candidate: EvictionCandidate,
+        mark: FreeSequence,
+    ) -> Result<bool, EvictionStop> {
         let server = self.server.clone();
         let shard = server.store.shards.of_slot(candidate.slot);
         if !server.store.shards.spin_lock(&mut self.held, shard) {
@@ -377,19 +392,21 @@ impl Core {
                 return Ok(false);
             }
             sampler.pool.add(candidate);
-            return Err(Stop::Blocked);
+            return Err(EvictionStop::Blocked);
         }
-        let Verdict::Evictable(bytes) = self.keyspace(0).review(candidate, sampler.policy) else {
+        let CandidateState::Evictable(bytes) =
+            self.keyspace(0).check_candidate(candidate, sampler.policy)
+        else {
             self.release();
             return Ok(false);
         };
-        // One large value may be enough, so only one worker at a time evicts one.
+        // Evicting one large value may be enough, so only one worker at a time may do so.
         let is_large = bytes >= LARGE_BYTES;
-        let freeing = is_large.then(|| server.accounting.frees.begin_first(mark));
+        let freeing = is_large.then(|| server.accounting.frees.try_start_exclusive(mark));
         if matches!(freeing, Some(None)) {
             self.release();
             sampler.pool.add(candidate);
-            return Err(Stop::Blocked);
+            return Err(EvictionStop::Blocked);
         }
         let entry = self.keyspace(0).evict(candidate);
         self.commit();
@@ -401,25 +418,26 @@ impl Core {
         Ok(true)
     }
 
-    /// Small values are always freed at once, since eviction waits for the lazy-free thread.
+    /// Frees an evicted entry. Small values are always freed inline, because eviction would have to
+    /// wait for the lazy-free thread.
     fn free_evicted(&mut self, entry: Entry, is_large: bool) {
         if is_large && self.server.config.lazyfree_lazy_eviction.get() {
             return self.server.lazy_free.free(entry, 1, true);
         }
-        let begin = self.ticks();
+        let start = self.ticks();
         drop(entry);
-        self.note_latency("eviction-del", begin);
+        self.record_latency("eviction-del", start);
     }
 
-    /// Reports an event that began at the tick `begin` to LATENCY.
-    fn note_latency(&self, event: &'static str, begin: u64) {
-        let millis = self.micros(self.ticks().wrapping_sub(begin)) / 1000;
-        self.server.journal.note_delay(&self.server.config, event, millis, self.now_ms);
+    /// Reports an event that started at the tick `start` to the latency monitor.
+    fn record_latency(&self, event: &'static str, start: u64) {
+        let millis = self.micros(self.ticks().wrapping_sub(start)) / 1000;
+        self.server.journal.record_latency(&self.server.config, event, millis, self.now_ms);
     }
 }
 
-/// How long evicting may take at once, in microseconds: half a millisecond at the usual tenacity of
-/// 10, more by 15 % for each step above, without end at 100.
+/// Returns the time budget of one eviction cycle: 500 µs at the default tenacity of 10, 15% more
+/// for each level above it, and unlimited at 100.
 fn budget_us(tenacity: i64) -> u64 {
     match tenacity {
         ..=10 => 50 * tenacity.max(0) as u64,
@@ -431,7 +449,7 @@ fn budget_us(tenacity: i64) -> u64 {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn more_tenacity_is_more_time() {
+    fn budget_grows_with_tenacity() {
         let budgets: Vec<u64> = (0..=100).map(super::budget_us).collect();
         assert_eq!((budgets[0], budgets[10], budgets[100]), (0, 500, u64::MAX));
         assert!(budgets.is_sorted(), "{budgets:?}");

@@ -1,55 +1,59 @@
-//! From an argument vector to a reply: every gate a command passes, in order, and the locks under
-//! which it runs.
+//! Command dispatch: takes a parsed request through its admission checks, acquires its locks and
+//! runs its handler.
 //!
-//! Two ways lead through. The *fast path* ([`fast`]) is for a command on one key of a client
-//! in no special state; `net` runs whole windows of them under one set of locks. Everything else
-//! takes [`process`]: lookup, arity, authentication, routing, MULTI queueing, then the locks that
-//! the command's [`Run`](crate::commands::Run) asks for.
+//! There are two paths. The *fast path* ([`fast`]) serves single-key commands of clients in no
+//! special state; `net` runs a window of them under one set of latches. Every other command goes
+//! through [`process`]: lookup, authentication, arity, ACLs, routing, `MULTI` queueing, and then
+//! the locks that the command's [`Run`](crate::commands::Run) requires.
 //!
-//! Knows clients and commands; knows no sockets and no type of value.
+//! In this module a *transaction* is a running script or `EXEC`. To *park* a client is to set its
+//! connection aside and retry its command from the start later.
+//!
+//! This module knows about clients and commands, but not about sockets or value types. See
+//! `docs/internals/concurrency.md` for the design.
 
 mod access;
-mod aside;
+mod admission;
 mod blocking;
 mod call;
-mod claims;
-mod core;
 mod cron;
-mod departure;
+mod detach;
 mod exec;
+mod executor;
 mod fast;
+mod fiber;
 mod flow;
-mod gates;
-mod hearing;
-mod heavy;
-mod heavy_part;
 mod hot_keys;
-mod listing;
+mod key_listing;
+mod key_locks;
 mod memory;
 mod monitor;
+mod offload;
+mod offload_nested;
 mod process;
+mod push_delivery;
 mod redirect;
 mod replay;
+mod reservations;
+mod restartable;
 mod routing;
 mod script;
-mod slot_usage;
+mod slot_stats;
+mod task;
 mod tracking;
-mod turns;
-mod unit;
-mod watching;
-mod work;
+mod watch;
 
-pub use self::core::{Busy, Core};
-pub use blocking::{end_wait, serve_late};
-pub use call::finish_wait;
-pub use claims::Claims;
+pub use self::executor::{Busy, Executor};
+pub use blocking::{serve_deferred_keys, unregister_blocked};
+pub use call::record_unserved_call;
 pub use cron::{drop_slots, ticks_per_second};
-pub use departure::{Departure, end_departure};
-pub use fast::{Fast, FastCommand, fast, run_fast};
-pub use monitor::feed_monitors;
-pub use process::{Next, process};
-pub use redirect::ends_wait;
-pub use replay::{Logged, ReplayFailure, SharedReplay, Steps};
-pub use turns::{Pause, Resume, STACK_BYTES, Stacks, Stepper, Turn, TurnEnd};
-pub use watching::end_watch;
-pub use work::{Progress, TURN_US, Work};
+pub use fast::{FastCommand, FastPath, check_fast_path, run_fast};
+pub use fiber::{Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool, Suspension, TimeSlice};
+pub use key_locks::{MigrateResult, finish_migrate};
+pub use monitor::feed_monitors_from_primary;
+pub use process::{NextAction, process};
+pub use redirect::blocked_client_redirect;
+pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayFailure};
+pub use reservations::Reservations;
+pub use task::{TASK_SLICE_US, Task, TaskProgress};
+pub use watch::unregister_watches;

@@ -1,6 +1,6 @@
-//! MONITOR: a line to every monitoring client for every command, in the order in which they took effect.
+//! `MONITOR`: sends every command to all monitoring clients, in execution order.
 
-use super::core::Core;
+use super::executor::Executor;
 use crate::commands::{Command, Flags};
 use crate::keyspace::Event;
 use crate::protocol::Args;
@@ -8,54 +8,58 @@ use crate::session::{Client, ClientFlags};
 use crate::stats::is_secret;
 use crate::sys::unix_us;
 
-/// Tells the monitors, if there are any.
+/// Sends a command to the monitors, if there are any. Skips admin commands and those flagged
+/// `SKIP_MONITOR`.
 #[inline]
-pub(super) fn feed(core: &mut Core, client: &Client, command: &Command, args: &Args<'_>) {
-    if core.server.monitors.is_empty() || command.flags.has(Flags::SKIP_MONITOR.or(Flags::ADMIN)) {
+pub(super) fn feed(executor: &mut Executor, client: &Client, command: &Command, args: &Args<'_>) {
+    if executor.server.monitors.is_empty()
+        || command.flags.has(Flags::SKIP_MONITOR.or(Flags::ADMIN))
+    {
         return;
     }
-    send(core, client, Some(command), args);
+    send(executor, client, Some(command), args);
 }
 
-/// As [`feed`], for a command that `feed` leaves out: EVAL, which is told before its commands.
-pub(super) fn feed_script(core: &mut Core, client: &Client, args: &Args<'_>) {
-    if !core.server.monitors.is_empty() {
-        send(core, client, None, args);
+/// Like [`feed`], but ignores the command's flags. Used for `EVAL`, which must appear before the
+/// commands that it calls.
+pub(super) fn feed_always(executor: &mut Executor, client: &Client, args: &Args<'_>) {
+    if !executor.server.monitors.is_empty() {
+        send(executor, client, None, args);
     }
 }
 
-/// As [`feed`], for a command that our primary has sent.
-pub fn feed_monitors(core: &mut Core, client: &Client, args: &Args<'_>) {
-    if !core.server.monitors.is_empty() && !args.is(0, "replconf") {
-        send(core, client, None, args);
+/// Like [`feed`], for a command from this replica's primary.
+pub fn feed_monitors_from_primary(executor: &mut Executor, client: &Client, args: &Args<'_>) {
+    if !executor.server.monitors.is_empty() && !args.is(0, "replconf") {
+        send(executor, client, None, args);
     }
 }
 
-fn send(core: &mut Core, client: &Client, command: Option<&Command>, args: &Args<'_>) {
+fn send(executor: &mut Executor, client: &Client, command: Option<&Command>, args: &Args<'_>) {
     let now = unix_us();
-    let is_script = client.flags.has(ClientFlags::PROXY) && !client.flags.has(ClientFlags::LOG);
-    let from = if is_script {
+    let is_script = client.flags.has(ClientFlags::PROXY) && !client.flags.has(ClientFlags::REPLAY);
+    let source = if is_script {
         "lua".to_owned()
     } else if client.flags.has(ClientFlags::UNIX_SOCKET) {
-        format!("unix:{}", core.server.config.unixsocket.string())
+        format!("unix:{}", executor.server.config.unixsocket.string())
     } else {
         client.info.addr.clone()
     };
-    let mut line = format!("+{}.{:06} [{} {from}]", now / 1_000_000, now % 1_000_000, client.db);
+    let mut line = format!("+{}.{:06} [{} {source}]", now / 1_000_000, now % 1_000_000, client.db);
     for (index, arg) in args.iter().enumerate() {
-        let secret = command.is_some_and(|command| is_secret(command, args, index));
-        let shown = if secret { b"(redacted)".as_slice() } else { arg };
+        let is_redacted = command.is_some_and(|command| is_secret(command, args, index));
+        let shown = if is_redacted { b"(redacted)".as_slice() } else { arg };
         line.push(' ');
         line.push_str(&quoted(shown));
     }
     line.push_str("\r\n");
-    core.effects.events.push(Event::Command(line.into_bytes().into()));
-    if !core.is_nested() {
-        core.server.announce(&mut core.effects.events);
+    executor.effects.events.push(Event::Monitor(line.into_bytes().into()));
+    if !executor.is_nested() {
+        executor.server.publish_events(&mut executor.effects.events);
     }
 }
 
-/// Text in double quotes with the escapes that redis-cli shows.
+/// Returns `bytes` in double quotes, escaped as redis-cli does.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');

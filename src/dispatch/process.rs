@@ -1,62 +1,69 @@
-//! One command of a client, from its name to its reply: the way that knows every case.
+//! The general path for a client's command, from lookup to reply. It handles every case that the
+//! fast path does not.
 
 use super::call::{Origin, call, write_error};
-use super::core::{Busy, Core};
-use super::flow::{self, Stopped};
+use super::executor::{Busy, Executor};
+use super::flow::{self, StopReason};
 use super::{
-    blocking, claims, departure, gates, hearing, heavy, listing, memory, monitor, redirect,
-    routing, script, slot_usage,
+    admission, blocking, key_listing, key_locks, memory, monitor, offload, push_delivery, redirect,
+    reservations, routing, script, slot_stats,
 };
 use crate::commands::{Command, CommandError, Flags, Group, Run, transactions};
 use crate::protocol::{Args, OwnedArgs, Reply};
-use crate::server::{PauseFor, PauseKind};
+use crate::server::{PauseKind, PausePurpose};
 use crate::session::{Client, ClientFlags, QueuedCommand};
 
-/// How the connection goes on.
+/// What the connection does after [`process`] returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
-    /// With its next command.
+pub enum NextAction {
+    /// Run the next command.
     Continue,
-    /// With this command again, when the core is told.
-    PutAside,
-    /// With this command again, when CLIENT PAUSE is over.
+    /// Retry this command when the worker is woken.
+    Parked,
+    /// Retry this command when the pause ends.
     Paused,
-    /// When it is served or its time is up.
+    /// Continue after the client is served or times out.
     Blocked,
 }
 
-/// Runs one command of a client through every gate.
-pub fn process(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>) -> Next {
-    let ear = client.ear();
-    hearing::hear(core, client, ear, out);
-    let before = out.len();
+/// Admits and runs one command of a client, and appends its reply to `out`. A parked or paused
+/// command leaves no reply.
+pub fn process(
+    executor: &mut Executor,
+    client: &mut Client,
+    args: &Args<'_>,
+    out: &mut Vec<u8>,
+) -> NextAction {
+    let push_mode = client.push_mode();
+    push_delivery::deliver_before_command(executor, client, push_mode, out);
+    let reply_start = out.len();
     let was_skipping = client.flags.has(ClientFlags::REPLY_SKIP);
     let was_asking = client.flags.has(ClientFlags::ASKING);
-    let next = step(core, client, args, out);
-    core.log_refusals();
-    if matches!(next, Next::PutAside | Next::Paused) {
-        drop_reply(core, out, before);
+    let next = admit_and_run(executor, client, args, out);
+    executor.flush_acl_log();
+    if matches!(next, NextAction::Parked | NextAction::Paused) {
+        drop_reply(executor, out, reply_start);
         return next;
     }
-    client.set_flag(ClientFlags::IS_HEAVY, false);
-    claims::end_wait(core, client);
-    // CLIENT REPLY ON answers though it was to be skipped: it has lowered the flag.
+    client.set_flag(ClientFlags::EXPENSIVE, false);
+    reservations::release(executor, client);
+    // Read the flags after the command: `CLIENT REPLY ON` clears them, so its own reply is sent.
     let is_silent = client.flags.has(ClientFlags::REPLY_OFF.or(ClientFlags::REPLY_SKIP));
-    if is_silent && !is_pushed(args, &out[before..]) {
-        drop_reply(core, out, before);
+    if is_silent && !is_push_reply(args, &out[reply_start..]) {
+        drop_reply(executor, out, reply_start);
     }
-    hearing::hear_the_last(core, client, args, ear, (out, before));
+    push_delivery::deliver_after_command(executor, client, args, push_mode, (out, reply_start));
     let skips_next = client.flags.has(ClientFlags::REPLY_SKIP_NEXT);
-    // Who waits has his reply yet to come.
-    if next != Next::Blocked && (was_skipping || skips_next) {
+    // A blocked client's reply comes later, so its skip flag must stay.
+    if next != NextAction::Blocked && (was_skipping || skips_next) {
         client.set_flag(ClientFlags::REPLY_SKIP, skips_next);
         client.set_flag(ClientFlags::REPLY_SKIP_NEXT, false);
     }
-    // ASKING holds for the next command, or for the whole transaction that begins with it.
+    // `ASKING` applies to the next command, or to the whole transaction that this command starts.
     if was_asking && !client.flags.has(ClientFlags::MULTI) && !is_asking(args) {
         client.set_flag(ClientFlags::ASKING, false);
     }
-    // So does CLIENT CACHING, which other subcommands of CLIENT may follow.
+    // The same holds for `CLIENT CACHING`, except that other `CLIENT` subcommands do not reset it.
     if client.flags.has(ClientFlags::CACHING)
         && !client.flags.has(ClientFlags::MULTI)
         && !args.is(0, "client")
@@ -66,238 +73,271 @@ pub fn process(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut 
     if client.flags.has(ClientFlags::TRACED) {
         client.count_traced();
     }
-    core.stale_watches.append(&mut client.stale_watches);
+    executor.stale_watches.append(&mut client.stale_watches);
     next
 }
 
-/// Takes back what was answered from `before` on.
-pub(super) fn drop_reply(core: &mut Core, out: &mut Vec<u8>, before: usize) {
-    out.truncate(before);
-    core.shared.retain(|part| part.at < before);
+/// Discards everything written to `out` from `reply_start` on, including shared strings.
+pub(super) fn drop_reply(executor: &mut Executor, out: &mut Vec<u8>, reply_start: usize) {
+    out.truncate(reply_start);
+    executor.shared_reply_parts.retain(|part| part.at < reply_start);
 }
 
 fn is_asking(args: &Args<'_>) -> bool {
-    gates::lookup(args).is_ok_and(|command| command.spec.name == "asking")
+    admission::lookup(args).is_ok_and(|command| command.spec.name == "asking")
 }
 
-/// Whether a reply is a message: no refusal, and not `QUEUED`.
-fn is_pushed(args: &Args<'_>, reply: &[u8]) -> bool {
+/// Returns `true` if the reply is a push message, as for `SUBSCRIBE`, and not an error or `QUEUED`.
+fn is_push_reply(args: &Args<'_>, reply: &[u8]) -> bool {
     matches!(reply.first(), Some(b'>' | b'*'))
-        && gates::lookup(args).is_ok_and(|command| command.spec.is_pushed)
+        && admission::lookup(args).is_ok_and(|command| command.spec.replies_with_push)
 }
 
-fn step(core: &mut Core, client: &mut Client, args: &Args<'_>, out: &mut Vec<u8>) -> Next {
-    if client.user.as_ref().is_some_and(|account| account.is_gone()) {
-        // Its user was deleted, and its connection is about to be closed.
+fn admit_and_run(
+    executor: &mut Executor,
+    client: &mut Client,
+    args: &Args<'_>,
+    out: &mut Vec<u8>,
+) -> NextAction {
+    if client.user.as_ref().is_some_and(|account| account.is_deleted()) {
+        // The user was deleted, and the connection is about to be closed.
         client.set_flag(ClientFlags::CLOSE_ASAP, true);
-        return Next::Continue;
+        return NextAction::Continue;
     }
-    let command = match gates::lookup(args) {
+    let command = match admission::lookup(args) {
         Ok(command) => command,
-        Err(_) if gates::is_http(args) => {
-            // A browser that was tricked into talking to us would go on sending headers as commands.
+        Err(_) if admission::is_http(args) => {
+            // Cross-protocol attack: a browser would go on to send the rest of its request as
+            // commands.
             tracing::warn!(
                 "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: \
                  commands to the server. Connection {} dropped.",
                 client.id
             );
             client.set_flag(ClientFlags::CLOSE_ASAP, true);
-            return Next::Continue;
+            return NextAction::Continue;
         }
         Err(error) => {
-            // A stranger does not learn which commands there are.
-            let error = if core.server.is_stranger(client) { CommandError::NoAuth } else { error };
-            reject(core, client, None, &error, out);
-            return Next::Continue;
+            // Do not reveal to an unauthenticated client which commands exist.
+            let error = if executor.server.is_unauthenticated(client) {
+                CommandError::NoAuth
+            } else {
+                error
+            };
+            reject(executor, client, None, &error, out);
+            return NextAction::Continue;
         }
     };
-    // It passed the gates when it began: other threads have done its work, or are at it.
-    let has_begun = client.awaited.is_some();
-    if let Err(error) = gates::admit(core, client, command, args)
-        && !has_begun
+    // A command with a pending reply was admitted when it started, and must not be rejected now.
+    // Another thread is running it or has finished it.
+    let has_started = client.pending_reply.is_some();
+    if let Err(error) = admission::check_request(executor, client, command, args)
+        && !has_started
     {
-        refuse(core, client, (command, args), error, out);
-        return Next::Continue;
+        reject_at_admission(executor, client, (command, args), error, out);
+        return NextAction::Continue;
     }
-    let waits_for_memory = core.ceiling.limits_writes()
-        && !has_begun
-        && memory::may_allocate(core, client, command, args)
-        && core.must_wait_for_memory();
-    routing::note_keys(core, command, args);
-    let slot = match redirect::check(core, client, command, args, false) {
+    let waits_for_memory = executor.eviction.limits_writes()
+        && !has_started
+        && memory::may_allocate(executor, client, command, args)
+        && executor.must_wait_for_memory();
+    routing::load_keys(executor, command, args);
+    let slot = match redirect::check(executor, client, command, args, false) {
         Ok(slot) => slot,
-        Err(_) if has_begun => None,
-        // Who follows whom is about to change, and the other would send the client back.
-        Err(CommandError::Redirect(_)) if core.server.replication.is_handing_over() => {
-            return Next::Paused;
+        Err(_) if has_started => None,
+        // A failover is in progress, and the target would redirect the client back here.
+        Err(CommandError::Redirect(_)) if executor.server.replication.is_handing_over() => {
+            return NextAction::Paused;
         }
         Err(error) => {
             if command.spec.name == "exec" && command.parent.is_none() {
-                // As after an EXEC that failed: the transaction and its watches are gone.
-                transactions::discard_all(client);
+                // Like a failed `EXEC`, this discards the transaction and its watches.
+                transactions::discard_transaction(client);
             }
-            reject(core, client, Some(command), &error, out);
-            return Next::Continue;
+            reject(executor, client, Some(command), &error, out);
+            return NextAction::Continue;
         }
     };
-    if let Err(error) = gates::check(core, client, command, args)
-        && !has_begun
+    if let Err(error) = admission::check_state(executor, client, command, args)
+        && !has_started
     {
         let is_loading = matches!(error, CommandError::Loading(_));
-        let server = &core.server;
+        let server = &executor.server;
         if is_loading
             && (server.persistence.is_starting()
-                || server.pause.is_for(PauseFor::ShortLoad, core.now_ms))
-            && is_paused(core, client, command, args)
+                || server.pause.is_active_for(PausePurpose::ShortLoad, executor.now_ms))
+            && is_paused(executor, client, command, args)
         {
-            // There may be little to load.
-            return Next::Paused;
+            // The load may be short, so wait instead of replying `LOADING`.
+            return NextAction::Paused;
         }
-        refuse(core, client, (command, args), error, out);
-        return Next::Continue;
+        reject_at_admission(executor, client, (command, args), error, out);
+        return NextAction::Continue;
     }
-    if core.holds_scripts_back && needs_interpreter(client, command) {
-        return Next::PutAside;
+    if executor.defers_scripts && needs_lua(client, command) {
+        return NextAction::Parked;
     }
-    if !has_begun && is_paused(core, client, command, args) {
-        return Next::Paused;
+    if !has_started && is_paused(executor, client, command, args) {
+        return NextAction::Paused;
     }
     if waits_for_memory {
-        if !core.server.scripting.running.is_busy() {
-            return Next::PutAside;
+        if !executor.server.scripting.running.is_busy() {
+            return NextAction::Parked;
         }
         // The busy script may hold the keys that have to be evicted.
-        let error = gates::busy_script(&core.server);
-        refuse(core, client, (command, args), error, out);
-        return Next::Continue;
+        let error = admission::busy_script_error(&executor.server);
+        reject_at_admission(executor, client, (command, args), error, out);
+        return NextAction::Continue;
     }
-    if client.multi.is_none() && publishes_into_crowd(core, command) {
-        return Next::PutAside;
+    if client.multi.is_none() && has_publish_backpressure(executor, command) {
+        return NextAction::Parked;
     }
     if client.multi.is_some() && !command.spec.runs_in_multi {
-        queue(client, command, args);
-        slot_usage::count_queued(core, slot, args);
+        queue_in_multi(client, command, args);
+        slot_stats::record_queued(executor, slot, args);
         Reply::new(out, client.resp).simple("QUEUED");
-        return Next::Continue;
+        return NextAction::Continue;
     }
-    note_last(client, Some(command));
+    set_last_command(client, Some(command));
     let queued_bytes = client.multi.as_ref().map_or(0, |multi| multi.wire_bytes);
-    let before = out.len();
-    core.script_slot = None;
-    let logged = core.logged;
-    if run(core, client, command, args, out).is_err() {
-        if client.awaited.is_none() {
-            claims::note_wait(core, client);
+    let reply_start = out.len();
+    executor.script_slot = None;
+    let offset_before = executor.write_offset;
+    if run_with_locks(executor, client, command, args, out).is_err() {
+        if client.pending_reply.is_none() {
+            reservations::record_lock_wait(executor, client);
         }
-        return Next::PutAside;
+        return NextAction::Parked;
     }
-    if core.logged != logged || has_begun {
-        client.logged = core.logged;
+    if executor.write_offset != offset_before || has_started {
+        client.write_offset = executor.write_offset;
     }
     if client.blocked.is_some() {
-        return Next::Blocked;
+        return NextAction::Blocked;
     }
-    if core.counts_slots() {
-        if let Some(slot) = slot.or(core.script_slot) {
-            let reply_bytes = core.reply_bytes(out, before);
-            slot_usage::count(core, slot, args, queued_bytes, reply_bytes);
+    if executor.has_slot_stats() {
+        if let Some(slot) = slot.or(executor.script_slot) {
+            let reply_bytes = executor.reply_bytes(out, reply_start);
+            slot_stats::record_command(executor, slot, args, queued_bytes, reply_bytes);
         } else if command.full_name == "multi" {
-            slot_usage::note_multi(client, args);
+            slot_stats::record_multi(client, args);
         }
     }
-    Next::Continue
+    NextAction::Continue
 }
 
-/// Runs a command under the locks it asks for.
-fn run(
-    core: &mut Core,
+/// Acquires the locks that the command declares and runs it. Returns [`Busy`] if the client must be
+/// parked.
+fn run_with_locks(
+    executor: &mut Executor,
     client: &mut Client,
     command: &'static Command,
     args: &Args<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), Busy> {
-    // While a script is busy, a core answers though the gate keeps it out; it may lock nothing then.
-    if !core.is_entered() && !matches!(command.spec.run, Run::Local(_) | Run::Container) {
+    // A worker can be outside a batch here, for example while a busy script holds the barrier. It
+    // can then run only commands that need no locks.
+    if !executor.is_in_batch() && !matches!(command.spec.run, Run::Local(_) | Run::Container) {
         return Err(Busy);
     }
-    let run_here = |core: &mut Core, client: &mut Client, out: &mut Vec<u8>| {
-        call(core, client, command, args, out, Origin::Client)?;
-        // After its run, as in Valkey: EXEC comes after what it ran, and SELECT in its new database.
-        monitor::feed(core, client, command, args);
+    let run_inline = |executor: &mut Executor, client: &mut Client, out: &mut Vec<u8>| {
+        call(executor, client, command, args, out, Origin::Client)?;
+        // Feed monitors after execution, as in Valkey: `EXEC` appears after its commands, and
+        // `SELECT` with its new database.
+        monitor::feed(executor, client, command, args);
         Ok(())
     };
     match command.spec.run {
         Run::Local(_) | Run::Container => {
-            let result = run_here(core, client, out);
-            if !core.effects.is_empty() {
-                core.commit();
+            let result = run_inline(executor, client, out);
+            if !executor.effects.is_empty() {
+                executor.commit();
             }
             result.map_err(|_| Busy)
         }
-        Run::OnShard(_) | Run::Gated(_) | Run::Reaching(_) if client.awaited.is_some() => {
-            heavy::finish(core, client, command, args, out)?;
-            monitor::feed(core, client, command, args);
+        Run::OnShard(_) | Run::Exclusive(_) | Run::Extending(_)
+            if client.pending_reply.is_some() =>
+        {
+            offload::finish(executor, client, command, args, out)?;
+            monitor::feed(executor, client, command, args);
             Ok(())
         }
-        Run::OnShard(_) | Run::Gated(_) => {
-            let is_gated = matches!(command.spec.run, Run::Gated(_));
-            let is_heavy =
-                std::mem::take(&mut core.is_heavy) || client.flags.has(ClientFlags::IS_HEAVY);
-            // Should it have to wait it need not find out again.
-            client.set_flag(ClientFlags::IS_HEAVY, is_heavy);
-            let set = routing::shards_of_keys(core);
-            // The slot may have gone since it was looked at, or be on its way.
-            let run = |core: &mut Core| {
-                if departure::holds_up(core, command) {
-                    let is_told = command.is_write() && core.server.scripting.running.is_busy();
-                    if is_told && blocking::is_anybody_held_up(core) {
-                        reject(core, client, Some(command), &gates::busy_script(&core.server), out);
+        Run::OnShard(_) | Run::Exclusive(_) => {
+            let needs_barrier = matches!(command.spec.run, Run::Exclusive(_));
+            let is_expensive = std::mem::take(&mut executor.is_expensive)
+                || client.flags.has(ClientFlags::EXPENSIVE);
+            // Remember the estimate, so that a retry after parking need not repeat it.
+            client.set_flag(ClientFlags::EXPENSIVE, is_expensive);
+            let set = routing::shards_of_current_keys(executor);
+            // Check again under the locks: the slot may have moved or started migrating since
+            // admission.
+            let run_locked = |executor: &mut Executor| {
+                if key_locks::must_wait(executor, command) {
+                    let may_reply_busy =
+                        command.is_write() && executor.server.scripting.running.is_busy();
+                    if may_reply_busy && blocking::has_waiter_with_locked_key(executor) {
+                        reject(
+                            executor,
+                            client,
+                            Some(command),
+                            &admission::busy_script_error(&executor.server),
+                            out,
+                        );
                         return Ok(());
                     }
                     return Err(Busy);
                 }
-                match redirect::check(core, client, command, args, true) {
+                match redirect::check(executor, client, command, args, true) {
                     Ok(_) => {
-                        routing::prefetch_keys(core, command, client.db);
-                        if is_heavy || run_here(core, client, out) == Err(Stopped::Heavy) {
-                            client.set_flag(ClientFlags::IS_HEAVY, true);
-                            // Of those that hold everything only KEYS is.
-                            return match is_gated {
-                                true => listing::begin(core, client, args),
-                                false => heavy::begin(core, client, command, args, out),
+                        routing::prefetch_keys(executor, command, client.db);
+                        if is_expensive
+                            || run_inline(executor, client, out) == Err(StopReason::Expensive)
+                        {
+                            client.set_flag(ClientFlags::EXPENSIVE, true);
+                            // `KEYS` is the only expensive command that runs under the barrier.
+                            return match needs_barrier {
+                                true => key_listing::start(executor, client, args),
+                                false => offload::start(executor, client, command, args, out),
                             };
                         }
                     }
-                    Err(error) => reject(core, client, Some(command), &error, out),
+                    Err(error) => reject(executor, client, Some(command), &error, out),
                 }
                 Ok(())
             };
-            match is_gated {
-                false => core.with_shards(&set, run)?,
-                true if command.flags.has(Flags::READONLY) => core.with_names(run)?,
-                true => core.with_gate(run)?,
+            match needs_barrier {
+                false => executor.with_shards(&set, run_locked)?,
+                true if command.flags.has(Flags::READONLY) => {
+                    executor.with_barrier_for_names(run_locked)?
+                }
+                true => executor.with_barrier(run_locked)?,
             }
         }
-        Run::Reaching(_) | Run::Flow(_) | Run::Exec | Run::Script { .. } => {
-            let is_heavy = client.flags.has(ClientFlags::IS_HEAVY);
-            let ended = if is_heavy { Err(Stopped::Heavy) } else { run_here(core, client, out) };
-            match ended {
+        Run::Extending(_) | Run::Manual(_) | Run::Exec | Run::Script { .. } => {
+            let is_expensive = client.flags.has(ClientFlags::EXPENSIVE);
+            let result = if is_expensive {
+                Err(StopReason::Expensive)
+            } else {
+                run_inline(executor, client, out)
+            };
+            match result {
                 Ok(()) => Ok(()),
-                Err(Stopped::Busy) => Err(Busy),
-                Err(Stopped::Heavy) => {
-                    client.set_flag(ClientFlags::IS_HEAVY, true);
-                    let set = routing::shards_of_keys(core);
-                    core.with_shards(&set, |core| {
-                        let admitted = flow::admit(core, client, command, args, true);
+                Err(StopReason::Busy) => Err(Busy),
+                Err(StopReason::Expensive) => {
+                    client.set_flag(ClientFlags::EXPENSIVE, true);
+                    let set = routing::shards_of_current_keys(executor);
+                    executor.with_shards(&set, |executor| {
+                        let admitted =
+                            flow::recheck_under_locks(executor, client, command, args, true);
                         admitted.map_err(|_| Busy)?;
-                        heavy::begin(core, client, command, args, out)
+                        offload::start(executor, client, command, args, out)
                     })?
                 }
-                Err(Stopped::Refused(error)) => {
+                Err(StopReason::Rejected(error)) => {
                     if client.multi.is_some() {
-                        transactions::discard_all(client);
+                        transactions::discard_transaction(client);
                     }
-                    reject(core, client, Some(command), &error, out);
+                    reject(executor, client, Some(command), &error, out);
                     Ok(())
                 }
             }
@@ -305,27 +345,27 @@ fn run(
     }
 }
 
-/// Whether a command that is run now is, or EXEC has, one for which Lua may be needed.
-fn needs_interpreter(client: &Client, command: &Command) -> bool {
-    let needs_it =
+/// Returns `true` if the command, or for `EXEC` any queued command, may need a Lua state now.
+fn needs_lua(client: &Client, command: &Command) -> bool {
+    let uses_lua =
         |c: &Command| c.spec.group == Group::Scripting && !c.flags.has(Flags::ALLOW_BUSY);
     match &client.multi {
-        None => needs_it(command),
+        None => uses_lua(command),
         Some(multi) => {
-            command.spec.name == "exec" && multi.queue.iter().any(|queued| needs_it(queued.command))
+            command.spec.name == "exec" && multi.queue.iter().any(|queued| uses_lua(queued.command))
         }
     }
 }
 
-/// Has CLIENT LIST tell what a client has asked for last; `None` for what is no command.
-fn note_last(client: &Client, command: Option<&Command>) {
+/// Sets the last command that `CLIENT LIST` shows. `None` stands for an unknown command.
+fn set_last_command(client: &Client, command: Option<&Command>) {
     let id = command.map_or(0, |command| command.id as u32 + 1);
     client.info.last_command.store(id, std::sync::atomic::Ordering::Relaxed);
 }
 
-/// Puts a command into the open transaction.
-fn queue(client: &mut Client, command: &'static Command, args: &Args<'_>) {
-    note_last(client, Some(command));
+/// Queues a command in the client's open transaction.
+fn queue_in_multi(client: &mut Client, command: &'static Command, args: &Args<'_>) {
+    set_last_command(client, Some(command));
     let owned = OwnedArgs::copy(args);
     if let Some(multi) = &mut client.multi {
         multi.bytes += owned.heap_bytes() + size_of::<QueuedCommand>();
@@ -338,60 +378,63 @@ fn queue(client: &mut Client, command: &'static Command, args: &Args<'_>) {
     }
 }
 
-/// Answers the error of a command that is not run; an open transaction is spoilt by it.
+/// Replies with an error to a command that is not run. An open transaction is marked dirty, so that
+/// `EXEC` fails.
 fn reject(
-    core: &Core,
+    executor: &Executor,
     client: &mut Client,
     command: Option<&Command>,
     error: &CommandError,
     out: &mut Vec<u8>,
 ) {
-    note_last(client, command);
-    client.wider = None;
+    set_last_command(client, command);
+    client.retry_shards = None;
     if let Some(multi) = &mut client.multi {
         multi.is_dirty = true;
         client.set_flag(ClientFlags::DIRTY_EXEC, true);
     }
     if let Some(command) = command {
-        core.stats.commands[command.id].rejected.add(1);
+        executor.stats.commands[command.id].rejected.add(1);
     }
-    write_error(core, out, client, error);
+    write_error(executor, out, client, error);
 }
 
-/// As [`reject`], for a command that did not pass the gates.
-fn refuse(
-    core: &mut Core,
+/// Like [`reject`], for a command that failed an admission check.
+fn reject_at_admission(
+    executor: &mut Executor,
     client: &mut Client,
     (command, args): (&Command, &Args<'_>),
     mut error: CommandError,
     out: &mut Vec<u8>,
 ) {
     if command.spec.name == "exec" {
-        // Refused itself, it ends its transaction, and says so even without one.
-        transactions::discard_all(client);
-        // Monitors have seen MULTI.
-        monitor::feed_script(core, client, args);
-        error = CommandError::ExecRefused(error.to_string().replacen("ERR ", "", 1));
+        // A rejected `EXEC` discards its transaction. The error says so even if none is open.
+        transactions::discard_transaction(client);
+        // Monitors have seen the `MULTI`, so they also get the `EXEC`.
+        monitor::feed_always(executor, client, args);
+        error = CommandError::ExecRejected(error.to_string().replacen("ERR ", "", 1));
     }
-    reject(core, client, Some(command), &error, out);
+    reject(executor, client, Some(command), &error, out);
 }
 
-/// Whether a command publishes while another node does not take that fast enough.
-fn publishes_into_crowd(core: &Core, command: &Command) -> bool {
-    let is_crowded = core.server.cluster.as_ref().is_some_and(|cluster| cluster.is_crowded());
-    is_crowded && command.flags.has(Flags::PUBSUB) && command.flags.has(Flags::MAY_REPLICATE)
+/// Returns `true` if the command publishes a message while a cluster bus link is applying
+/// backpressure.
+fn has_publish_backpressure(executor: &Executor, command: &Command) -> bool {
+    let has_backpressure =
+        executor.server.cluster.as_ref().is_some_and(|cluster| cluster.has_backpressure());
+    has_backpressure && command.flags.has(Flags::PUBSUB) && command.flags.has(Flags::MAY_REPLICATE)
 }
 
-fn is_paused(core: &Core, client: &Client, command: &Command, args: &Args<'_>) -> bool {
-    let Some(kind) = core.server.pause.kind(core.now_ms) else { return false };
+fn is_paused(executor: &Executor, client: &Client, command: &Command, args: &Args<'_>) -> bool {
+    let Some(kind) = executor.server.pause.kind(executor.now_ms) else { return false };
     let may_write = |command: &Command, args: &Args<'_>| {
-        let flags = script::flags_of(&core.server, command, args);
+        let flags = script::effective_flags(&executor.server, command, args);
         flags.has(Flags::WRITE.or(Flags::MAY_REPLICATE))
     };
     match kind {
         PauseKind::All => true,
         PauseKind::Write => {
-            // EXEC is as much a write as what was queued.
+            // `EXEC` counts as a write if any queued command does.
             may_write(command, args)
                 || command.spec.name == "exec"
                     && client.multi.as_ref().is_some_and(|multi| {

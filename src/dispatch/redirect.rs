@@ -1,124 +1,132 @@
-//! The cluster's gate: whether this node serves a command's slot, and what the client is told if
-//! not. Without a cluster, a replica may send clients to its primary.
+//! Cluster redirection: checks that this node serves a command's slot, and builds the error if it
+//! does not. In standalone mode, a replica can redirect clients to its primary.
 
-use super::core::Core;
-use super::gates::runs;
-use crate::cluster::slot_map::{Access, Down, Redirect, RedirectError, Route, SlotMap};
+use super::admission::any_command_flags;
+use super::executor::Executor;
+use crate::cluster::slot_map::{Access, DownError, Redirect, RedirectError, Route, SlotMap};
 use crate::commands::{Command, CommandError, Flags, Run, cluster_viewer};
 use crate::keyspace::Key;
 use crate::protocol::{Args, parse_i64};
 use crate::replication::Primary;
 use crate::session::{Client, ClientFlags};
 
-/// What a command wants of the cluster.
-struct Wanted {
-    /// `None` if it has no keys.
+/// The slot that a command accesses, and how.
+struct SlotRequest {
+    /// `None` if the command has no keys.
     slot: Option<u16>,
     access: Access,
-    /// A script is run that is let in wherever one may read.
+    /// The command runs a script that may write. Unless it declares writes, it is routed like a
+    /// read.
     may_write: bool,
 }
 
-fn runs_writer(command: &Command) -> bool {
+fn is_writable_script(command: &Command) -> bool {
     matches!(command.spec.run, Run::Script { read_only: false, .. })
 }
 
-/// Refuses a command that another node serves. `held` tells that the shards of its keys are held;
-/// only then can an open slot be decided, which depends on the keys that are here. Commands that
-/// are being queued by MULTI are decided at EXEC. Answers the slot of the command's keys.
+/// Checks that this node serves the command, and returns the slot of its keys.
+///
+/// A migrating or importing slot is decided by which keys exist locally. That requires the shards
+/// of the keys to be latched, so such a slot passes if `is_latched` is `false`. Commands queued by
+/// `MULTI` get this check at `EXEC`.
 pub(super) fn check(
-    core: &Core,
+    executor: &Executor,
     client: &Client,
     command: &Command,
     args: &Args<'_>,
-    held: bool,
+    is_latched: bool,
 ) -> Result<Option<u16>, CommandError> {
-    let Some(cluster) = &core.server.cluster else {
-        if is_for_primary(core, client, command, args)
-            && let Some(Primary { host, port, .. }) = core.server.replication.primary()
+    let Some(cluster) = &executor.server.cluster else {
+        if should_redirect_to_primary(executor, client, command, args)
+            && let Some(Primary { host, port, .. }) = executor.server.replication.primary()
         {
             return Err(CommandError::Redirect(format!("{host}:{port}")));
         }
         return Ok(None);
     };
-    let mut wanted = match &client.multi {
+    let mut request = match &client.multi {
         Some(multi) if command.spec.name == "exec" && command.parent.is_none() => {
             let queue = multi.queue.iter().map(|queued| (queued.command, queued.args.view()));
-            wanted_by(client, queue)?
+            request_of_transaction(client, queue)?
         }
-        _ => wanted_of(core, client, command)?,
+        _ => request_of_command(executor, client, command)?,
     };
-    let Some(slot) = wanted.slot else {
+    let Some(slot) = request.slot else {
         return Ok(None);
     };
     let map = cluster.map();
-    if command.spec.sends_keys && map.is_open(slot) && map.i_am_primary() {
-        // What has gone already does not keep the rest from going. Who may have been replaced has nothing to give.
-        return match cluster.is_writable(core.ticks()) {
+    if command.spec.migrates_keys && map.is_open(slot) && map.is_primary() {
+        // `MIGRATE` runs even if some of its keys have already moved. A primary that may have been
+        // replaced must not send keys.
+        return match cluster.is_writable(executor.ticks()) {
             true => Ok(Some(slot)),
-            false => Err(refusal(&map, slot, Redirect::Down(Down::State), client)),
+            false => Err(redirect_error(&map, slot, Redirect::DownError(DownError::State), client)),
         };
     }
-    if wanted.may_write && !map.is_settled(slot) {
-        // What a script declares counts.
-        let runs_write = runs(&core.server, client, command, args, |it| it.has(Flags::WRITE));
-        wanted.access.write |= runs_write;
+    if request.may_write && !map.is_stable(slot) {
+        // Use the flags that the script declares.
+        let runs_write =
+            any_command_flags(&executor.server, client, command, args, |it| it.has(Flags::WRITE));
+        request.access.write |= runs_write;
     }
-    let route = map.route(slot, wanted.access);
-    if map.is_open(slot) && (map.i_am_primary() || wanted.access.readonly) {
-        let mut calls = calls(core, client, command, args);
-        if calls.any(|(db, command, args)| wants_two_databases(command, &args, db)) {
+    let route = map.route(slot, request.access);
+    if map.is_open(slot) && (map.is_primary() || request.access.readonly) {
+        let mut commands = commands_with_db(executor, client, command, args);
+        if commands.any(|(db, command, args)| uses_two_databases(command, &args, db)) {
             return Err(CommandError::TryAgain);
         }
     }
-    let open = matches!(route, Route::Migrating(_) | Route::Importing);
-    if open && !held {
+    let is_migrating = matches!(route, Route::Migrating(_) | Route::Importing);
+    if is_migrating && !is_latched {
         return Ok(Some(slot));
     }
-    let keys = if open && !wanted.access.shard_pubsub {
-        Keys::of(core, client, command, args)
+    let keys = if is_migrating && !request.access.shard_pubsub {
+        KeyPresence::new(executor, client, command, args)
     } else {
-        Keys::default()
+        KeyPresence::default()
     };
-    let result = match route.with_keys(keys.present, keys.missing, keys.one) {
+    let result = match route.with_keys(keys.present, keys.missing, keys.is_single_key) {
         Ok(())
-            if (wanted.access.write || wanted.may_write) && !cluster.is_writable(core.ticks()) =>
+            if (request.access.write || request.may_write)
+                && !cluster.is_writable(executor.ticks()) =>
         {
-            Err(Redirect::Down(Down::State))
+            Err(Redirect::DownError(DownError::State))
         }
         result => result,
     };
-    result.map(|()| Some(slot)).map_err(|redirect| refusal(&map, slot, redirect, client))
+    result.map(|()| Some(slot)).map_err(|redirect| redirect_error(&map, slot, redirect, client))
 }
 
-/// Whether a replica sends a client with a command to its primary: one who has said that it understands that
-/// (CLIENT CAPA REDIRECT), unless it only reads and has said READONLY.
+/// Returns `true` if this standalone replica must redirect the command to its primary. That
+/// requires `CLIENT CAPA REDIRECT`. Reads after `READONLY` are served locally.
 #[inline]
-pub(super) fn is_for_primary(
-    core: &Core,
+pub(super) fn should_redirect_to_primary(
+    executor: &Executor,
     client: &Client,
     command: &Command,
     args: &Args<'_>,
 ) -> bool {
-    let is_or_runs = |flag| runs(&core.server, client, command, args, |flags| flags.has(flag));
+    let has_flag =
+        |flag| any_command_flags(&executor.server, client, command, args, |flags| flags.has(flag));
     client.flags.has(ClientFlags::CAPA_REDIRECT)
-        && core.server.replication.is_replica()
-        && !core.server.is_cluster
-        && (is_or_runs(Flags::WRITE)
-            || is_or_runs(Flags::READONLY) && !client.flags.has(ClientFlags::READONLY))
+        && executor.server.replication.is_replica()
+        && !executor.server.is_cluster
+        && (has_flag(Flags::WRITE)
+            || has_flag(Flags::READONLY) && !client.flags.has(ClientFlags::READONLY))
 }
 
-/// Why a waiting client must not wait any longer.
-pub fn ends_wait(core: &Core, client: &Client) -> Option<CommandError> {
-    let (cluster, blocked) = (core.server.cluster.as_ref()?, client.blocked.as_ref()?);
+/// Returns the error with which a blocked client must be unblocked if this node no longer serves
+/// its keys.
+pub fn blocked_client_redirect(executor: &Executor, client: &Client) -> Option<CommandError> {
+    let (cluster, blocked) = (executor.server.cluster.as_ref()?, client.blocked.as_ref()?);
     let slot = Key::new(blocked.keys.first()?).slot;
     let access = access_of(client, blocked.command);
     let map = cluster.map();
-    let redirect = map.ends_wait(slot, access)?;
-    Some(refusal(&map, slot, redirect, client))
+    let redirect = map.redirect_blocked(slot, access)?;
+    Some(redirect_error(&map, slot, redirect, client))
 }
 
-/// The slot of a command's first key.
+/// Returns the slot of the command's first key.
 pub(super) fn slot_of(command: &Command, args: &Args<'_>) -> Option<u16> {
     let keys = command.routing_keys(args)?;
     keys.first().map(|key| Key::new(args.at(key.index)).slot)
@@ -133,114 +141,134 @@ fn access_of(client: &Client, command: &Command) -> Access {
     }
 }
 
-/// What the command whose keys are noted wants.
-fn wanted_of(core: &Core, client: &Client, command: &Command) -> Result<Wanted, CommandError> {
-    let slot = core.keys.first().map(|key| key.slot);
-    if core.keys.iter().any(|key| Some(key.slot) != slot) {
+/// Returns the slot request of a single command, whose keys must be loaded.
+fn request_of_command(
+    executor: &Executor,
+    client: &Client,
+    command: &Command,
+) -> Result<SlotRequest, CommandError> {
+    let slot = executor.keys.first().map(|key| key.slot);
+    if executor.keys.iter().any(|key| Some(key.slot) != slot) {
         return Err(CommandError::CrossSlot);
     }
-    Ok(Wanted { slot, access: access_of(client, command), may_write: runs_writer(command) })
+    Ok(SlotRequest {
+        slot,
+        access: access_of(client, command),
+        may_write: is_writable_script(command),
+    })
 }
 
-/// What the commands of a transaction want together.
-fn wanted_by<'a>(
+/// Returns the combined slot request of the commands of a transaction.
+fn request_of_transaction<'a>(
     client: &Client,
-    calls: impl Iterator<Item = (&'a Command, Args<'a>)>,
-) -> Result<Wanted, CommandError> {
-    let mut wanted = Wanted { slot: None, access: Access::default(), may_write: false };
-    for (command, args) in calls {
-        wanted.may_write |= runs_writer(command);
+    commands: impl Iterator<Item = (&'a Command, Args<'a>)>,
+) -> Result<SlotRequest, CommandError> {
+    let mut request = SlotRequest { slot: None, access: Access::default(), may_write: false };
+    for (command, args) in commands {
+        request.may_write |= is_writable_script(command);
         let access = access_of(client, command);
-        wanted.access.write |= access.write;
-        wanted.access.shard_pubsub |= access.shard_pubsub;
-        wanted.access.asking |= access.asking;
-        wanted.access.readonly |= access.readonly;
+        request.access.write |= access.write;
+        request.access.shard_pubsub |= access.shard_pubsub;
+        request.access.asking |= access.asking;
+        request.access.readonly |= access.readonly;
         for key in command.routing_keys(&args).unwrap_or_default() {
             let slot = Key::new(args.at(key.index)).slot;
-            if *wanted.slot.get_or_insert(slot) != slot {
+            if *request.slot.get_or_insert(slot) != slot {
                 return Err(CommandError::CrossSlot);
             }
         }
     }
-    Ok(wanted)
+    Ok(request)
 }
 
-fn refusal(map: &SlotMap, slot: u16, redirect: Redirect<'_>, client: &Client) -> CommandError {
+fn redirect_error(
+    map: &SlotMap,
+    slot: u16,
+    redirect: Redirect<'_>,
+    client: &Client,
+) -> CommandError {
     match map.error(slot, redirect, cluster_viewer(client)) {
         RedirectError::Moved { slot, endpoint } => CommandError::Moved { slot, endpoint },
         RedirectError::Ask { slot, endpoint } => CommandError::Ask { slot, endpoint },
         RedirectError::TryAgain => CommandError::TryAgain,
-        RedirectError::Down(reason) => CommandError::ClusterDown(reason.text()),
+        RedirectError::DownError(reason) => CommandError::ClusterDown(reason.text()),
     }
 }
 
-/// A command, or what MULTI has queued for it, each with the database that is chosen by then.
-fn calls<'a>(
-    core: &'a Core,
+/// Returns the command itself or, inside `MULTI`, the queued commands, each with the database that
+/// it will run in.
+fn commands_with_db<'a>(
+    executor: &'a Executor,
     client: &'a Client,
     command: &'a Command,
     args: &'a Args<'a>,
 ) -> impl Iterator<Item = (u16, &'a Command, Args<'a>)> {
-    let alone = client.multi.is_none().then_some((client.db, command, *args));
+    let single = client.multi.is_none().then_some((client.db, command, *args));
     let mut db = client.db;
     let queue = client.multi.iter().flat_map(|multi| &multi.queue).map(move |queued| {
         let args = queued.args.view();
         if queued.command.spec.name == "select" {
-            // It fails if there is no such database, and the one before is still chosen.
-            let chosen =
-                args.get(1).and_then(parse_i64).and_then(|db| core.server.store.choose(db));
-            db = chosen.unwrap_or(db);
+            // `SELECT` fails for an invalid index, and the previous database stays selected.
+            let selected =
+                args.get(1).and_then(parse_i64).and_then(|db| executor.server.store.select_db(db));
+            db = selected.unwrap_or(db);
         }
         (db, queued.command, args)
     });
-    alone.into_iter().chain(queue)
+    single.into_iter().chain(queue)
 }
 
-/// Whether a command has keys in another database than the chosen one. Which of them were moved cannot be told then.
-fn wants_two_databases(command: &Command, args: &Args<'_>, db: u16) -> bool {
+/// Returns `true` if the command also has a key in another database. The check for migrated keys
+/// cannot handle that.
+fn uses_two_databases(command: &Command, args: &Args<'_>, db: u16) -> bool {
     let named = || command.spec.find_databases.map(|find| find(args)).unwrap_or_default();
     let is_other = |at: usize| args.get(at).and_then(parse_i64) != Some(db.into());
     command.spec.name == "move" || command.spec.name == "copy" && named().into_iter().any(is_other)
 }
 
-/// Which of a command's keys are here.
+/// How many of a command's keys exist on this node.
 #[derive(Default)]
-struct Keys {
+struct KeyPresence {
     present: usize,
     missing: usize,
-    one: bool,
+    is_single_key: bool,
 }
 
-impl Keys {
-    /// The shards of the keys are held.
-    fn of(core: &Core, client: &Client, command: &Command, args: &Args<'_>) -> Keys {
-        let mut keys = Keys { present: 0, missing: 0, one: true };
+impl KeyPresence {
+    /// Counts the keys. Their shards must be latched.
+    fn new(
+        executor: &Executor,
+        client: &Client,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> KeyPresence {
+        let mut keys = KeyPresence { present: 0, missing: 0, is_single_key: true };
         let mut first: Option<Vec<u8>> = None;
-        for (db, command, args) in calls(core, client, command, args) {
-            keys.count(core, db, command, &args, &mut first);
+        for (db, command, args) in commands_with_db(executor, client, command, args) {
+            keys.count(executor, db, command, &args, &mut first);
         }
         keys
     }
 
     fn count(
         &mut self,
-        core: &Core,
+        executor: &Executor,
         db: u16,
         command: &Command,
         args: &Args<'_>,
         first: &mut Option<Vec<u8>>,
     ) {
-        let shards = &core.server.store.shards;
+        let shards = &executor.server.store.shards;
         for key in command.keys(args).unwrap_or_default() {
             let key = Key::new(args.at(key.index));
             if first.get_or_insert_with(|| key.bytes.to_vec()) != key.bytes {
-                self.one = false;
+                self.is_single_key = false;
             }
-            let data = shards.data(&core.held, shards.of_slot(key.slot));
+            let data = shards.data(&executor.held, shards.of_slot(key.slot));
             let found = data.db(db).find(&key);
-            let alive =
-                found.is_some_and(|entry| entry.deadline().is_none_or(|at| at > core.now_ms));
-            if alive {
+            let exists = found
+                .is_some_and(|entry| entry.expires_at_ms().is_none_or(|at| at > executor.now_ms));
+            if exists {
                 self.present += 1;
             } else {
                 self.missing += 1;

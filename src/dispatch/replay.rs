@@ -1,7 +1,9 @@
-//! Running the commands of a log again: nothing is refused, and nothing has expired but what the log deletes.
+//! Replays commands from the AOF, a primary or a slot migration. Admission checks are skipped, and
+//! keys expire only when the log deletes them.
 //!
-//! Their effects were decided when they first ran, so whoever has them run only sees to their order: what
-//! touches the same key, and commands on several keys among the others.
+//! The effects of these commands were decided when they first ran, so replay only has to preserve
+//! their order. Commands on the same key stay in order, and a multi-key command keeps its position
+//! relative to all others.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,32 +11,33 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use super::call::{Origin, call, count_call, execute};
-use super::core::{Busy, Core};
-use super::{gates, routing};
+use super::call::{Origin, call, execute, record_call};
+use super::executor::{Busy, Executor};
+use super::{admission, routing};
 use crate::acl::Account;
 use crate::commands::{Command, CommandError, Run};
 use crate::keyspace::{Key, KeyHint, ReadyKey};
 use crate::protocol::{Args, RespVersion, Span};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, Message};
-use crate::shard::relax;
+use crate::shard::spin_wait;
 
-/// A command of a log, with what is known of it before it runs.
+/// A logged command that has been looked up and is ready to be replayed.
 #[derive(Debug, Clone, Copy)]
-pub struct Logged {
+pub struct ReplayCommand {
     pub command: &'static Command,
     pub db: u16,
-    /// The shard of its one key, and that; others find out themselves what they need.
+    /// The shard and key of a single-key command. Other commands determine their locks when they
+    /// run.
     pub key: Option<(usize, KeyHint)>,
 }
 
-/// Where the log comes from.
+/// Where replayed commands come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Source {
-    /// A file: its commands were counted when they first ran.
+enum ReplaySource {
+    /// A file. Its commands were counted in the statistics when they first ran.
     File,
-    /// Another node.
+    /// Another node, during a slot import.
     Node,
     /// This replica's primary. Some errors stop the replay.
     Primary,
@@ -43,178 +46,180 @@ enum Source {
 /// A command of the primary failed in a way that stops replication.
 #[derive(Debug)]
 pub struct ReplayFailure {
-    pub step: usize,
+    pub index: usize,
     pub command: &'static Command,
-    /// Other workers were running later steps in parallel.
-    pub has_run_later_steps: bool,
+    /// Other workers were running later commands in parallel.
+    pub has_run_later_commands: bool,
 }
 
-impl Logged {
-    /// Looks a command up. The bytes of `args` have to stay where they are until it has run.
-    pub fn of(server: &Server, db: u16, args: &Args<'_>) -> Result<Self, CommandError> {
-        let command = gates::lookup(args)?;
+impl ReplayCommand {
+    /// Looks up a command and checks its arity. The bytes of `args` must not move until it has run.
+    pub fn parse(server: &Server, db: u16, args: &Args<'_>) -> Result<Self, CommandError> {
+        let command = admission::lookup(args)?;
         if !command.spec.arity.accepts(args.len()) || matches!(command.spec.run, Run::Container) {
             return Err(CommandError::WrongArity(command.full_name.clone()));
         }
         let key = command.single_key(args.len()).map(|index| {
             let key = Key::new(args.at(index));
-            (server.store.shards.of_slot(key.slot), KeyHint::of(&key))
+            (server.store.shards.of_slot(key.slot), KeyHint::new(&key))
         });
         Ok(Self { command, db, key })
     }
 }
 
-/// Commands of a log that are run together, with the bytes that they are made of.
+/// A sequence of commands to replay, with the buffer that holds their arguments.
 #[derive(Debug, Default)]
-pub struct Steps {
+pub struct ReplayBatch {
     bytes: Vec<u8>,
     spans: Vec<Span>,
-    steps: Vec<(Logged, Range<usize>)>,
+    commands: Vec<(ReplayCommand, Range<usize>)>,
 }
 
-impl Steps {
+impl ReplayBatch {
     pub fn new(bytes: Vec<u8>, spans: Vec<Span>) -> Self {
-        Self { bytes, spans, steps: Vec::new() }
+        Self { bytes, spans, commands: Vec::new() }
     }
 
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// The arguments that lie at these spans.
+    /// Returns the arguments at `spans`.
     pub fn args(&self, spans: Range<usize>) -> Args<'_> {
         Args::new(&self.bytes, &self.spans[spans])
     }
 
-    /// Where a command ends in the bytes whose last argument lies at this span: behind the end of its line.
+    /// Returns the offset after the command whose last argument is `span`, including the final
+    /// CRLF.
     pub fn end_of(&self, span: usize) -> usize {
         self.spans[span].end as usize + 2
     }
 
-    /// Adds a command, whose arguments lie at these spans.
-    pub fn push(&mut self, logged: Logged, spans: Range<usize>) {
-        self.steps.push((logged, spans));
+    /// Appends a command whose arguments are at `spans`.
+    pub fn push(&mut self, entry: ReplayCommand, spans: Range<usize>) {
+        self.commands.push((entry, spans));
     }
 
     pub fn len(&self) -> usize {
-        self.steps.len()
+        self.commands.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.steps.is_empty()
+        self.commands.is_empty()
     }
 
-    /// Whether one of the commands is such.
-    pub fn any(&self, is_such: impl Fn(&Command) -> bool) -> bool {
-        self.steps.iter().any(|(logged, _)| is_such(logged.command))
+    /// Returns `true` if `predicate` holds for any command.
+    pub fn any(&self, predicate: impl Fn(&Command) -> bool) -> bool {
+        self.commands.iter().any(|(entry, _)| predicate(entry.command))
     }
 
-    fn args_of(&self, step: usize) -> Args<'_> {
-        self.args(self.steps[step].1.clone())
+    fn args_of(&self, position: usize) -> Args<'_> {
+        self.args(self.commands[position].1.clone())
     }
 }
 
-/// Commands on one key each that several cores run behind the gate, which one of them has closed. All that are about
-/// the same shard are in the same part.
+/// Single-key commands that several workers replay while one of them holds the barrier. All
+/// commands for one shard are in the same part.
 #[derive(Debug)]
-pub struct SharedReplay {
-    steps: Arc<Steps>,
+pub struct ParallelReplay {
+    batch: Arc<ReplayBatch>,
     parts: Vec<Vec<usize>>,
-    /// The first part that nobody has begun.
-    next: AtomicUsize,
-    /// Parts that are not done.
-    left: AtomicUsize,
-    /// The first step that failed in a way that stops replication, or `usize::MAX`.
-    failed: AtomicUsize,
-    /// Changed keys that somebody waits for.
+    /// The first part that no worker has claimed.
+    next_part: AtomicUsize,
+    /// Number of parts that have not finished.
+    remaining_parts: AtomicUsize,
+    /// The index of the first command whose failure stops replication, or `usize::MAX`.
+    first_failure: AtomicUsize,
+    /// Changed keys that have blocked clients.
     ready: Mutex<Vec<ReadyKey>>,
-    /// Who stands for the log.
+    /// The client on whose behalf the commands run.
     info: Arc<ClientInfo>,
     user: Option<Arc<Account>>,
 }
 
-/// So many commands are worth a core that helps: it has to be woken.
-const WORTH_HELP: usize = 128;
+/// Number of commands that justify the cost of waking one more worker.
+const COMMANDS_PER_HELPER_MIN: usize = 128;
 
-impl Core {
-    /// Commands that [`Core::replay`] runs at the most: their keys are fetched into the cache together.
-    pub const REPLAY_MAX: usize = 32;
+impl Executor {
+    /// Maximum number of commands in one call of [`Executor::replay`]. Their keys are prefetched
+    /// together.
+    pub const REPLAY_WINDOW_MAX: usize = 32;
 
-    /// Runs commands in their order, as many as a window holds. Answers how many ran: none where something is
-    /// busy that the first needs. `client` stands for the log.
+    /// Replays up to one window of commands from a file, in order, on behalf of `client`. Returns
+    /// how many ran, which is 0 if the first command cannot get its locks.
     pub fn replay<'a>(
         &mut self,
         client: &mut Client,
-        commands: &[Logged],
+        commands: &[ReplayCommand],
         args: impl Fn(usize) -> Args<'a>,
     ) -> usize {
-        // What is read from a log is not written to it again.
-        let is_logged = std::mem::take(&mut self.effects.log.is_on);
-        let mut count = self.replay_some(client, commands, &args, Source::File);
-        if count == 0 && commands.first().is_some_and(|logged| logged.key.is_none()) {
-            let replayed = self.replay_other(client, commands[0], &args(0), Source::File);
+        // Commands loaded from a file must not be logged again.
+        let is_logged = std::mem::take(&mut self.effects.log.is_enabled);
+        let mut count = self.replay_single_key_prefix(client, commands, &args, ReplaySource::File);
+        if count == 0 && commands.first().is_some_and(|entry| entry.key.is_none()) {
+            let replayed = self.replay_general(client, commands[0], &args(0), ReplaySource::File);
             count = usize::from(replayed.is_ok());
         }
-        self.effects.log.is_on = is_logged;
+        self.effects.log.is_enabled = is_logged;
         count
     }
 
-    /// The same for commands of another node's log, from the step `first` on, which add to the data here. What they do is
-    /// logged.
-    pub fn adopt(
+    /// Like [`Executor::replay`], for commands imported from another node, starting at index
+    /// `first`. Their effects are logged.
+    pub fn replay_imported(
         &mut self,
         client: &mut Client,
-        steps: &Steps,
+        batch: &ReplayBatch,
         first: usize,
     ) -> Result<usize, Busy> {
-        let window = steps.steps[first..].iter().take(Self::REPLAY_MAX);
-        let commands: Vec<Logged> = window.map(|(logged, _)| *logged).collect();
-        let args = |index| steps.args_of(first + index);
-        match self.replay_some(client, &commands, &args, Source::Node) {
-            0 => self.replay_other(client, commands[0], &args(0), Source::Node).map(|_| 1),
+        let window = batch.commands[first..].iter().take(Self::REPLAY_WINDOW_MAX);
+        let commands: Vec<ReplayCommand> = window.map(|(entry, _)| *entry).collect();
+        let args = |index| batch.args_of(first + index);
+        match self.replay_single_key_prefix(client, &commands, &args, ReplaySource::Node) {
+            0 => self.replay_general(client, commands[0], &args(0), ReplaySource::Node).map(|_| 1),
             count => Ok(count),
         }
     }
 
-    /// Checks that `client` has permission to run the steps from `first` on. A denial is recorded
+    /// Checks that `client` has permission to run the commands from `first` on. A denial is recorded
     /// in ACL LOG.
-    pub fn authorize_steps(
+    pub fn authorize_batch(
         &mut self,
         client: &mut Client,
-        steps: &Steps,
+        batch: &ReplayBatch,
         first: usize,
     ) -> Result<(), CommandError> {
-        let result = (first..steps.len()).try_for_each(|step| {
-            let Logged { command, db, .. } = steps.steps[step].0;
+        let result = (first..batch.len()).try_for_each(|index| {
+            let ReplayCommand { command, db, .. } = batch.commands[index].0;
             client.db = db;
-            gates::admit(self, client, command, &steps.args_of(step))
+            admission::check_request(self, client, command, &batch.args_of(index))
         });
-        self.log_refusals();
+        self.flush_acl_log();
         result
     }
 
-    /// Runs the first commands that are on one key each, if their shards are free.
-    fn replay_some<'a>(
+    /// Replays the leading single-key commands whose shards can be latched. Returns how many ran.
+    fn replay_single_key_prefix<'a>(
         &mut self,
         client: &mut Client,
-        commands: &[Logged],
+        commands: &[ReplayCommand],
         args: &impl Fn(usize) -> Args<'a>,
-        source: Source,
+        source: ReplaySource,
     ) -> usize {
         let server = self.server.clone();
         let shards = &server.store.shards;
         let mut count = 0;
-        for logged in commands.iter().take(Self::REPLAY_MAX) {
-            let Some((shard, key)) = logged.key else { break };
+        for entry in commands.iter().take(Self::REPLAY_WINDOW_MAX) {
+            let Some((shard, key)) = entry.key else { break };
             if !shards.try_lock(&mut self.held, shard) {
                 break;
             }
             let data = shards.data(&self.held, shard);
-            if data.waiters.is_awaited(key.hash) {
-                // Who is served may need other shards.
+            if data.waiters.has_waiters(key.hash) {
+                // Serving the blocked client may need other shards.
                 break;
             }
-            data.db(logged.db).prefetch_table(key.slot);
+            data.db(entry.db).prefetch_table(key.slot);
             count += 1;
         }
         self.replay_window(client, &commands[..count], args, source);
@@ -222,158 +227,170 @@ impl Core {
         count
     }
 
-    /// Runs commands on one key each, whose shards are held and whose tables are on their way into the cache.
+    /// Replays single-key commands whose shards are latched and whose tables are being prefetched.
     /// Stops at a command whose failure stops replication, and returns its index.
     fn replay_window<'a>(
         &mut self,
         client: &mut Client,
-        window: &[Logged],
+        window: &[ReplayCommand],
         args: &impl Fn(usize) -> Args<'a>,
-        source: Source,
+        source: ReplaySource,
     ) -> Option<usize> {
         let shards = &self.server.store.shards;
         let parts = || {
-            let keys = window.iter().filter_map(|logged| Some((logged.db, logged.key?)));
+            let keys = window.iter().filter_map(|entry| Some((entry.db, entry.key?)));
             keys.map(|(db, (shard, key))| (shards.data(&self.held, shard).db(db), key))
         };
         parts().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
         parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
         let mut out = Vec::new();
-        for (index, logged) in window.iter().enumerate() {
-            client.db = logged.db;
+        for (index, entry) in window.iter().enumerate() {
+            client.db = entry.db;
             self.keys.clear();
-            self.keys.extend(logged.key.map(|(_, key)| key));
-            if !self.replay_locked(client, logged.command, &args(index), &mut out, source) {
+            self.keys.extend(entry.key.map(|(_, key)| key));
+            if !self.replay_locked(client, entry.command, &args(index), &mut out, source) {
                 return Some(index);
             }
         }
         None
     }
 
-    /// Runs a range of the primary's commands in their order, with every shard held, until one
-    /// fails in a way that stops replication. Where many in a row are on one key each, other cores
-    /// help.
-    pub fn replay_held(
+    /// Replays a range of the primary's commands in order, until one fails in a way that stops
+    /// replication. All shards must be held. Long runs of single-key commands are spread over
+    /// several workers.
+    pub fn replay_from_primary(
         &mut self,
         client: &mut Client,
-        steps: &Arc<Steps>,
+        batch: &Arc<ReplayBatch>,
         range: Range<usize>,
     ) -> Option<ReplayFailure> {
-        assert!(self.held.holds_all(), "others may look on");
+        assert!(
+            self.held.holds_all(),
+            "replaying the primary's stream requires all shards to be held"
+        );
         let mut next = range.start;
         while next < range.end {
-            let has_key = |(logged, _): &&(Logged, Range<usize>)| logged.key.is_some();
-            let count = steps.steps[next..range.end].iter().take_while(has_key).count();
-            let helpers = self.server.cores().min(count / WORTH_HELP);
+            let has_key = |(entry, _): &&(ReplayCommand, Range<usize>)| entry.key.is_some();
+            let count = batch.commands[next..range.end].iter().take_while(has_key).count();
+            let helpers = self.server.worker_count().min(count / COMMANDS_PER_HELPER_MIN);
             let failed = if count == 0 {
-                let (logged, source) = (steps.steps[next].0, Source::Primary);
-                let result = self.replay_other(client, logged, &steps.args_of(next), source);
+                let (entry, source) = (batch.commands[next].0, ReplaySource::Primary);
+                let result = self.replay_general(client, entry, &batch.args_of(next), source);
                 let continues = result.unwrap_or_else(|Busy| {
-                    self.report_failure(logged.command, "-ERR its keys are locked", source)
+                    self.report_failure(entry.command, "-ERR its keys are locked", source)
                 });
                 (!continues).then_some(next)
             } else if helpers > 1 {
-                self.replay_together(client, steps, next..next + count, helpers)
+                self.replay_in_parallel(client, batch, next..next + count, helpers)
             } else {
-                let mut window = Vec::with_capacity(Self::REPLAY_MAX);
-                (next..next + count).step_by(Self::REPLAY_MAX).find_map(|begin| {
-                    let end = (begin + Self::REPLAY_MAX).min(next + count);
+                let mut window = Vec::with_capacity(Self::REPLAY_WINDOW_MAX);
+                (next..next + count).step_by(Self::REPLAY_WINDOW_MAX).find_map(|start| {
+                    let end = (start + Self::REPLAY_WINDOW_MAX).min(next + count);
                     window.clear();
-                    window.extend(steps.steps[begin..end].iter().map(|(logged, _)| *logged));
+                    window.extend(batch.commands[start..end].iter().map(|(entry, _)| *entry));
                     self.prefetch_tables(&window);
-                    let args = |index| steps.args_of(begin + index);
-                    self.replay_window(client, &window, &args, Source::Primary).map(|at| begin + at)
+                    let args = |index| batch.args_of(start + index);
+                    self.replay_window(client, &window, &args, ReplaySource::Primary)
+                        .map(|at| start + at)
                 })
             };
-            if let Some(step) = failed {
-                let command = steps.steps[step].0.command;
-                return Some(ReplayFailure { step, command, has_run_later_steps: helpers > 1 });
+            if let Some(position) = failed {
+                let command = batch.commands[position].0.command;
+                return Some(ReplayFailure {
+                    index: position,
+                    command,
+                    has_run_later_commands: helpers > 1,
+                });
             }
             next += count.max(1);
         }
         None
     }
 
-    /// Runs commands on one key each on so many cores. Returns the first step whose failure stops
-    /// replication; all steps before it have run.
-    fn replay_together(
+    /// Replays single-key commands on `worker_count` workers. Returns the index of the first
+    /// command whose failure stops replication; all earlier commands have run.
+    fn replay_in_parallel(
         &mut self,
         client: &Client,
-        steps: &Arc<Steps>,
+        batch: &Arc<ReplayBatch>,
         range: Range<usize>,
-        cores: usize,
+        worker_count: usize,
     ) -> Option<usize> {
-        // Small ones, so that all cores end at the same time.
-        let count = range.len() / (2 * Self::REPLAY_MAX);
-        let mut parts = vec![Vec::with_capacity(3 * Self::REPLAY_MAX); count];
-        for step in range {
-            let shard = steps.steps[step].0.key.map_or(0, |(shard, _)| shard);
-            parts[shard % count].push(step);
+        // Use small parts, so that all workers finish at about the same time.
+        let count = range.len() / (2 * Self::REPLAY_WINDOW_MAX);
+        let mut parts = vec![Vec::with_capacity(3 * Self::REPLAY_WINDOW_MAX); count];
+        for position in range {
+            let shard = batch.commands[position].0.key.map_or(0, |(shard, _)| shard);
+            parts[shard % count].push(position);
         }
-        let replay = Arc::new(SharedReplay {
-            steps: steps.clone(),
-            next: AtomicUsize::new(0),
-            left: AtomicUsize::new(parts.len()),
+        let replay = Arc::new(ParallelReplay {
+            batch: batch.clone(),
+            next_part: AtomicUsize::new(0),
+            remaining_parts: AtomicUsize::new(parts.len()),
             parts,
-            failed: AtomicUsize::new(usize::MAX),
+            first_failure: AtomicUsize::new(usize::MAX),
             ready: Mutex::default(),
             info: client.info.clone(),
             user: client.user.clone(),
         });
-        let others = (0..self.server.cores()).filter(|core| *core != self.id);
-        for core in others.take(cores - 1) {
-            self.server.post(core, Message::Help(replay.clone()));
+        let others = (0..self.server.worker_count()).filter(|worker| *worker != self.worker_id);
+        for worker in others.take(worker_count - 1) {
+            self.server.post(worker, Message::HelpReplay(replay.clone()));
         }
-        self.share_gate(|core| {
-            core.help(&replay);
-            let mut rounds = 0;
-            while replay.left.load(Ordering::Acquire) > 0 {
-                rounds += 1;
-                relax(rounds);
+        self.share_barrier(|executor| {
+            executor.help_replay(&replay);
+            let mut spins = 0;
+            while replay.remaining_parts.load(Ordering::Acquire) > 0 {
+                spins += 1;
+                spin_wait(spins);
             }
         });
         self.effects.ready.append(&mut replay.ready.lock());
-        Some(replay.failed.load(Ordering::Relaxed)).filter(|step| *step != usize::MAX)
+        Some(replay.first_failure.load(Ordering::Relaxed))
+            .filter(|position| *position != usize::MAX)
     }
 
-    /// Runs the parts that nobody has begun. Outside of a batch, or by who has closed the gate.
-    #[expect(unsafe_code, reason = "locks shards behind the gate of another worker")]
-    pub fn help(&mut self, replay: &SharedReplay) {
+    /// Claims and replays parts until none is left. The caller must be outside a batch or hold the
+    /// barrier.
+    #[expect(unsafe_code, reason = "latches shards under the barrier of another worker")]
+    pub fn help_replay(&mut self, replay: &ParallelReplay) {
         let mut client = None;
-        while let Some(part) = replay.parts.get(replay.next.fetch_add(1, Ordering::Relaxed)) {
+        while let Some(part) = replay.parts.get(replay.next_part.fetch_add(1, Ordering::Relaxed)) {
             let client = client.get_or_insert_with(|| {
-                // Nobody has told this core whether there is a log since the gate was closed.
-                self.look_at_log();
+                // Logging may have been enabled or disabled since this worker's last batch.
+                self.refresh_log_state();
                 let (info, user) = (replay.info.clone(), replay.user.clone());
                 let mut client = Client::proxy(info, user, 0, RespVersion::Resp2);
-                client.flags.set(ClientFlags::LOG, true);
+                client.flags.set(ClientFlags::REPLAY, true);
                 client
             });
-            // SAFETY: the owner of the gate shares it until `left` is zero, and this part counts
-            // in `left` until the call has returned.
-            unsafe { self.in_shared_gate(|core| core.replay_part(client, replay, part)) };
-            replay.left.fetch_sub(1, Ordering::Release);
+            // SAFETY: the holder of the barrier shares it until `remaining_parts` is zero, and this
+            // part counts in `remaining_parts` until the call has returned.
+            unsafe {
+                self.in_shared_barrier(|executor| executor.replay_part(client, replay, part))
+            };
+            replay.remaining_parts.fetch_sub(1, Ordering::Release);
         }
     }
 
-    /// Runs one part of a shared replay. No other worker uses the shards of this part.
-    fn replay_part(&mut self, client: &mut Client, replay: &SharedReplay, part: &[usize]) {
-        let steps = &replay.steps;
-        let mut window = Vec::with_capacity(Self::REPLAY_MAX);
-        for chunk in part.chunks(Self::REPLAY_MAX) {
-            if chunk[0] > replay.failed.load(Ordering::Relaxed) {
+    /// Replays one part. No other worker uses the shards of this part.
+    fn replay_part(&mut self, client: &mut Client, replay: &ParallelReplay, part: &[usize]) {
+        let batch = &replay.batch;
+        let mut window = Vec::with_capacity(Self::REPLAY_WINDOW_MAX);
+        for chunk in part.chunks(Self::REPLAY_WINDOW_MAX) {
+            if chunk[0] > replay.first_failure.load(Ordering::Relaxed) {
                 break;
             }
             window.clear();
-            window.extend(chunk.iter().map(|step| steps.steps[*step].0));
-            for (shard, _) in window.iter().filter_map(|logged| logged.key) {
-                let is_free = self.server.store.shards.spin_lock(&mut self.held, shard);
-                assert!(is_free, "only one part is about shard {shard}");
+            window.extend(chunk.iter().map(|position| batch.commands[*position].0));
+            for (shard, _) in window.iter().filter_map(|entry| entry.key) {
+                let is_latched = self.server.store.shards.spin_lock(&mut self.held, shard);
+                assert!(is_latched, "shard {shard} belongs to only one part");
             }
             self.prefetch_tables(&window);
-            let args = |at: usize| steps.args_of(chunk[at]);
-            if let Some(at) = self.replay_window(client, &window, &args, Source::Primary) {
-                replay.failed.fetch_min(chunk[at], Ordering::Relaxed);
+            let args = |at: usize| batch.args_of(chunk[at]);
+            if let Some(at) = self.replay_window(client, &window, &args, ReplaySource::Primary) {
+                replay.first_failure.fetch_min(chunk[at], Ordering::Relaxed);
             }
             if !self.effects.ready.is_empty() {
                 replay.ready.lock().append(&mut self.effects.ready);
@@ -382,39 +399,42 @@ impl Core {
         }
     }
 
-    /// Asks for the tables of the keys of some commands.
-    fn prefetch_tables(&self, window: &[Logged]) {
+    /// Prefetches the hash tables for the keys of `window`.
+    fn prefetch_tables(&self, window: &[ReplayCommand]) {
         let shards = &self.server.store.shards;
-        for Logged { db, key, .. } in window {
+        for ReplayCommand { db, key, .. } in window {
             if let Some((shard, key)) = key {
                 shards.data(&self.held, *shard).db(*db).prefetch_table(key.slot);
             }
         }
     }
 
-    /// Runs a command that has not one key, or several. Returns false if replication must stop.
-    fn replay_other(
+    /// Replays a command that cannot run in a window, acquiring its locks first. Returns `false` if
+    /// replication must stop.
+    fn replay_general(
         &mut self,
         client: &mut Client,
-        Logged { command, db, .. }: Logged,
+        ReplayCommand { command, db, .. }: ReplayCommand,
         args: &Args<'_>,
-        source: Source,
+        source: ReplaySource,
     ) -> Result<bool, Busy> {
         client.db = db;
         let mut out = Vec::new();
-        routing::note_keys(self, command, args);
-        let set = routing::shards_of_keys(self);
-        let run = |core: &mut Core| core.replay_locked(client, command, args, &mut out, source);
+        routing::load_keys(self, command, args);
+        let set = routing::shards_of_current_keys(self);
+        let run = |executor: &mut Executor| {
+            executor.replay_locked(client, command, args, &mut out, source)
+        };
         match command.spec.run {
             Run::Local(_) | Run::Container => {
-                // What is held stays so where this is a step among others.
-                Ok(self.section(run))
+                // If this is nested in a larger section, its locks stay held.
+                Ok(self.run_section(run))
             }
             Run::OnShard(_) => self.with_shards(&set, run),
-            Run::Gated(_) => self.with_gate(run),
-            // They take their own locks.
-            Run::Flow(_) | Run::Exec | Run::Script { .. } | Run::Reaching(_) => {
-                call(self, client, command, args, &mut out, Origin::Log).map_err(|_| Busy)?;
+            Run::Exclusive(_) => self.with_barrier(run),
+            // These commands take their own locks.
+            Run::Manual(_) | Run::Exec | Run::Script { .. } | Run::Extending(_) => {
+                call(self, client, command, args, &mut out, Origin::Replay).map_err(|_| Busy)?;
                 let reply = || String::from_utf8_lossy(&out);
                 Ok(!out.starts_with(b"-")
                     || self.report_failure(command, reply().trim_end(), source))
@@ -422,23 +442,25 @@ impl Core {
         }
     }
 
-    /// Runs a command whose locks are held. Returns false if replication must stop.
+    /// Replays a command whose locks are held. Returns `false` if replication must stop.
     fn replay_locked(
         &mut self,
         client: &mut Client,
         command: &'static Command,
         args: &Args<'_>,
         out: &mut Vec<u8>,
-        source: Source,
+        source: ReplaySource,
     ) -> bool {
-        let (Run::OnShard(run) | Run::Gated(run) | Run::Local(run)) = command.spec.run else {
-            unreachable!("others take their own locks")
+        let (Run::OnShard(handler) | Run::Exclusive(handler) | Run::Local(handler)) =
+            command.spec.run
+        else {
+            unreachable!("other commands take their own locks")
         };
         let start = self.ticks();
-        let (result, _) = execute(self, client, command, run, args, out, Origin::Log);
-        if source != Source::File {
+        let (result, _) = execute(self, client, command, handler, args, out, Origin::Replay);
+        if source != ReplaySource::File {
             let ticks = self.ticks().wrapping_sub(start);
-            count_call(self, &client.info, command, args, (ticks, 0));
+            record_call(self, &client.info, command, args, (ticks, 0));
             self.stats.commands[command.id].failed.add(result.is_err().into());
         }
         let mut continues = true;
@@ -450,12 +472,13 @@ impl Core {
             continues = self.report_failure(command, &error, source);
         }
         out.clear();
-        self.shared.clear();
+        self.shared_reply_parts.clear();
         continues
     }
 
-    /// Counts and logs an error reply to a replayed command. Returns false if replication must stop.
-    fn report_failure(&self, command: &Command, error: &str, source: Source) -> bool {
+    /// Counts and logs an error reply to a replayed command. Returns `false` if replication must
+    /// stop.
+    fn report_failure(&self, command: &Command, error: &str, source: ReplaySource) -> bool {
         self.stats.unexpected_error_replies.add(1);
         let (me, other) = match self.server.replication.is_replica() {
             true => ("replica", "primary"),
@@ -466,6 +489,6 @@ impl Core {
              command '{}'",
             command.full_name
         );
-        source != Source::Primary || !self.server.halts_on_error(command, error)
+        source != ReplaySource::Primary || !self.server.halts_on_error(command, error)
     }
 }

@@ -1,54 +1,56 @@
-//! Scripts: the locks they run under, and the gates that their commands pass.
+//! Runs scripts and functions: acquires their locks and checks the commands that they call.
 //!
-//! A script is a unit (see [`super::unit`]): it runs with the shards of its declared keys held, and a command
-//! on another key takes that key's shard too if it is free. If it is not, the script is abandoned, what it has
-//! done is undone, and it runs again.
+//! A script is a restartable transaction (see [`super::restartable`]). It starts with the shards of
+//! its declared keys latched. A command on another key also latches that key's shard if it is free.
+//! Otherwise the script is aborted, rolled back and run again.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::aside::{ASIDE_KEYS_MAX, Names, Step, aside_after_us};
 use super::call::Origin;
-use super::core::Core;
-use super::flow::OwnLocks;
-use super::turns::Resume;
-use super::unit::Lack;
-use super::{access, departure, gates, heavy_part, monitor, redirect, routing};
-use crate::acl::Context;
+use super::detach::{DETACH_KEYS_MAX, KeyNames, TransactionState, detach_after_us};
+use super::executor::Executor;
+use super::fiber::ResumePolicy;
+use super::flow::CommandLocks;
+use super::restartable::LockConflict;
+use super::{access, admission, key_locks, monitor, offload_nested, redirect, routing};
+use crate::acl::DenialContext;
 use crate::commands::{
     Command, CommandError, CommandResult, CommandTable, FindScriptFn, Flags, Group, Run,
 };
 use crate::keyspace::{Key, KeyHint};
 use crate::protocol::{Args, OwnedArgs, RespVersion};
 use crate::scripting::{
-    CallEnd, Callee, Interrupt, LogLevel, ReplicationTargets, ScriptCall, ScriptFlags, ScriptHost,
-    ScriptOutcome, ScriptResp, SlowFunction, UnknownCommand,
+    CallOutcome, Callee, Interrupt, LogLevel, ReplicationTargets, ScriptCall, ScriptFlags,
+    ScriptHost, ScriptOutcome, ScriptResp, SlowFunction, UnknownCommand,
 };
 use crate::server::Server;
 use crate::session::{Client, ClientFlags};
 use crate::shard::ShardSet;
 
-/// A script's keys that are fetched into the cache before it runs.
+/// Maximum number of declared keys that are prefetched before a script runs.
 const PREFETCHED_KEYS_MAX: usize = 16;
 
-/// What a script's commands take over from the client.
-const INHERITED: ClientFlags = ClientFlags::NO_TOUCH
+/// The client flags that the commands of a script inherit.
+const INHERITED_FLAGS: ClientFlags = ClientFlags::NO_TOUCH
     .or(ClientFlags::READONLY)
     .or(ClientFlags::ASKING)
     .or(ClientFlags::IMPORT_SOURCE)
     .or(ClientFlags::TRACKING)
     .or(ClientFlags::CACHING);
 
-/// Among more declared keys than these, one is searched by halves.
-const FEW_KEYS: usize = 16;
+/// With more declared keys than this, key lookups use binary search.
+const LINEAR_SEARCH_KEYS_MAX: usize = 16;
 
-/// How long a function runs before FUNCTION STATS tells of it. Nobody else could ask any sooner on one core.
-const SLOW: Duration = Duration::from_millis(1);
+/// How long a function runs before it appears in `FUNCTION STATS`. With one worker, no other client
+/// could ask any sooner.
+const SLOW_FUNCTION_THRESHOLD: Duration = Duration::from_millis(1);
 
-/// The flags of a command as it is called here: what a script declares stands for those of the command.
-pub(super) fn flags_of(server: &Server, command: &Command, args: &Args<'_>) -> Flags {
+/// Returns the flags of a command for this call. The flags that a script declares override those of
+/// `EVAL` or `FCALL`.
+pub(super) fn effective_flags(server: &Server, command: &Command, args: &Args<'_>) -> Flags {
     let Run::Script { declared, .. } = command.spec.run else { return command.flags };
     let Some(script) = declared(&server.scripting, args) else { return command.flags };
     let replaced = Flags::STALE.or(Flags::DENYOOM).or(Flags::WRITE).or(Flags::MAY_REPLICATE);
@@ -65,41 +67,41 @@ pub(super) fn flags_of(server: &Server, command: &Command, args: &Args<'_>) -> F
     flags
 }
 
-/// A script or function with what it is called with.
+/// A script or function with its keys and arguments.
 #[derive(Debug, Clone, Copy)]
-struct ScriptRun<'a> {
+struct ScriptInvocation<'a> {
     callee: &'a Callee,
     keys: &'a [&'a [u8]],
     args: &'a [&'a [u8]],
-    /// The command that has called it.
+    /// The complete `EVAL` or `FCALL` request.
     command: &'a Args<'a>,
-    /// EVAL_RO, EVALSHA_RO and FCALL_RO.
+    /// Set for `EVAL_RO`, `EVALSHA_RO` and `FCALL_RO`.
     read_only: bool,
     /// The script was queued by MULTI.
     is_in_transaction: bool,
 }
 
-impl ScriptRun<'_> {
-    fn names(&self) -> Option<Names> {
+impl ScriptInvocation<'_> {
+    fn key_names(&self) -> Option<KeyNames> {
         let names = self.keys.iter().map(|key| Box::from(*key));
-        (names.len() <= ASIDE_KEYS_MAX).then(|| names.collect())
+        (names.len() <= DETACH_KEYS_MAX).then(|| names.collect())
     }
 }
 
-/// The command that stops it.
+/// Returns the name of the command that kills `callee`.
 fn kill_command(callee: &Callee) -> &'static str {
     if callee.is_function() { "FUNCTION KILL" } else { "SCRIPT KILL" }
 }
 
-/// What it is told that was stopped.
-fn killed(callee: &Callee) -> &'static str {
+/// Returns the error message for a killed script or function.
+fn killed_message(callee: &Callee) -> &'static str {
     match callee.is_function() {
         true => "Script killed by user with FUNCTION KILL.",
         false => "Script killed by user with SCRIPT KILL.",
     }
 }
 
-/// Why a script may not run now, by what it has declared, so far as its command was not refused for that.
+/// Checks the conditions in a script's declared flags that the admission checks have not covered.
 fn check_flags(server: &Server, flags: ScriptFlags, read_only: bool) -> CommandResult {
     if flags.no_cluster && server.is_cluster {
         return Err(CommandError::err("Can not run script on cluster, 'no-cluster' flag is set."));
@@ -115,14 +117,14 @@ fn check_flags(server: &Server, flags: ScriptFlags, read_only: bool) -> CommandR
     Ok(())
 }
 
-/// Runs the script that a command calls, and writes its reply.
+/// Runs the script or function that the command names, and writes its reply.
 pub(super) fn eval(
-    locks: &mut OwnLocks<'_>,
+    locks: &mut CommandLocks<'_>,
     find: FindScriptFn,
     read_only: bool,
     out: &mut Vec<u8>,
 ) -> CommandResult {
-    let server = locks.core.server.clone();
+    let server = locks.executor.server.clone();
     let argv = locks.args;
     let found = find(&server.scripting, argv).and_then(|(callee, key_count)| {
         check_flags(&server, callee.flags(), read_only)?;
@@ -131,164 +133,171 @@ pub(super) fn eval(
     let (callee, key_count) = match found {
         Ok(found) => found,
         Err(error) => {
-            // The monitors see the call all the same.
-            monitor::feed_script(locks.core, locks.client, argv);
+            // Monitors see the call even though it fails.
+            monitor::feed_always(locks.executor, locks.client, argv);
             return Err(error);
         }
     };
     let mut rest = SmallVec::<[&[u8]; 16]>::new();
     rest.extend(argv.from(3).iter());
     let (names, args) = rest.split_at(key_count);
-    let is_own = locks.is_own;
-    let run = &ScriptRun {
+    let is_top_level = locks.is_top_level;
+    let invocation = &ScriptInvocation {
         callee: &callee,
         keys: names,
         args,
         command: argv,
         read_only,
-        is_in_transaction: !is_own,
+        is_in_transaction: !is_top_level,
     };
     if let Callee::Script(script) = &callee {
         server.scripting.cache.touch(script);
     }
     let mut keys = SmallVec::<[Key<'_>; 8]>::new();
-    keys.extend(names.iter().enumerate().map(|(n, key)| routing::noted_key(locks.core, n, key)));
+    keys.extend(
+        names.iter().enumerate().map(|(n, key)| routing::cached_key(locks.executor, n, key)),
+    );
     let mut set = ShardSet::EMPTY;
     keys.iter().for_each(|key| set.insert(server.store.shards.of_slot(key.slot)));
-    let outcome = locks.run_unit(&set, |core, client| {
-        // Else its transaction is the step.
-        if is_own {
-            core.step = Step { stays: keys.len() > ASIDE_KEYS_MAX, ..Step::default() };
+    let outcome = locks.run_restartable(&set, |executor, client| {
+        // Inside `EXEC`, the transaction state belongs to the `EXEC`.
+        if is_top_level {
+            executor.transaction = TransactionState {
+                must_stay_attached: keys.len() > DETACH_KEYS_MAX,
+                ..TransactionState::default()
+            };
         }
-        let before = out.len();
-        let ended = run_locked(core, client, out, run, &keys);
-        if ended.is_err() {
-            out.truncate(before);
+        let reply_start = out.len();
+        let result = run_locked(executor, client, out, invocation, &keys);
+        if result.is_err() {
+            out.truncate(reply_start);
         }
-        ended
+        result
     })?;
-    server.scripting.note_bytes(locks.core.id, &callee);
+    server.scripting.record_memory_usage(locks.executor.worker_id, &callee);
     match outcome {
         ScriptOutcome::Replied => Ok(()),
-        ScriptOutcome::RepliedWith(errors) => {
-            let (stats, made_up) = (&locks.core.stats, &errors.made_up);
-            stats.errors.add(made_up.len() as u64);
-            made_up.iter().for_each(|text| server.journal.errors.add_made_up(text));
-            let failures = u64::from(errors.counted) + u64::from(!made_up.is_empty());
+        ScriptOutcome::RepliedWithErrors(errors) => {
+            let (stats, custom_errors) = (&locks.executor.stats, &errors.from_script);
+            stats.errors.add(custom_errors.len() as u64);
+            custom_errors.iter().for_each(|text| server.journal.errors.add_custom(text));
+            let failures = u64::from(errors.has_counted) + u64::from(!custom_errors.is_empty());
             stats.commands[locks.command.id].failed.add(failures);
             Ok(())
         }
-        // The command that failed inside has counted the error.
+        // The failed command inside the script has already counted the error.
         ScriptOutcome::Failed { counted: true } => {
-            locks.core.stats.commands[locks.command.id].failed.add(1);
+            locks.executor.stats.commands[locks.command.id].failed.add(1);
             Ok(())
         }
         ScriptOutcome::Failed { counted: false } => Err(CommandError::Replied),
     }
 }
 
-/// Runs a script with its locks held; it may lack some.
+/// Runs one attempt of a script, with the shards of its declared keys latched. Fails on a lock
+/// conflict.
 fn run_locked(
-    core: &mut Core,
+    executor: &mut Executor,
     client: &mut Client,
     out: &mut Vec<u8>,
-    run: &ScriptRun<'_>,
+    invocation: &ScriptInvocation<'_>,
     keys: &[Key<'_>],
-) -> Result<ScriptOutcome, Lack> {
-    monitor::feed_script(core, client, run.command);
-    // While Lua gets going, what the script will look at comes into the cache.
-    let parts = || {
-        let shards = &core.server.store.shards;
+) -> Result<ScriptOutcome, LockConflict> {
+    monitor::feed_always(executor, client, invocation.command);
+    // Prefetch the declared keys while the Lua call is being set up.
+    let lookups = || {
+        let shards = &executor.server.store.shards;
         let keys = keys.iter().take(PREFETCHED_KEYS_MAX);
-        keys.map(|key| (shards.data(&core.held, shards.of_slot(key.slot)).db(client.db), key))
+        keys.map(|key| (shards.data(&executor.held, shards.of_slot(key.slot)).db(client.db), key))
     };
-    parts().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
-    let server = core.server.clone();
-    // Lent, not copied: all cores would count the holders of a user.
+    lookups().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
+    let server = executor.server.clone();
+    // Move the user instead of cloning it: all workers would contend for its reference count.
     let user = client.user.take();
     let mut proxy = Client::proxy(client.info.clone(), user, client.db, RespVersion::Resp2);
-    proxy.flags.0 |= client.flags.0 & INHERITED.0;
+    proxy.flags.0 |= client.flags.0 & INHERITED_FLAGS.0;
     proxy.tracking = client.tracking.clone();
-    // WAIT asks who has it.
-    proxy.logged = client.logged;
+    // `WAIT` in a script needs the client's last write offset.
+    proxy.write_offset = client.write_offset;
     let resp = if client.is_resp3() { ScriptResp::Resp3 } else { ScriptResp::Resp2 };
-    let call = ScriptCall { keys: run.keys, args: run.args, resp };
-    let started = core.ticks();
-    parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
+    let call = ScriptCall { keys: invocation.keys, args: invocation.args, resp };
+    let started = executor.ticks();
+    lookups().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
     let slot = keys.first().map(|key| key.slot);
-    let flags = run.callee.flags();
-    let is_short_of_memory = core.ceiling.is_out && !flags.allow_oom;
-    let ticks_of_others = core.turn.map_or(0, |turn| turn.ticks_of_others);
-    let (args, inner_keys) = std::mem::take(&mut core.script_room);
+    let flags = invocation.callee.flags();
+    let was_oom_at_start = executor.eviction.is_oom && !flags.allow_oom;
+    let other_fiber_ticks =
+        executor.time_slice.map_or(0, |time_slice| time_slice.other_fiber_ticks);
+    let (args, inner_keys) = std::mem::take(&mut executor.script_buffers);
     let mut host = Host {
-        core,
+        executor,
         client: proxy,
-        run,
+        invocation,
         flags,
-        is_obeyed: client.flags.has(ClientFlags::LOG),
-        read_only: run.read_only || flags.no_writes,
+        is_replay: client.flags.has(ClientFlags::REPLAY),
+        read_only: invocation.read_only || flags.no_writes,
         slot,
         args,
         keys: inner_keys,
         started,
-        is_short_of_memory,
-        ticks_of_others,
+        was_oom_at_start,
+        other_fiber_ticks,
         sorted_keys: Vec::new(),
         has_written: false,
-        is_shown: false,
-        lack: None,
+        is_in_function_stats: false,
+        conflict: None,
     };
-    let outcome = server.scripting.run(run.callee, &call, &mut host, out);
-    server.scripting.running.end(host.core.seat());
-    host.core.come_back(host.client.id);
-    let (lack, slot, commands) = (host.lack.take(), host.slot, host.client.commands);
-    if host.is_shown {
-        *server.scripting.slow_functions[host.core.seat()].lock() = None;
+    let outcome = server.scripting.run(invocation.callee, &call, &mut host, out);
+    server.scripting.running.finish(host.executor.executor_id());
+    host.executor.reattach(host.client.id);
+    let (conflict, slot, commands) = (host.conflict.take(), host.slot, host.client.commands);
+    if host.is_in_function_stats {
+        *server.scripting.slow_functions[host.executor.executor_id()].lock() = None;
     }
     client.user = host.client.user.take();
-    host.core.script_room = (host.args, host.keys);
-    core.effects.log.is_muted = false;
-    if let Some(lack) = lack {
-        return Err(lack);
+    host.executor.script_buffers = (host.args, host.keys);
+    executor.effects.log.is_muted = false;
+    if let Some(conflict) = conflict {
+        return Err(conflict);
     }
     client.commands += commands;
-    core.script_slot = slot;
+    executor.script_slot = slot;
     Ok(outcome)
 }
 
-/// The server as a running script sees it.
+/// The server's side of a running script.
 struct Host<'a> {
-    core: &'a mut Core,
-    /// Stands for the client: SELECT in a script changes nothing outside.
+    executor: &'a mut Executor,
+    /// A proxy for the calling client, so that `SELECT` in a script does not affect that client.
     client: Client,
-    run: &'a ScriptRun<'a>,
+    invocation: &'a ScriptInvocation<'a>,
     flags: ScriptFlags,
-    /// Its command comes from a log: what it does was done before.
-    is_obeyed: bool,
+    /// The script is replayed from a log, so its writes must not be refused.
+    is_replay: bool,
     read_only: bool,
-    /// In a cluster: the slot that a script with a shebang line has to stay in.
+    /// In cluster mode, the slot that a script with a shebang line must stay in.
     slot: Option<u16>,
     args: OwnedArgs,
     /// The keys of the command that is being called.
     keys: Vec<KeyHint>,
     started: u64,
-    /// The memory limit was passed when the script began.
-    is_short_of_memory: bool,
-    /// What had gone to other steps by then.
-    ticks_of_others: u64,
-    /// Its keys, if they are many and one was looked for.
+    /// `maxmemory` was exceeded when the script started.
+    was_oom_at_start: bool,
+    /// The time that other fibers had used when the script started.
+    other_fiber_ticks: u64,
+    /// The declared keys in sorted order. Built on the first lookup, and only if there are many.
     sorted_keys: Vec<&'a [u8]>,
     has_written: bool,
-    /// FUNCTION STATS tells of it.
-    is_shown: bool,
-    /// Why it was abandoned.
-    lack: Option<Lack>,
+    /// The function is listed in `FUNCTION STATS`.
+    is_in_function_stats: bool,
+    /// The lock conflict that aborted this attempt.
+    conflict: Option<LockConflict>,
 }
 
 impl ScriptHost for Host<'_> {
-    fn call(&mut self, argv: &[&[u8]], resp: ScriptResp, reply: &mut Vec<u8>) -> CallEnd {
-        if self.lack.is_some() {
-            return CallEnd::Abandoned;
+    fn call(&mut self, argv: &[&[u8]], resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome {
+        if self.conflict.is_some() {
+            return CallOutcome::Abandoned;
         }
         let mut args = std::mem::take(&mut self.args);
         args.clear();
@@ -302,13 +311,13 @@ impl ScriptHost for Host<'_> {
         end
     }
 
-    fn may_run(&mut self, argv: &[&[u8]]) -> Result<bool, UnknownCommand> {
-        let args = OwnedArgs::of(argv.iter().copied());
+    fn check_acl(&mut self, argv: &[&[u8]]) -> Result<bool, UnknownCommand> {
+        let args = OwnedArgs::from_slices(argv.iter().copied());
         let command = lookup(&args.view()).map_err(|_| UnknownCommand)?;
         let Some(account) = &self.client.user else { return Ok(false) };
-        let databases = self.core.server.store.databases();
-        let demand = command.demand(&args.view(), self.client.db, databases);
-        Ok(account.is_free() || account.user().check(&demand).is_ok())
+        let databases = self.executor.server.store.databases();
+        let request = command.access_request(&args.view(), self.client.db, databases);
+        Ok(account.is_unrestricted() || account.user().check(&request).is_ok())
     }
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {
@@ -316,46 +325,46 @@ impl ScriptHost for Host<'_> {
     }
 
     fn set_replication(&mut self, targets: ReplicationTargets) {
-        // Replicas and the AOF read the same log: what is for one of them is for both.
-        self.core.effects.log.is_muted = !targets.aof && !targets.replicas;
+        // Replicas and the AOF read the same log, so selecting either one selects both.
+        self.executor.effects.log.is_muted = !targets.aof && !targets.replicas;
     }
 
-    fn give_way(&mut self) {
-        if self.lack.is_none() {
-            self.take_turns();
+    fn maybe_yield(&mut self) {
+        if self.conflict.is_none() {
+            self.yield_if_due();
         }
     }
 
     fn tick(&mut self) -> Interrupt {
-        if self.lack.is_some() {
+        if self.conflict.is_some() {
             return Interrupt::Stop("abandoned");
         }
-        let elapsed_us = self.take_turns();
-        let (server, elapsed_ms) = (&self.core.server, elapsed_us / 1000);
+        let elapsed_us = self.yield_if_due();
+        let (server, elapsed_ms) = (&self.executor.server, elapsed_us / 1000);
         let running = &server.scripting.running;
-        if running.is_killed(self.core.seat()) {
-            let killed = killed(self.run.callee);
-            tracing::info!("{killed}");
-            return Interrupt::Stop(killed);
+        if running.is_killed(self.executor.executor_id()) {
+            let message = killed_message(self.invocation.callee);
+            tracing::info!("{message}");
+            return Interrupt::Stop(message);
         }
         if elapsed_ms < server.config.busy_reply_threshold.get().max(0) as u64 {
             return Interrupt::Continue;
         }
-        self.core.narrow_busy();
-        if running.note_busy(self.core.seat()) {
+        self.executor.limit_busy_to_locked_keys();
+        if running.mark_busy(self.executor.executor_id()) {
             tracing::warn!(
                 "Slow script detected: still in execution after {elapsed_ms} milliseconds. You can \
                  try killing the script using the {} command. Script name is: {}.",
-                kill_command(self.run.callee),
-                self.run.callee.name()
+                kill_command(self.invocation.callee),
+                self.invocation.callee.name()
             );
-            // Whoever waits for our locks is to be told that we are busy.
-            for core in 0..server.cores() {
-                server.post(core, crate::session::Message::Retry);
+            // Retry the clients that are parked on this script's locks, so that they get `BUSY`.
+            for worker in 0..server.worker_count() {
+                server.post(worker, crate::session::Message::Retry);
             }
         }
-        // Who waits for a time to come is not to wait for ever: by TIME it goes on now.
-        self.core.unit_us = 0;
+        // Unfreeze `TIME`, so that a script that polls the clock can terminate.
+        self.executor.transaction_time_us = 0;
         if self.is_stopped_by_shutdown() {
             return Interrupt::Stop("Script killed by the shutdown of the server.");
         }
@@ -363,14 +372,15 @@ impl ScriptHost for Host<'_> {
     }
 }
 
-/// Why a command of a script is refused.
-enum Refusal {
+/// Why a command called by a script was rejected.
+enum CallError {
     Text(&'static str),
     Error(CommandError),
 }
 
-/// A script is not redirected: it is told that it is wrong here.
-fn as_told_to_scripts(error: CommandError, command: &Command) -> CommandError {
+/// Converts a cluster redirect or `CLUSTERDOWN` to the error that a script receives. Scripts cannot
+/// follow redirects.
+fn redirect_to_script_error(error: CommandError, command: &Command) -> CommandError {
     match error {
         CommandError::ClusterDown("The cluster is down") => CommandError::text(format!(
             "Can not execute a command '{}' while the cluster is down",
@@ -386,132 +396,150 @@ fn as_told_to_scripts(error: CommandError, command: &Command) -> CommandError {
     }
 }
 
-fn lookup(args: &Args<'_>) -> Result<&'static Command, Refusal> {
+fn lookup(args: &Args<'_>) -> Result<&'static Command, CallError> {
     let table = CommandTable::get();
     let command =
-        table.find(args.at(0)).ok_or(Refusal::Text("Unknown command called from script"))?;
+        table.find(args.at(0)).ok_or(CallError::Text("Unknown command called from script"))?;
     if !command.has_subcommands() || args.len() == 1 {
         return Ok(command);
     }
-    super::gates::lookup(args).map_err(Refusal::Error)
+    super::admission::lookup(args).map_err(CallError::Error)
 }
 
 impl Host<'_> {
-    /// Whether a shutdown ends this script with an error.
+    /// Returns `true` if a shutdown ends this script with an error.
     ///
-    /// A script that fails still commits its earlier writes, and its transaction continues. A
-    /// shutdown therefore fails only a script that has not written and is outside a transaction.
-    /// Any other script delays a signal, and the event loop abandons it on SHUTDOWN NOSAVE.
+    /// A script that fails still commits its earlier writes, and an enclosing `EXEC` continues. A
+    /// shutdown therefore fails only a script that has not written and is outside `EXEC`. Any other
+    /// script delays a shutdown by signal, and the event loop abandons it on `SHUTDOWN NOSAVE`.
     fn is_stopped_by_shutdown(&self) -> bool {
-        let server = &self.core.server;
-        if self.is_obeyed {
+        let server = &self.executor.server;
+        if self.is_replay {
             // A log holds this script as one command, so no partial effects are propagated.
             return server.is_stopping();
         }
-        let is_ending = server.is_stopping() || server.shutdown.is_asked();
-        is_ending && !self.has_written && !self.run.is_in_transaction
+        let is_shutting_down = server.is_stopping() || server.shutdown.is_signalled();
+        is_shutting_down && !self.has_written && !self.invocation.is_in_transaction
     }
 
-    /// Steps aside and pauses when it is time to. Answers for how many microseconds the script has run.
-    fn take_turns(&mut self) -> u64 {
-        let now = self.core.ticks();
-        if self.run.callee.is_function() && !self.is_shown {
-            self.show_function(now);
+    /// Detaches and suspends the script when these are due. Returns its run time in microseconds,
+    /// excluding the time of other fibers.
+    fn yield_if_due(&mut self) -> u64 {
+        let now = self.executor.ticks();
+        if self.invocation.callee.is_function() && !self.is_in_function_stats {
+            self.publish_running_function(now);
         }
-        let of_others =
-            self.core.turn.map_or(0, |turn| turn.ticks_of_others) - self.ticks_of_others;
-        let elapsed_us = self.core.micros(now.saturating_sub(self.started + of_others));
-        if self.core.may_step_aside() && elapsed_us >= aside_after_us(self.run.keys.len()) {
-            self.core.step_aside(|| self.run.names());
+        let others = self.executor.time_slice.map_or(0, |time_slice| time_slice.other_fiber_ticks)
+            - self.other_fiber_ticks;
+        let elapsed_us = self.executor.micros(now.saturating_sub(self.started + others));
+        if self.executor.can_detach() && elapsed_us >= detach_after_us(self.invocation.keys.len()) {
+            self.executor.detach(|| self.invocation.key_names());
         }
-        let is_turn_over = self.core.is_turn_over(now, 0);
-        if is_turn_over || self.core.has_paused {
-            // Those who are served from now on may want to stop it.
-            self.core.server.scripting.running.note_slow(self.core.seat());
+        let is_slice_over = self.executor.is_time_slice_over(now, 0);
+        if is_slice_over || self.executor.has_suspended {
+            // Other clients run from now on and may want to kill the script.
+            self.executor.server.scripting.running.mark_slow(self.executor.executor_id());
         }
-        if is_turn_over {
-            self.core.pause(Resume::Soon);
+        if is_slice_over {
+            self.executor.suspend(ResumePolicy::Soon);
         }
         elapsed_us
     }
 
-    /// Has FUNCTION STATS tell of the function, and FUNCTION KILL stop it, once it has taken a while.
-    fn show_function(&mut self, now: u64) {
-        let server = &self.core.server;
-        // Whoever is served beside it from now on may ask.
-        server.scripting.running.note_function(self.core.seat());
-        let age = Duration::from_nanos(self.core.nanos(now.wrapping_sub(self.started)));
-        if age < SLOW {
+    /// Makes the function visible to `FUNCTION KILL` and, once it has run long enough, to
+    /// `FUNCTION STATS`.
+    fn publish_running_function(&mut self, now: u64) {
+        let server = &self.executor.server;
+        // Clients that are served while the function is suspended may ask about it.
+        server.scripting.running.mark_function(self.executor.executor_id());
+        let age = Duration::from_nanos(self.executor.nanos(now.wrapping_sub(self.started)));
+        if age < SLOW_FUNCTION_THRESHOLD {
             return;
         }
-        self.is_shown = true;
+        self.is_in_function_stats = true;
         let since = Instant::now();
-        *server.scripting.slow_functions[self.core.seat()].lock() = Some(SlowFunction {
-            name: self.run.callee.name().into(),
-            command: self.run.command.iter().map(Box::from).collect(),
-            since: since.checked_sub(age).unwrap_or(since),
+        *server.scripting.slow_functions[self.executor.executor_id()].lock() = Some(SlowFunction {
+            name: self.invocation.callee.name().into(),
+            command: self.invocation.command.iter().map(Box::from).collect(),
+            started_at: since.checked_sub(age).unwrap_or(since),
         });
     }
 
-    fn run_command(&mut self, args: &Args<'_>, reply: &mut Vec<u8>) -> CallEnd {
+    fn run_command(&mut self, args: &Args<'_>, reply: &mut Vec<u8>) -> CallOutcome {
         let command = match lookup(args) {
             Ok(command) => command,
-            Err(refusal) => {
-                self.refuse(None, refusal, reply);
-                return CallEnd::Replied;
+            Err(call_error) => {
+                self.reject(None, call_error, reply);
+                return CallOutcome::Replied;
             }
         };
-        if let Err(refusal) = self.check(command, args) {
-            self.refuse(Some(command), refusal, reply);
-            return CallEnd::Replied;
+        if let Err(call_error) = self.check_command(command, args) {
+            self.reject(Some(command), call_error, reply);
+            return CallOutcome::Replied;
         }
-        if (self.core.may_step_aside() || self.core.aside.is_some()) && self.strays(command, args) {
-            self.core.stray(self.client.id);
-        }
-        let is_aside = self.core.aside.is_some();
-        if (!self.core.held.holds_all() || self.core.effects.undo.is_on())
-            && !is_aside
-            && let Err(lack) = self.lock_for(command, args)
+        if (self.executor.can_detach() || self.executor.detached.is_some())
+            && self.needs_undeclared_keys(command, args)
         {
-            self.lack = Some(lack);
-            return CallEnd::Abandoned;
+            self.executor.reattach_permanently(self.client.id);
         }
-        if let Err(error) = self.check_owner(command, args)
-            && !self.goes_on(&error)
+        let is_detached = self.executor.detached.is_some();
+        if (!self.executor.held.holds_all() || self.executor.effects.undo.is_active())
+            && !is_detached
+            && let Err(conflict) = self.extend_lock_set(command, args)
+        {
+            self.conflict = Some(conflict);
+            return CallOutcome::Abandoned;
+        }
+        if let Err(error) = self.check_slot_owner(command, args)
+            && !self.may_continue_despite(&error)
         {
             if self.has_lost_slot(&error) {
-                // It begins anew, and is refused as a whole.
-                self.lack = Some(Lack::Everything);
-                return CallEnd::Abandoned;
+                // Roll back. The retry is then redirected as a whole.
+                self.conflict = Some(LockConflict::NeedsBarrier);
+                return CallOutcome::Abandoned;
             }
-            self.refuse(Some(command), Refusal::Error(as_told_to_scripts(error, command)), reply);
-            return CallEnd::Replied;
+            self.reject(
+                Some(command),
+                CallError::Error(redirect_to_script_error(error, command)),
+                reply,
+            );
+            return CallOutcome::Replied;
         }
         if command.is_write() {
-            if !self.core.server.scripting.running.begin_write(self.core.seat()) {
-                self.refuse(Some(command), Refusal::Text(killed(self.run.callee)), reply);
-                return CallEnd::Replied;
+            if !self.executor.server.scripting.running.try_start_write(self.executor.executor_id())
+            {
+                self.reject(
+                    Some(command),
+                    CallError::Text(killed_message(self.invocation.callee)),
+                    reply,
+                );
+                return CallOutcome::Replied;
             }
             self.has_written = true;
         }
-        monitor::feed(self.core, &self.client, command, args);
-        let (client, run, origin) = (&mut self.client, self.run, Origin::Script);
-        let ended = self.core.run_part(command, |core| {
-            heavy_part::call(core, client, command, args, reply, origin, |_| run.names())
+        monitor::feed(self.executor, &self.client, command, args);
+        let (client, invocation, origin) = (&mut self.client, self.invocation, Origin::Script);
+        let result = self.executor.run_nested(command, |executor| {
+            offload_nested::call(executor, client, command, args, reply, origin, |_| {
+                invocation.key_names()
+            })
         });
-        if ended.is_err() {
-            self.lack = Some(self.core.take_lack());
-            return CallEnd::Abandoned;
+        if result.is_err() {
+            self.conflict = Some(self.executor.take_conflict());
+            return CallOutcome::Abandoned;
         }
-        // Lua counts a command as a few instructions, however long it takes.
-        let is_due = self.core.has_paused || self.core.is_turn_over(self.core.last_end, 0);
-        if is_due { CallEnd::RepliedLate } else { CallEnd::Replied }
+        // The instruction count hook sees a command as a few instructions however long it takes, so
+        // check the time slice here.
+        let is_due = self.executor.has_suspended
+            || self.executor.is_time_slice_over(self.executor.last_end, 0);
+        if is_due { CallOutcome::RepliedTickDue } else { CallOutcome::Replied }
     }
 
-    /// Whether a command needs more than the keys that the script has declared. While their slot moves, that is to know
-    /// which of them are here.
-    fn strays(&mut self, command: &Command, args: &Args<'_>) -> bool {
-        if let (Some(cluster), Some(key)) = (&self.core.server.cluster, self.run.keys.first())
+    /// Returns `true` if the command needs more than the script's declared keys. While their slot
+    /// is migrating, every command does, because the redirect check must see which keys exist.
+    fn needs_undeclared_keys(&mut self, command: &Command, args: &Args<'_>) -> bool {
+        if let (Some(cluster), Some(key)) =
+            (&self.executor.server.cluster, self.invocation.keys.first())
             && cluster.map().is_open(Key::new(key).slot)
         {
             return true;
@@ -521,9 +549,9 @@ impl Host<'_> {
         }
         match command.spec.run {
             Run::Local(_) | Run::Container => false,
-            Run::OnShard(_) | Run::Reaching(_) => {
+            Run::OnShard(_) | Run::Extending(_) => {
                 let keys = command.keys(args).unwrap_or_default();
-                routing::reaches(command, args)
+                routing::may_access_undeclared_keys(command, args)
                     || !keys.iter().all(|key| self.has_declared(args.at(key.index)))
             }
             _ => true,
@@ -532,125 +560,141 @@ impl Host<'_> {
 
     #[inline]
     fn has_declared(&mut self, name: &[u8]) -> bool {
-        if self.run.keys.len() <= FEW_KEYS {
-            return self.run.keys.contains(&name);
+        if self.invocation.keys.len() <= LINEAR_SEARCH_KEYS_MAX {
+            return self.invocation.keys.contains(&name);
         }
-        self.is_among_many(name)
+        self.binary_search_keys(name)
     }
 
     #[cold]
-    fn is_among_many(&mut self, name: &[u8]) -> bool {
+    fn binary_search_keys(&mut self, name: &[u8]) -> bool {
         if self.sorted_keys.is_empty() {
-            self.sorted_keys.extend(self.run.keys);
+            self.sorted_keys.extend(self.invocation.keys);
             self.sorted_keys.sort_unstable();
         }
         self.sorted_keys.binary_search(&name).is_ok()
     }
 
-    /// In a cluster: whether the command's keys are served here.
-    fn check_owner(&mut self, command: &Command, args: &Args<'_>) -> CommandResult {
-        if !self.core.server.is_cluster {
+    /// In cluster mode, checks that this node serves the command's keys.
+    fn check_slot_owner(&mut self, command: &Command, args: &Args<'_>) -> CommandResult {
+        if !self.executor.server.is_cluster {
             return Ok(());
         }
-        // Those of the client's own command stay noted.
-        std::mem::swap(&mut self.core.keys, &mut self.keys);
-        routing::note_keys(self.core, command, args);
-        let is_locked = self.core.aside.is_none();
-        let checked = redirect::check(self.core, &self.client, command, args, is_locked);
-        std::mem::swap(&mut self.core.keys, &mut self.keys);
+        // Preserve the current keys of the top-level command.
+        std::mem::swap(&mut self.executor.keys, &mut self.keys);
+        routing::load_keys(self.executor, command, args);
+        let is_latched = self.executor.detached.is_none();
+        let checked = redirect::check(self.executor, &self.client, command, args, is_latched);
+        std::mem::swap(&mut self.executor.keys, &mut self.keys);
         checked.map(|_| ())
     }
 
-    /// The cluster may go down while a script runs, nobody be heard any more, or the slot be served elsewhere. One that was
-    /// let in before goes on: half of it would stay.
-    fn goes_on(&self, error: &CommandError) -> bool {
+    /// Returns `true` if the script continues despite a cluster error. While a script runs, the
+    /// cluster can go down, the node can be isolated or the slot can move. Failing a script that
+    /// was admitted earlier would commit only part of its writes.
+    fn may_continue_despite(&self, error: &CommandError) -> bool {
         match error {
             CommandError::ClusterDown("The cluster is down") => {
-                self.has_written || !self.run.keys.is_empty()
+                self.has_written || !self.invocation.keys.is_empty()
             }
             CommandError::ClusterDown("The cluster is down and only accepts read commands") => {
                 self.has_written
             }
-            // Nobody serves its slot any more.
+            // No node serves the slot any more.
             CommandError::ClusterDown(_) => {
-                self.has_written && !self.core.step.stays && self.core.has_paused
+                self.has_written
+                    && !self.executor.transaction.must_stay_attached
+                    && self.executor.has_suspended
             }
             CommandError::Moved { slot, .. } => {
-                self.has_written && !self.core.effects.undo.is_on() && self.was_let_in_for(*slot)
+                self.has_written
+                    && !self.executor.effects.undo.is_active()
+                    && self.was_admitted_for(*slot)
             }
             _ => false,
         }
     }
 
-    /// Whether another node has come to serve the keys that the script was given. Who only reads here has lost nothing.
+    /// Returns `true` if the slot of the script's declared keys has moved to another node. This
+    /// does not apply to a `READONLY` client.
     fn has_lost_slot(&self, error: &CommandError) -> bool {
         let is_reader = self.client.flags.has(ClientFlags::READONLY);
-        matches!(error, CommandError::Moved { slot, .. } if !is_reader && self.was_let_in_for(*slot))
+        matches!(error, CommandError::Moved { slot, .. } if !is_reader && self.was_admitted_for(*slot))
     }
 
-    fn was_let_in_for(&self, slot: u16) -> bool {
-        self.run.keys.first().is_some_and(|key| Key::new(key).slot == slot)
+    fn was_admitted_for(&self, slot: u16) -> bool {
+        self.invocation.keys.first().is_some_and(|key| Key::new(key).slot == slot)
     }
 
-    fn refuse(&mut self, command: Option<&Command>, refusal: Refusal, reply: &mut Vec<u8>) {
-        let error = match refusal {
-            Refusal::Text(text) => CommandError::err(text),
-            Refusal::Error(error) => error,
+    fn reject(&mut self, command: Option<&Command>, call_error: CallError, reply: &mut Vec<u8>) {
+        let error = match call_error {
+            CallError::Text(text) => CommandError::err(text),
+            CallError::Error(error) => error,
         };
         if let Some(command) = command {
-            self.core.run_part(command, |core| core.stats.commands[command.id].rejected.add(1));
+            self.executor.run_nested(command, |executor| {
+                executor.stats.commands[command.id].rejected.add(1)
+            });
         }
-        super::call::write_error(self.core, reply, &self.client, &error);
+        super::call::write_error(self.executor, reply, &self.client, &error);
     }
 
-    fn check(&mut self, command: &'static Command, args: &Args<'_>) -> Result<(), Refusal> {
+    fn check_command(
+        &mut self,
+        command: &'static Command,
+        args: &Args<'_>,
+    ) -> Result<(), CallError> {
         if !command.spec.arity.accepts(args.len()) || matches!(command.spec.run, Run::Container) {
-            return Err(Refusal::Text("Wrong number of args calling command from script"));
+            return Err(CallError::Text("Wrong number of args calling command from script"));
         }
-        let server = &self.core.server;
-        // The interpreter of this core is taken, whatever tests have switched.
-        let runs_all = command.spec.group != Group::Scripting
-            && server.testing.scripts_run_all.load(Ordering::Relaxed);
-        if command.flags.has(Flags::NOSCRIPT) && !runs_all {
-            return Err(Refusal::Text("This Valkey command is not allowed from script"));
+        let server = &self.executor.server;
+        // Scripting commands stay forbidden even with the debug switch, because the Lua state is in
+        // use.
+        let allows_all_commands = command.spec.group != Group::Scripting
+            && server.debug.scripts_allow_all_commands.load(Ordering::Relaxed);
+        if command.flags.has(Flags::NOSCRIPT) && !allows_all_commands {
+            return Err(CallError::Text("This Valkey command is not allowed from script"));
         }
-        access::check(self.core, &self.client, command, args, Context::Script).map_err(
+        access::check(self.executor, &self.client, command, args, DenialContext::Script).map_err(
             |denied| {
-                let text = format!("ACL failure in script: {}", denied.text());
-                Refusal::Error(CommandError::text(text))
+                let text = format!("ACL failure in script: {}", denied.message());
+                CallError::Error(CommandError::text(text))
             },
         )?;
-        let server = &self.core.server;
-        // What it has begun it may end.
-        let begins = !self.has_written && !self.is_obeyed;
-        if begins && self.is_short_of_memory && command.flags.has(Flags::DENYOOM) {
-            return Err(Refusal::Error(CommandError::OutOfMemory));
+        let server = &self.executor.server;
+        // A script that has already written is allowed to finish.
+        let is_first_write = !self.has_written && !self.is_replay;
+        if is_first_write && self.was_oom_at_start && command.flags.has(Flags::DENYOOM) {
+            return Err(CallError::Error(CommandError::OutOfMemory));
         }
         if self.read_only && command.flags.has(Flags::WRITE.or(Flags::MAY_REPLICATE)) {
-            return Err(Refusal::Text("Write commands are not allowed from read-only scripts."));
+            return Err(CallError::Text("Write commands are not allowed from read-only scripts."));
         }
-        // So may its transaction, whatever has changed while that paused.
-        let goes_on = self.core.has_paused && self.core.step.has_written;
-        if begins && !goes_on && command.is_write() {
+        // So is an enclosing `EXEC` that has written, even if the server's state changed while it
+        // was suspended.
+        let resumed_after_write =
+            self.executor.has_suspended && self.executor.transaction.has_written;
+        if is_first_write && !resumed_after_write && command.is_write() {
             if server.refuses_writes() {
-                return Err(Refusal::Error(CommandError::ReadOnly));
+                return Err(CallError::Error(CommandError::ReadOnly));
             }
-            gates::check_disk(server).map_err(Refusal::Error)?;
+            admission::check_disk(server).map_err(CallError::Error)?;
             if server.lacks_replicas() {
-                return Err(Refusal::Error(CommandError::NoReplicas));
+                return Err(CallError::Error(CommandError::NoReplicas));
             }
         }
         if !command.flags.has(Flags::STALE) && server.is_stale() {
-            return Err(Refusal::Text("Can not execute the command on a stale replica"));
+            return Err(CallError::Text("Can not execute the command on a stale replica"));
         }
         if server.is_cluster {
-            self.check_slot(command, args)?;
+            self.check_same_slot(command, args)?;
         }
         Ok(())
     }
 
-    /// In a cluster: a script with a shebang line stays in one slot, unless it says that it does not.
-    fn check_slot(&mut self, command: &Command, args: &Args<'_>) -> Result<(), Refusal> {
+    /// In cluster mode, checks that a script with a shebang line stays in one slot, unless it
+    /// declares `allow-cross-slot-keys`.
+    fn check_same_slot(&mut self, command: &Command, args: &Args<'_>) -> Result<(), CallError> {
         let flags = self.flags;
         if !flags.declared || flags.allow_cross_slot_keys {
             return Ok(());
@@ -660,43 +704,43 @@ impl Host<'_> {
             return Ok(());
         };
         if *self.slot.get_or_insert(slot) != slot {
-            return Err(Refusal::Text(
+            return Err(CallError::Text(
                 "Script attempted to access keys that do not hash to the same slot",
             ));
         }
         Ok(())
     }
 
-    // Locks ----------------------------------------------------------------------------------------
-
-    /// Takes the shards that a command needs beside those that are held, without waiting for any.
-    fn lock_for(&mut self, command: &Command, args: &Args<'_>) -> Result<(), Lack> {
-        let server = self.core.server.clone();
+    /// Latches the additional shards that a command needs, spinning only briefly. Fails if a shard
+    /// is busy, a key is locked or the command needs the barrier.
+    fn extend_lock_set(&mut self, command: &Command, args: &Args<'_>) -> Result<(), LockConflict> {
+        let server = self.executor.server.clone();
         let shards = &server.store.shards;
         let wanted = match command.spec.run {
             Run::Local(_) | Run::Container => return Ok(()),
-            Run::OnShard(_) | Run::Reaching(_) => routing::shards_of(shards, command, args),
-            Run::Gated(_) | Run::Flow(_) | Run::Exec | Run::Script { .. } => {
-                return Err(Lack::Everything);
+            Run::OnShard(_) | Run::Extending(_) => routing::shards_of(shards, command, args),
+            Run::Exclusive(_) | Run::Manual(_) | Run::Exec | Run::Script { .. } => {
+                return Err(LockConflict::NeedsBarrier);
             }
         };
-        let mut wider = wanted;
-        while wider.iter().all(|shard| shards.spin_lock(&mut self.core.held, shard)) {
-            let locked = wider;
+        let mut extended = wanted;
+        while extended.iter().all(|shard| shards.spin_lock(&mut self.executor.held, shard)) {
+            let locked = extended;
             if command.is_write() {
-                // Whoever waits for what it changes is served under the same locks, and so before others.
-                let waiters = |shard| &shards.data(&self.core.held, shard).waiters;
-                locked.iter().for_each(|shard| waiters(shard).widen(&mut wider));
+                // Clients blocked on the changed keys must be served under the same latches, before
+                // any other client sees the keys.
+                let waiters = |shard| &shards.data(&self.executor.held, shard).waiters;
+                locked.iter().for_each(|shard| waiters(shard).extend_lock_set(&mut extended));
             }
-            if wider == locked {
-                if departure::holds_up_part(self.core, command, args) {
+            if extended == locked {
+                if key_locks::has_locked_key(self.executor, command, args) {
                     break;
                 }
                 return Ok(());
             }
         }
-        self.core.stats.lock_contended.add(1);
-        wider.insert_all(&self.core.held.locked());
-        Err(Lack::Shards(Box::new(wider)))
+        self.executor.stats.lock_contended.add(1);
+        extended.insert_all(&self.executor.held.latched());
+        Err(LockConflict::Shards(Box::new(extended)))
     }
 }

@@ -1,8 +1,8 @@
-//! Clients that wait for a key: BLPOP and its kin.
+//! Clients that are blocked on keys by `BLPOP` and similar commands.
 //!
-//! A waiter is registered in the shard of each of its keys. Whoever changes a key serves those who wait
-//! for what it holds then, in the order they came, still under the locks of the command that did it. A
-//! waiter may meanwhile time out or go away on its own core; its [`Ticket`] decides.
+//! A waiter is registered in the shard of each of its keys. The worker that changes a key serves
+//! the matching waiters in FIFO order, before it releases the latches of the command. A waiter can
+//! time out or disconnect concurrently on its own worker. Its [`Ticket`] resolves that race.
 
 use std::any::Any;
 use std::collections::{HashMap, VecDeque};
@@ -15,21 +15,22 @@ use super::key::Key;
 use super::obj::ObjType;
 use crate::shard::{ShardSet, Ticket};
 
-/// What kind of value a waiter can be served from.
+/// The value type that a blocked client waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BlockedKind {
     List,
     Zset,
     Stream,
-    /// A stream and a group in it. Without these nobody ever will be served, so that any change ends the wait
-    /// that leaves none.
+    /// A consumer group of a stream. Deleting the stream or the group also ends the wait, because
+    /// the client could never be served.
     StreamGroup,
-    /// Waits for no key: WAIT.
+    /// Not blocked on a key, as with `WAIT`.
     None,
 }
 
 impl BlockedKind {
-    /// Whether the wait may end now that the key holds a value of `kind`, or nothing.
+    /// Returns `true` if the wait may end now that the key has type `kind` (`None` if the key does
+    /// not exist).
     pub fn is_served_by(self, kind: Option<ObjType>) -> bool {
         match self {
             Self::List => kind == Some(ObjType::List),
@@ -41,42 +42,42 @@ impl BlockedKind {
     }
 }
 
-/// A client in a shard's queue.
+/// A blocked client in the queue of a key.
 #[derive(Debug, Clone)]
 pub struct Waiter {
     pub ticket: Arc<Ticket>,
     pub kind: BlockedKind,
-    /// What dispatch needs to run the client's command again; opaque here.
+    /// The state that `dispatch` needs to run the command again. It is opaque to this module.
     pub call: Arc<dyn Any + Send + Sync>,
 }
 
-/// A key that somebody waits for.
+/// A key with at least one blocked client.
 #[derive(Debug)]
-struct AwaitedKey {
+struct BlockingKey {
     db: u16,
     name: Box<[u8]>,
-    /// In the order in which they came, which is that of their tickets' numbers.
+    /// Waiters in arrival order, which is also the order of their ticket numbers.
     queue: VecDeque<Waiter>,
-    /// How many of them read as a group.
-    in_groups: usize,
-    /// It was changed, and who waits for it is about to be served.
-    is_noted: bool,
+    /// Number of waiters that read through a consumer group.
+    group_waiters: usize,
+    /// The key has changed and is queued for serving its waiters.
+    is_ready: bool,
 }
 
-impl AwaitedKey {
-    /// Where those stand whose tickets have `number` or a higher one.
-    fn place(&self, number: u64) -> usize {
+impl BlockingKey {
+    /// Returns the index of the first waiter whose ticket number is at least `number`.
+    fn position(&self, number: u64) -> usize {
         self.queue.partition_point(|waiter| waiter.ticket.number < number)
     }
 }
 
-/// Keys come with their hash.
+/// A pass-through hasher for map keys that are already hashes.
 #[derive(Debug, Default)]
-struct Hashed(u64);
+struct IdentityHasher(u64);
 
-impl Hasher for Hashed {
+impl Hasher for IdentityHasher {
     fn write(&mut self, _bytes: &[u8]) {
-        unreachable!("only hashes are looked up")
+        unreachable!("only u64 hashes are used as keys")
     }
 
     fn write_u64(&mut self, hash: u64) {
@@ -88,12 +89,12 @@ impl Hasher for Hashed {
     }
 }
 
-/// The waiters of one shard.
+/// The blocked clients of one shard.
 #[derive(Debug, Default)]
 pub struct Waiters {
-    /// By the hash of their names: a key's in different databases come together.
-    keys: HashMap<u64, SmallVec<[AwaitedKey; 1]>, BuildHasherDefault<Hashed>>,
-    wide: WideWaits,
+    /// Indexed by key hash. Keys with the same name in different databases share an entry.
+    keys: HashMap<u64, SmallVec<[BlockingKey; 1]>, BuildHasherDefault<IdentityHasher>>,
+    cross_shard: CrossShardWaits,
 }
 
 impl Waiters {
@@ -102,48 +103,48 @@ impl Waiters {
         self.keys.is_empty()
     }
 
-    /// Keys that somebody waits for.
+    /// Returns the number of keys with blocked clients.
     pub fn len(&self) -> usize {
         self.keys.values().map(SmallVec::len).sum()
     }
 
-    /// Of these, the keys whose removal ends a wait, too.
-    pub fn len_of_groups(&self) -> usize {
-        self.keys.values().flatten().filter(|key| key.in_groups > 0).count()
+    /// Returns the number of keys whose deletion would unblock a client.
+    pub fn group_key_count(&self) -> usize {
+        self.keys.values().flatten().filter(|key| key.group_waiters > 0).count()
     }
 
-    /// Whether somebody waits for a key with this hash, in whatever database.
+    /// Returns `true` if a client is blocked on a key with this hash in any database.
     #[inline]
-    pub fn is_awaited(&self, hash: u64) -> bool {
+    pub fn has_waiters(&self, hash: u64) -> bool {
         !self.is_empty() && self.keys.contains_key(&hash)
     }
 
-    /// All who wait for a key with this hash, in any database.
-    pub fn of_hash(&self, hash: u64) -> impl Iterator<Item = &Waiter> {
+    /// Returns the clients that are blocked on a key with this hash in any database.
+    pub fn for_hash(&self, hash: u64) -> impl Iterator<Item = &Waiter> {
         self.keys.get(&hash).into_iter().flatten().flat_map(|key| &key.queue)
     }
 
-    /// Adds a waiter; `shards` are all that its command needs.
+    /// Adds a waiter. `shards` is the set of all shards that its command needs.
     pub fn add(&mut self, db: u16, key: &Key<'_>, waiter: Waiter, shards: &ShardSet) {
-        self.wide.add(waiter.ticket.number, shards);
+        self.cross_shard.add(waiter.ticket.number, shards);
         let same_hash = self.keys.entry(key.hash).or_default();
         let found = same_hash.iter().position(|other| other.db == db && *other.name == *key.bytes);
         let index = found.unwrap_or_else(|| {
             let (name, queue) = (key.bytes.into(), VecDeque::new());
-            same_hash.push(AwaitedKey { db, name, queue, in_groups: 0, is_noted: false });
+            same_hash.push(BlockingKey { db, name, queue, group_waiters: 0, is_ready: false });
             same_hash.len() - 1
         });
-        same_hash[index].in_groups += usize::from(waiter.kind == BlockedKind::StreamGroup);
+        same_hash[index].group_waiters += usize::from(waiter.kind == BlockedKind::StreamGroup);
         same_hash[index].queue.push_back(waiter);
     }
 
-    fn find(&mut self, db: u16, key: &Key<'_>) -> Option<&mut AwaitedKey> {
+    fn find(&mut self, db: u16, key: &Key<'_>) -> Option<&mut BlockingKey> {
         let same_hash = self.keys.get_mut(&key.hash)?;
         same_hash.iter_mut().find(|other| other.db == db && *other.name == *key.bytes)
     }
 
-    /// The first waiter behind the ticket of number `after` whose wait may end now that the key holds a value of
-    /// `kind`, or nothing.
+    /// Returns the first active waiter after ticket number `after` that a value of type `kind` can
+    /// serve. `kind` is `None` if the key does not exist.
     pub fn next(
         &mut self,
         db: u16,
@@ -152,33 +153,34 @@ impl Waiters {
         kind: Option<ObjType>,
     ) -> Option<Waiter> {
         let key = self.find(db, key)?;
-        let first = after.map_or(0, |number| key.place(number + 1));
+        let first = after.map_or(0, |number| key.position(number + 1));
         let mut rest = key.queue.range(first..);
-        rest.find(|waiter| waiter.kind.is_served_by(kind) && !waiter.ticket.is_over()).cloned()
+        rest.find(|waiter| waiter.kind.is_served_by(kind) && !waiter.ticket.has_ended()).cloned()
     }
 
-    /// Notes that a key was changed and now holds a value of `kind`, or nothing. `true`: somebody may be served,
-    /// and it was not noted before.
-    pub(super) fn note_change(&mut self, db: u16, key: &Key<'_>, kind: Option<ObjType>) -> bool {
+    /// Marks a key as ready after a change that left it with type `kind` (`None` if deleted).
+    /// Returns `true` if a waiter may be served and the key was not already marked.
+    pub(super) fn mark_ready(&mut self, db: u16, key: &Key<'_>, kind: Option<ObjType>) -> bool {
         let Some(key) = self.find(db, key) else { return false };
-        let holds_elements = kind.is_some_and(|kind| kind != ObjType::String);
-        (holds_elements || key.in_groups > 0) && !std::mem::replace(&mut key.is_noted, true)
+        let is_collection = kind.is_some_and(|kind| kind != ObjType::String);
+        (is_collection || key.group_waiters > 0) && !std::mem::replace(&mut key.is_ready, true)
     }
 
-    /// Who waits for the key is served now: the next change is to be noted again.
-    pub fn forget_change(&mut self, db: u16, key: &Key<'_>) {
+    /// Clears the ready mark, so that the next change queues the key again.
+    pub fn clear_ready(&mut self, db: u16, key: &Key<'_>) {
         if let Some(key) = self.find(db, key) {
-            key.is_noted = false;
+            key.is_ready = false;
         }
     }
 
-    /// Forgets one client's wait for a key.
+    /// Removes a client from the queue of a key.
     pub fn remove(&mut self, db: u16, key: &Key<'_>, ticket: &Ticket) {
-        self.wide.remove(ticket.number);
+        self.cross_shard.remove(ticket.number);
         let Some(found) = self.find(db, key) else { return };
-        let place = found.place(ticket.number)..found.place(ticket.number + 1);
-        let gone = found.queue.drain(place);
-        found.in_groups -= gone.filter(|waiter| waiter.kind == BlockedKind::StreamGroup).count();
+        let range = found.position(ticket.number)..found.position(ticket.number + 1);
+        let removed = found.queue.drain(range);
+        found.group_waiters -=
+            removed.filter(|waiter| waiter.kind == BlockedKind::StreamGroup).count();
         if !found.queue.is_empty() {
             return;
         }
@@ -190,30 +192,30 @@ impl Waiters {
         }
     }
 
-    /// Adds the shards that serving this shard's waiters may take.
-    pub fn widen(&self, set: &mut ShardSet) {
-        set.insert_all(&self.wide.shards);
+    /// Adds the shards that may be needed to serve the waiters of this shard.
+    pub fn extend_lock_set(&self, set: &mut ShardSet) {
+        set.insert_all(&self.cross_shard.shards);
     }
 
-    /// All keys of `db` that somebody waits for.
-    pub(super) fn keys_of(&self, db: u16) -> Vec<Box<[u8]>> {
+    /// Returns the keys of `db` that have blocked clients.
+    pub(super) fn keys_in_db(&self, db: u16) -> Vec<Box<[u8]>> {
         let keys = self.keys.values().flatten().filter(|key| key.db == db);
         keys.map(|key| key.name.clone()).collect()
     }
 }
 
-/// Waits whose commands need other shards too. Whoever is to serve somebody takes the shards of them
-/// all, so these are kept together.
+/// Blocked commands that need more than one shard. A worker latches the union of their shards
+/// before it serves a waiter, so that union is cached here.
 #[derive(Debug, Default)]
-struct WideWaits {
+struct CrossShardWaits {
     waits: HashMap<u64, ShardSet>,
-    /// Those of all `waits`, and maybe of some that ended.
+    /// The union of all `waits`. It may still include shards of removed waits.
     shards: ShardSet,
-    /// Waits that ended since `shards` was exact.
-    ended: usize,
+    /// Number of waits removed since `shards` was last recomputed.
+    removed: usize,
 }
 
-impl WideWaits {
+impl CrossShardWaits {
     fn add(&mut self, number: u64, shards: &ShardSet) {
         if shards.iter().nth(1).is_some() {
             self.waits.insert(number, *shards);
@@ -221,14 +223,14 @@ impl WideWaits {
         }
     }
 
-    /// Adding up what is left costs no more than the removals since it was last done.
+    /// Removes a wait. The union is recomputed lazily, at amortized constant cost per removal.
     fn remove(&mut self, number: u64) {
         if self.waits.remove(&number).is_none() {
             return;
         }
-        self.ended += 1;
-        if self.ended >= self.waits.len() {
-            self.ended = 0;
+        self.removed += 1;
+        if self.removed >= self.waits.len() {
+            self.removed = 0;
             self.shards = ShardSet::EMPTY;
             self.waits.values().for_each(|shards| self.shards.insert_all(shards));
         }
@@ -245,7 +247,7 @@ mod tests {
         set
     }
 
-    /// A wait for these keys in database 0, whose command needs these shards.
+    /// Registers a waiter on `keys` in database 0, for a command that needs `shards`.
     fn wait(waiters: &mut Waiters, number: u64, keys: &[&str], shards: &ShardSet) -> Arc<Ticket> {
         let ticket = Arc::new(Ticket::new(number));
         for key in keys {
@@ -261,17 +263,17 @@ mod tests {
         found.map(|waiter| waiter.ticket.number)
     }
 
-    /// The place of the one who was tried last was once counted from the head, so that somebody was
-    /// passed over when others left meanwhile.
+    /// Regression test: the position of the last waiter tried was an index from the head of the
+    /// queue, so removals made the iteration skip a waiter.
     #[test]
-    fn who_leaves_a_queue_takes_nobody_along() {
+    fn removing_waiters_does_not_skip_others() {
         let mut waiters = Waiters::default();
         let tickets: Vec<_> =
             (0..5).map(|n| wait(&mut waiters, n, &["k"], &ShardSet::EMPTY)).collect();
         assert_eq!(next(&mut waiters, None), Some(0));
-        tickets[2].end();
+        tickets[2].cancel();
         for ticket in &tickets[..2] {
-            ticket.end();
+            ticket.cancel();
             waiters.remove(0, &Key::new(b"k"), ticket);
         }
         assert_eq!(next(&mut waiters, Some(0)), Some(3));
@@ -280,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whoever_waits_for_what_a_key_holds_is_next() {
+    fn next_matches_database_and_value_type() {
         let mut waiters = Waiters::default();
         wait(&mut waiters, 0, &["k"], &ShardSet::EMPTY);
         let key = Key::new(b"k");
@@ -290,57 +292,57 @@ mod tests {
     }
 
     #[test]
-    fn only_who_reads_as_a_group_is_told_that_a_key_went() {
+    fn deletion_wakes_only_consumer_group_readers() {
         let mut waiters = Waiters::default();
         let key = Key::new(b"k");
         wait(&mut waiters, 0, &["k"], &ShardSet::EMPTY);
-        assert!(!waiters.note_change(0, &key, None));
+        assert!(!waiters.mark_ready(0, &key, None));
         let ticket = Arc::new(Ticket::new(1));
         let (kind, call) = (BlockedKind::StreamGroup, Arc::new(()));
         let waiter = Waiter { ticket: ticket.clone(), kind, call };
         waiters.add(0, &key, waiter, &ShardSet::EMPTY);
-        assert!(waiters.note_change(0, &key, None));
+        assert!(waiters.mark_ready(0, &key, None));
         assert_eq!(waiters.next(0, &key, None, None).map(|waiter| waiter.kind), Some(kind));
-        waiters.forget_change(0, &key);
+        waiters.clear_ready(0, &key);
         waiters.remove(0, &key, &ticket);
-        assert!(!waiters.note_change(0, &key, Some(ObjType::String)));
+        assert!(!waiters.mark_ready(0, &key, Some(ObjType::String)));
     }
 
     #[test]
-    fn a_key_is_noted_once_until_its_waiters_are_served() {
+    fn key_is_marked_ready_once_until_served() {
         let mut waiters = Waiters::default();
         let key = Key::new(b"k");
         let list = Some(ObjType::List);
-        assert!(!waiters.note_change(0, &key, list), "nobody waits");
+        assert!(!waiters.mark_ready(0, &key, list), "no client is blocked");
         let ticket = wait(&mut waiters, 0, &["k", "k", "l"], &ShardSet::EMPTY);
-        assert_eq!([(); 2].map(|()| waiters.note_change(0, &key, list)), [true, false]);
-        assert!(!waiters.note_change(1, &key, list), "nobody waits in that database");
-        waiters.forget_change(0, &key);
-        assert!(waiters.note_change(0, &key, list));
+        assert_eq!([(); 2].map(|()| waiters.mark_ready(0, &key, list)), [true, false]);
+        assert!(!waiters.mark_ready(1, &key, list), "no client is blocked in that database");
+        waiters.clear_ready(0, &key);
+        assert!(waiters.mark_ready(0, &key, list));
         waiters.remove(0, &key, &ticket);
-        assert!(!waiters.note_change(0, &key, list) && !waiters.is_awaited(key.hash));
+        assert!(!waiters.mark_ready(0, &key, list) && !waiters.has_waiters(key.hash));
         assert_eq!(waiters.len(), 1);
     }
 
-    /// Whoever takes locks for others adds one set to his own, however many wait. What it still holds of
-    /// waits that ended goes when these are as many as are left.
+    /// A writer adds one precomputed set to its own, however many clients are blocked. Shards of
+    /// removed waits are dropped once there are as many removed waits as remaining ones.
     #[test]
-    fn the_shards_of_all_waits_are_one_set() {
+    fn cross_shard_waits_share_one_shard_set() {
         let mut waiters = Waiters::default();
         let keys: Vec<String> = (0..100).map(|n| n.to_string()).collect();
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         let tickets: Vec<_> =
             (1..=4).map(|n| wait(&mut waiters, n, &keys, &shard_set([0, n as usize]))).collect();
         wait(&mut waiters, 5, &keys, &shard_set([9]));
-        assert_eq!((waiters.len(), waiters.wide.waits.len()), (100, 4));
+        assert_eq!((waiters.len(), waiters.cross_shard.waits.len()), (100, 4));
         let mut after_each = Vec::new();
         for ticket in &tickets {
             let mut set = ShardSet::default();
-            waiters.widen(&mut set);
+            waiters.extend_lock_set(&mut set);
             after_each.push(set.iter().collect::<Vec<_>>());
             keys.iter().for_each(|key| waiters.remove(0, &Key::new(key.as_bytes()), ticket));
         }
         assert_eq!(after_each, [&[0, 1, 2, 3, 4][..], &[0, 1, 2, 3, 4], &[0, 3, 4], &[0, 4]]);
-        assert!(waiters.wide.shards.is_empty());
+        assert!(waiters.cross_shard.shards.is_empty());
     }
 }

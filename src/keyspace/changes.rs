@@ -1,77 +1,79 @@
-//! The door of changes: what follows from a change of a key's value or deadline, or from its going.
+//! The write hook: triggers all consequences of modifying, expiring or deleting a key.
 //!
-//! Commands, expiry and eviction say once what they changed, and all follows that has to:
+//! Commands, expiry and eviction report each change once. The hook then:
 //!
-//! * INFO's `rdb_changes_since_last_save` counts what commands change;
-//! * the log tells of it: by the running command as it came, unless that says as what else it travels;
-//! * the key's event is reported, if `notify-keyspace-events` wants its class;
-//! * transactions of those who watch the key fail;
-//! * clients that may have it in their caches are told;
-//! * clients that wait for the key are served.
+//! * adds changes made by commands to `rdb_changes_since_last_save`;
+//! * marks the running command for propagation, verbatim unless the handler rewrites it;
+//! * queues the keyspace event if `notify-keyspace-events` enables its class;
+//! * fails the transactions that `WATCH` the key;
+//! * invalidates client-side caches;
+//! * signals clients that are blocked on the key.
 //!
-//! Whole databases that are emptied or exchanged have a door of their own (`flush.rs`).
+//! Flushing and swapping whole databases is handled in `flush.rs`.
 
 use super::events::{Event, NotifyClass};
 use super::key::Key;
 use super::view::{Keyspace, ReadyKey};
-use crate::oplog::{Changed, Words};
+use crate::oplog::{ChangeScope, CommandBuilder};
 
 impl Keyspace<'_> {
-    /// What the running command has done counts as so many changes.
+    /// Adds `count` to the dirty counter and, if it is not zero, marks the command for propagation.
     #[inline]
-    pub(super) fn count_changes(&mut self, count: u64) {
+    pub(super) fn add_dirty(&mut self, count: u64) {
         self.stats.dirty.add(count);
         if count > 0 {
-            self.effects.log.note_change();
+            self.effects.log.mark_dirty();
         }
     }
 
-    /// The running command has changed something that is no key, such as a library of functions.
-    pub fn changed_apart(&mut self) {
-        self.count_changes(1);
+    /// Reports a change to something other than a key, such as a function library.
+    pub fn non_key_changed(&mut self) {
+        self.add_dirty(1);
     }
 
-    /// Whether somebody reads the log, for what would be collected for it alone.
+    /// Returns `true` if the oplog is enabled. Handlers use this to skip work that only propagation
+    /// needs.
     #[inline]
     pub fn is_logged(&self) -> bool {
-        self.effects.log.is_on
+        self.effects.log.is_enabled
     }
 
-    /// Says as what the running command travels, where it would not do the same again as it came. More
-    /// than one call: as all of these.
+    /// Propagates a rewritten command instead of the running one, for commands that are not
+    /// deterministic. Each call adds one command.
     #[inline]
-    pub fn travels_as(&mut self, words: impl FnOnce(Words<'_>) -> Words<'_>) {
+    pub fn propagate_as(&mut self, build: impl FnOnce(CommandBuilder<'_>) -> CommandBuilder<'_>) {
         let log = &mut self.effects.log;
-        if log.is_on {
-            log.note_told();
+        if log.is_enabled {
+            log.mark_rewritten();
             if !log.is_muted {
-                log.compose(self.db, words);
+                log.push_with(self.db, build);
             }
         }
     }
 
-    /// Says that the running command does not travel as it came, be it that there is nothing to tell.
-    pub fn travels_apart(&mut self) {
-        if self.effects.log.is_on {
-            self.effects.log.note_told();
+    /// Prevents the running command from being propagated verbatim.
+    pub fn prevent_propagation(&mut self) {
+        if self.effects.log.is_enabled {
+            self.effects.log.mark_rewritten();
         }
     }
 
-    /// As [`Keyspace::travels_as`] for a command that has emptied its key.
-    pub fn travels_as_removal(&mut self, key: &Key<'_>) {
-        let name = removal(self.store.config.lazyfree_lazy_server_del.get());
-        self.travels_as(|words| words.word(name).word(key.bytes));
+    /// Propagates the running command as a deletion of `key`, which it has emptied.
+    pub fn propagate_as_delete(&mut self, key: &Key<'_>) {
+        let name = delete_command(self.store.config.lazyfree_lazy_server_del.get());
+        self.propagate_as(|args| args.arg(name).arg(key.bytes));
     }
 
-    /// Tells the log that a key went which no command took.
-    pub(super) fn log_removal(&mut self, db: u16, key: &Key<'_>, lazily: bool) {
-        if self.effects.log.is_on {
-            let name = removal(lazily);
-            self.effects.log.compose(db, |words| words.word(name).word(key.bytes));
+    /// Propagates a deletion that the server made itself, such as an expiry or an eviction.
+    pub(super) fn propagate_deletion(&mut self, db: u16, key: &Key<'_>, lazy: bool) {
+        if self.effects.log.is_enabled {
+            let name = delete_command(lazy);
+            self.effects.log.push_with(db, |args| args.arg(name).arg(key.bytes));
         }
     }
 
-    /// A key was changed, which counts as `count` changes: none if it counts with another key.
+    /// Reports a change to a key. `count` is added to the dirty counter; pass 0 if the change is
+    /// counted with another key.
     #[inline]
     pub fn changed(
         &mut self,
@@ -80,41 +82,40 @@ impl Keyspace<'_> {
         event: &'static str,
         count: usize,
     ) {
-        self.count_changes(count as u64);
-        self.note_modified(key);
+        self.add_dirty(count as u64);
+        self.record_modification(key);
         self.notify(class, event, key);
-        self.touched(key);
+        self.signal_modified(key);
     }
 
-    /// As [`Keyspace::changed`] where a key has less than before and stays: there is nothing new that anybody
-    /// could wait for.
-    pub fn diminished(
+    /// Like [`Keyspace::changed`], but does not signal blocked clients. For a key that lost
+    /// elements and still exists.
+    pub fn changed_without_wake(
         &mut self,
         key: &Key<'_>,
         class: NotifyClass,
         event: &'static str,
         count: usize,
     ) {
-        self.count_changes(count as u64);
-        self.note_modified(key);
+        self.add_dirty(count as u64);
+        self.record_modification(key);
         self.notify(class, event, key);
-        self.tell_followers(key);
+        self.invalidate_key(key);
     }
 
-    /// Counts changes of what the consumer groups of a stream remember. These are none of the key to those who
-    /// watch it.
-    pub fn annotated(&mut self, key: &Key<'_>, count: usize) {
-        self.count_changes(count as u64);
+    /// Reports changes to the consumer group state of a stream. They do not affect `WATCH`.
+    pub fn metadata_changed(&mut self, key: &Key<'_>, count: usize) {
+        self.add_dirty(count as u64);
         if count > 0 {
-            self.note_modified(key);
+            self.record_modification(key);
         }
     }
 
-    /// As [`Keyspace::changed`] where a collection may have lost its last element: if it `is_empty`,
-    /// the key goes after the event, with one of its own. A `count` of 0 is an event but no change, as
-    /// of an LTRIM that keeps everything.
+    /// Like [`Keyspace::changed`], for a collection that may have lost its last element. If
+    /// `is_empty` is set, the key is deleted and a `del` event follows `event`. A `count` of 0
+    /// emits the event without counting a change, as for an `LTRIM` that removes nothing.
     #[inline]
-    pub fn reduced(
+    pub fn elements_removed(
         &mut self,
         key: &Key<'_>,
         class: NotifyClass,
@@ -122,109 +123,109 @@ impl Keyspace<'_> {
         count: usize,
         is_empty: bool,
     ) {
-        self.note_modified(key);
+        self.record_modification(key);
         self.notify(class, event, key);
         if is_empty {
-            self.clear(key);
+            self.remove_silently(key);
             self.notify(NotifyClass::GENERIC, "del", key);
         }
         if count > 0 {
-            self.count_changes(count as u64);
-            self.touched(key);
+            self.add_dirty(count as u64);
+            self.signal_modified(key);
         }
     }
 
-    /// Deletes a key because somebody wants it gone, even one that has expired and was not met yet.
-    /// Whether it was there.
+    /// Deletes a key and reports the change. Returns `true` if the key was in the table, even if it
+    /// had already expired.
     pub fn delete(&mut self, key: &Key<'_>) -> bool {
-        let was_there = self.clear(key);
-        if was_there {
+        let existed = self.remove_silently(key);
+        if existed {
             self.changed(key, NotifyClass::GENERIC, "del", 1);
         }
-        was_there
+        existed
     }
 
-    /// Takes a key out, if it is there, to make room for another entry. Nobody is told: the caller tells
-    /// of that one.
-    pub fn clear(&mut self, key: &Key<'_>) -> bool {
+    /// Removes a key without reporting a change, typically before the caller stores and reports a
+    /// new entry. Returns `true` if the key was in the table.
+    pub fn remove_silently(&mut self, key: &Key<'_>) -> bool {
         let db = self.db;
-        let Some(entry) = self.db_of_mut(db, key).remove(key) else { return false };
-        let entry = self.retire(db, key, entry);
+        let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return false };
+        let entry = self.save_for_undo(db, key, entry);
         self.effects.garbage.extend(entry);
         true
     }
 
-    /// Tells those who registered for the key in its shard, which nearly always is nobody. By itself
-    /// for changes that have no event.
+    /// Notifies the watching, tracking and blocked clients of a key; usually there are none. Call
+    /// this directly for changes that have no keyspace event.
     #[inline]
-    pub fn touched(&mut self, key: &Key<'_>) {
-        self.tell_followers(key);
-        self.wake(key);
+    pub fn signal_modified(&mut self, key: &Key<'_>) {
+        self.invalidate_key(key);
+        self.wake_blocked(key);
     }
 
-    /// Tells those who watch the key, and those who may have it in a cache.
+    /// Fails the transactions that watch the key and invalidates client-side caches.
     #[inline]
-    pub(super) fn tell_followers(&mut self, key: &Key<'_>) {
-        self.effects.log.note_key(Changed::Key(key.hash));
-        if !self.shard_of_mut(key).watchers.is_empty() {
-            self.tell_watchers(key);
+    pub(super) fn invalidate_key(&mut self, key: &Key<'_>) {
+        self.effects.log.record_key(ChangeScope::Key(key.hash));
+        if !self.shard_for_key_mut(key).watchers.is_empty() {
+            self.touch_watchers(key);
         }
-        if self.store.tracking.is_on() {
-            self.note_stale(key);
+        if self.store.tracking.is_enabled() {
+            self.queue_invalidation(key);
         }
     }
 
-    /// Has those who wait for a key served, or told that they wait in vain. By itself where that follows from
-    /// no change of the key, as when the group goes that they read as.
+    /// Signals the clients that are blocked on a key. Call this directly if a wait ends without a
+    /// change to the key, for example when a consumer group is destroyed.
     #[inline]
-    pub fn wake(&mut self, key: &Key<'_>) {
+    pub fn wake_blocked(&mut self, key: &Key<'_>) {
         let db = self.db;
-        if !self.shard_of_mut(key).waiters.is_empty() {
+        if !self.shard_for_key_mut(key).waiters.is_empty() {
             self.signal_ready(db, key);
         }
     }
 
-    /// Has those who wait for a key served from what it holds now, once the command is over.
+    /// Queues a key so that its blocked clients are served after the current command.
     pub(super) fn signal_ready(&mut self, db: u16, key: &Key<'_>) {
-        let shard = self.shard_of_mut(key);
-        if !shard.waiters.is_awaited(key.hash) {
+        let shard = self.shard_for_key_mut(key);
+        if !shard.waiters.has_waiters(key.hash) {
             return;
         }
         let kind = shard.db(db).find(key).map(|entry| entry.kind());
-        if shard.waiters.note_change(db, key, kind) {
+        if shard.waiters.mark_ready(db, key, kind) {
             self.effects.ready.push(ReadyKey { db, key: key.bytes.into() });
         }
     }
 
     #[cold]
-    fn tell_watchers(&mut self, key: &Key<'_>) {
+    fn touch_watchers(&mut self, key: &Key<'_>) {
         let db = self.db;
-        let shard = self.shard_of_mut(key);
-        let is_there = shard.db(db).find(key).is_some();
-        if self.effects.undo.is_on() {
-            self.effects.undo.note_touched(db, key.bytes, is_there);
+        let shard = self.shard_for_key_mut(key);
+        let exists = shard.db(db).find(key).is_some();
+        if self.effects.undo.is_active() {
+            self.effects.undo.defer_touch(db, key.bytes, exists);
         } else {
-            self.shard_of_mut(key).watchers.touch(db, key.bytes, is_there);
+            self.shard_for_key_mut(key).watchers.touch(db, key.bytes, exists);
         }
     }
 
-    /// Reports an event, if `notify-keyspace-events` wants its class. By itself for a further event of a
-    /// change, such as the `expire` of a SET with a deadline.
+    /// Queues a keyspace event if `notify-keyspace-events` enables its class. Call this directly
+    /// for additional events, such as `expire` after `SET ... EX`.
     #[inline]
     pub fn notify(&mut self, class: NotifyClass, name: &'static str, key: &Key<'_>) {
-        let wanted = self.store.config.notify_keyspace_events.get();
-        if wanted & class.0 != 0 {
-            self.report(name, key);
+        let enabled = self.store.config.notify_keyspace_events.get();
+        if enabled & class.0 != 0 {
+            self.queue_event(name, key);
         }
     }
 
     #[inline(never)]
-    fn report(&mut self, name: &'static str, key: &Key<'_>) {
+    fn queue_event(&mut self, name: &'static str, key: &Key<'_>) {
         self.effects.events.push(Event::Key { name, db: self.db, key: key.bytes.into() });
     }
 }
 
-/// Whoever follows frees a key as lazily as we do.
-fn removal(lazily: bool) -> &'static str {
-    if lazily { "UNLINK" } else { "DEL" }
+/// Returns the command that makes a replica free the key the same way, lazily or not.
+fn delete_command(lazy: bool) -> &'static str {
+    if lazy { "UNLINK" } else { "DEL" }
 }

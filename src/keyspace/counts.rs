@@ -7,12 +7,12 @@ use super::db::TableId;
 
 /// Tables are summed in groups of this size, so that finding the n-th key of 1,024 tables takes
 /// at most 64 steps.
-const GROUP: usize = 32;
+const GROUP_SIZE: usize = 32;
 
 /// A number of keys: all of them, and those with an expiry time.
 type Count = [u64; 2];
 
-/// The keys of all databases in one shard. Only the thread that holds the shard writes it.
+/// Key counts of all databases in one shard. Only the latch holder writes them.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(super) struct ShardCount([AtomicU64; 2]);
@@ -23,17 +23,19 @@ impl ShardCount {
     }
 
     #[inline]
-    fn add(&self, more: [i64; 2]) {
-        for (count, more) in self.0.iter().zip(more) {
-            count.store(count.load(Ordering::Relaxed).wrapping_add_signed(more), Ordering::Relaxed);
+    fn add(&self, delta: [i64; 2]) {
+        for (count, delta) in self.0.iter().zip(delta) {
+            count
+                .store(count.load(Ordering::Relaxed).wrapping_add_signed(delta), Ordering::Relaxed);
         }
     }
 }
 
-/// The keys of one database in one shard.
+/// Key counts of one database in one shard.
 pub(super) struct KeyCounts {
     total: Count,
-    /// By group of tables, followed by the tables. Empty if there is only one table.
+    /// The counts of each group of tables, followed by those of each table. Empty if there is only
+    /// one table.
     parts: Box<[Count]>,
     shard: Arc<ShardCount>,
 }
@@ -43,14 +45,14 @@ impl KeyCounts {
         Self { total: [0; 2], parts: Box::default(), shard }
     }
 
-    /// Starts again with so many empty tables.
+    /// Resets the counts for `tables` empty tables.
     pub(super) fn reset(&mut self, tables: usize) {
         self.shard.add(negated(std::mem::take(&mut self.total)));
-        let parts = if tables > 1 { tables.div_ceil(GROUP) + tables } else { 0 };
+        let parts = if tables > 1 { tables.div_ceil(GROUP_SIZE) + tables } else { 0 };
         self.parts = vec![[0; 2]; parts].into();
     }
 
-    /// Counts the keys in another shard total from now on.
+    /// Moves these counts from the current shard total to `shard`.
     pub(super) fn move_to(&mut self, shard: Arc<ShardCount>) {
         shard.add(self.total.map(|count| count as i64));
         std::mem::replace(&mut self.shard, shard).add(negated(self.total));
@@ -65,13 +67,13 @@ impl KeyCounts {
         self.shard.add([keys, volatile]);
         if !self.parts.is_empty() {
             let groups = self.groups();
-            add(&mut self.parts[table / GROUP]);
+            add(&mut self.parts[table / GROUP_SIZE]);
             add(&mut self.parts[groups + table]);
         }
     }
 
     pub(super) fn clear_table(&mut self, table: TableId) {
-        let [keys, volatile] = negated([self.of_table(table, false), self.of_table(table, true)]);
+        let [keys, volatile] = negated([self.in_table(table, false), self.in_table(table, true)]);
         self.add(table, keys, volatile);
     }
 
@@ -79,28 +81,30 @@ impl KeyCounts {
         self.total[usize::from(volatile)]
     }
 
-    pub(super) fn of_table(&self, table: TableId, volatile: bool) -> u64 {
+    pub(super) fn in_table(&self, table: TableId, volatile: bool) -> u64 {
         self.parts.get(self.groups() + table).unwrap_or(&self.total)[usize::from(volatile)]
     }
 
-    /// The table that holds the key with this rank, which is below [`KeyCounts::total`].
+    /// Returns the table that holds the key with this rank, which must be below
+    /// [`KeyCounts::total`].
     pub(super) fn table_of_rank(&self, mut rank: u64, volatile: bool) -> TableId {
         let (groups, tables) = self.parts.split_at(self.groups());
         let mut find = |counts: &[Count]| {
             let counts = counts.iter().map(|count| count[usize::from(volatile)]);
             find_rank(counts, &mut rank).unwrap_or(0)
         };
-        let first = find(groups) * GROUP;
+        let first = find(groups) * GROUP_SIZE;
         first + find(&tables[first..])
     }
 
     #[inline]
     fn groups(&self) -> usize {
-        self.parts.len().div_ceil(GROUP + 1)
+        self.parts.len().div_ceil(GROUP_SIZE + 1)
     }
 }
 
-/// The index of the part that holds the item with this rank. Leaves the rank within that part.
+/// Returns the index of the part that holds the item at `rank`, and updates `rank` to be relative
+/// to that part.
 pub(super) fn find_rank(mut counts: impl Iterator<Item = u64>, rank: &mut u64) -> Option<usize> {
     counts.position(|count| rank.checked_sub(count).map(|rest| *rank = rest).is_none())
 }

@@ -1,91 +1,94 @@
-//! One database of one shard: its tables.
+//! The part of one database that lives in one shard.
 
 use std::sync::Arc;
 
 use super::counts::{KeyCounts, ShardCount};
 use super::entry::Entry;
-use super::fields::FieldDeadlines;
+use super::fields::FieldExpiryIndex;
 use super::key::Key;
 use super::listing::Listing;
-use super::walk::{Emptied, Polarity, Walk};
+use super::snapshot::{CopiedMark, RemovedTables, SnapshotIter};
 use crate::types::table::{Pointer, Ref, RefMut, Table, prefetch_line};
 
-/// How the keys of a shard are laid out: one table, or one for each of its slots.
+/// How the keys of a shard are divided into tables.
 ///
-/// A cluster needs to list and count the keys of a slot, and to move them.
+/// Cluster mode uses one table per slot, so that the keys of a slot can be listed, counted and
+/// moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Layout {
-    Whole,
-    /// Slots are dealt to shards in turn, so slot `s` is table `s >> shard_bits` of its shard.
+    Single,
+    /// Slots are assigned to shards round-robin, so slot `s` is table `s >> shard_bits` of its
+    /// shard.
     PerSlot {
         shard_bits: u32,
     },
 }
 
-/// How many keys expire, and when on average.
+/// The number of keys with an expiry time and the sum of those times, for the average TTL.
 #[derive(Debug, Clone, Copy, Default)]
-struct Deadlines {
+struct ExpiryStats {
     count: usize,
-    /// 63 bits each, so this does not overflow.
+    /// Each expiry time has at most 63 bits, so the sum cannot overflow.
     sum: u128,
 }
 
-impl Deadlines {
+impl ExpiryStats {
     #[inline]
-    fn add(&mut self, deadline: Option<u64>) {
-        if let Some(at) = deadline {
+    fn add(&mut self, expiry: Option<u64>) {
+        if let Some(at) = expiry {
             self.count += 1;
             self.sum += u128::from(at);
         }
     }
 
     #[inline]
-    fn remove(&mut self, deadline: Option<u64>) {
-        if let Some(at) = deadline {
+    fn remove(&mut self, expiry: Option<u64>) {
+        if let Some(at) = expiry {
             self.count -= 1;
             self.sum -= u128::from(at);
         }
     }
 }
 
-/// A table of a database, counted from 0.
+/// The index of a table within a [`Db`].
 pub type TableId = usize;
 
 /// One database of one shard.
 pub struct Db {
     layout: Layout,
-    /// Empty until the first key.
+    /// Empty until the first key is inserted.
     pub(super) tables: Box<[Table<Entry>]>,
     keys: usize,
-    deadlines: Deadlines,
+    expiry_stats: ExpiryStats,
     /// The same numbers by table and for the whole shard, for eviction.
     pub(super) counts: KeyCounts,
-    pub(super) field_deadlines: FieldDeadlines,
-    /// What the mark of entries says that the last snapshot has seen, or that came after its cut.
-    pub(super) shown: Polarity,
-    /// A snapshot that is being taken.
-    pub(super) walk: Option<Box<Walk>>,
-    /// Who is being told the names of all keys.
+    pub(super) field_expiries: FieldExpiryIndex,
+    /// The value of the snapshot bit in entries that the latest snapshot has copied or that were
+    /// created after it started.
+    pub(super) copied_mark: CopiedMark,
+    /// The snapshot in progress, if any.
+    pub(super) snapshot: Option<Box<SnapshotIter>>,
+    /// The `KEYS` commands in progress.
     pub(super) listings: Vec<Listing>,
 }
 
 impl Db {
-    /// `shard` is where its keys are counted.
+    /// Creates an empty database whose keys are added to the shard total `shard`.
     pub(super) fn new(layout: Layout, shard: Arc<ShardCount>) -> Self {
         Self {
             layout,
             tables: Box::default(),
             keys: 0,
-            deadlines: Deadlines::default(),
+            expiry_stats: ExpiryStats::default(),
             counts: KeyCounts::new(shard),
-            field_deadlines: FieldDeadlines::default(),
-            shown: Polarity::default(),
-            walk: None,
+            field_expiries: FieldExpiryIndex::default(),
+            copied_mark: CopiedMark::default(),
+            snapshot: None,
             listings: Vec::new(),
         }
     }
 
-    /// Keys, those included that expired but were not met yet.
+    /// Returns the number of keys, including expired keys that have not been deleted yet.
     pub fn len(&self) -> usize {
         self.keys
     }
@@ -94,47 +97,48 @@ impl Db {
         self.keys == 0
     }
 
-    /// Keys with a deadline.
+    /// Returns the number of keys with an expiry time.
     pub fn expires(&self) -> usize {
-        self.deadlines.count
+        self.expiry_stats.count
     }
 
-    /// The sum of all deadlines, in Unix milliseconds.
-    pub fn deadline_sum(&self) -> u128 {
-        self.deadlines.sum
+    /// Returns the sum of all expiry times, in Unix milliseconds.
+    pub fn expiry_sum_ms(&self) -> u128 {
+        self.expiry_stats.sum
     }
 
-    /// A time before which neither a key nor a field of a hash expires.
-    pub(super) fn min_deadline(&self) -> Option<u64> {
-        let of_keys = match self.deadlines.count {
+    /// Returns a lower bound for the expiry times of all keys and hash fields, or `None` if nothing
+    /// expires.
+    pub(super) fn min_expiry(&self) -> Option<u64> {
+        let key_expiry = match self.expiry_stats.count {
             0 => None,
-            _ => self.tables.iter().filter_map(Table::min_deadline).min(),
+            _ => self.tables.iter().filter_map(Table::min_expiry_ms).min(),
         };
-        of_keys.into_iter().chain(self.field_deadlines.min_deadline()).min()
+        key_expiry.into_iter().chain(self.field_expiries.min_expiry()).min()
     }
 
     pub fn table_count(&self) -> usize {
         match self.layout {
-            Layout::Whole => 1,
+            Layout::Single => 1,
             Layout::PerSlot { shard_bits } => crate::shard::SLOTS >> shard_bits,
         }
     }
 
-    pub(super) fn id_of(&self, slot: u16) -> TableId {
+    pub(super) fn table_id(&self, slot: u16) -> TableId {
         match self.layout {
-            Layout::Whole => 0,
+            Layout::Single => 0,
             Layout::PerSlot { shard_bits } => usize::from(slot) >> shard_bits,
         }
     }
 
     #[inline]
-    fn table_of(&self, slot: u16) -> Option<&Table<Entry>> {
-        self.tables.get(self.id_of(slot))
+    fn table_for_slot(&self, slot: u16) -> Option<&Table<Entry>> {
+        self.tables.get(self.table_id(slot))
     }
 
     #[inline]
-    fn table_of_mut(&mut self, slot: u16) -> Option<&mut Table<Entry>> {
-        let id = self.id_of(slot);
+    fn table_for_slot_mut(&mut self, slot: u16) -> Option<&mut Table<Entry>> {
+        let id = self.table_id(slot);
         self.tables.get_mut(id)
     }
 
@@ -142,11 +146,12 @@ impl Db {
         self.tables.get(id)
     }
 
-    /// The keys of a slot, if slots have tables of their own.
+    /// Returns the table of a slot. Returns `None` outside cluster mode or if the tables are not
+    /// allocated.
     pub fn slot_table(&self, slot: u16) -> Option<&Table<Entry>> {
         match self.layout {
-            Layout::Whole => None,
-            Layout::PerSlot { .. } => self.table_of(slot),
+            Layout::Single => None,
+            Layout::PerSlot { .. } => self.table_for_slot(slot),
         }
     }
 
@@ -156,58 +161,62 @@ impl Db {
 
     #[inline]
     pub fn find(&self, key: &Key<'_>) -> Option<Ref<'_, Entry>> {
-        self.table_of(key.slot)?.find(key.hash, key.bytes)
+        self.table_for_slot(key.slot)?.find(key.hash, key.bytes)
     }
 
     #[inline]
     pub fn find_mut(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
-        self.show(key);
-        self.table_of_mut(key.slot)?.find_mut(key.hash, key.bytes)
+        self.before_write(key);
+        self.table_for_slot_mut(key.slot)?.find_mut(key.hash, key.bytes)
     }
 
-    /// Has a snapshot that is being taken see a key before it changes.
+    /// Copies an entry to the snapshot in progress, if any, before the entry changes.
     #[inline]
-    fn show(&mut self, key: &Key<'_>) {
-        if self.walk.is_some() {
-            self.show_to_walk(key);
+    fn before_write(&mut self, key: &Key<'_>) {
+        if self.snapshot.is_some() {
+            self.copy_to_snapshot(key);
         }
     }
 
     #[cold]
-    fn show_to_walk(&mut self, key: &Key<'_>) {
-        let id = self.id_of(key.slot);
-        let (Some(walk), Some(table)) = (&mut self.walk, self.tables.get_mut(id)) else { return };
+    fn copy_to_snapshot(&mut self, key: &Key<'_>) {
+        let id = self.table_id(key.slot);
+        let (Some(snapshot), Some(table)) = (&mut self.snapshot, self.tables.get_mut(id)) else {
+            return;
+        };
         if let Some(mut entry) = table.find_mut(key.hash, key.bytes) {
-            walk.show(id, &mut entry);
+            snapshot.copy_before_write(id, &mut entry);
         }
     }
 
-    /// Adds an entry whose key is not there yet. Answers when it or a part of it expires first.
-    #[must_use = "active expiry must hear of it"]
+    /// Inserts an entry whose key must not exist. Returns the earliest expiry time of the key or
+    /// its hash fields.
+    #[must_use = "the expiry time must be registered for active expiry"]
     pub fn insert(&mut self, key: &Key<'_>, mut entry: Entry) -> Option<u64> {
         debug_assert_eq!(entry.key_bytes(), key.bytes);
-        entry.set_mark(self.shown.of(self.id_of(key.slot)));
+        entry.set_snapshot_bit(self.copied_mark.for_table(self.table_id(key.slot)));
         self.allocate();
         self.keys += 1;
-        let deadline = entry.deadline();
-        self.deadlines.add(deadline);
-        self.counts.add(self.id_of(key.slot), 1, deadline.is_some().into());
-        let of_fields = self.field_deadlines.entered(key, &entry);
-        let table = self.table_of_mut(key.slot).expect("tables were just allocated");
+        let expiry = entry.expires_at_ms();
+        self.expiry_stats.add(expiry);
+        self.counts.add(self.table_id(key.slot), 1, expiry.is_some().into());
+        let field_expiry = self.field_expiries.on_insert(key, &entry);
+        let table = self.table_for_slot_mut(key.slot).expect("tables were just allocated");
         table.insert_unique(key.hash, entry);
         if !self.listings.is_empty() {
-            self.list_coming(self.id_of(key.slot), key.hash);
+            self.listings_on_insert(self.table_id(key.slot), key.hash);
         }
-        match (deadline, of_fields) {
+        match (expiry, field_expiry) {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
         }
     }
 
-    /// Makes room for so many keys where this one belongs, if there never were any.
-    pub fn expect_keys(&mut self, key: &Key<'_>, keys: usize) {
+    /// Reserves capacity for `keys` entries in the table of `key`, if that table has never been
+    /// used.
+    pub fn reserve(&mut self, key: &Key<'_>, keys: usize) {
         self.allocate();
-        self.table_of_mut(key.slot).expect("tables were just allocated").reserve(keys);
+        self.table_for_slot_mut(key.slot).expect("tables were just allocated").reserve(keys);
     }
 
     fn allocate(&mut self) {
@@ -218,131 +227,133 @@ impl Db {
     }
 
     pub fn remove(&mut self, key: &Key<'_>) -> Option<Entry> {
-        self.show(key);
-        let entry = self.table_of_mut(key.slot)?.remove(key.hash, key.bytes)?;
+        self.before_write(key);
+        let entry = self.table_for_slot_mut(key.slot)?.remove(key.hash, key.bytes)?;
         if !self.listings.is_empty() {
-            self.list_gone(self.id_of(key.slot), key.hash, &entry);
+            self.listings_on_remove(self.table_id(key.slot), key.hash, &entry);
         }
         self.keys -= 1;
-        self.counts.add(self.id_of(key.slot), -1, -i64::from(entry.deadline().is_some()));
-        self.deadlines.remove(entry.deadline());
-        self.field_deadlines.left(&entry);
+        self.counts.add(self.table_id(key.slot), -1, -i64::from(entry.expires_at_ms().is_some()));
+        self.expiry_stats.remove(entry.expires_at_ms());
+        self.field_expiries.on_remove(&entry);
         Some(entry)
     }
 
-    /// The entry of the key with this hash.
+    /// Finds an entry by the hash of its key.
     pub fn find_hash(&self, slot: u16, hash: u64) -> Option<Ref<'_, Entry>> {
-        self.table_of(slot)?.find_hash(hash)
+        self.table_for_slot(slot)?.find_by_hash(hash)
     }
 
-    /// Sets or clears the deadline of a key that is there.
-    pub fn set_deadline(&mut self, key: &Key<'_>, deadline: Option<u64>) {
-        self.show(key);
-        let Some(table) = self.table_of_mut(key.slot) else { return };
+    /// Sets or clears the expiry time of an existing key.
+    pub fn set_expiry(&mut self, key: &Key<'_>, expiry: Option<u64>) {
+        self.before_write(key);
+        let Some(table) = self.table_for_slot_mut(key.slot) else { return };
         let Some(mut entry) = table.find_mut(key.hash, key.bytes) else { return };
-        let old = entry.deadline();
-        entry.set_deadline(deadline);
+        let old = entry.expires_at_ms();
+        entry.set_expiry(expiry);
         drop(entry);
-        if let Some(at) = deadline {
-            table.note_deadline(key.hash, at);
+        if let Some(at) = expiry {
+            table.record_expiry(key.hash, at);
         }
-        let more = i64::from(deadline.is_some()) - i64::from(old.is_some());
-        if more != 0 {
-            self.counts.add(self.id_of(key.slot), 0, more);
+        let delta = i64::from(expiry.is_some()) - i64::from(old.is_some());
+        if delta != 0 {
+            self.counts.add(self.table_id(key.slot), 0, delta);
         }
-        self.deadlines.remove(old);
-        self.deadlines.add(deadline);
+        self.expiry_stats.remove(old);
+        self.expiry_stats.add(expiry);
     }
 
-    /// Takes everything out, to be dropped elsewhere, with what a snapshot has yet to see of it.
-    pub fn take(&mut self) -> Emptied {
+    /// Empties the database. Returns the tables, to be freed elsewhere, with any unfinished
+    /// snapshot of them.
+    pub fn take(&mut self) -> RemovedTables {
         self.keys = 0;
         self.counts.reset(0);
-        self.deadlines = Deadlines::default();
-        self.field_deadlines.clear();
+        self.expiry_stats = ExpiryStats::default();
+        self.field_expiries.clear();
         self.listings.clear();
-        Emptied { tables: std::mem::take(&mut self.tables), walk: self.walk.take() }
+        RemovedTables { tables: std::mem::take(&mut self.tables), snapshot: self.snapshot.take() }
     }
 
-    /// Takes the keys of one slot out, to be dropped elsewhere.
-    pub fn take_slot(&mut self, slot: u16) -> Option<Emptied> {
-        let table = std::mem::take(self.table_of_mut(slot)?);
+    /// Removes and returns the table of one slot, to be freed elsewhere.
+    pub fn take_slot(&mut self, slot: u16) -> Option<RemovedTables> {
+        let table = std::mem::take(self.table_for_slot_mut(slot)?);
         self.listings.clear();
-        let id = self.id_of(slot);
+        let id = self.table_id(slot);
         self.keys -= table.len();
         self.counts.clear_table(id);
-        if self.deadlines.count > 0 || self.field_deadlines.len() > 0 {
+        if self.expiry_stats.count > 0 || self.field_expiries.len() > 0 {
             for entry in table.iter() {
-                self.deadlines.remove(entry.deadline());
-                self.field_deadlines.left(&entry);
+                self.expiry_stats.remove(entry.expires_at_ms());
+                self.field_expiries.on_remove(&entry);
             }
         }
-        let walk = self.walk.as_ref().and_then(|walk| walk.of_table(id));
-        Some(Emptied { tables: Box::new([table]), walk })
+        let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.for_table(id));
+        Some(RemovedTables { tables: Box::new([table]), snapshot })
     }
 
-    /// Removes the entries of one table whose time has come, giving each to `removed`.
+    /// Removes expired entries from one table and passes each to `on_removed`.
     ///
-    /// Looks at about `budget` entries from `cursor` on and answers where to go on, 0 at the end.
+    /// Examines about `budget` entries starting at `cursor`. Returns the next cursor, or 0 at the
+    /// end of the table.
     pub fn sweep_expired(
         &mut self,
         id: TableId,
         now_ms: u64,
         cursor: u64,
         budget: usize,
-        mut removed: impl FnMut(Entry),
+        mut on_removed: impl FnMut(Entry),
     ) -> u64 {
         let Some(table) = self.tables.get_mut(id) else { return 0 };
-        let (mut gone, walk, listings) = (0, &mut self.walk, &mut self.listings);
+        let (mut removed_count, snapshot, listings) = (0, &mut self.snapshot, &mut self.listings);
         let next = table.sweep_expired(now_ms, budget, cursor, |mut entry| {
-            if let Some(walk) = walk {
-                walk.show(id, &mut entry);
+            if let Some(snapshot) = snapshot {
+                snapshot.copy_before_write(id, &mut entry);
             }
-            listings.iter_mut().for_each(|listing| listing.see_off(id, entry.hash(), &entry));
-            gone += 1;
-            self.deadlines.remove(entry.deadline());
-            self.field_deadlines.left(&entry);
-            removed(entry);
+            listings.iter_mut().for_each(|listing| listing.on_remove(id, entry.hash(), &entry));
+            removed_count += 1;
+            self.expiry_stats.remove(entry.expires_at_ms());
+            self.field_expiries.on_remove(&entry);
+            on_removed(entry);
         });
-        self.keys -= gone;
-        self.counts.add(id, -(gone as i64), -(gone as i64));
+        self.keys -= removed_count;
+        self.counts.add(id, -(removed_count as i64), -(removed_count as i64));
         next.cursor
     }
 
-    /// Bytes of the tables themselves, without the entries.
+    /// Returns the bytes allocated by the tables, excluding the entries.
     pub fn table_bytes(&self) -> usize {
         self.tables.iter().map(Table::allocated_bytes).sum()
     }
 
-    /// Fetches the table of a slot into the cache: in a cluster there are as many as slots.
+    /// Prefetches the table header of a slot. Cluster mode has too many tables to keep them cached.
     #[inline]
     pub fn prefetch_table(&self, slot: u16) {
-        if let Some(table) = self.table_of(slot) {
+        if let Some(table) = self.table_for_slot(slot) {
             prefetch_line(std::ptr::from_ref(table).cast());
         }
     }
 
-    /// Fetches the bucket of a hash into the cache.
+    /// Prefetches the bucket for a hash.
     #[inline]
     pub fn prefetch_bucket(&self, slot: u16, hash: u64) {
-        if let Some(table) = self.table_of(slot) {
+        if let Some(table) = self.table_for_slot(slot) {
             table.prefetch_bucket(hash);
         }
     }
 
-    /// Fetches the value of the key that a hash probably stands for into the cache, `depth` pointers
-    /// behind its entry, which is there by now as are the pointers before. On the way to an element, if one is named.
-    /// Whether there is more behind it.
+    /// Prefetches the memory `depth` pointers away from the entry that probably matches `hash`,
+    /// along the path to `element` if given. The entry and the lower depths should already be
+    /// cached. Returns `true` if there is a deeper level.
     #[inline]
     pub fn prefetch_value(&self, slot: u16, hash: u64, depth: u32, element: Option<&[u8]>) -> bool {
-        let likely = self.table_of(slot).and_then(|table| table.find_likely(hash));
+        let likely = self.table_for_slot(slot).and_then(|table| table.find_likely(hash));
         likely.as_deref().and_then(Entry::obj).is_some_and(|obj| obj.prefetch(depth, element))
     }
 
-    /// Fetches the entries that a hash may stand for into the cache; the bucket is there by now.
+    /// Prefetches the entries that may match a hash. The bucket should already be cached.
     #[inline]
     pub fn prefetch_entry(&self, slot: u16, hash: u64) {
-        if let Some(table) = self.table_of(slot) {
+        if let Some(table) = self.table_for_slot(slot) {
             table.prefetch_entry(hash);
         }
     }

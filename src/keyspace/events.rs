@@ -1,18 +1,18 @@
-//! What others are to hear of: keyspace events, for `notify-keyspace-events`, and what transactions and
-//! scripts publish.
+//! Events that are published on commit: keyspace notifications, messages from transactions and
+//! scripts, `MONITOR` output and cache invalidations.
 
 use std::sync::Arc;
 
-/// The class of an event, one letter of the directive each.
+/// The class of a keyspace event. Each class is one letter of `notify-keyspace-events`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NotifyClass(pub u32);
 
 impl NotifyClass {
-    /// Of a change without an event: nobody can want it.
+    /// For a change without an event. No configuration enables it.
     pub const NONE: Self = Self(0);
-    /// `K`: to `__keyspace@<db>__:<key>`.
+    /// `K`: publish to `__keyspace@<db>__:<key>`.
     pub const KEYSPACE: Self = Self(1 << 0);
-    /// `E`: to `__keyevent@<db>__:<event>`.
+    /// `E`: publish to `__keyevent@<db>__:<event>`.
     pub const KEYEVENT: Self = Self(1 << 1);
     pub const GENERIC: Self = Self(1 << 2);
     pub const STRING: Self = Self(1 << 3);
@@ -28,28 +28,28 @@ impl NotifyClass {
     pub const NEW: Self = Self(1 << 14);
 }
 
-/// What is published when the locked section ends in which it happened.
+/// An event that is queued under the latches and published on commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// Something happened to a key.
+    /// A keyspace notification.
     Key { name: &'static str, db: u16, key: Box<[u8]> },
-    /// PUBLISH, or SPUBLISH to a shard channel.
+    /// A message from `PUBLISH` or `SPUBLISH`.
     Message { is_sharded: bool, channel: Box<[u8]>, payload: Box<[u8]> },
-    /// What MONITOR shows of a command.
-    Command(Arc<[u8]>),
-    /// A key is not what it was when clients put it into their caches.
-    Stale(StaleKey),
-    /// As if all keys had changed.
-    AllStale,
+    /// A formatted command for `MONITOR` clients.
+    Monitor(Arc<[u8]>),
+    /// Invalidates one key in client-side caches.
+    Invalidate(Invalidation),
+    /// Invalidates all keys in client-side caches.
+    InvalidateAll,
 }
 
-/// What is known of a change that clients with tracking on are to hear of.
+/// A key invalidation for clients that have tracking enabled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StaleKey {
+pub struct Invalidation {
     pub key: Box<[u8]>,
-    /// The ids of those who have read it.
+    /// IDs of the clients that have read the key.
     pub readers: Box<[u64]>,
-    /// Who has changed the key; 0 if nobody has, as when it expires. `None`: it has not changed, but will not
-    /// be tracked any more.
-    pub author: Option<u64>,
+    /// ID of the client that changed the key, or 0 for a change by the server, such as expiry.
+    /// `None` if the key is unchanged and was evicted from the tracking table.
+    pub writer_id: Option<u64>,
 }

@@ -1,54 +1,56 @@
-//! Active expiry: each core removes the expired keys of its shards, in small steps.
+//! Active expiry: each worker deletes the expired keys of its home shards in small steps.
 //!
-//! There is no index of deadlines. The store remembers for each shard, and a table for each
-//! segment, a time before which nothing in it expires, so a sweep passes over shards and segments
-//! in which nothing is due.
+//! There is no index of expiry times. The store keeps a lower bound of the expiry times for each
+//! shard, and each table keeps one for each segment. A sweep skips the shards and segments in which
+//! nothing is due.
 
 use super::events::NotifyClass;
 use super::key::Key;
 use super::view::Keyspace;
 
-/// What becomes of a key or a field that has expired when somebody meets it.
+/// How a lookup treats an expired key or hash field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expired {
-    Goes,
-    /// It is not there, but stays until it is written to: CLIENT PAUSE, `import-mode`.
-    Stays,
-    /// It is there, until somebody deletes it: for import sources, and for who does again what another
-    /// server has logged, which tells of everything that expires.
-    Shows,
+pub enum ExpiryPolicy {
+    /// It is deleted.
+    Delete,
+    /// It is reported as missing, but only a write deletes it. Used during `CLIENT PAUSE` and in
+    /// `import-mode`, for example.
+    Hide,
+    /// It stays visible until it is deleted explicitly. Used for import sources and when replaying
+    /// a log, which contains an explicit deletion for every expiry.
+    Ignore,
 }
 
-impl Expired {
-    /// What has a deadline up to this is not there, in Unix milliseconds.
+impl ExpiryPolicy {
+    /// Returns the time, in Unix milliseconds, up to which expiry times count as elapsed.
     #[inline]
-    pub fn horizon_ms(self, now_ms: u64) -> u64 {
-        if self == Self::Shows { 0 } else { now_ms }
+    pub fn expiry_cutoff_ms(self, now_ms: u64) -> u64 {
+        if self == Self::Ignore { 0 } else { now_ms }
     }
 }
 
-/// Entries that one step looks at.
+/// Number of entries that one step examines.
 const STEP_ENTRIES: usize = 400;
 
-/// What one step of expiry came to.
+/// The result of one step of active expiry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Swept {
-    /// A whole round of the shard is finished.
+pub struct SweepResult {
+    /// A full pass over the shard is complete.
     pub finished: bool,
-    /// Keys that were removed, and hashes that lost fields.
-    pub expired: Volatile,
-    /// What is left in the shard, if the round is finished.
-    pub left: Volatile,
+    /// Number of keys deleted, and of hashes that lost fields.
+    pub expired: VolatileCounts,
+    /// The counts that remain in the shard. Set only if `finished` is `true`.
+    pub remaining: VolatileCounts,
 }
 
-/// Numbers of keys with a deadline, and of hashes with fields that have one.
+/// Numbers of keys with an expiry time, and of hashes with expiring fields.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Volatile {
+pub struct VolatileCounts {
     pub keys: usize,
     pub hashes: usize,
 }
 
-impl std::ops::AddAssign for Volatile {
+impl std::ops::AddAssign for VolatileCounts {
     fn add_assign(&mut self, other: Self) {
         self.keys += other.keys;
         self.hashes += other.hashes;
@@ -56,61 +58,65 @@ impl std::ops::AddAssign for Volatile {
 }
 
 impl Keyspace<'_> {
-    /// Does one step of expiry in a shard that is held.
-    pub fn sweep(&mut self, shard: usize) -> Swept {
+    /// Runs one step of active expiry in a latched shard.
+    pub fn active_expire_step(&mut self, shard: usize) -> SweepResult {
         let hashes = self.sweep_fields_step(shard);
-        let (ended, keys) = self.sweep_step(shard);
-        let mut swept = Swept {
+        let (ended, keys) = self.sweep_keys_step(shard);
+        let mut result = SweepResult {
             finished: ended && hashes == 0,
-            expired: Volatile { keys, hashes },
-            left: Volatile::default(),
+            expired: VolatileCounts { keys, hashes },
+            remaining: VolatileCounts::default(),
         };
-        if swept.finished {
+        if result.finished {
             let data = self.shard(shard);
-            self.store.set_min_deadline(shard, data.min_deadline().unwrap_or(u64::MAX));
+            self.store.set_min_expiry(shard, data.min_expiry().unwrap_or(u64::MAX));
             for db in data.dbs() {
-                swept.left += Volatile { keys: db.expires(), hashes: db.volatile_hashes() };
+                result.remaining +=
+                    VolatileCounts { keys: db.expires(), hashes: db.volatile_hashes() };
             }
         }
-        swept
+        result
     }
 
-    /// Removes some keys. `true`: the end was reached; and how many.
-    fn sweep_step(&mut self, shard: usize) -> (bool, usize) {
+    /// Deletes some expired keys. Returns whether the pass is complete, and the number of keys
+    /// deleted.
+    fn sweep_keys_step(&mut self, shard: usize) -> (bool, usize) {
         let (now_ms, store) = (self.now_ms, self.store);
-        let is_arriving = |table| store.is_arriving(shard, table);
+        let is_importing = |table| store.is_table_importing(shard, table);
         let data = self.shard_mut(shard);
-        let (mut db, mut table, mut cursor) = data.sweep;
+        let (mut db, mut table, mut cursor) = data.expire_cursor;
         while data.dbs().get(db).is_some_and(|part| part.expires() == 0) {
             (db, table, cursor) = (db + 1, 0, 0);
         }
         if db >= data.dbs().len() {
-            data.sweep = (0, 0, 0);
+            data.expire_cursor = (0, 0, 0);
             return (true, 0);
         }
         let mut removed = Vec::new();
-        let at = db as u16;
-        let next = match is_arriving(table) {
+        let db_index = db as u16;
+        let next = match is_importing(table) {
             true => 0,
-            false => data.db_mut(at).sweep_expired(table, now_ms, cursor, STEP_ENTRIES, |entry| {
-                removed.push(entry);
-            }),
+            false => {
+                data.db_mut(db_index).sweep_expired(table, now_ms, cursor, STEP_ENTRIES, |entry| {
+                    removed.push(entry);
+                })
+            }
         };
         if next == 0 {
             table += 1;
-            if table >= data.db(at).table_count() {
+            if table >= data.db(db_index).table_count() {
                 (db, table) = (db + 1, 0);
             }
         }
-        data.sweep = (db, table, next);
-        let (count, lazily) = (removed.len(), self.store.config.lazyfree_lazy_expire.get());
+        data.expire_cursor = (db, table, next);
+        let (count, lazy) = (removed.len(), self.store.config.lazyfree_lazy_expire.get());
         for entry in removed {
             let key = Key::new(entry.key_bytes());
             self.stats.expired_keys.add(1);
-            self.nested(at).changed(&key, NotifyClass::EXPIRED, "expired", 0);
-            self.log_removal(at, &key, lazily);
-            self.effects.log.end_unit();
-            self.discard(entry, lazily, "expire-del");
+            self.with_db(db_index).changed(&key, NotifyClass::EXPIRED, "expired", 0);
+            self.propagate_deletion(db_index, &key, lazy);
+            self.effects.log.end_transaction();
+            self.free_entry(entry, lazy, "expire-del");
         }
         (false, count)
     }

@@ -1,20 +1,21 @@
-//! Emptying and exchanging whole databases. The gate is closed: every shard is held.
+//! Flushes and swaps whole databases, and drops slots. Operations on whole databases require the
+//! global barrier.
 
 use super::db::Db;
 use super::key::{Key, key_slot};
-use super::view::{Flushed, Keyspace};
+use super::view::{FlushedTables, Keyspace};
 use super::watch::Presence;
-use crate::oplog::Changed;
+use crate::oplog::ChangeScope;
 use crate::shard::SLOTS;
 use crate::types::table::Table;
 
-/// A slot with more keys than this is dropped in steps of so many buckets.
+/// A slot with more keys than this is dropped incrementally, `DROP_STEP_BUCKETS` buckets at a time.
 const DROP_AT_ONCE_MAX: usize = 256;
 const DROP_STEP_BUCKETS: usize = 8;
 
 impl Keyspace<'_> {
-    /// Empties a database, where each key counts as a change. The tables go to `effects.flushed`; of
-    /// keys that are freed later statistics are told if this is what was asked for.
+    /// Empties a database and adds its key count to the dirty counter. The tables are moved to
+    /// `effects.flushed`. They appear in the lazy-free statistics only if `is_async` is set.
     pub fn flush(&mut self, db: u16, is_async: bool) {
         let mut removed = 0;
         for shard in 0..self.store.shards.count() {
@@ -25,21 +26,21 @@ impl Keyspace<'_> {
             if !part.is_empty() {
                 removed += part.len();
                 let tables = part.take();
-                self.effects.flushed.push(Flushed { tables, is_told: is_async });
+                self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
             }
             self.wake_all(shard, db);
         }
         self.stats.dirty.add(removed as u64);
-        // Even if there was nothing: whoever reads the log may have something there.
-        self.effects.log.note_change();
-        self.effects.log.note_key(Changed::Everything);
-        self.note_all_stale();
+        // Propagate even if the database was empty, because a replica may still have keys in it.
+        self.effects.log.mark_dirty();
+        self.effects.log.record_key(ChangeScope::Everything);
+        self.queue_invalidate_all();
     }
 
-    /// Drops the keys of a slot that another node serves now. Its shard is held.
+    /// Drops the keys of a slot that another node now serves. Its shard must be latched.
     pub fn drop_slot(&mut self, slot: u16) {
         let shard = self.store.shards.of_slot(slot);
-        self.note_slot_lost(slot);
+        self.invalidate_slot(slot);
         for db in 0..self.store.databases() {
             if self.shard(shard).db(db).slot_table(slot).is_none_or(Table::is_empty) {
                 continue;
@@ -50,19 +51,19 @@ impl Keyspace<'_> {
             let (part, watchers) = data.db_and_watchers(db);
             watchers.touch_all(db, |key| {
                 let key = Key::new(key);
-                let was_there = key.slot == slot && part.find(&key).is_some();
-                (was_there, if was_there { Presence::Absent } else { presence(part, &key, 0) })
+                let existed = key.slot == slot && part.find(&key).is_some();
+                (existed, if existed { Presence::Absent } else { presence(part, &key, 0) })
             });
             let names: Vec<Vec<u8>> = match part.slot_table(slot).filter(|_| is_logged) {
                 Some(table) => table.iter().map(|entry| entry.key_bytes().to_vec()).collect(),
                 None => Vec::new(),
             };
             if let Some(tables) = data.db_mut(db).take_slot(slot) {
-                self.effects.flushed.push(Flushed { tables, is_told: true });
+                self.effects.flushed.push(FlushedTables { tables, counts_in_stats: true });
             }
             for name in names {
-                self.effects.log.compose(db, |words| words.word("UNLINK").word(&name));
-                self.effects.log.end_unit();
+                self.effects.log.push_with(db, |words| words.arg("UNLINK").arg(&name));
+                self.effects.log.end_transaction();
             }
         }
     }
@@ -80,8 +81,8 @@ impl Keyspace<'_> {
             *cursor = table.scan(*cursor, |entry| names.push(entry.key_bytes().into()));
         }
         for name in &names {
-            self.nested(db).unlink_quietly(&Key::new(name));
-            self.effects.log.end_unit();
+            self.with_db(db).unlink_without_event(&Key::new(name));
+            self.effects.log.end_transaction();
         }
         true
     }
@@ -101,29 +102,32 @@ impl Keyspace<'_> {
                         .filter(|entry| is_deleted(key_slot(entry.key_bytes())))
                         .map(|entry| entry.key_bytes().into())
                         .collect();
-                    names.iter().for_each(|name| self.nested(db).unlink_quietly(&Key::new(name)));
+                    names
+                        .iter()
+                        .for_each(|name| self.with_db(db).unlink_without_event(&Key::new(name)));
                 }
             }
         }
         self.stats.dirty.add((before - len(self)) as u64);
     }
 
-    /// Removes a key of a lost slot. It is logged as UNLINK, which every kind of replica knows.
-    fn unlink_quietly(&mut self, key: &Key<'_>) {
-        if self.clear(key) {
-            self.tell_followers(key);
-            self.log_removal(self.db, key, true);
+    /// Removes a key of a lost slot. It is propagated as `UNLINK`, which every kind of replica
+    /// supports.
+    fn unlink_without_event(&mut self, key: &Key<'_>) {
+        if self.remove_silently(key) {
+            self.invalidate_key(key);
+            self.propagate_deletion(self.db, key, true);
         }
     }
 
-    /// Exchanges two databases: one change, even if they are the same. Clients that wait or watch keep
-    /// their database's number.
+    /// Swaps two databases. This counts as one change, even if `a == b`. Blocked and watching
+    /// clients keep their database number.
     pub fn swap_dbs(&mut self, a: u16, b: u16) {
-        self.count_changes(1);
+        self.add_dirty(1);
         if a == b {
             return;
         }
-        self.effects.log.note_key(Changed::Everything);
+        self.effects.log.record_key(ChangeScope::Everything);
         let now_ms = self.now_ms;
         for shard in 0..self.store.shards.count() {
             let data = self.shard_mut(shard);
@@ -138,46 +142,46 @@ impl Keyspace<'_> {
             self.wake_all(shard, a);
             self.wake_all(shard, b);
         }
-        // In Valkey and Redis nobody is told, and caches go on with what the other database holds now.
-        self.note_all_stale();
+        // Valkey and Redis send no invalidation here, which leaves client-side caches stale.
+        self.queue_invalidate_all();
     }
 
-    /// Looks after those who wait for keys of a shard's part of a database.
+    /// Signals all clients that are blocked on keys of `db` in one shard.
     fn wake_all(&mut self, shard: usize, db: u16) {
-        for key in self.shard(shard).waiters.keys_of(db) {
+        for key in self.shard(shard).waiters.keys_in_db(db) {
             self.signal_ready(db, &Key::new(&key));
         }
     }
 
-    /// How many keys of a database in a shard are shown to nobody.
+    /// Returns the number of keys of `db` in one shard that belong to hidden slots.
     pub fn hidden_len(&self, shard: usize, db: u16) -> usize {
         let data = self.shard(shard).db(db);
         let tables = self.store.hidden_slots(shard).filter_map(|slot| data.slot_table(slot));
         tables.map(Table::len).sum()
     }
 
-    /// Keys of a database over all shards.
+    /// Returns the number of keys in a database, over all shards.
     pub fn db_len(&self, db: u16) -> usize {
         (0..self.store.shards.count()).map(|shard| self.shard(shard).db(db).len()).sum()
     }
 
-    /// As [`Keyspace::db_len`], without keys that are shown to nobody.
-    pub fn shown_len(&self, db: u16) -> usize {
-        if !self.store.hides_any() {
+    /// Like [`Keyspace::db_len`], but excludes the keys of hidden slots.
+    pub fn visible_len(&self, db: u16) -> usize {
+        if !self.store.has_hidden_slots() {
             return self.db_len(db);
         }
         let hidden = |shard| self.hidden_len(shard, db);
         self.db_len(db) - (0..self.store.shards.count()).map(hidden).sum::<usize>()
     }
 
-    /// Keys with a deadline over all shards.
+    /// Returns the number of keys with an expiry time in a database, over all shards.
     pub fn db_expires(&self, db: u16) -> usize {
         (0..self.store.shards.count()).map(|shard| self.shard(shard).db(db).expires()).sum()
     }
 }
 
 pub(super) fn presence(db: &Db, key: &Key<'_>, now_ms: u64) -> Presence {
-    match db.find(key).map(|entry| entry.deadline()) {
+    match db.find(key).map(|entry| entry.expires_at_ms()) {
         None => Presence::Absent,
         Some(Some(at)) if at <= now_ms => Presence::Expired,
         Some(_) => Presence::Live,

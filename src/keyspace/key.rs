@@ -1,4 +1,4 @@
-//! A key on its way through a command: its bytes, hash and slot, computed once.
+//! Keys with their precomputed hash and slot.
 
 use crate::shard::SLOTS;
 use crate::types::table::hash_bytes;
@@ -6,13 +6,13 @@ use crate::types::table::hash_bytes;
 static CRC16: crc::Crc<u16, crc::Table<16>> =
     crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
 
-/// A key with what is needed to find it.
+/// A borrowed key name with its hash and slot.
 #[derive(Debug, Clone, Copy)]
 pub struct Key<'a> {
     pub bytes: &'a [u8],
-    /// Keyed hash of the bytes: where it lies in a table.
+    /// Keyed hash of the name. It selects the position in a table.
     pub hash: u64,
-    /// CRC16 of the hash tag: which shard, and in a cluster which node, it lies on.
+    /// The hash slot. It selects the shard and, in cluster mode, the node.
     pub slot: u16,
 }
 
@@ -23,8 +23,8 @@ impl<'a> Key<'a> {
     }
 }
 
-/// What was found out about the key of a command before the command runs, so that it is found out
-/// once: [`super::Keyspace::key`] recognises the bytes by where they lie.
+/// The hash and slot of a command argument, cached during routing so that they are computed only
+/// once. [`super::Keyspace::key`] matches a hint to an argument by address and length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyHint {
     address: usize,
@@ -35,7 +35,7 @@ pub struct KeyHint {
 
 impl KeyHint {
     #[inline]
-    pub fn of(key: &Key<'_>) -> Self {
+    pub fn new(key: &Key<'_>) -> Self {
         Self {
             address: key.bytes.as_ptr().addr(),
             len: key.bytes.len(),
@@ -44,28 +44,28 @@ impl KeyHint {
         }
     }
 
-    /// The key, if `bytes` are those that the hint is about.
+    /// Returns the key if `bytes` is the slice that the hint was made for.
     #[inline]
-    pub fn fits<'a>(&self, bytes: &'a [u8]) -> Option<Key<'a>> {
+    pub fn resolve<'a>(&self, bytes: &'a [u8]) -> Option<Key<'a>> {
         let is_same = bytes.as_ptr().addr() == self.address && bytes.len() == self.len;
         is_same.then_some(Key { bytes, hash: self.hash, slot: self.slot })
     }
 }
 
-/// The hash slot of a key: of what stands between the first `{` and the next `}`, if anything
-/// does, else of the whole key.
+/// Returns the hash slot of a key. If there is a non-empty hash tag between the first `{` and the
+/// next `}`, only the tag is hashed.
 #[inline]
 pub fn key_slot(key: &[u8]) -> u16 {
     if key.len() >= 64 {
-        return key_slot_of_any(key);
+        return key_slot_slow(key);
     }
-    // One pass by four bytes at a time, as most keys are short and without a tag.
+    // Fast path for short keys without a hash tag: a single pass, four bytes at a time.
     let tables = CRC16.table();
     let (words, rest) = key.as_chunks::<4>();
     let mut crc = 0u16;
     for &[a, b, c, d] in words {
         if has_brace([a, b, c, d]) {
-            return key_slot_of_any(key);
+            return key_slot_slow(key);
         }
         let [high, low] = crc.to_be_bytes();
         crc = tables[3][usize::from(a ^ high)]
@@ -75,7 +75,7 @@ pub fn key_slot(key: &[u8]) -> u16 {
     }
     for &byte in rest {
         if byte == b'{' {
-            return key_slot_of_any(key);
+            return key_slot_slow(key);
         }
         let [high, low] = crc.to_be_bytes();
         crc = u16::from(low) << 8 ^ tables[0][usize::from(high ^ byte)];
@@ -83,14 +83,14 @@ pub fn key_slot(key: &[u8]) -> u16 {
     crc & (SLOTS as u16 - 1)
 }
 
-/// Whether one of the bytes is a `{`, told by the borrow that a zero byte makes.
+/// Returns `true` if one of the bytes is `{`, using the SWAR test for a zero byte.
 #[inline]
 fn has_brace(bytes: [u8; 4]) -> bool {
     let word = u32::from_ne_bytes(bytes) ^ u32::from_ne_bytes([b'{'; 4]);
     word.wrapping_sub(0x0101_0101) & !word & 0x8080_8080 != 0
 }
 
-fn key_slot_of_any(key: &[u8]) -> u16 {
+fn key_slot_slow(key: &[u8]) -> u16 {
     let tagged = memchr::memchr(b'{', key).and_then(|open| {
         let rest = &key[open + 1..];
         memchr::memchr(b'}', rest).filter(|len| *len > 0).map(|len| &rest[..len])
@@ -103,8 +103,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_those_of_redis_cluster() {
-        // As CLUSTER KEYSLOT answers.
+    fn slots_match_redis_cluster() {
+        // Expected values are replies of `CLUSTER KEYSLOT`.
         for (key, slot) in [
             ("foo", 12182),
             ("bar", 5061),
@@ -121,10 +121,10 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_all_lengths_go_the_same_way() {
+    fn fast_path_matches_slow_path_for_all_lengths() {
         let bytes: Vec<u8> = (0..64).map(|at: u8| at.wrapping_mul(37)).collect();
         for len in 0..bytes.len() {
-            assert_eq!(key_slot(&bytes[..len]), key_slot_of_any(&bytes[..len]), "{len} bytes");
+            assert_eq!(key_slot(&bytes[..len]), key_slot_slow(&bytes[..len]), "{len} bytes");
         }
     }
 }

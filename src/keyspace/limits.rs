@@ -1,4 +1,4 @@
-//! The limits of values as the configuration has them.
+//! Builds the encoding limits of the value types from the configuration.
 
 use crate::config::Config;
 use crate::types::Limits;
@@ -8,24 +8,24 @@ use crate::types::set::SetLimits;
 use crate::types::zset;
 
 impl Limits {
-    pub fn of(config: &Config) -> Self {
+    pub fn from_config(config: &Config) -> Self {
         Self {
-            list: NodeLimit::of(config),
-            set: SetLimits::of(config),
-            zset: zset::Limits::of(config),
-            hash: HashLimits::of(config),
+            list: NodeLimit::from_config(config),
+            set: SetLimits::from_config(config),
+            zset: zset::Limits::from_config(config),
+            hash: HashLimits::from_config(config),
         }
     }
 }
 
 impl NodeLimit {
-    pub fn of(config: &Config) -> Self {
+    pub fn from_config(config: &Config) -> Self {
         Self::new(config.list_max_listpack_size.get())
     }
 }
 
 impl SetLimits {
-    pub fn of(config: &Config) -> Self {
+    pub fn from_config(config: &Config) -> Self {
         Self {
             intset_entries: config.set_max_intset_entries.get_usize(),
             listpack_entries: config.set_max_listpack_entries.get_usize(),
@@ -35,7 +35,7 @@ impl SetLimits {
 }
 
 impl zset::Limits {
-    pub fn of(config: &Config) -> Self {
+    pub fn from_config(config: &Config) -> Self {
         Self {
             entries: config.zset_max_listpack_entries.get_usize(),
             value_bytes: config.zset_max_listpack_value.get_usize(),
@@ -44,7 +44,7 @@ impl zset::Limits {
 }
 
 impl HashLimits {
-    pub fn of(config: &Config) -> Self {
+    pub fn from_config(config: &Config) -> Self {
         Self {
             listpack_entries: config.hash_max_listpack_entries.get_usize(),
             listpack_value: config.hash_max_listpack_value.get_usize(),

@@ -1,12 +1,13 @@
-//! The names of all keys as they are at one moment, while keys come and go: KEYS without anybody waiting for it.
+//! Incremental, point-in-time listing of key names, so that `KEYS` does not block other clients.
 //!
-//! As for a snapshot ([`super::walk`]), the *cut* is made with every shard held, and the tables are gone through in the
-//! order of hashes, a few buckets at a time. But only names count here, so there is no mark in the entries, and
-//! listings do not get in each other's way or in that of a snapshot: a key that goes before its turn is listed
-//! then, and one that comes is passed over at its turn.
+//! Like a snapshot ([`super::snapshot`]), a listing starts while all shards are held and then scans
+//! the tables in hash order, a few buckets at a time. It needs only names and uses no bit in the
+//! entries, so listings can run concurrently with each other and with a snapshot. A key that is
+//! removed before the scan reaches it is listed on removal. A key that is inserted after the start
+//! is skipped.
 //!
-//! A listing belongs to the [`Db`] and goes where it goes. If that is emptied the rest of the names are gone with the
-//! listing, and whoever wanted them begins anew.
+//! A listing belongs to its [`Db`] and follows it through `SWAPDB`. Flushing the database discards
+//! the listing, and the caller must start again.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,58 +15,62 @@ use std::sync::Arc;
 use super::db::{Db, TableId};
 use super::entry::Entry;
 use super::shard_data::ShardData;
-use crate::types::table::{Pointer, Table, cursor_of};
+use crate::types::table::{Pointer, Table, cursor_for_hash};
 
-/// Who wants names.
-pub trait Lister: Send + Sync {
-    /// Writes a name behind what is in `list`, if it is wanted. Shards are held meanwhile.
-    fn list(&self, name: &[u8], list: &mut Names);
+/// Filters and encodes the key names of a listing.
+pub trait KeyCollector: Send + Sync {
+    /// Appends `name` to `names` if it matches. Called with shards latched.
+    fn collect(&self, name: &[u8], names: &mut KeyNames);
 }
 
-/// Names, as their lister writes them.
+/// Key names, encoded by a [`KeyCollector`].
 #[derive(Debug, Default)]
-pub struct Names {
+pub struct KeyNames {
     pub count: usize,
     pub bytes: Vec<u8>,
 }
 
-/// The listing of one database of one shard.
+/// A listing in progress in one database of one shard.
 pub(super) struct Listing {
-    lister: Arc<dyn Lister>,
-    /// What had a deadline up to this was not there at the cut, in Unix milliseconds.
-    horizon_ms: u64,
-    /// All before this place have been listed.
+    collector: Arc<dyn KeyCollector>,
+    /// Keys with an expiry time up to this value (Unix milliseconds) had expired when the listing
+    /// started.
+    expiry_cutoff_ms: u64,
+    /// The scan position. All keys before it have been listed.
     table: TableId,
     cursor: u64,
-    /// Tables and hashes behind the place whose keys have been listed, or were not there.
-    met: HashSet<(TableId, u64)>,
-    /// Names of keys that went.
-    gone: Names,
+    /// Tables and hashes of keys ahead of the scan that must be skipped, because they were listed
+    /// on removal or did not exist at the start.
+    handled: HashSet<(TableId, u64)>,
+    /// Names of the keys that were removed before the scan reached them.
+    removed: KeyNames,
 }
 
 impl Listing {
-    /// A key is about to come or go: whether it has to be listed first, if it is there.
-    fn meets(&mut self, table: TableId, hash: u64) -> bool {
-        (table, cursor_of(hash)) >= (self.table, self.cursor) && self.met.insert((table, hash))
+    /// Makes the scan skip a key that is being inserted or removed. Returns `true` if the key is
+    /// ahead of the scan and was not handled before.
+    fn mark_handled(&mut self, table: TableId, hash: u64) -> bool {
+        (table, cursor_for_hash(hash)) >= (self.table, self.cursor)
+            && self.handled.insert((table, hash))
     }
 
-    /// A key has gone that had this entry.
-    pub(super) fn see_off(&mut self, table: TableId, hash: u64, entry: &Entry) {
-        if self.meets(table, hash) {
-            list(&*self.lister, self.horizon_ms, entry, &mut self.gone);
+    /// Lists a removed entry, unless it was listed already or inserted after the start.
+    pub(super) fn on_remove(&mut self, table: TableId, hash: u64, entry: &Entry) {
+        if self.mark_handled(table, hash) {
+            collect_if_live(&*self.collector, self.expiry_cutoff_ms, entry, &mut self.removed);
         }
     }
 
-    /// Lists what is in the next `buckets`. `true`: that was all.
-    fn go_on(&mut self, tables: &[Table<Entry>], buckets: usize, names: &mut Names) -> bool {
+    /// Scans up to `buckets` buckets. Returns `true` when the scan is complete.
+    fn advance(&mut self, tables: &[Table<Entry>], buckets: usize, names: &mut KeyNames) -> bool {
         for _ in 0..buckets {
             let Some(table) = tables.get(self.table) else { return true };
             let from = self.cursor;
             self.cursor = table.scan(from, |entry| {
                 let hash = entry.hash();
-                // The bucket may have been a smaller one when its first part was listed.
-                if cursor_of(hash) >= from && !self.met.contains(&(self.table, hash)) {
-                    list(&*self.lister, self.horizon_ms, entry, names);
+                // If the table has shrunk, part of this bucket may have been listed already.
+                if cursor_for_hash(hash) >= from && !self.handled.contains(&(self.table, hash)) {
+                    collect_if_live(&*self.collector, self.expiry_cutoff_ms, entry, names);
                 }
             });
             self.table += usize::from(self.cursor == 0);
@@ -74,58 +79,65 @@ impl Listing {
     }
 }
 
-fn list(lister: &dyn Lister, horizon_ms: u64, entry: &Entry, names: &mut Names) {
-    if entry.deadline().is_none_or(|at| at > horizon_ms) {
-        lister.list(entry.key_bytes(), names);
+fn collect_if_live(
+    collector: &dyn KeyCollector,
+    expiry_cutoff_ms: u64,
+    entry: &Entry,
+    names: &mut KeyNames,
+) {
+    if entry.expires_at_ms().is_none_or(|at| at > expiry_cutoff_ms) {
+        collector.collect(entry.key_bytes(), names);
     }
 }
 
 impl Db {
-    /// Begins to list the keys that are here now.
-    pub fn begin_listing(&mut self, lister: &Arc<dyn Lister>, horizon_ms: u64) {
+    /// Starts a listing of the keys that exist now.
+    pub fn start_listing(&mut self, collector: &Arc<dyn KeyCollector>, expiry_cutoff_ms: u64) {
         self.listings.push(Listing {
-            lister: lister.clone(),
-            horizon_ms,
+            collector: collector.clone(),
+            expiry_cutoff_ms,
             table: 0,
             cursor: 0,
-            met: HashSet::new(),
-            gone: Names::default(),
+            handled: HashSet::new(),
+            removed: KeyNames::default(),
         });
     }
 
-    /// A key has come.
+    /// Reports an inserted key to all listings.
     #[cold]
-    pub(super) fn list_coming(&mut self, table: TableId, hash: u64) {
+    pub(super) fn listings_on_insert(&mut self, table: TableId, hash: u64) {
         for listing in &mut self.listings {
-            listing.meets(table, hash);
+            listing.mark_handled(table, hash);
         }
     }
 
-    /// A key has gone that had this entry.
+    /// Reports a removed entry to all listings.
     #[cold]
-    pub(super) fn list_gone(&mut self, table: TableId, hash: u64, entry: &Entry) {
-        self.listings.iter_mut().for_each(|listing| listing.see_off(table, hash, entry));
+    pub(super) fn listings_on_remove(&mut self, table: TableId, hash: u64, entry: &Entry) {
+        self.listings.iter_mut().for_each(|listing| listing.on_remove(table, hash, entry));
     }
 }
 
 impl ShardData {
-    /// Goes on with a listing for about so many buckets, in whatever database it is by now. `Some(true)`: that was all;
-    /// `None`: it has gone with its database.
-    pub fn list_on(
+    /// Advances a listing by about `buckets` buckets, in whichever database holds it now. Returns
+    /// `Some(true)` when it is complete, and `None` if a flush has discarded it.
+    pub fn advance_listing(
         &mut self,
-        lister: &Arc<dyn Lister>,
+        collector: &Arc<dyn KeyCollector>,
         buckets: usize,
-        names: &mut Names,
+        names: &mut KeyNames,
     ) -> Option<bool> {
-        let place_in = |db: &Db| db.listings.iter().position(|l| Arc::ptr_eq(&l.lister, lister));
-        let (db, at) = self.dbs_mut().iter_mut().find_map(|db| place_in(db).map(|at| (db, at)))?;
+        let position_in =
+            |db: &Db| db.listings.iter().position(|l| Arc::ptr_eq(&l.collector, collector));
+        let (db, at) =
+            self.dbs_mut().iter_mut().find_map(|db| position_in(db).map(|at| (db, at)))?;
         let Db { listings, tables, .. } = db;
-        let is_over = listings[at].go_on(tables, buckets, names);
-        if is_over {
-            let gone = listings.swap_remove(at).gone;
-            names.count += gone.count;
-            names.bytes.extend_from_slice(&gone.bytes);
+        let is_done = listings[at].advance(tables, buckets, names);
+        if is_done {
+            let removed = listings.swap_remove(at).removed;
+            names.count += removed.count;
+            names.bytes.extend_from_slice(&removed.bytes);
         }
-        Some(is_over)
+        Some(is_done)
     }
 }

@@ -1,14 +1,15 @@
-//! Databases, entries, expiry: what a running command sees of the data.
+//! Databases, entries, expiry and eviction.
 //!
-//! [`Store`] holds the shards; [`Keyspace`] is the view that a command gets of the shards its
-//! thread holds, in the client's database. Knows nothing of sockets, RESP or command names.
+//! [`Store`] owns the shards. [`Keyspace`] is a command's view of the shards that its worker has
+//! latched, in the client's database. This module does not know about sockets, RESP or command
+//! names.
 
 mod access;
-mod arrival;
 mod blocked;
 mod changes;
 mod counts;
 mod db;
+mod detached;
 mod entry;
 mod events;
 mod evict;
@@ -16,41 +17,41 @@ mod expire;
 mod fields;
 mod flush;
 mod key;
-mod leaving;
 mod limits;
 mod listing;
-mod loan;
+mod loading;
+mod lock_table;
 mod obj;
 mod replica_keys;
 mod shard_data;
+mod snapshot;
 mod store;
 mod str_ref;
 mod strings;
-mod tracked;
+mod tracking;
 mod undo;
 mod usage;
 mod view;
-mod walk;
 mod watch;
 
-pub use arrival::Duplicate;
 pub use blocked::{BlockedKind, Waiter, Waiters};
 pub use db::{Db, TableId};
+pub use detached::DetachedEntries;
 pub use entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
-pub use events::{Event, NotifyClass, StaleKey};
-pub use evict::{Candidate, Census, Pool, Verdict};
-pub use expire::{Expired, Volatile};
+pub use events::{Event, Invalidation, NotifyClass};
+pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionPool};
+pub use expire::{ExpiryPolicy, VolatileCounts};
 pub use key::{Key, KeyHint, key_slot};
-pub use leaving::Leaving;
-pub use listing::{Lister, Names};
-pub use loan::Loan;
+pub use listing::{KeyCollector, KeyNames};
+pub use loading::DuplicateKey;
+pub use lock_table::LockTable;
 pub use obj::{Obj, ObjType, Typed, WrongType};
 pub use replica_keys::ReplicaKeys;
 pub use shard_data::ShardData;
+pub use snapshot::{Block, EntrySink, RemovedTables};
 pub use store::Store;
 pub use str_ref::StrRef;
-pub use tracked::{Tracked, Tracking};
+pub use tracking::{TrackingState, TrackingTable};
 pub use usage::Usage;
-pub use view::{Effects, Flushed, Keyspace, ReadyKey};
-pub use walk::{Block, Emptied, Sink};
+pub use view::{Effects, FlushedTables, Keyspace, ReadyKey};
 pub use watch::{WatchFlag, Watchers};

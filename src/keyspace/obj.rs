@@ -1,20 +1,20 @@
-//! Values that live outside their entry's allocation.
+//! Values that are not embedded in their entry.
 
 use std::sync::Arc;
 
 use crate::types::hash::Hash;
 use crate::types::list::List;
 use crate::types::set::Set;
-use crate::types::showing::{Show, Viewer};
+use crate::types::snapshot::{IncrementalSnapshot, SnapshotSink};
 use crate::types::stream::Stream;
 use crate::types::table::prefetch_line;
 use crate::types::zset::Zset;
 use crate::types::{LONG_BYTES, SharedBytes};
 
-/// Elements that are measured to estimate the size of a value that only a snapshot still needs.
-const INHERITED_SAMPLES: usize = 256;
+/// Number of elements sampled to estimate the size of a deleted value that a snapshot still needs.
+const SNAPSHOT_SIZE_SAMPLES: usize = 256;
 
-/// What TYPE answers.
+/// The type of a value, as reported by `TYPE`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ObjType {
     String,
@@ -38,14 +38,15 @@ impl ObjType {
     }
 }
 
-/// A value too big, or too structured, to be embedded.
+/// A collection, or a string that is too large to be embedded.
 #[derive(Debug, Clone)]
 pub enum Obj {
     /// An integer whose key is too long for the embedded form.
     Int(i64),
     /// A string.
     Raw(Vec<u8>),
-    /// A long string, which requests and replies may share.
+    /// A long string in a reference-counted buffer, which can be shared with a request or with
+    /// replies.
     Long(Box<SharedBytes>),
     List(List),
     Set(Set),
@@ -55,12 +56,12 @@ pub enum Obj {
 }
 
 impl Obj {
-    /// A string, as its length asks for.
+    /// Creates a string value, choosing the representation by length.
     pub fn text(bytes: Vec<u8>) -> Self {
         if bytes.len() < LONG_BYTES { Self::Raw(bytes) } else { Self::Long(Box::new(bytes.into())) }
     }
 
-    /// An empty value of a type.
+    /// Creates an empty value of the given type.
     pub(super) fn empty(kind: ObjType) -> Self {
         match kind {
             ObjType::String => Self::Raw(Vec::new()),
@@ -83,8 +84,8 @@ impl Obj {
         }
     }
 
-    /// Fetches what lies `depth` pointers behind the object into the cache, on the way to an element; whether there is
-    /// more.
+    /// Prefetches the memory `depth` pointers away from the object, along the path to `element`.
+    /// Returns `true` if there is a deeper level.
     #[inline]
     pub fn prefetch(&self, depth: u32, element: Option<&[u8]>) -> bool {
         match self {
@@ -101,7 +102,7 @@ impl Obj {
         }
     }
 
-    /// How many separate allocations freeing it takes, roughly.
+    /// Returns the approximate number of allocations that dropping the value frees.
     pub fn free_effort(&self) -> usize {
         match self {
             Self::Int(_) | Self::Raw(_) | Self::Long(_) => 1,
@@ -114,8 +115,8 @@ impl Obj {
         }
     }
 
-    /// The bytes that it holds outside of its entry. Of a collection, `samples` elements are
-    /// measured.
+    /// Returns the bytes allocated outside the entry. For a collection, this is estimated from
+    /// `samples` elements.
     pub fn heap_bytes(&self, samples: usize) -> usize {
         match self {
             Self::Int(_) => 0,
@@ -129,22 +130,22 @@ impl Obj {
         }
     }
 
-    /// Begins to keep what undoes each change, if the value is large (not one packed buffer); `false` for
-    /// a small one and for a string, of which the caller keeps a copy. While it records, this changes
-    /// nothing and answers true.
-    pub fn record(&mut self) -> bool {
+    /// Starts recording the inverse of each change. Returns `false` for strings and compact
+    /// collections, which the caller must copy instead. Returns `true` and does nothing if the undo
+    /// log is already active.
+    pub fn start_undo_log(&mut self) -> bool {
         match self {
             Self::Int(_) | Self::Raw(_) | Self::Long(_) => false,
-            Self::List(list) => list.record(),
-            Self::Set(set) => set.record(),
-            Self::Zset(zset) => zset.record(),
-            Self::Hash(hash) => hash.record(),
-            Self::Stream(stream) => stream.record(),
+            Self::List(list) => list.start_recording(),
+            Self::Set(set) => set.start_recording(),
+            Self::Zset(zset) => zset.start_recording(),
+            Self::Hash(hash) => hash.start_recording(),
+            Self::Stream(stream) => stream.start_recording(),
         }
     }
 
-    /// Whether changes are being recorded.
-    pub fn is_recording(&self) -> bool {
+    /// Returns `true` if an undo log is active.
+    pub fn has_undo_log(&self) -> bool {
         match self {
             Self::Int(_) | Self::Raw(_) | Self::Long(_) => false,
             Self::List(list) => list.is_recording(),
@@ -155,61 +156,61 @@ impl Obj {
         }
     }
 
-    /// Keeps the changes: forgets how to undo them.
-    pub fn keep(&mut self) {
+    /// Keeps the changes and discards the undo log.
+    pub fn commit(&mut self) {
         match self {
             Self::Int(_) | Self::Raw(_) | Self::Long(_) => {}
-            Self::List(list) => list.keep(),
-            Self::Set(set) => set.keep(),
-            Self::Zset(zset) => zset.keep(),
-            Self::Hash(hash) => hash.keep(),
-            Self::Stream(stream) => stream.keep(),
+            Self::List(list) => list.commit(),
+            Self::Set(set) => set.commit(),
+            Self::Zset(zset) => zset.commit(),
+            Self::Hash(hash) => hash.commit(),
+            Self::Stream(stream) => stream.commit(),
         }
     }
 
-    /// Takes back every change since [`Obj::record`]: the value is as it was, in elements, order, scores,
-    /// deadlines of fields and encoding.
-    pub fn undo(&mut self) {
+    /// Reverts every change since [`Obj::start_undo_log`]. This restores elements, order, scores,
+    /// field expiry times and the encoding.
+    pub fn rollback(&mut self) {
         match self {
             Self::Int(_) | Self::Raw(_) | Self::Long(_) => {}
-            Self::List(list) => list.undo(),
-            Self::Set(set) => set.undo(),
-            Self::Zset(zset) => zset.undo(),
-            Self::Hash(hash) => hash.undo(),
-            Self::Stream(stream) => stream.undo(),
+            Self::List(list) => list.rollback(),
+            Self::Set(set) => set.rollback(),
+            Self::Zset(zset) => zset.rollback(),
+            Self::Hash(hash) => hash.rollback(),
+            Self::Stream(stream) => stream.rollback(),
         }
     }
 }
 
-/// Collections are shown; a string never is large.
-impl Show for Obj {
+/// Only collections are copied incrementally. A string never counts as large.
+impl IncrementalSnapshot for Obj {
     fn is_large(&self) -> bool {
-        self.collection().is_some_and(Show::is_large)
+        self.collection().is_some_and(IncrementalSnapshot::is_large)
     }
 
-    fn show_to(&mut self, viewer: Arc<dyn Viewer>) {
+    fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
         if let Some(collection) = self.collection_mut() {
-            collection.show_to(viewer);
+            collection.start_snapshot(sink);
         }
     }
 
-    fn viewer(&self) -> Option<&Arc<dyn Viewer>> {
-        self.collection()?.viewer()
+    fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
+        self.collection()?.snapshot_sink()
     }
 
-    fn show_on(&mut self, count: usize) -> bool {
-        self.collection_mut().is_none_or(|collection| collection.show_on(count))
+    fn snapshot_step(&mut self, count: usize) -> bool {
+        self.collection_mut().is_none_or(|collection| collection.snapshot_step(count))
     }
 
-    fn end_showing(&mut self) {
+    fn end_snapshot(&mut self) {
         if let Some(collection) = self.collection_mut() {
-            collection.end_showing();
+            collection.end_snapshot();
         }
     }
 }
 
 impl Obj {
-    fn collection(&self) -> Option<&dyn Show> {
+    fn collection(&self) -> Option<&dyn IncrementalSnapshot> {
         Some(match self {
             Self::Int(_) | Self::Raw(_) | Self::Long(_) => return None,
             Self::List(list) => list,
@@ -220,7 +221,7 @@ impl Obj {
         })
     }
 
-    fn collection_mut(&mut self) -> Option<&mut dyn Show> {
+    fn collection_mut(&mut self) -> Option<&mut dyn IncrementalSnapshot> {
         Some(match self {
             Self::Int(_) | Self::Raw(_) | Self::Long(_) => return None,
             Self::List(list) => list,
@@ -231,13 +232,13 @@ impl Obj {
         })
     }
 
-    /// Is done with the value, which goes to whoever is still being shown it.
-    pub(super) fn leave(mut self) {
-        if let Some(viewer) = self.viewer().cloned() {
-            // It may have gone in a script, whose changes stay.
-            self.keep();
-            let bytes = self.heap_bytes(INHERITED_SAMPLES);
-            viewer.inherit(Box::new(self), bytes);
+    /// Drops the value, or transfers it to the snapshot that is still copying it.
+    pub(super) fn drop_or_hand_to_snapshot(mut self) {
+        if let Some(sink) = self.snapshot_sink().cloned() {
+            // A script may have deleted the value. Its changes are final, so discard the undo log.
+            self.commit();
+            let bytes = self.heap_bytes(SNAPSHOT_SIZE_SAMPLES);
+            sink.take_ownership(Box::new(self), bytes);
         }
     }
 }
@@ -246,7 +247,7 @@ impl Obj {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WrongType;
 
-/// A type that a key can hold.
+/// A collection type that can be stored in an [`Obj`].
 pub trait Typed: Sized {
     const TYPE: ObjType;
     fn of(obj: &Obj) -> Option<&Self>;

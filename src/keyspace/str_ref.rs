@@ -1,11 +1,11 @@
-//! A string value as it is read.
+//! Borrowed string values.
 
 use super::entry::{KeyRef, ValueRef};
 use super::obj::{Obj, WrongType};
 use crate::types::SharedBytes;
 
-/// A string value: bytes, which replies may share if they are long, or an integer that stands for its
-/// decimal text.
+/// A borrowed string value: plain bytes, a long buffer that replies can share, or an integer that
+/// represents its decimal form.
 #[derive(Debug, Clone, Copy)]
 pub enum StrRef<'a> {
     Bytes(&'a [u8]),
@@ -14,7 +14,7 @@ pub enum StrRef<'a> {
 }
 
 impl StrRef<'_> {
-    /// Calls `f` with the text.
+    /// Calls `f` with the bytes of the string, formatting an integer if necessary.
     pub fn with<R>(self, f: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             Self::Bytes(bytes) => f(bytes),

@@ -1,12 +1,16 @@
-//! What takes the changes of a script back, so that nobody sees half of one that has to begin anew.
+//! The undo log, which rolls back a restartable transaction so that no partial result is visible.
 //!
-//! A script takes the shards of further keys as it comes to them. One that is busy is not waited for:
-//! what the script has changed is undone, its shards are given back, and it runs again with more of
-//! them. Until it has ended, each key is saved before its first change: the entry itself if it goes out
-//! anyway, a copy of it if it is small; a large collection keeps the inverse of each change itself, and of a long
-//! string the bytes are kept that are written over.
+//! A script latches further shards as it accesses their keys. It never waits for a busy latch: it
+//! is rolled back, releases its latches and runs again with a larger lock set. Until it ends, each
+//! key is saved before its first change:
 //!
-//! It is off behind the gate, and with one thread for a script that begins by itself while no key is away.
+//! * A removed entry is kept as it is.
+//! * A small value is copied.
+//! * A large collection records the inverse of each change in its own undo log.
+//! * For a long string, the overwritten bytes are saved.
+//!
+//! The undo log is not used under the global barrier. In single-threaded mode it is also skipped
+//! for a script that starts on its own while no key is locked.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -17,73 +21,76 @@ use super::entry::{Entry, ValueRef};
 use super::key::Key;
 use super::obj::Obj;
 use super::view::Keyspace;
-use crate::sys::RoomCheck;
+use crate::sys::CapacityCheck;
 
-/// A string up to this length is copied: that costs no more than to note what changes.
+/// Strings up to this length are copied in full, which costs no more than saving the changed
+/// ranges.
 const COPIED_BYTES_MAX: usize = 4096;
 
-/// One key as it was, or where it went.
+/// The information needed to restore one key.
 #[derive(Debug)]
-enum Step {
-    /// There was no such key.
+enum UndoRecord {
+    /// The key did not exist.
     Absent { db: u16, key: Box<[u8]> },
-    /// The entry that it had, or a copy from before its first change.
-    Was { db: u16, entry: Entry },
-    /// A large collection, which knows itself how to go back. Its expiry as it was.
-    Recorded { db: u16, key: Box<[u8]>, deadline: Option<u64> },
-    /// A long string's length and expiry as they were, and its bytes from `at` on that were written over.
-    Patched {
+    /// The removed entry, or a copy made before its first change.
+    Saved { db: u16, entry: Entry },
+    /// A large collection that keeps its own undo log, and its previous expiry time.
+    Logged { db: u16, key: Box<[u8]>, expiry: Option<u64> },
+    /// The previous length and expiry time of a long string, and the overwritten bytes at offset
+    /// `at`.
+    Overwritten {
         db: u16,
         key: Box<[u8]>,
-        deadline: Option<u64>,
+        expiry: Option<u64>,
         len: usize,
         at: usize,
         bytes: Box<[u8]>,
     },
-    /// A recording collection went from the first place to the second.
+    /// A collection with an active undo log was renamed or moved to another database.
     Moved { from: (u16, Box<[u8]>), to: (u16, Box<[u8]>) },
 }
 
-/// The changes of a script that may have to be undone.
+/// The undo log of the running transaction.
 #[derive(Debug, Default)]
-pub struct Undo {
-    is_on: bool,
-    steps: Vec<Step>,
-    /// Databases and hashes of the keys that are saved; 64 bits of a keyed hash do not meet by chance.
+pub struct UndoState {
+    is_active: bool,
+    records: Vec<UndoRecord>,
+    /// Databases and hashes of the saved keys. Collisions of a keyed 64-bit hash are negligible.
     saved: HashSet<(u16, u64)>,
-    /// The same of strings of which parts are saved, with the bytes that this takes.
+    /// Strings that are saved only in part, with the bytes spent on each so far.
     patched: HashMap<(u16, u64), usize>,
-    /// Keys that were ready for waiters before.
+    /// Length of `Effects::ready` when the transaction began.
     ready_before: usize,
-    /// Changes of keys that somebody watches, with whether the key was there after it: told at the end.
+    /// Changes to keys that may be watched, and whether the key existed afterwards. Applied on
+    /// commit.
     touched: Vec<(u16, Box<[u8]>, bool)>,
 }
 
-impl Undo {
+impl UndoState {
     #[inline]
-    pub fn is_on(&self) -> bool {
-        self.is_on
+    pub fn is_active(&self) -> bool {
+        self.is_active
     }
 
-    /// Notes that a key is saved. `false`: it was already, and as it was before that.
-    fn save(&mut self, db: u16, key: &Key<'_>) -> bool {
+    /// Marks a key as saved. Returns `false` if an earlier state of it is already saved.
+    fn mark_saved(&mut self, db: u16, key: &Key<'_>) -> bool {
         self.saved.insert((db, key.hash))
     }
 
-    /// Puts off telling those who watch a key until the script has ended.
-    pub(super) fn note_touched(&mut self, db: u16, key: &[u8], is_there: bool) {
-        self.touched.push((db, key.into(), is_there));
+    /// Defers notifying the watchers of a key until the transaction commits.
+    pub(super) fn defer_touch(&mut self, db: u16, key: &[u8], exists: bool) {
+        self.touched.push((db, key.into(), exists));
     }
 
-    /// Looks at the room that a large script has left.
-    pub(super) fn check_room(&mut self, check: &mut RoomCheck) {
-        check.look(&mut self.steps);
-        check.look(&mut self.saved);
-        check.look(&mut self.touched);
+    /// Checks the buffers for excess capacity left by a large transaction.
+    pub(super) fn check_capacity(&mut self, check: &mut CapacityCheck) {
+        check.visit(&mut self.records);
+        check.visit(&mut self.saved);
+        check.visit(&mut self.touched);
     }
 
-    fn end(&mut self) {
-        self.is_on = false;
+    fn reset(&mut self) {
+        self.is_active = false;
         self.saved.clear();
         if !self.patched.is_empty() {
             self.patched = HashMap::new();
@@ -93,173 +100,188 @@ impl Undo {
 }
 
 impl Keyspace<'_> {
-    /// From now on every change can be taken back, until [`Keyspace::keep_changes`].
+    /// Starts the undo log. It stays active until [`Keyspace::commit_changes`] or
+    /// [`Keyspace::rollback_changes`].
     pub fn begin_undo(&mut self) {
-        debug_assert!(!self.effects.undo.is_on && self.effects.undo.steps.is_empty());
+        debug_assert!(!self.effects.undo.is_active && self.effects.undo.records.is_empty());
         self.effects.undo.ready_before = self.effects.ready.len();
-        self.effects.undo.is_on = true;
+        self.effects.undo.is_active = true;
     }
 
-    /// A key that is there is about to be changed in place.
+    /// Saves a key that is about to be modified in place.
     pub(super) fn save_value(&mut self, db: u16, key: &Key<'_>) {
-        if !self.effects.undo.save(db, key) {
+        if !self.effects.undo.mark_saved(db, key) {
             return;
         }
-        let Some(mut entry) = self.db_of_mut(db, key).find_mut(key) else {
-            return self.note_absent(db, key);
+        let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) else {
+            return self.push_absent(db, key);
         };
-        let deadline = entry.deadline();
-        let step = if entry.obj_mut().is_some_and(|obj| obj.record()) {
-            Step::Recorded { db, key: key.bytes.into(), deadline }
+        let expiry = entry.expires_at_ms();
+        let record = if entry.obj_mut().is_some_and(|obj| obj.start_undo_log()) {
+            UndoRecord::Logged { db, key: key.bytes.into(), expiry }
         } else {
             let mut copy = match entry.obj() {
-                // Both have one buffer until either is changed.
-                Some(long @ Obj::Long(_)) => Entry::object(key.bytes, long.clone(), deadline),
-                _ => entry.duplicate(key.bytes, deadline),
+                // The buffer is shared and copied on write.
+                Some(long @ Obj::Long(_)) => Entry::object(key.bytes, long.clone(), expiry),
+                _ => entry.duplicate(key.bytes, expiry),
             };
             copy.set_access(entry.access());
-            Step::Was { db, entry: copy }
+            UndoRecord::Saved { db, entry: copy }
         };
         drop(entry);
-        self.effects.undo.steps.push(step);
+        self.effects.undo.records.push(record);
     }
 
-    /// As [`Keyspace::save_value`] where no more changes than the expiry, and of a string its length and a `part`.
-    pub(super) fn save_part(&mut self, db: u16, key: &Key<'_>, part: Range<usize>) {
+    /// Like [`Keyspace::save_value`], for a change that affects only the expiry time, or the length
+    /// and one `range` of a string.
+    pub(super) fn save_range(&mut self, db: u16, key: &Key<'_>, range: Range<usize>) {
         if self.effects.undo.saved.contains(&(db, key.hash)) {
             return;
         }
         let before = self.effects.undo.patched.get(&(db, key.hash)).copied().unwrap_or(0);
-        let spent = before + size_of::<Step>() + key.bytes.len() + part.len();
-        let step = self.db_of_mut(db, key).find(key).and_then(|entry| match entry.value() {
-            // Many parts would take more than the whole.
-            ValueRef::Bytes(all) if all.len() > spent.max(COPIED_BYTES_MAX) => {
-                let (len, at) = (all.len(), part.start.min(all.len()));
-                let (key, bytes) = (key.bytes.into(), all[at..part.end.min(len)].into());
-                Some(Step::Patched { db, key, deadline: entry.deadline(), len, at, bytes })
+        let saved_bytes = before + size_of::<UndoRecord>() + key.bytes.len() + range.len();
+        let record = self.db_for_key_mut(db, key).find(key).and_then(|entry| match entry.value() {
+            // Fall back to a full copy once the saved ranges would be larger than the string.
+            ValueRef::Bytes(all) if all.len() > saved_bytes.max(COPIED_BYTES_MAX) => {
+                let (len, at) = (all.len(), range.start.min(all.len()));
+                let (key, bytes) = (key.bytes.into(), all[at..range.end.min(len)].into());
+                Some(UndoRecord::Overwritten {
+                    db,
+                    key,
+                    expiry: entry.expires_at_ms(),
+                    len,
+                    at,
+                    bytes,
+                })
             }
             _ => None,
         });
-        let Some(step) = step else { return self.save_value(db, key) };
-        self.effects.undo.patched.insert((db, key.hash), spent);
-        self.effects.undo.steps.push(step);
+        let Some(record) = record else { return self.save_value(db, key) };
+        self.effects.undo.patched.insert((db, key.hash), saved_bytes);
+        self.effects.undo.records.push(record);
     }
 
-    /// A key that is not there is about to be made.
+    /// Records that a key that is about to be created did not exist.
     pub(super) fn save_absence(&mut self, db: u16, key: &Key<'_>) {
-        if self.effects.undo.save(db, key) {
-            self.note_absent(db, key);
+        if self.effects.undo.mark_saved(db, key) {
+            self.push_absent(db, key);
         }
     }
 
-    fn note_absent(&mut self, db: u16, key: &Key<'_>) {
-        self.effects.undo.steps.push(Step::Absent { db, key: key.bytes.into() });
+    fn push_absent(&mut self, db: u16, key: &Key<'_>) {
+        self.effects.undo.records.push(UndoRecord::Absent { db, key: key.bytes.into() });
     }
 
-    /// An entry was taken out: answers it if nobody needs it to go back.
+    /// Saves a removed entry. Returns the entry if a rollback does not need it.
     pub(super) fn save_removed(&mut self, db: u16, key: &Key<'_>, entry: Entry) -> Option<Entry> {
         let undo = &mut self.effects.undo;
-        if undo.save(db, key) || is_recording(&entry) {
-            undo.steps.push(Step::Was { db, entry });
+        if undo.mark_saved(db, key) || has_undo_log(&entry) {
+            undo.records.push(UndoRecord::Saved { db, entry });
             return None;
         }
         Some(entry)
     }
 
-    /// An entry that was saved under one key is about to go to another, where there is none.
+    /// Records that an already saved entry is about to move to a key that does not exist.
     pub(super) fn save_move(&mut self, from: (u16, &Key<'_>), to: (u16, &Key<'_>), entry: &Entry) {
         self.save_absence(to.0, to.1);
-        if is_recording(entry) {
-            let place = |(db, key): (u16, &Key<'_>)| (db, Box::from(key.bytes));
-            self.effects.undo.steps.push(Step::Moved { from: place(from), to: place(to) });
+        if has_undo_log(entry) {
+            let location = |(db, key): (u16, &Key<'_>)| (db, Box::from(key.bytes));
+            self.effects
+                .undo
+                .records
+                .push(UndoRecord::Moved { from: location(from), to: location(to) });
         }
     }
 
-    /// The script has ended: what it changed stays, and those who watch its keys are told.
-    pub fn keep_changes(&mut self) {
-        if !self.effects.undo.is_on {
+    /// Commits the transaction's changes: discards the undo log and notifies the watchers.
+    pub fn commit_changes(&mut self) {
+        if !self.effects.undo.is_active {
             return;
         }
-        let mut steps = std::mem::take(&mut self.effects.undo.steps);
-        for step in steps.drain(..) {
-            match step {
-                Step::Absent { .. } | Step::Patched { .. } => {}
-                Step::Was { entry, .. } => self.effects.garbage.push(entry),
-                Step::Recorded { db, key, .. } | Step::Moved { to: (db, key), .. } => {
+        let mut records = std::mem::take(&mut self.effects.undo.records);
+        for record in records.drain(..) {
+            match record {
+                UndoRecord::Absent { .. } | UndoRecord::Overwritten { .. } => {}
+                UndoRecord::Saved { entry, .. } => self.effects.garbage.push(entry),
+                UndoRecord::Logged { db, key, .. } | UndoRecord::Moved { to: (db, key), .. } => {
                     let key = Key::new(&key);
-                    if let Some(mut entry) = self.db_of_mut(db, &key).find_mut(&key)
+                    if let Some(mut entry) = self.db_for_key_mut(db, &key).find_mut(&key)
                         && let Some(obj) = entry.obj_mut()
                     {
-                        obj.keep();
+                        obj.commit();
                     }
                 }
             }
         }
-        self.effects.undo.steps = steps;
-        for (db, key, is_there) in std::mem::take(&mut self.effects.undo.touched) {
-            self.shard_of_mut(&Key::new(&key)).watchers.touch(db, &key, is_there);
+        self.effects.undo.records = records;
+        for (db, key, exists) in std::mem::take(&mut self.effects.undo.touched) {
+            self.shard_for_key_mut(&Key::new(&key)).watchers.touch(db, &key, exists);
         }
-        self.effects.undo.end();
+        self.effects.undo.reset();
     }
 
-    /// Puts every key back as it was.
-    pub fn undo_changes(&mut self) {
-        while let Some(step) = self.effects.undo.steps.pop() {
-            match step {
-                Step::Absent { db, key } => self.clear_place(db, &Key::new(&key)),
-                Step::Was { db, entry } => self.put_back(db, entry),
-                Step::Recorded { db, key, deadline } => {
+    /// Restores every key to its state at the start of the transaction.
+    pub fn rollback_changes(&mut self) {
+        while let Some(record) = self.effects.undo.records.pop() {
+            match record {
+                UndoRecord::Absent { db, key } => self.discard_key(db, &Key::new(&key)),
+                UndoRecord::Saved { db, entry } => self.restore_entry(db, entry),
+                UndoRecord::Logged { db, key, expiry } => {
                     let key = Key::new(&key);
-                    let entry = self.db_of_mut(db, &key).remove(&key);
-                    let mut entry = entry.expect("a recording collection is in its place");
-                    entry.obj_mut().expect("it is a collection").undo();
-                    entry.set_deadline(deadline);
-                    self.put_back(db, entry);
+                    let entry = self.db_for_key_mut(db, &key).remove(&key);
+                    let mut entry =
+                        entry.expect("a collection with an undo log is back under its key");
+                    entry.obj_mut().expect("the value is a collection").rollback();
+                    entry.set_expiry(expiry);
+                    self.restore_entry(db, entry);
                 }
-                Step::Patched { db, key, deadline, len, at, bytes } => {
+                UndoRecord::Overwritten { db, key, expiry, len, at, bytes } => {
                     let key = Key::new(&key);
-                    let entry = self.db_of_mut(db, &key).remove(&key);
-                    let mut entry = entry.expect("what came after it was undone");
+                    let entry = self.db_for_key_mut(db, &key).remove(&key);
+                    let mut entry = entry.expect("later changes were already rolled back");
                     entry.truncate(len);
                     entry.write_at(at, &bytes);
-                    entry.set_deadline(deadline);
-                    self.put_back(db, entry);
+                    entry.set_expiry(expiry);
+                    self.restore_entry(db, entry);
                 }
-                Step::Moved { from, to } => {
-                    let place = Key::new(&to.1);
-                    let is_there = (self.db_of_mut(to.0, &place).find(&place))
-                        .is_some_and(|entry| is_recording(&entry));
-                    if is_there && let Some(entry) = self.db_of_mut(to.0, &place).remove(&place) {
-                        self.put_back(from.0, entry.renamed(&from.1));
+                UndoRecord::Moved { from, to } => {
+                    let location = Key::new(&to.1);
+                    let exists = (self.db_for_key_mut(to.0, &location).find(&location))
+                        .is_some_and(|entry| has_undo_log(&entry));
+                    if exists
+                        && let Some(entry) = self.db_for_key_mut(to.0, &location).remove(&location)
+                    {
+                        self.restore_entry(from.0, entry.renamed(&from.1));
                     }
                 }
             }
         }
         for ready in self.effects.ready.split_off(self.effects.undo.ready_before) {
             let key = Key::new(&ready.key);
-            self.shard_of_mut(&key).waiters.forget_change(ready.db, &key);
+            self.shard_for_key_mut(&key).waiters.clear_ready(ready.db, &key);
         }
-        self.effects.undo.end();
+        self.effects.undo.reset();
     }
 
-    /// Puts an entry under its key, whatever is there.
-    fn put_back(&mut self, db: u16, entry: Entry) {
+    /// Inserts an entry under its key, replacing any existing entry.
+    fn restore_entry(&mut self, db: u16, entry: Entry) {
         let bytes: SmallVec<[u8; 64]> = entry.key_bytes().into();
         let key = Key::new(&bytes);
-        self.clear_place(db, &key);
-        if let Some(at) = self.db_of_mut(db, &key).insert(&key, entry) {
-            self.note_expiry(&key, at);
+        self.discard_key(db, &key);
+        if let Some(at) = self.db_for_key_mut(db, &key).insert(&key, entry) {
+            self.record_expiry(&key, at);
         }
     }
 
-    fn clear_place(&mut self, db: u16, key: &Key<'_>) {
-        let entry = self.db_of_mut(db, key).remove(key);
+    fn discard_key(&mut self, db: u16, key: &Key<'_>) {
+        let entry = self.db_for_key_mut(db, key).remove(key);
         self.effects.garbage.extend(entry);
     }
 }
 
-fn is_recording(entry: &Entry) -> bool {
-    entry.obj().is_some_and(|obj| obj.is_recording())
+fn has_undo_log(entry: &Entry) -> bool {
+    entry.obj().is_some_and(|obj| obj.has_undo_log())
 }
 
 #[cfg(test)]
@@ -273,13 +295,13 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::keyspace::{Effects, NotifyClass, ObjType, Store};
-    use crate::stats::CoreStats;
+    use crate::stats::WorkerStats;
     use crate::types::LONG_BYTES;
     use crate::types::hash::{Hash, HashLimits, Ttl};
     use crate::types::list::{End, List, NodeLimit};
     use crate::types::table::hash_bytes;
 
-    /// What a script may do to one of a few keys, in one of two databases.
+    /// An operation of a simulated script, applied to one of a few keys in one of two databases.
     #[derive(Debug, Clone)]
     enum Op {
         Set { value: Vec<u8>, keep_ttl: bool },
@@ -288,7 +310,7 @@ mod tests {
         Push { count: usize },
         Pop { count: usize },
         SetFields { count: usize },
-        Expire { deadline: Option<u64> },
+        Expire { expiry: Option<u64> },
         Delete,
         Rename { to: u8 },
         Move,
@@ -308,7 +330,7 @@ mod tests {
             (1..400usize).prop_map(|count| Op::Push { count }),
             (1..400usize).prop_map(|count| Op::Pop { count }),
             (1..900usize).prop_map(|count| Op::SetFields { count }),
-            proptest::option::of(900..5000u64).prop_map(|deadline| Op::Expire { deadline }),
+            proptest::option::of(900..5000u64).prop_map(|expiry| Op::Expire { expiry }),
             Just(Op::Delete),
             (0..5u8).prop_map(|to| Op::Rename { to }),
             Just(Op::Move),
@@ -320,7 +342,7 @@ mod tests {
         format!("key:{key}").into_bytes()
     }
 
-    /// Keys that hold another type are left alone, as by the commands.
+    /// Applies an operation. Like real commands, it leaves keys of the wrong type unchanged.
     fn apply(ks: &mut Keyspace<'_>, key: u8, op: Op) {
         let bytes = name(key);
         let key = Key::new(&bytes);
@@ -333,9 +355,10 @@ mod tests {
                 }
             }
             Op::Write { at, len, byte } => {
-                let part = at..at + len;
-                _ = ks
-                    .change_string(&key, std::iter::once(part.clone()), |all| all[part].fill(byte));
+                let range = at..at + len;
+                _ = ks.modify_string(&key, std::iter::once(range.clone()), |all| {
+                    all[range].fill(byte)
+                });
             }
             Op::Push { count } => {
                 if let Ok(list) = ks.write_or_create::<List>(&key) {
@@ -347,7 +370,7 @@ mod tests {
                 let Ok(Some(list)) = ks.write::<List>(&key) else { return };
                 (0..count).for_each(|_| drop(list.pop(End::Tail, limit)));
                 let is_empty = list.is_empty();
-                ks.reduced(&key, NotifyClass::LIST, "rpop", count, is_empty);
+                ks.elements_removed(&key, NotifyClass::LIST, "rpop", count, is_empty);
             }
             Op::SetFields { count } => {
                 let Ok(hash) = ks.write_or_create::<Hash>(&key) else { return };
@@ -358,12 +381,12 @@ mod tests {
                     hash.set(field.as_bytes(), b"value", ttl, &limits, 1000);
                 }
                 if count >= 100 {
-                    ks.note_field_deadline(&key, 2000);
+                    ks.record_field_expiry(&key, 2000);
                 }
             }
-            Op::Expire { deadline } => {
+            Op::Expire { expiry } => {
                 if ks.exists(&key) {
-                    ks.set_deadline(&key, deadline);
+                    ks.set_expiry(&key, expiry);
                 }
             }
             Op::Delete => drop(ks.delete(&key)),
@@ -371,48 +394,49 @@ mod tests {
                 let to = name(to);
                 let to = Key::new(&to);
                 if to.bytes != key.bytes && ks.exists(&key) {
-                    ks.clear(&to);
-                    ks.relocate(&key, ks.db, &to);
+                    ks.remove_silently(&to);
+                    ks.move_entry(&key, ks.db, &to);
                 }
             }
             Op::Move => {
                 let other = 1 - ks.db;
-                if ks.exists(&key) && !ks.nested(other).exists(&key) {
-                    ks.relocate(&key, other, &key);
+                if ks.exists(&key) && !ks.with_db(other).exists(&key) {
+                    ks.move_entry(&key, other, &key);
                 }
             }
         }
     }
 
-    /// A value, whatever its elements' places in a table.
-    fn value_of(value: ValueRef<'_>) -> String {
+    /// Formats a value independently of the order of its elements in a hash table.
+    fn describe_value(value: ValueRef<'_>) -> String {
         if let ValueRef::Bytes(bytes) = value {
             return format!("{} bytes, {}", bytes.len(), hash_bytes(bytes));
         }
         let ValueRef::Obj(Obj::Hash(hash)) = value else { return format!("{value:?}") };
         let fields = hash.iter(0).map(|(name, value)| {
             let name = name.to_vec();
-            let deadline = hash.get_with_deadline(&name, 0).and_then(|(_, deadline)| deadline);
-            (name, value.to_vec(), deadline)
+            let expiry = hash.get_with_expiry(&name, 0).and_then(|(_, expiry)| expiry);
+            (name, value.to_vec(), expiry)
         });
         let fields: BTreeSet<_> = fields.collect();
-        let facts = (hash.encoding(), hash.volatile_len(), hash.is_recording());
-        format!("{facts:?} {fields:?}")
+        let metadata = (hash.encoding(), hash.volatile_len(), hash.is_recording());
+        format!("{metadata:?} {fields:?}")
     }
 
-    /// Everything that can be told of the keys that are there.
+    /// Returns the observable state of all keys.
     fn contents(ks: &Keyspace<'_>) -> BTreeMap<(u16, Vec<u8>), String> {
         let mut found = BTreeMap::new();
         for shard in 0..ks.store.shards.count() {
             for db in 0..2 {
-                let part = ks.shard(shard).db(db);
+                let range = ks.shard(shard).db(db);
                 let mut keys = 0;
-                for entry in part.tables().iter().flat_map(|table| table.iter()) {
-                    let shown = format!("{:?} {}", entry.deadline(), value_of(entry.value()));
-                    found.insert((db, entry.key_bytes().to_vec()), shown);
+                for entry in range.tables().iter().flat_map(|table| table.iter()) {
+                    let description =
+                        format!("{:?} {}", entry.expires_at_ms(), describe_value(entry.value()));
+                    found.insert((db, entry.key_bytes().to_vec()), description);
                     keys += 1;
                 }
-                assert_eq!(part.len(), keys);
+                assert_eq!(range.len(), keys);
             }
         }
         found
@@ -421,34 +445,34 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// What a script has done is undone as a whole, whatever it was, and what it leaves when it
-        /// ends is what it would leave without.
+        /// A rollback restores the previous state after any sequence of operations, also after an
+        /// earlier commit.
         #[test]
-        fn undone_changes_leave_nothing(before in vec(op(), 0..12), script in vec(op(), 1..24)) {
+        fn rollback_restores_the_previous_state(before in vec(op(), 0..12), script in vec(op(), 1..24)) {
             let store = Store::new(Arc::new(Config::default()), 1, 1, false);
-            let stats = CoreStats::new(0);
-            let (mut held, mut effects) = (store.shards.nothing_held(), Effects::default());
+            let stats = WorkerStats::new(0);
+            let (mut held, mut effects) = (store.shards.held_without_barrier(), Effects::default());
             let mut run = |ops: &[(u16, u8, Op)], how: fn(&mut Keyspace<'_>, bool)| {
                 let mut ks = Keyspace::new(&store, &mut held, &mut effects, &stats, 0, 1000);
                 how(&mut ks, true);
                 for (db, key, op) in ops {
-                    apply(&mut ks.nested(*db), *key, op.clone());
+                    apply(&mut ks.with_db(*db), *key, op.clone());
                 }
                 how(&mut ks, false);
                 contents(&ks)
             };
             let old = run(&before, |_, _| {});
             let undone = run(&script, |ks, begins| {
-                if begins { ks.begin_undo() } else { ks.undo_changes() }
+                if begins { ks.begin_undo() } else { ks.rollback_changes() }
             });
             prop_assert_eq!(old, undone);
             let kept = run(&script, |ks, begins| {
-                if begins { ks.begin_undo() } else { ks.keep_changes() }
+                if begins { ks.begin_undo() } else { ks.commit_changes() }
             });
             let undone = run(&before, |ks, begins| {
-                if begins { ks.begin_undo() } else { ks.undo_changes() }
+                if begins { ks.begin_undo() } else { ks.rollback_changes() }
             });
-            prop_assert_eq!(kept, undone, "nothing records any more");
+            prop_assert_eq!(kept, undone, "the commit ended all undo logs");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! How much a key was used, in terms that other servers and files understand.
+//! LRU and LFU information in the portable form used by RDB files and `RESTORE`.
 
-/// What an entry's access bits say.
+/// The decoded access bits of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Usage {
-    /// Seconds since the last use.
+    /// Seconds since the last access.
     Idle(u64),
     /// The LFU counter.
     Frequency(u8),

@@ -1,64 +1,64 @@
-//! The keyspace as a running command sees it: the shards its thread holds, one database, one time.
-#![expect(unsafe_code, reason = "borrows that the borrow checker cannot follow, in two lookups")]
+//! The keyspace as a running command sees it: the latched shards, one database and a fixed time.
+#![expect(unsafe_code, reason = "conditional returns of borrows that the borrow checker rejects")]
 
 use std::cell::Cell;
 use std::ops::Range;
 use std::time::Instant;
 
-use super::access::Access;
+use super::access::AccessClock;
 use super::db::Db;
-use super::entry::{Entry, KeyRef, obj_of};
+use super::entry::{Entry, KeyRef, into_obj_mut};
 use super::events::{Event, NotifyClass};
-use super::expire::Expired;
+use super::expire::ExpiryPolicy;
 use super::key::{Key, KeyHint};
 use super::obj::{Obj, ObjType, Typed, WrongType};
 use super::shard_data::ShardData;
+use super::snapshot::RemovedTables;
 use super::store::Store;
-use super::undo::Undo;
+use super::undo::UndoState;
 use super::usage::Usage;
-use super::walk::Emptied;
-use crate::oplog::Record;
-use crate::shard::{Held, ShardSet};
-use crate::stats::CoreStats;
-use crate::sys::{RoomCheck, unix_us};
+use crate::oplog::PendingWrites;
+use crate::shard::{HeldLatches, ShardSet};
+use crate::stats::WorkerStats;
+use crate::sys::{CapacityCheck, unix_us};
 use crate::types::SharedBytes;
 use crate::types::table::RefMut;
 
-/// A key that may now serve somebody who waits for it.
+/// A key whose blocked clients may now be served.
 #[derive(Debug)]
 pub struct ReadyKey {
     pub db: u16,
     pub key: Box<[u8]>,
 }
 
-/// Tables with all their entries, which the lazy-free thread frees.
+/// Tables and their entries, to be freed by the lazy-free thread.
 #[derive(Debug)]
-pub struct Flushed {
-    pub tables: Emptied,
-    /// Whether the statistics of lazy freeing tell of them.
-    pub is_told: bool,
+pub struct FlushedTables {
+    pub tables: RemovedTables,
+    /// Whether the keys are included in the lazy-free statistics.
+    pub counts_in_stats: bool,
 }
 
-/// What a command leaves to be done after it, still under its locks or once they are released.
+/// Work that a command defers until it ends, either under its latches or after their release.
 ///
-/// One per core; the vectors keep their room from command to command.
+/// Each executor has one. The vectors keep their capacity between commands.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Keys to serve waiters from, in the order in which they were changed.
+    /// Keys whose blocked clients must be served, in the order of the changes.
     pub ready: Vec<ReadyKey>,
-    /// What others are to hear of, in the order in which it happened.
+    /// Events to publish, in the order in which they occurred.
     pub events: Vec<Event>,
-    /// Entries that were taken out; they are freed outside of the locks.
+    /// Removed entries, which are freed after the latches are released.
     pub garbage: Vec<Entry>,
-    pub flushed: Vec<Flushed>,
-    /// What took a millisecond or more, for LATENCY to tell of: the event, and milliseconds.
-    pub delays: Vec<(&'static str, u64)>,
-    /// What takes the changes of the running script back.
-    pub undo: Undo,
-    /// What the log is to be told.
-    pub log: Record,
-    /// The shards without which the command could not go on: it has to run again with them.
-    pub lack: Option<Box<ShardSet>>,
+    pub flushed: Vec<FlushedTables>,
+    /// Samples of at least 1 ms for the latency monitor: the event name and the milliseconds.
+    pub latency_samples: Vec<(&'static str, u64)>,
+    /// The undo log of the running transaction.
+    pub undo: UndoState,
+    /// Commands to append to the oplog.
+    pub log: PendingWrites,
+    /// Set after a lock conflict: the shards that the command must latch when it is retried.
+    pub lock_conflict: Option<Box<ShardSet>>,
 }
 
 impl Effects {
@@ -67,46 +67,49 @@ impl Effects {
             && self.events.is_empty()
             && self.garbage.is_empty()
             && self.flushed.is_empty()
-            && self.delays.is_empty()
+            && self.latency_samples.is_empty()
             && self.log.is_empty()
     }
 
-    /// Looks at the room that all vectors have.
-    pub fn check_room(&mut self, check: &mut RoomCheck) {
-        let Self { ready, events, garbage, flushed, delays, undo, log, lack: _ } = self;
-        check.look(ready);
-        check.look(events);
-        check.look(garbage);
-        check.look(flushed);
-        check.look(delays);
-        undo.check_room(check);
-        log.check_room(check);
+    /// Checks all buffers for excess capacity.
+    pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
+        let Self { ready, events, garbage, flushed, latency_samples, undo, log, lock_conflict: _ } =
+            self;
+        check.visit(ready);
+        check.visit(events);
+        check.visit(garbage);
+        check.visit(flushed);
+        check.visit(latency_samples);
+        undo.check_capacity(check);
+        log.check_capacity(check);
     }
 }
 
-/// The view. Keys that are asked for must lie in shards that are held.
+/// A command's view of the data. Every key that it accesses must be in a latched shard.
 pub struct Keyspace<'a> {
     pub store: &'a Store,
     pub effects: &'a mut Effects,
-    pub stats: &'a CoreStats,
-    held: &'a mut Held,
+    pub stats: &'a WorkerStats,
+    held: &'a mut HeldLatches,
     /// The client's database.
     pub db: u16,
-    /// The time at which the command, transaction or script happens, in Unix milliseconds.
+    /// The start time of the command, transaction or script, in Unix milliseconds.
     pub now_ms: u64,
-    pub expired: Expired,
-    /// In a transaction or script: the time that all its commands are told, once one has asked.
-    pub unit_us: Option<&'a mut u64>,
-    /// A script calls: strings that it sets stay text, also if they are numbers, as in Valkey.
+    pub expiry_policy: ExpiryPolicy,
+    /// In a transaction or script, the time that all its commands see, in Unix microseconds. Zero
+    /// until first requested.
+    pub frozen_time_us: Option<&'a mut u64>,
+    /// The caller is a script. As in Valkey, the strings that it sets are not encoded as integers.
     pub is_script: bool,
-    /// CLIENT NO-TOUCH: lookups leave the LRU and LFU bits alone.
+    /// `CLIENT NO-TOUCH`: lookups do not update the LRU and LFU bits.
     pub no_touch: bool,
-    /// Who changes keys, by the client's id: 0 for nobody, or for one to whom it makes no difference.
-    pub author: u64,
-    /// What a long request lies in, for its values to share.
+    /// ID of the writing client, for `CLIENT TRACKING NOLOOP`. Zero if there is none or the ID is
+    /// irrelevant.
+    pub writer_id: u64,
+    /// The buffer of a long request, which stored values can share.
     pub request: Option<&'a SharedBytes>,
-    /// The keys of the command, whose bytes stay where they are while the view lives, and which of
-    /// them is probably asked for next.
+    /// Precomputed hashes of the command's keys, whose bytes do not move while the view exists.
+    /// `next_hint` is the index of the key that is most likely needed next.
     hints: &'a [KeyHint],
     next_hint: Cell<usize>,
 }
@@ -114,9 +117,9 @@ pub struct Keyspace<'a> {
 impl<'a> Keyspace<'a> {
     pub fn new(
         store: &'a Store,
-        held: &'a mut Held,
+        held: &'a mut HeldLatches,
         effects: &'a mut Effects,
-        stats: &'a CoreStats,
+        stats: &'a WorkerStats,
         db: u16,
         now_ms: u64,
     ) -> Self {
@@ -127,19 +130,19 @@ impl<'a> Keyspace<'a> {
             held,
             db,
             now_ms,
-            unit_us: None,
+            frozen_time_us: None,
             is_script: false,
-            expired: Expired::Goes,
+            expiry_policy: ExpiryPolicy::Delete,
             no_touch: false,
-            author: 0,
+            writer_id: 0,
             request: None,
             hints: &[],
             next_hint: Cell::new(0),
         }
     }
 
-    /// A second view of the same shards, for another database.
-    pub fn nested(&mut self, db: u16) -> Keyspace<'_> {
+    /// Returns a view of the same shards for database `db`.
+    pub fn with_db(&mut self, db: u16) -> Keyspace<'_> {
         Keyspace {
             store: self.store,
             effects: self.effects,
@@ -147,28 +150,28 @@ impl<'a> Keyspace<'a> {
             held: self.held,
             db,
             now_ms: self.now_ms,
-            unit_us: self.unit_us.as_deref_mut(),
+            frozen_time_us: self.frozen_time_us.as_deref_mut(),
             is_script: self.is_script,
-            expired: self.expired,
+            expiry_policy: self.expiry_policy,
             no_touch: self.no_touch,
-            author: self.author,
+            writer_id: self.writer_id,
             request: self.request,
             hints: &[],
             next_hint: Cell::new(0),
         }
     }
 
-    /// Tells what is known of the command's keys.
+    /// Supplies the precomputed hashes and slots of the command's keys.
     #[inline]
-    pub fn expect_keys(&mut self, hints: &'a [KeyHint]) {
+    pub fn set_key_hints(&mut self, hints: &'a [KeyHint]) {
         self.hints = hints;
     }
 
-    /// A key, with its hash and slot.
+    /// Returns the [`Key`] for `bytes`, using a hint if one matches.
     #[inline]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         for at in [self.next_hint.get(), 0] {
-            if let Some(key) = self.hints.get(at).and_then(|hint| hint.fits(bytes)) {
+            if let Some(key) = self.hints.get(at).and_then(|hint| hint.resolve(bytes)) {
                 self.next_hint.set(at + 1);
                 return key;
             }
@@ -176,9 +179,9 @@ impl<'a> Keyspace<'a> {
         Key::new(bytes)
     }
 
-    /// The time in Unix microseconds, which stands still in a transaction or script.
+    /// Returns the time in Unix microseconds. It is constant within a transaction or script.
     pub fn now_us(&mut self) -> u64 {
-        match &mut self.unit_us {
+        match &mut self.frozen_time_us {
             None => unix_us(),
             Some(time) => {
                 if **time == 0 {
@@ -189,11 +192,11 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Takes the shards of further keys, without waiting for any. `false`: one is busy, and the command has
-    /// to run again with all of them.
-    pub fn reach(&mut self, names: impl FnOnce(&mut dyn FnMut(&[u8]))) -> bool {
-        let (shards, leaving) = (&self.store.shards, &self.store.leaving);
-        if self.held.holds_all() && !leaving.is_lent() {
+    /// Tries to latch the shards of additional keys without blocking. Returns `false` if a shard is
+    /// busy or a key is detached. The command must then be retried with the larger lock set.
+    pub fn extend_lock_set(&mut self, names: impl FnOnce(&mut dyn FnMut(&[u8]))) -> bool {
+        let (shards, lock_table) = (&self.store.shards, &self.store.lock_table);
+        if self.held.holds_all() && !lock_table.has_detached() {
             return true;
         }
         let (mut wanted, mut hashes) = (ShardSet::EMPTY, Vec::new());
@@ -202,18 +205,19 @@ impl<'a> Keyspace<'a> {
             wanted.insert(shards.of_slot(key.slot));
             hashes.push(key.hash);
         });
-        let is_taken = wanted.iter().all(|shard| shards.spin_lock(self.held, shard))
-            && !(leaving.is_lent() && hashes.iter().any(|hash| leaving.has(*hash)));
-        if !is_taken {
+        let is_acquired = wanted.iter().all(|shard| shards.spin_lock(self.held, shard))
+            && !(lock_table.has_detached()
+                && hashes.iter().any(|hash| lock_table.is_locked(*hash)));
+        if !is_acquired {
             self.stats.lock_contended.add(1);
-            wanted.insert_all(&self.held.locked());
-            self.effects.lack = Some(Box::new(wanted));
+            wanted.insert_all(&self.held.latched());
+            self.effects.lock_conflict = Some(Box::new(wanted));
         }
-        is_taken
+        is_acquired
     }
 
-    /// Whether the shard of the key is held.
-    pub fn holds(&self, key: &Key<'_>) -> bool {
+    /// Returns `true` if the shard of the key is latched.
+    pub fn is_latched(&self, key: &Key<'_>) -> bool {
         self.held.contains(self.store.shards.of_slot(key.slot))
     }
 
@@ -225,131 +229,133 @@ impl<'a> Keyspace<'a> {
         self.store.shards.data_mut(self.held, index)
     }
 
-    pub fn shard_of_mut(&mut self, key: &Key<'_>) -> &mut ShardData {
+    pub fn shard_for_key_mut(&mut self, key: &Key<'_>) -> &mut ShardData {
         let index = self.store.shards.of_slot(key.slot);
         self.shard_mut(index)
     }
 
-    /// The part of a database that lies in the key's shard.
-    pub fn db_of_mut(&mut self, db: u16, key: &Key<'_>) -> &mut Db {
-        self.shard_of_mut(key).db_mut(db)
+    /// Returns the part of database `db` in the key's shard.
+    pub fn db_for_key_mut(&mut self, db: u16, key: &Key<'_>) -> &mut Db {
+        self.shard_for_key_mut(key).db_mut(db)
     }
 
-    fn db_of(&self, db: u16, key: &Key<'_>) -> &Db {
+    fn db_for_key(&self, db: u16, key: &Key<'_>) -> &Db {
         self.shard(self.store.shards.of_slot(key.slot)).db(db)
     }
 
-    /// What has a deadline up to this is not there, in Unix milliseconds.
+    /// Returns the time, in Unix milliseconds, up to which expiry times count as elapsed.
     #[inline]
-    pub fn horizon_ms(&self) -> u64 {
-        self.expired.horizon_ms(self.now_ms)
+    pub fn expiry_cutoff_ms(&self) -> u64 {
+        self.expiry_policy.expiry_cutoff_ms(self.now_ms)
     }
 
-    /// Finds a key that has not expired; one that has is removed on the way, but not by who merely reads
-    /// where such keys stay.
+    /// Finds a key that has not expired. An expired key is deleted, except by a read under
+    /// [`ExpiryPolicy::Hide`].
     #[inline]
-    fn live(&mut self, key: &Key<'_>, is_reader: bool) -> Option<KeyRef<'_>> {
-        let (db, now_ms, expired) = (self.db, self.now_ms, self.expired);
-        let found = KeyRef::from(self.db_of_mut(db, key).find(key)?);
-        if found.deadline().is_none_or(|at| at > now_ms || expired == Expired::Shows) {
-            // SAFETY: rebound to the borrow of `self`, which the found entry's table is reached
-            // through; the early return is what the borrow checker cannot see.
-            return Some(unsafe { found.unbound() });
+    fn find_live(&mut self, key: &Key<'_>, is_read: bool) -> Option<KeyRef<'_>> {
+        let (db, now_ms, policy) = (self.db, self.now_ms, self.expiry_policy);
+        let found = KeyRef::from(self.db_for_key_mut(db, key).find(key)?);
+        if found.expires_at_ms().is_none_or(|at| at > now_ms || policy == ExpiryPolicy::Ignore) {
+            // SAFETY: the result is tied to the borrow of `self`, through which the entry's table
+            // is reached. The borrow checker rejects this only because of the conditional return.
+            return Some(unsafe { found.extend_lifetime() });
         }
-        if !is_reader || expired == Expired::Goes {
-            self.expire(db, key, 0);
+        if !is_read || policy == ExpiryPolicy::Delete {
+            self.delete_expired(db, key, 0);
         }
         None
     }
 
-    /// As [`Keyspace::live`], to be changed.
+    /// Like [`Keyspace::find_live`], but for writing. Saves the key to the undo log first.
     #[inline]
-    fn live_mut(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
-        let (db, now_ms, expired) = (self.db, self.now_ms, self.expired);
-        if self.effects.undo.is_on() {
+    fn find_live_mut(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
+        let (db, now_ms, policy) = (self.db, self.now_ms, self.expiry_policy);
+        if self.effects.undo.is_active() {
             self.save_value(db, key);
         }
-        let found = self.db_of_mut(db, key).find_mut(key)?;
-        if found.deadline().is_none_or(|at| at > now_ms || expired == Expired::Shows) {
-            // SAFETY: rebound to the borrow of `self`, as in `live`.
-            return Some(unsafe { found.unbound() });
+        let found = self.db_for_key_mut(db, key).find_mut(key)?;
+        if found.expires_at_ms().is_none_or(|at| at > now_ms || policy == ExpiryPolicy::Ignore) {
+            // SAFETY: the result is tied to the borrow of `self`, as in `find_live`.
+            return Some(unsafe { found.unbind_lifetime() });
         }
         drop(found);
-        self.expire(db, key, 0);
+        self.delete_expired(db, key, 0);
         None
     }
 
-    /// Removes a key whose time has come, be it that `author` has brought it about.
-    fn expire(&mut self, db: u16, key: &Key<'_>, author: u64) {
-        let Some(entry) = self.db_of_mut(db, key).remove(key) else { return };
-        let lazily = self.store.config.lazyfree_lazy_expire.get();
-        if let Some(entry) = self.retire(db, key, entry) {
-            self.discard(entry, lazily, "expire-del");
+    /// Deletes an expired key and propagates the deletion. `writer_id` is the client that caused
+    /// the expiry, or 0.
+    fn delete_expired(&mut self, db: u16, key: &Key<'_>, writer_id: u64) {
+        let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return };
+        let lazy = self.store.config.lazyfree_lazy_expire.get();
+        if let Some(entry) = self.save_for_undo(db, key, entry) {
+            self.free_entry(entry, lazy, "expire-del");
         }
         self.stats.expired_keys.add(1);
-        let mut ks = self.nested(db);
-        ks.author = author;
+        let mut ks = self.with_db(db);
+        ks.writer_id = writer_id;
         ks.changed(key, NotifyClass::EXPIRED, "expired", 0);
-        self.log_removal(db, key, lazily);
+        self.propagate_deletion(db, key, lazy);
     }
 
-    /// Takes leave of an entry that was taken out: answers it unless it may have to go back.
+    /// Offers a removed entry to the undo log. Returns the entry if a rollback does not need it.
     #[inline]
-    pub(super) fn retire(&mut self, db: u16, key: &Key<'_>, entry: Entry) -> Option<Entry> {
-        if self.effects.undo.is_on() { self.save_removed(db, key, entry) } else { Some(entry) }
+    pub(super) fn save_for_undo(&mut self, db: u16, key: &Key<'_>, entry: Entry) -> Option<Entry> {
+        if self.effects.undo.is_active() { self.save_removed(db, key, entry) } else { Some(entry) }
     }
 
-    /// Frees what was removed: `lazily` once the locks are released, else now, and LATENCY is told
-    /// of the `event` if that takes long.
-    pub(super) fn discard(&mut self, entry: Entry, lazily: bool, event: &'static str) {
-        if lazily {
+    /// Frees a removed entry. If `lazy` is set, this happens after the latches are released.
+    /// Otherwise it happens now, and a slow free is reported to the latency monitor as `event`.
+    pub(super) fn free_entry(&mut self, entry: Entry, lazy: bool, event: &'static str) {
+        if lazy {
             self.effects.garbage.push(entry);
             return;
         }
-        let begin = Instant::now();
+        let start = Instant::now();
         drop(entry);
-        let millis = begin.elapsed().as_millis() as u64;
+        let millis = start.elapsed().as_millis() as u64;
         if millis > 0 {
-            self.effects.delays.push((event, millis));
+            self.effects.latency_samples.push((event, millis));
         }
     }
 
-    /// Whether what gets this deadline is to go at once; in `import-mode`, and where what has expired is
-    /// there, it keeps it and stays.
-    pub fn is_past(&self, deadline: u64) -> bool {
-        deadline <= self.now_ms
-            && self.expired != Expired::Shows
+    /// Returns `true` if setting this expiry time must delete the key or field immediately. Always
+    /// `false` in `import-mode` and under [`ExpiryPolicy::Ignore`].
+    pub fn is_already_expired(&self, expiry: u64) -> bool {
+        expiry <= self.now_ms
+            && self.expiry_policy != ExpiryPolicy::Ignore
             && !self.store.config.import_mode.get()
     }
 
-    /// Removes a key that a command gave a deadline in the past, as if it had come meanwhile; but that
-    /// counts as a change.
-    pub fn expire_at_once(&mut self, key: &Key<'_>) {
+    /// Deletes a key that a command gave an expiry time in the past. This is handled like a normal
+    /// expiry, but also adds to the dirty counter.
+    pub fn expire_now(&mut self, key: &Key<'_>) {
         if self.exists(key) {
-            self.expire(self.db, key, self.author);
-            self.count_changes(1);
-            self.effects.log.note_told();
+            self.delete_expired(self.db, key, self.writer_id);
+            self.add_dirty(1);
+            self.effects.log.mark_rewritten();
         }
     }
 
-    /// Looks a key up to read it: expiry, hit and miss counts, access time.
+    /// Looks up a key for reading. Applies lazy expiry, counts a hit or a miss, and updates the
+    /// access bits.
     #[inline]
     pub fn read_entry(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
-        self.look_up(key, true, true)
+        self.lookup_read(key, true, true)
     }
 
-    /// As [`Keyspace::read_entry`] by commands that ask about a key, not for its value: to be asked
-    /// about is no use. OBJECT, which is for looking at the server itself, tells nobody of a miss.
+    /// Like [`Keyspace::read_entry`], but does not update the access bits. For commands that read
+    /// only metadata. `notify` controls the `keymiss` event, which `OBJECT` suppresses.
     pub fn inspect(&mut self, key: &Key<'_>, notify: bool) -> Option<KeyRef<'_>> {
-        self.look_up(key, false, notify)
+        self.lookup_read(key, false, notify)
     }
 
     #[inline]
-    fn look_up(&mut self, key: &Key<'_>, touch: bool, notify: bool) -> Option<KeyRef<'_>> {
-        let (access, stats) = (self.access_now(), self.stats);
-        // SAFETY: rebound to the borrow of `self`, as in `live`; the branch for a missing key is
-        // what the borrow checker cannot see.
-        let found = self.live(key, true).map(|found| unsafe { found.unbound() });
+    fn lookup_read(&mut self, key: &Key<'_>, touch: bool, notify: bool) -> Option<KeyRef<'_>> {
+        let (access, stats) = (self.access_clock(), self.stats);
+        // SAFETY: the result is tied to the borrow of `self`, as in `find_live`. The borrow checker
+        // rejects this only because of the branch for a missing key.
+        let found = self.find_live(key, true).map(|found| unsafe { found.extend_lifetime() });
         let Some(found) = found else {
             stats.keyspace_misses.add(1);
             if notify {
@@ -360,34 +366,34 @@ impl<'a> Keyspace<'a> {
         stats.keyspace_hits.add(1);
         if touch {
             let old = found.access();
-            let new = access.used(old);
-            // A clean line stays clean when the second has not changed.
+            let new = access.after_access(old);
+            // Avoid dirtying the cache line if the bits are unchanged.
             if new != old {
-                // SAFETY: `self` is borrowed mutably, so nobody else looks at the entry.
+                // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
                 unsafe { found.set_access(new) };
             }
         }
         Some(found)
     }
 
-    /// Looks a key up on the way to changing it: without traces, but for the removal of an expired one.
+    /// Looks up a key before a write. Deletes an expired key but has no other side effects.
     pub fn peek(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
-        self.live(key, false)
+        self.find_live(key, false)
     }
 
-    /// As [`Keyspace::peek`], but counts as an access. For write commands that may not reach the
-    /// value, such as EXPIRE or a SET whose condition fails.
+    /// Like [`Keyspace::peek`], but counts as an access. For write commands that may not reach the
+    /// value, such as `EXPIRE` or a `SET` whose condition fails.
     pub fn touch(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
-        let access = self.access_now();
-        let found = self.live(key, false)?;
+        let access = self.access_clock();
+        let found = self.find_live(key, false)?;
         // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
-        unsafe { found.set_access(access.used(found.access())) };
+        unsafe { found.set_access(access.after_access(found.access())) };
         Some(found)
     }
 
-    /// Runs `f` without counting its lookups: for keys that the command has already accessed.
+    /// Runs `f` without updating access bits, for keys that the command has already accessed.
     #[inline]
-    pub fn untouched<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
+    pub fn without_touch<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
         let before = std::mem::replace(&mut self.no_touch, true);
         let result = f(self);
         self.no_touch = before;
@@ -396,31 +402,31 @@ impl<'a> Keyspace<'a> {
 
     /// Records the time of a modification, if the policy evicts by it.
     #[inline]
-    pub(super) fn note_modified(&mut self, key: &Key<'_>) {
+    pub(super) fn record_modification(&mut self, key: &Key<'_>) {
         if self.store.config.maxmemory_policy.get().is_lrm() {
             self.reset_access(key);
         }
     }
 
-    /// Gives a key the access bits of a new key.
+    /// Resets the access bits of a key to those of a new key.
     #[inline(never)]
     fn reset_access(&mut self, key: &Key<'_>) {
-        let (db, initial) = (self.db, self.access_now().initial());
-        if let Some(mut entry) = self.db_of_mut(db, key).find_mut(key) {
+        let (db, initial) = (self.db, self.access_clock().initial());
+        if let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) {
             entry.set_access(initial);
         }
     }
 
-    /// As [`Keyspace::peek`] without changing anything: an expired key is merely not there. For
-    /// commands that look at several keys at once, after [`Keyspace::expire_all`].
-    pub fn glance(&self, key: &Key<'_>) -> Option<KeyRef<'_>> {
-        let found = KeyRef::from(self.db_of(self.db, key).find(key)?);
-        found.deadline().is_none_or(|at| at > self.horizon_ms()).then_some(found)
+    /// Like [`Keyspace::peek`], but only hides an expired key and so needs no mutable borrow. For
+    /// commands that borrow several values at once, after [`Keyspace::prepare_reads`].
+    pub fn peek_shared(&self, key: &Key<'_>) -> Option<KeyRef<'_>> {
+        let found = KeyRef::from(self.db_for_key(self.db, key).find(key)?);
+        found.expires_at_ms().is_none_or(|at| at > self.expiry_cutoff_ms()).then_some(found)
     }
 
-    /// Removes those of the keys that have expired, counting each as read, up to the first that holds
-    /// none of the types that are asked for: that is an error, and the others are not looked at.
-    pub fn expire_all<'k>(
+    /// Looks up each key for reading, which deletes expired keys and updates statistics. Stops at
+    /// the first key whose type is not in `types`, because the command will fail there.
+    pub fn prepare_reads<'k>(
         &mut self,
         keys: impl IntoIterator<Item = &'k Key<'k>>,
         types: &[ObjType],
@@ -432,59 +438,60 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// A value of type `T`, to be read.
+    /// Looks up a value of type `T` for reading.
     pub fn read<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&T>, WrongType> {
         self.read_entry(key).map(KeyRef::typed).transpose()
     }
 
-    /// A value of type `T`, to be changed.
+    /// Looks up a value of type `T` for writing.
     pub fn write<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>, WrongType> {
-        self.write_with(self.access_now(), key)
+        self.write_with(self.access_clock(), key)
     }
 
-    /// As [`Keyspace::write`] for a key that the command has already accessed.
-    pub fn rewrite<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>, WrongType> {
-        self.write_with(self.access_now().with_no_touch(true), key)
+    /// Like [`Keyspace::write`], for a key that the command has already accessed.
+    pub fn write_no_touch<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>, WrongType> {
+        self.write_with(self.access_clock().with_no_touch(true), key)
     }
 
     #[inline]
     fn write_with<T: Typed>(
         &mut self,
-        access: Access,
+        access: AccessClock,
         key: &Key<'_>,
     ) -> Result<Option<&mut T>, WrongType> {
-        let Some(mut entry) = self.live_mut(key) else { return Ok(None) };
+        let Some(mut entry) = self.find_live_mut(key) else { return Ok(None) };
         touch(access, &mut entry);
-        obj_of(entry).and_then(T::of_mut).ok_or(WrongType).map(Some)
+        into_obj_mut(entry).and_then(T::of_mut).ok_or(WrongType).map(Some)
     }
 
-    /// A value of type `T`, to be changed; an empty one is made if the key is not there.
+    /// Looks up a value of type `T` for writing, and creates an empty one if the key does not
+    /// exist.
     ///
-    /// A command that then leaves the value empty calls [`Keyspace::delete_if_empty`].
+    /// If the value is still empty afterwards, the caller must delete the key.
     pub fn write_or_create<T: Typed + Default>(
         &mut self,
         key: &Key<'_>,
     ) -> Result<&mut T, WrongType> {
-        self.write_or_create_with(self.access_now(), key)
+        self.write_or_create_with(self.access_clock(), key)
     }
 
-    /// As [`Keyspace::write_or_create`] for a key that the command has already accessed.
-    pub fn rewrite_or_create<T: Typed + Default>(
+    /// Like [`Keyspace::write_or_create`], for a key that the command has already accessed.
+    pub fn write_or_create_no_touch<T: Typed + Default>(
         &mut self,
         key: &Key<'_>,
     ) -> Result<&mut T, WrongType> {
-        self.write_or_create_with(self.access_now().with_no_touch(true), key)
+        self.write_or_create_with(self.access_clock().with_no_touch(true), key)
     }
 
     #[inline]
     fn write_or_create_with<T: Typed + Default>(
         &mut self,
-        access: Access,
+        access: AccessClock,
         key: &Key<'_>,
     ) -> Result<&mut T, WrongType> {
-        // SAFETY: rebound to the borrow of `self`, as in `live_mut`; the branch that makes the
-        // entry is what the borrow checker cannot see.
-        let found = self.live_mut(key).map(|found| unsafe { found.unbound() });
+        // SAFETY: the result is tied to the borrow of `self`, as in `find_live_mut`. The borrow
+        // checker rejects this only because of the branch that creates the entry.
+        let found = self.find_live_mut(key).map(|found| unsafe { found.unbind_lifetime() });
         let entry = match found {
             Some(mut entry) => {
                 touch(access, &mut entry);
@@ -493,145 +500,150 @@ impl<'a> Keyspace<'a> {
             None => {
                 self.insert_entry(key, Entry::object(key.bytes, T::default().into_obj(), None));
                 let db = self.db;
-                self.db_of_mut(db, key).find_mut(key).expect("it was just made")
+                self.db_for_key_mut(db, key).find_mut(key).expect("the key was just inserted")
             }
         };
-        obj_of(entry).and_then(T::of_mut).ok_or(WrongType)
+        into_obj_mut(entry).and_then(T::of_mut).ok_or(WrongType)
     }
 
-    /// Whether the key is there.
+    /// Returns `true` if the key exists.
     pub fn exists(&mut self, key: &Key<'_>) -> bool {
         self.peek(key).is_some()
     }
 
-    /// Adds an entry whose key is known not to be there.
+    /// Inserts an entry whose key must not exist.
     pub fn insert_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
-        entry.set_access(self.access_now().initial());
+        entry.set_access(self.access_clock().initial());
         let db = self.db;
-        if self.effects.undo.is_on() {
+        if self.effects.undo.is_active() {
             self.save_absence(db, key);
         }
-        let expires = self.db_of_mut(db, key).insert(key, entry);
+        let expires = self.db_for_key_mut(db, key).insert(key, entry);
         if let Some(at) = expires {
-            self.note_expiry(key, at);
+            self.record_expiry(key, at);
         }
         self.notify(NotifyClass::NEW, "new", key);
     }
 
-    /// Notes how much a key that is there was used elsewhere, if `maxmemory-policy` counts that.
+    /// Sets the idle time or frequency of an existing key, if `maxmemory-policy` tracks that
+    /// metric.
     pub fn set_usage(&mut self, key: &Key<'_>, usage: Usage) {
         let db = self.db;
-        if let Some(access) = usage.access(self.now_ms, &self.store.config)
-            && let Some(mut entry) = self.db_of_mut(db, key).find_mut(key)
+        if let Some(access) = usage.to_access_bits(self.now_ms, &self.store.config)
+            && let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key)
         {
             entry.set_access(access);
         }
     }
 
-    /// Puts an object under the key, whatever was there, without an expiry.
+    /// Stores an object without an expiry time, replacing any existing value.
     pub fn set_obj(&mut self, key: &Key<'_>, obj: Obj) {
         self.put_entry(key, Entry::object(key.bytes, obj, None));
     }
 
-    /// Puts an entry under its key, whatever was there. The key keeps its access history.
+    /// Stores an entry, replacing any existing one. The key keeps its access history.
     pub fn put_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
         let db = self.db;
         let Some(bits) = self.peek(key).map(KeyRef::access) else {
             return self.insert_entry(key, entry);
         };
-        entry.set_access(self.access_now().used(bits));
-        let part = self.db_of_mut(db, key);
+        entry.set_access(self.access_clock().after_access(bits));
+        let part = self.db_for_key_mut(db, key);
         let old = part.remove(key);
         let expires = part.insert(key, entry);
-        let old = old.and_then(|old| self.retire(db, key, old));
+        let old = old.and_then(|old| self.save_for_undo(db, key, old));
         self.effects.garbage.extend(old);
         if let Some(at) = expires {
-            self.note_expiry(key, at);
+            self.record_expiry(key, at);
         }
     }
 
-    /// Changes an entry in place; `None` if the key is not there.
-    pub fn change_entry<R>(
+    /// Modifies an entry in place. Returns `None` if the key does not exist.
+    pub fn modify_entry<R>(
         &mut self,
         key: &Key<'_>,
-        change: impl FnOnce(&mut Entry) -> R,
+        modify: impl FnOnce(&mut Entry) -> R,
     ) -> Option<R> {
-        let access = self.access_now();
-        let mut entry = self.live_mut(key)?;
+        let access = self.access_clock();
+        let mut entry = self.find_live_mut(key)?;
         touch(access, &mut entry);
-        Some(change(&mut entry))
+        Some(modify(&mut entry))
     }
 
-    /// Changes a string that was just seen to be there: no other bytes than `parts`, which may lie behind its end.
-    pub(super) fn change_parts<R>(
+    /// Modifies a string that must exist. `modify` may write only within `ranges`, which can extend
+    /// past the end.
+    pub(super) fn modify_ranges<R>(
         &mut self,
         key: &Key<'_>,
-        parts: impl Iterator<Item = Range<usize>>,
-        change: impl FnOnce(&mut Entry) -> R,
+        ranges: impl Iterator<Item = Range<usize>>,
+        modify: impl FnOnce(&mut Entry) -> R,
     ) -> R {
         let db = self.db;
-        if self.effects.undo.is_on() {
-            parts.for_each(|part| self.save_part(db, key, part));
+        if self.effects.undo.is_active() {
+            ranges.for_each(|part| self.save_range(db, key, part));
         }
-        let mut entry = self.db_of_mut(db, key).find_mut(key).expect("it was just seen");
-        change(&mut entry)
+        let mut entry = self
+            .db_for_key_mut(db, key)
+            .find_mut(key)
+            .expect("the caller checked that the key exists");
+        modify(&mut entry)
     }
 
-    /// Takes a key out of its place, and puts its entry into one where there is none: under another
-    /// name or in another database. Neither counts nor notifies, but of the new key.
-    pub fn relocate(&mut self, from: &Key<'_>, to_db: u16, to: &Key<'_>) {
+    /// Moves an entry to another name or database, where the key must not exist. Emits only the
+    /// `new` event; the caller reports the change.
+    pub fn move_entry(&mut self, from: &Key<'_>, to_db: u16, to: &Key<'_>) {
         let db = self.db;
-        if self.effects.undo.is_on() {
+        if self.effects.undo.is_active() {
             self.save_value(db, from);
         }
-        let Some(entry) = self.db_of_mut(db, from).remove(from) else { return };
-        if self.effects.undo.is_on() {
+        let Some(entry) = self.db_for_key_mut(db, from).remove(from) else { return };
+        if self.effects.undo.is_active() {
             self.save_move((db, from), (to_db, to), &entry);
         }
         let entry = if from.bytes == to.bytes { entry } else { entry.renamed(to.bytes) };
-        self.nested(to_db).insert_entry(to, entry);
+        self.with_db(to_db).insert_entry(to, entry);
     }
 
-    /// Sets or clears the expiry of a key that is there.
-    pub fn set_deadline(&mut self, key: &Key<'_>, deadline: Option<u64>) {
+    /// Sets or clears the expiry time of an existing key.
+    pub fn set_expiry(&mut self, key: &Key<'_>, expiry: Option<u64>) {
         let db = self.db;
-        if self.effects.undo.is_on() {
-            self.save_part(db, key, 0..0);
+        if self.effects.undo.is_active() {
+            self.save_range(db, key, 0..0);
         }
-        self.db_of_mut(db, key).set_deadline(key, deadline);
-        if let Some(at) = deadline {
-            self.note_expiry(key, at);
+        self.db_for_key_mut(db, key).set_expiry(key, expiry);
+        if let Some(at) = expiry {
+            self.record_expiry(key, at);
         }
     }
 
-    /// The key, or a part of its value, expires at `at`.
-    pub(super) fn note_expiry(&self, key: &Key<'_>, at: u64) {
-        self.store.note_deadline(self.store.shards.of_slot(key.slot), at);
-        if self.expired == Expired::Stays && !self.store.config.replica_read_only.get() {
-            self.store.replica_keys.remember(self.db, key.bytes);
+    /// Records for active expiry that the key, or one of its hash fields, expires at `at`.
+    pub(super) fn record_expiry(&self, key: &Key<'_>, at: u64) {
+        self.store.record_expiry(self.store.shards.of_slot(key.slot), at);
+        if self.expiry_policy == ExpiryPolicy::Hide && !self.store.config.replica_read_only.get() {
+            self.store.replica_keys.insert(self.db, key.bytes);
         }
     }
 
     #[inline]
-    pub(super) fn access_now(&self) -> Access {
-        Access::at(self.now_ms, &self.store.config).with_no_touch(self.no_touch)
+    pub(super) fn access_clock(&self) -> AccessClock {
+        AccessClock::new(self.now_ms, &self.store.config).with_no_touch(self.no_touch)
     }
 
-    /// Seconds since a key was used, for OBJECT IDLETIME.
-    pub fn idle_s(&self, found_access: u32) -> u32 {
-        self.access_now().idle_s(found_access)
+    /// Decodes the idle time in seconds, for `OBJECT IDLETIME`.
+    pub fn idle_s(&self, access_bits: u32) -> u32 {
+        self.access_clock().idle_s(access_bits)
     }
 
-    /// The LFU counter of a key, for OBJECT FREQ.
-    pub fn frequency(&self, found_access: u32) -> u32 {
-        self.access_now().frequency(found_access)
+    /// Decodes the LFU counter, for `OBJECT FREQ`.
+    pub fn frequency(&self, access_bits: u32) -> u32 {
+        self.access_clock().frequency(access_bits)
     }
 }
 
 #[inline]
-fn touch(access: Access, entry: &mut Entry) {
+fn touch(access: AccessClock, entry: &mut Entry) {
     let old = entry.access();
-    let new = access.used(old);
+    let new = access.after_access(old);
     if new != old {
         entry.set_access(new);
     }

@@ -1,21 +1,21 @@
-//! WATCH: who wants to know that a key changed.
+//! The keys that clients `WATCH`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Raised when a watched key changes; EXEC of its owner answers null then.
+/// Set when a watched key changes, which makes the client's `EXEC` return null.
 pub type WatchFlag = Arc<AtomicBool>;
 
-/// Who watches a key.
+/// A client that watches a key.
 #[derive(Debug)]
 struct Watcher {
     flag: WatchFlag,
-    /// The key had expired already when it was watched: that it goes is no change.
-    is_stale: bool,
+    /// The key had already expired when it was watched, so its deletion is not a change.
+    was_expired: bool,
 }
 
-/// What a key is, after its database was emptied or exchanged.
+/// The state of a key after its database was flushed or swapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
     Absent,
@@ -35,21 +35,21 @@ impl Watchers {
         self.keys.is_empty()
     }
 
-    /// Registers a flag; `is_stale` says that the key has expired and was not removed yet. `false`: it
-    /// is there already.
-    pub fn add(&mut self, db: u16, key: &[u8], flag: WatchFlag, is_stale: bool) -> bool {
+    /// Registers a watcher. `was_expired` means that the key has expired but has not been deleted
+    /// yet. Returns `false` if the client already watches the key.
+    pub fn add(&mut self, db: u16, key: &[u8], flag: WatchFlag, was_expired: bool) -> bool {
         let watchers = self.keys.entry((db, key.into())).or_default();
         let is_new = !watchers.iter().any(|other| Arc::ptr_eq(&other.flag, &flag));
         if is_new {
-            watchers.push(Watcher { flag, is_stale });
+            watchers.push(Watcher { flag, was_expired });
         }
         is_new
     }
 
-    /// Whether the owner of the flag knows the key as expired.
-    pub fn is_stale(&self, db: u16, key: &[u8], flag: &WatchFlag) -> bool {
+    /// Returns `true` if the key had already expired when this client watched it.
+    pub fn was_expired(&self, db: u16, key: &[u8], flag: &WatchFlag) -> bool {
         let watchers = self.keys.get(&(db, Box::from(key))).map_or(&[][..], Vec::as_slice);
-        watchers.iter().any(|watcher| watcher.is_stale && Arc::ptr_eq(&watcher.flag, flag))
+        watchers.iter().any(|watcher| watcher.was_expired && Arc::ptr_eq(&watcher.flag, flag))
     }
 
     pub fn remove(&mut self, db: u16, key: &[u8], flag: &WatchFlag) {
@@ -62,44 +62,45 @@ impl Watchers {
         }
     }
 
-    /// Tells everybody who watches the key, which is there now or is not.
-    pub fn touch(&mut self, db: u16, key: &[u8], is_there: bool) {
-        // The map is empty on nearly every call; the key is only copied when it is not.
+    /// Reports a change to the watchers of a key. `exists` is the state of the key after the
+    /// change.
+    pub fn touch(&mut self, db: u16, key: &[u8], exists: bool) {
+        // Callers check `is_empty` first, so the key is rarely copied.
         for watcher in self.keys.get_mut(&(db, Box::from(key))).into_iter().flatten() {
-            if watcher.is_stale && !is_there {
-                watcher.is_stale = false;
+            if watcher.was_expired && !exists {
+                watcher.was_expired = false;
             } else {
-                raise(watcher);
+                mark_dirty(watcher);
             }
         }
     }
 
-    /// Tells everybody whose watched key in `db` changes with its database. `exchange` answers
-    /// whether the key was there, and what it is now.
-    pub fn touch_all(&mut self, db: u16, mut exchange: impl FnMut(&[u8]) -> (bool, Presence)) {
-        for ((_, key), watchers) in self.keys.iter_mut().filter(|((of, _), _)| *of == db) {
-            let (was_there, now) = exchange(key);
-            if !was_there && now == Presence::Absent {
+    /// Reports a flush or swap of `db` to its watchers. `lookup` returns whether a key existed
+    /// before, and its state now.
+    pub fn touch_all(&mut self, db: u16, mut lookup: impl FnMut(&[u8]) -> (bool, Presence)) {
+        for ((_, key), watchers) in self.keys.iter_mut().filter(|((key_db, _), _)| *key_db == db) {
+            let (existed, now) = lookup(key);
+            if !existed && now == Presence::Absent {
                 continue;
             }
             for watcher in watchers {
-                match (watcher.is_stale, now) {
-                    (true, Presence::Absent) => watcher.is_stale = false,
+                match (watcher.was_expired, now) {
+                    (true, Presence::Absent) => watcher.was_expired = false,
                     (true, Presence::Expired) => {}
-                    (false, Presence::Expired) if !was_there => watcher.is_stale = true,
-                    _ => raise(watcher),
+                    (false, Presence::Expired) if !existed => watcher.was_expired = true,
+                    _ => mark_dirty(watcher),
                 }
             }
         }
     }
 
-    /// The number of watched keys.
+    /// Returns the number of watched keys.
     pub fn len(&self) -> usize {
         self.keys.len()
     }
 }
 
-fn raise(watcher: &Watcher) {
+fn mark_dirty(watcher: &Watcher) {
     watcher.flag.store(true, Ordering::Relaxed);
 }
 
@@ -107,14 +108,14 @@ fn raise(watcher: &Watcher) {
 mod tests {
     use super::*;
 
-    fn watched(is_stale: bool) -> (Watchers, WatchFlag) {
+    fn watched(was_expired: bool) -> (Watchers, WatchFlag) {
         let (mut watchers, flag) = (Watchers::default(), WatchFlag::default());
-        watchers.add(0, b"k", flag.clone(), is_stale);
+        watchers.add(0, b"k", flag.clone(), was_expired);
         (watchers, flag)
     }
 
     #[test]
-    fn the_removal_of_a_key_that_had_expired_is_no_change_but_what_comes_after_is() {
+    fn deleting_an_already_expired_key_is_not_a_change() {
         let (mut watchers, flag) = watched(true);
         watchers.touch(0, b"k", false);
         assert!(!flag.load(Ordering::Relaxed));
@@ -126,14 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn an_exchange_of_databases_changes_what_is_seen_only() {
+    fn swapdb_dirties_only_visibly_changed_keys() {
         use Presence::{Absent, Expired, Live};
-        let check = |is_stale, was_there, now, is_raised, stale_after| {
-            let (mut watchers, flag) = watched(is_stale);
-            watchers.touch_all(0, |_| (was_there, now));
-            let case = format!("stale {is_stale}, was there {was_there}, now {now:?}");
-            assert_eq!(flag.load(Ordering::Relaxed), is_raised, "{case}");
-            assert_eq!(watchers.is_stale(0, b"k", &flag), stale_after, "{case}");
+        let check = |was_expired, existed, now, is_dirty, expired_after| {
+            let (mut watchers, flag) = watched(was_expired);
+            watchers.touch_all(0, |_| (existed, now));
+            let case = format!("was expired {was_expired}, existed {existed}, now {now:?}");
+            assert_eq!(flag.load(Ordering::Relaxed), is_dirty, "{case}");
+            assert_eq!(watchers.was_expired(0, b"k", &flag), expired_after, "{case}");
         };
         check(false, false, Absent, false, false);
         check(false, true, Absent, true, false);

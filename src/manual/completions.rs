@@ -1,4 +1,4 @@
-//! Completions for shells. Where a value is none of a few words, the shell offers files.
+//! Shell completion scripts. For a value that is not a keyword, the shell completes file names.
 
 use crate::cli::TOOLS;
 use crate::config::{Description, describe};
@@ -11,7 +11,7 @@ pub(super) fn bash() -> String {
     }
     let mut tools = String::new();
     for tool in TOOLS {
-        tools.push_str(&format!("    {}) words='{}' ;;\n", tool.name, tool.words));
+        tools.push_str(&format!("    {}) words='{}' ;;\n", tool.name, tool.completions));
     }
     let names: Vec<_> = TOOLS.iter().map(|tool| tool.name).collect();
     let options: Vec<_> = describe().map(|directive| format!("--{}", directive.name)).collect();
@@ -48,20 +48,21 @@ pub(super) fn zsh() -> String {
             [] => "_files".to_owned(),
             words => format!("({})", words.join(" ")),
         };
-        // Brackets and colons have a meaning in these.
+        // Brackets and colons are special in `_arguments` specs.
         let summary =
-            summary(&directive).replace(':', "\\:").replace('[', "\\[").replace(']', "\\]");
+            first_sentence(&directive).replace(':', "\\:").replace('[', "\\[").replace(']', "\\]");
         let option = format!("--{}[{summary}]:value:{values}", directive.name);
         options.push_str(&format!("    {}\n", quoted(&option, "'\\''")));
     }
     let mut tools = String::new();
     for tool in TOOLS {
-        let described = format!("{}:{}", tool.name, plain(tool.summary).replace(':', "\\:"));
+        let described =
+            format!("{}:{}", tool.name, strip_backticks(tool.summary).replace(':', "\\:"));
         tools.push_str(&format!("    {}\n", quoted(&described, "'\\''")));
     }
     let mut after = String::new();
     for tool in TOOLS {
-        let words = tool.words;
+        let words = tool.completions;
         after.push_str(&format!("    {}) compadd -- {words}; _files; return ;;\n", tool.name));
     }
     format!(
@@ -88,12 +89,12 @@ if [[ $funcstack[1] == _tsubame ]]; then _tsubame \"$@\"; else compdef _tsubame 
 pub(super) fn fish() -> String {
     let mut script = "# Completions of tsubame for fish.\n".to_owned();
     for tool in TOOLS {
-        let summary = quoted(&plain(tool.summary), "\\'");
+        let summary = quoted(&strip_backticks(tool.summary), "\\'");
         let name = tool.name;
         script.push_str(&format!(
             "complete -c tsubame -n __fish_is_first_token -a {name} -d {summary}\n"
         ));
-        let words = tool.words;
+        let words = tool.completions;
         if !words.is_empty() {
             script.push_str(&format!(
                 "complete -c tsubame -n '__fish_seen_subcommand_from {name}' -f -a '{words}'\n"
@@ -103,7 +104,7 @@ pub(super) fn fish() -> String {
     let names: Vec<_> = TOOLS.iter().map(|tool| tool.name).collect();
     let is_server = format!("not __fish_seen_subcommand_from {}", names.join(" "));
     for directive in describe() {
-        let summary = quoted(&summary(&directive), "\\'");
+        let summary = quoted(&first_sentence(&directive), "\\'");
         let values = match directive.syntax.words.as_slice() {
             [] => String::new(),
             words => format!(" -f -a '{}'", words.join(" ")),
@@ -116,18 +117,18 @@ pub(super) fn fish() -> String {
     script
 }
 
-/// The first sentence, which fits a line of a list.
-fn summary(directive: &Description) -> String {
-    let text = plain(&directive.summary);
+/// Returns the first sentence of the summary, for a one-line description.
+fn first_sentence(directive: &Description) -> String {
+    let text = strip_backticks(&directive.summary);
     let end = text.find(". ").unwrap_or(text.len());
     text[..end].trim_end_matches('.').to_owned()
 }
 
-fn plain(text: &str) -> String {
+fn strip_backticks(text: &str) -> String {
     text.replace('`', "")
 }
 
-/// In single quotes; `quote` is how the shell writes one inside.
+/// Wraps `text` in single quotes. `quote` is the shell's escape for a single quote.
 fn quoted(text: &str, quote: &str) -> String {
     format!("'{}'", text.replace('\'', quote))
 }

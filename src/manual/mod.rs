@@ -1,7 +1,7 @@
-//! What the program says of itself: `tsubame man` and `tsubame completions`.
+//! `tsubame man` and `tsubame completions`.
 //!
-//! Written from the declarations of the directives ([`crate::config::describe`]) and of the tools
-//! ([`crate::cli::TOOLS`]), so that nothing has to be kept up beside them.
+//! Both are generated from the declarations of the directives ([`crate::config::describe`]) and
+//! tools ([`crate::cli::TOOLS`]), so they need no separate maintenance.
 
 mod completions;
 mod page;
@@ -11,19 +11,19 @@ use std::process::ExitCode;
 
 const USAGE: &str = "Usage: tsubame completions bash|zsh|fish\n";
 
-/// `tsubame man`: a manual page for `man -l -`.
-pub fn print_page(_: &[Vec<u8>]) -> ExitCode {
-    print(&page::page())
+/// `tsubame man`: prints the man page in roff format.
+pub fn print_man_page(_: &[Vec<u8>]) -> ExitCode {
+    print(&page::render())
 }
 
-/// `tsubame completions SHELL`.
-pub fn print_completions(words: &[Vec<u8>]) -> ExitCode {
-    let script = match words {
+/// `tsubame completions SHELL`: prints a completion script.
+pub fn print_completions(args: &[Vec<u8>]) -> ExitCode {
+    let script = match args {
         [shell] if shell == b"bash" => completions::bash(),
         [shell] if shell == b"zsh" => completions::zsh(),
         [shell] if shell == b"fish" => completions::fish(),
         _ => {
-            // Where standard error is closed, the exit code must do.
+            // If standard error is closed, only the exit code reports the failure.
             let _ = std::io::stderr().write_all(USAGE.as_bytes());
             return ExitCode::FAILURE;
         }
@@ -32,7 +32,7 @@ pub fn print_completions(words: &[Vec<u8>]) -> ExitCode {
 }
 
 fn print(text: &str) -> ExitCode {
-    // A reader that went away wants no more.
+    // Ignore write errors: the reader may have closed the pipe.
     let _ = std::io::stdout().write_all(text.as_bytes());
     ExitCode::SUCCESS
 }

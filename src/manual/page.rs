@@ -1,4 +1,4 @@
-//! The manual page.
+//! Generates the man page.
 
 use roff::{Inline, Roff, bold, italic, roman};
 
@@ -8,24 +8,27 @@ use crate::config::{Description, TSUBAME_VERSION, describe};
 const SIGNALS: &[(&str, &str)] = &[
     (
         "SIGTERM, SIGINT",
-        "The server ends as by `SHUTDOWN`, with the options in `shutdown-on-sigterm` and \
-         `shutdown-on-sigint`. A second SIGINT ends it at once.",
+        "Shuts the server down like `SHUTDOWN`, with the options in `shutdown-on-sigterm` or \
+         `shutdown-on-sigint`. A second SIGINT exits immediately.",
     ),
-    ("SIGALRM", "The log tells what each thread does."),
+    ("SIGALRM", "Logs the state of each thread."),
 ];
 
 const EXAMPLES: &[(&str, &str)] = &[
-    ("tsubame", "One server on port 6379, with a thread for each CPU."),
-    ("tsubame /etc/tsubame/tsubame.conf --port 7777", "The command line wins over the file."),
-    ("echo 'maxmemory 128mb' | tsubame -", "Directives from standard input."),
-    ("tsubame --port 7000 --cluster-enabled yes", "A node for a cluster."),
-    ("tsubame local-cluster", "A whole cluster on this machine, to try things out."),
+    ("tsubame", "Starts a server on port 6379, with one worker thread per CPU."),
+    (
+        "tsubame /etc/tsubame/tsubame.conf --port 7777",
+        "Loads a configuration file and overrides its port.",
+    ),
+    ("echo 'maxmemory 128mb' | tsubame -", "Reads directives from standard input."),
+    ("tsubame --port 7000 --cluster-enabled yes", "Starts a cluster node."),
+    ("tsubame local-cluster", "Starts a complete cluster on this machine, for testing."),
 ];
 
-pub(super) fn page() -> String {
+pub(super) fn render() -> String {
     let mut page = Roff::new();
     let version = format!("tsubame {TSUBAME_VERSION}");
-    // Without a date, which would say when it was printed.
+    // The date is empty, because it would only show when the page was printed.
     page.control("TH", ["TSUBAME", "1", "\"\"", version.as_str(), "User Commands"]);
     section(&mut page, "NAME");
     page.text([roman("tsubame - a Redis-compatible, clustered, in-memory key-value server")]);
@@ -50,29 +53,29 @@ pub(super) fn page() -> String {
         page.text(line);
     }
     section(&mut page, "DESCRIPTION");
-    let about = "The server reads its directives from a configuration file, from the command line, where \
-                 each has two dashes before it, and with `-` from standard input; what comes later wins. The \
-                 file is that of Valkey 9.1: a directive a line, comments behind `#`, and quotes around what \
-                 has spaces. `CONFIG SET` changes most directives while the server runs, and `CONFIG REWRITE` \
-                 writes them back to the file.";
-    page.text(marked(about));
+    let about = "The server reads directives from a configuration file, from standard input if \
+        the last argument is `-`, and from command-line options with two leading dashes. Later \
+        settings override earlier ones. The file has the format of Valkey 9.1: one directive per \
+        line, comment lines that start with `#`, and quotes around values with spaces. `CONFIG \
+        SET` changes most directives at run time, and `CONFIG REWRITE` saves them to the file.";
+    page.text(markup(about));
     section(&mut page, "COMMANDS");
     for tool in TOOLS {
         page.control("TP", []);
         page.text([bold(tool.name)]);
-        page.text(marked(tool.summary));
+        page.text(markup(tool.summary));
     }
     section(&mut page, "DIRECTIVES");
-    let sizes = "A size is a number of bytes, or of larger units with `k`, `m` or `g` (1000s) or `kb`, `mb` or \
-                 `gb` (1024s) behind it.";
-    page.text(marked(sizes));
-    describe().for_each(|directive| explain(&mut page, &directive));
+    let sizes = "A size is a number of bytes with an optional suffix: `k`, `m` or `g` for powers \
+        of 1000, or `kb`, `mb` or `gb` for powers of 1024.";
+    page.text(markup(sizes));
+    describe().for_each(|directive| write_directive(&mut page, &directive));
     for (title, items) in [("SIGNALS", SIGNALS), ("EXAMPLES", EXAMPLES)] {
         section(&mut page, title);
         for (head, text) in items {
             page.control("TP", []);
             page.text([bold(*head)]);
-            page.text(marked(text));
+            page.text(markup(text));
         }
     }
     section(&mut page, "SEE ALSO");
@@ -84,7 +87,7 @@ fn section(page: &mut Roff, title: &str) {
     page.control("SH", [title]);
 }
 
-fn explain(page: &mut Roff, directive: &Description) {
+fn write_directive(page: &mut Roff, directive: &Description) {
     page.control("TP", []);
     page.text([bold(directive.name), roman(" "), italic(&directive.syntax.form)]);
     let mut text = directive.summary.clone();
@@ -96,19 +99,19 @@ fn explain(page: &mut Roff, directive: &Description) {
         default => text.push_str(&format!(" Default: `{default}`.")),
     }
     if let Some(alias) = directive.alias {
-        text.push_str(&format!(" Also called `{alias}`."));
+        text.push_str(&format!(" Alias: `{alias}`."));
     }
     if directive.is_immutable {
         text.push_str(" Cannot be changed while the server runs.");
     }
     if !directive.has_effect {
-        text.push_str(" Accepted for configuration files of Valkey or Redis; has no effect here.");
+        text.push_str(" Accepted for compatibility with Valkey and Redis; has no effect.");
     }
-    page.text(marked(&text));
+    page.text(markup(&text));
 }
 
-/// What stands between backticks is bold.
-fn marked(text: &str) -> Vec<Inline> {
+/// Renders text between backticks in bold.
+fn markup(text: &str) -> Vec<Inline> {
     let parts = text.split('`').enumerate().filter(|(_, part)| !part.is_empty());
     parts.map(|(at, part)| if at % 2 == 1 { bold(part) } else { roman(part) }).collect()
 }

@@ -1,10 +1,10 @@
-//! Moving data to other servers and from them: keys, for MIGRATE, and whole slots, for CLUSTER MIGRATESLOTS.
+//! Moves data between servers: keys for MIGRATE, and whole slots for CLUSTER MIGRATESLOTS.
 //!
-//! A thread of its own has the connections, and starts when it is first needed. Those that MIGRATE sends keys over stay
-//! open for a while: whoever moves a slot key by key sends one batch after the other. Knows nothing of what the keys hold:
-//! a [`Shipment`] comes with its requests written out.
+//! The connections run on the `migration` thread, which is started on first use. MIGRATE
+//! connections are cached, because resharding sends many batches to the same target. This module
+//! does not depend on value types: a [`MigrateBatch`] contains serialized commands.
 
-mod link;
+mod connection;
 pub mod slots;
 
 use std::collections::HashMap;
@@ -19,86 +19,86 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
-use self::link::{Delivery, Failure, Link};
-use self::slots::SlotMoves;
-use crate::commands::{CommandError, CommandResult, Ending};
-use crate::dispatch::{Busy, Core, Departure, Work, end_departure};
+use self::connection::{BatchReplies, MigrateConnection, TransferError};
+use self::slots::SlotMigrations;
+use crate::commands::{CommandError, CommandResult, Completion};
+use crate::dispatch::{Busy, Executor, MigrateResult, Task, finish_migrate};
 use crate::server::Server;
 use crate::session::Message;
 use crate::types::SharedBytes;
 
-/// For how long a connection is kept that nobody uses.
-const IDLE_MAX: Duration = Duration::from_secs(10);
+/// A cached connection is closed after it has been idle for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connections that are kept.
-const LINKS_MAX: usize = 64;
+/// The maximum number of cached connections.
+const CACHED_CONNECTIONS_MAX: usize = 64;
 
-/// Where keys are sent.
+/// The address of the server that receives the keys.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Target {
+pub struct MigrateTarget {
     pub host: String,
     pub port: u16,
 }
 
-/// Keys, and what makes another server have them.
+/// The keys of one MIGRATE call, with the commands that recreate them on the target.
 #[derive(Debug)]
-pub struct Shipment {
-    pub target: Target,
-    /// AUTH with its arguments, or nothing.
-    pub login: Vec<u8>,
-    /// The database that the other server is to have them in.
-    pub to_db: i64,
-    /// How long each step may take: connecting, sending a part, waiting for an answer.
-    pub patience: Duration,
-    pub from_db: u16,
+pub struct MigrateBatch {
+    pub target: MigrateTarget,
+    /// The serialized AUTH command. Empty if there is none.
+    pub auth_command: Vec<u8>,
+    /// The destination database.
+    pub target_db: i64,
+    /// The timeout for each I/O step: connecting, writing one chunk, or reading one reply.
+    pub timeout: Duration,
+    pub source_db: u16,
     pub keys: Vec<Box<[u8]>>,
-    /// A RESTORE for each key, in their order.
+    /// One serialized RESTORE per key, in the order of `keys`.
     pub requests: SharedBytes,
-    /// COPY: they stay here, too.
-    pub stays: bool,
+    /// The COPY option: the keys are not deleted locally.
+    pub is_copy: bool,
 }
 
-/// Connections that are open and free, the one used last at the end of each list.
+/// Idle connections by target. The most recently used one is last in each list.
 #[derive(Debug, Default)]
-struct Links {
-    free: Mutex<HashMap<Target, Vec<Link>>>,
+struct ConnectionCache {
+    idle: Mutex<HashMap<MigrateTarget, Vec<MigrateConnection>>>,
     count: AtomicUsize,
 }
 
-impl Links {
-    fn take(&self, target: &Target) -> Option<Link> {
-        let link = self.free.lock().get_mut(target).and_then(Vec::pop)?;
+impl ConnectionCache {
+    fn take(&self, target: &MigrateTarget) -> Option<MigrateConnection> {
+        let connection = self.idle.lock().get_mut(target).and_then(Vec::pop)?;
         self.count.fetch_sub(1, Ordering::Relaxed);
-        Some(link)
+        Some(connection)
     }
 
-    fn keep(&self, target: &Target, link: Link) {
-        let mut free = self.free.lock();
-        if self.count.load(Ordering::Relaxed) < LINKS_MAX {
-            free.entry(target.clone()).or_default().push(link);
+    fn put(&self, target: &MigrateTarget, connection: MigrateConnection) {
+        let mut idle = self.idle.lock();
+        if self.count.load(Ordering::Relaxed) < CACHED_CONNECTIONS_MAX {
+            idle.entry(target.clone()).or_default().push(connection);
             self.count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    fn forget(&self, is_over: impl Fn(&Target, &Link) -> bool) {
-        let mut free = self.free.lock();
-        free.retain(|target, links| {
-            links.retain(|link| !is_over(target, link));
-            !links.is_empty()
+    fn evict(&self, should_evict: impl Fn(&MigrateTarget, &MigrateConnection) -> bool) {
+        let mut idle = self.idle.lock();
+        idle.retain(|target, connections| {
+            connections.retain(|connection| !should_evict(target, connection));
+            !connections.is_empty()
         });
-        self.count.store(free.values().map(Vec::len).sum(), Ordering::Relaxed);
+        self.count.store(idle.values().map(Vec::len).sum(), Ordering::Relaxed);
     }
 }
 
-type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+type BoxedFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The way to the thread, and what it is at.
+/// The handle to the migration thread, and the migration state.
 #[derive(Default)]
 pub struct Migration {
-    /// `None` if it could not be started.
-    tasks: OnceLock<Option<UnboundedSender<Task>>>,
-    links: Arc<Links>,
-    pub slots: SlotMoves,
+    /// `None` if the thread could not be started.
+    tasks: OnceLock<Option<UnboundedSender<BoxedFuture>>>,
+    connections: Arc<ConnectionCache>,
+    pub slots: SlotMigrations,
 }
 
 impl fmt::Debug for Migration {
@@ -108,31 +108,36 @@ impl fmt::Debug for Migration {
 }
 
 impl Migration {
-    /// How many connections are kept.
-    pub fn kept_links(&self) -> usize {
-        self.links.count.load(Ordering::Relaxed)
+    /// Returns the number of cached MIGRATE connections.
+    pub fn cached_connection_count(&self) -> usize {
+        self.connections.count.load(Ordering::Relaxed)
     }
 
-    /// Has the thread do something. `false`: there is none.
+    /// Spawns a task on the migration thread. Returns `false` if the thread is not running.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> bool {
         let tasks = self.tasks.get_or_init(|| {
-            let started = start(self.links.clone());
-            started.inspect_err(|error| tracing::warn!("Nothing can be moved: {error}")).ok()
+            let started = spawn_thread(self.connections.clone());
+            started
+                .inspect_err(|error| {
+                    tracing::warn!("Failed to start the migration thread: {error}")
+                })
+                .ok()
         });
         tasks.as_ref().is_some_and(|tasks| tasks.send(Box::pin(task)).is_ok())
     }
 }
 
-fn start(links: Arc<Links>) -> io::Result<UnboundedSender<Task>> {
+fn spawn_thread(connections: Arc<ConnectionCache>) -> io::Result<UnboundedSender<BoxedFuture>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (sender, mut tasks) = unbounded_channel::<Task>();
+    let (sender, mut tasks) = unbounded_channel::<BoxedFuture>();
     std::thread::Builder::new().name("migration".into()).spawn(move || {
         runtime.block_on(async move {
             loop {
                 match tokio::time::timeout(Duration::from_secs(1), tasks.recv()).await {
                     Ok(Some(task)) => drop(tokio::spawn(task)),
                     Ok(None) => break,
-                    Err(_) => links.forget(|_, link| link.used.elapsed() >= IDLE_MAX),
+                    Err(_) => connections
+                        .evict(|_, connection| connection.last_used.elapsed() >= IDLE_TIMEOUT),
                 }
             }
         });
@@ -140,110 +145,124 @@ fn start(links: Arc<Links>) -> io::Result<UnboundedSender<Task>> {
     Ok(sender)
 }
 
-/// Has a core do something, as often as it says that it is busy. `None`: the process ends.
-async fn on_core<R: Send + 'static>(
+/// Runs `f` on a worker, retrying for as long as it returns [`Busy`]. Returns `None` if the server
+/// is shutting down.
+async fn run_on_worker<R: Send + 'static>(
     server: &Server,
-    core: usize,
-    mut act: impl FnMut(&mut Core) -> Result<R, Busy> + Send + 'static,
+    worker: usize,
+    mut f: impl FnMut(&mut Executor) -> Result<R, Busy> + Send + 'static,
 ) -> Option<R> {
-    let (done, ended) = oneshot::channel();
+    let (done, receiver) = oneshot::channel();
     let mut done = Some(done);
-    let work = Work::new(move |core| {
-        let result = act(core)?;
-        // Who asked may have gone meanwhile.
+    let task = Task::new(move |executor| {
+        let result = f(executor)?;
+        // The caller may have been cancelled.
         let _ = done.take().map(|done| done.send(result));
         Ok(())
     });
-    server.post(core, Message::Work(work));
-    ended.await.ok()
+    server.post(worker, Message::Task(task));
+    receiver.await.ok()
 }
 
 impl Server {
-    /// Sends keys that are marked as leaving. `ending` tells the client once they have gone, or stay.
-    pub fn send_keys(&self, core: usize, shipment: Shipment, ending: Ending) {
-        let mut parts = Some((shipment, ending));
-        // Whoever sends them outlives this call, which only a core can give the means for.
-        let work = Work::new(move |here| {
-            if let Some((shipment, ending)) = parts.take() {
-                let server = Arc::clone(&here.server);
-                let links = server.migration.links.clone();
-                let job = Job { server: server.clone(), core, shipment, ending: Some(ending) };
-                // Where there is no thread, the job ends with being dropped.
-                let _ = server.migration.spawn(job.run(links));
+    /// Sends a batch of keys, which the caller has locked. `completion` replies to the client when
+    /// the transfer has succeeded or failed.
+    pub fn migrate_keys(&self, worker: usize, batch: MigrateBatch, completion: Completion) {
+        let mut parts = Some((batch, completion));
+        // The job needs an `Arc<Server>`, which only an executor can provide here.
+        let task = Task::new(move |executor| {
+            if let Some((batch, completion)) = parts.take() {
+                let server = Arc::clone(&executor.server);
+                let connections = server.migration.connections.clone();
+                let job = MigrateJob {
+                    server: server.clone(),
+                    worker,
+                    batch,
+                    completion: Some(completion),
+                };
+                // If the thread is not running, dropping the job reports the failure.
+                let _ = server.migration.spawn(job.run(connections));
             }
             Ok(())
         });
-        self.post(core, Message::Work(work));
+        self.post(worker, Message::Task(task));
     }
 }
 
-/// The sending of one shipment. Ends, if nobody has said how, as if there was no connection.
-struct Job {
+/// The transfer of one batch. If it is dropped unfinished, it reports a connection error.
+struct MigrateJob {
     server: Arc<Server>,
-    core: usize,
-    shipment: Shipment,
-    ending: Option<Ending>,
+    worker: usize,
+    batch: MigrateBatch,
+    completion: Option<Completion>,
 }
 
-impl Drop for Job {
+impl Drop for MigrateJob {
     fn drop(&mut self) {
-        if self.ending.is_some() {
-            self.end(&Delivery::default(), Some(Failure::Connecting));
+        if self.completion.is_some() {
+            self.finish(&BatchReplies::default(), Some(TransferError::Connecting));
         }
     }
 }
 
-impl Job {
-    async fn run(mut self, links: Arc<Links>) {
-        let (target, patience) = (self.shipment.target.clone(), self.shipment.patience);
-        let mut may_repeat = true;
+impl MigrateJob {
+    async fn run(mut self, connections: Arc<ConnectionCache>) {
+        let (target, time_limit) = (self.batch.target.clone(), self.batch.timeout);
+        let mut may_retry = true;
         loop {
-            let link = match links.take(&target) {
-                Some(link) => Ok(link),
-                None => match self.server.tls.wanted(self.server.config.tls_cluster.get()) {
-                    Ok(tls) => Link::open(&target, tls, patience).await,
+            let connection = match connections.take(&target) {
+                Some(connection) => Ok(connection),
+                None => match self.server.tls.context_if(self.server.config.tls_cluster.get()) {
+                    Ok(tls) => MigrateConnection::open(&target, tls, time_limit).await,
                     Err(_) => return,
                 },
             };
-            let Ok(mut link) = link else { return };
-            let mut delivery = Delivery::default();
-            let failure = link.deliver(&self.shipment, &mut delivery).await.err();
-            let has_failed_early = delivery.answers == 0 && delivery.refusal.is_none();
-            match failure {
+            let Ok(mut connection) = connection else { return };
+            let mut replies = BatchReplies::default();
+            let error = connection.send_batch(&self.batch, &mut replies).await.err();
+            let has_failed_early = replies.count == 0 && replies.first_error.is_none();
+            match error {
                 None => {
-                    link.used = Instant::now();
-                    links.keep(&target, link);
+                    connection.last_used = Instant::now();
+                    connections.put(&target, connection);
                 }
-                // Most likely it was closed over there since it was used last, and so are the others.
+                // The target has probably closed this cached connection, and the others too. Retry
+                // once.
                 Some(
-                    Failure::Writing { timed_out: false } | Failure::Reading { timed_out: false },
-                ) if may_repeat && has_failed_early => {
-                    may_repeat = false;
-                    links.forget(|other, _| *other == target);
+                    TransferError::Writing { timed_out: false }
+                    | TransferError::Reading { timed_out: false },
+                ) if may_retry && has_failed_early => {
+                    may_retry = false;
+                    connections.evict(|other, _| *other == target);
                     continue;
                 }
                 Some(_) => {}
             }
-            return self.end(&delivery, failure);
+            return self.finish(&replies, error);
         }
     }
 
-    /// Has the keys go that have arrived, and the client answered.
-    fn end(&mut self, delivery: &Delivery, failure: Option<Failure>) {
-        let Some(ending) = self.ending.take() else { return };
-        let Shipment { from_db, keys, stays, .. } = &mut self.shipment;
-        let result: CommandResult = match (&delivery.refusal, failure) {
-            (Some(refusal), _) => {
-                Err(CommandError::text(format!("Target instance replied with error: {refusal}")))
+    /// Asks the worker to delete the migrated keys and reply to the client.
+    fn finish(&mut self, replies: &BatchReplies, error: Option<TransferError>) {
+        let Some(completion) = self.completion.take() else { return };
+        let MigrateBatch { source_db, keys, is_copy, .. } = &mut self.batch;
+        let result: CommandResult = match (&replies.first_error, error) {
+            (Some(message), _) => {
+                Err(CommandError::text(format!("Target instance replied with error: {message}")))
             }
-            (None, Some(failure)) => Err(CommandError::Line(failure.to_string())),
+            (None, Some(error)) => Err(CommandError::Raw(error.to_string())),
             (None, None) => Ok(()),
         };
-        let arrived = match stays {
+        let migrated = match is_copy {
             true => Vec::new(),
-            false => delivery.arrived.iter().map(|index| keys[*index].clone()).collect(),
+            false => replies.migrated.iter().map(|index| keys[*index].clone()).collect(),
         };
-        let departure = Departure { db: *from_db, keys: std::mem::take(keys), arrived, result };
-        self.server.post(self.core, Message::Work(end_departure(departure, ending)));
+        let outcome = MigrateResult {
+            db: *source_db,
+            locked_keys: std::mem::take(keys),
+            migrated_keys: migrated,
+            result,
+        };
+        self.server.post(self.worker, Message::Task(finish_migrate(outcome, completion)));
     }
 }

@@ -1,402 +1,419 @@
-//! One connection: its socket, its client, and the bytes that are under way.
+//! A client connection: its socket, its client state and its input and output buffers.
 
 use std::io;
 use std::sync::atomic::Ordering;
 
 use rustix::buffer::spare_capacity;
 
-use super::pending::{Pending, TURN_BYTES, write_some};
+use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
 use super::socket::Socket;
 use crate::config::ClientClass;
-use crate::dispatch::Core;
-use crate::protocol::{Limits, Resume};
+use crate::dispatch::Executor;
+use crate::protocol::{PartialRequest, RequestLimits};
 use crate::server::Server;
-use crate::session::{Client, ClientFlags, ClientInfo, REPLY_ROOM_MAX, Registry};
+use crate::session::{Client, ClientFlags, ClientInfo, ClientRegistry, REPLY_BUFFER_BYTES_MAX};
 use crate::sys::lazy_free;
 use crate::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 use crate::types::{LONG_BYTES, SharedBytes};
 
-/// Why a connection is not in the queue of ready ones.
+/// What a connection is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// Waits for bytes.
+pub(super) enum ConnState {
+    /// Waiting for input.
     Idle,
-    /// In the queue.
+    /// In the queue of ready connections.
     Queued,
-    /// The ends are yet to agree how to encrypt. It may have its turn in that already.
-    Greeting { is_queued: bool },
-    /// Its next command waits for a shard or the gate.
-    Aside,
-    /// CLIENT PAUSE.
+    /// In the TLS handshake. `is_queued` is set while it is in the handshake queue.
+    Handshaking { is_queued: bool },
+    /// Its next command is waiting for a lock or for another thread.
+    Parked,
+    /// Its next command is delayed by a pause, such as `CLIENT PAUSE`.
     Paused,
-    /// BLPOP and its kin.
+    /// In a blocking command, such as `BLPOP`.
     Blocked,
-    /// Its replies have to leave before its next command runs.
-    Held,
+    /// Its replies are held for the AOF, and must be sent before its next command runs.
+    AwaitingDurability,
 }
 
+/// A client connection. It belongs to one worker for its whole life.
 #[derive(Debug)]
 pub(super) struct Conn {
     pub(super) socket: Socket,
     pub(super) client: Client,
-    pub(super) standing: Standing,
-    /// The socket may have more bytes: the last read filled its buffer, or an edge came since.
+    pub(super) state: ConnState,
+    /// The socket may have more data: the last read filled its buffer, or a readiness event has
+    /// arrived since.
     pub(super) readable: bool,
-    /// The peer sends no more: behind the bytes that are there comes the end, of which no other edge
-    /// tells.
+    /// The peer has closed its sending side. No further event will report the EOF, so reading must
+    /// continue until it is reached.
     pub(super) read_closed: bool,
-    /// Bytes received but not yet run: an incomplete request, or what follows a wait.
-    pub(super) stash: Vec<u8>,
-    /// How far the request at the start of the stash is parsed.
-    pub(super) resume: Option<Box<Resume>>,
-    /// The stash holds a request that only an authenticated client may send, behind one that may
-    /// authenticate it: parsing goes on after the round.
+    /// Input that has not been executed: an incomplete request, or the requests that follow a wait.
+    pub(super) query_buffer: Vec<u8>,
+    /// The parser state for the incomplete request at the start of the query buffer.
+    pub(super) resume: Option<Box<PartialRequest>>,
+    /// The query buffer holds a request that exceeds the limits for unauthenticated clients, but an
+    /// earlier request may be `AUTH`. Parsing continues after the round.
     pub(super) awaits_auth: bool,
-    /// The most bytes of requests that were there at once lately.
+    /// The recent peak size of buffered input.
     pub(super) query_peak: usize,
-    /// Messages were put into its output, which are yet to be sent.
-    pub(super) is_told: bool,
-    /// What it takes without any buffer.
-    own_bytes: usize,
-    /// What was last noted of the memory it takes.
-    noted_memory: u64,
-    /// Replies the socket did not take yet.
-    pending: Pending,
-    /// It may take more: the turn was over before.
-    pub(super) takes_more: bool,
-    /// What is pending leaves once the log has come as far as this; 0: it need not wait for that.
-    held_until: u64,
+    /// Push messages were queued in the output and have not been sent.
+    pub(super) has_unsent_pushes: bool,
+    /// Memory usage without any buffers.
+    base_bytes: usize,
+    /// The memory usage last reported to the client registry.
+    reported_memory: u64,
+    /// Replies that the socket has not accepted yet.
+    output: OutputQueue,
+    /// The last send stopped at its size limit, so the socket may accept more.
+    pub(super) can_send_more: bool,
+    /// The output is held until the log is durable up to this offset. 0 if it is not held.
+    hold_offset: u64,
     /// When the soft limit of the output buffer was first exceeded.
     pub(super) soft_limit_since_ms: Option<u64>,
-    /// Since when the peak of replies is taken.
+    /// When the peak reply size was last reset.
     reply_peak_since_ms: u64,
-    /// The progress that [`Conn::idle_ms`] saw last, and when it first saw it.
-    progress: Progress,
-    progress_ms: u64,
+    /// The activity that [`Conn::idle_ms`] saw last, and when it first saw it.
+    activity: Activity,
+    activity_ms: u64,
 }
 
 /// Changes whenever a connection receives bytes, completes a command or sends queued replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Progress {
+struct Activity {
     bytes_and_commands: u64,
     pending_bytes: usize,
 }
 
-/// What a plain connection takes without any buffer.
+/// Memory usage of a connection without TLS and without buffers.
 const CONN_BYTES: usize = size_of::<Conn>() + size_of::<ClientInfo>();
 
-/// The least room that a stash is made with, and gets when it is full.
-const STASH_BYTES_MIN: usize = 16 * 1024;
+/// The initial capacity of a query buffer, and its minimum growth.
+const QUERY_BUFFER_BYTES_MIN: usize = 16 * 1024;
 
-/// A stash up to this is not made smaller while its client is busy.
-const STASH_BYTES_BIG: usize = 32 * 1024;
+/// A query buffer up to this capacity is not shrunk while its client is active.
+const QUERY_BUFFER_SHRINK_BYTES: usize = 32 * 1024;
 
-/// A client that says nothing for longer needs no room for requests.
-const IDLE_MS: u64 = 2000;
+/// The query buffer of a client that has been idle for longer than this is shrunk to fit.
+const QUERY_BUFFER_IDLE_MS: u64 = 2000;
 
-/// Messages that are sent together.
-const HELD_BYTES_MAX: usize = 64 * 1024;
+/// Queued push messages are sent as soon as they reach this size.
+const PUSH_BATCH_BYTES_MAX: usize = 64 * 1024;
 
-/// The least room for replies that a client is said to have.
-const REPLY_ROOM_MIN: u32 = 1024;
+/// Minimum reported size of a client's reply buffer.
+const REPLY_BUFFER_BYTES_MIN: u32 = 1024;
 
 impl Conn {
     pub(super) fn new(socket: Socket, client: Client) -> Self {
         let session = if matches!(socket, Socket::Tls(_)) { SESSION_BYTES } else { 0 };
         Self {
-            own_bytes: CONN_BYTES + session,
+            base_bytes: CONN_BYTES + session,
             socket,
             client,
-            standing: Standing::Idle,
+            state: ConnState::Idle,
             readable: true,
             read_closed: false,
-            stash: Vec::new(),
+            query_buffer: Vec::new(),
             resume: None,
             awaits_auth: false,
             query_peak: 0,
-            is_told: false,
-            noted_memory: 0,
-            pending: Pending::default(),
-            takes_more: false,
-            held_until: 0,
+            has_unsent_pushes: false,
+            reported_memory: 0,
+            output: OutputQueue::default(),
+            can_send_more: false,
+            hold_offset: 0,
             soft_limit_since_ms: None,
             reply_peak_since_ms: 0,
-            // Differs from any real progress, so the first check starts the idle time.
-            progress: Progress { bytes_and_commands: u64::MAX, pending_bytes: 0 },
-            progress_ms: 0,
+            // Differs from any real activity, so the first check starts the idle time.
+            activity: Activity { bytes_and_commands: u64::MAX, pending_bytes: 0 },
+            activity_ms: 0,
         }
     }
 
-    /// How large its requests may be now.
-    pub(super) fn limits(&self, server: &Server) -> Limits {
-        Limits {
+    /// Returns the current request size limits for this client.
+    pub(super) fn limits(&self, server: &Server) -> RequestLimits {
+        RequestLimits {
             bulk_bytes_max: server.config.proto_max_bulk_len.get(),
-            authenticated: !server.is_stranger(&self.client),
+            authenticated: !server.is_unauthenticated(&self.client),
         }
     }
 
-    /// Bytes that the socket has not taken yet.
+    /// Returns the number of output bytes that the socket has not accepted yet.
     pub(super) fn pending_bytes(&self) -> usize {
-        self.pending.len()
+        self.output.len()
     }
 
-    /// Whether it was to be closed once its replies are sent, and they are.
-    pub(super) fn is_done(&self) -> bool {
-        self.pending.is_empty() && self.client.flags.has(ClientFlags::CLOSE_AFTER_REPLY)
+    /// Returns `true` if the connection must be closed after its replies and all of them have been
+    /// sent.
+    pub(super) fn is_ready_to_close(&self) -> bool {
+        self.output.is_empty() && self.client.flags.has(ClientFlags::CLOSE_AFTER_REPLY)
     }
 
-    /// Sends bytes, or keeps what the socket does not take. `Err`: the peer is gone.
+    /// Sends `bytes` and queues what the socket does not accept. An error means that the connection
+    /// is lost.
     #[inline]
     pub(super) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut rest = bytes;
-        if self.pending.is_empty() && !self.is_held() {
+        if self.output.is_empty() && !self.is_held() {
             rest = &rest[write_some(&mut self.socket, rest)?..];
         }
         if !rest.is_empty() {
-            self.pending.push(rest);
+            self.output.push(rest);
         }
-        self.note_pending();
+        self.publish_output_bytes();
         Ok(())
     }
 
-    /// Keeps bytes to be sent with what follows them soon, unless that is much already. `Err`: the
-    /// peer is gone.
-    pub(super) fn hold(&mut self, bytes: &[u8]) -> io::Result<()> {
+    /// Queues a push message to be sent together with later ones, and sends the batch when it
+    /// becomes full. An error means that the connection is lost.
+    pub(super) fn queue_push(&mut self, bytes: &[u8]) -> io::Result<()> {
         let before = self.pending_bytes();
-        self.pending.push(bytes);
-        self.note_pending();
-        let is_much = before < HELD_BYTES_MAX && self.pending_bytes() >= HELD_BYTES_MAX;
-        if is_much { self.send_pending() } else { Ok(()) }
+        self.output.push(bytes);
+        self.publish_output_bytes();
+        let is_batch_full =
+            before < PUSH_BATCH_BYTES_MAX && self.pending_bytes() >= PUSH_BATCH_BYTES_MAX;
+        if is_batch_full { self.send_pending() } else { Ok(()) }
     }
 
-    /// As [`Conn::send`], for a long string that is not copied.
+    /// Like [`Conn::send`], for a large string that is shared instead of copied.
     pub(super) fn send_shared(&mut self, bytes: SharedBytes) -> io::Result<()> {
-        self.pending.push_shared(bytes);
+        self.output.push_shared(bytes);
         self.send_pending()
     }
 
-    /// Keeps all that is sent from now on, until the log has come as far as `offset`.
+    /// Holds all output until the log is durable up to `offset`.
     pub(super) fn hold_until(&mut self, offset: u64) {
-        self.held_until = self.held_until.max(offset);
+        self.hold_offset = self.hold_offset.max(offset);
     }
 
     #[inline]
     pub(super) fn is_held(&self) -> bool {
-        self.held_until > 0
+        self.hold_offset > 0
     }
 
-    /// Whether its client has to be looked at when the log has come further.
+    /// Returns `true` if the connection must be checked when the durable or replicated log offset
+    /// advances.
     #[inline]
     pub(super) fn waits_for_log(&self) -> bool {
-        self.is_held() || self.client.blocked.as_ref().is_some_and(|b| b.goal().is_some())
+        self.is_held() || self.client.blocked.as_ref().is_some_and(|b| b.log_goal().is_some())
     }
 
-    /// The log has come as far as `offset`. Whether what is pending need not wait any more.
-    pub(super) fn release(&mut self, offset: u64) -> bool {
-        let is_free = self.held_until <= offset;
-        if is_free {
-            self.held_until = 0;
+    /// Stops holding the output if the durable offset `offset` is far enough. Returns `true` if the
+    /// output is not held any more.
+    pub(super) fn release_if_durable(&mut self, offset: u64) -> bool {
+        let is_durable = self.hold_offset <= offset;
+        if is_durable {
+            self.hold_offset = 0;
         }
-        is_free
+        is_durable
     }
 
-    /// Sends of what is pending as much as one turn allows. `Err`: the peer is gone.
+    /// Sends queued output, up to the limit for one call. An error means that the connection is
+    /// lost.
     pub(super) fn send_pending(&mut self) -> io::Result<()> {
-        if !self.pending.is_empty() && !self.is_held() {
-            let may_go_on = self.pending.send(&mut self.socket, TURN_BYTES)?;
-            self.takes_more = may_go_on && !self.pending.is_empty();
-            self.note_pending();
+        if !self.output.is_empty() && !self.is_held() {
+            let is_writable = self.output.send(&mut self.socket, SEND_BYTES_MAX)?;
+            self.can_send_more = is_writable && !self.output.is_empty();
+            self.publish_output_bytes();
         }
         Ok(())
     }
 
-    /// Notes that so many bytes came.
+    /// Records that `len` bytes were received.
     #[inline]
-    pub(super) fn note_received(&mut self, len: usize, now_ms: u64) {
+    pub(super) fn record_received(&mut self, len: usize, now_ms: u64) {
         let info = &self.client.info;
         info.net_in.store(info.net_in.load(Ordering::Relaxed) + len as u64, Ordering::Relaxed);
         info.last_active_ms.store(now_ms, Ordering::Relaxed);
-        self.query_peak = self.query_peak.max(self.stash.len().max(len));
+        self.query_peak = self.query_peak.max(self.query_buffer.len().max(len));
     }
 
-    /// Returns for how long the connection has been idle, for `timeout`. Called once a second.
+    /// Returns how long the connection has been idle, for `timeout`. Called once a second.
     ///
-    /// A connection is not idle while it makes progress or while the server delays its command or
-    /// its reply: CLIENT PAUSE, a blocking command, a lock, an offloaded command or an fsync.
+    /// A connection is not idle while it makes progress, or while the server delays its command or
+    /// its reply for a pause, a blocking command, a lock, an offloaded command or an fsync.
     pub(super) fn idle_ms(&mut self, now_ms: u64) -> u64 {
         let received = self.client.info.net_in.load(Ordering::Relaxed);
-        let progress = Progress {
+        let activity = Activity {
             bytes_and_commands: received + self.client.commands,
             pending_bytes: self.pending_bytes(),
         };
-        let waits_for_client = matches!(self.standing, Standing::Idle | Standing::Greeting { .. });
-        if progress != self.progress || !waits_for_client || self.is_held() {
-            (self.progress, self.progress_ms) = (progress, now_ms);
+        let waits_for_client =
+            matches!(self.state, ConnState::Idle | ConnState::Handshaking { .. });
+        if activity != self.activity || !waits_for_client || self.is_held() {
+            (self.activity, self.activity_ms) = (activity, now_ms);
         }
-        now_ms.saturating_sub(self.progress_ms)
+        now_ms.saturating_sub(self.activity_ms)
     }
 
-    // The stash -----------------------------------------------------------------------------------
+    // Query buffer
 
-    /// Keeps bytes that are to be parsed later.
-    pub(super) fn stash_bytes(&mut self, bytes: &[u8]) {
-        if self.stash.capacity() == 0 {
-            self.stash.reserve_exact(bytes.len().max(STASH_BYTES_MIN));
+    /// Appends input to the query buffer, to be parsed later.
+    pub(super) fn buffer_query(&mut self, bytes: &[u8]) {
+        if self.query_buffer.capacity() == 0 {
+            self.query_buffer.reserve_exact(bytes.len().max(QUERY_BUFFER_BYTES_MIN));
         }
-        self.stash.extend_from_slice(bytes);
+        self.query_buffer.extend_from_slice(bytes);
     }
 
-    /// Takes back the buffer of a stash whose requests have run. What was stashed meanwhile, which is
-    /// little, moves over: the next bytes of the same request need not be copied again.
-    pub(super) fn give_back(&mut self, mut buffer: Vec<u8>) {
-        if buffer.capacity() > self.stash.capacity() && buffer.capacity() < LONG_BYTES {
+    /// Reuses a query buffer whose requests have run, if it is larger than the current one and not
+    /// huge. The few bytes buffered since then move into it, so that the rest of their request can
+    /// be received without another copy.
+    pub(super) fn recycle_query_buffer(&mut self, mut buffer: Vec<u8>) {
+        if buffer.capacity() > self.query_buffer.capacity() && buffer.capacity() < LONG_BYTES {
             buffer.clear();
-            buffer.extend_from_slice(&self.stash);
-            std::mem::swap(&mut self.stash, &mut buffer);
+            buffer.extend_from_slice(&self.query_buffer);
+            std::mem::swap(&mut self.query_buffer, &mut buffer);
         }
-        lazy_free::discard(buffer);
+        lazy_free::free_buffer(buffer);
     }
 
-    /// Receives into `room`.
+    /// Receives into `buffer`. Returns the number of bytes, or 0 at EOF.
     #[inline]
-    pub(super) fn read_into(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn read_into(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Socket::Tls(socket) = &mut self.socket {
             let mut end = 0;
-            let got = socket.receive(room.len(), |part| {
-                room[end..end + part.len()].copy_from_slice(part);
+            let received_bytes = socket.receive(buffer.len(), |part| {
+                buffer[end..end + part.len()].copy_from_slice(part);
                 end += part.len();
             })?;
             self.readable = socket.session.has_more() || self.read_closed;
-            return Ok(got);
+            return Ok(received_bytes);
         }
-        let got = self.socket.receive(&mut *room)?;
-        self.readable = got == room.len() || self.read_closed;
-        Ok(got)
+        let received_bytes = self.socket.receive(&mut *buffer)?;
+        self.readable = received_bytes == buffer.len() || self.read_closed;
+        Ok(received_bytes)
     }
 
-    /// Receives at the stash's end: at least what is known to be missing, if it is there.
-    pub(super) fn read_into_stash(&mut self) -> io::Result<usize> {
-        let len = self.stash.len();
-        let missing = self.resume.as_ref().map_or(0, |r| r.bytes_wanted().saturating_sub(len));
-        let room = self.stash.capacity() - len;
+    /// Receives at the end of the query buffer, after reserving at least the space that the
+    /// incomplete request is known to need.
+    pub(super) fn read_into_query_buffer(&mut self) -> io::Result<usize> {
+        let len = self.query_buffer.len();
+        let missing = self.resume.as_ref().map_or(0, |r| r.bytes_needed().saturating_sub(len));
+        let capacity = self.query_buffer.capacity() - len;
         if let Socket::Tls(socket) = &mut self.socket {
-            if room < missing {
-                self.stash.reserve_exact(missing);
+            if capacity < missing {
+                self.query_buffer.reserve_exact(missing);
             }
-            let stash = &mut self.stash;
-            let got = socket.receive(RECEIVED_BYTES_MAX, |part| stash.extend_from_slice(part))?;
+            let query_buffer = &mut self.query_buffer;
+            let received_bytes =
+                socket.receive(RECEIVED_BYTES_MAX, |part| query_buffer.extend_from_slice(part))?;
             self.readable = socket.session.has_more() || self.read_closed;
-            return Ok(got);
+            return Ok(received_bytes);
         }
-        if room == 0 || room < missing {
-            self.stash.reserve_exact(missing.max(STASH_BYTES_MIN));
+        if capacity == 0 || capacity < missing {
+            self.query_buffer.reserve_exact(missing.max(QUERY_BUFFER_BYTES_MIN));
         }
-        let room = self.stash.capacity() - len;
-        let got = self.socket.receive(spare_capacity(&mut self.stash))?;
-        self.readable = got == room || self.read_closed;
-        Ok(got)
+        let capacity = self.query_buffer.capacity() - len;
+        let received_bytes = self.socket.receive(spare_capacity(&mut self.query_buffer))?;
+        self.readable = received_bytes == capacity || self.read_closed;
+        Ok(received_bytes)
     }
 
-    /// Goes on with the handshake of TLS; what comes behind it is stashed. Answers whether it is over.
-    pub(super) fn greet(&mut self) -> io::Result<bool> {
-        match self.read_into_stash() {
+    /// Continues the TLS handshake, and buffers any application data that follows it. Returns
+    /// `true` once it is complete.
+    pub(super) fn advance_handshake(&mut self) -> io::Result<bool> {
+        match self.read_into_query_buffer() {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
         }
-        Ok(!matches!(&self.socket, Socket::Tls(socket) if socket.session.is_greeting()))
+        Ok(!matches!(&self.socket, Socket::Tls(socket) if socket.session.is_handshake_pending()))
     }
 
-    /// Gives memory back that the last two seconds did not need. Called about once a second.
-    pub(super) fn tend(&mut self, core: &Core) {
-        let now_ms = core.now_ms;
+    /// Frees buffer capacity that has not been needed recently. Called about once a second.
+    pub(super) fn cron(&mut self, executor: &Executor) {
+        let now_ms = executor.now_ms;
         let info = &self.client.info;
         let idle_ms = now_ms.saturating_sub(info.last_active_ms.load(Ordering::Relaxed));
-        let (len, capacity) = (self.stash.len(), self.stash.capacity());
-        let missing = self.resume.as_ref().map_or(0, |r| r.bytes_wanted());
-        if idle_ms > IDLE_MS {
-            self.stash.shrink_to_fit();
-        } else if capacity > STASH_BYTES_BIG && self.query_peak < capacity / 2 {
-            self.stash.shrink_to(self.query_peak.max(missing).max(len));
+        let (len, capacity) = (self.query_buffer.len(), self.query_buffer.capacity());
+        let missing = self.resume.as_ref().map_or(0, |r| r.bytes_needed());
+        if idle_ms > QUERY_BUFFER_IDLE_MS {
+            self.query_buffer.shrink_to_fit();
+        } else if capacity > QUERY_BUFFER_SHRINK_BYTES && self.query_peak < capacity / 2 {
+            self.query_buffer.shrink_to(self.query_peak.max(missing).max(len));
         }
         self.query_peak = len.max(missing);
-        self.pending.age(now_ms);
-        self.tend_reply_room(core);
-        self.note_stash();
+        self.output.charge_if_slow(now_ms);
+        self.resize_reply_buffer(executor);
+        self.publish_query_buffer_stats();
     }
 
-    /// The room for replies halves while it is hardly used, and doubles when it is full.
-    fn tend_reply_room(&mut self, core: &Core) {
-        let (testing, now_ms) = (&core.server.testing, core.now_ms);
+    /// Halves the reported reply buffer size if less than half was used, and doubles it if it was
+    /// filled.
+    fn resize_reply_buffer(&mut self, executor: &Executor) {
+        let (debug, now_ms) = (&executor.server.debug, executor.now_ms);
         let info = &self.client.info;
-        let (room, peak) =
-            (info.reply_room.load(Ordering::Relaxed), info.reply_peak.load(Ordering::Relaxed));
-        if testing.reply_resizing.load(Ordering::Relaxed) {
-            let fitting = match peak {
-                peak if peak < room / 2 => room / 2,
-                peak if peak == room => room * 2,
-                _ => room,
+        let (capacity, peak) = (
+            info.reply_buffer_bytes.load(Ordering::Relaxed),
+            info.reply_peak.load(Ordering::Relaxed),
+        );
+        if debug.reply_resizing.load(Ordering::Relaxed) {
+            let new_capacity = match peak {
+                peak if peak < capacity / 2 => capacity / 2,
+                peak if peak == capacity => capacity * 2,
+                _ => capacity,
             };
-            let fitting = fitting.clamp(REPLY_ROOM_MIN, REPLY_ROOM_MAX);
-            info.reply_room.store(fitting, Ordering::Relaxed);
-            core.stats.reply_room_shrinks.add(u64::from(fitting < room));
-            core.stats.reply_room_expands.add(u64::from(fitting > room));
+            let new_capacity = new_capacity.clamp(REPLY_BUFFER_BYTES_MIN, REPLY_BUFFER_BYTES_MAX);
+            info.reply_buffer_bytes.store(new_capacity, Ordering::Relaxed);
+            executor.stats.reply_buffer_shrinks.add(u64::from(new_capacity < capacity));
+            executor.stats.reply_buffer_expands.add(u64::from(new_capacity > capacity));
         }
-        let reset_ms = testing.reply_peak_reset_ms.load(Ordering::Relaxed);
+        let reset_ms = debug.reply_peak_reset_ms.load(Ordering::Relaxed);
         if reset_ms >= 0 && now_ms.saturating_sub(self.reply_peak_since_ms) > reset_ms as u64 {
             self.reply_peak_since_ms = now_ms;
             info.reply_peak.store(0, Ordering::Relaxed);
         }
     }
 
-    /// How many bytes of replies the client may have at once; 0 for any number. Who is not
-    /// authenticated may have what the room of a client holds, as in Valkey, and nothing behind it.
-    fn hard_limit(&self, core: &Core) -> u64 {
-        let limit = core.server.output_bytes_max(&self.client.info, self.class());
-        if !core.server.is_stranger(&self.client) {
+    /// Returns the hard output buffer limit in bytes, or 0 if there is none. As in Valkey, an
+    /// unauthenticated client is limited to the size of the reply buffer.
+    fn hard_limit(&self, executor: &Executor) -> u64 {
+        let limit = executor.server.output_bytes_max(&self.client.info, self.class());
+        if !executor.server.is_unauthenticated(&self.client) {
             return limit;
         }
-        let room = u64::from(REPLY_ROOM_MAX);
-        if limit == 0 { room } else { limit.min(room) }
+        let capacity = u64::from(REPLY_BUFFER_BYTES_MAX);
+        if limit == 0 { capacity } else { limit.min(capacity) }
     }
 
-    /// Whether the client may have only so much at once.
-    pub(super) fn has_hard_limit(&self, core: &Core) -> bool {
-        self.hard_limit(core) > 0
+    /// Returns `true` if the client has a hard output buffer limit.
+    pub(super) fn has_hard_limit(&self, executor: &Executor) -> bool {
+        self.hard_limit(executor) > 0
     }
 
-    /// Whether `more` bytes of replies are too many for the client. To be asked for what is
-    /// more than the room that every client has: that much never counts.
-    pub(super) fn is_over_hard_limit(&self, core: &Core, more: usize) -> bool {
-        let counted = (self.pending_bytes() + more) as u64;
-        let limit = self.hard_limit(core);
+    /// Returns `true`, and reports it, if `extra_bytes` more output would exceed the hard limit.
+    /// Call it only for output larger than the reply buffer, which is always allowed.
+    pub(super) fn is_over_hard_limit(&self, executor: &Executor, extra_bytes: usize) -> bool {
+        let counted = (self.pending_bytes() + extra_bytes) as u64;
+        let limit = self.hard_limit(executor);
         let is_over = limit > 0 && counted > limit;
         if is_over {
-            self.report_over_limit(core);
+            self.report_over_limit(executor);
         }
         is_over
     }
 
-    /// As [`Conn::is_over_hard_limit`] for what is pending, and for how long it has been too much.
-    pub(super) fn is_over_limits(&mut self, core: &Core) -> bool {
+    /// Returns `true`, and reports it, if the queued output exceeds the hard limit or has exceeded
+    /// the soft limit for too long.
+    pub(super) fn is_over_limits(&mut self, executor: &Executor) -> bool {
         let pending = self.pending_bytes() as u64;
         if pending == 0 {
             self.soft_limit_since_ms = None;
             return false;
         }
-        let limit = core.server.config.client_output_buffer_limit.get(self.class());
-        let hard = self.hard_limit(core);
+        let limit = executor.server.config.client_output_buffer_limit.get(self.class());
+        let hard = self.hard_limit(executor);
         let mut is_over = hard > 0 && pending > hard;
         if limit.soft > 0 && pending > limit.soft {
-            let since = *self.soft_limit_since_ms.get_or_insert(core.now_ms);
-            // In whole seconds of the clock, as the peers count: nobody goes before the time is up.
-            is_over |= (core.now_ms / 1000).saturating_sub(since / 1000) > limit.soft_seconds;
+            let since = *self.soft_limit_since_ms.get_or_insert(executor.now_ms);
+            // Compare whole clock seconds, as Valkey does. A client is never disconnected early.
+            is_over |= (executor.now_ms / 1000).saturating_sub(since / 1000) > limit.soft_seconds;
         } else {
             self.soft_limit_since_ms = None;
         }
         if is_over {
-            self.report_over_limit(core);
+            self.report_over_limit(executor);
         }
         is_over
     }
@@ -409,11 +426,11 @@ impl Conn {
         }
     }
 
-    pub(super) fn report_over_limit(&self, core: &Core) {
+    pub(super) fn report_over_limit(&self, executor: &Executor) {
         if let Some(relay) = &self.client.info.relay {
             relay.is_over_limit.store(true, Ordering::Release);
         }
-        core.stats.client_output_buffer_limit_disconnections.add(1);
+        executor.stats.client_output_buffer_limit_disconnections.add(1);
         tracing::warn!(
             "Client id={} addr={} closed for overcoming of output buffer limits.",
             self.client.id,
@@ -421,31 +438,31 @@ impl Conn {
         );
     }
 
-    // Accounts ------------------------------------------------------------------------------------
+    // Memory accounting
 
-    /// Shows others what is stashed.
-    pub(super) fn note_stash(&self) {
+    /// Publishes the query buffer sizes for `CLIENT LIST`.
+    pub(super) fn publish_query_buffer_stats(&self) {
         let info = &self.client.info;
         let parsed = self.resume.as_ref().map_or(0, |resume| resume.parsed_bytes());
-        let unparsed = self.stash.len().saturating_sub(parsed);
-        let free = self.stash.capacity() - self.stash.len();
+        let unparsed = self.query_buffer.len().saturating_sub(parsed);
+        let free = self.query_buffer.capacity() - self.query_buffer.len();
         info.query_bytes.store(unparsed as u64, Ordering::Relaxed);
         info.args_bytes.store(parsed as u64, Ordering::Relaxed);
         info.query_free.store(free as u64, Ordering::Relaxed);
     }
 
-    /// Puts what the connection takes on the account of all clients, if it has changed.
+    /// Reports the connection's memory usage to the client registry, if it has changed.
     #[inline]
-    pub(super) fn note_memory(&mut self, registry: &Registry) {
-        let buffers = self.stash.capacity() + self.pending.capacity();
-        let bytes = (self.own_bytes + buffers + self.client.state_bytes()) as u64;
-        if bytes != self.noted_memory && !self.client.info.killed.load(Ordering::Relaxed) {
-            self.noted_memory = bytes;
-            registry.note_memory(&self.client.info, bytes);
+    pub(super) fn update_memory_usage(&mut self, registry: &ClientRegistry) {
+        let buffers = self.query_buffer.capacity() + self.output.capacity();
+        let bytes = (self.base_bytes + buffers + self.client.state_bytes()) as u64;
+        if bytes != self.reported_memory && !self.client.info.killed.load(Ordering::Relaxed) {
+            self.reported_memory = bytes;
+            registry.set_memory(&self.client.info, bytes);
         }
     }
 
-    fn note_pending(&self) {
+    fn publish_output_bytes(&self) {
         let bytes = self.pending_bytes() as u64;
         self.client.info.output_bytes.store(bytes, Ordering::Relaxed);
     }

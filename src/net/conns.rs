@@ -1,4 +1,4 @@
-//! The connections of a core, by their places.
+//! The connections of a worker, indexed by slot.
 
 use std::ops::{Index, IndexMut};
 
@@ -6,68 +6,69 @@ use slab::Slab;
 
 use super::conn::Conn;
 
-/// A connection keeps its place until it is closed; each lies by itself, so that a table that grows
-/// moves none. One may be taken out for a while: its place stays its own.
+/// A slab of connections. A connection keeps its slot until it is closed, even while it is
+/// temporarily taken out. Connections are boxed, so growing the table does not move them.
 #[derive(Debug, Default)]
-pub(super) struct Conns {
-    places: Slab<Option<Box<Conn>>>,
+pub(super) struct ConnTable {
+    slots: Slab<Option<Box<Conn>>>,
 }
 
-impl Conns {
+impl ConnTable {
     pub(super) fn len(&self) -> usize {
-        self.places.len()
+        self.slots.len()
     }
 
     pub(super) fn get(&self, slot: usize) -> Option<&Conn> {
-        self.places.get(slot)?.as_deref()
+        self.slots.get(slot)?.as_deref()
     }
 
     pub(super) fn get_mut(&mut self, slot: usize) -> Option<&mut Conn> {
-        self.places.get_mut(slot)?.as_deref_mut()
+        self.slots.get_mut(slot)?.as_deref_mut()
     }
 
-    /// Those that are not taken out, in the order of their places.
+    /// Returns the connections that are not taken out, in slot order.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = (usize, &Conn)> {
-        self.places.iter().filter_map(|(slot, conn)| Some((slot, conn.as_deref()?)))
+        self.slots.iter().filter_map(|(slot, conn)| Some((slot, conn.as_deref()?)))
     }
 
-    /// The place that the next connection gets.
+    /// Returns the slot that the next inserted connection will get.
     pub(super) fn vacant_slot(&self) -> usize {
-        self.places.vacant_key()
+        self.slots.vacant_key()
     }
 
     pub(super) fn insert(&mut self, conn: Conn) -> usize {
-        self.places.insert(Some(Box::new(conn)))
+        self.slots.insert(Some(Box::new(conn)))
     }
 
-    /// Forgets a connection and its place, unless it is taken out.
+    /// Removes a connection and frees its slot. Returns `None` if the slot is vacant or the
+    /// connection is taken out.
     pub(super) fn remove(&mut self, slot: usize) -> Option<Box<Conn>> {
         self.get(slot)?;
-        self.places.remove(slot)
+        self.slots.remove(slot)
     }
 
-    /// Takes a connection out, to be put back.
+    /// Takes a connection out and keeps its slot reserved for [`ConnTable::put_back`].
     pub(super) fn take(&mut self, slot: usize) -> Option<Box<Conn>> {
-        self.places.get_mut(slot)?.take()
+        self.slots.get_mut(slot)?.take()
     }
 
     pub(super) fn put_back(&mut self, slot: usize, conn: Box<Conn>) {
-        self.places[slot] = Some(conn);
+        self.slots[slot] = Some(conn);
     }
 }
 
-impl Index<usize> for Conns {
+impl Index<usize> for ConnTable {
     type Output = Conn;
 
     #[inline]
     fn index(&self, slot: usize) -> &Conn {
-        self.places[slot].as_deref().expect("taken out only where nobody looks")
+        self.slots[slot].as_deref().expect("the connection is not taken out")
     }
 }
 
-impl IndexMut<usize> for Conns {
+impl IndexMut<usize> for ConnTable {
     #[inline]
     fn index_mut(&mut self, slot: usize) -> &mut Conn {
-        self.places[slot].as_deref_mut().expect("taken out only where nobody looks")
+        self.slots[slot].as_deref_mut().expect("the connection is not taken out")
     }
 }

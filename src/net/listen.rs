@@ -1,4 +1,4 @@
-//! Listening addresses, from the configuration to bound sockets.
+//! Binds the listening sockets that the configuration specifies.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs};
@@ -13,18 +13,18 @@ use super::socket::Listener;
 use crate::config::Config;
 use crate::sys::error_text;
 
-/// What the process listens on. Every event loop accepts from all of it, so that a busy one keeps
-/// nobody out.
+/// The listening sockets of the process. Every worker accepts from all of them, so that a busy
+/// worker does not delay new connections.
 #[derive(Debug, Default)]
-pub struct Listening {
-    /// The addresses, for INFO and CONFIG.
-    pub names: Mutex<Vec<String>>,
+pub struct Listeners {
+    /// The addresses, for `INFO` and `CONFIG`.
+    pub addresses: Mutex<Vec<String>>,
     listeners: Mutex<Vec<Arc<Listener>>>,
 }
 
-impl Listening {
-    /// Sets what is listened on; the event loops are told by the caller.
-    pub fn begin(&self, listeners: Vec<Listener>) {
+impl Listeners {
+    /// Adds listeners. The caller must notify the workers.
+    pub fn add(&self, listeners: Vec<Listener>) {
         self.listeners.lock().extend(listeners.into_iter().map(Arc::new));
     }
 
@@ -32,16 +32,17 @@ impl Listening {
         self.listeners.lock().clone()
     }
 
-    /// Ends listening: who connects from now on is refused.
-    pub fn end(&self) {
-        self.end_tcp();
+    /// Closes all listeners, so that new connections are refused.
+    pub fn close(&self) {
+        self.close_tcp();
         self.listeners.lock().clear();
     }
 
-    fn end_tcp(&self) {
+    fn close_tcp(&self) {
         self.listeners.lock().retain(|listener| match listener.as_ref() {
             Listener::Tcp(socket) | Listener::Tls(socket) => {
-                // What no longer listens is no hindrance; a failure shows when binding.
+                // Shutting the socket down frees its address. If that fails, the next bind reports
+                // it.
                 let _ = SockRef::from(socket).shutdown(Shutdown::Both);
                 false
             }
@@ -49,16 +50,16 @@ impl Listening {
         });
     }
 
-    /// Ends listening on the old addresses and binds the new ones. The old must go first: the new may
-    /// overlap with them. The unix socket stays.
+    /// Replaces the TCP listeners with those of `config`. The old ones are closed first, because
+    /// the addresses may overlap. The Unix socket is kept.
     pub fn rebind(&self, config: &Config) -> Result<(), ListenError> {
-        self.end_tcp();
-        self.begin(bind_addresses(config)?);
+        self.close_tcp();
+        self.add(bind_addresses(config)?);
         Ok(())
     }
 }
 
-/// An address that could not be bound.
+/// An error while binding the listening sockets.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     #[error("Failed listening on port {port} ({kind}), aborting.")]
@@ -68,10 +69,10 @@ pub enum ListenError {
     #[error("Failed opening Unix socket: getgrnam error for group '{group}': {reason}")]
     Group { group: String, reason: String },
     #[error("Configured to not listen anywhere, exiting.")]
-    Nowhere,
+    NoAddress,
 }
 
-/// Binds everything the configuration asks for, the unix socket first.
+/// Binds all configured client sockets. The Unix socket comes first in the result.
 pub fn bind_all(config: &Config) -> Result<Vec<Listener>, ListenError> {
     let mut listeners = Vec::new();
     let mut addresses = bind_addresses(config)?;
@@ -85,28 +86,29 @@ pub fn bind_all(config: &Config) -> Result<Vec<Listener>, ListenError> {
         listeners.push(listener);
     }
     listeners.append(&mut addresses);
-    // An empty list of addresses was asked for, and CONFIG SET bind ends it.
+    // An empty `bind` list is valid if a port is set, because `CONFIG SET bind` can add addresses
+    // later.
     let is_reachable = !listeners.is_empty() || config.client_port() != 0;
-    if is_reachable { Ok(listeners) } else { Err(ListenError::Nowhere) }
+    if is_reachable { Ok(listeners) } else { Err(ListenError::NoAddress) }
 }
 
-/// Binds `port` and `tls-port` at each address of `bind`.
+/// Binds `port` and `tls-port` on each address in `bind`.
 fn bind_addresses(config: &Config) -> Result<Vec<Listener>, ListenError> {
-    let (names, backlog) = (config.bind.get(), config.tcp_backlog.get() as i32);
-    let tcp = bind_port(&names, config.port.get() as u16, "tcp", backlog)?;
-    let tls = bind_port(&names, config.tls_port.get() as u16, "tls", backlog)?;
+    let (hosts, backlog) = (config.bind.get(), config.tcp_backlog.get() as i32);
+    let tcp = bind_port(&hosts, config.port.get() as u16, "tcp", backlog)?;
+    let tls = bind_port(&hosts, config.tls_port.get() as u16, "tls", backlog)?;
     Ok(tcp.into_iter().map(Listener::Tcp).chain(tls.into_iter().map(Listener::Tls)).collect())
 }
 
-/// Binds `admin-port` at each address of `admin-bind`.
+/// Binds `admin-port` on each address in `admin-bind`.
 pub fn bind_admin(config: &Config) -> Result<Vec<std::net::TcpListener>, ListenError> {
-    let (names, backlog) = (config.admin_bind.get(), config.tcp_backlog.get() as i32);
-    let listeners = bind_port(&names, config.admin_port.get() as u16, "admin", backlog)?;
+    let (hosts, backlog) = (config.admin_bind.get(), config.tcp_backlog.get() as i32);
+    let listeners = bind_port(&hosts, config.admin_port.get() as u16, "admin", backlog)?;
     Ok(listeners.into_iter().map(Into::into).collect())
 }
 
 fn bind_port(
-    names: &[String],
+    hosts: &[String],
     port: u16,
     kind: &'static str,
     backlog: i32,
@@ -115,18 +117,18 @@ fn bind_port(
     if port == 0 {
         return Ok(listeners);
     }
-    for name in names {
-        // A leading '-' marks an address that the machine may not have.
-        let (name, optional) = match name.strip_prefix('-') {
+    for host in hosts {
+        // A leading '-' marks an address that is skipped if the host does not have it.
+        let (host, optional) = match host.strip_prefix('-') {
             Some(rest) => (rest, true),
-            None => (name.as_str(), false),
+            None => (host.as_str(), false),
         };
-        match bind_tcp(name, port, backlog) {
+        match bind_tcp(host, port, backlog) {
             Ok(socket) => listeners.push(socket),
-            Err(error) if optional && is_absent(&error) => {}
+            Err(error) if optional && is_address_unavailable(&error) => {}
             Err(error) => {
                 tracing::warn!(
-                    "Warning: Could not create server TCP listening socket {name}:{port}: bind: {}",
+                    "Warning: Could not create server TCP listening socket {host}:{port}: bind: {}",
                     error_text(&error)
                 );
                 return Err(ListenError::Tcp { port, kind });
@@ -136,18 +138,18 @@ fn bind_port(
     Ok(listeners)
 }
 
-fn is_absent(error: &io::Error) -> bool {
+fn is_address_unavailable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::AddrNotAvailable | io::ErrorKind::Unsupported | io::ErrorKind::NotFound
     ) || error.raw_os_error() == Some(97)
 }
 
-fn bind_tcp(name: &str, port: u16, backlog: i32) -> io::Result<TcpListener> {
-    let address = match name {
+fn bind_tcp(host: &str, port: u16, backlog: i32) -> io::Result<TcpListener> {
+    let address = match host {
         "*" => SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port),
         "::*" => SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port),
-        name => (name, port)
+        host => (host, port)
             .to_socket_addrs()?
             .next()
             .ok_or_else(|| io::Error::from(io::ErrorKind::AddrNotAvailable))?,
@@ -165,12 +167,12 @@ fn bind_tcp(name: &str, port: u16, backlog: i32) -> io::Result<TcpListener> {
 }
 
 fn group_id(group: &str) -> Result<u32, ListenError> {
-    let failed =
+    let group_error =
         |reason: &str| ListenError::Group { group: group.to_owned(), reason: reason.to_owned() };
     match nix::unistd::Group::from_name(group) {
         Ok(Some(group)) => Ok(group.gid.as_raw()),
-        Ok(None) => Err(failed("no such group")),
-        Err(error) => Err(failed(error.desc())),
+        Ok(None) => Err(group_error("no such group")),
+        Err(error) => Err(group_error(error.desc())),
     }
 }
 

@@ -1,20 +1,21 @@
-//! Sockets and the event loop of a core.
+//! Sockets and the event loop of a worker.
 //!
-//! Each core waits for readiness, reads every ready connection into one buffer, runs all complete
-//! requests in windows, and writes each connection's replies with one call. A connection is plain
-//! data in a slab: bytes in, commands, bytes out. Knows no command; `dispatch` runs them.
+//! Each worker waits for readiness, reads all ready connections into one input buffer, runs the
+//! complete requests in windows, and sends each connection's replies with one system call. A
+//! connection is plain data in a slab, not a task. This module does not know what commands do;
+//! `dispatch` runs them. See `docs/internals/networking.md` for the design.
 
 mod conn;
 mod conns;
 mod event_loop;
 mod listen;
-mod pending;
+mod output_queue;
 mod readiness;
 mod round;
 mod socket;
 mod stream;
 
 pub use event_loop::EventLoop;
-pub use listen::{ListenError, Listening, bind_admin, bind_all};
+pub use listen::{ListenError, Listeners, bind_admin, bind_all};
 pub use socket::{Listener, Socket};
 pub use stream::Stream;

@@ -1,21 +1,21 @@
-//! Which sockets became ready.
+//! Waits for socket readiness events.
 //!
-//! On Linux the wait is a system call on the descriptor of mio's poll: libc's function is a point where
-//! a thread may be cancelled, which costs a call in each direction once there is more than one thread.
+//! On Linux this makes the raw system call on the descriptor of mio's `Poll`. The libc wrapper is a
+//! thread cancellation point, which adds a call on entry and on exit in a multi-threaded process.
 
 use std::io;
 use std::time::Duration;
 
 use mio::{Poll, Token};
 
-/// What happened to a socket.
+/// A readiness event for one socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Ready {
     pub(super) token: Token,
-    /// There may be something to read: bytes, the end, or an error.
+    /// A read will return data, EOF or an error.
     pub(super) readable: bool,
     pub(super) writable: bool,
-    /// The peer sends no more.
+    /// The peer has closed its sending side.
     pub(super) read_closed: bool,
 }
 
@@ -29,17 +29,16 @@ mod waiting {
     use rustix::event::epoll::{self, Event, EventFlags};
     use rustix::io::Errno;
 
-    /// What the last wait found.
+    /// The events returned by the last wait.
     pub(in crate::net) struct Readiness(Vec<Event>);
 
     impl Readiness {
-        /// Room for what one wait answers.
+        /// Creates a buffer for up to `events` events per wait.
         pub(in crate::net) fn with_capacity(events: usize) -> Self {
             Self(Vec::with_capacity(events))
         }
 
-        /// Waits until something is ready, a signal came or the time is up, which counts in whole
-        /// milliseconds, rounded up.
+        /// Waits for an event, a signal or the timeout, which is rounded up to whole milliseconds.
         pub(in crate::net) fn wait(&mut self, poll: &Poll, timeout: Duration) -> io::Result<()> {
             self.0.clear();
             let timeout = Timespec::try_from(timeout).unwrap_or_default();
@@ -70,16 +69,16 @@ mod waiting {
 mod waiting {
     use super::{Duration, Poll, Ready, io};
 
-    /// What the last wait found.
+    /// The events returned by the last wait.
     pub(in crate::net) struct Readiness(mio::Events);
 
     impl Readiness {
-        /// Room for what one wait answers.
+        /// Creates a buffer for up to `events` events per wait.
         pub(in crate::net) fn with_capacity(events: usize) -> Self {
             Self(mio::Events::with_capacity(events))
         }
 
-        /// Waits until something is ready or the time is up.
+        /// Waits for an event or the timeout.
         pub(in crate::net) fn wait(
             &mut self,
             poll: &mut Poll,

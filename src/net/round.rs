@@ -1,24 +1,28 @@
-//! A round: requests of all ready connections, gathered, run in windows, answered.
+//! A round: one pass of reading requests from the ready connections, running them and sending the
+//! replies.
 //!
-//! Requests lie where they were read: in the round's arena, or in a stash that a connection
-//! brought along. A *window* is a run of commands on one key each, from clients in no special
-//! state: their shards are locked together, their buckets and then their entries are fetched into
-//! the cache together, and they are run in order. So the misses of different commands overlap,
-//! also across connections.
+//! Requests are parsed in place, in the worker's input buffer or in a connection's query buffer.
 //!
-//! Scripts are run by the caller, who may serve others beside them: all that a script needs leaves
-//! the round ([`ScriptTurn`]).
+//! A *window* is a sequence of single-key commands from clients in no special state. Their shards
+//! are latched together, their buckets and then their entries are prefetched together, and then
+//! they run in order. The cache misses of different commands therefore overlap, even across
+//! connections.
+//!
+//! Scripts and `EXEC` are run by the caller, which can suspend them and serve other clients. Such a
+//! request leaves the round with everything that it needs ([`TransactionRequest`]).
 
 use crate::commands::{Flags, Group};
-use crate::dispatch::{Core, Fast, FastCommand, Next, fast, process, run_fast};
+use crate::dispatch::{
+    Executor, FastCommand, FastPath, NextAction, check_fast_path, process, run_fast,
+};
 use crate::keyspace::{Key, KeyHint};
 use crate::net::conn::Conn;
-use crate::net::conns::Conns;
+use crate::net::conns::ConnTable;
 use crate::protocol::{
-    Args, Limits, Progress, ProtocolError, Reply, SharedPart, Span, parse_request,
+    Args, ParseStatus, ProtocolError, Reply, RequestLimits, SharedPart, Span, parse_request,
 };
-use crate::session::{ClientFlags, REPLY_ROOM_MAX};
-use crate::sys::{RoomCheck, Temporary};
+use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
+use crate::sys::{CapacityCheck, TemporaryMemory};
 use crate::types::{LONG_BYTES, SharedBytes};
 
 use smallvec::SmallVec;
@@ -27,265 +31,268 @@ use std::io;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-/// Commands whose misses are overlapped. More gain nothing.
+/// Maximum number of commands in a window. Longer windows bring no further gain.
 const WINDOW_MAX: usize = u32::BITS as usize;
 
-/// The same where cores share the shards: the locks of a window are held together, and two cores
-/// meet with a chance that grows with the square of this.
-const SHARED_WINDOW_MAX: usize = 8;
+/// The same limit with several workers. A window holds all its latches at once, and the probability
+/// of a conflict between two workers grows with the square of its length.
+const MULTI_WORKER_WINDOW_MAX: usize = 8;
 
-/// Scripts whose keys are fetched together.
-const SCRIPTS_AHEAD: usize = 16;
+/// Maximum number of scripts whose keys are prefetched together.
+const PREFETCH_SCRIPTS_MAX: usize = 16;
 
-/// Keys of a script that are fetched ahead.
-const SCRIPT_KEYS_AHEAD: usize = 4;
+/// Maximum number of keys prefetched per script.
+const PREFETCH_SCRIPT_KEYS_MAX: usize = 4;
 
-/// Pointers that are followed from an entry to the bytes of its value, each once all values of a
-/// window have had the one before.
-const VALUE_DEPTH: u32 = 3;
+/// Number of pointer levels prefetched from an entry towards the bytes of its value. Each level is
+/// prefetched for the whole window before the next.
+const VALUE_PREFETCH_DEPTH: u32 = 3;
 
-/// Replies are sent once they amount to this, even in the middle of a round.
+/// Replies are sent once they exceed this size, even in the middle of a round.
 const OUT_BYTES_SOFT_MAX: usize = 64 * 1024;
 
-/// How long complete replies wait for scripts, in microseconds. To send them before each script would
-/// wake their clients one by one, which costs more than a short script takes.
-pub(super) const PATIENCE_US: u64 = 200;
+/// Maximum time for which completed replies wait for scripts. Sending them before every script
+/// would wake their clients one at a time, which costs more than a short script.
+pub(super) const REPLY_DELAY_US_MAX: u64 = 200;
 
-/// Room for what the connections of a round sent.
-const ARENA_BYTES: usize = 256 * 1024;
+/// Size of the input buffer that the connections of a round share.
+const INPUT_BUFFER_BYTES: usize = 256 * 1024;
 
-/// A request of the round.
+/// A parsed request.
 #[derive(Debug, Clone, Copy)]
 struct Request {
-    visit: u32,
+    pipeline: u32,
     first_span: u32,
     spans: u32,
-    /// Where its bytes start in its visit's buffer.
+    /// The offset of the request in its pipeline's buffer.
     start: u32,
     kind: RequestKind,
 }
 
-/// What is special about a request.
+/// How a request must be executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RequestKind {
-    Usual,
-    /// It may run a script, and so take long.
+    Normal,
+    /// It may run a script or a transaction, and so take a long time.
     Script,
-    /// So long that its buffer is best left to the value that it brings.
-    Long,
-    /// Its command was found to be heavy.
-    Heavy,
+    /// It is so large that its value should take over the buffer instead of copying it.
+    Large,
+    /// The fast path has found that its command is expensive.
+    Expensive,
 }
 
-/// One connection's share of a round.
+/// The requests and replies of one connection in a round.
 #[derive(Debug)]
-struct Visit {
-    conn: usize,
-    /// 0 for the arena, else one more than the index of a stash.
+struct Pipeline {
+    slot: usize,
+    /// 0 for the input buffer, otherwise 1 plus an index into `query_buffers`.
     buffer: usize,
-    /// Where its parsed requests end in the buffer.
+    /// The offset in the buffer at which its parsed requests end.
     end: usize,
-    /// Where its replies start in the output.
-    replies_from: usize,
-    /// Bytes of its replies that were sent while it still had requests to run.
-    delivered: usize,
-    /// How far the log has to come before its replies may leave.
-    until: u64,
-    /// The rest of its requests is not run in this round.
-    stopped: Option<Next>,
+    /// The offset of its replies in the output, or `usize::MAX` before its first request runs.
+    reply_start: usize,
+    /// Number of reply bytes that were sent while it still had requests to run.
+    sent_bytes: usize,
+    /// The log offset that must be durable before its replies may be sent.
+    hold_offset: u64,
+    /// Set if its remaining requests do not run in this round.
+    stopped: Option<NextAction>,
     error: Option<ProtocolError>,
 }
 
-/// The requests and replies of one round. Kept from round to round for its buffers.
+/// The requests and replies of one round. It is reused across rounds to keep its buffers.
 pub(super) struct Round {
-    arena: Vec<u8>,
-    used: usize,
-    stashes: Vec<Vec<u8>>,
+    input: Vec<u8>,
+    input_len: usize,
+    query_buffers: Vec<Vec<u8>>,
     spans: Vec<Span>,
     requests: Vec<Request>,
-    visits: Vec<Visit>,
+    pipelines: Vec<Pipeline>,
     window: Vec<FastCommand>,
-    /// Somebody in the window has tracking on.
-    is_tracked: bool,
+    /// A client in the current window has tracking enabled.
+    has_tracking_client: bool,
     out: Vec<u8>,
-    /// The room of `out` when it was last told as the core's spare room.
-    told_room: usize,
-    /// The spare capacity of all buffers.
-    spare: Temporary,
-    /// Long strings between the bytes of `out`, in their order.
+    /// The capacity of `out` when it was last reported to the worker's statistics.
+    reported_out_capacity: usize,
+    /// Accounts for the unused capacity of all buffers.
+    spare_capacity: TemporaryMemory,
+    /// Large strings to be sent between the bytes of `out`, in order.
     shared: Vec<SharedPart>,
-    /// Visits whose replies are complete and not sent yet start here.
-    unsent: usize,
-    /// Since when they wait for scripts, in ticks.
+    /// The first pipeline whose replies have not been sent.
+    first_unsent: usize,
+    /// The tick since which completed replies have been waiting for scripts.
     unsent_since: Option<u64>,
-    /// The request that is run next.
-    next: usize,
-    /// The keys of scripts before this request were fetched into the cache.
-    fetched: usize,
-    script_room: Option<Box<ScriptRoom>>,
+    /// The index of the request that runs next.
+    next_request: usize,
+    /// The keys of scripts before this request index have been prefetched.
+    prefetched_until: usize,
+    script_buffers: Option<Box<ScriptBuffers>>,
 }
 
-/// What a script was sent, and answers.
+/// The request and reply buffers of a [`TransactionRequest`].
 #[derive(Default)]
-struct ScriptRoom {
+struct ScriptBuffers {
     bytes: Vec<u8>,
     spans: Vec<Span>,
     replies: Vec<u8>,
 }
 
-/// A request that may run a script, with all that it needs, while it is out of its round.
-pub(super) struct ScriptTurn {
+/// A request that may run for a long time, taken out of its round together with its connection.
+pub(super) struct TransactionRequest {
     pub(super) slot: usize,
     pub(super) conn: Box<Conn>,
-    /// Boxed, since all this goes into a coroutine and comes back.
-    room: Box<ScriptRoom>,
-    pub(super) began: u64,
-    /// How far the log has to come before the reply may leave.
-    until: u64,
+    /// Boxed, because the request is moved into a fiber and back.
+    buffers: Box<ScriptBuffers>,
+    pub(super) started_at: u64,
+    /// The log offset that must be durable before the reply may be sent.
+    hold_offset: u64,
 }
 
-impl ScriptTurn {
-    /// Runs it through every gate.
-    pub(super) fn run(&mut self, core: &mut Core) -> Next {
-        let args = Args::new(&self.room.bytes, &self.room.spans);
-        core.take_until();
-        core.is_step = true;
-        let next = process(core, &mut self.conn.client, &args, &mut self.room.replies);
-        core.is_step = false;
-        self.until = core.take_until();
+impl TransactionRequest {
+    /// Runs the request through the general dispatch path.
+    pub(super) fn run(&mut self, executor: &mut Executor) -> NextAction {
+        let args = Args::new(&self.buffers.bytes, &self.buffers.spans);
+        executor.take_reply_hold_offset();
+        executor.is_transaction = true;
+        let next = process(executor, &mut self.conn.client, &args, &mut self.buffers.replies);
+        executor.is_transaction = false;
+        self.hold_offset = executor.take_reply_hold_offset();
         next
     }
 }
 
-/// What became of a connection in a round.
+/// The state in which a round leaves a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Outcome {
-    pub(super) conn: usize,
-    pub(super) stopped: Option<Next>,
-    /// The peer is gone, or the connection is to be closed.
-    pub(super) lost: bool,
+pub(super) struct ConnOutcome {
+    pub(super) slot: usize,
+    pub(super) stopped: Option<NextAction>,
+    /// The connection is lost or must be closed.
+    pub(super) must_close: bool,
 }
 
 impl Default for Round {
     fn default() -> Self {
         Self {
-            arena: vec![0; ARENA_BYTES],
-            used: 0,
-            stashes: Vec::new(),
+            input: vec![0; INPUT_BUFFER_BYTES],
+            input_len: 0,
+            query_buffers: Vec::new(),
             spans: Vec::new(),
             requests: Vec::new(),
-            visits: Vec::new(),
+            pipelines: Vec::new(),
             window: Vec::new(),
-            is_tracked: false,
+            has_tracking_client: false,
             out: Vec::with_capacity(OUT_BYTES_SOFT_MAX),
-            told_room: OUT_BYTES_SOFT_MAX,
-            spare: Temporary::default(),
+            reported_out_capacity: OUT_BYTES_SOFT_MAX,
+            spare_capacity: TemporaryMemory::default(),
             shared: Vec::new(),
-            unsent: 0,
+            first_unsent: 0,
             unsent_since: None,
-            next: 0,
-            fetched: 0,
-            script_room: None,
+            next_request: 0,
+            prefetched_until: 0,
+            script_buffers: None,
         }
     }
 }
 
 impl Round {
-    /// The free part of the arena.
-    pub(super) fn space(&mut self) -> &mut [u8] {
-        &mut self.arena[self.used..]
+    /// Returns the unused part of the input buffer.
+    pub(super) fn spare_input(&mut self) -> &mut [u8] {
+        &mut self.input[self.input_len..]
     }
 
-    pub(super) fn visits(&self) -> usize {
-        self.visits.len()
+    pub(super) fn pipeline_count(&self) -> usize {
+        self.pipelines.len()
     }
 
-    /// Keeps the first `len` bytes of the free space; answers where they are for [`Self::add_read`].
-    pub(super) fn keep(&mut self, len: usize) -> Range<usize> {
-        let (start, end) = (self.used, self.used + len);
-        // The next connection's bytes start on a cache line of their own.
-        self.used = (end + 63) & !63;
-        self.used = self.used.min(self.arena.len());
+    /// Marks `len` more bytes of the input buffer as used. Returns their range, for
+    /// [`Self::add_read`].
+    pub(super) fn commit_input(&mut self, len: usize) -> Range<usize> {
+        let (start, end) = (self.input_len, self.input_len + len);
+        // Align the next connection's input to a cache line.
+        self.input_len = (end + 63) & !63;
+        self.input_len = self.input_len.min(self.input.len());
         start..end
     }
 
-    /// Adds what `conn` sent, which lies in the arena.
+    /// Adds the requests in a range of the input buffer. An incomplete tail is copied to the
+    /// connection's query buffer.
     pub(super) fn add_read(
         &mut self,
-        conn: usize,
-        state: &mut Conn,
+        slot: usize,
+        conn: &mut Conn,
         Range { start, end }: Range<usize>,
-        limits: Limits,
+        limits: RequestLimits,
     ) {
-        let mut arena = std::mem::take(&mut self.arena);
-        let stop = self.parse(conn, 0, state, &mut arena[..end], start, limits);
+        let mut input = std::mem::take(&mut self.input);
+        let stop = self.parse(slot, 0, conn, &mut input[..end], start, limits);
         if stop < end {
-            state.stash_bytes(&arena[stop..end]);
+            conn.buffer_query(&input[stop..end]);
         }
-        self.arena = arena;
+        self.input = input;
     }
 
-    /// Adds what `conn` had stashed, to which new bytes may have been appended.
-    pub(super) fn add_stash(&mut self, conn: usize, state: &mut Conn, limits: Limits) {
-        let mut stash = std::mem::take(&mut state.stash);
-        let buffer = self.stashes.len() + 1;
-        let end = stash.len();
-        let stop = self.parse(conn, buffer, state, &mut stash, 0, limits);
+    /// Adds the requests in a connection's query buffer.
+    pub(super) fn add_query_buffer(&mut self, slot: usize, conn: &mut Conn, limits: RequestLimits) {
+        let mut query_buffer = std::mem::take(&mut conn.query_buffer);
+        let buffer = self.query_buffers.len() + 1;
+        let end = query_buffer.len();
+        let stop = self.parse(slot, buffer, conn, &mut query_buffer, 0, limits);
         if stop == 0 {
-            // Nothing complete: the stash stays as it is, with its resume point.
-            state.stash = stash;
-            if self.visits.last().is_some_and(|visit| visit.error.is_none()) {
-                self.visits.pop();
+            // No complete request: give the buffer back and keep the parser state.
+            conn.query_buffer = query_buffer;
+            if self.pipelines.last().is_some_and(|pipeline| pipeline.error.is_none()) {
+                self.pipelines.pop();
             } else {
-                self.stashes.push(Vec::new());
+                self.query_buffers.push(Vec::new());
             }
             return;
         }
         if stop < end {
-            state.stash_bytes(&stash[stop..]);
+            conn.buffer_query(&query_buffer[stop..]);
         }
-        self.stashes.push(stash);
+        self.query_buffers.push(query_buffer);
     }
 
-    /// Parses requests from `start` on; answers where the first incomplete one starts.
+    /// Parses requests from `start` on and adds them as a new pipeline. Returns the offset of the
+    /// first byte that was not consumed.
     fn parse(
         &mut self,
-        conn: usize,
+        slot: usize,
         buffer: usize,
-        state: &mut Conn,
+        conn: &mut Conn,
         bytes: &mut [u8],
         start: usize,
-        limits: Limits,
+        limits: RequestLimits,
     ) -> usize {
-        let visit = self.visits.len() as u32;
+        let pipeline = self.pipelines.len() as u32;
         let mut pos = start;
         let mut error = None;
         let mut failed_at = 0;
-        let mut resume = state.resume.take();
+        let mut resume = conn.resume.take();
         loop {
             let (at, first_span) = (pos, self.spans.len());
             match parse_request(bytes, &mut pos, &mut self.spans, limits, &mut resume) {
-                Ok(Progress::Request) => {
+                Ok(ParseStatus::Request) => {
                     let spans = (self.spans.len() - first_span) as u32;
                     if spans > 0 {
                         let kind = if is_script(bytes, self.spans[first_span]) {
                             RequestKind::Script
                         } else if pos - at >= LONG_BYTES {
-                            RequestKind::Long
+                            RequestKind::Large
                         } else {
-                            RequestKind::Usual
+                            RequestKind::Normal
                         };
                         let (first_span, start) = (first_span as u32, at as u32);
-                        self.requests.push(Request { visit, first_span, spans, start, kind });
+                        self.requests.push(Request { pipeline, first_span, spans, start, kind });
                     }
                 }
-                Ok(Progress::Incomplete) => break,
+                Ok(ParseStatus::Incomplete) => break,
                 Err(ProtocolError::UnauthenticatedCount | ProtocolError::UnauthenticatedBulk)
                     if at > start =>
                 {
-                    // What came before may be AUTH, which has not run yet.
+                    // An earlier request may be `AUTH`, which has not run yet.
                     self.spans.truncate(first_span);
-                    state.awaits_auth = true;
+                    conn.awaits_auth = true;
                     break;
                 }
                 Err(found) => {
@@ -296,29 +303,30 @@ impl Round {
                 }
             }
         }
-        state.resume = resume;
-        let replies_from = usize::MAX;
+        conn.resume = resume;
+        let reply_start = usize::MAX;
         let stopped = None;
-        self.visits.push(Visit {
-            conn,
+        self.pipelines.push(Pipeline {
+            slot,
             buffer,
             end: pos,
-            replies_from,
-            delivered: 0,
-            until: 0,
+            reply_start,
+            sent_bytes: 0,
+            hold_offset: 0,
             stopped,
             error,
         });
-        if self.visits.last().is_some_and(|v| v.error.is_some()) {
-            // A request without arguments stands for the error, in its place in the order.
+        if self.pipelines.last().is_some_and(|v| v.error.is_some()) {
+            // A request without arguments stands for the error, so that the error is sent after the
+            // earlier replies.
             let first_span = self.spans.len() as u32;
             let start = failed_at as u32;
             self.requests.push(Request {
-                visit,
+                pipeline,
                 first_span,
                 spans: 0,
                 start,
-                kind: RequestKind::Usual,
+                kind: RequestKind::Normal,
             });
         }
         pos
@@ -326,300 +334,334 @@ impl Round {
 
     fn args(&self, request: Request) -> Args<'_> {
         let first = request.first_span as usize;
-        Args::new(self.buffer_of(request.visit), &self.spans[first..first + request.spans as usize])
+        Args::new(
+            self.buffer_of(request.pipeline),
+            &self.spans[first..first + request.spans as usize],
+        )
     }
 
-    /// Runs what was added and sends the replies; says in `outcomes` what became of each connection.
-    /// Answers the next script: [`Round::end_script`] has to follow, and then this again.
+    /// Runs the requests, sends the replies and appends the result for each connection to
+    /// `outcomes`.
+    ///
+    /// Returns early with a request that the caller must run. The caller must then call
+    /// [`Round::finish_transaction`], and this function again. Returns `None` when the round is
+    /// complete.
     pub(super) fn run(
         &mut self,
-        core: &mut Core,
-        conns: &mut Conns,
-        outcomes: &mut Vec<Outcome>,
-    ) -> Option<ScriptTurn> {
-        if core.server.config.maxmemory.get() != 0 {
-            // Parsing, or the last script, may have grown them.
-            self.look_at_buffers(&mut RoomCheck::new(false));
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        outcomes: &mut Vec<ConnOutcome>,
+    ) -> Option<TransactionRequest> {
+        if executor.server.config.maxmemory.get() != 0 {
+            // Parsing or the last script may have grown the buffers.
+            self.check_buffers(&mut CapacityCheck::new(false));
         }
-        while let Some(&request) = self.requests.get(self.next) {
-            if !core.is_entered() {
-                // While somebody is alone behind the gate, what needs no lock is run all the same.
-                core.enter();
+        while let Some(&request) = self.requests.get(self.next_request) {
+            if !executor.is_in_batch() {
+                // If another executor holds the barrier, this fails, but commands that need no
+                // locks still run.
+                executor.enter_batch();
             }
-            if request.kind == RequestKind::Script && self.is_open(conns, request) {
-                core.make_room();
-                return Some(self.begin_script(core, conns, outcomes));
+            if request.kind == RequestKind::Script && self.is_runnable(conns, request) {
+                executor.evict_if_needed();
+                return Some(self.take_transaction(executor, conns, outcomes));
             }
-            let count = self.open_window(core, conns, self.next);
+            let count = self.open_window(executor, conns, self.next_request);
             if count > 0 {
-                self.next += self.run_window(core, conns, self.next, count);
-            } else if self.is_heavy_and_cached(conns, request) {
-                return Some(self.begin_script(core, conns, outcomes));
+                self.next_request += self.run_window(executor, conns, self.next_request, count);
+            } else if self.is_expensive_tracked_request(conns, request) {
+                return Some(self.take_transaction(executor, conns, outcomes));
             } else {
-                self.run_single(core, conns, self.next);
-                self.next += 1;
+                self.run_single(executor, conns, self.next_request);
+                self.next_request += 1;
             }
-            self.tell_room(core);
-            if !self.is_short() {
-                let complete =
-                    self.requests.get(self.next).map_or(self.visits.len(), |r| r.visit as usize);
-                self.send(core, conns, complete, outcomes);
-                self.send_open(core, conns, complete);
+            self.report_out_capacity(executor);
+            if !self.can_buffer_more() {
+                let complete = self
+                    .requests
+                    .get(self.next_request)
+                    .map_or(self.pipelines.len(), |r| r.pipeline as usize);
+                self.send(executor, conns, complete, outcomes);
+                self.flush_running_pipeline(executor, conns, complete);
             }
         }
-        let all = self.visits.len();
-        self.send(core, conns, all, outcomes);
+        let all = self.pipelines.len();
+        self.send(executor, conns, all, outcomes);
         self.clear();
         None
     }
 
-    /// Whether a request is still to be run in this round.
-    fn is_open(&self, conns: &Conns, request: Request) -> bool {
-        let visit = &self.visits[request.visit as usize];
+    /// Returns `true` if the request should still run in this round.
+    fn is_runnable(&self, conns: &ConnTable, request: Request) -> bool {
+        let pipeline = &self.pipelines[request.pipeline as usize];
         let closing = ClientFlags::CLOSE_AFTER_REPLY.or(ClientFlags::CLOSE_ASAP);
-        visit.stopped.is_none() && !conns[visit.conn].client.flags.has(closing)
+        pipeline.stopped.is_none() && !conns[pipeline.slot].client.flags.has(closing)
     }
 
-    /// Whether a request is heavy, and its client may cache the reply: then it is a step as a script is, whose client hears
-    /// of no invalidation before its end.
-    fn is_heavy_and_cached(&self, conns: &Conns, request: Request) -> bool {
-        let client = &conns[self.visits[request.visit as usize].conn].client;
-        client.flags.has(ClientFlags::IS_HEAVY)
+    /// Returns `true` for an expensive request of a tracking client. It runs as a transaction, so
+    /// that the client receives no invalidation before the reply.
+    fn is_expensive_tracked_request(&self, conns: &ConnTable, request: Request) -> bool {
+        let client = &conns[self.pipelines[request.pipeline as usize].slot].client;
+        client.flags.has(ClientFlags::EXPENSIVE)
             && client.flags.has(ClientFlags::TRACKING)
-            && client.awaited.is_none()
+            && client.pending_reply.is_none()
             && request.spans > 0
-            && self.is_open(conns, request)
+            && self.is_runnable(conns, request)
     }
 
-    /// Takes the next request out of the round, and its connection out of the others.
-    fn begin_script(
+    /// Takes the next request out of the round, and its connection out of the table.
+    fn take_transaction(
         &mut self,
-        core: &mut Core,
-        conns: &mut Conns,
-        outcomes: &mut Vec<Outcome>,
-    ) -> ScriptTurn {
-        let began = core.ticks();
-        if self.next >= self.fetched {
-            self.fetch_for_scripts(core, conns);
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        outcomes: &mut Vec<ConnOutcome>,
+    ) -> TransactionRequest {
+        let started_at = executor.ticks();
+        if self.next_request >= self.prefetched_until {
+            self.prefetch_script_keys(executor, conns);
         }
-        let request = self.requests[self.next];
-        let index = request.visit as usize;
-        if self.unsent < index {
-            let since = *self.unsent_since.get_or_insert(began);
-            if core.micros(began.wrapping_sub(since)) >= PATIENCE_US {
-                self.send(core, conns, index, outcomes);
+        let request = self.requests[self.next_request];
+        let index = request.pipeline as usize;
+        if self.first_unsent < index {
+            let since = *self.unsent_since.get_or_insert(started_at);
+            if executor.micros(started_at.wrapping_sub(since)) >= REPLY_DELAY_US_MAX {
+                self.send(executor, conns, index, outcomes);
             }
         }
-        let end = self.request_end(self.next);
-        let visit = &mut self.visits[index];
-        if visit.replies_from == usize::MAX {
-            visit.replies_from = self.out.len();
+        let end = self.request_end(self.next_request);
+        let pipeline = &mut self.pipelines[index];
+        if pipeline.reply_start == usize::MAX {
+            pipeline.reply_start = self.out.len();
         }
-        let mut room = self.script_room.take().unwrap_or_default();
-        let ScriptRoom { bytes, spans, .. } = &mut *room;
+        let mut buffers = self.script_buffers.take().unwrap_or_default();
+        let ScriptBuffers { bytes, spans, .. } = &mut *buffers;
         let first = request.first_span as usize;
-        let of_round = &self.spans[first..first + request.spans as usize];
-        if visit.buffer == 0 {
+        let request_spans = &self.spans[first..first + request.spans as usize];
+        if pipeline.buffer == 0 {
             let start = request.start as usize;
-            bytes.extend_from_slice(&self.arena[start..end]);
-            let moved = |at: u32| at as usize - start;
-            spans.extend(of_round.iter().map(|s| Span::new(moved(s.start), moved(s.end))));
+            bytes.extend_from_slice(&self.input[start..end]);
+            let rebase = |at: u32| at as usize - start;
+            spans.extend(request_spans.iter().map(|s| Span::new(rebase(s.start), rebase(s.end))));
         } else {
-            // It may be large.
-            *bytes = std::mem::take(&mut self.stashes[visit.buffer - 1]);
-            spans.extend_from_slice(of_round);
+            // Move the buffer instead of copying it, because it may be large.
+            *bytes = std::mem::take(&mut self.query_buffers[pipeline.buffer - 1]);
+            spans.extend_from_slice(request_spans);
         }
-        let slot = visit.conn;
-        let conn = conns.take(slot).expect("in its place");
-        ScriptTurn { slot, conn, room, began, until: 0 }
+        let slot = pipeline.slot;
+        let conn = conns.take(slot).expect("the connection is in the table");
+        TransactionRequest { slot, conn, buffers, started_at, hold_offset: 0 }
     }
 
-    /// Fetches into the cache what the next scripts have declared. Each runs by itself, so that each would
-    /// wait for its own.
-    #[inline(never)] // once for many scripts
-    fn fetch_for_scripts(&mut self, core: &mut Core, conns: &Conns) {
-        let scripts = self.requests[self.next..].iter().take(SCRIPTS_AHEAD);
+    /// Prefetches the declared keys of the upcoming scripts together. Scripts run one at a time, so
+    /// their cache misses would not overlap otherwise.
+    #[inline(never)] // runs once for many scripts
+    fn prefetch_script_keys(&mut self, executor: &mut Executor, conns: &ConnTable) {
+        let scripts = self.requests[self.next_request..].iter().take(PREFETCH_SCRIPTS_MAX);
         let count = scripts.take_while(|request| request.kind == RequestKind::Script).count();
-        self.fetched = self.next + count;
-        if count < 2 || !core.is_entered() {
+        self.prefetched_until = self.next_request + count;
+        if count < 2 || !executor.is_in_batch() {
             return;
         }
-        let mut keys = SmallVec::<[(usize, u16, KeyHint); 2 * SCRIPTS_AHEAD]>::new();
-        let shards = &core.server.store.shards;
-        for &request in &self.requests[self.next..self.fetched] {
+        let mut keys = SmallVec::<[(usize, u16, KeyHint); 2 * PREFETCH_SCRIPTS_MAX]>::new();
+        let shards = &executor.server.store.shards;
+        for &request in &self.requests[self.next_request..self.prefetched_until] {
             let args = self.args(request);
-            let db = conns[self.visits[request.visit as usize].conn].client.db;
+            let db = conns[self.pipelines[request.pipeline as usize].slot].client.db;
             for key in declared_keys(&args) {
                 let key = Key::new(key);
                 let shard = shards.of_slot(key.slot);
-                if shards.try_lock(&mut core.held, shard) {
-                    shards.data(&core.held, shard).db(db).prefetch_table(key.slot);
-                    keys.push((shard, db, KeyHint::of(&key)));
+                if shards.try_lock(&mut executor.held, shard) {
+                    shards.data(&executor.held, shard).db(db).prefetch_table(key.slot);
+                    keys.push((shard, db, KeyHint::new(&key)));
                 }
             }
         }
-        let parts =
-            || keys.iter().map(|&(shard, db, key)| (shards.data(&core.held, shard).db(db), key));
-        parts().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
-        parts().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
-        (0..VALUE_DEPTH).for_each(|depth| {
-            parts().for_each(|(db, key)| {
+        let lookups = || {
+            keys.iter().map(|&(shard, db, key)| (shards.data(&executor.held, shard).db(db), key))
+        };
+        lookups().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
+        lookups().for_each(|(db, key)| db.prefetch_entry(key.slot, key.hash));
+        (0..VALUE_PREFETCH_DEPTH).for_each(|depth| {
+            lookups().for_each(|(db, key)| {
                 db.prefetch_value(key.slot, key.hash, depth, None);
             });
         });
-        core.release();
+        executor.release();
     }
 
-    /// Takes the request back that [`Round::run`] answered.
-    pub(super) fn end_script(
+    /// Takes back a request that [`Round::run`] returned, with its reply and its connection.
+    pub(super) fn finish_transaction(
         &mut self,
-        core: &Core,
-        conns: &mut Conns,
-        turn: ScriptTurn,
-        next: Next,
+        executor: &Executor,
+        conns: &mut ConnTable,
+        transaction: TransactionRequest,
+        next: NextAction,
     ) {
-        let ScriptTurn { slot, conn, mut room, began, until } = turn;
-        let ScriptRoom { bytes, spans, replies } = &mut *room;
-        core.stats.busy_ticks.add(core.ticks().wrapping_sub(began));
+        let TransactionRequest { slot, conn, mut buffers, started_at, hold_offset } = transaction;
+        let ScriptBuffers { bytes, spans, replies } = &mut *buffers;
+        executor.stats.busy_ticks.add(executor.ticks().wrapping_sub(started_at));
         conns.put_back(slot, conn);
         if self.out.is_empty() {
             std::mem::swap(&mut self.out, replies);
         } else {
             self.out.extend_from_slice(replies);
         }
-        let visit = &mut self.visits[self.requests[self.next].visit as usize];
-        visit.until = visit.until.max(until);
-        match visit.buffer {
+        let pipeline = &mut self.pipelines[self.requests[self.next_request].pipeline as usize];
+        pipeline.hold_offset = pipeline.hold_offset.max(hold_offset);
+        match pipeline.buffer {
             0 => bytes.clear(),
-            stash => self.stashes[stash - 1] = std::mem::take(bytes),
+            query_buffer => self.query_buffers[query_buffer - 1] = std::mem::take(bytes),
         }
         spans.clear();
         replies.clear();
-        self.script_room = Some(room);
-        self.go_on(conns, self.next, next);
-        self.next += 1;
+        self.script_buffers = Some(buffers);
+        self.apply_next_action(conns, self.next_request, next);
+        self.next_request += 1;
     }
 
-    /// While a script is out of the round: ends the round for all others. What is answered is sent, and
-    /// the requests that have not begun go back to their connections, which `returned` is told.
-    pub(super) fn dissolve(
+    /// Ends the round for all other connections while a transaction is suspended. Completed replies
+    /// are sent. Requests that have not started go back to their query buffers, and `on_requeue` is
+    /// called with the slot of each such connection.
+    pub(super) fn release_other_conns(
         &mut self,
-        core: &mut Core,
-        conns: &mut Conns,
-        outcomes: &mut Vec<Outcome>,
-        mut returned: impl FnMut(usize),
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        outcomes: &mut Vec<ConnOutcome>,
+        mut on_requeue: impl FnMut(usize),
     ) {
-        let own = self.requests[self.next].visit;
-        self.send(core, conns, own as usize, outcomes);
-        let after = self.requests[self.next..].partition_point(|request| request.visit <= own);
-        let mut next = self.next + after;
+        let own = self.requests[self.next_request].pipeline;
+        self.send(executor, conns, own as usize, outcomes);
+        let after =
+            self.requests[self.next_request..].partition_point(|request| request.pipeline <= own);
+        let mut next = self.next_request + after;
         while let Some(&request) = self.requests.get(next) {
-            self.stop(conns, request.visit, next, Next::PutAside);
-            returned(self.visits[request.visit as usize].conn);
-            next += self.requests[next..].partition_point(|other| other.visit <= request.visit);
+            self.stop_pipeline(conns, request.pipeline, next, NextAction::Parked);
+            on_requeue(self.pipelines[request.pipeline as usize].slot);
+            next +=
+                self.requests[next..].partition_point(|other| other.pipeline <= request.pipeline);
         }
-        self.requests.truncate(self.next + after);
-        self.visits.truncate(own as usize + 1);
+        self.requests.truncate(self.next_request + after);
+        self.pipelines.truncate(own as usize + 1);
     }
 
     fn clear(&mut self) {
-        self.used = 0;
-        self.next = 0;
-        self.fetched = 0;
-        self.unsent = 0;
+        self.input_len = 0;
+        self.next_request = 0;
+        self.prefetched_until = 0;
+        self.first_unsent = 0;
         self.unsent_since = None;
-        self.stashes.clear();
+        self.query_buffers.clear();
         self.spans.clear();
         self.requests.clear();
-        self.visits.clear();
+        self.pipelines.clear();
         self.out.clear();
     }
 
-    /// Looks at the room that all buffers have which grow, between two rounds.
-    pub(super) fn check_room(&mut self, check: &mut RoomCheck) {
-        self.look_at_buffers(check);
-        self.told_room = self.out.capacity();
+    /// Accounts for, and possibly shrinks, the unused capacity of the growable buffers. Call only
+    /// between rounds.
+    pub(super) fn check_capacity(&mut self, check: &mut CapacityCheck) {
+        self.check_buffers(check);
+        self.reported_out_capacity = self.out.capacity();
     }
 
-    fn look_at_buffers(&mut self, check: &mut RoomCheck) {
-        let Self { stashes, spans, requests, visits, window, out, script_room, spare, .. } = self;
+    fn check_buffers(&mut self, check: &mut CapacityCheck) {
+        let Self {
+            query_buffers,
+            spans,
+            requests,
+            pipelines,
+            window,
+            out,
+            script_buffers,
+            spare_capacity: spare,
+            ..
+        } = self;
         check.exclude(spare, |check| {
-            if let Some(room) = script_room {
-                check.look(&mut room.bytes);
-                check.look(&mut room.spans);
-                check.look(&mut room.replies);
+            if let Some(buffers) = script_buffers {
+                check.visit(&mut buffers.bytes);
+                check.visit(&mut buffers.spans);
+                check.visit(&mut buffers.replies);
             }
-            check.look(stashes);
-            check.look(spans);
-            check.look(requests);
-            check.look(visits);
-            check.look(window);
-            check.look(out);
+            check.visit(query_buffers);
+            check.visit(spans);
+            check.visit(requests);
+            check.visit(pipelines);
+            check.visit(window);
+            check.visit(out);
         });
     }
 
-    /// Replies that are about to leave may have made the output large: no key is to go for that.
+    /// Reports a change in the capacity of the reply buffer, so that replies that are about to be
+    /// sent do not cause evictions.
     #[inline]
-    fn tell_room(&mut self, core: &Core) {
-        let room = self.out.capacity();
-        if room != self.told_room {
-            let spare = &core.stats.spare_room;
-            let before = std::mem::replace(&mut self.told_room, room) as u64;
-            spare.set((spare.get() + room as u64).saturating_sub(before));
-            self.look_at_buffers(&mut RoomCheck::new(false));
+    fn report_out_capacity(&mut self, executor: &Executor) {
+        let capacity = self.out.capacity();
+        if capacity != self.reported_out_capacity {
+            let spare = &executor.stats.excess_capacity;
+            let previous = std::mem::replace(&mut self.reported_out_capacity, capacity) as u64;
+            spare.set((spare.get() + capacity as u64).saturating_sub(previous));
+            self.check_buffers(&mut CapacityCheck::new(false));
         }
     }
 
-    /// Locks the shards of as many commands from `first` on as make a window, and fetches their
-    /// tables and then their buckets. 0: the command is none for the fast path, or its shard is busy.
-    fn open_window(&mut self, core: &mut Core, conns: &Conns, first: usize) -> usize {
+    /// Builds a window from the requests starting at `first`: latches their shards and prefetches
+    /// their tables and buckets. Returns its length, which is 0 if the first command cannot take
+    /// the fast path or its shard is busy.
+    fn open_window(&mut self, executor: &mut Executor, conns: &ConnTable, first: usize) -> usize {
         self.window.clear();
-        if !core.is_entered() {
+        if !executor.is_in_batch() {
             return 0;
         }
-        core.make_room();
-        self.is_tracked = false;
-        let may_track = core.server.store.tracking.is_on();
+        executor.evict_if_needed();
+        self.has_tracking_client = false;
+        let may_track = executor.server.store.tracking.is_enabled();
         if may_track {
-            core.limit_tracked_keys();
+            executor.limit_tracked_keys();
         }
-        let Core { server, held, stats, now_ms, ceiling, .. } = core;
+        let Executor { server, held, stats, now_ms, eviction, .. } = executor;
         let now_ms = *now_ms;
-        let limits_writes = ceiling.limits_writes();
+        let limits_writes = eviction.limits_writes();
         if !server.monitors.is_empty()
             || server.pause.until(now_ms).is_some()
             || server.scripting.running.is_busy()
             || server.lacks_replicas()
-            || server.persistence.has_obstacles()
+            || server.persistence.has_reject_reasons()
             || server.config.import_mode.get()
         {
             return 0;
         }
         let is_replica = server.replication.is_replica();
         if is_replica && !server.replication.is_link_up() {
-            // Whether it answers at all is a setting.
+            // The general path applies `replica-serve-stale-data`.
             return 0;
         }
-        let is_alone = server.store.shards.is_single();
-        let max = if is_alone { WINDOW_MAX } else { SHARED_WINDOW_MAX };
+        let is_single_worker = server.store.shards.is_single();
+        let max = if is_single_worker { WINDOW_MAX } else { MULTI_WORKER_WINDOW_MAX };
         for &request in self.requests[first..].iter().take(max) {
-            let visit = &self.visits[request.visit as usize];
-            let client = &conns[visit.conn].client;
-            if visit.stopped.is_some() || request.kind != RequestKind::Usual || !client.is_plain() {
+            let pipeline = &self.pipelines[request.pipeline as usize];
+            let client = &conns[pipeline.slot].client;
+            if pipeline.stopped.is_some()
+                || request.kind != RequestKind::Normal
+                || !client.can_use_fast_path()
+            {
                 break;
             }
-            let Fast::Yes(command) = fast(server, client, &self.args(request)) else { break };
+            let FastPath::Yes(command) = check_fast_path(server, client, &self.args(request))
+            else {
+                break;
+            };
             if limits_writes && command.command.flags.has(Flags::DENYOOM) {
                 break;
             }
             if may_track {
                 let is_tracked = client.flags.has(ClientFlags::TRACKING);
-                // Who hears of changes, for itself or another, does before it is told what comes after them. And
-                // it hears of its own right after the reply.
-                if client.info.has_mail() || is_tracked && command.command.is_write() {
+                // Pending invalidations, including redirected ones, must precede later replies.
+                // Invalidations caused by a client's own write must directly follow its reply. Only
+                // the general path delivers them.
+                if client.info.has_pending_pushes() || is_tracked && command.command.is_write() {
                     break;
                 }
-                self.is_tracked |= is_tracked;
+                self.has_tracking_client |= is_tracked;
             }
             if is_replica
                 && (command.command.is_write() || client.flags.has(ClientFlags::CAPA_REDIRECT))
@@ -627,131 +669,137 @@ impl Round {
                 break;
             }
             if !server.store.shards.try_lock(held, command.shard) {
-                let may_wait = self.window.is_empty();
-                if !may_wait || !server.store.shards.spin_lock(held, command.shard) {
+                let may_spin = self.window.is_empty();
+                if !may_spin || !server.store.shards.spin_lock(held, command.shard) {
                     stats.lock_contended.add(1);
                     break;
                 }
             }
             let data = server.store.shards.data(held, command.shard);
-            if command.command.is_write() && data.waiters.is_awaited(command.key.hash) {
-                // The other way knows how.
+            if command.command.is_write() && data.waiters.has_waiters(command.key.hash) {
+                // Only the general path serves blocked clients.
                 break;
             }
             data.db(command.db).prefetch_table(command.key.slot);
             self.window.push(command);
         }
         if let Some(cluster) = &server.cluster {
-            // Looked at with the shards held, so that no slot can be given away meanwhile.
+            // Check slot ownership under the latches, so that it cannot change before the commands
+            // run.
             let map = cluster.map();
-            let unsettled = self.window.iter().position(|c| !map.is_settled(c.key.slot));
+            let unsettled = self.window.iter().position(|c| !map.is_stable(c.key.slot));
             self.window.truncate(unsettled.unwrap_or(self.window.len()));
             if !cluster.is_writable(server.clock.raw()) {
                 let write = self.window.iter().position(|c| c.command.is_write());
                 self.window.truncate(write.unwrap_or(self.window.len()));
             }
         }
-        let leaving = &server.store.leaving;
-        if leaving.is_any() {
-            // Likewise: it was marked by who held its shard.
-            let held_up = self.window.iter().position(|c| leaving.has(c.key.hash));
-            self.window.truncate(held_up.unwrap_or(self.window.len()));
+        let lock_table = &server.store.lock_table;
+        if lock_table.has_locks() {
+            // Key locks are also set under the latch, so this check is stable too.
+            let first_locked = self.window.iter().position(|c| lock_table.is_locked(c.key.hash));
+            self.window.truncate(first_locked.unwrap_or(self.window.len()));
         }
         for command in &self.window {
             let data = server.store.shards.data(held, command.shard);
             data.db(command.db).prefetch_bucket(command.key.slot, command.key.hash);
         }
         if self.window.is_empty() {
-            core.release();
+            executor.release();
         }
         self.window.len()
     }
 
-    /// Runs a window up to the first heavy command, and releases its locks. Answers how many ran.
+    /// Runs a window up to its first expensive command, and commits. Returns the number of commands
+    /// that ran.
     fn run_window(
         &mut self,
-        core: &mut Core,
-        conns: &mut Conns,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
         first: usize,
         count: usize,
     ) -> usize {
         if count > 1 {
-            self.prefetch(core, first);
+            self.prefetch(executor, first);
         }
-        core.stats.lock_windows.add(1);
-        let begin = core.ticks();
-        core.refresh_clock(begin);
-        let mut start = begin;
+        executor.stats.lock_windows.add(1);
+        let window_start = executor.ticks();
+        executor.refresh_clock(window_start);
+        let mut start = window_start;
         let mut out = std::mem::take(&mut self.out);
         for index in 0..count {
             let request = self.requests[first + index];
             let command = self.window[index];
-            let visit = &mut self.visits[request.visit as usize];
-            if visit.replies_from == usize::MAX {
-                visit.replies_from = out.len();
+            let pipeline = &mut self.pipelines[request.pipeline as usize];
+            if pipeline.reply_start == usize::MAX {
+                pipeline.reply_start = out.len();
             }
-            let client = &mut conns[visit.conn].client;
-            let ended = run_fast(core, client, command, &self.args(request), &mut out, start);
+            let client = &mut conns[pipeline.slot].client;
+            let ended = run_fast(executor, client, command, &self.args(request), &mut out, start);
             let Some(end) = ended else {
-                self.requests[first + index].kind = RequestKind::Heavy;
+                self.requests[first + index].kind = RequestKind::Expensive;
                 self.window.truncate(index);
                 break;
             };
             start = end;
-            if self.is_tracked && client.flags.has(ClientFlags::TRACKING) {
-                core.note_fast_read(client, command, &self.args(request));
+            if self.has_tracking_client && client.flags.has(ClientFlags::TRACKING) {
+                executor.track_fast_read(client, command, &self.args(request));
             }
             let next = self.requests[first + index + 1..first + count].first();
-            if next.is_none_or(|next| next.visit != request.visit) {
-                // CLIENT LIST tells of it.
+            if next.is_none_or(|next| next.pipeline != request.pipeline) {
+                // For `CLIENT LIST`. Only a client's last command in the window is stored.
                 client.info.last_command.store(command.command.id as u32 + 1, Ordering::Relaxed);
             }
         }
         self.out = out;
-        if !core.shared.is_empty() {
-            self.shared.append(&mut core.shared);
+        if !executor.shared_reply_parts.is_empty() {
+            self.shared.append(&mut executor.shared_reply_parts);
         }
-        core.stats.busy_ticks.add(start.wrapping_sub(begin));
-        let logged = core.logged;
-        core.commit();
-        if core.logged != logged {
-            self.note_logged(core.logged, conns, first);
+        executor.stats.busy_ticks.add(start.wrapping_sub(window_start));
+        let write_offset = executor.write_offset;
+        executor.commit();
+        if executor.write_offset != write_offset {
+            self.record_write_offsets(executor.write_offset, conns, first);
         }
-        if core.server.reach.holds_replies() {
-            self.note_reach(core, first);
+        if executor.server.durable_offset.holds_replies() {
+            self.record_hold_offsets(executor, first);
         }
         self.window.len()
     }
 
-    /// Notes where in the log stands what the clients of a window have changed, whose first request this is.
-    fn note_logged(&self, logged: u64, conns: &mut Conns, first: usize) {
+    /// Sets the last write offset of the clients that wrote in the window that starts at request
+    /// `first`.
+    fn record_write_offsets(&self, write_offset: u64, conns: &mut ConnTable, first: usize) {
         for (request, command) in self.requests[first..].iter().zip(&self.window) {
             if command.command.is_write() {
-                conns[self.visits[request.visit as usize].conn].client.logged = logged;
+                conns[self.pipelines[request.pipeline as usize].slot].client.write_offset =
+                    write_offset;
             }
         }
     }
 
-    /// Notes how far the log has to come for the replies of a window.
-    fn note_reach(&mut self, core: &Core, first: usize) {
+    /// Records the log offset that each reply of the window must wait for.
+    fn record_hold_offsets(&mut self, executor: &Executor, first: usize) {
         for (request, command) in self.requests[first..].iter().zip(&self.window) {
-            let visit = &mut self.visits[request.visit as usize];
-            visit.until = visit.until.max(core.server.reach.of_key(command.key.hash));
+            let pipeline = &mut self.pipelines[request.pipeline as usize];
+            pipeline.hold_offset = pipeline
+                .hold_offset
+                .max(executor.server.durable_offset.required_for_key(command.key.hash));
         }
     }
 
-    /// Fetches into the cache what the commands of the window will read, whose buckets are there by
-    /// now: their entries, then the first bytes of the values that lie outside of these.
-    fn prefetch(&self, core: &Core, first: usize) {
-        let shards = &core.server.store.shards;
-        // A bit for each command that has more to fetch.
+    /// Prefetches the entries of the window's keys, and then the start of values that are stored
+    /// outside their entries. The buckets have been prefetched already.
+    fn prefetch(&self, executor: &Executor, first: usize) {
+        let shards = &executor.server.store.shards;
+        // One bit for each command that has another level to prefetch.
         let mut deeper = 0u32;
         for (index, command) in self.window.iter().enumerate() {
-            let data = shards.data(&core.held, command.shard);
+            let data = shards.data(&executor.held, command.shard);
             data.db(command.db).prefetch_entry(command.key.slot, command.key.hash);
             deeper |= u32::from(command.command.spec.group != Group::String) << index;
         }
-        for depth in 0..VALUE_DEPTH {
+        for depth in 0..VALUE_PREFETCH_DEPTH {
             let mut left = std::mem::take(&mut deeper);
             while left != 0 {
                 let index = left.trailing_zeros() as usize;
@@ -759,7 +807,7 @@ impl Round {
                 let command = &self.window[index];
                 let args = self.args(self.requests[first + index]);
                 let element = element_of(command.command.spec.group, &args);
-                let db = shards.data(&core.held, command.shard).db(command.db);
+                let db = shards.data(&executor.held, command.shard).db(command.db);
                 let FastCommand { key, .. } = command;
                 let has_more = db.prefetch_value(key.slot, key.hash, depth, element);
                 deeper |= u32::from(has_more) << index;
@@ -767,19 +815,19 @@ impl Round {
         }
     }
 
-    /// Runs one request on the way that knows every case.
-    fn run_single(&mut self, core: &mut Core, conns: &mut Conns, at: usize) {
+    /// Runs one request through the general dispatch path.
+    fn run_single(&mut self, executor: &mut Executor, conns: &mut ConnTable, at: usize) {
         let request = self.requests[at];
-        if !self.is_open(conns, request) {
+        if !self.is_runnable(conns, request) {
             return;
         }
-        let visit = &mut self.visits[request.visit as usize];
-        if visit.replies_from == usize::MAX {
-            visit.replies_from = self.out.len();
+        let pipeline = &mut self.pipelines[request.pipeline as usize];
+        if pipeline.reply_start == usize::MAX {
+            pipeline.reply_start = self.out.len();
         }
-        let conn = &mut conns[visit.conn];
+        let conn = &mut conns[pipeline.slot];
         if request.spans == 0 {
-            if let Some(error) = &visit.error {
+            if let Some(error) = &pipeline.error {
                 tracing::debug!("Protocol error from client {}: {error}", conn.client.id);
                 Reply::new(&mut self.out, conn.client.resp).error(&format!("ERR {error}"));
                 conn.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
@@ -787,128 +835,148 @@ impl Round {
             return;
         }
         let mut out = std::mem::take(&mut self.out);
-        core.take_until();
-        core.is_heavy = request.kind == RequestKind::Heavy;
-        let begin = core.ticks();
-        let next = match self.take_long(at) {
-            None => process(core, &mut conn.client, &self.args(request), &mut out),
-            Some(whole) => {
+        executor.take_reply_hold_offset();
+        executor.is_expensive = request.kind == RequestKind::Expensive;
+        let start = executor.ticks();
+        let next = match self.take_large_request(at) {
+            None => process(executor, &mut conn.client, &self.args(request), &mut out),
+            Some(request_bytes) => {
                 let (first, count) = (request.first_span as usize, request.spans as usize);
-                let args = Args::new(&whole, &self.spans[first..first + count]);
-                core.request = Some(whole.clone());
-                let next = process(core, &mut conn.client, &args, &mut out);
-                core.request = None;
-                // A value may have it now; then nothing else is in it.
-                let buffer = self.visits[request.visit as usize].buffer;
-                self.stashes[buffer - 1] = whole.into_buffer().unwrap_or_default();
+                let args = Args::new(&request_bytes, &self.spans[first..first + count]);
+                executor.request_buffer = Some(request_bytes.clone());
+                let next = process(executor, &mut conn.client, &args, &mut out);
+                executor.request_buffer = None;
+                // If a value now shares the buffer, nothing is lost: no request followed this one
+                // in it.
+                let buffer = self.pipelines[request.pipeline as usize].buffer;
+                self.query_buffers[buffer - 1] = request_bytes.into_buffer().unwrap_or_default();
                 next
             }
         };
-        core.stats.busy_ticks.add(core.ticks().wrapping_sub(begin));
-        let visit = &mut self.visits[request.visit as usize];
-        visit.until = visit.until.max(core.take_until());
+        executor.stats.busy_ticks.add(executor.ticks().wrapping_sub(start));
+        let pipeline = &mut self.pipelines[request.pipeline as usize];
+        pipeline.hold_offset = pipeline.hold_offset.max(executor.take_reply_hold_offset());
         self.out = out;
-        self.shared.append(&mut core.shared);
-        self.go_on(conns, at, next);
+        self.shared.append(&mut executor.shared_reply_parts);
+        self.apply_next_action(conns, at, next);
     }
 
-    /// Takes out the buffer of a long request that ends it, for its value to share.
-    fn take_long(&mut self, at: usize) -> Option<SharedBytes> {
+    /// Takes the query buffer of a large request, so that its value can share it. Returns `None`
+    /// unless the request is the last data in that buffer.
+    fn take_large_request(&mut self, at: usize) -> Option<SharedBytes> {
         let request = self.requests[at];
-        let stash = self.visits[request.visit as usize].buffer.checked_sub(1)?;
-        let is_last = self.request_end(at) == self.stashes[stash].len();
-        (request.kind == RequestKind::Long && is_last)
-            .then(|| std::mem::take(&mut self.stashes[stash]).into())
+        let query_buffer = self.pipelines[request.pipeline as usize].buffer.checked_sub(1)?;
+        let is_last = self.request_end(at) == self.query_buffers[query_buffer].len();
+        (request.kind == RequestKind::Large && is_last)
+            .then(|| std::mem::take(&mut self.query_buffers[query_buffer]).into())
     }
 
-    /// Does what the request at `at` came to with what follows it on its connection.
-    fn go_on(&mut self, conns: &mut Conns, at: usize, next: Next) {
-        let visit = self.requests[at].visit;
+    /// Applies the result of the request at index `at` to the rest of its pipeline.
+    fn apply_next_action(&mut self, conns: &mut ConnTable, at: usize, next: NextAction) {
+        let pipeline = self.requests[at].pipeline;
         match next {
-            Next::Continue => {}
-            // The request is over; what follows it waits.
-            Next::Blocked => self.stop(conns, visit, at + 1, next),
-            Next::PutAside | Next::Paused => self.stop(conns, visit, at, next),
+            NextAction::Continue => {}
+            // The blocked request has been consumed. Only the later ones go back.
+            NextAction::Blocked => self.stop_pipeline(conns, pipeline, at + 1, next),
+            NextAction::Parked | NextAction::Paused => {
+                self.stop_pipeline(conns, pipeline, at, next)
+            }
         }
     }
 
-    /// Where the bytes of the request at `at` end in its visit's buffer.
+    /// Returns the offset in its pipeline's buffer at which the request at index `at` ends.
     fn request_end(&self, at: usize) -> usize {
-        let visit = self.requests[at].visit;
+        let pipeline = self.requests[at].pipeline;
         match self.requests.get(at + 1) {
-            Some(next) if next.visit == visit => next.start as usize,
-            _ => self.visits[visit as usize].end,
+            Some(next) if next.pipeline == pipeline => next.start as usize,
+            _ => self.pipelines[pipeline as usize].end,
         }
     }
 
-    /// Ends a visit before the request at `at`, which goes back to its connection with all that follow.
-    fn stop(&mut self, conns: &mut Conns, visit: u32, at: usize, why: Next) {
-        let index = visit as usize;
-        if self.visits[index].stopped.is_some() {
+    /// Stops a pipeline before the request at index `at`. That request and the later ones go back
+    /// to the connection's query buffer.
+    fn stop_pipeline(
+        &mut self,
+        conns: &mut ConnTable,
+        pipeline: u32,
+        at: usize,
+        reason: NextAction,
+    ) {
+        let index = pipeline as usize;
+        if self.pipelines[index].stopped.is_some() {
             return;
         }
-        self.visits[index].stopped = Some(why);
-        let Some(&first) = self.requests.get(at).filter(|request| request.visit == visit) else {
+        self.pipelines[index].stopped = Some(reason);
+        let Some(&first) = self.requests.get(at).filter(|request| request.pipeline == pipeline)
+        else {
             return;
         };
         let rest = &self.requests[at..];
-        let rest = &rest[..rest.partition_point(|request| request.visit == visit)];
+        let rest = &rest[..rest.partition_point(|request| request.pipeline == pipeline)];
         let mut bytes = Vec::new();
         if rest.iter().any(|request| self.is_inline(*request)) {
-            // What was unquoted where it lay would be split anew.
+            // Inline requests were unquoted in place and cannot be parsed again, so encode them as
+            // RESP.
             for (offset, request) in rest.iter().enumerate() {
                 if self.is_inline(*request) {
                     write_request(&mut bytes, &self.args(*request));
                 } else {
                     let range = request.start as usize..self.request_end(at + offset);
-                    bytes.extend_from_slice(&self.buffer_of(visit)[range]);
+                    bytes.extend_from_slice(&self.buffer_of(pipeline)[range]);
                 }
             }
         } else {
-            let range = first.start as usize..self.visits[index].end;
-            match self.visits[index].buffer {
-                0 => bytes.extend_from_slice(&self.arena[range]),
-                stash => {
-                    // It may be large.
-                    bytes = std::mem::take(&mut self.stashes[stash - 1]);
+            let range = first.start as usize..self.pipelines[index].end;
+            match self.pipelines[index].buffer {
+                0 => bytes.extend_from_slice(&self.input[range]),
+                query_buffer => {
+                    // Reuse the buffer instead of copying it, because it may be large.
+                    bytes = std::mem::take(&mut self.query_buffers[query_buffer - 1]);
                     bytes.truncate(range.end);
                     bytes.drain(..range.start);
                 }
             }
         }
-        let conn = &mut conns[self.visits[index].conn];
-        bytes.append(&mut conn.stash);
-        conn.stash = bytes;
+        let conn = &mut conns[self.pipelines[index].slot];
+        bytes.append(&mut conn.query_buffer);
+        conn.query_buffer = bytes;
         conn.resume = None;
     }
 
-    /// An inline request is unquoted from its start on; others begin with counts.
+    /// Returns `true` for an inline request. Its first argument is at its very start, where a RESP
+    /// request has its header.
     fn is_inline(&self, request: Request) -> bool {
         request.spans > 0 && self.spans[request.first_span as usize].start == request.start
     }
 
-    fn buffer_of(&self, visit: u32) -> &[u8] {
-        match self.visits[visit as usize].buffer {
-            0 => &self.arena,
-            stash => &self.stashes[stash - 1],
+    fn buffer_of(&self, pipeline: u32) -> &[u8] {
+        match self.pipelines[pipeline as usize].buffer {
+            0 => &self.input,
+            query_buffer => &self.query_buffers[query_buffer - 1],
         }
     }
 
-    /// Sends what there is of the replies of a visit that still has requests to run, if that is much:
-    /// a short request may have a long reply, and a pipeline many of them.
-    fn send_open(&mut self, core: &mut Core, conns: &mut Conns, open: usize) {
-        let Some(visit) = self.visits.get(open) else { return };
-        if self.is_short() || visit.replies_from == usize::MAX {
+    /// Sends the replies of a pipeline that still has requests to run, if they are large. A short
+    /// request can have a long reply, and a pipeline can have many of them.
+    fn flush_running_pipeline(
+        &mut self,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        running: usize,
+    ) {
+        let Some(pipeline) = self.pipelines.get(running) else { return };
+        if self.can_buffer_more() || pipeline.reply_start == usize::MAX {
             return;
         }
-        let until = visit.until.max(core.write_log());
-        let (from, before) = (visit.replies_from, (visit.delivered, until));
-        let conn = &mut conns[visit.conn];
-        let replies = Replies { out: &self.out, shared: &self.shared, range: from..self.out.len() };
+        let hold_offset = pipeline.hold_offset.max(executor.write_aof());
+        let (from, sent_bytes) = (pipeline.reply_start, (pipeline.sent_bytes, hold_offset));
+        let conn = &mut conns[pipeline.slot];
+        let replies =
+            ConnReplies { out: &self.out, shared: &self.shared, range: from..self.out.len() };
         let len = replies.len();
-        if conn.has_hard_limit(core) {
-            // Who may not have much is answered all that the round has for him, or nothing.
-            if conn.is_over_hard_limit(core, len) {
+        if conn.has_hard_limit(executor) {
+            // A client with a hard limit gets either all replies of the round or none.
+            if conn.is_over_hard_limit(executor, len) {
                 conn.client.set_flag(ClientFlags::CLOSE_ASAP, true);
                 self.out.truncate(from);
                 self.shared.retain(|part| part.at < from);
@@ -916,97 +984,108 @@ impl Round {
             }
             return;
         }
-        if !replies.deliver(core, conn, before) {
+        if !replies.deliver(executor, conn, sent_bytes) {
             conn.client.set_flag(ClientFlags::CLOSE_ASAP, true);
         }
-        self.visits[open].delivered += len;
+        self.pipelines[running].sent_bytes += len;
         self.out.truncate(from);
         self.shared.clear();
     }
 
-    /// Whether the replies so far may wait for more.
-    fn is_short(&self) -> bool {
+    /// Returns `true` if the replies so far are small enough to wait for more.
+    fn can_buffer_more(&self) -> bool {
         self.out.len() <= OUT_BYTES_SOFT_MAX && self.shared.is_empty()
     }
 
-    /// Where the replies of a visit lie in the output.
-    fn replies_of(&self, visit: usize) -> Range<usize> {
-        let to = self.replies_start(visit + 1);
-        self.visits[visit].replies_from.min(to)..to
+    /// Returns the range of a pipeline's replies in the output.
+    fn replies_of(&self, pipeline: usize) -> Range<usize> {
+        let to = self.replies_start(pipeline + 1);
+        self.pipelines[pipeline].reply_start.min(to)..to
     }
 
-    /// Where the replies of the visits from `visit` on start in the output.
-    fn replies_start(&self, visit: usize) -> usize {
-        let mut starts = self.visits[visit..].iter().map(|later| later.replies_from);
+    /// Returns the offset in the output at which the replies of `pipeline` and the later pipelines
+    /// start.
+    fn replies_start(&self, pipeline: usize) -> usize {
+        let mut starts = self.pipelines[pipeline..].iter().map(|later| later.reply_start);
         starts.find(|from| *from != usize::MAX).unwrap_or(self.out.len())
     }
 
-    /// Takes the replies of the visits before `until` out of the output: those of the open visit, if
-    /// any, move to the front.
-    fn drop_replies_before(&mut self, until: usize) {
-        let from = self.replies_start(until);
+    /// Removes the replies of the pipelines before `end` from the output. Those of the running
+    /// pipeline, if any, move to the front.
+    fn drop_replies_before(&mut self, end: usize) {
+        let from = self.replies_start(end);
         self.out.drain(..from);
         self.shared.retain_mut(|part| {
-            let stays = part.at >= from;
+            let is_kept = part.at >= from;
             part.at = part.at.wrapping_sub(from);
-            stays
+            is_kept
         });
-        for visit in &mut self.visits[until..] {
-            if visit.replies_from != usize::MAX {
-                visit.replies_from -= from;
+        for pipeline in &mut self.pipelines[end..] {
+            if pipeline.reply_start != usize::MAX {
+                pipeline.reply_start -= from;
             }
         }
     }
 
-    /// Sends the replies of the visits before `until`.
+    /// Sends the replies of the pipelines before `end`, after writing their changes to the AOF.
     fn send(
         &mut self,
-        core: &mut Core,
-        conns: &mut Conns,
-        until: usize,
-        outcomes: &mut Vec<Outcome>,
+        executor: &mut Executor,
+        conns: &mut ConnTable,
+        end: usize,
+        outcomes: &mut Vec<ConnOutcome>,
     ) {
-        let unwritten = core.write_log();
+        let unwritten_offset = executor.write_aof();
         self.unsent_since = None;
-        let mut is_any_lost = false;
-        for index in self.unsent..until {
+        let mut is_any_closed = false;
+        for index in self.first_unsent..end {
             let range = self.replies_of(index);
-            let visit = &self.visits[index];
-            let conn = &mut conns[visit.conn];
-            // Whoever has the reply may ask at once what was counted.
+            let pipeline = &self.pipelines[index];
+            let conn = &mut conns[pipeline.slot];
+            // Publish the count first: a client may query it as soon as it has the reply.
             conn.client.info.commands.store(conn.client.commands, Ordering::Relaxed);
-            let replies = Replies { out: &self.out, shared: &self.shared, range };
-            let lost = !replies.deliver(core, conn, (visit.delivered, visit.until.max(unwritten)));
-            is_any_lost |= lost;
-            if visit.buffer > 0 {
-                conn.give_back(std::mem::take(&mut self.stashes[visit.buffer - 1]));
-                conn.note_stash();
+            let replies = ConnReplies { out: &self.out, shared: &self.shared, range };
+            let must_close = !replies.deliver(
+                executor,
+                conn,
+                (pipeline.sent_bytes, pipeline.hold_offset.max(unwritten_offset)),
+            );
+            is_any_closed |= must_close;
+            if pipeline.buffer > 0 {
+                conn.recycle_query_buffer(std::mem::take(
+                    &mut self.query_buffers[pipeline.buffer - 1],
+                ));
+                conn.publish_query_buffer_stats();
             }
-            outcomes.push(Outcome { conn: visit.conn, stopped: visit.stopped, lost });
+            outcomes.push(ConnOutcome {
+                slot: pipeline.slot,
+                stopped: pipeline.stopped,
+                must_close,
+            });
         }
-        if until == self.visits.len() {
+        if end == self.pipelines.len() {
             self.out.clear();
             self.shared.clear();
-            if is_any_lost {
-                // Who was closed for a giant reply is not to leave it in the memory's account.
+            if is_any_closed {
+                // A huge reply for a closed client must not keep counting as used memory.
                 self.out.shrink_to(OUT_BYTES_SOFT_MAX);
             }
-        } else if until > self.unsent {
-            self.drop_replies_before(until);
+        } else if end > self.first_unsent {
+            self.drop_replies_before(end);
         }
-        self.unsent = self.unsent.max(until);
+        self.first_unsent = self.first_unsent.max(end);
     }
 }
 
-/// Replies of one connection.
-struct Replies<'a> {
+/// The replies of one connection in the round's output.
+struct ConnReplies<'a> {
     out: &'a [u8],
-    /// Strings that go out between the bytes of `out`.
+    /// Large strings to be sent between the bytes of `out`.
     shared: &'a [SharedPart],
     range: Range<usize>,
 }
 
-impl Replies<'_> {
+impl ConnReplies<'_> {
     fn parts(&self) -> impl Iterator<Item = &SharedPart> {
         self.shared.iter().filter(|part| self.range.contains(&part.at))
     }
@@ -1015,10 +1094,17 @@ impl Replies<'_> {
         self.range.len() + self.parts().map(|part| part.bytes.len()).sum::<usize>()
     }
 
-    /// Sends them, or keeps what the socket does not take. `false`: the connection is to be closed.
-    /// `before` bytes went the same way in this round: the limit is one of all that a round answers. They
-    /// leave once the log has come as far as `until`.
-    fn deliver(&self, core: &Core, conn: &mut Conn, (before, until): (usize, u64)) -> bool {
+    /// Sends the replies, and queues what the socket does not accept. Returns `false` if the
+    /// connection must be closed.
+    ///
+    /// `sent_bytes` were already sent in this round, and count towards the output limit. The
+    /// replies are held until the log is durable up to `hold_offset`.
+    fn deliver(
+        &self,
+        executor: &Executor,
+        conn: &mut Conn,
+        (sent_bytes, hold_offset): (usize, u64),
+    ) -> bool {
         if conn.client.flags.has(ClientFlags::CLOSE_ASAP) {
             return false;
         }
@@ -1026,19 +1112,19 @@ impl Replies<'_> {
             return true;
         }
         let len = self.len();
-        let all = before + len;
-        if all > REPLY_ROOM_MAX as usize && conn.is_over_hard_limit(core, all) {
+        let all = sent_bytes + len;
+        if all > REPLY_BUFFER_BYTES_MAX as usize && conn.is_over_hard_limit(executor, all) {
             return false;
         }
-        if until > 0 && until > core.server.log_reach() {
-            conn.hold_until(until);
+        if hold_offset > 0 && hold_offset > executor.server.reply_release_offset() {
+            conn.hold_until(hold_offset);
         }
-        core.stats.writes.add(1);
-        core.stats.net_output_bytes.add(len as u64);
-        conn.client.info.note_replies(len);
-        let is_there = self.send(conn).is_ok();
-        conn.note_memory(&core.server.clients);
-        is_there
+        executor.stats.writes.add(1);
+        executor.stats.net_output_bytes.add(len as u64);
+        conn.client.info.record_reply_bytes(len);
+        let is_connected = self.send(conn).is_ok();
+        conn.update_memory_usage(&executor.server.clients);
+        is_connected
     }
 
     fn send(&self, conn: &mut Conn) -> io::Result<()> {
@@ -1052,7 +1138,8 @@ impl Replies<'_> {
     }
 }
 
-/// The element that a command on one key probably names, whatever its options: it is only fetched ahead.
+/// Guesses the field or member that a single-key command accesses, ignoring its options. The result
+/// is used only for prefetching.
 #[inline]
 fn element_of<'a>(group: Group, args: &Args<'a>) -> Option<&'a [u8]> {
     match group {
@@ -1064,7 +1151,7 @@ fn element_of<'a>(group: Group, args: &Args<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// Writes a request as clients do.
+/// Encodes a request as a RESP array.
 fn write_request(to: &mut Vec<u8>, args: &Args<'_>) {
     to.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
     for arg in args.iter() {
@@ -1074,7 +1161,8 @@ fn write_request(to: &mut Vec<u8>, args: &Args<'_>) {
     }
 }
 
-/// Whether a request may run a script: EVAL, FCALL and their kin, or EXEC.
+/// Returns `true` if the command name starts like `EVAL`, `FCALL` or `EXEC`, and so may run a
+/// script.
 #[inline]
 fn is_script(bytes: &[u8], name: Span) -> bool {
     let Some(start) = bytes[..name.end as usize].get(name.start as usize..) else { return false };
@@ -1083,10 +1171,10 @@ fn is_script(bytes: &[u8], name: Span) -> bool {
     [b"eval", b"fcal", b"exec"].iter().any(|script| u32::from_le_bytes(**script) == word)
 }
 
-/// The first keys that EVAL, FCALL and their kin declare.
+/// Returns the first few keys that an `EVAL` or `FCALL` request declares.
 fn declared_keys<'a>(args: &Args<'a>) -> impl Iterator<Item = &'a [u8]> {
-    let said = args.from(2).iter().next().and_then(|count| std::str::from_utf8(count).ok());
-    let count = said.and_then(|count| count.parse::<usize>().ok()).unwrap_or(0);
-    let end = args.len().min(3 + count.min(SCRIPT_KEYS_AHEAD));
+    let numkeys = args.from(2).iter().next().and_then(|count| std::str::from_utf8(count).ok());
+    let count = numkeys.and_then(|count| count.parse::<usize>().ok()).unwrap_or(0);
+    let end = args.len().min(3 + count.min(PREFETCH_SCRIPT_KEYS_MAX));
     (3..end).map(|at| args.at(at))
 }

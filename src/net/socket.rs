@@ -1,4 +1,4 @@
-//! Stream sockets of either family behind one type, encrypted ones among them.
+//! One type for TCP, Unix and TLS sockets, and one for their listeners.
 
 use std::io::{self, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -9,7 +9,7 @@ use mio::{Interest, Registry, Token};
 use rustix::buffer::Buffer;
 use rustix::net::{RecvFlags, SendFlags};
 
-use crate::tls::{Session, Tls, Wire};
+use crate::tls::{Session, Tls, Transport};
 
 /// A connected socket.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub enum Socket {
     Tls(Box<TlsSocket>),
 }
 
-/// A TCP socket whose bytes are encrypted.
+/// A TCP socket with its TLS session.
 #[derive(Debug)]
 pub struct TlsSocket {
     pub(super) tcp: TcpStream,
@@ -27,15 +27,15 @@ pub struct TlsSocket {
 }
 
 impl TlsSocket {
-    /// As [`Session::receive`].
-    pub(super) fn receive(&mut self, max: usize, take: impl FnMut(&[u8])) -> io::Result<usize> {
-        self.session.receive(&self.tcp, max, take)
+    /// Receives and decrypts data. See [`Session::receive`].
+    pub(super) fn receive(&mut self, max: usize, on_data: impl FnMut(&[u8])) -> io::Result<usize> {
+        self.session.receive(&self.tcp, max, on_data)
     }
 }
 
-impl Wire for TcpStream {
-    fn receive(&self, room: &mut [u8]) -> io::Result<usize> {
-        Ok(rustix::net::recv(self, room, RecvFlags::empty())?.0)
+impl Transport for TcpStream {
+    fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        Ok(rustix::net::recv(self, buffer, RecvFlags::empty())?.0)
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<usize> {
@@ -45,8 +45,8 @@ impl Wire for TcpStream {
 
 impl Socket {
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        // Both directions at once: edges are reported together, so this costs no extra wake-ups
-        // and no system call when a write is short.
+        // Register both directions at once. Their edges are reported together, so this causes no
+        // extra wake-ups, and a short write needs no further system call.
         let interest = Interest::READABLE | Interest::WRITABLE;
         match self {
             Self::Tcp(socket) => socket.register(registry, token, interest),
@@ -63,7 +63,7 @@ impl Socket {
         }
     }
 
-    /// The socket of TCP, if it is one.
+    /// Returns the underlying TCP socket, or `None` for a Unix socket.
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(socket) => Some(socket),
@@ -72,15 +72,16 @@ impl Socket {
         }
     }
 
-    /// Another handle of it, for who writes to it beside its owner; none, if the bytes are encrypted.
-    pub fn plain(&self) -> Option<OwnedFd> {
+    /// Duplicates the descriptor, so that another thread can write to the socket directly. Returns
+    /// `None` for TLS or on failure.
+    pub fn try_clone_plaintext(&self) -> Option<OwnedFd> {
         match self {
             Self::Tcp(_) | Self::Unix(_) => self.as_fd().try_clone_to_owned().ok(),
             Self::Tls(_) => None,
         }
     }
 
-    /// Peer and own address as CLIENT LIST shows them.
+    /// Returns the peer and local addresses, formatted for `CLIENT LIST`.
     pub fn addresses(&self, unix_path: &str) -> (String, String) {
         let Some(socket) = self.tcp() else {
             return (format!("{unix_path}:0"), format!("{unix_path}:0"));
@@ -91,11 +92,11 @@ impl Socket {
         (show(socket.peer_addr()), show(socket.local_addr()))
     }
 
-    /// Tells the peer of the end where it could not tell it from a broken connection; the socket is closed when it is
-    /// dropped.
-    pub fn end(&mut self) {
+    /// Sends the TLS `close_notify` alert, by which the peer can tell a close from a broken
+    /// connection. The socket itself is closed on drop.
+    pub fn send_close_notify(&mut self) {
         if let Self::Tls(socket) = self {
-            socket.session.end(&socket.tcp);
+            socket.session.close(&socket.tcp);
         }
     }
 
@@ -104,14 +105,15 @@ impl Socket {
     }
 }
 
-// By the system calls themselves: libc's functions are points where a thread may be cancelled, which costs a
-// call in each direction once there is more than one thread. `recv` and `send` go to the socket at once,
-// where `read` and `write` pass through what files need: a server that does nothing else takes 2 to 4 % longer.
+// I/O uses raw system calls. The libc wrappers are thread cancellation points, which adds a call on
+// entry and on exit in a multi-threaded process. `recv` and `send` also bypass the file layer: with
+// `read` and `write`, a server that does only I/O is 2-4% slower.
 impl Socket {
-    /// Receives into what is given, which may be the room behind a vector's end. Not for encrypted sockets.
+    /// Receives into `buffer`, which may be the spare capacity of a vector. Must not be used for
+    /// TLS sockets.
     #[inline]
-    pub fn receive<B: Buffer<u8, Output = usize>>(&self, room: B) -> io::Result<usize> {
-        Ok(rustix::net::recv(self.as_fd(), room, RecvFlags::empty())?.0)
+    pub fn receive<B: Buffer<u8, Output = usize>>(&self, buffer: B) -> io::Result<usize> {
+        Ok(rustix::net::recv(self.as_fd(), buffer, RecvFlags::empty())?.0)
     }
 }
 
@@ -126,7 +128,7 @@ impl AsFd for Socket {
 }
 
 impl Write for Socket {
-    /// Who is told that the socket would block tries again with the same bytes.
+    /// After `WouldBlock`, the caller must retry with the same bytes.
     #[inline]
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         if let Self::Tls(socket) = self {
@@ -149,7 +151,8 @@ pub enum Listener {
 }
 
 impl Listener {
-    /// Has a poll tell of new connections. Several may: of those that wait, one is woken by each.
+    /// Registers the listener with a poll. If several polls are waiting, a new connection wakes
+    /// only one of them.
     #[cfg(target_os = "linux")]
     pub(super) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
         use rustix::event::epoll::{self, EventData, EventFlags};
@@ -157,7 +160,7 @@ impl Listener {
         Ok(epoll::add(registry, self, EventData::new_u64(token.0 as u64), flags)?)
     }
 
-    /// Has a poll tell of new connections. Several may, and all are woken by each.
+    /// Registers the listener with a poll. A new connection wakes all registered polls.
     #[cfg(not(target_os = "linux"))]
     pub(super) fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
         let fd = self.as_fd().as_raw_fd();
@@ -174,13 +177,13 @@ impl Listener {
             Self::Tcp(listener) | Self::Tls(listener) => listener.accept()?.0,
             Self::Unix(listener, _) => return Ok(Socket::Unix(listener.accept()?.0)),
         };
-        // Replies are gathered by us already; waiting for more would only add latency.
+        // The server batches replies itself, so Nagle's algorithm would only add latency.
         let _ = socket.set_nodelay(true);
         if matches!(self, Self::Tcp(_)) {
             return Ok(Socket::Tcp(socket));
         }
         let context = tls.context().ok_or(io::ErrorKind::ConnectionRefused)?;
-        let session = context.for_client().map_err(io::Error::other)?;
+        let session = context.accept_client().map_err(io::Error::other)?;
         Ok(Socket::Tls(Box::new(TlsSocket { tcp: socket, session })))
     }
 }

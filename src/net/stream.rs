@@ -1,4 +1,4 @@
-//! Sockets of threads that wait by tokio: links of replication, of migrations and of the cluster bus.
+//! Async sockets for the Tokio threads: replication, migration, the cluster bus and the admin port.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -10,9 +10,10 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 use super::socket::Socket;
-use crate::tls::{Context, RECEIVED_BYTES_MAX, Session, Wire};
+use crate::tls::{RECEIVED_BYTES_MAX, Session, TlsContext, Transport};
 
-/// A connected socket, encrypted or not. Whoever gives up a write before it is done has to give up the connection.
+/// A connected socket, with or without TLS. Writes are not cancellation-safe: after a cancelled
+/// write, the connection must be dropped.
 #[derive(Debug)]
 pub enum Stream {
     Tcp(TcpStream),
@@ -20,19 +21,19 @@ pub enum Stream {
     Tls(Box<TlsStream>),
 }
 
-/// An encrypted one.
+/// A TCP stream with its TLS session.
 #[derive(Debug)]
 pub struct TlsStream {
     tcp: TcpStream,
     session: Session,
-    /// Decrypted, and not read yet, from `read` on.
+    /// Decrypted data. The bytes from `read_pos` on have not been read yet.
     decrypted: Vec<u8>,
-    read: usize,
+    read_pos: usize,
 }
 
-impl Wire for TcpStream {
-    fn receive(&self, room: &mut [u8]) -> io::Result<usize> {
-        self.try_read(room)
+impl Transport for TcpStream {
+    fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.try_read(buffer)
     }
 
     fn send(&self, bytes: &[u8]) -> io::Result<usize> {
@@ -41,42 +42,44 @@ impl Wire for TcpStream {
 }
 
 impl Stream {
-    /// Goes on with a socket of an event loop.
+    /// Converts a socket taken from an event loop, keeping its TLS state.
     pub fn from_socket(socket: Socket) -> io::Result<Self> {
         Ok(match socket {
             Socket::Tcp(socket) => Self::Tcp(TcpStream::from_std(socket.into())?),
             Socket::Unix(socket) => Self::Unix(UnixStream::from_std(socket.into())?),
             Socket::Tls(mut socket) => {
-                socket.session.hand_over();
+                socket.session.reset_pending_write();
                 let tcp = TcpStream::from_std(socket.tcp.into())?;
                 Self::Tls(Box::new(TlsStream::new(tcp, socket.session)))
             }
         })
     }
 
-    /// A connection that we have opened to `host`: with a context it is encrypted from now on.
-    pub async fn calling(
+    /// Wraps an outgoing connection to `host`. If `tls` is set, performs the client side of the
+    /// handshake.
+    pub async fn connect(
         socket: TcpStream,
         host: &str,
-        tls: Option<Arc<Context>>,
+        tls: Option<Arc<TlsContext>>,
     ) -> io::Result<Self> {
         let Some(tls) = tls else { return Ok(Self::Tcp(socket)) };
-        TlsStream::new(socket, tls.calling(host).map_err(io::Error::other)?).greet().await
+        TlsStream::new(socket, tls.connect(host).map_err(io::Error::other)?).handshake().await
     }
 
-    /// As [`Stream::calling`], for the called end on the admin port.
-    pub async fn called_by_admin(socket: TcpStream, tls: Option<Arc<Context>>) -> io::Result<Self> {
+    /// Wraps an incoming connection on the admin port. If `tls` is set, performs the server side of
+    /// the handshake.
+    pub async fn accept_admin(socket: TcpStream, tls: Option<Arc<TlsContext>>) -> io::Result<Self> {
         let Some(tls) = tls else { return Ok(Self::Tcp(socket)) };
-        TlsStream::new(socket, tls.for_admin().map_err(io::Error::other)?).greet().await
+        TlsStream::new(socket, tls.accept_admin().map_err(io::Error::other)?).handshake().await
     }
 
-    /// As [`Stream::calling`], for the called end on the cluster bus.
-    pub async fn called_by_node(socket: TcpStream, tls: Option<Arc<Context>>) -> io::Result<Self> {
+    /// Like [`Stream::accept_admin`], for the cluster bus.
+    pub async fn accept_node(socket: TcpStream, tls: Option<Arc<TlsContext>>) -> io::Result<Self> {
         let Some(tls) = tls else { return Ok(Self::Tcp(socket)) };
-        TlsStream::new(socket, tls.for_node().map_err(io::Error::other)?).greet().await
+        TlsStream::new(socket, tls.accept_node().map_err(io::Error::other)?).handshake().await
     }
 
-    /// What encrypts it, if anything does.
+    /// Returns the TLS session, if any.
     pub fn session(&self) -> Option<&Session> {
         match self {
             Self::Tcp(_) | Self::Unix(_) => None,
@@ -84,7 +87,7 @@ impl Stream {
         }
     }
 
-    /// The socket of TCP, if it is one.
+    /// Returns the underlying TCP socket, or `None` for a Unix socket.
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(socket) => Some(socket),
@@ -106,26 +109,29 @@ impl AsRawFd for Stream {
 
 impl TlsStream {
     fn new(tcp: TcpStream, session: Session) -> Self {
-        Self { tcp, session, decrypted: Vec::new(), read: 0 }
+        Self { tcp, session, decrypted: Vec::new(), read_pos: 0 }
     }
 
-    /// Ends with the handshake.
-    async fn greet(mut self) -> io::Result<Stream> {
+    /// Completes the TLS handshake.
+    async fn handshake(mut self) -> io::Result<Stream> {
         loop {
             let Self { tcp, session, decrypted, .. } = &mut self;
-            let take = |part: &[u8]| decrypted.extend_from_slice(part);
-            match session.receive(tcp, RECEIVED_BYTES_MAX, take) {
+            let on_data = |part: &[u8]| decrypted.extend_from_slice(part);
+            match session.receive(tcp, RECEIVED_BYTES_MAX, on_data) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
             }
-            if !session.is_greeting() {
+            if !session.is_handshake_pending() {
                 return Ok(Stream::Tls(Box::new(self)));
             }
-            let sends = session.has_unsent();
-            let interest =
-                if sends { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
+            let wants_write = session.has_unsent();
+            let interest = if wants_write {
+                Interest::READABLE | Interest::WRITABLE
+            } else {
+                Interest::READABLE
+            };
             tcp.ready(interest).await?;
         }
     }
@@ -133,20 +139,20 @@ impl TlsStream {
     fn poll_read(
         &mut self,
         cx: &mut TaskContext<'_>,
-        room: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.read < self.decrypted.len() {
-            self.read += put(&self.decrypted[self.read..], room);
-            if self.read == self.decrypted.len() {
-                // Most connections are silent for most of the time.
-                (self.decrypted, self.read) = (Vec::new(), 0);
+        if self.read_pos < self.decrypted.len() {
+            self.read_pos += copy_into(&self.decrypted[self.read_pos..], buffer);
+            if self.read_pos == self.decrypted.len() {
+                // Free the buffer, because most connections are idle most of the time.
+                (self.decrypted, self.read_pos) = (Vec::new(), 0);
             }
             return Poll::Ready(Ok(()));
         }
         let Self { tcp, session, decrypted, .. } = self;
         loop {
             let received = session.receive(tcp, RECEIVED_BYTES_MAX, |part| {
-                decrypted.extend_from_slice(&part[put(part, room)..]);
+                decrypted.extend_from_slice(&part[copy_into(part, buffer)..]);
             });
             match received {
                 Ok(_) => return Poll::Ready(Ok(())),
@@ -170,16 +176,16 @@ impl TlsStream {
     }
 }
 
-/// Puts as much of `bytes` into the room as fits; answers how much that is.
-fn put(bytes: &[u8], room: &mut ReadBuf<'_>) -> usize {
-    let len = bytes.len().min(room.remaining());
-    room.put_slice(&bytes[..len]);
+/// Copies as much of `bytes` into `buffer` as fits. Returns the number of bytes copied.
+fn copy_into(bytes: &[u8], buffer: &mut ReadBuf<'_>) -> usize {
+    let len = bytes.len().min(buffer.remaining());
+    buffer.put_slice(&bytes[..len]);
     len
 }
 
 impl Drop for TlsStream {
     fn drop(&mut self) {
-        self.session.end(&self.tcp);
+        self.session.close(&self.tcp);
     }
 }
 
@@ -187,12 +193,12 @@ impl AsyncRead for Stream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut TaskContext<'_>,
-        room: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Self::Tcp(socket) => Pin::new(socket).poll_read(cx, room),
-            Self::Unix(socket) => Pin::new(socket).poll_read(cx, room),
-            Self::Tls(socket) => socket.poll_read(cx, room),
+            Self::Tcp(socket) => Pin::new(socket).poll_read(cx, buffer),
+            Self::Unix(socket) => Pin::new(socket).poll_read(cx, buffer),
+            Self::Tls(socket) => socket.poll_read(cx, buffer),
         }
     }
 }
@@ -210,7 +216,7 @@ impl AsyncWrite for Stream {
         }
     }
 
-    /// What was written has left already.
+    /// Completed writes are not buffered, so there is nothing to flush.
     fn poll_flush(self: Pin<&mut Self>, _: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -220,7 +226,7 @@ impl AsyncWrite for Stream {
             Self::Tcp(socket) => Pin::new(socket).poll_shutdown(cx),
             Self::Unix(socket) => Pin::new(socket).poll_shutdown(cx),
             Self::Tls(socket) => {
-                socket.session.end(&socket.tcp);
+                socket.session.close(&socket.tcp);
                 Pin::new(&mut socket.tcp).poll_shutdown(cx)
             }
         }

@@ -1,80 +1,82 @@
-//! Those who read the log, each from its own place on.
+//! Readers of the log, each with its own position.
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use super::Oplog;
-use super::spill::Bytes;
+use super::spill::Chunk;
 use crate::types::SharedBytes;
 
-/// Readers get a copy of what is less, so that the log does not fall to crumbs.
-const CRUMB_BYTES: usize = 16 * 1024;
+/// A reader copies from an open chunk smaller than this instead of closing it, which avoids many
+/// tiny chunks.
+const CLOSE_CHUNK_BYTES_MIN: usize = 16 * 1024;
 
-/// What the log knows of a reader.
-pub(super) struct Seat {
-    /// All before this offset has been read.
+/// The state that a reader shares with the log.
+pub(super) struct ReaderState {
+    /// All data before this offset has been read.
     pub(super) position: AtomicU64,
-    /// The reader rests, and is called when there is more.
-    is_resting: AtomicBool,
-    /// What comes next in the log does not follow what was read.
+    /// The reader is waiting to be woken when more data arrives.
+    is_idle: AtomicBool,
+    /// The log no longer contains the data that follows `position`.
     pub(super) is_cut_off: AtomicBool,
-    pub(super) call: Box<dyn Fn() + Send + Sync>,
+    pub(super) waker: Box<dyn Fn() + Send + Sync>,
 }
 
-impl Seat {
-    pub(super) fn new(offset: u64, call: impl Fn() + Send + Sync + 'static) -> Self {
+impl ReaderState {
+    pub(super) fn new(offset: u64, waker: impl Fn() + Send + Sync + 'static) -> Self {
         Self {
             position: AtomicU64::new(offset),
-            is_resting: AtomicBool::new(false),
+            is_idle: AtomicBool::new(false),
             is_cut_off: AtomicBool::new(false),
-            call: Box::new(call),
+            waker: Box::new(waker),
         }
     }
 
-    /// Calls the reader if it rests.
+    /// Wakes the reader if it is idle.
     pub(super) fn wake(&self) {
-        if self.is_resting.load(Ordering::SeqCst) && self.is_resting.swap(false, Ordering::SeqCst) {
-            (self.call)();
+        if self.is_idle.load(Ordering::SeqCst) && self.is_idle.swap(false, Ordering::SeqCst) {
+            (self.waker)();
         }
     }
 }
 
-impl fmt::Debug for Seat {
+impl fmt::Debug for ReaderState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Seat({})", self.position.load(Ordering::Relaxed))
+        write!(f, "ReaderState({})", self.position.load(Ordering::Relaxed))
     }
 }
 
-/// One who reads the log from its place on.
+/// A cursor into the log. Unread data is retained while it exists.
 #[derive(Debug)]
 pub struct Reader {
     log: Arc<Oplog>,
-    seat: Arc<Seat>,
+    state: Arc<ReaderState>,
 }
 
 impl Reader {
-    pub(super) fn new(log: Arc<Oplog>, seat: Arc<Seat>) -> Self {
-        Self { log, seat }
+    pub(super) fn new(log: Arc<Oplog>, state: Arc<ReaderState>) -> Self {
+        Self { log, state }
     }
 
-    /// The offset of what is read next.
+    /// Returns the offset of the next byte to read.
     pub fn position(&self) -> u64 {
-        self.seat.position.load(Ordering::Relaxed)
+        self.state.position.load(Ordering::Relaxed)
     }
 
-    /// Where the log ends for this reader.
+    /// Returns the end offset of the log, or the reader's position if it has been cut off.
     pub fn end(&self) -> u64 {
         if self.is_cut_off() { self.position() } else { self.log.end() }
     }
 
-    /// Whether nothing can follow what was read: another log is kept now.
+    /// Returns `true` if the reader cannot continue, because the log was restarted or its unread
+    /// data was lost.
     pub fn is_cut_off(&self) -> bool {
-        self.seat.is_cut_off.load(Ordering::Acquire)
+        self.state.is_cut_off.load(Ordering::Acquire)
     }
 
-    /// Reads on: everything that is there, up to about `max` bytes. It is kept until the next call. Nothing: there is
-    /// no more, or never will be.
+    /// Reads the available data, up to about `max` bytes. Returns an empty vector if there is no
+    /// new data or the reader has been cut off.
     pub fn read(&mut self, max: usize) -> Vec<SharedBytes> {
         let mut tail = self.log.tail.lock();
         if self.is_cut_off() {
@@ -87,8 +89,8 @@ impl Reader {
             if bytes >= max {
                 break;
             }
-            let read = chunk.len() - (end - position) as usize;
-            let part = chunk.part(read, max - bytes);
+            let skip = chunk.len() - (end - position) as usize;
+            let part = chunk.slice(skip, max - bytes);
             bytes += part.len();
             position += part.len() as u64;
             parts.push(part);
@@ -97,46 +99,49 @@ impl Reader {
             }
         }
         if bytes < max && position >= tail.closed_end && position < tail.end() {
-            let read = (position - tail.closed_end) as usize;
-            if tail.open.len() < CRUMB_BYTES {
-                parts.push(Bytes::Memory(tail.open[read..].to_vec().into()));
+            let skip = (position - tail.closed_end) as usize;
+            if tail.open_chunk.len() < CLOSE_CHUNK_BYTES_MIN {
+                parts.push(Chunk::Memory(tail.open_chunk[skip..].to_vec().into()));
             } else {
                 tail.close_chunk();
-                let (_, chunk) = tail.chunks.back().expect("it was just closed");
-                parts.push(chunk.part(read, usize::MAX));
+                let (_, chunk) = tail.chunks.back().expect("a chunk was just closed");
+                parts.push(chunk.slice(skip, usize::MAX));
             }
             position = tail.end();
         }
         drop(tail);
-        // Whoever changes data does not wait for the disk.
-        let parts: Result<Vec<_>, _> = parts.into_iter().map(Bytes::fetch).collect();
+        // Read spilled chunks after unlocking, so that writers never wait for the disk.
+        let parts: Result<Vec<_>, _> = parts.into_iter().map(Chunk::load).collect();
         match parts {
             Ok(parts) => {
-                self.seat.position.store(position, Ordering::Release);
+                self.state.position.store(position, Ordering::Release);
                 parts
             }
             Err(error) => {
-                tracing::warn!("The log cannot be read from the disk: {error}");
-                self.seat.is_cut_off.store(true, Ordering::Release);
+                tracing::warn!(
+                    "Failed to read the replication buffer from its spill file: {error}"
+                );
+                self.state.is_cut_off.store(true, Ordering::Release);
                 Vec::new()
             }
         }
     }
 
-    /// Says that the reader goes to rest, until it is called. `false`: there is more already.
-    pub fn rest(&self) -> bool {
-        self.seat.is_resting.store(true, Ordering::SeqCst);
+    /// Marks the reader as idle, so that it is woken when data arrives. Returns `false` if data is
+    /// already available.
+    pub fn try_sleep(&self) -> bool {
+        self.state.is_idle.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
         if self.end() == self.position() {
             return true;
         }
-        self.seat.is_resting.store(false, Ordering::SeqCst);
+        self.state.is_idle.store(false, Ordering::SeqCst);
         false
     }
 }
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.log.readers.lock().retain(|seat| !Arc::ptr_eq(seat, &self.seat));
+        self.log.readers.lock().retain(|other| !Arc::ptr_eq(other, &self.state));
     }
 }

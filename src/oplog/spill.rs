@@ -10,12 +10,12 @@ use crate::types::SharedBytes;
 
 /// A chunk of the log, in memory or in a spill file.
 #[derive(Debug, Clone)]
-pub(super) enum Bytes {
+pub(super) enum Chunk {
     Memory(SharedBytes),
     Disk(Extent),
 }
 
-impl Bytes {
+impl Chunk {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.len(),
@@ -23,7 +23,7 @@ impl Bytes {
         }
     }
 
-    /// Bytes of memory that it takes.
+    /// Returns the memory used by the chunk, in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.heap_bytes(),
@@ -31,16 +31,16 @@ impl Bytes {
         }
     }
 
-    /// The bytes from `from` on; of those on the disk no more than `max`.
-    pub(super) fn part(&self, from: usize, max: usize) -> Self {
+    /// Returns the bytes starting at `from`. `max` limits the length only for a chunk on disk.
+    pub(super) fn slice(&self, from: usize, max: usize) -> Self {
         match self {
             Self::Memory(bytes) => Self::Memory(bytes.slice(from..bytes.len())),
             Self::Disk(extent) => Self::Disk(extent.slice(from, max)),
         }
     }
 
-    /// Has them in memory.
-    pub(super) fn fetch(self) -> io::Result<SharedBytes> {
+    /// Returns the bytes, reading them from disk if necessary.
+    pub(super) fn load(self) -> io::Result<SharedBytes> {
         match self {
             Self::Memory(bytes) => Ok(bytes),
             Self::Disk(extent) => Ok(extent.read()?.into()),
@@ -54,18 +54,18 @@ impl Tail {
         (self.end() - self.start - on_disk, on_disk)
     }
 
-    /// The index, end offset and bytes of the oldest closed chunk that is in memory.
+    /// Returns the index, end offset and bytes of the oldest closed chunk that is in memory.
     fn oldest_in_memory(&self) -> Option<(usize, u64, SharedBytes)> {
         let index = self.chunks.partition_point(|(end, _)| *end <= self.spilled_end);
         match self.chunks.get(index)? {
-            (end, Bytes::Memory(bytes)) => Some((index, *end, bytes.clone())),
-            (_, Bytes::Disk(_)) => None,
+            (end, Chunk::Memory(bytes)) => Some((index, *end, bytes.clone())),
+            (_, Chunk::Disk(_)) => None,
         }
     }
 }
 
 impl Oplog {
-    /// Bytes that are kept in memory, and on the disk.
+    /// Returns the retained bytes in memory and on disk.
     pub fn sizes(&self) -> (u64, u64) {
         self.tail.lock().sizes()
     }
@@ -76,7 +76,7 @@ impl Oplog {
         self.spill_and_account(memory_max, offset_max, area, |free| free())
     }
 
-    /// As [`Oplog::spill`]. Each release of memory, but no disk write, runs inside `account`.
+    /// Like [`Oplog::spill`]. Each release of memory, but no disk write, runs inside `account`.
     pub fn spill_and_account(
         &self,
         memory_max: u64,
@@ -99,7 +99,7 @@ impl Oplog {
                 if let Some((index, end, current)) = tail.oldest_in_memory()
                     && current.as_ptr() == bytes.as_ptr()
                 {
-                    tail.chunks[index].1 = Bytes::Disk(extent);
+                    tail.chunks[index].1 = Chunk::Disk(extent);
                     tail.chunk_bytes -= bytes.heap_bytes();
                     tail.spilled_end = end;
                     self.publish(&tail);
@@ -121,17 +121,19 @@ mod tests {
 
     use super::*;
 
-    /// Wherever the bytes lie, and however little is read at a time, a reader reads all of them in their order.
+    /// A reader receives all bytes in order, whether they are in memory or on disk.
     #[test]
-    fn a_slow_reader_finds_on_the_disk_what_it_lacks() {
+    fn slow_reader_reads_spilled_chunks() {
         let oplog = Arc::new(Oplog::default());
-        let mut reader = oplog.read_from(0, || {}).expect("the beginning is there");
+        let mut reader = oplog.read_from(0, || {}).expect("offset 0 is retained");
         let (mut expected, mut seen) = (Vec::new(), Vec::new());
         for n in 0..200_000u32 {
             oplog.append_raw(&n.to_le_bytes().repeat(10));
             expected.extend(n.to_le_bytes().repeat(10));
             if n % 10_000 == 0 {
-                oplog.spill(1 << 20, u64::MAX, &SpillArea::for_test(0)).expect("the disk takes it");
+                oplog
+                    .spill(1 << 20, u64::MAX, &SpillArea::for_test(0))
+                    .expect("the spill succeeds");
                 reader.read(100_000).iter().for_each(|part| seen.extend_from_slice(part));
             }
         }
@@ -147,18 +149,18 @@ mod tests {
         }
         assert!(seen == expected, "{} of {} bytes", seen.len(), expected.len());
         oplog.trim(0);
-        assert_eq!(oplog.sizes().1, 0, "nobody needs it any more");
+        assert_eq!(oplog.sizes().1, 0, "no reader needs the spill files");
     }
 
     /// The AOF writer is a reader at `offset_max`: it must never depend on a spill file.
     #[test]
-    fn discarding_spill_files_cuts_off_only_the_readers_that_need_them() {
+    fn discarding_spill_files_cuts_off_only_their_readers() {
         let oplog = Arc::new(Oplog::default());
         let mut replica = oplog.read_from(0, || {}).expect("the log starts there");
         oplog.append_raw(&vec![1; 1_000_000]);
         let mut aof = oplog.read_from(1_000_000, || {}).expect("the log ends there");
         oplog.append_raw(&vec![2; 1_000_000]);
-        oplog.spill(0, aof.position(), &SpillArea::for_test(0)).expect("the disk has room");
+        oplog.spill(0, aof.position(), &SpillArea::for_test(0)).expect("the spill succeeds");
         assert!((500_000..=1_000_000).contains(&oplog.sizes().1), "{:?}", oplog.sizes());
 
         oplog.discard_spilled();

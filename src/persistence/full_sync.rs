@@ -15,14 +15,16 @@ use std::time::Duration;
 use parking_lot::MutexGuard;
 
 use super::aof;
-use super::load::{self, LoadError, Loaded, Manner, Staged, Target, Told, behind_gate};
-use super::save::{Reason, Synced};
+use super::load::{
+    self, LoadError, LoadMode, LoadOptions, LoadStats, RdbInfo, StagedLoad, run_exclusive,
+};
+use super::save::{IncrementalFsyncFile, SaveKind};
 use crate::config::DisklessLoad;
-use crate::dispatch::Core;
+use crate::dispatch::Executor;
 use crate::scripting::functions::Registry;
-use crate::server::{PauseFor, PauseKind, Server};
-use crate::shard::Release;
-use crate::sys::{allocator, error_text, sync_folder, unix_ms};
+use crate::server::{PauseKind, PausePurpose, Server};
+use crate::shard::WakeSet;
+use crate::sys::{allocator, error_text, sync_parent_dir, unix_ms};
 
 /// How often a waiting synchronization checks its condition and for shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -49,13 +51,13 @@ pub struct FullSync<'a> {
 }
 
 impl<'a> FullSync<'a> {
-    /// Replaces the data set with the snapshot in `source`, and persists it. `adopt` is called with
-    /// every shard held at the moment the new data set becomes visible.
+    /// Replaces the data set with the snapshot in `source`, and persists it. `adopt` is called
+    /// under the global barrier at the moment the new data set becomes visible.
     pub fn run(
         self,
         mut source: impl Read,
-        adopt: impl FnOnce(&mut Core, Told) + Send + 'static,
-    ) -> Result<Loaded, LoadError> {
+        adopt: impl FnOnce(&mut Executor, RdbInfo) + Send + 'static,
+    ) -> Result<LoadStats, LoadError> {
         let Server { config, persistence, replication, .. } = &**self.server;
         let mode = config.repl_diskless_load.get();
         let is_empty = self.is_data_set_empty()?;
@@ -66,15 +68,15 @@ impl<'a> FullSync<'a> {
                 Some(self.receive_to_disk(&mut source, is_empty)?)
             }
         };
-        let _loading = persistence.loads.lock();
+        let _loading = persistence.load_lock.lock();
         if !replication.is_current(self.generation) {
-            return Err(LoadError::Unwanted);
+            return Err(LoadError::Cancelled);
         }
         let bytes_total = received.as_ref().map_or(self.bytes_total, |file| file.len);
         let load = || {
             if mode == DisklessLoad::Swapdb {
-                replication.loads_beside.store(self.is_same_history, Ordering::Relaxed);
-                persistence.begin_loading(bytes_total, false);
+                replication.is_async_loading.store(self.is_same_history, Ordering::Relaxed);
+                persistence.start_loading(bytes_total, false);
             } else {
                 self.discard_data_set(bytes_total)?;
             }
@@ -82,7 +84,7 @@ impl<'a> FullSync<'a> {
             let (staged, file) = match received {
                 Some(file) => {
                     let source = File::open(&file.path).map_err(LoadError::TempFile)?;
-                    (load::stage(self.server, source, self.manner(bytes_total))?, Some(file))
+                    (load::stage(self.server, source, self.load_options(bytes_total))?, Some(file))
                 }
                 None => self.load_from_socket(source)?,
             };
@@ -90,57 +92,60 @@ impl<'a> FullSync<'a> {
         };
         let result = load();
         persistence.end_loading();
-        self.server.end_pause(PauseFor::ShortLoad);
-        replication.loads_beside.store(false, Ordering::Relaxed);
+        self.server.end_pause(PausePurpose::ShortLoad);
+        replication.is_async_loading.store(false, Ordering::Relaxed);
         result
     }
 
-    fn manner(self, bytes_total: u64) -> Manner {
-        Manner {
-            target: Target::Beside,
+    fn load_options(self, bytes_total: u64) -> LoadOptions {
+        LoadOptions {
+            mode: LoadMode::Replace,
             bytes_total,
             // The primary decides when keys expire.
-            drops_expired: false,
-            link: Some(self.generation),
+            drop_expired: false,
+            link_generation: Some(self.generation),
         }
     }
 
     fn is_data_set_empty(self) -> Result<bool, LoadError> {
         let (sender, has_keys) = channel();
-        behind_gate(self.server, move |core| {
-            let databases = core.server.store.databases();
-            let keyspace = core.keyspace(0);
+        run_exclusive(self.server, move |executor| {
+            let databases = executor.server.store.databases();
+            let keyspace = executor.keyspace(0);
             let _ = sender.send((0..databases).any(|db| keyspace.db_len(db) > 0));
         })?;
         let has_functions = self.server.scripting.functions.get().function_count() > 0;
         Ok(!has_keys.recv().unwrap_or(true) && !has_functions)
     }
 
-    /// Writes the whole snapshot to a temporary file and verifies it on the way.
+    /// Writes the whole snapshot to a temporary file, verifying it as it arrives.
     fn receive_to_disk(self, source: impl Read, is_empty: bool) -> Result<TempFile, LoadError> {
         tracing::info!("PRIMARY <-> REPLICA sync: Receiving the RDB from the primary to disk");
         let file = TempFile::create(self.server).map_err(LoadError::TempFile)?;
         let mut tee = Tee { source, file: Ok(file), is_file_required: true };
-        // Without data to lose, the load itself is verification enough for the values.
+        // If there is no data to lose, the values are verified only by the load itself.
         let decoded_bytes_max = match is_empty {
             true => 0,
             false => DECODED_BYTES_MIN.max(self.server.accounting.used() / 100) as usize,
         };
-        let len = load::verify(self.server, &mut tee, self.manner(0), decoded_bytes_max);
+        let len = load::verify(self.server, &mut tee, self.load_options(0), decoded_bytes_max);
         // A write error is the cause of the read error that it produced.
         let file = tee.file.map_err(LoadError::TempFile)?;
         file.complete(len?).map_err(LoadError::TempFile)
     }
 
     /// Loads the snapshot as it arrives. If persistence is configured, also returns a copy on disk.
-    fn load_from_socket(self, source: impl Read) -> Result<(Staged, Option<TempFile>), LoadError> {
-        let manner = self.manner(self.bytes_total);
+    fn load_from_socket(
+        self,
+        source: impl Read,
+    ) -> Result<(StagedLoad, Option<TempFile>), LoadError> {
+        let options = self.load_options(self.bytes_total);
         if !self.is_persistent() {
-            return Ok((load::stage(self.server, source, manner)?, None));
+            return Ok((load::stage(self.server, source, options)?, None));
         }
         let mut tee = Tee { source, file: TempFile::create(self.server), is_file_required: false };
-        let staged = load::stage(self.server, &mut tee, manner)?;
-        let file = tee.file.and_then(|file| file.complete(staged.loaded.bytes));
+        let staged = load::stage(self.server, &mut tee, options)?;
+        let file = tee.file.and_then(|file| file.complete(staged.stats.bytes));
         let file = file.inspect_err(|error| {
             tracing::warn!("Failed to copy the primary's RDB to disk: {}", error_text(error));
         });
@@ -157,25 +162,35 @@ impl<'a> FullSync<'a> {
         let server = self.server;
         let files = self.stop_snapshots()?;
         tracing::info!("PRIMARY <-> REPLICA sync: Flushing old data");
-        load::replace_all(server, true, Some(self.generation), Registry::default(), move |core| {
-            // This includes snapshots of unknown length.
-            if bytes_total <= SHORT_LOAD_BYTES {
-                let until_ms = unix_ms() + SHORT_LOAD_MS;
-                core.server.pause.hold_until(PauseFor::ShortLoad, PauseKind::All, until_ms);
-            }
-            core.server.persistence.begin_loading(bytes_total, true);
-            core.server.replication.note_data_discarded();
-            core.stats.dirty.add(1);
-            if let Some(cluster) = &core.server.cluster {
-                cluster.note(|cluster, _| cluster.forget_data());
-            }
-        })?;
+        load::replace_all(
+            server,
+            true,
+            Some(self.generation),
+            Registry::default(),
+            move |executor| {
+                // This includes snapshots of unknown length.
+                if bytes_total <= SHORT_LOAD_BYTES {
+                    let until_ms = unix_ms() + SHORT_LOAD_MS;
+                    executor.server.pause.set_until(
+                        PausePurpose::ShortLoad,
+                        PauseKind::All,
+                        until_ms,
+                    );
+                }
+                executor.server.persistence.start_loading(bytes_total, true);
+                executor.server.replication.mark_data_discarded();
+                executor.stats.dirty.add(1);
+                if let Some(cluster) = &executor.server.cluster {
+                    cluster.with_deferred_save(|cluster, _| cluster.on_data_discarded());
+                }
+            },
+        )?;
         // If the load fails and an operator promotes this server, its writes must not be appended
         // to the AOF of the old data set.
-        aof::rewrite::end(server);
+        aof::rewrite::stop_appending(server);
         drop(files);
         // The worker queues the old tables for freeing only after it has reported the flush.
-        behind_gate(server, |_| {})?;
+        run_exclusive(server, |_| {})?;
         self.poll(|| (server.lazy_free.pending() == 0).then_some(()))?;
         // The allocator would keep the pages for seconds, in arenas that the load may not use.
         allocator::purge();
@@ -185,29 +200,29 @@ impl<'a> FullSync<'a> {
     /// Makes the loaded data set visible and replaces the files of the old one.
     fn activate(
         self,
-        staged: Staged,
+        staged: StagedLoad,
         file: Option<TempFile>,
-        adopt: impl FnOnce(&mut Core, Told) + Send + 'static,
-    ) -> Result<Loaded, LoadError> {
+        adopt: impl FnOnce(&mut Executor, RdbInfo) + Send + 'static,
+    ) -> Result<LoadStats, LoadError> {
         let server = self.server;
         let _files = self.stop_snapshots()?;
         // With `swapdb`, REPLICAOF NO ONE can arrive before the new AOF is open.
-        server.pause.hold(PauseFor::AofSwitch, PauseKind::Write);
-        let keys = staged.loaded.keys;
-        let result = staged.activate(server, move |core, told| {
-            core.server.replication.note_data_discarded();
+        server.pause.acquire(PausePurpose::AofSwitch, PauseKind::Write);
+        let keys = staged.stats.keys;
+        let result = staged.activate(server, move |executor, info| {
+            executor.server.replication.mark_data_discarded();
             // The save points cover the new data unless the snapshot becomes the dump.
-            core.stats.dirty.add(keys.max(1));
-            adopt(core, told);
+            executor.stats.dirty.add(keys.max(1));
+            adopt(executor, info);
         });
         if result.is_ok() {
-            aof::rewrite::end(server);
-            server.reach.restart(server.oplog.end());
+            aof::rewrite::stop_appending(server);
+            server.durable_offset.restart(server.oplog.end());
             self.persist(file);
-            server.replication.note_sync_complete();
+            server.replication.mark_sync_complete();
         }
-        server.pause.release(PauseFor::AofSwitch);
-        server.tell(Release::ALL);
+        server.pause.release(PausePurpose::AofSwitch);
+        server.wake(WakeSet::ALL);
         result
     }
 
@@ -218,7 +233,7 @@ impl<'a> FullSync<'a> {
         let config = &server.config;
         let uses_aof = config.appendonly.get();
         let result = file.map(|file| match uses_aof {
-            true => aof::start::begin_with_base(server, &file.path),
+            true => aof::start::start_with_base(server, &file.path),
             false => self.install_dump(&file),
         });
         if let Some(Err(error)) = &result {
@@ -227,16 +242,16 @@ impl<'a> FullSync<'a> {
             tracing::warn!("Failed to install the primary's RDB as the {role}: {error}");
         }
         let is_installed = matches!(result, Some(Ok(())));
-        // A file that loads only with these settings is replaced by one of our own.
-        let may_be_foreign = config.rdb_skip_module_aux.get() || server.takes_newer_rdb();
+        // A file that loads only with these settings is replaced by one that this server writes.
+        let may_be_foreign = config.rdb_skip_module_aux.get() || server.accepts_newer_rdb();
         let is_foreign = may_be_foreign && (uses_aof || self.dump_path().exists());
         server.persistence.has_foreign_file.store(is_foreign, Ordering::Relaxed);
         if uses_aof && !(is_installed && config.aof_use_rdb_preamble.get() && !may_be_foreign) {
             // If a cancelled rewrite is still queued, the cron starts this one.
-            let _ = server.begin_rewrite();
+            let _ = server.start_rewrite();
         } else if is_foreign {
             // A save that is already queued has the same effect.
-            let _ = server.begin_save(Reason::Background, |_| {}, |_, _| {});
+            let _ = server.start_save(SaveKind::Background, |_| {}, |_, _| {});
         }
     }
 
@@ -253,8 +268,8 @@ impl<'a> FullSync<'a> {
         if (server.config.rdb_del_sync_files.get() || server.is_cluster) && !self.is_persistent() {
             return fs::remove_file(&path);
         }
-        sync_folder(&path)?;
-        server.persistence.saves.note_saved(server.total(|core| core.dirty.get()));
+        sync_parent_dir(&path)?;
+        server.persistence.saves.mark_saved(server.total(|worker| worker.dirty.get()));
         Ok(())
     }
 
@@ -264,11 +279,11 @@ impl<'a> FullSync<'a> {
         let server = self.server;
         self.poll(|| {
             if server.replication.is_current(self.generation) {
-                server.replication.drop_replicas();
+                server.replication.disconnect_replicas();
                 server.cancel_save();
                 server.persistence.aof.rewrites.cancel();
             }
-            server.persistence.files.try_lock()
+            server.persistence.files_lock.try_lock()
         })
     }
 
@@ -277,7 +292,7 @@ impl<'a> FullSync<'a> {
         loop {
             match check() {
                 Some(value) => return Ok(value),
-                None if self.server.is_stopping() => return Err(LoadError::Ended),
+                None if self.server.is_stopping() => return Err(LoadError::ShuttingDown),
                 None => std::thread::sleep(POLL_INTERVAL),
             }
         }
@@ -287,7 +302,7 @@ impl<'a> FullSync<'a> {
 /// A received snapshot in `dir`. Dropping it removes the file unless it has been renamed.
 struct TempFile {
     path: PathBuf,
-    out: Synced,
+    out: IncrementalFsyncFile,
     /// Set by [`TempFile::complete`].
     len: u64,
 }
@@ -296,12 +311,16 @@ impl TempFile {
     fn create(server: &Server) -> io::Result<Self> {
         let name = format!("temp-{}-{:08x}.rdb", std::process::id(), rand::random::<u32>());
         let path = server.config.dir.get().join(name);
-        let is_steady = server.config.rdb_save_incremental_fsync.get();
-        Ok(Self { out: Synced::new(crate::sys::create_temp_file(&path)?, is_steady), path, len: 0 })
+        let incremental_fsync = server.config.rdb_save_incremental_fsync.get();
+        Ok(Self {
+            out: IncrementalFsyncFile::new(crate::sys::create_temp_file(&path)?, incremental_fsync),
+            path,
+            len: 0,
+        })
     }
 
-    /// Makes the first `len` bytes durable. The rest is cut off, because bytes after the end of an
-    /// AOF base are read as commands.
+    /// Truncates the file to `len` bytes and fsyncs it. Bytes after the end of an AOF base would be
+    /// read as commands.
     fn complete(mut self, len: u64) -> io::Result<Self> {
         self.out.truncate(len)?;
         self.out.sync()?;

@@ -1,7 +1,8 @@
-//! Loading: a stream of RDB becomes data, on all cores.
+//! Loads an RDB stream into the keyspace, using all workers.
 //!
-//! The thread that calls [`load`] only cuts the stream into records. Cores decode and insert them, some at a time
-//! beside what else they do. What is loaded lies beside the old data until it is whole.
+//! The thread that calls [`load`] only splits the stream into records. The workers decode and
+//! insert them in time slices. The new data is staged separately from the current data set until it
+//! is complete.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -12,83 +13,86 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Obstacle, Persistence};
-use crate::cluster::nodes_conf::{OPEN_SLOTS_FACT, OpenSlot, read_open_slots};
+use super::{Persistence, RejectReason};
+use crate::cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, OpenSlot, decode_open_slots};
 use crate::cluster::{NodeId, SLOTS};
 use crate::config::Config;
-use crate::dispatch::{Core, Progress, TURN_US, Work};
-use crate::keyspace::{Duplicate, Entry, Key, Keyspace, Usage};
-use crate::migration::slots::{Ranges, RedisImport, Stage};
+use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress};
+use crate::keyspace::{DuplicateKey, Entry, Key, Keyspace, Usage};
+use crate::migration::slots::{MigrationState, RedisImport, SlotRanges};
 use crate::protocol::parse_u64;
 use crate::rdb::{Decoded, Item, Parser, RdbError, Record};
 use crate::replication::ReplId;
-use crate::scripting::functions::{Engine, LibraryError, Registry};
+use crate::scripting::functions::{FunctionEngine, LibraryError, Registry};
 use crate::server::Server;
 use crate::session::Message;
 use crate::sys::{error_text, unix_ms};
 use crate::types::Limits;
 
-/// Records are handed over when there are so many, or take so many bytes.
+/// A batch is dispatched when it reaches either of these limits.
 const BATCH_RECORDS: usize = 256;
 const BATCH_BYTES: usize = 128 * 1024;
 
-/// Batches that a core has before it at the most.
-const BATCHES_PER_CORE: usize = 8;
+/// The maximum number of batches in flight, per worker.
+const BATCHES_PER_WORKER: usize = 8;
 
-/// Longer records are decoded by threads of their own: clients of a core would wait for them.
-const LONG_BYTES: usize = 64 * 1024;
+/// Records of at least this size are decoded on separate threads, so that they do not stall a
+/// worker's clients.
+const LARGE_RECORD_BYTES: usize = 64 * 1024;
 
-/// A key takes so many bytes at least: type, name, value.
+/// The minimum serialized size of a key: type, name and value.
 const KEY_BYTES_MIN: u64 = 3;
 
-/// Entries whose places in the tables are fetched into the cache together.
-const GROUP: usize = 16;
+/// The number of entries whose hash table buckets are prefetched together.
+const PREFETCH_GROUP_LEN: usize = 16;
 
-/// Of so many empty keys the log tells one by one, for each batch.
-const EMPTY_TOLD_MAX: u64 = 10;
+/// The maximum number of skipped empty keys that are logged per batch.
+const EMPTY_KEYS_LOGGED_MAX: u64 = 10;
 
-/// How long the top level of a library may run: it was in time where it comes from.
-const LIBRARY_PATIENCE: Duration = Duration::from_secs(10);
+/// The time limit for a library's top-level code. It is generous because the source server has
+/// already accepted the library.
+const LIBRARY_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a waiting thread looks whether the server ends.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How often a waiting thread checks for shutdown.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Where the data go.
+/// How the loaded keys are combined with the current data set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Target {
-    /// Beside those that are there, whose place they take when all have arrived.
-    Beside,
-    /// Among them. A key that is there already is an error, or is replaced.
-    Among { replaces: bool },
+pub enum LoadMode {
+    /// Stages the keys, and replaces the data set once all of them have been loaded.
+    Replace,
+    /// Inserts the keys into the current data set. An existing key is an error unless `overwrite`
+    /// is set.
+    Merge { overwrite: bool },
 }
 
-/// What was loaded.
+/// The statistics of a load.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Loaded {
+pub struct LoadStats {
     pub keys: u64,
-    /// Keys that had expired and were left out.
+    /// Keys that were skipped because they had expired.
     pub expired: u64,
-    /// Hashes that were left out because all of their fields had expired.
+    /// Hashes that were skipped because all of their fields had expired.
     pub expired_hashes: u64,
-    /// Collections without elements, which were left out.
+    /// Collections that were skipped because they were empty.
     pub empty: u64,
-    /// How long the stream was.
+    /// The length of the stream.
     pub bytes: u64,
-    /// Which log goes on behind it.
-    pub log: LogPlace,
+    /// The replication position that the snapshot records.
+    pub log: LogPosition,
 }
 
-/// A place in a log, as a snapshot tells of it.
+/// A position in the replication stream, as recorded in an RDB file or an AOF.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LogPlace {
+pub struct LogPosition {
     pub id: Option<ReplId>,
     pub offset: Option<u64>,
-    /// The database that is chosen there.
+    /// The database that is selected at that position.
     pub db: u16,
 }
 
-impl LogPlace {
-    fn note(&mut self, name: &[u8], value: &[u8]) {
+impl LogPosition {
+    fn apply_aux_field(&mut self, name: &[u8], value: &[u8]) {
         match name {
             b"repl-id" => self.id = ReplId::parse(value),
             b"repl-offset" => self.offset = parse_u64(value),
@@ -100,29 +104,30 @@ impl LogPlace {
     }
 }
 
-/// What a snapshot tells beside the data.
+/// The metadata of a snapshot.
 #[derive(Debug, Default)]
-pub struct Told {
-    pub log: LogPlace,
-    /// Slots that were open at the node that it is of.
+pub struct RdbInfo {
+    pub log: LogPosition,
+    /// The slots that were in the migrating or importing state on the source node.
     pub open_slots: Vec<OpenSlot>,
-    /// Those that were on their way to it, by the names of the moves.
-    pub arriving: Vec<(NodeId, Ranges)>,
+    /// The atomic slot imports that were in progress on the source node: job name and slot ranges.
+    pub importing: Vec<(NodeId, SlotRanges)>,
 }
 
-/// Why data could not be loaded. What was there before is left as it was, but for [`Target::Among`].
+/// The reason that a load failed. The previous data set is unchanged, except with
+/// [`LoadMode::Merge`].
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    // Tools look for "CRC error".
+    // External tools match on "CRC error".
     #[error("RDB CRC error: {0}")]
     Checksum(RdbError),
     #[error("{error}, at byte {at}")]
-    Damaged { error: RdbError, at: u64 },
+    Corrupt { error: RdbError, at: u64 },
     #[error("{encoding} integrity check failed, {error}{key}")]
     Record { encoding: &'static str, error: RdbError, key: String },
     #[error("RDB has duplicated key in DB {db}{key}")]
     Duplicate { db: u16, key: String },
-    #[error("The data are of a server with more than {0} databases")]
+    #[error("The snapshot was created by a server with more than {0} databases")]
     Databases(u16),
     #[error(
         "The snapshot contains data of module type '{0}' outside its keys, such as a search index, \
@@ -139,101 +144,104 @@ pub enum LoadError {
     Library(#[from] LibraryError),
     #[error("Failed to write the temporary RDB file: {}", error_text(.0))]
     TempFile(std::io::Error),
-    #[error("Nobody wants them any more")]
-    Unwanted,
-    #[error("The server ends")]
-    Ended,
+    #[error("Load cancelled")]
+    Cancelled,
+    #[error("The server is shutting down")]
+    ShuttingDown,
 }
 
-/// What INFO tells of loading.
+/// The loading state that INFO reports.
 #[derive(Debug, Default)]
-pub struct Loading {
-    /// When the running load began, in Unix milliseconds, and how many bytes it has.
+pub struct LoadStatus {
+    /// The start time of the running load in Unix milliseconds, and its total size in bytes.
     running: Mutex<Option<(u64, u64)>>,
     bytes: AtomicU64,
-    last: Mutex<Loaded>,
+    last: Mutex<LoadStats>,
 }
 
-/// A load that is under way.
+/// The progress of a running load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LoadProgress {
-    /// Unix milliseconds.
-    pub began_ms: u64,
+    /// The start time in Unix milliseconds.
+    pub started_ms: u64,
     pub bytes: u64,
     pub bytes_total: u64,
 }
 
-impl Loading {
+impl LoadStatus {
     pub fn progress(&self) -> Option<LoadProgress> {
-        let (began_ms, bytes_total) = (*self.running.lock())?;
-        Some(LoadProgress { began_ms, bytes: self.bytes.load(Ordering::Relaxed), bytes_total })
+        let (started_ms, bytes_total) = (*self.running.lock())?;
+        Some(LoadProgress { started_ms, bytes: self.bytes.load(Ordering::Relaxed), bytes_total })
     }
 
-    /// Notes that so many bytes more were loaded.
-    pub(super) fn note_bytes(&self, more: u64) {
-        self.bytes.fetch_add(more, Ordering::Relaxed);
+    pub(super) fn add_loaded_bytes(&self, bytes: u64) {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// What was loaded last.
-    pub fn last(&self) -> Loaded {
+    /// Returns the statistics of the last successful load.
+    pub fn last(&self) -> LoadStats {
         *self.last.lock()
     }
 }
 
-/// How data are loaded.
+/// The options of a load.
 #[derive(Debug, Clone, Copy)]
-pub struct Manner {
-    pub target: Target,
-    /// How long the stream is, if that is known: INFO tells how much is left.
+pub struct LoadOptions {
+    pub mode: LoadMode,
+    /// The length of the stream, or 0 if it is unknown. INFO uses it to report progress.
     pub bytes_total: u64,
-    /// Whether what has expired is left out. A replica keeps it until its primary deletes it.
-    pub drops_expired: bool,
-    /// The link to a primary that brings them: if another is followed by then, or none, they are not wanted.
-    pub link: Option<u64>,
+    /// Whether to skip expired keys. A replica keeps them until its primary deletes them.
+    pub drop_expired: bool,
+    /// The generation of the replication link that delivers the stream. The load is cancelled when
+    /// that link is no longer current.
+    pub link_generation: Option<u64>,
 }
 
-/// A snapshot that has been read completely. With [`Target::Beside`] it is not visible yet.
-pub(super) struct Staged {
-    pub(super) loaded: Loaded,
-    manner: Manner,
-    told: Told,
+/// A snapshot that has been read completely. With [`LoadMode::Replace`] it is not visible yet.
+pub(super) struct StagedLoad {
+    pub(super) stats: LoadStats,
+    options: LoadOptions,
+    info: RdbInfo,
     libraries: Registry,
 }
 
-impl Staged {
-    /// Replaces the data set, and calls `placed` at the same moment with every shard held.
+impl StagedLoad {
+    /// Replaces the data set, and calls `on_activate` under the same global barrier.
     pub(super) fn activate(
         self,
         server: &Server,
-        placed: impl FnOnce(&mut Core, Told) + Send + 'static,
-    ) -> Result<Loaded, LoadError> {
-        let Self { loaded, manner, told, libraries } = self;
-        if manner.target == Target::Beside {
-            replace_all(server, true, manner.link, libraries, move |core| placed(core, told))?;
-        } else if !told.arriving.is_empty() && server.follows_imports() {
-            server.follow_slot_moves(told.arriving);
+        on_activate: impl FnOnce(&mut Executor, RdbInfo) + Send + 'static,
+    ) -> Result<LoadStats, LoadError> {
+        let Self { stats, options, info, libraries } = self;
+        if options.mode == LoadMode::Replace {
+            replace_all(server, true, options.link_generation, libraries, move |executor| {
+                on_activate(executor, info)
+            })?;
+        } else if !info.importing.is_empty() && server.tracks_imports() {
+            server.restore_slot_imports(info.importing);
         }
-        *server.persistence.loading.last.lock() = loaded;
-        Ok(loaded)
+        *server.persistence.loading.last.lock() = stats;
+        Ok(stats)
     }
 }
 
-/// Loads a stream. Answers when the data are in their place.
+/// Loads a stream and returns once the data is visible.
 pub(super) fn load(
     server: &Server,
     source: impl Read,
-    manner: Manner,
-) -> Result<Loaded, LoadError> {
-    server.persistence.begin_loading(manner.bytes_total, false);
-    let result = load_part(server, source, manner);
+    options: LoadOptions,
+) -> Result<LoadStats, LoadError> {
+    server.persistence.start_loading(options.bytes_total, false);
+    let result = load_without_status(server, source, options);
     server.persistence.end_loading();
     result
 }
 
-/// A replica goes on with its primary's log from where a file ends, and has to know which slots are on their way there.
-fn heed_slot_moves(core: &mut Core, told: Told) {
-    if core.server.follows_imports() {
-        core.server.follow_slot_moves(told.arriving);
+/// Restores the slot imports that a snapshot records. A replica needs them to resume its primary's
+/// stream at the end of the file.
+fn apply_slot_imports(executor: &mut Executor, info: RdbInfo) {
+    if executor.server.tracks_imports() {
+        executor.server.restore_slot_imports(info.importing);
     }
 }
 
@@ -241,9 +249,9 @@ fn heed_slot_moves(core: &mut Core, told: Told) {
 pub(super) fn stage(
     server: &Server,
     source: impl Read,
-    manner: Manner,
-) -> Result<Staged, LoadError> {
-    run(Loader::new(server, manner), source)
+    options: LoadOptions,
+) -> Result<StagedLoad, LoadError> {
+    run(Loader::new(server, options), source)
 }
 
 /// Checks that a stream can be loaded, without keeping any of it, and returns its length.
@@ -253,54 +261,56 @@ pub(super) fn stage(
 pub(super) fn verify(
     server: &Server,
     source: impl Read,
-    manner: Manner,
+    options: LoadOptions,
     decoded_bytes_max: usize,
 ) -> Result<u64, LoadError> {
-    let mut loader = Loader { dry_run: Some(decoded_bytes_max), ..Loader::new(server, manner) };
-    let mut parser = parser(server, source);
+    let mut loader = Loader { dry_run: Some(decoded_bytes_max), ..Loader::new(server, options) };
+    let mut parser = new_parser(server, source);
     std::thread::scope(|scope| {
-        loader.read(&mut parser, &mut Decoders { scope, server, records: None })
+        loader.read(&mut parser, &mut DecoderPool { scope, server, records: None })
     })?;
     Ok(parser.position())
 }
 
-/// As [`load_part`], for what the server starts with: it goes on with the log that the data belong to, if they tell of it.
-pub(super) fn load_and_go_on(
+/// Like [`load_without_status`], but also resumes the operation log at the position that the
+/// snapshot records, if any. Used at startup.
+pub(super) fn load_and_resume_log(
     server: &Server,
     source: impl Read,
-    manner: Manner,
-) -> Result<Loaded, LoadError> {
-    let loader = Loader { may_go_on: true, ..Loader::new(server, manner) };
-    run(loader, source)?.activate(server, heed_slot_moves)
+    options: LoadOptions,
+) -> Result<LoadStats, LoadError> {
+    let loader = Loader { may_resume_log: true, ..Loader::new(server, options) };
+    run(loader, source)?.activate(server, apply_slot_imports)
 }
 
-/// As [`load`], for who loads other things beside it: he says when loading begins and ends.
-pub(super) fn load_part(
+/// Like [`load`], but the caller marks the start and end of loading. Used when the stream is part
+/// of a larger load.
+pub(super) fn load_without_status(
     server: &Server,
     source: impl Read,
-    manner: Manner,
-) -> Result<Loaded, LoadError> {
-    stage(server, source, manner)?.activate(server, heed_slot_moves)
+    options: LoadOptions,
+) -> Result<LoadStats, LoadError> {
+    stage(server, source, options)?.activate(server, apply_slot_imports)
 }
 
-fn run(mut loader: Loader<'_>, source: impl Read) -> Result<Staged, LoadError> {
+fn run(mut loader: Loader<'_>, source: impl Read) -> Result<StagedLoad, LoadError> {
     let server = loader.server;
-    let mut parser = parser(server, source);
+    let mut parser = new_parser(server, source);
     std::thread::scope(|scope| {
-        let mut decoders = Decoders { scope, server, records: None };
-        let result = loader.read(&mut parser, &mut decoders).and_then(|()| loader.hand_over());
-        loader.loaded.bytes = parser.position();
+        let mut decoders = DecoderPool { scope, server, records: None };
+        let result = loader.read(&mut parser, &mut decoders).and_then(|()| loader.dispatch_batch());
+        loader.stats.bytes = parser.position();
         loader.finish(result)
     })
 }
 
-fn parser<R: Read>(server: &Server, source: R) -> Parser<R> {
+fn new_parser<R: Read>(server: &Server, source: R) -> Parser<R> {
     let mut parser = Parser::new(source);
     if !server.config.rdbchecksum.get() {
         parser = parser.without_checksum();
     }
-    if server.takes_newer_rdb() {
-        parser = parser.taking_newer();
+    if server.accepts_newer_rdb() {
+        parser = parser.accepting_newer();
     }
     parser
 }
@@ -308,44 +318,46 @@ fn parser<R: Read>(server: &Server, source: R) -> Parser<R> {
 impl Persistence {
     /// Returns true while a full synchronization or a DEBUG command replaces the data set.
     pub fn is_replacing_data(&self) -> bool {
-        self.loads.is_locked()
+        self.load_lock.is_locked()
     }
 
-    /// Has INFO tell that so many bytes are being loaded.
-    pub(super) fn begin_loading(&self, bytes_total: u64, refuses_clients: bool) {
+    /// Marks the start of a load for INFO. With `reject_clients`, commands fail with `-LOADING`.
+    pub(super) fn start_loading(&self, bytes_total: u64, reject_clients: bool) {
         self.loading.bytes.store(0, Ordering::Relaxed);
         *self.loading.running.lock() = Some((unix_ms(), bytes_total));
-        self.refuse(Obstacle::Loading, refuses_clients);
+        self.set_rejecting(RejectReason::Loading, reject_clients);
     }
 
-    /// As long as clients are refused commands INFO tells why, so this is the other way around.
+    /// Marks the end of a load. Commands are accepted again before the status is cleared, so that
+    /// INFO reports loading for as long as they are rejected.
     pub(super) fn end_loading(&self) {
-        self.refuse(Obstacle::Loading, false);
+        self.set_rejecting(RejectReason::Loading, false);
         *self.loading.running.lock() = None;
     }
 }
 
-/// What the batches of one load share.
+/// The state that all batches of one load share.
 #[derive(Debug)]
-struct Shared {
-    manner: Manner,
+struct LoadContext {
+    options: LoadOptions,
     limits: Limits,
-    /// What expires up to this is left out.
-    horizon_ms: u64,
-    /// Who follows still has what is left out, and is told.
-    is_logged: AtomicBool,
-    /// Whether the server's log may name keys.
-    names_keys: bool,
+    /// Keys that expire at or before this Unix time are skipped.
+    expiry_cutoff_ms: u64,
+    /// Whether a deletion is propagated for each skipped key, because replicas still have the key.
+    propagates_expired: AtomicBool,
+    /// Whether the server log may contain key names.
+    logs_key_names: bool,
 }
 
-impl Shared {
-    /// A key, behind what the server's log says of it.
-    fn shown(&self, key: &[u8]) -> String {
-        if self.names_keys { format!(": {}", key.escape_ascii()) } else { String::new() }
+impl LoadContext {
+    /// Formats `key` as the suffix of a log message. Returns an empty string if user data is
+    /// hidden.
+    fn key_suffix(&self, key: &[u8]) -> String {
+        if self.logs_key_names { format!(": {}", key.escape_ascii()) } else { String::new() }
     }
 
-    fn damaged(&self, record: &Record, error: RdbError) -> LoadError {
-        let key = record.key().map_or(String::new(), |key| self.shown(&key));
+    fn record_error(&self, record: &Record, error: RdbError) -> LoadError {
+        let key = record.key().map_or(String::new(), |key| self.key_suffix(&key));
         match error {
             RdbError::Module(module) => LoadError::ModuleKey { module, key },
             error => LoadError::Record { encoding: record.encoding_name(), error, key },
@@ -353,52 +365,59 @@ impl Shared {
     }
 }
 
-/// The thread that cuts the stream.
+/// Splits the stream into batches of records and dispatches them to the workers.
 struct Loader<'a> {
     server: &'a Server,
-    shared: Arc<Shared>,
+    context: Arc<LoadContext>,
     batch: Batch,
     batch_bytes: usize,
-    next_core: usize,
-    /// Batches that were handed over and not heard of again.
-    under_way: usize,
-    results: Receiver<Result<Loaded, LoadError>>,
-    loaded: Loaded,
+    next_worker: usize,
+    /// The number of dispatched batches that have not reported a result.
+    in_flight: usize,
+    results: Receiver<Result<LoadStats, LoadError>>,
+    stats: LoadStats,
     open_slots: Vec<OpenSlot>,
-    arriving: Vec<(NodeId, Ranges)>,
-    /// The libraries that have arrived, and where they were run; there is none without need.
+    importing: Vec<(NodeId, SlotRanges)>,
+    /// The libraries loaded so far, and the Lua engine that ran them. The engine is created on
+    /// first use.
     libraries: Registry,
-    engine: Option<Engine>,
-    /// The server goes on with the log that the stream tells of.
-    may_go_on: bool,
+    engine: Option<FunctionEngine>,
+    /// Whether to resume the operation log at the position that the stream records.
+    may_resume_log: bool,
     /// Set by [`verify`]: the size of the largest record to decode. Nothing is inserted.
     dry_run: Option<usize>,
 }
 
 impl<'a> Loader<'a> {
-    fn new(server: &'a Server, manner: Manner) -> Self {
+    fn new(server: &'a Server, options: LoadOptions) -> Self {
         let (done, results) = channel();
-        let horizon_ms = if manner.drops_expired { unix_ms() } else { 0 };
-        let limits = Limits::of(&server.config);
-        let names_keys = !server.config.hide_user_data_from_log.get();
-        let is_logged = AtomicBool::new(false);
-        let shared = Arc::new(Shared { manner, limits, horizon_ms, is_logged, names_keys });
-        let batch = Batch::new(shared.clone(), done);
+        let expiry_cutoff_ms = if options.drop_expired { unix_ms() } else { 0 };
+        let limits = Limits::from_config(&server.config);
+        let logs_key_names = !server.config.hide_user_data_from_log.get();
+        let propagates_expired = AtomicBool::new(false);
+        let context = Arc::new(LoadContext {
+            options,
+            limits,
+            expiry_cutoff_ms,
+            propagates_expired,
+            logs_key_names,
+        });
+        let batch = Batch::new(context.clone(), done);
 
         Self {
             server,
-            shared,
+            context,
             batch,
             batch_bytes: 0,
-            next_core: 0,
-            under_way: 0,
+            next_worker: 0,
+            in_flight: 0,
             results,
-            loaded: Loaded::default(),
+            stats: LoadStats::default(),
             open_slots: Vec::new(),
-            arriving: Vec::new(),
+            importing: Vec::new(),
             libraries: Registry::default(),
             engine: None,
-            may_go_on: false,
+            may_resume_log: false,
             dry_run: None,
         }
     }
@@ -406,38 +425,38 @@ impl<'a> Loader<'a> {
     fn read<R: Read>(
         &mut self,
         parser: &mut Parser<R>,
-        decoders: &mut Decoders<'_, '_>,
+        decoders: &mut DecoderPool<'_, '_>,
     ) -> Result<(), LoadError> {
         loop {
             let item = parser.next().map_err(|error| match error {
                 RdbError::Checksum { .. } => LoadError::Checksum(error),
-                error => LoadError::Damaged { error, at: parser.position() },
+                error => LoadError::Corrupt { error, at: parser.position() },
             })?;
-            if self.may_go_on && !matches!(item, Item::Aux { .. }) {
-                // All that it says of itself comes first.
-                self.may_go_on = false;
-                self.go_on()?;
+            if self.may_resume_log && !matches!(item, Item::Aux { .. }) {
+                // The aux fields come first, so the position is known by now.
+                self.may_resume_log = false;
+                self.resume_log()?;
             }
             match item {
                 Item::Key(record) => self.add(record, decoders)?,
-                Item::Database(number) => {
-                    self.hand_over()?;
+                Item::SelectDb(number) => {
+                    self.dispatch_batch()?;
                     let store = &self.server.store;
-                    let db = i64::try_from(number).ok().and_then(|number| store.choose(number));
+                    let db = i64::try_from(number).ok().and_then(|number| store.select_db(number));
                     self.batch.db = db.ok_or(LoadError::Databases(store.databases()))?;
-                    self.batch.expected = 0;
+                    self.batch.keys_per_table = 0;
                 }
                 Item::Aux { name, value } => {
-                    tell_fact(&name, &value);
-                    self.loaded.log.note(&name, &value);
+                    log_aux_field(&name, &value);
+                    self.stats.log.apply_aux_field(&name, &value);
                     if name == RedisImport::AUX_FIELD
                         && let Some(import) = RedisImport::parse(&value)
-                        && import.stage == Stage::OnPrimary
+                        && import.state == MigrationState::OnPrimary
                     {
-                        self.arriving.push((import.name, import.ranges));
+                        self.importing.push((import.name, import.ranges));
                     }
-                    if name == OPEN_SLOTS_FACT.as_bytes() {
-                        self.open_slots = read_open_slots(&String::from_utf8_lossy(&value));
+                    if name == OPEN_SLOTS_AUX_FIELD.as_bytes() {
+                        self.open_slots = decode_open_slots(&String::from_utf8_lossy(&value));
                     }
                 }
                 Item::Function(code) => self.add_library(&code)?,
@@ -446,13 +465,14 @@ impl<'a> Loader<'a> {
                     let slot = |slot| u16::try_from(slot).ok().filter(|slot| *slot < SLOTS);
                     let range = |(first, last)| Some((slot(first)?, slot(last)?));
                     let ranges = ranges.into_iter().map(range).collect::<Option<_>>();
-                    self.arriving.extend(NodeId::parse(&job).zip(ranges));
+                    self.importing.extend(NodeId::parse(&job).zip(ranges));
                 }
-                Item::Sizes { keys, expires } => {
-                    self.hand_over()?;
-                    self.batch.expected = self.expected_in_table(keys.saturating_sub(expires));
+                Item::ResizeDb { keys, expires } => {
+                    self.dispatch_batch()?;
+                    self.batch.keys_per_table =
+                        self.expected_keys_per_table(keys.saturating_sub(expires));
                 }
-                Item::SlotSizes { .. } => {}
+                Item::SlotInfo { .. } => {}
                 Item::End => return Ok(()),
             }
             self.server.persistence.loading.bytes.store(parser.position(), Ordering::Relaxed);
@@ -471,193 +491,202 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// How many of so many keys each table gets. A stream can't have more keys than its bytes are enough for.
-    fn expected_in_table(&self, keys: u64) -> usize {
+    /// Returns the number of keys to preallocate per table. The declared count is capped by the
+    /// number of keys that fit in the stream.
+    fn expected_keys_per_table(&self, keys: u64) -> usize {
         let store = &self.server.store;
-        let keys = keys.min(self.shared.manner.bytes_total / KEY_BYTES_MIN);
+        let keys = keys.min(self.context.options.bytes_total / KEY_BYTES_MIN);
         keys as usize / store.table_count()
     }
 
-    /// Runs the code of a library. What comes among the data is there at once.
+    /// Loads a function library. In merge mode it becomes visible immediately.
     fn add_library(&mut self, code: &[u8]) -> Result<(), LoadError> {
         let scripting = &self.server.scripting;
         let engine = self.engine.get_or_insert_with(|| scripting.new_engine());
-        let Target::Among { replaces } = self.shared.manner.target else {
-            self.libraries = self.libraries.created(engine, code, LIBRARY_PATIENCE, false)?;
+        let LoadMode::Merge { overwrite } = self.context.options.mode else {
+            self.libraries =
+                self.libraries.with_source(engine, code, LIBRARY_LOAD_TIMEOUT, false)?;
             return Ok(());
         };
-        let known = scripting.functions.get();
-        let library = known.created(engine, code, LIBRARY_PATIENCE, replaces)?;
-        behind_gate(self.server, move |core| {
-            core.server.scripting.functions.replace(library);
+        let current = scripting.functions.get();
+        let library = current.with_source(engine, code, LIBRARY_LOAD_TIMEOUT, overwrite)?;
+        run_exclusive(self.server, move |executor| {
+            executor.server.scripting.functions.replace(library);
         })
     }
 
-    /// Has the log go on where the data stand.
-    fn go_on(&self) -> Result<(), LoadError> {
-        let LogPlace { id: Some(id), offset: Some(offset), db } = self.loaded.log else {
+    /// Resumes the operation log at the snapshot's replication position, if it has one.
+    fn resume_log(&self) -> Result<(), LoadError> {
+        let LogPosition { id: Some(id), offset: Some(offset), db } = self.stats.log else {
             return Ok(());
         };
-        self.shared.is_logged.store(true, Ordering::Relaxed);
-        behind_gate(self.server, move |core| {
-            core.server.clone().resume_log(&mut core.effects.log, id, offset, db);
+        self.context.propagates_expired.store(true, Ordering::Relaxed);
+        run_exclusive(self.server, move |executor| {
+            executor.server.clone().resume_log(&mut executor.effects.log, id, offset, db);
         })
     }
 
-    fn add(&mut self, record: Record, decoders: &mut Decoders<'_, '_>) -> Result<(), LoadError> {
+    fn add(&mut self, record: Record, decoders: &mut DecoderPool<'_, '_>) -> Result<(), LoadError> {
         if let Some(decoded_bytes_max) = self.dry_run {
             // A module's value is rejected at its first bytes, whatever its size.
             if record.len() <= decoded_bytes_max || record.type_name() == "module" {
-                let decoded = record.decode(&self.shared.limits, 0);
-                decoded.map_err(|error| self.shared.damaged(&record, error))?;
+                let decoded = record.decode(&self.context.limits, 0);
+                decoded.map_err(|error| self.context.record_error(&record, error))?;
             }
             return Ok(());
         }
-        delay(&self.server.config);
-        if record.len() >= LONG_BYTES {
-            let core = self.choose_core()?;
-            decoders.decode(self.batch.next(), record, core);
+        apply_load_delay(&self.server.config);
+        if record.len() >= LARGE_RECORD_BYTES {
+            let worker = self.choose_worker()?;
+            decoders.decode(self.batch.new_sibling(), record, worker);
             return Ok(());
         }
         self.batch_bytes += record.len();
         self.batch.records.push(record);
         let is_full = self.batch.records.len() >= BATCH_RECORDS || self.batch_bytes >= BATCH_BYTES;
-        if is_full { self.hand_over() } else { Ok(()) }
+        if is_full { self.dispatch_batch() } else { Ok(()) }
     }
 
-    /// Gives the batch to a core, when one has room for it.
-    fn hand_over(&mut self) -> Result<(), LoadError> {
+    /// Sends the current batch to a worker. Blocks while too many batches are in flight.
+    fn dispatch_batch(&mut self) -> Result<(), LoadError> {
         if self.dry_run.is_some() {
             return Ok(());
         }
-        let core = self.choose_core()?;
-        let next = self.batch.next();
-        std::mem::replace(&mut self.batch, next).post(self.server, core);
+        let worker = self.choose_worker()?;
+        let next = self.batch.new_sibling();
+        std::mem::replace(&mut self.batch, next).post(self.server, worker);
         self.batch_bytes = 0;
         Ok(())
     }
 
-    /// The core that gets the next batch, when it has room for it.
-    fn choose_core(&mut self) -> Result<usize, LoadError> {
-        if self.shared.manner.link.is_some_and(|link| !self.server.replication.is_current(link)) {
-            return Err(LoadError::Unwanted);
+    /// Returns the worker for the next batch, round-robin. Blocks while too many batches are in
+    /// flight.
+    fn choose_worker(&mut self) -> Result<usize, LoadError> {
+        if self
+            .context
+            .options
+            .link_generation
+            .is_some_and(|link| !self.server.replication.is_current(link))
+        {
+            return Err(LoadError::Cancelled);
         }
-        while self.under_way >= BATCHES_PER_CORE * self.server.cores() {
-            self.await_batch()?;
+        while self.in_flight >= BATCHES_PER_WORKER * self.server.worker_count() {
+            self.wait_for_batch()?;
         }
-        self.under_way += 1;
-        self.next_core = (self.next_core + 1) % self.server.cores();
-        Ok(self.next_core)
+        self.in_flight += 1;
+        self.next_worker = (self.next_worker + 1) % self.server.worker_count();
+        Ok(self.next_worker)
     }
 
-    fn await_batch(&mut self) -> Result<(), LoadError> {
+    fn wait_for_batch(&mut self) -> Result<(), LoadError> {
         let batch = receive(self.server, &self.results)?;
-        self.under_way -= 1;
+        self.in_flight -= 1;
         let batch = batch?;
-        self.loaded.keys += batch.keys;
-        self.loaded.expired += batch.expired;
-        self.loaded.expired_hashes += batch.expired_hashes;
-        self.loaded.empty += batch.empty;
+        self.stats.keys += batch.keys;
+        self.stats.expired += batch.expired;
+        self.stats.expired_hashes += batch.expired_hashes;
+        self.stats.empty += batch.empty;
         Ok(())
     }
 
-    /// Waits for all cores. After an error, drops what was loaded beside the data set.
-    fn finish(mut self, mut result: Result<(), LoadError>) -> Result<Staged, LoadError> {
-        while self.under_way > 0 {
-            match self.await_batch() {
-                Err(LoadError::Ended) => return Err(LoadError::Ended),
+    /// Waits for all batches. After an error, drops the staged data.
+    fn finish(mut self, mut result: Result<(), LoadError>) -> Result<StagedLoad, LoadError> {
+        while self.in_flight > 0 {
+            match self.wait_for_batch() {
+                Err(LoadError::ShuttingDown) => return Err(LoadError::ShuttingDown),
                 batch => result = result.and(batch),
             }
         }
-        let manner = self.shared.manner;
-        if result.is_err() && manner.target == Target::Beside {
-            replace_all(self.server, false, manner.link, Registry::default(), |_| {})?;
+        let options = self.context.options;
+        if result.is_err() && options.mode == LoadMode::Replace {
+            replace_all(self.server, false, options.link_generation, Registry::default(), |_| {})?;
         }
-        let Self { loaded, open_slots, arriving, libraries, .. } = self;
-        let told = Told { log: loaded.log, open_slots, arriving };
-        result.map(|()| Staged { loaded, manner, told, libraries })
+        let Self { stats, open_slots, importing, libraries, .. } = self;
+        let info = RdbInfo { log: stats.log, open_slots, importing };
+        result.map(|()| StagedLoad { stats, options, info, libraries })
     }
 }
 
-/// Has what was loaded take the place of all data, or forgets it if it is not whole or not wanted any more.
-/// `placed` is called in the same moment if it does.
+/// Atomically replaces the data set with the staged data and calls `on_activate`. Drops the staged
+/// data instead if it is incomplete or the load was cancelled.
 pub(super) fn replace_all(
     server: &Server,
-    is_whole: bool,
+    is_complete: bool,
     link: Option<u64>,
     libraries: Registry,
-    placed: impl FnOnce(&mut Core) + Send + 'static,
+    on_activate: impl FnOnce(&mut Executor) + Send + 'static,
 ) -> Result<(), LoadError> {
-    let (told, is_wanted) = channel();
-    behind_gate(server, move |core| {
-        let server = core.server.clone();
+    let (sender, is_wanted) = channel();
+    run_exclusive(server, move |executor| {
+        let server = executor.server.clone();
         let is_wanted = link.is_none_or(|link| server.replication.is_current(link));
-        let (held, effects) = (&mut core.held, &mut core.effects);
-        let mut ks = Keyspace::new(&server.store, held, effects, &core.stats, 0, core.now_ms);
-        if is_whole && is_wanted {
-            ks.replace_all();
+        let (held, effects) = (&mut executor.held, &mut executor.effects);
+        let mut ks =
+            Keyspace::new(&server.store, held, effects, &executor.stats, 0, executor.now_ms);
+        if is_complete && is_wanted {
+            ks.commit_staged();
             server.scripting.functions.replace(libraries);
-            placed(core);
+            on_activate(executor);
         } else {
-            ks.drop_arrived();
+            ks.discard_staged();
         }
-        let _ = told.send(is_wanted);
+        let _ = sender.send(is_wanted);
     })?;
-    if is_wanted.recv().unwrap_or(false) { Ok(()) } else { Err(LoadError::Unwanted) }
+    if is_wanted.recv().unwrap_or(false) { Ok(()) } else { Err(LoadError::Cancelled) }
 }
 
-/// Runs something on a core, with every shard held, and waits for it.
-pub(crate) fn behind_gate(
+/// Runs `f` on worker 0 under the global barrier and waits for it to finish.
+pub(crate) fn run_exclusive(
     server: &Server,
-    f: impl FnOnce(&mut Core) + Send + 'static,
+    f: impl FnOnce(&mut Executor) + Send + 'static,
 ) -> Result<(), LoadError> {
     let (done, result) = channel();
     let mut f = Some(f);
-    let work = Work::new(move |core| {
-        core.with_gate(|core| {
-            let f = f.take().expect("the gate is closed for it once");
-            f(core);
-            // Whoever waits goes if the server ends.
+    let task = Task::new(move |executor| {
+        executor.with_barrier(|executor| {
+            let f = f.take().expect("the closure runs once");
+            f(executor);
+            // The caller stops waiting on shutdown.
             let _ = done.send(());
         })
     });
-    server.post(0, Message::Work(work));
+    server.post(0, Message::Task(task));
     receive(server, &result)
 }
 
-/// Waits for what a core says, unless the server ends.
-pub(super) fn receive<T>(server: &Server, from: &Receiver<T>) -> Result<T, LoadError> {
+/// Waits for a message from a worker. Fails if the server is shutting down.
+pub(super) fn receive<T>(server: &Server, receiver: &Receiver<T>) -> Result<T, LoadError> {
     loop {
-        match from.recv_timeout(LOOK_EVERY) {
-            Ok(answer) => return Ok(answer),
+        match receiver.recv_timeout(POLL_INTERVAL) {
+            Ok(value) => return Ok(value),
             Err(RecvTimeoutError::Timeout) if !server.is_stopping() => {}
-            Err(_) => return Err(LoadError::Ended),
+            Err(_) => return Err(LoadError::ShuttingDown),
         }
     }
 }
 
-/// Threads that decode long records, as many as there are cores. They start with the first such record.
-struct Decoders<'scope, 'env> {
+/// Threads that decode large records, one per worker. They are spawned for the first such record.
+struct DecoderPool<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
     server: &'env Server,
-    /// Without room: a record that waits takes memory.
+    /// A rendezvous channel, because queued records would use unbounded amounts of memory.
     records: Option<SyncSender<(Batch, Record, usize)>>,
 }
 
-impl Decoders<'_, '_> {
-    /// Decodes a record, which goes to this core with its batch then.
-    fn decode(&mut self, batch: Batch, record: Record, core: usize) {
+impl DecoderPool<'_, '_> {
+    /// Decodes `record` on a pool thread, which then posts `batch` to `worker`.
+    fn decode(&mut self, batch: Batch, record: Record, worker: usize) {
         let records = self.records.get_or_insert_with(|| {
-            let (records, coming) = sync_channel::<(Batch, Record, usize)>(0);
-            let coming = Arc::new(Mutex::new(coming));
-            for _ in 0..self.server.cores() {
-                let (coming, server) = (coming.clone(), self.server);
+            let (records, receiver) = sync_channel::<(Batch, Record, usize)>(0);
+            let receiver = Arc::new(Mutex::new(receiver));
+            for _ in 0..self.server.worker_count() {
+                let (receiver, server) = (receiver.clone(), self.server);
                 self.scope.spawn(move || {
-                    let next = || coming.lock().recv();
-                    while let Ok((mut batch, record, core)) = next() {
+                    let next = || receiver.lock().recv();
+                    while let Ok((mut batch, record, worker)) = next() {
                         match batch.decode(&record) {
-                            Ok(()) => batch.post(server, core),
-                            // Nobody listens any more if the server ends.
+                            Ok(()) => batch.post(server, worker),
+                            // The receiver is gone during shutdown.
                             Err(error) => _ = batch.done.send(Err(error)),
                         }
                     }
@@ -665,149 +694,163 @@ impl Decoders<'_, '_> {
             }
             records
         });
-        records.send((batch, record, core)).expect("the threads end after this one");
+        records.send((batch, record, worker)).expect("the decoder threads outlive the sender");
     }
 }
 
-/// Some records of one database, on their way through a core.
+/// Records of one database that a worker decodes and inserts.
 struct Batch {
-    shared: Arc<Shared>,
+    context: Arc<LoadContext>,
     db: u16,
-    /// How many keys each table of the database is to get.
-    expected: usize,
+    /// The number of keys to preallocate in each table of the database.
+    keys_per_table: usize,
     records: Vec<Record>,
-    /// What was decoded and has no place yet.
+    /// Entries that have been decoded but not inserted.
     entries: Vec<(Entry, Option<Usage>)>,
-    /// Keys that were left out, of which others are to hear.
+    /// Skipped keys whose deletion must be propagated.
     expired: Vec<Vec<u8>>,
-    loaded: Loaded,
-    done: Sender<Result<Loaded, LoadError>>,
+    stats: LoadStats,
+    done: Sender<Result<LoadStats, LoadError>>,
 }
 
 impl Batch {
-    fn new(shared: Arc<Shared>, done: Sender<Result<Loaded, LoadError>>) -> Self {
+    fn new(context: Arc<LoadContext>, done: Sender<Result<LoadStats, LoadError>>) -> Self {
         let (records, entries, expired) = (Vec::new(), Vec::new(), Vec::new());
         Self {
-            shared,
+            context,
             db: 0,
-            expected: 0,
+            keys_per_table: 0,
             records,
             entries,
             expired,
-            loaded: Loaded::default(),
+            stats: LoadStats::default(),
             done,
         }
     }
 
-    /// An empty one, for what follows.
-    fn next(&self) -> Self {
-        let next = Self::new(self.shared.clone(), self.done.clone());
-        Self { db: self.db, expected: self.expected, ..next }
+    /// Returns an empty batch for the same database.
+    fn new_sibling(&self) -> Self {
+        let next = Self::new(self.context.clone(), self.done.clone());
+        Self { db: self.db, keys_per_table: self.keys_per_table, ..next }
     }
 
-    fn post(mut self, server: &Server, core: usize) {
-        server.post(core, Message::Work(Work::in_turns(move |core| self.go_on(core))));
+    fn post(mut self, server: &Server, worker: usize) {
+        server.post(
+            worker,
+            Message::Task(Task::background(move |executor| self.run_slice(executor))),
+        );
     }
 
     fn decode(&mut self, record: &Record) -> Result<(), LoadError> {
-        let Shared { limits, horizon_ms, is_logged, .. } = &*self.shared;
-        let is_logged = is_logged.load(Ordering::Relaxed);
-        if record.deadline.is_some_and(|at| at <= *horizon_ms) {
-            self.loaded.expired += 1;
-            if is_logged {
-                let key = record.key().map_err(|error| self.shared.damaged(record, error))?;
+        let LoadContext { limits, expiry_cutoff_ms, propagates_expired, .. } = &*self.context;
+        let propagates_expired = propagates_expired.load(Ordering::Relaxed);
+        if record.expires_at_ms.is_some_and(|at| at <= *expiry_cutoff_ms) {
+            self.stats.expired += 1;
+            if propagates_expired {
+                let key = record.key().map_err(|error| self.context.record_error(record, error))?;
                 self.expired.push(key);
             }
             return Ok(());
         }
-        // Fields that have expired go, and are logged, when they are met.
-        let horizon_ms = if is_logged { 0 } else { *horizon_ms };
-        let decoded = record.decode(limits, horizon_ms);
-        match decoded.map_err(|error| self.shared.damaged(record, error))? {
+        // Keep expired fields, so that their deletion is propagated when they expire normally.
+        let expiry_cutoff_ms = if propagates_expired { 0 } else { *expiry_cutoff_ms };
+        let decoded = record.decode(limits, expiry_cutoff_ms);
+        match decoded.map_err(|error| self.context.record_error(record, error))? {
             Decoded::Entry(entry) => self.entries.push((entry, record.usage)),
-            Decoded::Expired => self.loaded.expired_hashes += 1,
+            Decoded::Expired => self.stats.expired_hashes += 1,
             Decoded::Empty => {
-                // Valkey tells of the first ten of a file, we of those of a batch.
-                if self.loaded.empty < EMPTY_TOLD_MAX {
-                    let key = record.key().map_or(String::new(), |key| self.shared.shown(&key));
+                // Valkey logs the first ten per file. The limit here is per batch.
+                if self.stats.empty < EMPTY_KEYS_LOGGED_MAX {
+                    let key =
+                        record.key().map_or(String::new(), |key| self.context.key_suffix(&key));
                     tracing::info!("skipping empty key{key}");
                 }
-                self.loaded.empty += 1;
+                self.stats.empty += 1;
             }
         }
         Ok(())
     }
 
-    fn go_on(&mut self, core: &mut Core) -> Progress {
-        let begin = core.ticks();
+    fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
+        let started = executor.ticks();
         loop {
-            let result = match self.insert_some(core) {
-                Ok(true) => Ok(self.loaded),
-                Ok(false) if core.micros(core.ticks().wrapping_sub(begin)) < TURN_US => continue,
-                Ok(false) => return Progress::More,
+            let result = match self.insert_group(executor) {
+                Ok(true) => Ok(self.stats),
+                Ok(false)
+                    if executor.micros(executor.ticks().wrapping_sub(started)) < TASK_SLICE_US =>
+                {
+                    continue;
+                }
+                Ok(false) => return TaskProgress::More,
                 Err(error) => Err(error),
             };
-            // Nobody listens any more if the server ends.
+            // The receiver is gone during shutdown.
             let _ = self.done.send(result);
-            return Progress::Done;
+            return TaskProgress::Done;
         }
     }
 
-    /// Decodes and inserts a group of entries. `true`: that was all.
-    fn insert_some(&mut self, core: &mut Core) -> Result<bool, LoadError> {
-        while self.entries.len() < GROUP
+    /// Decodes and inserts one group of entries. Returns `true` if the batch is finished.
+    fn insert_group(&mut self, executor: &mut Executor) -> Result<bool, LoadError> {
+        while self.entries.len() < PREFETCH_GROUP_LEN
             && let Some(record) = self.records.pop()
         {
             self.decode(&record)?;
         }
-        let (db, target) = (self.db, self.shared.manner.target);
-        let server = core.server.clone();
+        let (db, mode) = (self.db, self.context.options.mode);
+        let server = executor.server.clone();
         let shards = &server.store.shards;
-        let first = self.entries.len().saturating_sub(GROUP);
+        let first = self.entries.len().saturating_sub(PREFETCH_GROUP_LEN);
         for (entry, _) in &self.entries[first..] {
             let key = Key::new(entry.key_bytes());
             let shard = shards.of_slot(key.slot);
-            if shards.try_lock(&mut core.held, shard) {
-                let data = shards.data_mut(&mut core.held, shard);
-                let db =
-                    if target == Target::Beside { data.arriving_mut(db) } else { data.db_mut(db) };
+            if shards.try_lock(&mut executor.held, shard) {
+                let data = shards.data_mut(&mut executor.held, shard);
+                let db = if mode == LoadMode::Replace {
+                    data.staged_db_mut(db)
+                } else {
+                    data.db_mut(db)
+                };
                 db.prefetch_bucket(key.slot, key.hash);
             }
         }
-        let (held, effects) = (&mut core.held, &mut core.effects);
-        let mut ks = Keyspace::new(&server.store, held, effects, &core.stats, db, core.now_ms);
+        let (held, effects) = (&mut executor.held, &mut executor.effects);
+        let mut ks =
+            Keyspace::new(&server.store, held, effects, &executor.stats, db, executor.now_ms);
         let mut result = Ok(());
-        let mut at = first;
-        while at < self.entries.len() && result.is_ok() {
-            let name = self.entries[at].0.key_bytes().to_vec();
+        let mut index = first;
+        while index < self.entries.len() && result.is_ok() {
+            let name = self.entries[index].0.key_bytes().to_vec();
             let key = Key::new(&name);
-            if !ks.holds(&key) {
-                // It stays for the next time.
-                at += 1;
+            if !ks.is_latched(&key) {
+                // The shard is busy. Retry the entry on the next call.
+                index += 1;
                 continue;
             }
-            let (entry, usage) = self.entries.swap_remove(at);
-            let inserted = match target {
-                Target::Beside => ks.put_beside(&key, entry, usage, self.expected),
-                Target::Among { replaces } => ks.put_among(&key, entry, usage, replaces),
+            let (entry, usage) = self.entries.swap_remove(index);
+            let inserted = match mode {
+                LoadMode::Replace => ks.load_staged(&key, entry, usage, self.keys_per_table),
+                LoadMode::Merge { overwrite } => ks.load_in_place(&key, entry, usage, overwrite),
             };
-            self.loaded.keys += 1;
-            result = inserted
-                .map_err(|Duplicate| LoadError::Duplicate { db, key: self.shared.shown(&name) });
+            self.stats.keys += 1;
+            result = inserted.map_err(|DuplicateKey| LoadError::Duplicate {
+                db,
+                key: self.context.key_suffix(&name),
+            });
         }
-        let log = &mut core.effects.log;
-        let how = if server.config.lazyfree_lazy_expire.get() { "UNLINK" } else { "DEL" };
+        let log = &mut executor.effects.log;
+        let command = if server.config.lazyfree_lazy_expire.get() { "UNLINK" } else { "DEL" };
         for key in self.expired.drain(..) {
-            log.push(db, [how.as_bytes(), &key].into_iter());
-            log.end_unit();
+            log.push(db, [command.as_bytes(), &key].into_iter());
+            log.end_transaction();
         }
-        core.commit();
+        executor.commit();
         result.map(|()| self.entries.is_empty() && self.records.is_empty())
     }
 }
 
-/// Tells what a file says of itself.
-fn tell_fact(name: &[u8], value: &[u8]) {
+/// Logs the aux fields that describe the origin of the file.
+fn log_aux_field(name: &[u8], value: &[u8]) {
     let text = String::from_utf8_lossy(value);
     match name {
         b"redis-ver" => tracing::info!("Loading RDB produced by Redis version {text}"),
@@ -820,9 +863,9 @@ fn tell_fact(name: &[u8], value: &[u8]) {
     }
 }
 
-/// `key-load-delay`: holds a load up, so that tests can look at it. Less than a microsecond is a negative number
-/// of keys for each.
-fn delay(config: &Config) {
+/// Applies `key-load-delay`, which slows loading for tests. A negative value `-n` sleeps 1 µs for
+/// one in `n` keys on average.
+fn apply_load_delay(config: &Config) {
     let micros = match config.key_load_delay.get() {
         0 => return,
         keys @ ..0 if rand::random_range(0..keys.unsigned_abs()) != 0 => return,

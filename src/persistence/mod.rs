@@ -1,12 +1,13 @@
-//! Keeping the data beyond the process: snapshots, the files they are written to, and loading.
+//! Persistence: snapshots, RDB files, the append-only file, and loading.
 //!
-//! * [`snapshot`] copies all data of one moment, and encodes them, while everything goes on;
-//! * [`save`] puts that into a file: SAVE, BGSAVE, save points, the end of the server;
-//! * [`load`] reads such a stream back, on all cores;
-//! * [`full_sync`] replaces the data set and its files with a primary's snapshot;
-//! * [`aof`] writes down every change, and does them again.
+//! * [`snapshot`] produces a point-in-time copy of the data set without blocking clients.
+//! * [`save`] writes a snapshot to the RDB file for SAVE, BGSAVE, save points and shutdown.
+//! * [`load`] loads an RDB stream, using all workers.
+//! * [`full_sync`] replaces the data set and its files with a primary's snapshot.
+//! * [`aof`] appends every write to a file and replays that file at startup.
 //!
-//! What takes long runs on a thread of its own, one job after the other. Knows no links to other servers.
+//! Long-running jobs execute sequentially on the `persistence` thread. This module does not depend
+//! on replication links.
 
 pub mod aof;
 pub mod full_sync;
@@ -25,68 +26,69 @@ use parking_lot::Mutex;
 
 use crate::server::Server;
 use aof::Aof;
-use load::Loading;
-use save::Saves;
+use load::LoadStatus;
+use save::SaveTracker;
 
 pub use start::{ReloadError, StartError, start};
 
-/// What the thread is to do.
+/// A job for the persistence thread.
 type Job = Box<dyn FnOnce(&Arc<Server>) + Send>;
 
-/// What all threads share about persistence.
+/// Persistence state that is shared between threads.
 pub struct Persistence {
-    /// Held while a snapshot is taken: one at a time.
-    snapshots: Mutex<()>,
-    /// The number of snapshots that wait for the running one.
+    /// Held while a snapshot is running. Only one runs at a time.
+    snapshot_lock: Mutex<()>,
+    /// The number of snapshots that are waiting for the running one.
     waiting_snapshots: AtomicUsize,
     /// Held by a full synchronization, DEBUG RELOAD or DEBUG LOADAOF while it replaces the data
-    /// set. Taken before `files`.
-    loads: Mutex<()>,
+    /// set. Acquired before `files_lock`.
+    load_lock: Mutex<()>,
     /// Held while the dump or the AOF is replaced, from the snapshot point to the rename, so that
-    /// an older data set never replaces a newer one. Taken before `snapshots`.
-    files: Mutex<()>,
+    /// an older data set never replaces a newer one. Acquired before `snapshot_lock`.
+    files_lock: Mutex<()>,
     jobs: Sender<Job>,
-    /// Until the thread takes them.
-    first_jobs: Mutex<Option<Receiver<Job>>>,
-    pub saves: Saves,
-    pub loading: Loading,
+    /// The receiving end of `jobs`, until the persistence thread takes it.
+    job_receiver: Mutex<Option<Receiver<Job>>>,
+    pub saves: SaveTracker,
+    pub loading: LoadStatus,
     pub aof: Aof,
-    refusals: AtomicU8,
-    /// Nobody is served before the data are there that the server starts with.
+    reject_reasons: AtomicU8,
+    /// Set until the initial data set has been loaded.
     is_starting: AtomicBool,
     /// The dump or the AOF base is a primary's snapshot that may not load with default settings.
     /// The cron replaces it, and retries until that succeeds.
     has_foreign_file: AtomicBool,
-    /// Why the append-only file does not take what is written.
+    /// The message of the current AOF write or fsync error. Empty if there is none.
     aof_failure: Mutex<String>,
 }
 
-/// Why clients are refused commands, as bits of `refusals`.
+/// A persistence condition that causes commands to be rejected. Each variant is a bit of
+/// `reject_reasons`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Obstacle {
-    /// The data are not there yet.
+pub enum RejectReason {
+    /// The data set is being loaded.
     Loading = 1,
-    /// The last save has failed, and somebody relies on saves.
-    Unsaved = 2,
-    /// The append-only file does not take what is written.
-    Unwritten = 4,
+    /// The last save failed, save points are configured, and `stop-writes-on-bgsave-error` is set.
+    SaveFailed = 2,
+    /// A write or fsync of the AOF failed.
+    AofWriteFailed = 4,
 }
 
 impl Default for Persistence {
     fn default() -> Self {
-        let (jobs, first_jobs) = channel();
+        let (jobs, job_receiver) = channel();
         Self {
-            snapshots: Mutex::new(()),
+            snapshot_lock: Mutex::new(()),
             waiting_snapshots: AtomicUsize::new(0),
-            loads: Mutex::new(()),
-            files: Mutex::new(()),
+            load_lock: Mutex::new(()),
+            files_lock: Mutex::new(()),
             jobs,
-            first_jobs: Mutex::new(Some(first_jobs)),
-            saves: Saves::default(),
-            loading: Loading::default(),
+            job_receiver: Mutex::new(Some(job_receiver)),
+            saves: SaveTracker::default(),
+            loading: LoadStatus::default(),
             aof: Aof::default(),
-            refusals: AtomicU8::new(0),
+            reject_reasons: AtomicU8::new(0),
             is_starting: AtomicBool::new(false),
             has_foreign_file: AtomicBool::new(false),
             aof_failure: Mutex::default(),
@@ -101,22 +103,25 @@ impl Server {
     /// Bytes of the log that the AOF has yet to write.
     pub fn aof_lag_bytes(&self) -> u64 {
         let aof = &self.persistence.aof;
-        if aof.is_on() { self.oplog.end().saturating_sub(aof.written()) } else { 0 }
+        if aof.is_on() { self.oplog.end().saturating_sub(aof.written_offset()) } else { 0 }
     }
 
     /// Whether applying more of the stream would only add to what the AOF cannot write.
     pub fn is_aof_behind(&self) -> bool {
-        self.persistence.aof.is_on() && self.persistence.refuses(Obstacle::Unwritten)
+        self.persistence.aof.is_on() && self.persistence.is_rejecting(RejectReason::AofWriteFailed)
             || self.aof_lag_bytes() > AOF_LAG_BYTES_MAX
     }
 
-    /// How far the log has come for replies to leave: on the disk, or in the file, if that takes anything.
-    pub fn log_reach(&self) -> u64 {
+    /// Returns the log offset up to which replies may be sent.
+    ///
+    /// This is the fsynced offset with `appendfsync always`, and the written offset otherwise. It
+    /// is `u64::MAX` if the AOF is off or failing.
+    pub fn reply_release_offset(&self) -> u64 {
         let Persistence { aof, .. } = &self.persistence;
-        if self.reach.holds_replies() {
-            self.reach.synced()
-        } else if aof.is_on() && !self.persistence.refuses(Obstacle::Unwritten) {
-            aof.written()
+        if self.durable_offset.holds_replies() {
+            self.durable_offset.synced()
+        } else if aof.is_on() && !self.persistence.is_rejecting(RejectReason::AofWriteFailed) {
+            aof.written_offset()
         } else {
             u64::MAX
         }
@@ -124,58 +129,59 @@ impl Server {
 }
 
 impl Persistence {
-    /// Whether the data that the server starts with are still to come.
+    /// Returns `true` until the initial data set has been loaded.
     pub fn is_starting(&self) -> bool {
         self.is_starting.load(Ordering::Relaxed)
     }
 
-    /// Whether what is in a file happens again. Who serves which slot has been told by others since.
-    pub fn repeats_the_past(&self) -> bool {
-        self.is_starting() || self.refuses(Obstacle::Loading)
+    /// Returns `true` while the server is starting or loading. Slot ownership in a replayed file
+    /// may be older than what other nodes have announced since.
+    pub fn is_replaying(&self) -> bool {
+        self.is_starting() || self.is_rejecting(RejectReason::Loading)
     }
 
-    /// Has the thread do something, after what it was told before.
-    fn run(&self, job: impl FnOnce(&Arc<Server>) + Send + 'static) {
-        // The thread ends with the process.
+    /// Queues a job for the persistence thread. Jobs run in submission order.
+    fn submit(&self, job: impl FnOnce(&Arc<Server>) + Send + 'static) {
+        // The thread runs until the process exits.
         let _ = self.jobs.send(Box::new(job));
     }
 
-    /// Whether a snapshot is being taken.
+    /// Returns `true` if a snapshot is running.
     fn is_snapshotting(&self) -> bool {
-        self.snapshots.is_locked()
+        self.snapshot_lock.is_locked()
     }
 
-    /// Whether a snapshot waits for the running one to end.
+    /// Returns `true` if a snapshot is waiting for the running one to finish.
     pub fn has_waiting_snapshot(&self) -> bool {
         self.waiting_snapshots.load(Ordering::Relaxed) > 0
     }
 
-    /// Why the append-only file takes nothing.
+    /// Returns the message of the current AOF error, or an empty string.
     pub fn aof_failure(&self) -> String {
         self.aof_failure.lock().clone()
     }
 
-    /// Notes why the append-only file takes nothing; `None`: it does again.
-    fn note_aof_failure(&self, failure: Option<String>) {
-        self.refuse(Obstacle::Unwritten, failure.is_some());
+    /// Records an AOF error and rejects writes. `None` clears the error.
+    fn set_aof_failure(&self, failure: Option<String>) {
+        self.set_rejecting(RejectReason::AofWriteFailed, failure.is_some());
         *self.aof_failure.lock() = failure.unwrap_or_default();
     }
 
-    /// Whether any command may be refused now.
+    /// Returns `true` if any [`RejectReason`] is active.
     #[inline]
-    pub fn has_obstacles(&self) -> bool {
-        self.refusals.load(Ordering::Relaxed) != 0
+    pub fn has_reject_reasons(&self) -> bool {
+        self.reject_reasons.load(Ordering::Relaxed) != 0
     }
 
-    pub fn refuses(&self, why: Obstacle) -> bool {
-        self.refusals.load(Ordering::Relaxed) & why as u8 != 0
+    pub fn is_rejecting(&self, reason: RejectReason) -> bool {
+        self.reject_reasons.load(Ordering::Relaxed) & reason as u8 != 0
     }
 
-    fn refuse(&self, why: Obstacle, on: bool) {
-        if on {
-            self.refusals.fetch_or(why as u8, Ordering::Relaxed);
+    fn set_rejecting(&self, reason: RejectReason, is_rejecting: bool) {
+        if is_rejecting {
+            self.reject_reasons.fetch_or(reason as u8, Ordering::Relaxed);
         } else {
-            self.refusals.fetch_and(!(why as u8), Ordering::Relaxed);
+            self.reject_reasons.fetch_and(!(reason as u8), Ordering::Relaxed);
         }
     }
 }

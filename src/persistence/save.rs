@@ -1,7 +1,7 @@
-//! Files of snapshots: SAVE, BGSAVE, save points, and the last save before the end.
+//! Writes RDB files for SAVE, BGSAVE, save points and shutdown.
 //!
-//! A file is written beside the old one, synced, and takes its name as a whole: whatever happens, there is one
-//! that can be loaded.
+//! A snapshot is written to a temporary file, fsynced and renamed atomically, so a crash always
+//! leaves a loadable file.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -12,34 +12,35 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use super::Obstacle;
-use super::snapshot::{self, Course, Cut, Order, SnapshotError};
+use super::RejectReason;
+use super::snapshot::{self, SnapshotError, SnapshotHandle, SnapshotOptions, SnapshotPoint};
 use crate::config::SavePoint;
 use crate::rdb::{Encoder, Format};
-use crate::server::{PauseFor, PauseKind, Server};
-use crate::shard::Release;
+use crate::server::{PauseKind, PausePurpose, Server};
+use crate::shard::WakeSet;
 use crate::sys::{create_temp_file, error_text, unix_ms};
 
-/// How long after a failure the save points try again, in seconds.
-const RETRY_S: u64 = 5;
+/// The delay in seconds before the save points retry a failed save.
+const RETRY_DELAY_S: u64 = 5;
 
-/// With `rdb-save-incremental-fsync` the disk is never further behind than this.
+/// With `rdb-save-incremental-fsync`, the file is fsynced after this many bytes.
 const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// Why a save is made.
+/// What triggered a save.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
-    /// SAVE, whose client waits, and the end of the server.
-    Awaited,
-    /// BGSAVE and save points.
+pub enum SaveKind {
+    /// SAVE or shutdown. The caller waits for the result.
+    Foreground,
+    /// BGSAVE or a save point.
     Background,
-    /// FLUSHALL, whose file is not to come back. Whoever wants a save does not mind it.
-    Flushed,
+    /// FLUSHALL, which overwrites the file so that the old data cannot be loaded again. Any other
+    /// save cancels this one.
+    AfterFlush,
 }
 
-/// A save is being made already.
+/// A save is already in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InProgress;
 
@@ -54,64 +55,66 @@ impl Drop for OnDrop {
     }
 }
 
-/// What is known of saves.
+/// Tracks the running save and the save statistics.
 #[derive(Debug, Default)]
-pub struct Saves(Mutex<State>);
+pub struct SaveTracker(Mutex<SaveState>);
 
 #[derive(Debug, Default)]
-struct State {
-    running: Option<Running>,
-    facts: Facts,
+struct SaveState {
+    running: Option<RunningSave>,
+    stats: SaveStats,
 }
 
 #[derive(Debug)]
-struct Running {
-    reason: Reason,
-    course: Arc<Course>,
-    since: Instant,
-    /// How many changes there had been when it was begun.
+struct RunningSave {
+    kind: SaveKind,
+    handle: Arc<SnapshotHandle>,
+    started: Instant,
+    /// The change counter at the start of the save.
     changes: u64,
 }
 
-/// What INFO tells.
+/// The save statistics that INFO reports.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Facts {
-    /// When the data were last saved or loaded, in Unix seconds; at first, when the server started.
-    pub saved_s: u64,
-    /// How many changes there had been by then.
+pub struct SaveStats {
+    /// The Unix time in seconds of the last save or load. Initially the server's start time.
+    pub last_save_s: u64,
+    /// The change counter at that time.
     pub changes: u64,
     pub has_failed: bool,
-    /// When a save in the background was last begun, in Unix seconds.
-    tried_s: u64,
-    /// How long the last one in the background took.
-    pub took_s: Option<u64>,
-    /// Saves that were begun.
+    /// The Unix time in seconds at which the last background save started.
+    last_attempt_s: u64,
+    /// The duration of the last background save.
+    pub last_duration_s: Option<u64>,
+    /// The number of saves started.
     pub count: u64,
-    /// For how long the running one has been written in the background.
+    /// The elapsed time of the running background save.
     pub running_s: Option<u64>,
-    /// Keys that it has written, and all.
+    /// The keys written by the running background save, and its total.
     pub keys: (usize, usize),
 }
 
-impl Saves {
-    pub fn facts(&self) -> Facts {
-        let State { running, facts } = &*self.0.lock();
-        let mut facts = *facts;
-        if let Some(running) = running.as_ref().filter(|r| r.reason == Reason::Background) {
-            facts.running_s = Some(running.since.elapsed().as_secs());
-            facts.keys = running.course.progress();
+impl SaveTracker {
+    pub fn stats(&self) -> SaveStats {
+        let SaveState { running, stats } = &*self.0.lock();
+        let mut stats = *stats;
+        if let Some(running) = running.as_ref().filter(|r| r.kind == SaveKind::Background) {
+            stats.running_s = Some(running.started.elapsed().as_secs());
+            stats.keys = running.handle.progress();
         }
-        // Who flushes hears at once that nothing is unsaved: in the peers FLUSHALL waits for the file.
-        if let Some(running) = running.as_ref().filter(|r| r.reason == Reason::Flushed) {
-            facts.changes = running.changes;
+        // Report no unsaved changes right after FLUSHALL. In Redis and Valkey it waits for the
+        // save.
+        if let Some(running) = running.as_ref().filter(|r| r.kind == SaveKind::AfterFlush) {
+            stats.changes = running.changes;
         }
-        facts
+        stats
     }
 
-    /// Notes that everything there is has been saved, or was just loaded.
-    pub fn note_saved(&self, changes: u64) {
-        let facts = &mut self.0.lock().facts;
-        (facts.saved_s, facts.changes) = (unix_ms() / 1000, changes);
+    /// Records that the data set matches the file, after a save or a load. `changes` is the current
+    /// change counter.
+    pub fn mark_saved(&self, changes: u64) {
+        let stats = &mut self.0.lock().stats;
+        (stats.last_save_s, stats.changes) = (unix_ms() / 1000, changes);
     }
 }
 
@@ -119,154 +122,163 @@ impl Server {
     /// Returns false while the data set is being loaded, or is missing after a failed full
     /// synchronization. It must not be written over the files then.
     pub fn has_complete_data(&self) -> bool {
-        !self.persistence.refuses(Obstacle::Loading) && !self.needs_full_sync()
+        !self.persistence.is_rejecting(RejectReason::Loading) && !self.needs_full_sync()
     }
 
-    /// Changes since the last save.
+    /// Returns the number of changes since the last save.
     pub fn unsaved_changes(&self) -> u64 {
-        let changes = self.total(|core| core.dirty.get());
-        changes.saturating_sub(self.persistence.saves.facts().changes)
+        let changes = self.total(|worker| worker.dirty.get());
+        changes.saturating_sub(self.persistence.saves.stats().changes)
     }
 
-    /// Begins a save. `at_point` is called at its snapshot point, and `then` with whether it has
-    /// succeeded, both on other threads.
-    pub fn begin_save(
+    /// Starts a save. `at_snapshot_point` is called at its snapshot point, and `on_done` with
+    /// whether it succeeded. Both run on other threads.
+    pub fn start_save(
         &self,
-        reason: Reason,
-        at_point: impl FnOnce(&Server) + Send + 'static,
-        then: impl FnOnce(&Arc<Server>, bool) + Send + 'static,
+        kind: SaveKind,
+        at_snapshot_point: impl FnOnce(&Server) + Send + 'static,
+        on_done: impl FnOnce(&Arc<Server>, bool) + Send + 'static,
     ) -> Result<(), InProgress> {
-        let course = Arc::new(Course::default());
-        let changes = self.total(|core| core.dirty.get());
+        let handle = Arc::new(SnapshotHandle::default());
+        let changes = self.total(|worker| worker.dirty.get());
         let mut state = self.persistence.saves.0.lock();
         match &state.running {
-            Some(running) if running.reason == Reason::Flushed => running.course.cancel(),
+            Some(running) if running.kind == SaveKind::AfterFlush => running.handle.cancel(),
             Some(_) => return Err(InProgress),
             None => {}
         }
-        state.facts.count += 1;
-        if reason != Reason::Awaited {
-            state.facts.tried_s = unix_ms() / 1000;
+        state.stats.count += 1;
+        if kind != SaveKind::Foreground {
+            state.stats.last_attempt_s = unix_ms() / 1000;
         }
-        let since = Instant::now();
-        state.running = Some(Running { reason, course: course.clone(), since, changes });
+        let started = Instant::now();
+        state.running = Some(RunningSave { kind, handle: handle.clone(), started, changes });
         drop(state);
-        if reason == Reason::Background {
-            // Tools look for the first words.
+        if kind == SaveKind::Background {
+            // External tools match on the first words.
             tracing::info!(
                 "Background saving started by a thread of process {}",
                 std::process::id()
             );
         }
-        self.persistence.run(move |server| {
-            let owned = server.clone();
-            let at_point = OnDrop(Some(Box::new(move || at_point(&owned))));
-            then(server, save(server, reason, &course, at_point));
+        self.persistence.submit(move |server| {
+            let server_clone = server.clone();
+            let at_snapshot_point =
+                OnDrop(Some(Box::new(move || at_snapshot_point(&server_clone))));
+            on_done(server, save(server, kind, &handle, at_snapshot_point));
         });
         Ok(())
     }
 
-    /// Saves on the thread that calls, which is that of persistence.
+    /// Saves synchronously and returns `true` on success. Must be called on the persistence thread.
     pub(super) fn save_now(&self) -> bool {
-        let (reason, course) = (Reason::Awaited, Arc::new(Course::default()));
-        let changes = self.total(|core| core.dirty.get());
+        let (kind, handle) = (SaveKind::Foreground, Arc::new(SnapshotHandle::default()));
+        let changes = self.total(|worker| worker.dirty.get());
         let mut state = self.persistence.saves.0.lock();
-        state.facts.count += 1;
-        // One may have been asked for that comes after this.
-        let since = Instant::now();
-        state.running.get_or_insert(Running { reason, course: course.clone(), since, changes });
+        state.stats.count += 1;
+        // Another save may already be queued behind this job.
+        let started = Instant::now();
+        state.running.get_or_insert(RunningSave { kind, handle: handle.clone(), started, changes });
         drop(state);
-        save(self, reason, &course, OnDrop(None))
+        save(self, kind, &handle, OnDrop(None))
     }
 
-    /// Saves for the last time, while nothing is written any more. `then` is told whether it has succeeded; if
-    /// not, the server goes on.
-    pub fn save_at_end(&self, then: impl FnOnce(&Arc<Server>, bool) + Send + 'static) {
+    /// Pauses writes and saves before shutdown. `on_done` receives whether the save succeeded.
+    /// Writes resume if it failed.
+    pub fn save_on_shutdown(&self, on_done: impl FnOnce(&Arc<Server>, bool) + Send + 'static) {
         tracing::info!("Saving the final RDB snapshot before exiting.");
-        self.pause.hold(PauseFor::Work, PauseKind::Write);
+        self.pause.acquire(PausePurpose::SaveOrLoad, PauseKind::Write);
         self.cancel_save();
-        self.persistence.run(move |server| {
-            // A full synchronization may have emptied the server since; its files stay as they are.
+        self.persistence.submit(move |server| {
+            // A full synchronization may have discarded the data set. The existing files are kept
+            // then.
             let is_saved = server.save_now() || server.needs_full_sync();
             if !is_saved {
-                server.pause.release(PauseFor::Work);
-                server.tell(Release::ALL);
+                server.pause.release(PausePurpose::SaveOrLoad);
+                server.wake(WakeSet::ALL);
             }
-            then(server, is_saved);
+            on_done(server, is_saved);
         });
     }
 
-    /// Ends the save that is being made, if it is one in the background. Whether there was one.
+    /// Cancels the running save unless it is a foreground save. Returns `true` if it was a
+    /// [`SaveKind::Background`] save.
     pub fn cancel_save(&self) -> bool {
         let mut state = self.persistence.saves.0.lock();
-        let Some(running) = state.running.take_if(|r| r.reason != Reason::Awaited) else {
+        let Some(running) = state.running.take_if(|r| r.kind != SaveKind::Foreground) else {
             return false;
         };
-        running.course.cancel();
-        state.facts.took_s = Some(running.since.elapsed().as_secs());
-        running.reason == Reason::Background
+        running.handle.cancel();
+        state.stats.last_duration_s = Some(running.started.elapsed().as_secs());
+        running.kind == SaveKind::Background
     }
 
-    /// After FLUSHALL the data are not to come back from a file: neither from one that is being written nor,
-    /// if somebody relies on files, from the last.
-    pub fn save_flushed(&self) {
+    /// Keeps flushed data from being reloaded after FLUSHALL. Cancels the running save and, if save
+    /// points are configured, overwrites the RDB file.
+    pub fn save_after_flush(&self) {
         self.cancel_save();
         if !self.config.save.get().is_empty() {
-            // SAVE, which may be under way, has its own client.
-            let _ = self.begin_save(Reason::Flushed, |_| {}, |_, _| {});
+            // This fails if SAVE is running, which is left to finish for its client.
+            let _ = self.start_save(SaveKind::AfterFlush, |_| {}, |_, _| {});
         }
     }
 
-    /// Saves if a save point asks for it: for the cron of the first core.
-    pub fn heed_save_points(&self) {
+    /// Starts a background save if a save point is due. Called by the cron of worker 0.
+    pub fn check_save_points(&self) {
         let points = self.config.save.get();
         let has_foreign_dump = self.persistence.has_foreign_file.load(Ordering::Relaxed)
             && !self.config.appendonly.get();
         if points.is_empty() && !has_foreign_dump || !self.has_complete_data() {
             return;
         }
-        let (facts, now_s) = (self.persistence.saves.facts(), unix_ms() / 1000);
-        if facts.has_failed && now_s.saturating_sub(facts.tried_s) <= RETRY_S {
+        let (stats, now_s) = (self.persistence.saves.stats(), unix_ms() / 1000);
+        if stats.has_failed && now_s.saturating_sub(stats.last_attempt_s) <= RETRY_DELAY_S {
             return;
         }
         if has_foreign_dump {
-            let _ = self.begin_save(Reason::Background, |_| {}, |_, _| {});
+            let _ = self.start_save(SaveKind::Background, |_| {}, |_, _| {});
             return;
         }
-        let (changes, age_s) = (self.unsaved_changes(), now_s.saturating_sub(facts.saved_s));
+        let (changes, age_s) = (self.unsaved_changes(), now_s.saturating_sub(stats.last_save_s));
         let is_due = |point: &&SavePoint| changes >= point.changes.into() && age_s > point.seconds;
         if let Some(point) = points.iter().find(is_due)
-            && self.begin_save(Reason::Background, |_| {}, |_, _| {}).is_ok()
+            && self.start_save(SaveKind::Background, |_| {}, |_, _| {}).is_ok()
         {
             tracing::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
         }
     }
 
-    /// Looks again whether writes are to be refused, when a save has ended or a setting changed.
-    pub(super) fn judge_saves(&self) {
-        let relies =
+    /// Decides whether writes are rejected because of a failed save. Called after a save and after
+    /// a configuration change.
+    pub(super) fn update_save_error_state(&self) {
+        let stops_writes =
             self.config.stop_writes_on_bgsave_error.get() && !self.config.save.get().is_empty();
-        let has_failed = self.persistence.saves.0.lock().facts.has_failed;
-        self.persistence.refuse(Obstacle::Unsaved, relies && has_failed);
+        let has_failed = self.persistence.saves.0.lock().stats.has_failed;
+        self.persistence.set_rejecting(RejectReason::SaveFailed, stops_writes && has_failed);
     }
 }
 
-/// Saves, and notes how that went. Whether there is a new file.
-fn save(server: &Server, reason: Reason, course: &Arc<Course>, at_point: OnDrop) -> bool {
-    let _files = server.persistence.files.lock();
-    let result = write_file(server, course, at_point);
+/// Writes the RDB file and records the outcome. Returns `true` on success.
+fn save(
+    server: &Server,
+    kind: SaveKind,
+    handle: &Arc<SnapshotHandle>,
+    at_snapshot_point: OnDrop,
+) -> bool {
+    let _files = server.persistence.files_lock.lock();
+    let result = write_file(server, handle, at_snapshot_point);
     let is_saved = result.is_ok();
-    let is_background = reason != Reason::Awaited;
+    let is_background = kind != SaveKind::Foreground;
     let mut state = server.persistence.saves.0.lock();
-    let was_running = state.running.take_if(|running| Arc::ptr_eq(&running.course, course));
-    let facts = &mut state.facts;
+    let was_running = state.running.take_if(|running| Arc::ptr_eq(&running.handle, handle));
+    let stats = &mut state.stats;
     if let Some(running) = was_running.filter(|_| is_background) {
-        facts.took_s = Some(running.since.elapsed().as_secs());
+        stats.last_duration_s = Some(running.started.elapsed().as_secs());
     }
     match result {
-        Ok(cut) => {
-            (facts.saved_s, facts.changes) = (unix_ms() / 1000, cut.changes);
-            facts.has_failed = false;
+        Ok(point) => {
+            (stats.last_save_s, stats.changes) = (unix_ms() / 1000, point.changes);
+            stats.has_failed = false;
             if !server.config.appendonly.get() {
                 server.persistence.has_foreign_file.store(false, Ordering::Relaxed);
             }
@@ -276,22 +288,22 @@ fn save(server: &Server, reason: Reason, course: &Arc<Course>, at_point: OnDrop)
             }
         }
         Err(SaveError::Snapshot(SnapshotError::Cancelled)) => {
-            tracing::info!("Saving was cancelled");
+            tracing::info!("Save cancelled");
         }
         Err(error) => {
             tracing::warn!("{error}");
             if is_background {
-                facts.has_failed = true;
+                stats.has_failed = true;
                 tracing::warn!("Background saving error");
             }
         }
     }
     drop(state);
-    server.judge_saves();
+    server.update_save_error_state();
     is_saved
 }
 
-/// Why there is no new file.
+/// The reason that a save failed.
 #[derive(Debug, thiserror::Error)]
 enum SaveError {
     #[error("Failed opening the temp RDB file {} for saving: {}", .0.display(), error_text(.1))]
@@ -302,64 +314,72 @@ enum SaveError {
     Rename(PathBuf, PathBuf, io::Error),
 }
 
-/// Where a file is written before it takes its name.
-fn temporary(folder: &Path) -> PathBuf {
-    folder.join(format!("temp-{}.rdb", std::process::id()))
+fn temp_file_path(dir: &Path) -> PathBuf {
+    dir.join(format!("temp-{}.rdb", std::process::id()))
 }
 
-/// Writes a snapshot to the file that `dir` and `dbfilename` name.
-fn write_file(server: &Server, course: &Arc<Course>, at_point: OnDrop) -> Result<Cut, SaveError> {
+/// Writes a snapshot to the file that `dir` and `dbfilename` specify.
+fn write_file(
+    server: &Server,
+    handle: &Arc<SnapshotHandle>,
+    at_snapshot_point: OnDrop,
+) -> Result<SnapshotPoint, SaveError> {
     let config = &server.config;
-    // The folder may be another one before the file is complete.
-    let folder = config.dir.get();
-    let (temporary, path) = (temporary(&folder), folder.join(config.dbfilename.path()));
+    // Read `dir` once, because it may change during the save.
+    let dir = config.dir.get();
+    let (temp_path, path) = (temp_file_path(&dir), dir.join(config.dbfilename.path()));
     let file =
-        create_temp_file(&temporary).map_err(|error| SaveError::Open(temporary.clone(), error))?;
-    let order = Order {
+        create_temp_file(&temp_path).map_err(|error| SaveError::Open(temp_path.clone(), error))?;
+    let options = SnapshotOptions {
         encoder: server.rdb_encoder(),
         has_checksum: config.rdbchecksum.get(),
-        at_cut: Box::new(move |core| {
-            // The gate is closed, so any write that follows the callback follows the snapshot point.
-            drop(at_point);
-            let mut facts = core.server.place_in_log();
-            facts.push(("aof-base", "0".to_owned()));
-            facts
+        at_snapshot_point: Box::new(move |executor| {
+            // This runs under the barrier, so any write after the callback follows the snapshot
+            // point.
+            drop(at_snapshot_point);
+            let mut aux_fields = executor.server.replication_aux_fields();
+            aux_fields.push(("aof-base", "0".to_owned()));
+            aux_fields
         }),
-        course: course.clone(),
+        handle: handle.clone(),
     };
-    let steady = config.rdb_save_incremental_fsync.get();
-    let mut out = BufWriter::with_capacity(BUFFER_BYTES, Synced::new(file, steady));
-    let result = snapshot::take(server, order, &mut out)
-        .and_then(|cut| Ok(out.get_ref().file.sync_all().map(|()| cut)?))
+    let incremental_fsync = config.rdb_save_incremental_fsync.get();
+    let mut out =
+        BufWriter::with_capacity(BUFFER_BYTES, IncrementalFsyncFile::new(file, incremental_fsync));
+    let result = snapshot::take(server, options, &mut out)
+        .and_then(|point| Ok(out.get_ref().file.sync_all().map(|()| point)?))
         .map_err(SaveError::Snapshot)
-        .and_then(|cut| match std::fs::rename(&temporary, &path) {
-            Ok(()) => Ok(cut),
-            Err(error) => Err(SaveError::Rename(temporary.clone(), path, error)),
+        .and_then(|point| match std::fs::rename(&temp_path, &path) {
+            Ok(()) => Ok(point),
+            Err(error) => Err(SaveError::Rename(temp_path.clone(), path, error)),
         });
     match &result {
-        // The file is there, and loaded by whoever looks for it; the folder's entry is yet to be on the disk.
+        // The rename is visible, but it is durable only after an fsync of the directory.
         Ok(_) => {
-            if let Err(error) = File::open(&folder).and_then(|folder| folder.sync_all()) {
-                tracing::warn!("Cannot sync the folder of the DB: {}", error_text(&error));
+            if let Err(error) = File::open(&dir).and_then(|dir| dir.sync_all()) {
+                tracing::warn!(
+                    "Failed to fsync the directory of the RDB file: {}",
+                    error_text(&error)
+                );
             }
         }
-        // If it is not there, so much the better.
-        Err(_) => _ = std::fs::remove_file(&temporary),
+        // The file may not exist.
+        Err(_) => _ = std::fs::remove_file(&temp_path),
     }
     result
 }
 
-/// A file that is synced every now and then, lest the end finds the disk far behind.
-pub(super) struct Synced {
+/// A file that is fsynced periodically, so that the final fsync does not cause a latency spike.
+pub(super) struct IncrementalFsyncFile {
     file: File,
-    unsynced: usize,
-    steady: bool,
+    unsynced_bytes: usize,
+    incremental_fsync: bool,
 }
 
-impl Synced {
-    /// `steady`: whether it is synced before the end at all.
-    pub(super) fn new(file: File, steady: bool) -> Self {
-        Self { file, unsynced: 0, steady }
+impl IncrementalFsyncFile {
+    /// Without `incremental_fsync`, the file is fsynced only by [`Self::sync`].
+    pub(super) fn new(file: File, incremental_fsync: bool) -> Self {
+        Self { file, unsynced_bytes: 0, incremental_fsync }
     }
 
     pub(super) fn truncate(&self, len: u64) -> io::Result<()> {
@@ -371,12 +391,12 @@ impl Synced {
     }
 }
 
-impl Write for Synced {
+impl Write for IncrementalFsyncFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
-        self.unsynced += written;
-        if self.steady && self.unsynced >= UNSYNCED_BYTES_MAX {
-            self.unsynced = 0;
+        self.unsynced_bytes += written;
+        if self.incremental_fsync && self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.unsynced_bytes = 0;
             self.file.sync_data()?;
         }
         Ok(written)
@@ -388,7 +408,7 @@ impl Write for Synced {
 }
 
 impl Server {
-    /// What snapshots are written with.
+    /// Returns an encoder for the configured RDB format and compression.
     pub fn rdb_encoder(&self) -> Encoder {
         let format = match self.config.rdb_format.get() {
             crate::config::RdbFormat::Valkey80 => Format::Valkey80,
@@ -399,17 +419,17 @@ impl Server {
         Encoder { format, compress: self.config.rdbcompression.get() }
     }
 
-    /// Whether snapshots and values are read that are of a version which is not known yet.
-    pub fn takes_newer_rdb(&self) -> bool {
+    /// Returns `true` if snapshots and DUMP payloads of unknown, newer RDB versions are accepted.
+    pub fn accepts_newer_rdb(&self) -> bool {
         self.config.rdb_version_check.get() == crate::config::RdbVersionCheck::Relaxed
     }
 }
 
-/// Leaves nothing half written behind when the process ends.
-pub fn clear_away(server: &Server) {
+/// Removes the temporary file of a running save before the process exits.
+pub fn remove_unfinished_save(server: &Server) {
     if server.persistence.saves.0.lock().running.is_some() {
-        tracing::info!("A save is left unfinished.");
-        // It may be gone already.
-        let _ = std::fs::remove_file(temporary(&server.config.dir.get()));
+        tracing::info!("Aborting the save in progress.");
+        // The file may already be gone.
+        let _ = std::fs::remove_file(temp_file_path(&server.config.dir.get()));
     }
 }

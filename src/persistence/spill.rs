@@ -1,12 +1,12 @@
-//! How much free disk space spill files must leave for the AOF and the RDB file.
+//! Computes how much free disk space spill files must leave for the AOF and the RDB file.
 
 use crate::server::Server;
 use crate::sys::SpillArea;
 
 impl Server {
-    /// The area for spill files that the server can work without. They leave room for one snapshot
-    /// of the data plus `spill-disk-reserve`. They stop growing one reserve earlier, so that a
-    /// file is not released as soon as it has been written.
+    /// Returns the area for optional spill files. They leave space for one snapshot plus
+    /// `spill-disk-reserve`. They stop growing one reserve earlier, so that a file is not released
+    /// as soon as it has been written.
     pub fn spill_area(&self) -> SpillArea {
         let reserve = self.config.spill_disk_reserve.get() as u64;
         let keep_reserve_bytes = self.snapshot_size_estimate().saturating_add(reserve);
@@ -17,8 +17,8 @@ impl Server {
         }
     }
 
-    /// The area for the snapshot of a disk-based full sync, which fails without its file. It only
-    /// leaves room for the AOF to grow, and less of it on a small disk.
+    /// Returns the area for the snapshot of a disk-based full sync, which fails without its file.
+    /// It only leaves space for the AOF to grow, and less of it on a small disk.
     pub fn sync_file_area(&self) -> SpillArea {
         let dir = self.config.dir.get();
         let mut area = SpillArea { dir, write_reserve_bytes: 0, keep_reserve_bytes: 0 };
@@ -30,7 +30,7 @@ impl Server {
         area
     }
 
-    /// An upper estimate of the size of a snapshot: the memory in use without the log.
+    /// Returns an upper estimate of the snapshot size: the memory in use, excluding the log.
     pub fn snapshot_size_estimate(&self) -> u64 {
         self.accounting.used().saturating_sub(self.oplog.heap_bytes())
     }

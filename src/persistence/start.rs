@@ -1,4 +1,4 @@
-//! The thread of persistence, what it loads when the server starts, and DEBUG RELOAD.
+//! Starts the persistence thread, loads the initial data set, and implements DEBUG RELOAD.
 
 use std::fs::File;
 use std::io;
@@ -9,16 +9,18 @@ use std::time::Instant;
 
 use super::Job;
 use super::aof::{self, load::AofError};
-use super::load::{LoadError, Manner, Target, load, load_and_go_on};
-use crate::server::{PauseFor, PauseKind, Server};
-use crate::shard::Release;
+use super::load::{LoadError, LoadMode, LoadOptions, load, load_and_resume_log};
+use crate::server::{PauseKind, PausePurpose, Server};
+use crate::shard::WakeSet;
 use crate::sys::{error_text, unix_ms};
 
-/// For so long after the start clients wait for the data instead of being told that they are loaded. Few data, or a new append-only
-/// file, take less, and many programs take a server for ready as soon as they can connect.
-const UNSEEN_LOADING_MS: u64 = 500;
+/// For this long after startup, clients are paused instead of receiving `-LOADING`. Many programs
+/// treat a server as ready once they can connect. Loading a small data set or creating a new AOF
+/// takes less time than this.
+const STARTUP_PAUSE_MS: u64 = 500;
 
-/// The file is there but cannot be read: it may be all that somebody has.
+/// A data file exists but cannot be loaded. This is fatal, because it may be the only copy of the
+/// data.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error("{}: {}", .0.display(), error_text(.1))]
@@ -29,42 +31,45 @@ pub enum StartError {
     Aof(#[from] AofError),
 }
 
-/// Starts the thread. It loads what was saved, if anything was, and then calls `ready` with how that went.
+/// Starts the persistence thread and loads the AOF or the RDB file, if one exists. Then calls
+/// `on_ready` with the result.
 pub fn start(
     server: &Arc<Server>,
-    ready: impl FnOnce(&Arc<Server>, Result<(), StartError>) + Send + 'static,
+    on_ready: impl FnOnce(&Arc<Server>, Result<(), StartError>) + Send + 'static,
 ) -> Result<(), StartError> {
-    server.persistence.saves.note_saved(0);
-    follow_settings(server);
-    aof::follow_settings(server);
-    let appended =
-        server.config.appendonly.get().then(|| aof::start::Start::find(server)).transpose()?;
-    let is_appended = appended.as_ref().is_some_and(|start| start.is_there());
-    let saved = if is_appended { None } else { saved(server)? };
-    let jobs = server.persistence.first_jobs.lock().take().expect("a server starts once");
-    let work = server.clone();
+    server.persistence.saves.mark_saved(0);
+    watch_config(server);
+    aof::watch_config(server);
+    let aof_startup =
+        server.config.appendonly.get().then(|| aof::start::AofStartup::find(server)).transpose()?;
+    let has_aof = aof_startup.as_ref().is_some_and(|start| start.exists());
+    let rdb_file = if has_aof { None } else { open_rdb_file(server)? };
+    let jobs =
+        server.persistence.job_receiver.lock().take().expect("persistence is started only once");
+    let thread_server = server.clone();
     let spawn = std::thread::Builder::new().name("persistence".into()).spawn(move || {
-        let run = |job: Job| job(&work);
+        let run = |job: Job| job(&thread_server);
         jobs.into_iter().for_each(run);
     });
     spawn.map_err(|error| StartError::Open("thread".into(), error))?;
-    if saved.is_none() && appended.is_none() {
-        ready(server, Ok(()));
+    if rdb_file.is_none() && aof_startup.is_none() {
+        on_ready(server, Ok(()));
         return Ok(());
     }
-    // Before anybody is served.
+    // Set before any client is served.
     server.persistence.is_starting.store(true, Ordering::Relaxed);
-    let saved_bytes = || saved.as_ref().map_or(0, bytes);
-    let bytes_total = appended.as_ref().and_then(|start| start.bytes()).unwrap_or_else(saved_bytes);
-    server.persistence.begin_loading(bytes_total, true);
+    let rdb_bytes = || rdb_file.as_ref().map_or(0, file_len);
+    let bytes_total =
+        aof_startup.as_ref().and_then(|start| start.bytes()).unwrap_or_else(rdb_bytes);
+    server.persistence.start_loading(bytes_total, true);
     let now_ms = unix_ms();
-    let waits_until_ms = now_ms + UNSEEN_LOADING_MS;
-    server.pause.begin(PauseKind::All, waits_until_ms, now_ms);
-    server.persistence.run(move |server| {
-        let result = match (appended, saved) {
-            (Some(start), saved) => start.run(server, saved).map_err(StartError::from),
+    let paused_until_ms = now_ms + STARTUP_PAUSE_MS;
+    server.pause.start_client_pause(PauseKind::All, paused_until_ms, now_ms);
+    server.persistence.submit(move |server| {
+        let result = match (aof_startup, rdb_file) {
+            (Some(start), rdb_file) => start.run(server, rdb_file).map_err(StartError::from),
             (None, Some(file)) => {
-                read(server, file, Target::Beside, true).map_err(StartError::from)
+                load_rdb_file(server, file, LoadMode::Replace, true).map_err(StartError::from)
             }
             (None, None) => Ok(()),
         };
@@ -72,18 +77,18 @@ pub fn start(
             server.persistence.is_starting.store(false, Ordering::Relaxed);
             server.persistence.end_loading();
         }
-        if unix_ms() < waits_until_ms {
-            // Nobody can have asked for another pause yet.
-            server.pause.end();
-            server.tell(Release::ALL);
+        if unix_ms() < paused_until_ms {
+            // No client can have requested another pause yet.
+            server.pause.end_client_pause();
+            server.wake(WakeSet::ALL);
         }
-        ready(server, result);
+        on_ready(server, result);
     });
     Ok(())
 }
 
-/// The file that was saved last.
-fn saved(server: &Server) -> Result<Option<File>, StartError> {
+/// Opens the RDB file. Returns `None` if it does not exist.
+fn open_rdb_file(server: &Server) -> Result<Option<File>, StartError> {
     let path = server.config.dir.get().join(server.config.dbfilename.path());
     match File::open(&path) {
         Ok(file) => Ok(Some(file)),
@@ -92,50 +97,57 @@ fn saved(server: &Server) -> Result<Option<File>, StartError> {
     }
 }
 
-fn bytes(file: &File) -> u64 {
-    file.metadata().map_or(0, |facts| facts.len())
+fn file_len(file: &File) -> u64 {
+    file.metadata().map_or(0, |metadata| metadata.len())
 }
 
-/// Loads the file. `is_start`: it holds what this server had when it ended, with its place in the log.
-fn read(server: &Server, file: File, target: Target, is_start: bool) -> Result<(), LoadError> {
-    let begin = Instant::now();
-    let bytes_total = bytes(&file);
-    // What has expired on a replica goes when its primary says so: until then it may get more time. Whoever reads our
-    // log during DEBUG RELOAD still has what has expired, and hears of its end when it goes here.
-    let is_followed = !is_start && target == Target::Beside && server.oplog.is_on();
-    let drops_expired = !server.replication.is_replica() && !is_followed;
-    let manner = Manner { target, bytes_total, drops_expired, link: None };
-    let loaded = match is_start {
-        true => load_and_go_on(server, file, manner)?,
-        false => load(server, file, manner)?,
+/// Loads an RDB file. With `is_startup`, also resumes the operation log at the position that the
+/// file records.
+fn load_rdb_file(
+    server: &Server,
+    file: File,
+    mode: LoadMode,
+    is_startup: bool,
+) -> Result<(), LoadError> {
+    let started = Instant::now();
+    let bytes_total = file_len(&file);
+    // A replica keeps expired keys, because its primary may still extend their TTL. During DEBUG
+    // RELOAD, log readers still have the expired keys, so those are loaded and their deletion is
+    // propagated later.
+    let has_log_readers = !is_startup && mode == LoadMode::Replace && server.oplog.is_enabled();
+    let drop_expired = !server.replication.is_replica() && !has_log_readers;
+    let options = LoadOptions { mode, bytes_total, drop_expired, link_generation: None };
+    let stats = match is_startup {
+        true => load_and_resume_log(server, file, options)?,
+        false => load(server, file, options)?,
     };
-    // Tools look for these lines.
+    // External tools match on these lines.
     tracing::info!(
         "Done loading RDB, keys loaded: {}, keys expired: {}, {}all fields expired hashes: {}.",
-        loaded.keys,
-        loaded.expired,
-        match loaded.empty {
+        stats.keys,
+        stats.expired,
+        match stats.empty {
             0 => String::new(),
             empty => format!("empty keys skipped: {empty}, "),
         },
-        loaded.expired_hashes
+        stats.expired_hashes
     );
-    tracing::info!("DB loaded from disk: {:.3} seconds", begin.elapsed().as_secs_f64());
+    tracing::info!("DB loaded from disk: {:.3} seconds", started.elapsed().as_secs_f64());
     Ok(())
 }
 
-/// Writes are refused or not, also when it is a setting that changes.
-fn follow_settings(server: &Arc<Server>) {
-    let server_ref = Arc::downgrade(server);
+/// Updates the rejection of writes when the relevant settings change.
+fn watch_config(server: &Arc<Server>) {
+    let weak_server = Arc::downgrade(server);
     server.config.on_change(&["save", "stop-writes-on-bgsave-error"], move |_| {
-        if let Some(server) = server_ref.upgrade() {
-            server.judge_saves();
+        if let Some(server) = weak_server.upgrade() {
+            server.update_save_error_state();
         }
         Ok(())
     });
 }
 
-/// Why DEBUG RELOAD has failed.
+/// The step at which DEBUG RELOAD failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReloadError {
     Save,
@@ -143,60 +155,60 @@ pub enum ReloadError {
 }
 
 impl Server {
-    /// DEBUG RELOAD: saves, if that is asked for, and loads the file, while everybody else waits. `then` is told
-    /// how it went.
+    /// Implements DEBUG RELOAD: optionally saves, then loads the RDB file while all clients are
+    /// paused. `on_done` receives the result.
     pub fn reload(
         &self,
-        saves: bool,
-        target: Target,
-        then: impl FnOnce(&Arc<Server>, Result<(), ReloadError>) + Send + 'static,
+        save_first: bool,
+        mode: LoadMode,
+        on_done: impl FnOnce(&Arc<Server>, Result<(), ReloadError>) + Send + 'static,
     ) {
-        self.pause.hold(PauseFor::Work, PauseKind::All);
-        if saves {
-            // It would have to wait for one in the background, which this one replaces.
+        self.pause.acquire(PausePurpose::SaveOrLoad, PauseKind::All);
+        if save_first {
+            // This save supersedes a background save and would otherwise wait for it.
             self.cancel_save();
         }
-        self.persistence.run(move |server| {
-            let result = reload(server, saves, target);
+        self.persistence.submit(move |server| {
+            let result = reload(server, save_first, mode);
             let finish = move |server: &Arc<Server>| {
-                server.pause.release(PauseFor::Work);
-                then(server, result);
-                server.tell(Release::ALL);
+                server.pause.release(PausePurpose::SaveOrLoad);
+                on_done(server, result);
+                server.wake(WakeSet::ALL);
             };
-            if saves {
+            if save_first {
                 finish(server);
             } else {
                 // The reply waits for the AOF rewrite that the load may have queued.
-                server.persistence.run(finish);
+                server.persistence.submit(finish);
             }
         });
     }
 }
 
-fn reload(server: &Arc<Server>, saves: bool, target: Target) -> Result<(), ReloadError> {
-    let Some(_loading) = server.persistence.loads.try_lock() else {
+fn reload(server: &Arc<Server>, save_first: bool, mode: LoadMode) -> Result<(), ReloadError> {
+    let Some(_loading) = server.persistence.load_lock.try_lock() else {
         tracing::warn!("DEBUG RELOAD refused: a full synchronization is loading the data set");
         return Err(ReloadError::Load);
     };
-    if saves && !server.save_now() {
+    if save_first && !server.save_now() {
         return Err(ReloadError::Save);
     }
-    let result = read_again(server, target);
+    let result = reload_rdb_file(server, mode);
     // A merge that fails keeps the keys that it has loaded so far.
-    let is_merge = target != Target::Beside;
-    if result.is_ok() && (saves || !is_merge) {
-        server.persistence.saves.note_saved(server.total(|core| core.dirty.get()));
+    let is_merge = mode != LoadMode::Replace;
+    if result.is_ok() && (save_first || !is_merge) {
+        server.persistence.saves.mark_saved(server.total(|worker| worker.dirty.get()));
     }
-    if !saves && (result.is_ok() || is_merge) && server.config.appendonly.get() {
+    if !save_first && (result.is_ok() || is_merge) && server.config.appendonly.get() {
         // The loaded keys did not pass through the log.
         aof::rewrite::restart(server);
     }
     result
 }
 
-fn read_again(server: &Server, target: Target) -> Result<(), ReloadError> {
-    let result = match saved(server) {
-        Ok(Some(file)) => read(server, file, target, false).map_err(StartError::from),
+fn reload_rdb_file(server: &Server, mode: LoadMode) -> Result<(), ReloadError> {
+    let result = match open_rdb_file(server) {
+        Ok(Some(file)) => load_rdb_file(server, file, mode, false).map_err(StartError::from),
         Ok(None) => return Err(ReloadError::Load),
         Err(error) => Err(error),
     };

@@ -27,7 +27,7 @@ pub fn remove_stale(config: &Config) {
     let owner =
         |name: &str| snapshot_owner(name).filter(|_| !configured.iter().any(|it| it == name));
     sweep(&dir, owner);
-    // These names hold no process ID. Without an AOF of our own, they may be another server's.
+    // These names contain no process ID. If the AOF is off here, they may belong to another server.
     let aof_owner = |name: &str| aof_owner(name, &aof_name).filter(|_| config.appendonly.get());
     sweep(&aof_dir, |name| owner(name).or_else(|| aof_owner(name)));
 
@@ -60,7 +60,7 @@ fn snapshot_owner(name: &str) -> Option<Owner> {
     if let Some((time, pid)) = stem.split_once('.') {
         return time.parse::<u64>().ok().and(parse_owner(pid));
     }
-    // Names such as `temp-2024-12.rdb` are an operator's. The random part of ours has 8 digits.
+    // Names such as `temp-2024-12.rdb` belong to an operator. Our random part has 8 digits.
     let is_ours = |(pid, random): (&str, &str)| pid.parse::<u32>().is_err() || random.len() == 8;
     if !stem.split_once('-').is_none_or(is_ours) {
         return None;
@@ -69,7 +69,8 @@ fn snapshot_owner(name: &str) -> Option<Owner> {
     parse_owner(purposes.iter().find_map(|purpose| stem.strip_prefix(purpose)).unwrap_or(stem))
 }
 
-/// Recognizes an increment that has no base yet, and the temporary manifest of Redis and Valkey.
+/// Recognizes an incremental file that has no base yet, and the temporary manifest of Redis and
+/// Valkey.
 fn aof_owner(name: &str, aof_name: &str) -> Option<Owner> {
     let suffix = name.strip_prefix("temp-")?.strip_prefix(aof_name)?;
     [".incr", ".manifest"].contains(&suffix).then_some(Owner::Unknown)
@@ -128,7 +129,7 @@ mod tests {
 
     #[test]
     fn only_known_patterns_are_temporary_files() {
-        let temporary = [
+        let temp_path = [
             "temp-7.rdb",
             "temp-1700000000.7.rdb",
             "temp-7-00c0ffee.spool",
@@ -137,7 +138,7 @@ mod tests {
             "temp-rewriteaof-bg-7.aof",
             "temp-rewriteaof-bg-7.rdb",
         ];
-        for name in temporary {
+        for name in temp_path {
             assert_eq!(snapshot_owner(name), Some(Owner::Process(7)), "{name}");
         }
         let others = [

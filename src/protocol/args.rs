@@ -1,8 +1,8 @@
-//! The argument vector of one command, borrowed from the bytes it arrived in.
+//! The argument vector of a command, borrowed from the request buffer.
 
 use std::ops::Index;
 
-/// Where one argument lies in the buffer of its request.
+/// The byte range of one argument in the request buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
     pub start: u32,
@@ -24,7 +24,7 @@ impl Span {
     }
 }
 
-/// `argv` of one command: `args[0]` is the command's name.
+/// The `argv` of a command. `args[0]` is the command name.
 #[derive(Debug, Clone, Copy)]
 pub struct Args<'a> {
     base: &'a [u8],
@@ -44,7 +44,7 @@ impl<'a> Args<'a> {
         self.spans.is_empty()
     }
 
-    /// The argument at `index`, with the lifetime of the request rather than of this view.
+    /// Returns the argument at `index`, with the lifetime of the request rather than of this view.
     pub fn at(&self, index: usize) -> &'a [u8] {
         let span = self.spans[index];
         &self.base[span.start as usize..span.end as usize]
@@ -58,51 +58,53 @@ impl<'a> Args<'a> {
         self.spans.iter().map(|span| &self.base[span.start as usize..span.end as usize])
     }
 
-    /// The arguments from `index` on.
+    /// Returns the arguments starting at `index`.
     pub fn from(&self, index: usize) -> Args<'a> {
         Args { base: self.base, spans: &self.spans[index.min(self.spans.len())..] }
     }
 
-    /// The first `len` arguments.
+    /// Returns the first `len` arguments.
     pub fn first(&self, len: usize) -> Args<'a> {
         Args { base: self.base, spans: &self.spans[..len.min(self.spans.len())] }
     }
 
-    /// Whether there is an argument at `index` that is `word`, whatever its case.
-    pub fn is(&self, index: usize, word: &str) -> bool {
-        self.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+    /// Returns `true` if the argument at `index` exists and equals `expected`, ignoring ASCII case.
+    pub fn is(&self, index: usize, expected: &str) -> bool {
+        self.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(expected.as_bytes()))
     }
 
-    /// The bytes of the request, if they are what [`crate::oplog::write_command`] would make of it: it came in its
-    /// multibulk form, with no zeros before its numbers.
+    /// Returns the original request bytes if they are identical to the output of
+    /// [`crate::oplog::write_command`], that is, a multibulk request without leading zeros in its
+    /// lengths.
     #[inline]
-    pub fn wire(&self) -> Option<&'a [u8]> {
+    pub fn raw_request(&self) -> Option<&'a [u8]> {
         let (first, last) = (self.spans.first()?, self.spans.last()?);
-        let header_len = line_len(self.spans.len()) + line_len(first.len());
+        let header_len = header_line_len(self.spans.len()) + header_line_len(first.len());
         let start = (first.start as usize).checked_sub(header_len)?;
-        // Between the words of a line are blanks, never a length.
-        let follows = |pair: &[Span]| {
+        // The arguments of an inline request are separated by spaces, never by a length header.
+        let is_multibulk_gap = |pair: &[Span]| {
             let gap = self.base.get(pair[0].end as usize..pair[1].start as usize);
-            gap.is_some_and(|gap| gap.len() == 2 + line_len(pair[1].len()) && gap[2] == b'$')
+            gap.is_some_and(|gap| gap.len() == 2 + header_line_len(pair[1].len()) && gap[2] == b'$')
         };
-        // Of a line with one word nobody knows whose bytes stand before it.
-        let is_plain = self.spans.len() > 1 && self.spans.windows(2).all(follows);
+        // With a single argument, the preceding bytes could belong to another request.
+        let is_canonical = self.spans.len() > 1 && self.spans.windows(2).all(is_multibulk_gap);
         let request = self.base.get(start..last.end as usize + 2)?;
-        (is_plain && request[0] == b'*').then_some(request)
+        (is_canonical && request[0] == b'*').then_some(request)
     }
 
-    /// Bytes of the request as it came: of its line, or in its multibulk form,
-    /// `*2\r\n$3\r\nGET\r\n$1\r\nk\r\n`.
+    /// Returns the size of the request on the wire: the line length of an inline request, or else
+    /// the size of the multibulk encoding.
     pub fn wire_bytes(&self) -> u64 {
         if let Some(bytes) = self.inline_bytes() {
             return bytes;
         }
-        let word = |span: &Span| line_len(span.len()) + span.len() + 2;
-        (line_len(self.spans.len()) + self.spans.iter().map(word).sum::<usize>()) as u64
+        let encoded_len = |span: &Span| header_line_len(span.len()) + span.len() + 2;
+        (header_line_len(self.spans.len()) + self.spans.iter().map(encoded_len).sum::<usize>())
+            as u64
     }
 
-    /// Bytes of an inline request, which its first argument begins: unlike in a multibulk request no
-    /// length stands before it.
+    /// Returns the line length if the request is inline, which is the case if no length header
+    /// precedes its first argument.
     fn inline_bytes(&self) -> Option<u64> {
         let (first, last) = (self.spans.first()?, self.spans.last()?);
         let before = &self.base[..first.start as usize];
@@ -117,15 +119,15 @@ impl<'a> Args<'a> {
         Some((end - first.start as usize) as u64)
     }
 
-    /// Bytes of all arguments together.
+    /// Returns the total length of all arguments.
     pub fn total_bytes(&self) -> usize {
         self.spans.iter().map(|span| span.len()).sum()
     }
 }
 
-/// Bytes of `$3\r\n` or `*3\r\n`.
+/// Returns the length of a header such as `$3\r\n` or `*3\r\n`.
 #[inline]
-fn line_len(number: usize) -> usize {
+fn header_line_len(number: usize) -> usize {
     let digits = if number < 10 { 1 } else { number.ilog10() as usize + 1 };
     1 + digits + 2
 }
@@ -138,7 +140,7 @@ impl Index<usize> for Args<'_> {
     }
 }
 
-/// An argument vector that owns its bytes: queued by MULTI, kept by a blocked client.
+/// An owned argument vector, for example of a command queued by `MULTI` or of a blocked client.
 #[derive(Debug, Clone, Default)]
 pub struct OwnedArgs {
     base: Vec<u8>,
@@ -147,10 +149,10 @@ pub struct OwnedArgs {
 
 impl OwnedArgs {
     pub fn copy(args: &Args<'_>) -> Self {
-        Self::of(args.iter())
+        Self::from_slices(args.iter())
     }
 
-    pub fn of<'a>(items: impl IntoIterator<Item = &'a [u8]>) -> Self {
+    pub fn from_slices<'a>(items: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut owned = Self::default();
         for item in items {
             owned.push(item);
@@ -173,8 +175,8 @@ impl OwnedArgs {
         Args::new(&self.base, &self.spans)
     }
 
-    /// Its buffers, with nothing in them.
-    pub fn room(&mut self) -> (&mut Vec<u8>, &mut Vec<Span>) {
+    /// Clears the arguments and returns the underlying buffers.
+    pub fn cleared_buffers(&mut self) -> (&mut Vec<u8>, &mut Vec<Span>) {
         self.clear();
         (&mut self.base, &mut self.spans)
     }
@@ -189,56 +191,58 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_given_whole_only_if_it_came_as_it_would_be_written() {
-        let spans = |words: &[(usize, usize)]| -> Vec<Span> {
-            words.iter().map(|&(from, to)| Span::new(from, to)).collect()
+    fn raw_request_requires_canonical_multibulk_encoding() {
+        let spans = |args: &[(usize, usize)]| -> Vec<Span> {
+            args.iter().map(|&(from, to)| Span::new(from, to)).collect()
         };
         let long = format!("*2\r\n$3\r\nGET\r\n$12\r\n{}\r\n", "k".repeat(12));
-        for (request, words, is_whole) in [
+        for (request, args, is_canonical) in [
             ("PING\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\nPING\r\n", [(14, 17), (23, 24)], true),
             (long.as_str(), [(8, 11), (18, 30)], true),
             ("*2\r\n$03\r\nGET\r\n$1\r\nk\r\n", [(9, 12), (18, 19)], false),
             ("*2\r\n$3\r\nGET\r\n$01\r\nk\r\n", [(8, 11), (18, 19)], false),
             ("*02\r\n$3\r\nGET\r\n$1\r\nk\r\n", [(9, 12), (18, 19)], false),
-            // Lines, one of them with something like a header before it.
+            // Inline requests. The first is preceded by bytes that look like a multibulk header.
             ("*2\r\n$3\r\nGET      k\r\n", [(8, 11), (17, 18)], false),
             ("GET k\r\n", [(0, 3), (4, 5)], false),
         ] {
-            let spans = spans(&words);
-            let whole = Args::new(request.as_bytes(), &spans).wire();
-            assert_eq!(whole.is_some(), is_whole, "{request}");
+            let spans = spans(&args);
+            let raw = Args::new(request.as_bytes(), &spans).raw_request();
+            assert_eq!(raw.is_some(), is_canonical, "{request}");
             assert!(
-                whole
-                    .is_none_or(|w| w.starts_with(b"*2\r\n$3\r\nGET\r\n") && w.ends_with(b"k\r\n"))
+                raw.is_none_or(|w| w.starts_with(b"*2\r\n$3\r\nGET\r\n") && w.ends_with(b"k\r\n"))
             );
         }
         let line = b"*9\r\n$7\r\nFLUSHDB\r\n";
-        assert_eq!(Args::new(line, &[Span::new(8, 15)]).wire(), None);
+        assert_eq!(Args::new(line, &[Span::new(8, 15)]).raw_request(), None);
     }
 
     #[test]
-    fn the_bytes_of_an_inline_request_are_those_of_its_line() {
-        for (line, words) in [
+    fn wire_bytes_of_inline_request_is_the_line_length() {
+        for (line, args) in [
             ("SET key value\r\n", &[(0, 3), (4, 7), (8, 13)][..]),
             ("PING\n", &[(0, 4)]),
             ("GET k  \r\nPING\r\n", &[(0, 3), (4, 5)]),
         ] {
-            let spans: Vec<Span> = words.iter().map(|&(from, to)| Span::new(from, to)).collect();
+            let spans: Vec<Span> = args.iter().map(|&(from, to)| Span::new(from, to)).collect();
             let len = line.find('\n').expect("a line") as u64 + 1;
             assert_eq!(Args::new(line.as_bytes(), &spans).wire_bytes(), len, "{line}");
         }
     }
 
     #[test]
-    fn the_bytes_on_the_wire_are_those_of_the_multibulk_form() {
+    fn wire_bytes_matches_the_multibulk_encoding() {
         let long = [b'x'; 100];
         let twelve = [&b"a"[..]; 12];
-        for words in [&[&b"INFO"[..]][..], &[b"SET", b"key", b""], &[b"GET", &long], &twelve] {
-            let mut wire = format!("*{}\r\n", words.len());
-            for word in words {
-                wire += &format!("${}\r\n{}\r\n", word.len(), String::from_utf8_lossy(word));
+        for args in [&[&b"INFO"[..]][..], &[b"SET", b"key", b""], &[b"GET", &long], &twelve] {
+            let mut wire = format!("*{}\r\n", args.len());
+            for arg in args {
+                wire += &format!("${}\r\n{}\r\n", arg.len(), String::from_utf8_lossy(arg));
             }
-            assert_eq!(OwnedArgs::of(words.iter().copied()).view().wire_bytes(), wire.len() as u64);
+            assert_eq!(
+                OwnedArgs::from_slices(args.iter().copied()).view().wire_bytes(),
+                wire.len() as u64
+            );
         }
     }
 }

@@ -1,15 +1,18 @@
-//! RESP2 and RESP3 on the wire: requests in, replies out.
+//! The RESP2 and RESP3 request parser and reply writer.
 //!
-//! Knows no command, no key and no socket: bytes become [`Args`], a [`Reply`] becomes bytes.
+//! Requests are parsed into [`Args`], and [`Reply`] encodes replies. This module does not know
+//! about commands, keys or sockets.
 
 mod args;
+mod escape;
 mod parse_int;
 mod reply;
 mod request;
-mod shown;
 
 pub use args::{Args, OwnedArgs, Span};
+pub use escape::escape_arg;
 pub use parse_int::{parse_i64, parse_u64};
-pub use reply::{Mark, Reply, RespVersion, SharedPart};
-pub use request::{Limits, Progress, ProtocolError, Resume, parse_request, split_quoted};
-pub use shown::shown;
+pub use reply::{DeferredLen, Reply, RespVersion, SharedPart};
+pub use request::{
+    ParseStatus, PartialRequest, ProtocolError, RequestLimits, parse_request, split_quoted,
+};

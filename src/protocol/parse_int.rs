@@ -1,6 +1,6 @@
-//! Decimal integers as Redis reads them: no plus sign, no leading zeros, no space.
+//! Parses decimal integers as Redis does: no plus sign, leading zeros or whitespace.
 
-/// Reads a canonical signed decimal; `None` for anything that would not print back the same.
+/// Parses a canonical signed decimal. Returns `None` for any text that would not round-trip.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -18,7 +18,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Reads a canonical unsigned decimal.
+/// Parses a canonical unsigned decimal.
 pub fn parse_u64(digits: &[u8]) -> Option<u64> {
     match digits {
         [] => return None,
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_exactly_what_prints_back() {
+    fn only_canonical_decimals_are_accepted() {
         for value in [0, 1, -1, 10, i64::MAX, i64::MIN, 1 << 40] {
             assert_eq!(parse_i64(value.to_string().as_bytes()), Some(value));
         }

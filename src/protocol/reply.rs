@@ -1,8 +1,8 @@
-//! The reply writer: RESP2 or RESP3, whichever the client asked for with HELLO.
+//! The reply writer. It encodes RESP2 or RESP3, as negotiated with `HELLO`.
 
 use std::io::Write as _;
 
-use super::shown::bytes_of;
+use super::escape::unescape;
 use crate::types::{LONG_BYTES, SharedBytes};
 
 /// The protocol version of a connection.
@@ -13,22 +13,23 @@ pub enum RespVersion {
     Resp3,
 }
 
-/// A place in the output where an aggregate's header will be put once its length is known.
+/// The output position at which an aggregate's header is inserted once its length is known.
 #[derive(Debug, Clone, Copy)]
-pub struct Mark(usize);
+pub struct DeferredLen(usize);
 
-/// Writes replies at the end of an output buffer.
+/// Appends replies to an output buffer.
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     version: RespVersion,
-    /// Long strings that go out between the bytes of `out`; without it they are copied there.
+    /// Long strings that are sent by reference between the bytes of `out`. If `None`, they are
+    /// copied into `out`.
     shared: Option<&'a mut Vec<SharedPart>>,
 }
 
-/// A part of a reply that is not copied.
+/// A part of a reply that is sent from a shared buffer without copying.
 #[derive(Debug)]
 pub struct SharedPart {
-    /// Where it belongs in the output.
+    /// The offset in the output buffer at which the bytes belong.
     pub at: usize,
     pub bytes: SharedBytes,
 }
@@ -38,9 +39,9 @@ impl<'a> Reply<'a> {
         Self { out, version, shared: None }
     }
 
-    /// The same, with a place for strings that are too long to be copied.
+    /// Enables zero-copy replies: long strings are added to `shared` instead of being copied.
     #[inline]
-    pub fn sharing(self, shared: &'a mut Vec<SharedPart>) -> Self {
+    pub fn with_shared_parts(self, shared: &'a mut Vec<SharedPart>) -> Self {
         Self { shared: Some(shared), ..self }
     }
 
@@ -48,7 +49,7 @@ impl<'a> Reply<'a> {
         self.version
     }
 
-    /// HELLO answers in the version it switches to.
+    /// Switches the protocol version. `HELLO` replies in the new version.
     pub fn set_version(&mut self, version: RespVersion) {
         self.version = version;
     }
@@ -57,12 +58,12 @@ impl<'a> Reply<'a> {
         self.version == RespVersion::Resp3
     }
 
-    /// The same output, for a callee.
+    /// Returns a writer for the same output with a shorter lifetime.
     pub fn reborrow(&mut self) -> Reply<'_> {
         Reply { out: self.out, version: self.version, shared: self.shared.as_deref_mut() }
     }
 
-    /// Bytes in the buffer so far; [`Reply::truncate`] goes back to a length.
+    /// Returns the length of the output buffer, which can be passed to [`Reply::truncate`] later.
     pub fn len(&self) -> usize {
         self.out.len()
     }
@@ -78,8 +79,8 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// What was written since the buffer had `len` bytes.
-    pub fn since(&self, len: usize) -> &[u8] {
+    /// Returns the bytes written since the buffer had length `len`.
+    pub fn written_since(&self, len: usize) -> &[u8] {
         &self.out[len..]
     }
 
@@ -92,13 +93,13 @@ impl<'a> Reply<'a> {
         self.line(b'+', text.as_bytes());
     }
 
-    /// An error whose text begins with its code, such as `ERR` or `WRONGTYPE`.
-    /// Line ends at its end are dropped.
+    /// Writes an error. `text` starts with the error code, such as `ERR` or `WRONGTYPE`. Trailing
+    /// newlines are removed.
     pub fn error(&mut self, text: &str) {
-        self.error_bytes(&bytes_of(text.trim_end_matches(['\r', '\n'])));
+        self.error_bytes(&unescape(text.trim_end_matches(['\r', '\n'])));
     }
 
-    /// As [`Reply::error`]; line ends inside the text become blanks.
+    /// Like [`Reply::error`], for raw bytes. CR and LF are replaced with spaces.
     pub fn error_bytes(&mut self, text: &[u8]) {
         self.out.push(b'-');
         self.out.extend(text.iter().map(|b| if matches!(b, b'\r' | b'\n') { b' ' } else { *b }));
@@ -129,23 +130,24 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A long bulk string, which is not copied if the output can do without.
+    /// Writes a bulk string, without copying it if it is long and the output supports sharing.
     pub fn shared_bulk(&mut self, bytes: &SharedBytes) {
         if self.shared.is_none() || bytes.len() < LONG_BYTES {
             return self.bulk(bytes);
         }
         self.header(b'$', bytes.len());
         let part = SharedPart { at: self.out.len(), bytes: bytes.clone() };
-        self.shared.as_mut().expect("looked at above").push(part);
+        self.shared.as_mut().expect("checked above").push(part);
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A whole reply that is kept encoded. A long one is not copied if the output can do without.
+    /// Writes a complete, already encoded reply, without copying it if it is long and the output
+    /// supports sharing.
     pub fn shared_raw(&mut self, bytes: &SharedBytes) {
         let Some(shared) = self.shared.as_mut().filter(|_| bytes.len() >= LONG_BYTES) else {
             return self.raw(bytes);
         };
-        // What is shared lies between bytes that are not.
+        // Copy the last byte, because a shared part must be followed by bytes in `out`.
         let end = bytes.len() - 1;
         shared.push(SharedPart { at: self.out.len(), bytes: bytes.slice(0..end) });
         self.out.push(bytes[end]);
@@ -155,23 +157,24 @@ impl<'a> Reply<'a> {
         self.bulk(text.as_bytes());
     }
 
-    /// An integer as a bulk string.
+    /// Writes an integer as a bulk string.
     pub fn bulk_int(&mut self, value: i64) {
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(value).as_bytes();
         if digits.len() >= 10 {
             return self.bulk(digits);
         }
-        // Many replies are long lists of these, so each is written by one copy.
-        let mut whole =
+        // Replies often contain many of these, so build each on the stack and append it in one
+        // copy.
+        let mut encoded =
             [b'$', b'0' + digits.len() as u8, b'\r', b'\n', 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         let end = 4 + digits.len();
-        whole[4..end].copy_from_slice(digits);
-        whole[end..end + 2].copy_from_slice(b"\r\n");
-        self.out.extend_from_slice(&whole[..end + 2]);
+        encoded[4..end].copy_from_slice(digits);
+        encoded[end..end + 2].copy_from_slice(b"\r\n");
+        self.out.extend_from_slice(&encoded[..end + 2]);
     }
 
-    /// "No such value": `$-1` in RESP2.
+    /// Writes a null, which is `$-1` in RESP2.
     #[inline]
     pub fn null(&mut self) {
         self.out.extend_from_slice(match self.version {
@@ -180,7 +183,7 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// "No such aggregate": `*-1` in RESP2.
+    /// Writes a null array, which is `*-1` in RESP2.
     pub fn null_array(&mut self) {
         self.out.extend_from_slice(match self.version {
             RespVersion::Resp2 => b"*-1\r\n",
@@ -192,7 +195,7 @@ impl<'a> Reply<'a> {
         self.header(b'*', len);
     }
 
-    /// `pairs` keys and values: a flat array in RESP2.
+    /// Writes the header of a map with `pairs` entries, which is a flat array in RESP2.
     pub fn map(&mut self, pairs: usize) {
         match self.version {
             RespVersion::Resp2 => self.header(b'*', pairs * 2),
@@ -207,7 +210,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// An out-of-band message: an array in RESP2.
+    /// Writes the header of a push message, which is an array in RESP2.
     pub fn push(&mut self, len: usize) {
         match self.version {
             RespVersion::Resp2 => self.header(b'*', len),
@@ -215,7 +218,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Attributes exist in RESP3 only; the caller asks [`Reply::is_resp3`] first.
+    /// Writes an attribute header. The caller must check [`Reply::is_resp3`] first.
     pub fn attribute(&mut self, pairs: usize) {
         debug_assert!(self.is_resp3());
         self.header(b'|', pairs);
@@ -230,7 +233,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// A double by its text, which the caller formats: a bulk string in RESP2.
+    /// Writes an already formatted double, which is a bulk string in RESP2.
     pub fn double_text(&mut self, text: &[u8]) {
         match self.version {
             RespVersion::Resp2 => self.bulk(text),
@@ -245,7 +248,8 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Text with a three-letter format, `txt` or `mkd`: a bulk string in RESP2.
+    /// Writes a verbatim string with a three-letter format (`txt` or `mkd`), which is a bulk string
+    /// in RESP2.
     pub fn verbatim(&mut self, format: &str, text: &[u8]) {
         debug_assert_eq!(format.len(), 3);
         match self.version {
@@ -260,7 +264,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Lines of help text as an array of simple strings.
+    /// Writes help text as an array of simple strings.
     pub fn help(&mut self, lines: &[&str]) {
         self.array(lines.len());
         for line in lines {
@@ -268,42 +272,42 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Bytes that are RESP already.
+    /// Appends bytes that are already RESP-encoded.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Begins an aggregate whose length is told by one of the `end_*` calls.
-    pub fn begin(&mut self) -> Mark {
-        Mark(self.out.len())
+    /// Starts an aggregate of unknown length. One of the `end_*` methods completes it.
+    pub fn defer_len(&mut self) -> DeferredLen {
+        DeferredLen(self.out.len())
     }
 
-    pub fn end_array(&mut self, mark: Mark, len: usize) {
-        self.insert_header(mark, b'*', len);
+    pub fn end_array(&mut self, deferred: DeferredLen, len: usize) {
+        self.insert_header(deferred, b'*', len);
     }
 
-    pub fn end_map(&mut self, mark: Mark, pairs: usize) {
+    pub fn end_map(&mut self, deferred: DeferredLen, pairs: usize) {
         match self.version {
-            RespVersion::Resp2 => self.insert_header(mark, b'*', pairs * 2),
-            RespVersion::Resp3 => self.insert_header(mark, b'%', pairs),
+            RespVersion::Resp2 => self.insert_header(deferred, b'*', pairs * 2),
+            RespVersion::Resp3 => self.insert_header(deferred, b'%', pairs),
         }
     }
 
-    pub fn end_set(&mut self, mark: Mark, len: usize) {
+    pub fn end_set(&mut self, deferred: DeferredLen, len: usize) {
         match self.version {
-            RespVersion::Resp2 => self.insert_header(mark, b'*', len),
-            RespVersion::Resp3 => self.insert_header(mark, b'~', len),
+            RespVersion::Resp2 => self.insert_header(deferred, b'*', len),
+            RespVersion::Resp3 => self.insert_header(deferred, b'~', len),
         }
     }
 
-    fn insert_header(&mut self, mark: Mark, kind: u8, len: usize) {
+    fn insert_header(&mut self, deferred: DeferredLen, kind: u8, len: usize) {
         let mut header = [0u8; 24];
         let mut cursor = &mut header[..];
         let _ = write!(cursor, "{}{len}\r\n", char::from(kind));
         let used = 24 - cursor.len();
-        self.out.splice(mark.0..mark.0, header[..used].iter().copied());
+        self.out.splice(deferred.0..deferred.0, header[..used].iter().copied());
         let shared = self.shared.iter_mut().flat_map(|shared| shared.iter_mut());
-        shared.filter(|part| part.at > mark.0).for_each(|part| part.at += used);
+        shared.filter(|part| part.at > deferred.0).for_each(|part| part.at += used);
     }
 
     #[inline]
@@ -342,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_in_both_versions() {
+    fn reply_types_encode_in_resp2_and_resp3() {
         use RespVersion::{Resp2, Resp3};
         check(Resp2, |r| r.null(), "$-1\r\n");
         check(Resp3, |r| r.null(), "_\r\n");
@@ -357,15 +361,15 @@ mod tests {
     }
 
     #[test]
-    fn a_late_length_goes_in_front() {
+    fn deferred_length_is_inserted_before_the_elements() {
         check(
             RespVersion::Resp2,
             |r| {
                 r.int(7);
-                let mark = r.begin();
+                let deferred = r.defer_len();
                 r.bulk(b"a");
                 r.bulk(b"b");
-                r.end_array(mark, 2);
+                r.end_array(deferred, 2);
             },
             ":7\r\n*2\r\n$1\r\na\r\n$1\r\nb\r\n",
         );

@@ -1,35 +1,36 @@
-//! The request parser: multibulk and inline requests out of a byte buffer.
+//! The request parser for multibulk and inline requests.
 //!
-//! Parsing happens in place. A request that has not arrived whole leaves a [`Resume`] behind, so
-//! that a request of a million arguments is not parsed again from its start with every packet.
+//! Requests are parsed in place. The state of an incomplete request is saved in a
+//! [`PartialRequest`], so that a request with many arguments is not parsed from the start for every
+//! packet.
 
 use memchr::memchr;
 
 use super::args::Span;
 use super::parse_int::parse_i64;
 
-/// An inline request or a count line may not be longer than this many bytes.
+/// Maximum length of an inline request or of a length line.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// What a request may ask of us at the most.
+/// Size limits for a request.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct RequestLimits {
     /// `proto-max-bulk-len`.
     pub bulk_bytes_max: i64,
-    /// Before authentication a request is held to 10 arguments of 16 KiB.
+    /// An unauthenticated client may send at most 10 arguments of 16 KiB each.
     pub authenticated: bool,
 }
 
-/// What the parser found at the start of the buffer.
+/// The result of [`parse_request`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
-    /// A request; its spans have been appended (none at all for an empty one).
+pub enum ParseStatus {
+    /// A complete request. Its spans have been appended; an empty request has none.
     Request,
-    /// The buffer ends before the request does.
+    /// More input is needed.
     Incomplete,
 }
 
-/// Why the bytes are not RESP. The connection is closed after the message was sent.
+/// A malformed request. The server sends the error and closes the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     #[error("Protocol error: too big inline request")]
@@ -54,59 +55,64 @@ pub enum ProtocolError {
     UnauthenticatedBulk,
 }
 
-/// Where parsing of an incomplete multibulk request goes on.
+/// The parser state of an incomplete multibulk request.
 ///
-/// Positions count from the start of the request, which is where the buffer starts next time.
+/// Offsets are relative to the start of the request, which must be at the start of the buffer on
+/// the next call.
 #[derive(Debug, Default)]
-pub struct Resume {
+pub struct PartialRequest {
     spans: Vec<Span>,
     pos: usize,
     args_left: usize,
-    /// Length of the argument being received, once its `$` line was read.
+    /// Length of the current argument, once its `$` line has been parsed.
     bulk_len: Option<usize>,
 }
 
-impl Resume {
-    /// How long the buffer must at least become before parsing can get further.
-    pub fn bytes_wanted(&self) -> usize {
+impl PartialRequest {
+    /// Returns the minimum buffer length at which parsing can make progress.
+    pub fn bytes_needed(&self) -> usize {
         self.pos + self.bulk_len.map_or(1, |len| len + 2)
     }
 
-    /// How much of the buffer is parsed.
+    /// Returns the number of bytes parsed so far.
     pub fn parsed_bytes(&self) -> usize {
         self.pos
     }
 }
 
-/// Parses one request at `buf[*pos..]`, appending the spans of its arguments to `spans`.
+/// Parses one request at `buf[*pos..]` and appends the spans of its arguments to `spans`.
 ///
-/// On [`Progress::Request`] `pos` is moved behind it. On [`Progress::Incomplete`] `pos` stays at
-/// the request's start and `resume` may hold the state to go on with once the caller has moved
-/// `buf[*pos..]` to the start of a buffer and appended to it. Inline requests are unquoted in
-/// place, which is why `buf` is mutable.
+/// On [`ParseStatus::Request`], `pos` is advanced past the request. On [`ParseStatus::Incomplete`],
+/// `pos` stays at its start and `partial` may hold the parser state. The caller must then move
+/// `buf[*pos..]` to the start of a buffer and append more input before calling again. `buf` is
+/// mutable because inline requests are unquoted in place.
 pub fn parse_request(
     buf: &mut [u8],
     pos: &mut usize,
     spans: &mut Vec<Span>,
-    limits: Limits,
-    resume: &mut Option<Box<Resume>>,
-) -> Result<Progress, ProtocolError> {
-    if let Some(state) = resume.take() {
+    limits: RequestLimits,
+    partial: &mut Option<Box<PartialRequest>>,
+) -> Result<ParseStatus, ProtocolError> {
+    if let Some(state) = partial.take() {
         debug_assert_eq!(*pos, 0, "a resumed request starts its buffer");
-        return go_on(buf, pos, spans, limits, resume, state);
+        return resume_request(buf, pos, spans, limits, partial, state);
     }
     let start = *pos;
-    if let Some(end) = short_request(buf, start, spans) {
+    if let Some(end) = parse_short_request(buf, start, spans) {
         *pos = end;
-        return Ok(Progress::Request);
+        return Ok(ParseStatus::Request);
     }
     match buf.get(start) {
-        None => Ok(Progress::Incomplete),
+        None => Ok(ParseStatus::Incomplete),
         Some(b'*') => {
-            let Some((count, mut at)) =
-                count_line(buf, start, ProtocolError::CountTooBig, ProtocolError::InvalidCount)?
+            let Some((count, mut at)) = parse_length_line(
+                buf,
+                start,
+                ProtocolError::CountTooBig,
+                ProtocolError::InvalidCount,
+            )?
             else {
-                return Ok(Progress::Incomplete);
+                return Ok(ParseStatus::Incomplete);
             };
             if count > i64::from(i32::MAX) {
                 return Err(ProtocolError::InvalidCount);
@@ -118,33 +124,37 @@ pub fn parse_request(
             let mut args_left = usize::try_from(count).unwrap_or(0);
             while args_left > 0 {
                 let mut bulk_len = None;
-                match bulk(buf, &mut at, &mut bulk_len, limits)? {
+                match parse_bulk(buf, &mut at, &mut bulk_len, limits)? {
                     Some(span) => spans.push(span),
                     None => {
-                        let mut state =
-                            Resume { pos: at - start, args_left, bulk_len, ..Resume::default() };
+                        let mut state = PartialRequest {
+                            pos: at - start,
+                            args_left,
+                            bulk_len,
+                            ..PartialRequest::default()
+                        };
                         state.spans.extend(spans.drain(first..).map(|span| {
                             Span::new(span.start as usize - start, span.end as usize - start)
                         }));
-                        *resume = Some(Box::new(state));
-                        return Ok(Progress::Incomplete);
+                        *partial = Some(Box::new(state));
+                        return Ok(ParseStatus::Incomplete);
                     }
                 }
                 args_left -= 1;
             }
             *pos = at;
-            Ok(Progress::Request)
+            Ok(ParseStatus::Request)
         }
-        Some(_) => inline(buf, pos, spans),
+        Some(_) => parse_inline(buf, pos, spans),
     }
 }
 
-/// What nearly every request is: whole, of up to 9 arguments of up to 9999 bytes. Answers where it ends.
-/// `None`, with nothing appended: to be looked at piece by piece.
+/// Fast path for a complete multibulk request with at most 9 arguments of at most 999 bytes.
+/// Returns its end offset, or `None` without appending anything if the general parser is needed.
 ///
-/// No limit is exceeded by so much: the least that there are allow more.
+/// Such a request is below the smallest configurable limits, so they are not checked.
 #[inline]
-fn short_request(buf: &[u8], start: usize, spans: &mut Vec<Span>) -> Option<usize> {
+fn parse_short_request(buf: &[u8], start: usize, spans: &mut Vec<Span>) -> Option<usize> {
     const DIGITS_MAX: usize = 4;
     let &[b'*', count, b'\r', b'\n'] = buf.get(start..)?.first_chunk()? else { return None };
     let count = usize::from(digit(count)?);
@@ -181,20 +191,20 @@ fn digit(byte: u8) -> Option<u8> {
     (digit <= 9).then_some(digit)
 }
 
-fn go_on(
+fn resume_request(
     buf: &[u8],
     pos: &mut usize,
     spans: &mut Vec<Span>,
-    limits: Limits,
-    resume: &mut Option<Box<Resume>>,
-    mut state: Box<Resume>,
-) -> Result<Progress, ProtocolError> {
+    limits: RequestLimits,
+    partial: &mut Option<Box<PartialRequest>>,
+    mut state: Box<PartialRequest>,
+) -> Result<ParseStatus, ProtocolError> {
     while state.args_left > 0 {
-        match bulk(buf, &mut state.pos, &mut state.bulk_len, limits)? {
+        match parse_bulk(buf, &mut state.pos, &mut state.bulk_len, limits)? {
             Some(span) => state.spans.push(span),
             None => {
-                *resume = Some(state);
-                return Ok(Progress::Incomplete);
+                *partial = Some(state);
+                return Ok(ParseStatus::Incomplete);
             }
         }
         state.bulk_len = None;
@@ -202,16 +212,17 @@ fn go_on(
     }
     spans.extend_from_slice(&state.spans);
     *pos = state.pos;
-    Ok(Progress::Request)
+    Ok(ParseStatus::Request)
 }
 
-/// Reads one `$len\r\n…\r\n`. `None`: not there yet; `known_len` and `at` then tell how far it got.
+/// Parses one `$len\r\n…\r\n`. Returns `None` if it is incomplete; `known_len` and `at` then record
+/// the progress.
 #[inline]
-fn bulk(
+fn parse_bulk(
     buf: &[u8],
     at: &mut usize,
     known_len: &mut Option<usize>,
-    limits: Limits,
+    limits: RequestLimits,
 ) -> Result<Option<Span>, ProtocolError> {
     let len = match *known_len {
         Some(len) => len,
@@ -220,7 +231,7 @@ fn bulk(
                 None => return Ok(None),
                 Some(b'$') => {}
                 Some(&byte) => {
-                    // Without the line's end the peers do not look at its first byte yet.
+                    // Redis and Valkey check the first byte only once the line is complete.
                     if memchr(b'\r', &buf[*at..]).is_none() {
                         if buf.len() - *at > LINE_BYTES_MAX {
                             return Err(ProtocolError::BulkCountTooBig);
@@ -230,8 +241,12 @@ fn bulk(
                     return Err(ProtocolError::ExpectedBulk(char::from(byte)));
                 }
             }
-            let Some((len, next)) =
-                count_line(buf, *at, ProtocolError::BulkCountTooBig, ProtocolError::InvalidBulk)?
+            let Some((len, next)) = parse_length_line(
+                buf,
+                *at,
+                ProtocolError::BulkCountTooBig,
+                ProtocolError::InvalidBulk,
+            )?
             else {
                 return Ok(None);
             };
@@ -258,9 +273,10 @@ fn bulk(
     Ok(Some(span))
 }
 
-/// Reads the number of a `*` or `$` line that starts at `start`, and where the next line starts.
+/// Parses the `*` or `$` line at `start`. Returns its number and the offset of the next line, or
+/// `None` if it is incomplete.
 #[inline]
-fn count_line(
+fn parse_length_line(
     buf: &[u8],
     start: usize,
     too_big: ProtocolError,
@@ -280,18 +296,18 @@ fn count_line(
     Ok(Some((count, start + 1 + len + 2)))
 }
 
-/// An inline request: one line, split at blanks, with quotes.
-fn inline(
+/// Parses an inline request: one line of whitespace-separated arguments, which may be quoted.
+fn parse_inline(
     buf: &mut [u8],
     pos: &mut usize,
     spans: &mut Vec<Span>,
-) -> Result<Progress, ProtocolError> {
+) -> Result<ParseStatus, ProtocolError> {
     let start = *pos;
     let Some(len) = memchr(b'\n', &buf[start..]) else {
         return if buf.len() - start > LINE_BYTES_MAX {
             Err(ProtocolError::InlineTooBig)
         } else {
-            Ok(Progress::Incomplete)
+            Ok(ParseStatus::Incomplete)
         };
     };
     let mut end = start + len;
@@ -300,11 +316,11 @@ fn inline(
         end -= 1;
     }
     unquote(buf, start, end, spans).ok_or(ProtocolError::UnbalancedQuotes)?;
-    Ok(Progress::Request)
+    Ok(ParseStatus::Request)
 }
 
-/// Splits `text` at blanks as an inline request or a configuration line is split, honouring
-/// `"…"` with escapes and `'…'`. `None` for unbalanced quotes.
+/// Splits `text` into arguments like an inline request or a configuration line. Supports `"…"` with
+/// escapes and `'…'`. Returns `None` for unbalanced quotes.
 pub fn split_quoted(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut buf = text.to_vec();
     let mut spans = Vec::new();
@@ -313,7 +329,8 @@ pub fn split_quoted(text: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(spans.iter().map(|s| buf[s.start as usize..s.end as usize].to_vec()).collect())
 }
 
-/// Unquotes in place: what is written never overtakes what is read, since no escape grows.
+/// Splits and unquotes in place. No escape expands, so the write position never passes the read
+/// position.
 fn unquote(buf: &mut [u8], start: usize, end: usize, spans: &mut Vec<Span>) -> Option<()> {
     let (mut read, mut write) = (start, start);
     loop {
@@ -323,7 +340,7 @@ fn unquote(buf: &mut [u8], start: usize, end: usize, spans: &mut Vec<Span>) -> O
         if read >= end || buf[read] == 0 {
             return Some(());
         }
-        let word = write;
+        let arg_start = write;
         let mut quote = 0u8;
         loop {
             if read >= end {
@@ -356,7 +373,7 @@ fn unquote(buf: &mut [u8], start: usize, end: usize, spans: &mut Vec<Span>) -> O
                 out = b'\'';
                 read += 2;
             } else if quote != 0 && byte == quote {
-                // As in a shell, what follows the quote still belongs to the word.
+                // As in a shell, text after the closing quote belongs to the same argument.
                 quote = 0;
                 read += 1;
                 continue;
@@ -372,9 +389,9 @@ fn unquote(buf: &mut [u8], start: usize, end: usize, spans: &mut Vec<Span>) -> O
             buf[write] = out;
             write += 1;
         }
-        spans.push(Span::new(word, write));
-        // Words must not share bytes: the next one starts behind the blank that was read.
-        write = write.max(word) + usize::from(write < read);
+        spans.push(Span::new(arg_start, write));
+        // Leave a gap for the separator, so that arguments never share bytes.
+        write = write.max(arg_start) + usize::from(write < read);
         write = write.min(read);
     }
 }
@@ -393,20 +410,20 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: Limits = Limits { bulk_bytes_max: 512 << 20, authenticated: true };
+    const LIMITS: RequestLimits = RequestLimits { bulk_bytes_max: 512 << 20, authenticated: true };
 
     fn feed(bytes: &[u8], chunk: usize) -> Result<Vec<Vec<Vec<u8>>>, ProtocolError> {
         let mut requests = Vec::new();
         let mut buf = Vec::new();
-        let mut resume = None;
+        let mut partial = None;
         for part in bytes.chunks(chunk.max(1)) {
             buf.extend_from_slice(part);
             let mut pos = 0;
             loop {
                 let mut spans = Vec::new();
-                match parse_request(&mut buf, &mut pos, &mut spans, LIMITS, &mut resume)? {
-                    Progress::Incomplete => break,
-                    Progress::Request => requests.push(
+                match parse_request(&mut buf, &mut pos, &mut spans, LIMITS, &mut partial)? {
+                    ParseStatus::Incomplete => break,
+                    ParseStatus::Request => requests.push(
                         spans
                             .iter()
                             .map(|s| buf[s.start as usize..s.end as usize].to_vec())
@@ -440,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn arguments_of_every_length_of_a_length() {
+    fn lengths_and_counts_of_any_digit_count_are_parsed() {
         for len in [0, 1, 2, 9, 10, 99, 100, 999, 1000, 9999, 10_000, 123_456] {
             let value = "v".repeat(len);
             let request = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n{value}\r\n");
@@ -455,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_requests_are_named() {
+    fn malformed_requests_return_specific_errors() {
         let big = vec![b'a'; LINE_BYTES_MAX + 2];
         let cases: Vec<(Vec<u8>, ProtocolError)> = vec![
             (b"*x\r\n".to_vec(), ProtocolError::InvalidCount),
@@ -475,16 +492,16 @@ mod tests {
             assert_eq!(feed(&bytes, usize::MAX), Err(error));
         }
         let mut pos = 0;
-        let strict = Limits { authenticated: false, ..LIMITS };
+        let strict = RequestLimits { authenticated: false, ..LIMITS };
         let got =
             parse_request(&mut b"*11\r\n".to_vec(), &mut pos, &mut Vec::new(), strict, &mut None);
         assert_eq!(got, Err(ProtocolError::UnauthenticatedCount));
     }
 
     proptest! {
-        /// However the bytes are cut, the same requests come out.
+        /// The parsed requests do not depend on how the input is split.
         #[test]
-        fn chunks_do_not_matter(
+        fn result_is_independent_of_chunking(
             requests in proptest::collection::vec(
                 proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 1..6), 0..6),
             chunk in 1usize..50,
@@ -501,7 +518,7 @@ mod tests {
             prop_assert_eq!(feed(&bytes, chunk).expect("well-formed"), requests);
         }
 
-        /// No bytes at all make the parser panic.
+        /// Arbitrary input never causes a panic.
         #[test]
         fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200), chunk in 1usize..50) {
             let _ = feed(&bytes, chunk);

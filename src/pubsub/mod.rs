@@ -1,16 +1,16 @@
-//! Channels, patterns and shard channels, and who listens to them.
+//! Pub/Sub: channels, patterns and shard channels, and their subscribers.
 //!
-//! One registry for the process, behind reader-writer locks: publishing reads it, subscribing
-//! writes it. A message is written once per protocol version and posted once per core, however
-//! many of the core's connections get it.
+//! The process has one registry behind reader-writer locks. Publishing reads it and subscribing
+//! writes it. A message is encoded once per protocol version and posted once per worker, however
+//! many of that worker's connections receive it.
 //!
-//! # Order
-//! A message is left in all mailboxes at once, so everybody hears of any two messages in one order. It
-//! is left while the registry is held: who has left that finds in its core's mailbox all that it is
-//! still to hear.
+//! # Ordering
+//! A message is posted to all mailboxes atomically, so all subscribers see any two messages in the
+//! same order. It is posted while the registry is locked. Once a client has unsubscribed, all its
+//! remaining messages are therefore already in its worker's mailbox.
 
-mod mail;
 mod monitors;
+mod push_batch;
 mod tracking;
 
 use std::collections::HashMap;
@@ -21,36 +21,36 @@ use parking_lot::RwLock;
 
 use crate::glob;
 use crate::protocol::{Reply, RespVersion};
-use crate::session::{ClientInfo, ConnId, Letter};
+use crate::session::{ClientInfo, ConnId, PushMessage};
 
-pub use mail::Mail;
 pub use monitors::Monitors;
+pub use push_batch::PushBatch;
 pub use tracking::{Tracker, Trackers, TrackingMode};
 
-/// Listeners in the order of their cores and places.
-type Listeners = HashMap<Box<[u8]>, Vec<Arc<ClientInfo>>>;
+/// The subscribers of each channel or pattern, sorted by worker and slot.
+type SubscriberMap = HashMap<Box<[u8]>, Vec<Arc<ClientInfo>>>;
 
-/// Who listens to what.
+/// The registry of all subscriptions.
 #[derive(Debug, Default)]
 pub struct PubSub {
-    channels: RwLock<Listeners>,
-    patterns: RwLock<Listeners>,
-    shard_channels: RwLock<Listeners>,
-    /// Listeners of any kind; 0 spares publishers the locks.
-    listeners: AtomicUsize,
+    channels: RwLock<SubscriberMap>,
+    patterns: RwLock<SubscriberMap>,
+    shard_channels: RwLock<SubscriberMap>,
+    /// Number of subscriptions of all kinds. While it is 0, publishers skip the locks.
+    subscription_count: AtomicUsize,
 }
 
-/// The three spaces of names.
+/// The three kinds of subscription. Each has its own namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Space {
+pub enum ChannelKind {
     Channel,
     Pattern,
     Shard,
 }
 
-impl Space {
-    /// The first element of a delivered message.
-    fn kind(self) -> &'static str {
+impl ChannelKind {
+    /// Returns the first element of a delivered message.
+    fn message_type(self) -> &'static str {
         match self {
             Self::Channel => "message",
             Self::Pattern => "pmessage",
@@ -60,134 +60,140 @@ impl Space {
 }
 
 impl PubSub {
-    fn space(&self, space: Space) -> &RwLock<Listeners> {
-        match space {
-            Space::Channel => &self.channels,
-            Space::Pattern => &self.patterns,
-            Space::Shard => &self.shard_channels,
+    fn map_of(&self, kind: ChannelKind) -> &RwLock<SubscriberMap> {
+        match kind {
+            ChannelKind::Channel => &self.channels,
+            ChannelKind::Pattern => &self.patterns,
+            ChannelKind::Shard => &self.shard_channels,
         }
     }
 
-    /// Adds a listener to a name that it does not listen to yet.
-    pub fn add(&self, space: Space, name: &[u8], client: &Arc<ClientInfo>) {
-        let mut names = self.space(space).write();
-        let listeners = names.entry(name.into()).or_default();
-        let at = listeners.partition_point(|other| other.conn.place() < client.conn.place());
-        listeners.insert(at, client.clone());
-        self.listeners.fetch_add(1, Ordering::Relaxed);
+    /// Subscribes a client to `name`. It must not be subscribed to it already.
+    pub fn add(&self, kind: ChannelKind, name: &[u8], client: &Arc<ClientInfo>) {
+        let mut names = self.map_of(kind).write();
+        let subscribers = names.entry(name.into()).or_default();
+        let at =
+            subscribers.partition_point(|other| other.conn.sort_key() < client.conn.sort_key());
+        subscribers.insert(at, client.clone());
+        self.subscription_count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes a listener out. What was published before is in its core's mailbox by then.
-    pub fn remove(&self, space: Space, name: &[u8], conn: ConnId) {
-        let mut names = self.space(space).write();
-        let Some(listeners) = names.get_mut(name) else { return };
-        let at = listeners.binary_search_by_key(&conn.place(), |other| other.conn.place());
+    /// Unsubscribes a client. When this returns, all earlier messages are in its worker's mailbox.
+    pub fn remove(&self, kind: ChannelKind, name: &[u8], conn: ConnId) {
+        let mut names = self.map_of(kind).write();
+        let Some(subscribers) = names.get_mut(name) else { return };
+        let at = subscribers.binary_search_by_key(&conn.sort_key(), |other| other.conn.sort_key());
         if let Ok(at) = at {
-            listeners.remove(at);
-            self.listeners.fetch_sub(1, Ordering::Relaxed);
+            subscribers.remove(at);
+            self.subscription_count.fetch_sub(1, Ordering::Relaxed);
         }
-        if listeners.is_empty() {
+        if subscribers.is_empty() {
             names.remove(name);
         }
     }
 
-    /// Sends a message to everybody who listens. Answers how many that are.
+    /// Publishes a message to all local subscribers. Returns the number of receivers.
     pub fn publish(
         &self,
         is_sharded: bool,
         channel: &[u8],
         payload: &[u8],
-        mut mail: Mail<'_>,
+        mut batch: PushBatch<'_>,
     ) -> usize {
-        if self.listeners.load(Ordering::Relaxed) == 0 {
+        if self.subscription_count.load(Ordering::Relaxed) == 0 {
             return 0;
         }
         let mut receivers = 0;
-        let mut add = |space: Space, parts: &[&[u8]], to: &[Arc<ClientInfo>]| {
+        let mut add = |kind: ChannelKind, parts: &[&[u8]], to: &[Arc<ClientInfo>]| {
             receivers += to.len();
-            let write = |version| written(version, space, parts);
-            mail.add(to, &Letter::new(write(RespVersion::Resp2), write(RespVersion::Resp3)));
+            let write = |version| encode_message(version, kind, parts);
+            batch.add(to, &PushMessage::new(write(RespVersion::Resp2), write(RespVersion::Resp3)));
         };
-        let direct = if is_sharded { Space::Shard } else { Space::Channel };
-        let names = self.space(direct).read();
+        let direct = if is_sharded { ChannelKind::Shard } else { ChannelKind::Channel };
+        let names = self.map_of(direct).read();
         if let Some(to) = names.get(channel) {
             add(direct, &[channel, payload], to);
         }
         let patterns = (!is_sharded).then(|| self.patterns.read());
         for (pattern, to) in patterns.iter().flat_map(|patterns| patterns.iter()) {
             if glob::matches(pattern, channel) {
-                add(Space::Pattern, &[pattern, channel, payload], to);
+                add(ChannelKind::Pattern, &[pattern, channel, payload], to);
             }
         }
-        mail.post();
+        batch.post();
         receivers
     }
 
-    /// How many would get a message.
+    /// Returns the number of receivers that a message on `channel` would have.
     pub fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
-        if self.listeners.load(Ordering::Relaxed) == 0 {
+        if self.subscription_count.load(Ordering::Relaxed) == 0 {
             return 0;
         }
         if is_sharded {
-            return self.listeners_of(Space::Shard, channel);
+            return self.subscriber_count(ChannelKind::Shard, channel);
         }
-        let direct = self.listeners_of(Space::Channel, channel);
+        let direct = self.subscriber_count(ChannelKind::Channel, channel);
         let patterns = self.patterns.read();
         let matching = patterns.iter().filter(|(pattern, _)| glob::matches(pattern, channel));
         direct + matching.map(|(_, to)| to.len()).sum::<usize>()
     }
 
-    /// PUBSUB CHANNELS and SHARDCHANNELS: names with listeners, by pattern.
-    pub fn names(&self, space: Space, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
-        let names = self.space(space).read();
-        let wanted = |name: &[u8]| pattern.is_none_or(|p| glob::matches(p, name));
-        names.keys().filter(|name| wanted(name)).cloned().collect()
+    /// Returns the names that have subscribers and match `pattern`, for `PUBSUB CHANNELS` and
+    /// `SHARDCHANNELS`.
+    pub fn names(&self, kind: ChannelKind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
+        let names = self.map_of(kind).read();
+        let matches = |name: &[u8]| pattern.is_none_or(|p| glob::matches(p, name));
+        names.keys().filter(|name| matches(name)).cloned().collect()
     }
 
-    /// PUBSUB NUMSUB and SHARDNUMSUB.
-    pub fn listeners_of(&self, space: Space, name: &[u8]) -> usize {
-        self.space(space).read().get(name).map_or(0, Vec::len)
+    /// Returns the number of subscribers of `name`, for `PUBSUB NUMSUB` and `SHARDNUMSUB`.
+    pub fn subscriber_count(&self, kind: ChannelKind, name: &[u8]) -> usize {
+        self.map_of(kind).read().get(name).map_or(0, Vec::len)
     }
 
-    /// Names with listeners.
-    pub fn count(&self, space: Space) -> usize {
-        self.space(space).read().len()
+    /// Returns the number of names that have subscribers.
+    pub fn count(&self, kind: ChannelKind) -> usize {
+        self.map_of(kind).read().len()
     }
 
-    /// Those of the listeners for whom `is_asked_for` holds who listen to a name that `may_hear` refuses, which
-    /// is told whether the name is a pattern. One may come several times.
-    pub fn forbidden_listeners(
+    /// Returns the clients that match `is_affected` and have a subscription that `is_permitted`
+    /// rejects. The second argument of `is_permitted` is `true` for a pattern. A client can appear
+    /// more than once.
+    pub fn unauthorized_subscribers(
         &self,
-        is_asked_for: impl Fn(&ClientInfo) -> bool,
-        may_hear: impl Fn(&[u8], bool) -> bool,
+        is_affected: impl Fn(&ClientInfo) -> bool,
+        is_permitted: impl Fn(&[u8], bool) -> bool,
     ) -> Vec<Arc<ClientInfo>> {
         let mut found = Vec::new();
-        if self.listeners.load(Ordering::Relaxed) == 0 {
+        if self.subscription_count.load(Ordering::Relaxed) == 0 {
             return found;
         }
-        for space in [Space::Channel, Space::Pattern, Space::Shard] {
-            let names = self.space(space).read();
+        for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
+            let names = self.map_of(kind).read();
             let forbidden =
-                names.iter().filter(|(name, _)| !may_hear(name, space == Space::Pattern));
-            let listeners = forbidden.flat_map(|(_, listeners)| listeners);
-            found.extend(listeners.filter(|info| is_asked_for(info)).cloned());
+                names.iter().filter(|(name, _)| !is_permitted(name, kind == ChannelKind::Pattern));
+            let subscribers = forbidden.flat_map(|(_, subscribers)| subscribers);
+            found.extend(subscribers.filter(|info| is_affected(info)).cloned());
         }
         found
     }
 
-    /// Everybody who listens to a shard channel for which `gone` holds, to be told so.
-    pub fn shard_listeners(&self, gone: impl Fn(&[u8]) -> bool) -> Vec<(Box<[u8]>, Vec<ConnId>)> {
+    /// Returns the shard channels that match `is_removed`, each with its subscribers.
+    pub fn shard_subscribers(
+        &self,
+        is_removed: impl Fn(&[u8]) -> bool,
+    ) -> Vec<(Box<[u8]>, Vec<ConnId>)> {
         let names = self.shard_channels.read();
         let conns = |to: &[Arc<ClientInfo>]| to.iter().map(|client| client.conn).collect();
-        names.iter().filter(|(n, _)| gone(n)).map(|(n, to)| (n.clone(), conns(to))).collect()
+        names.iter().filter(|(n, _)| is_removed(n)).map(|(n, to)| (n.clone(), conns(to))).collect()
     }
 }
 
-fn written(version: RespVersion, space: Space, parts: &[&[u8]]) -> Arc<[u8]> {
+fn encode_message(version: RespVersion, kind: ChannelKind, parts: &[&[u8]]) -> Arc<[u8]> {
     let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, version);
     reply.push(parts.len() + 1);
-    reply.bulk_str(space.kind());
+    reply.bulk_str(kind.message_type());
     for part in parts {
         reply.bulk(part);
     }

@@ -1,23 +1,24 @@
-//! Clients in MONITOR mode.
+//! Clients in `MONITOR` mode.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 
-use super::Mail;
-use crate::session::{ClientInfo, ConnId, Letter};
+use super::PushBatch;
+use crate::session::{ClientInfo, ConnId, PushMessage};
 
-/// Who sees every command. As with channels, who is out of it finds in the mailbox what is left to see.
+/// The registry of monitors. As with channels, once a client is removed, all its remaining lines
+/// are in its worker's mailbox.
 #[derive(Debug, Default)]
 pub struct Monitors {
-    /// In the order of their cores and places.
+    /// Sorted by worker and slot.
     clients: RwLock<Vec<Arc<ClientInfo>>>,
     count: AtomicUsize,
 }
 
 impl Monitors {
-    /// Whether nobody is.
+    /// Returns `true` if there are no monitors. Takes no lock.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.count.load(Ordering::Relaxed) == 0
@@ -26,7 +27,7 @@ impl Monitors {
     pub fn add(&self, client: &Arc<ClientInfo>) {
         let mut clients = self.clients.write();
         clients.push(client.clone());
-        clients.sort_by_key(|client| client.conn.place());
+        clients.sort_by_key(|client| client.conn.sort_key());
         self.count.store(clients.len(), Ordering::Relaxed);
     }
 
@@ -36,10 +37,10 @@ impl Monitors {
         self.count.store(clients.len(), Ordering::Relaxed);
     }
 
-    /// Shows them a line.
-    pub fn tell(&self, line: Arc<[u8]>, mut mail: Mail<'_>) {
+    /// Sends a line to all monitors.
+    pub fn feed(&self, line: Arc<[u8]>, mut batch: PushBatch<'_>) {
         let clients = self.clients.read();
-        mail.add(&clients, &Letter::new(line.clone(), line));
-        mail.post();
+        batch.add(&clients, &PushMessage::new(line.clone(), line));
+        batch.post();
     }
 }

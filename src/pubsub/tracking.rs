@@ -1,8 +1,9 @@
-//! Client-side caching: who has tracking on, and how he is told that keys have changed.
+//! Client-side caching: the clients that have tracking enabled, and the invalidation messages for
+//! them.
 //!
-//! Which keys a client has read is not known here: the shards know (`keyspace/tracked.rs`). As with channels, a
-//! message is left while the registry is held, and who is out of it finds in his mailbox all that he is still
-//! to hear.
+//! The keys that each client has read are recorded in the shards (`keyspace/tracking.rs`), not here.
+//! As with channels, messages are posted while the registry is locked. Once a client is removed,
+//! all its remaining messages are in its worker's mailbox.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -10,45 +11,46 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::RwLock;
 
-use super::Mail;
-use crate::keyspace::{StaleKey, Tracking};
+use super::PushBatch;
+use crate::keyspace::{Invalidation, TrackingState};
 use crate::protocol::{Reply, RespVersion};
-use crate::session::{ClientInfo, Letter};
+use crate::session::{ClientInfo, PushMessage};
 
-/// What RESP2 subscribers get invalidations from.
-const CHANNEL: &str = "__redis__:invalidate";
+/// The channel on which RESP2 subscribers receive invalidations.
+const INVALIDATION_CHANNEL: &str = "__redis__:invalidate";
 
-/// What a client wants to hear of.
+/// The keys for which a client receives invalidations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TrackingMode {
-    /// Of the keys that it has read.
+    /// All keys that it has read. This is the default mode.
     Reads,
-    /// Of those that it has read right after CLIENT CACHING YES.
+    /// Keys that it has read directly after `CLIENT CACHING YES`.
     OptIn,
-    /// Of those that it has not read right after CLIENT CACHING NO.
+    /// Keys that it has read, except directly after `CLIENT CACHING NO`.
     OptOut,
-    /// Of all keys that begin with one of its prefixes.
+    /// All keys that start with one of its prefixes.
     Broadcast,
 }
 
-/// A client with tracking on.
+/// The tracking settings of one client.
 #[derive(Debug)]
 pub struct Tracker {
     pub info: Arc<ClientInfo>,
     pub mode: TrackingMode,
-    /// NOLOOP: it does not hear of what it does itself.
-    pub skips_own: bool,
-    /// REDIRECT: who is told instead.
+    /// `NOLOOP`: the client gets no invalidations for its own writes.
+    pub is_noloop: bool,
+    /// `REDIRECT`: the client that receives the invalidations instead.
     pub redirect: Option<Arc<ClientInfo>>,
 }
 
 impl Tracker {
-    /// Whether the keys that it reads are noted. `is_told` says that CLIENT CACHING came right before.
-    pub fn notes_reads(&self, is_told: bool) -> bool {
+    /// Returns `true` if the keys of the current read are tracked. `has_caching_flag` is set if
+    /// `CLIENT CACHING` preceded the command.
+    pub fn tracks_reads(&self, has_caching_flag: bool) -> bool {
         match self.mode {
             TrackingMode::Reads => true,
-            TrackingMode::OptIn => is_told,
-            TrackingMode::OptOut => !is_told,
+            TrackingMode::OptIn => has_caching_flag,
+            TrackingMode::OptOut => !has_caching_flag,
             TrackingMode::Broadcast => false,
         }
     }
@@ -57,68 +59,68 @@ impl Tracker {
         self.mode == TrackingMode::Broadcast
     }
 
-    /// The id of who is told instead; 0 for nobody.
+    /// Returns the ID of the redirect target, or 0 if there is none.
     pub fn redirect_id(&self) -> u64 {
         self.redirect.as_ref().map_or(0, |target| target.id)
     }
 }
 
-/// All clients with tracking on.
+/// The registry of clients that have tracking enabled.
 #[derive(Debug, Default)]
-pub struct Trackers(RwLock<Known>);
+pub struct Trackers(RwLock<TrackerTable>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct TrackerTable {
     clients: HashMap<u64, Arc<Tracker>>,
-    /// How many of them hear of keys that they have not read.
-    listeners: usize,
-    /// The ids of those who want to hear of keys with a prefix. By the length of these, so that a key is
-    /// looked up once for each length.
+    /// Number of clients in broadcast mode.
+    broadcast_count: usize,
+    /// The IDs of the clients registered for each prefix. Grouped by prefix length, so that a key
+    /// needs one lookup per length.
     prefixes: BTreeMap<usize, HashMap<Box<[u8]>, Vec<u64>>>,
 }
 
-impl Known {
+impl TrackerTable {
     fn remove(&mut self, id: u64) {
         if let Some(tracker) = self.clients.remove(&id) {
-            self.listeners -= usize::from(tracker.is_broadcast());
+            self.broadcast_count -= usize::from(tracker.is_broadcast());
         }
     }
 
     fn remove_prefix(&mut self, id: u64, prefix: &[u8]) {
-        let Some(of_length) = self.prefixes.get_mut(&prefix.len()) else { return };
-        if let Some(listeners) = of_length.get_mut(prefix) {
-            listeners.retain(|other| *other != id);
-            if listeners.is_empty() {
-                of_length.remove(prefix);
+        let Some(same_length) = self.prefixes.get_mut(&prefix.len()) else { return };
+        if let Some(subscribers) = same_length.get_mut(prefix) {
+            subscribers.retain(|other| *other != id);
+            if subscribers.is_empty() {
+                same_length.remove(prefix);
             }
         }
-        if of_length.is_empty() {
+        if same_length.is_empty() {
             self.prefixes.remove(&prefix.len());
         }
     }
 
-    /// Shows `totals` how many there are, which whoever changes a key looks at.
-    fn show(&self, totals: &Tracking) {
-        totals.note_clients(self.clients.len(), self.listeners);
+    /// Publishes the client counts to `totals`, which every write checks.
+    fn publish_counts(&self, totals: &TrackingState) {
+        totals.set_client_counts(self.clients.len(), self.broadcast_count);
     }
 }
 
-/// What is told of one change or several.
-struct News {
-    /// To the client itself, which RESP2 leaves no way for.
-    direct: Letter,
-    /// To who is told instead of another.
-    redirected: Letter,
+/// An invalidation message in its two forms.
+struct InvalidationMessage {
+    /// For the tracking client itself. This requires RESP3.
+    direct: PushMessage,
+    /// For a redirect target.
+    redirected: PushMessage,
 }
 
-impl News {
-    /// That these keys have changed; `None`: all may have.
-    fn of(keys: Option<&[&[u8]]>) -> Self {
+impl InvalidationMessage {
+    /// Creates an invalidation for `keys`, or for all keys if it is `None`.
+    fn new(keys: Option<&[&[u8]]>) -> Self {
         let write = |version, head: &[&str]| {
             let mut out = Vec::new();
             let mut reply = Reply::new(&mut out, version);
             reply.push(head.len() + 1);
-            head.iter().for_each(|word| reply.bulk_str(word));
+            head.iter().for_each(|part| reply.bulk_str(part));
             match keys {
                 Some(keys) => {
                     reply.array(keys.len());
@@ -129,26 +131,30 @@ impl News {
             Arc::<[u8]>::from(out)
         };
         let resp3 = write(RespVersion::Resp3, &["invalidate"]);
-        let resp2 = write(RespVersion::Resp2, &["message", CHANNEL]);
+        let resp2 = write(RespVersion::Resp2, &["message", INVALIDATION_CHANNEL]);
         Self {
-            direct: Letter::in_resp3(resp3.clone()),
-            redirected: Letter::of_channel(resp2, resp3),
+            direct: PushMessage::resp3_only(resp3.clone()),
+            redirected: PushMessage::channel_message(resp2, resp3),
         }
     }
 }
 
-/// That what a client would have had to hear was told to nobody.
-fn broken_redirect(target: u64) -> Letter {
+/// Returns the message that tells a client that its redirect target is gone.
+fn broken_redirect_message(target: u64) -> PushMessage {
     let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, RespVersion::Resp3);
     reply.push(2);
     reply.bulk_str("tracking-redir-broken");
     reply.int(target as i64);
-    Letter::in_resp3(out.into())
+    PushMessage::resp3_only(out.into())
 }
 
-/// Adds the news for these clients to the mail.
-fn add<'t>(mail: &mut Mail<'_>, news: &News, trackers: impl Iterator<Item = &'t Arc<Tracker>>) {
+/// Adds an invalidation for these clients, or their redirect targets, to `batch`.
+fn add_invalidation<'t>(
+    batch: &mut PushBatch<'_>,
+    invalidation: &InvalidationMessage,
+    trackers: impl Iterator<Item = &'t Arc<Tracker>>,
+) {
     let (mut direct, mut redirected) = (Vec::new(), Vec::new());
     for tracker in trackers {
         match &tracker.redirect {
@@ -156,63 +162,69 @@ fn add<'t>(mail: &mut Mail<'_>, news: &News, trackers: impl Iterator<Item = &'t 
                 direct.push(tracker.info.clone());
             }
             None => {}
-            Some(target) if target.is_leaving() => {
+            Some(target) if target.is_closing() => {
                 tracker.info.is_redirect_broken.store(true, Ordering::Relaxed);
-                mail.add(std::slice::from_ref(&tracker.info), &broken_redirect(target.id));
+                batch.add(std::slice::from_ref(&tracker.info), &broken_redirect_message(target.id));
             }
             Some(target) => redirected.push(target.clone()),
         }
     }
-    for (mut to, letter) in [(direct, &news.direct), (redirected, &news.redirected)] {
-        to.sort_by_key(|info| info.conn.place());
-        // Who is told for several clients hears as many times.
+    for (mut to, push) in [(direct, &invalidation.direct), (redirected, &invalidation.redirected)] {
+        to.sort_by_key(|info| info.conn.sort_key());
+        // The redirect target of several clients gets one message for each of them.
         while !to.is_empty() {
-            let mut again = Vec::new();
+            let mut duplicates = Vec::new();
             to.dedup_by(|a, b| {
                 let is_same = a.id == b.id;
-                again.extend(is_same.then(|| a.clone()));
+                duplicates.extend(is_same.then(|| a.clone()));
                 is_same
             });
-            mail.add(&to, letter);
-            to = again;
+            batch.add(&to, push);
+            to = duplicates;
         }
     }
 }
 
 impl Trackers {
-    /// Switches a client's tracking on, or has it go on in another way. Where it hears of all keys with a
-    /// prefix, `prefixes` are those that it has not had yet.
-    pub fn set(&self, tracker: Tracker, prefixes: &[&[u8]], totals: &Tracking) -> Arc<Tracker> {
+    /// Enables tracking for a client, or changes its settings. In broadcast mode, `prefixes` holds
+    /// only the new prefixes.
+    pub fn set(
+        &self,
+        tracker: Tracker,
+        prefixes: &[&[u8]],
+        totals: &TrackingState,
+    ) -> Arc<Tracker> {
         let id = tracker.info.id;
         let tracker = Arc::new(tracker);
-        let mut known = self.0.write();
-        known.remove(id);
+        let mut table = self.0.write();
+        table.remove(id);
         for prefix in prefixes {
-            let of_length = known.prefixes.entry(prefix.len()).or_default();
-            of_length.entry(Box::from(*prefix)).or_default().push(id);
+            let same_length = table.prefixes.entry(prefix.len()).or_default();
+            same_length.entry(Box::from(*prefix)).or_default().push(id);
         }
-        known.listeners += usize::from(tracker.is_broadcast());
-        known.clients.insert(id, tracker.clone());
-        known.show(totals);
+        table.broadcast_count += usize::from(tracker.is_broadcast());
+        table.clients.insert(id, tracker.clone());
+        table.publish_counts(totals);
         tracker
     }
 
-    /// Switches it off; `prefixes` are all that the client has.
+    /// Disables tracking for a client. `prefixes` must hold all its prefixes.
     pub fn remove<'p>(
         &self,
         id: u64,
         prefixes: impl IntoIterator<Item = &'p [u8]>,
-        totals: &Tracking,
+        totals: &TrackingState,
     ) {
-        let mut known = self.0.write();
-        known.remove(id);
-        prefixes.into_iter().for_each(|prefix| known.remove_prefix(id, prefix));
-        known.show(totals);
+        let mut table = self.0.write();
+        table.remove(id);
+        prefixes.into_iter().for_each(|prefix| table.remove_prefix(id, prefix));
+        table.publish_counts(totals);
     }
 
-    /// Shows `totals` that nobody has tracking on, if that is so, once the last tracked key is forgotten.
-    pub fn rest(&self, totals: &Tracking) {
-        self.0.write().show(totals);
+    /// Publishes the client counts again. Called after the last tracked key is dropped, so that
+    /// tracking can be switched off.
+    pub fn publish_counts(&self, totals: &TrackingState) {
+        self.0.write().publish_counts(totals);
     }
 
     pub fn get(&self, id: u64) -> Option<Arc<Tracker>> {
@@ -223,64 +235,75 @@ impl Trackers {
         self.0.read().clients.contains_key(&id)
     }
 
-    /// Prefixes that somebody wants to hear of.
-    pub fn prefixes(&self) -> usize {
+    /// Returns the number of distinct registered prefixes.
+    pub fn prefix_count(&self) -> usize {
         self.0.read().prefixes.values().map(HashMap::len).sum()
     }
 
-    /// Tells those who have read a key that it has changed.
-    pub fn tell_readers(&self, stale: &StaleKey, mut mail: Mail<'_>) {
+    /// Sends an invalidation to the clients that have read a changed key.
+    pub fn invalidate_for_readers(&self, stale: &Invalidation, mut batch: PushBatch<'_>) {
         if stale.readers.is_empty() {
             return;
         }
-        let known = self.0.read();
-        let wants = |tracker: &&Arc<Tracker>| {
-            // Who has changed to broadcasts hears of it as of any other key.
-            let is_own = stale.author == Some(tracker.info.id);
-            let hears_otherwise = tracker.is_broadcast() || tracker.skips_own && is_own;
-            !hears_otherwise
+        let table = self.0.read();
+        let should_notify = |tracker: &&Arc<Tracker>| {
+            // A client that has switched to broadcast mode is notified through its prefixes
+            // instead.
+            let is_own = stale.writer_id == Some(tracker.info.id);
+            let is_excluded = tracker.is_broadcast() || tracker.is_noloop && is_own;
+            !is_excluded
         };
-        let readers = stale.readers.iter().filter_map(|id| known.clients.get(id)).filter(wants);
-        add(&mut mail, &News::of(Some(&[&stale.key])), readers);
-        mail.post();
+        let readers =
+            stale.readers.iter().filter_map(|id| table.clients.get(id)).filter(should_notify);
+        add_invalidation(&mut batch, &InvalidationMessage::new(Some(&[&stale.key])), readers);
+        batch.post();
     }
 
-    /// Tells those who want to hear of all keys, or of all with a prefix, which have changed, and who was the
-    /// last to change each.
-    pub fn tell_listeners(&self, changed: &BTreeMap<Box<[u8]>, u64>, mut mail: Mail<'_>) {
-        let known = self.0.read();
+    /// Sends invalidations to the clients in broadcast mode. `changed` maps each changed key to the
+    /// ID of the client that wrote it last.
+    pub fn broadcast_invalidations(
+        &self,
+        changed: &BTreeMap<Box<[u8]>, u64>,
+        mut batch: PushBatch<'_>,
+    ) {
+        let table = self.0.read();
         let mut by_prefix = BTreeMap::<&[u8], (&[u64], Vec<(&[u8], u64)>)>::new();
         for (key, author) in changed {
-            for (len, of_length) in known.prefixes.range(..=key.len()) {
-                if let Some((prefix, listeners)) = of_length.get_key_value(&key[..*len]) {
-                    let (_, keys) = by_prefix.entry(prefix).or_insert((listeners, Vec::new()));
+            for (len, same_length) in table.prefixes.range(..=key.len()) {
+                if let Some((prefix, subscribers)) = same_length.get_key_value(&key[..*len]) {
+                    let (_, keys) = by_prefix.entry(prefix).or_insert((subscribers, Vec::new()));
                     keys.push((key, *author));
                 }
             }
         }
-        for (listeners, keys) in by_prefix.into_values() {
-            let trackers = listeners.iter().filter_map(|id| known.clients.get(id));
+        for (subscribers, keys) in by_prefix.into_values() {
+            let trackers = subscribers.iter().filter_map(|id| table.clients.get(id));
             let is_loop = |tracker: &Tracker| {
-                tracker.skips_own && keys.iter().any(|(_, author)| *author == tracker.info.id)
+                tracker.is_noloop && keys.iter().any(|(_, author)| *author == tracker.info.id)
             };
             let names: Vec<&[u8]> = keys.iter().map(|(key, _)| *key).collect();
             let others = trackers.clone().filter(|tracker| !is_loop(tracker));
-            add(&mut mail, &News::of(Some(&names)), others);
+            add_invalidation(&mut batch, &InvalidationMessage::new(Some(&names)), others);
             for tracker in trackers.filter(|tracker| is_loop(tracker)) {
-                let of_others = keys.iter().filter(|(_, author)| *author != tracker.info.id);
-                let names: Vec<&[u8]> = of_others.map(|(key, _)| *key).collect();
+                let changed_by_others =
+                    keys.iter().filter(|(_, author)| *author != tracker.info.id);
+                let names: Vec<&[u8]> = changed_by_others.map(|(key, _)| *key).collect();
                 if !names.is_empty() {
-                    add(&mut mail, &News::of(Some(&names)), std::iter::once(tracker));
+                    add_invalidation(
+                        &mut batch,
+                        &InvalidationMessage::new(Some(&names)),
+                        std::iter::once(tracker),
+                    );
                 }
             }
         }
-        mail.post();
+        batch.post();
     }
 
-    /// Tells everybody to forget all.
-    pub fn tell_all(&self, mut mail: Mail<'_>) {
-        let known = self.0.read();
-        add(&mut mail, &News::of(None), known.clients.values());
-        mail.post();
+    /// Tells all tracking clients to invalidate their whole cache.
+    pub fn invalidate_all(&self, mut batch: PushBatch<'_>) {
+        let table = self.0.read();
+        add_invalidation(&mut batch, &InvalidationMessage::new(None), table.clients.values());
+        batch.post();
     }
 }

@@ -1,11 +1,11 @@
-//! The checksum at the end of files and payloads.
+//! The checksum at the end of RDB files and DUMP payloads.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
 const ALGORITHM: CrcAlgorithm = CrcAlgorithm::Crc64Redis;
 
-/// CRC64 as RDB has it, of bytes that come piece by piece; large pieces are summed up ten times as fast as
-/// ones of a few dozen bytes.
+/// An incremental CRC64 in the Redis variant. Large updates are about ten times faster per byte
+/// than updates of a few dozen bytes.
 #[derive(Debug, Clone)]
 pub struct Checksum(Digest);
 
@@ -20,8 +20,8 @@ impl Checksum {
         Self(Digest::new(ALGORITHM))
     }
 
-    /// Of `bytes` alone.
-    pub fn of(bytes: &[u8]) -> u64 {
+    /// Returns the checksum of `bytes`.
+    pub fn compute(bytes: &[u8]) -> u64 {
         crc_fast::checksum(ALGORITHM, bytes)
     }
 
@@ -39,11 +39,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_make_the_sum_of_the_whole() {
-        assert_eq!(Checksum::of(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
+    fn incremental_checksum_matches_one_shot() {
+        assert_eq!(Checksum::compute(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         let bytes: Vec<u8> = (0..10_000u32).map(|n| ((n * n) >> 3) as u8).collect();
         let mut sum = Checksum::new();
-        bytes.chunks(777).for_each(|piece| sum.update(piece));
-        assert_eq!(sum.value(), Checksum::of(&bytes));
+        bytes.chunks(777).for_each(|chunk| sum.update(chunk));
+        assert_eq!(sum.value(), Checksum::compute(&bytes));
     }
 }

@@ -1,6 +1,6 @@
-//! The numbers of the format: versions, operations, types of value.
+//! RDB constants: versions, opcodes and value types.
 
-/// What is written, by the magic at its head.
+/// The RDB format to write, named after its magic string.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     /// Valkey 9.
@@ -23,7 +23,7 @@ impl Format {
         }
     }
 
-    /// The version, as the footer of a DUMP payload has it.
+    /// Returns the version number for the footer of a DUMP payload.
     pub fn version(self) -> u16 {
         match self {
             Self::Valkey80 => 80,
@@ -34,7 +34,7 @@ impl Format {
     }
 }
 
-/// Whose numbers a file or payload uses, where they differ.
+/// Selects the meaning of the codes on which Redis and Valkey disagree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
     Redis,
@@ -42,59 +42,60 @@ pub enum Dialect {
 }
 
 impl Dialect {
-    /// Whose version this is; `None` if it is newer than what we know, unless such ones are taken.
-    pub fn of_version(version: u16, takes_newer: bool) -> Option<Self> {
+    /// Returns the dialect of an RDB version. Returns `None` for an unknown version, unless it is
+    /// newer and `accept_newer` is set.
+    pub fn from_version(version: u16, accept_newer: bool) -> Option<Self> {
         match version {
             1..=14 => Some(Self::Redis),
-            // Valkey has left the numbers before to Redis.
+            // Valkey leaves the versions below 80 to Redis.
             80 => Some(Self::Valkey),
-            15..=79 if takes_newer => Some(Self::Redis),
-            81.. if takes_newer => Some(Self::Valkey),
+            15..=79 if accept_newer => Some(Self::Redis),
+            81.. if accept_newer => Some(Self::Valkey),
             _ => None,
         }
     }
 }
 
-/// Operations, which stand where a type of value may stand.
+/// Opcodes, which can appear in place of a value type.
 pub(super) mod op {
-    /// Slots that were being moved here when the file was written.
+    /// A slot import that was in progress when the file was written.
     pub(in crate::rdb) const SLOT_IMPORT: u8 = 243;
-    pub(in crate::rdb) const SLOT_SIZES: u8 = 244;
+    pub(in crate::rdb) const SLOT_INFO: u8 = 244;
     pub(in crate::rdb) const FUNCTION: u8 = 245;
-    /// Of the release candidates of Redis 7.0.
+    /// Used by the release candidates of Redis 7.0.
     pub(in crate::rdb) const FUNCTION_PRE_GA: u8 = 246;
     pub(in crate::rdb) const MODULE_AUX: u8 = 247;
     pub(in crate::rdb) const IDLE: u8 = 248;
-    pub(in crate::rdb) const FREQUENCY: u8 = 249;
+    pub(in crate::rdb) const FREQ: u8 = 249;
     pub(in crate::rdb) const AUX: u8 = 250;
-    pub(in crate::rdb) const SIZES: u8 = 251;
-    pub(in crate::rdb) const DEADLINE_MS: u8 = 252;
-    pub(in crate::rdb) const DEADLINE_S: u8 = 253;
-    pub(in crate::rdb) const DATABASE: u8 = 254;
-    pub(in crate::rdb) const END: u8 = 255;
+    pub(in crate::rdb) const RESIZEDB: u8 = 251;
+    pub(in crate::rdb) const EXPIRETIME_MS: u8 = 252;
+    pub(in crate::rdb) const EXPIRETIME: u8 = 253;
+    pub(in crate::rdb) const SELECTDB: u8 = 254;
+    pub(in crate::rdb) const EOF: u8 = 255;
 }
 
-/// What a node of a list is.
+/// The container types of a quicklist node.
 pub(super) const NODE_PLAIN: u8 = 1;
 pub(super) const NODE_PACKED: u8 = 2;
 
-/// Marks of a number that only one dialect gives this meaning.
+/// Flags for type codes whose meaning is specific to one dialect.
 const REDIS: u16 = 0x100;
 const VALKEY: u16 = 0x200;
 
-/// A type of value together with its encoding.
+/// An RDB value type: a data type and its encoding. The low byte is the type code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
-pub(super) enum Kind {
+pub(super) enum RdbType {
     String = 0,
-    /// Elements one by one.
+    /// A plain sequence of elements.
     List = 1,
     Set = 2,
-    /// Scores as text.
+    /// Scores are stored as text.
     ZsetText = 3,
     Hash = 4,
     Zset = 5,
-    /// Of the release candidates of Redis 4.0: nobody but the module knows where it ends.
+    /// Used by the release candidates of Redis 4.0. Only the module can determine its length.
     ModulePreGa = 6,
     Module = 7,
     HashZipmap = 9,
@@ -102,100 +103,103 @@ pub(super) enum Kind {
     SetIntset = 11,
     ZsetZiplist = 12,
     HashZiplist = 13,
-    /// Nodes that are ziplists.
-    ListZiplists = 14,
-    /// Streams as of Redis 5.0.
+    /// A quicklist of ziplists.
+    ListQuicklist = 14,
+    /// The stream format of Redis 5.0.
     Stream1 = 15,
     HashListpack = 16,
     ZsetListpack = 17,
-    /// Nodes that are listpacks or single elements.
-    ListNodes = 18,
-    /// Streams as of Redis 7.0.
+    /// A quicklist of listpacks and plain nodes.
+    ListQuicklist2 = 18,
+    /// The stream format of Redis 7.0.
     Stream2 = 19,
     SetListpack = 20,
-    /// Streams as of Redis 7.2.
+    /// The stream format of Redis 7.2.
     Stream3 = 21,
-    /// Fields with deadlines, as Valkey 9 has them.
-    HashDeadlines = VALKEY | 22,
-    /// The same of the release candidates of Redis 7.4.
+    /// A hash with field expiry times, in the format of Valkey 9.
+    HashExpiry = VALKEY | 22,
+    /// A hash with field expiry times, from the release candidates of Redis 7.4.
     HashTtlsPreGa = REDIS | 22,
-    /// A listpack of field, value and deadline by turns, of the release candidates of Redis 7.4.
+    /// A listpack of field, value and expiry time triples, from the release candidates of Redis
+    /// 7.4.
     HashListpackTtlsPreGa = REDIS | 23,
-    /// Fields with deadlines, which are relative to the first of them.
+    /// A hash whose field expiry times are relative to the earliest one.
     HashTtls = REDIS | 24,
     HashListpackTtls = REDIS | 25,
-    /// Streams as of Redis 8.6: with what their producers have marked. Valkey has none, so the number is free there.
+    /// The stream format of Redis 8.6, which adds idempotent producers. Valkey does not use this
+    /// code, so both dialects accept it.
     Stream4 = 26,
-    /// Streams as of Redis 8.8.
+    /// The stream format of Redis 8.8.
     Stream5 = REDIS | 27,
 }
 
-const KINDS: [Kind; 28] = [
-    Kind::String,
-    Kind::List,
-    Kind::Set,
-    Kind::ZsetText,
-    Kind::Hash,
-    Kind::Zset,
-    Kind::ModulePreGa,
-    Kind::Module,
-    Kind::HashZipmap,
-    Kind::ListZiplist,
-    Kind::SetIntset,
-    Kind::ZsetZiplist,
-    Kind::HashZiplist,
-    Kind::ListZiplists,
-    Kind::Stream1,
-    Kind::HashListpack,
-    Kind::ZsetListpack,
-    Kind::ListNodes,
-    Kind::Stream2,
-    Kind::SetListpack,
-    Kind::Stream3,
-    Kind::HashDeadlines,
-    Kind::HashTtlsPreGa,
-    Kind::HashListpackTtlsPreGa,
-    Kind::HashTtls,
-    Kind::HashListpackTtls,
-    Kind::Stream4,
-    Kind::Stream5,
+const TYPES: [RdbType; 28] = [
+    RdbType::String,
+    RdbType::List,
+    RdbType::Set,
+    RdbType::ZsetText,
+    RdbType::Hash,
+    RdbType::Zset,
+    RdbType::ModulePreGa,
+    RdbType::Module,
+    RdbType::HashZipmap,
+    RdbType::ListZiplist,
+    RdbType::SetIntset,
+    RdbType::ZsetZiplist,
+    RdbType::HashZiplist,
+    RdbType::ListQuicklist,
+    RdbType::Stream1,
+    RdbType::HashListpack,
+    RdbType::ZsetListpack,
+    RdbType::ListQuicklist2,
+    RdbType::Stream2,
+    RdbType::SetListpack,
+    RdbType::Stream3,
+    RdbType::HashExpiry,
+    RdbType::HashTtlsPreGa,
+    RdbType::HashListpackTtlsPreGa,
+    RdbType::HashTtls,
+    RdbType::HashListpackTtls,
+    RdbType::Stream4,
+    RdbType::Stream5,
 ];
 
-static OF_REDIS: [Option<Kind>; 28] = by_number(VALKEY);
-static OF_VALKEY: [Option<Kind>; 28] = by_number(REDIS);
+static REDIS_TYPES: [Option<RdbType>; 28] = build_type_table(VALKEY);
+static VALKEY_TYPES: [Option<RdbType>; 28] = build_type_table(REDIS);
 
-/// The kinds by their numbers, but for those with the mark `other`.
-const fn by_number(other: u16) -> [Option<Kind>; 28] {
+/// Builds a table of types by code, without the types flagged with `excluded_dialect`.
+const fn build_type_table(excluded_dialect: u16) -> [Option<RdbType>; 28] {
     let (mut table, mut index) = ([None; 28], 0);
-    while index < KINDS.len() {
-        let kind = KINDS[index];
-        if kind as u16 & other == 0 {
-            table[kind.number() as usize] = Some(kind);
+    while index < TYPES.len() {
+        let rdb_type = TYPES[index];
+        if rdb_type as u16 & excluded_dialect == 0 {
+            table[rdb_type.code() as usize] = Some(rdb_type);
         }
         index += 1;
     }
     table
 }
 
-impl Kind {
-    pub(super) fn of(number: u8, dialect: Dialect) -> Option<Self> {
+impl RdbType {
+    pub(super) fn from_code(code: u8, dialect: Dialect) -> Option<Self> {
         let table = match dialect {
-            Dialect::Redis => &OF_REDIS,
-            Dialect::Valkey => &OF_VALKEY,
+            Dialect::Redis => &REDIS_TYPES,
+            Dialect::Valkey => &VALKEY_TYPES,
         };
-        *table.get(usize::from(number))?
+        *table.get(usize::from(code))?
     }
 
-    /// Whether a consumer has the time when it last got something.
-    pub(super) fn knows_active_time(self) -> bool {
+    /// Returns `true` if stream consumers are stored with their active time.
+    pub(super) fn has_active_time(self) -> bool {
         matches!(self, Self::Stream3 | Self::Stream4 | Self::Stream5)
     }
 
-    pub(super) const fn number(self) -> u8 {
+    pub(super) const fn code(self) -> u8 {
         self as u16 as u8
     }
 
-    /// How the peers' logs name what holds the elements, so that who searches logs finds ours, too.
+    /// Returns the name of the encoding as Redis and Valkey log it, so that the same log searches
+    /// work.
     pub(super) fn encoding_name(self) -> &'static str {
         match self {
             Self::HashZipmap => "Zipmap",
@@ -208,22 +212,22 @@ impl Kind {
             Self::Stream1 | Self::Stream2 | Self::Stream3 | Self::Stream4 | Self::Stream5 => {
                 "Stream listpack"
             }
-            other => other.type_name(),
+            excluded_dialect => excluded_dialect.type_name(),
         }
     }
 
-    /// What TYPE says of such a value.
+    /// Returns the name that TYPE reports.
     pub(super) fn type_name(self) -> &'static str {
         match self {
             Self::String => "string",
-            Self::List | Self::ListZiplist | Self::ListZiplists | Self::ListNodes => "list",
+            Self::List | Self::ListZiplist | Self::ListQuicklist | Self::ListQuicklist2 => "list",
             Self::Set | Self::SetIntset | Self::SetListpack => "set",
             Self::ZsetText | Self::Zset | Self::ZsetZiplist | Self::ZsetListpack => "zset",
             Self::Hash
             | Self::HashZipmap
             | Self::HashZiplist
             | Self::HashListpack
-            | Self::HashDeadlines
+            | Self::HashExpiry
             | Self::HashTtlsPreGa
             | Self::HashListpackTtlsPreGa
             | Self::HashTtls

@@ -1,32 +1,32 @@
-//! From the bytes of a value to an entry.
+//! Decodes serialized values into entries.
 //!
-//! They come from outside, so everything is checked that the types rely on. Nothing is allocated by a number that
-//! the bytes name, only for elements that are there.
+//! The input is untrusted, so every invariant of the value types is checked. A declared element
+//! count never causes an allocation beyond what the input can hold.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
 
 use smallvec::SmallVec;
 
-use super::code::{Kind, NODE_PACKED, NODE_PLAIN};
+use super::code::{NODE_PACKED, NODE_PLAIN, RdbType};
 use super::error::RdbError;
-use super::reader::{Reader, Text};
+use super::reader::{EncodedString, Reader};
 use super::{stream, ziplist, zipmap};
 use crate::keyspace::{EMBEDDED_BYTES_MAX, Entry, Obj};
 use crate::types::Limits;
-use crate::types::hash::{Hash, HashLimits, Stored, Ttl};
+use crate::types::hash::{Hash, HashLimits, SetOutcome, Ttl};
 use crate::types::intset::Intset;
 use crate::types::list::{End, List, NodeLimit};
 use crate::types::listpack::{Listpack, Value};
 use crate::types::set::{Set, SetLimits};
 use crate::types::table::hash_bytes;
-use crate::types::zset::{self, Outcome, Zset};
+use crate::types::zset::{self, AddOutcome, Zset};
 
-/// What a record comes to.
+/// The result of decoding a record.
 #[derive(Debug)]
 pub enum Decoded {
     Entry(Entry),
-    /// A collection without elements: no peer has or writes such, and when they load they skip it.
+    /// An empty collection. Redis and Valkey never write one, and skip it when loading.
     Empty,
     /// A hash whose fields have all expired.
     Expired,
@@ -38,68 +38,82 @@ impl Decoded {
     }
 }
 
-/// The entry of a key whose value is next in `reader`.
-pub(super) fn entry(
-    kind: Kind,
+/// Decodes the next value in `reader` into an entry for `key`.
+pub(super) fn decode_entry(
+    kind: RdbType,
     key: &[u8],
-    deadline: Option<u64>,
+    expires_at_ms: Option<u64>,
     reader: &mut Reader<'_>,
     limits: &Limits,
-    horizon_ms: u64,
+    expiry_cutoff_ms: u64,
 ) -> Result<Decoded, RdbError> {
     let obj = match kind {
-        Kind::String => return Ok(Decoded::Entry(string(key, reader.text()?, deadline)?)),
-        Kind::List => Obj::List(list(reader, limits.list)?),
-        Kind::ListZiplist => {
-            let mut list = List::from_nodes(limits.list);
-            list.listpack(ziplist::to_listpack(&reader.string()?)?);
+        RdbType::String => {
+            return Ok(Decoded::Entry(decode_string(
+                key,
+                reader.encoded_string()?,
+                expires_at_ms,
+            )?));
+        }
+        RdbType::List => Obj::List(decode_list(reader, limits.list)?),
+        RdbType::ListZiplist => {
+            let mut list = List::loader(limits.list);
+            list.append_listpack(ziplist::to_listpack(&reader.string()?)?);
             Obj::List(list.finish(limits.list))
         }
-        Kind::ListZiplists | Kind::ListNodes => Obj::List(nodes(kind, reader, limits.list)?),
-        Kind::Set => Obj::Set(set(reader, &limits.set)?),
-        Kind::SetIntset => Obj::Set(intset(&reader.string()?, &limits.set)?),
-        Kind::SetListpack => Obj::Set(packed_set(&reader.string()?, &limits.set)?),
-        Kind::ZsetText | Kind::Zset => Obj::Zset(zset(kind, reader, limits.zset)?),
-        Kind::ZsetZiplist => {
-            Obj::Zset(packed_zset(ziplist::to_listpack(&reader.string()?)?, limits.zset)?)
+        RdbType::ListQuicklist | RdbType::ListQuicklist2 => {
+            Obj::List(decode_quicklist(kind, reader, limits.list)?)
         }
-        Kind::ZsetListpack => Obj::Zset(packed_zset(listpack(&reader.string()?)?, limits.zset)?),
-        Kind::HashZipmap => {
+        RdbType::Set => Obj::Set(decode_set(reader, &limits.set)?),
+        RdbType::SetIntset => Obj::Set(decode_intset(&reader.string()?, &limits.set)?),
+        RdbType::SetListpack => Obj::Set(decode_listpack_set(&reader.string()?, &limits.set)?),
+        RdbType::ZsetText | RdbType::Zset => Obj::Zset(decode_zset(kind, reader, limits.zset)?),
+        RdbType::ZsetZiplist => {
+            Obj::Zset(decode_listpack_zset(ziplist::to_listpack(&reader.string()?)?, limits.zset)?)
+        }
+        RdbType::ZsetListpack => {
+            Obj::Zset(decode_listpack_zset(decode_listpack(&reader.string()?)?, limits.zset)?)
+        }
+        RdbType::HashZipmap => {
             let pack = zipmap::to_listpack(&reader.string()?)?;
             let longest = pack.iter().map(Value::len).max().unwrap_or(0);
-            let mut hash = packed_hash(pack, &limits.hash)?;
-            // Of this form alone the peers look at the lengths, too.
-            hash.prepare(0, longest, &limits.hash);
+            let mut hash = decode_listpack_hash(pack, &limits.hash)?;
+            // Redis and Valkey check the element lengths only for this encoding.
+            hash.convert_for_size_hint(0, longest, &limits.hash);
             Obj::Hash(hash)
         }
-        Kind::HashZiplist => {
-            Obj::Hash(packed_hash(ziplist::to_listpack(&reader.string()?)?, &limits.hash)?)
+        RdbType::HashZiplist => {
+            Obj::Hash(decode_listpack_hash(ziplist::to_listpack(&reader.string()?)?, &limits.hash)?)
         }
-        Kind::HashListpack => Obj::Hash(packed_hash(listpack(&reader.string()?)?, &limits.hash)?),
-        Kind::Hash
-        | Kind::HashDeadlines
-        | Kind::HashTtls
-        | Kind::HashTtlsPreGa
-        | Kind::HashListpackTtls
-        | Kind::HashListpackTtlsPreGa => {
-            let mut fields = Fields::new(&limits.hash, horizon_ms);
+        RdbType::HashListpack => {
+            Obj::Hash(decode_listpack_hash(decode_listpack(&reader.string()?)?, &limits.hash)?)
+        }
+        RdbType::Hash
+        | RdbType::HashExpiry
+        | RdbType::HashTtls
+        | RdbType::HashTtlsPreGa
+        | RdbType::HashListpackTtls
+        | RdbType::HashListpackTtlsPreGa => {
+            let mut fields = HashBuilder::new(&limits.hash, expiry_cutoff_ms);
             fields.read(kind, reader)?;
             if fields.hash.is_empty() && fields.has_expired {
                 return Ok(Decoded::Expired);
             }
             Obj::Hash(fields.hash)
         }
-        Kind::Stream1 | Kind::Stream2 | Kind::Stream3 | Kind::Stream4 | Kind::Stream5 => {
-            Obj::Stream(Box::new(stream::decode(kind, reader)?))
-        }
-        Kind::Module | Kind::ModulePreGa => {
+        RdbType::Stream1
+        | RdbType::Stream2
+        | RdbType::Stream3
+        | RdbType::Stream4
+        | RdbType::Stream5 => Obj::Stream(Box::new(stream::decode(kind, reader)?)),
+        RdbType::Module | RdbType::ModulePreGa => {
             return Err(RdbError::Module(module_name(reader.length()?)));
         }
     };
     if is_empty(&obj) {
         return Ok(Decoded::Empty);
     }
-    Ok(Decoded::Entry(Entry::object(key, obj, deadline)))
+    Ok(Decoded::Entry(Entry::object(key, obj, expires_at_ms)))
 }
 
 fn is_empty(obj: &Obj) -> bool {
@@ -109,90 +123,100 @@ fn is_empty(obj: &Obj) -> bool {
         Obj::Set(set) => set.is_empty(),
         Obj::Zset(zset) => zset.is_empty(),
         Obj::Hash(hash) => hash.is_empty(),
-        // Its last id and its groups are worth keeping.
+        // An empty stream still has its last ID and consumer groups.
         Obj::Stream(_) => false,
     }
 }
 
-/// The name of a module's type: nine characters of six bits each, and ten bits of version.
+/// Decodes a module type ID: nine 6-bit characters, followed by a 10-bit version.
 pub(super) fn module_name(id: u64) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 0x3F) as usize])).collect()
 }
 
-fn string(key: &[u8], text: Text<'_>, deadline: Option<u64>) -> Result<Entry, RdbError> {
+fn decode_string(
+    key: &[u8],
+    text: EncodedString<'_>,
+    expires_at_ms: Option<u64>,
+) -> Result<Entry, RdbError> {
     Ok(match text {
-        Text::Int(int) => Entry::int(key, int.into(), deadline),
+        EncodedString::Int(int) => Entry::int(key, int.into(), expires_at_ms),
         _ => match text.bytes()? {
-            // A copy less for what was unpacked, and is too long for a number.
+            // Reuse the decompression buffer to avoid a copy. The string is too long to be an
+            // integer.
             Cow::Owned(bytes) if bytes.len() > EMBEDDED_BYTES_MAX => {
-                Entry::object(key, Obj::text(bytes), deadline)
+                Entry::object(key, Obj::text(bytes), expires_at_ms)
             }
-            bytes => Entry::string(key, &bytes, deadline),
+            bytes => Entry::string(key, &bytes, expires_at_ms),
         },
     })
 }
 
-fn listpack(bytes: &[u8]) -> Result<Listpack, RdbError> {
-    Listpack::from_bytes(bytes).map_err(|_| RdbError::Malformed("a listpack is damaged"))
+fn decode_listpack(bytes: &[u8]) -> Result<Listpack, RdbError> {
+    Listpack::from_bytes(bytes).map_err(|_| RdbError::Malformed("corrupt listpack"))
 }
 
-// --- lists ----------------------------------------------------------------------------------------
+// Lists
 
-fn list(reader: &mut Reader<'_>, limit: NodeLimit) -> Result<List, RdbError> {
+fn decode_list(reader: &mut Reader<'_>, limit: NodeLimit) -> Result<List, RdbError> {
     let mut list = List::new();
     for _ in 0..reader.length()? {
         list.push(End::Tail, [&*reader.string()?], limit);
     }
-    list.settle(limit);
+    list.choose_encoding(limit);
     Ok(list)
 }
 
-fn nodes(kind: Kind, reader: &mut Reader<'_>, limit: NodeLimit) -> Result<List, RdbError> {
-    let mut list = List::from_nodes(limit);
+fn decode_quicklist(
+    kind: RdbType,
+    reader: &mut Reader<'_>,
+    limit: NodeLimit,
+) -> Result<List, RdbError> {
+    let mut list = List::loader(limit);
     for _ in 0..reader.length()? {
-        if kind == Kind::ListZiplists {
-            list.listpack(ziplist::to_listpack(&reader.string()?)?);
+        if kind == RdbType::ListQuicklist {
+            list.append_listpack(ziplist::to_listpack(&reader.string()?)?);
             continue;
         }
-        let form = reader.length()?;
+        let container = reader.length()?;
         let node = reader.string()?;
-        match u8::try_from(form) {
-            Ok(NODE_PACKED) => list.listpack(listpack(&node)?),
-            Ok(NODE_PLAIN) if !node.is_empty() => list.plain(&node),
-            _ => return Err(RdbError::Malformed("a node of a list is damaged")),
+        match u8::try_from(container) {
+            Ok(NODE_PACKED) => list.append_listpack(decode_listpack(&node)?),
+            Ok(NODE_PLAIN) if !node.is_empty() => list.append_plain(&node),
+            _ => return Err(RdbError::Malformed("corrupt quicklist node")),
         }
     }
     Ok(list.finish(limit))
 }
 
-/// Has elements read and added some at a time: `read` asks for their places in a table, which arrive together.
-fn in_groups<S, T>(
+/// Reads and inserts `count` elements in groups. `read` prefetches each element's bucket, so that
+/// the cache misses of a group overlap.
+fn insert_prefetched<S, T>(
     count: u64,
-    to: &mut S,
+    collection: &mut S,
     mut read: impl FnMut(&S) -> Result<T, RdbError>,
     mut add: impl FnMut(&mut S, T) -> Result<(), RdbError>,
 ) -> Result<(), RdbError> {
-    const GROUP: u64 = 16;
-    let mut group = SmallVec::<[T; GROUP as usize]>::new();
+    const GROUP_LEN: u64 = 16;
+    let mut group = SmallVec::<[T; GROUP_LEN as usize]>::new();
     let mut left = count;
     while left > 0 {
-        for _ in 0..left.min(GROUP) {
-            group.push(read(to)?);
+        for _ in 0..left.min(GROUP_LEN) {
+            group.push(read(collection)?);
         }
         left -= group.len() as u64;
-        group.drain(..).try_for_each(|element| add(to, element))?;
+        group.drain(..).try_for_each(|element| add(collection, element))?;
     }
     Ok(())
 }
 
-// --- sets -----------------------------------------------------------------------------------------
+// Sets
 
-fn set(reader: &mut Reader<'_>, limits: &SetLimits) -> Result<Set, RdbError> {
+fn decode_set(reader: &mut Reader<'_>, limits: &SetLimits) -> Result<Set, RdbError> {
     let count = reader.length()?;
     let mut set =
         if count > limits.intset_entries as u64 { Set::Table(Box::default()) } else { Set::new() };
-    set.reserve(reader.room_for(count));
+    set.reserve(reader.capacity_for(count));
     let read = |set: &Set| {
         let member = reader.string()?;
         set.prefetch(1, Some(&member));
@@ -201,67 +225,71 @@ fn set(reader: &mut Reader<'_>, limits: &SetLimits) -> Result<Set, RdbError> {
     let add = |set: &mut Set, member: Cow<'_, [u8]>| {
         if set.add(&member, limits) { Ok(()) } else { Err(DUPLICATE) }
     };
-    in_groups(count, &mut set, read, add)?;
+    insert_prefetched(count, &mut set, read, add)?;
     Ok(set)
 }
 
-fn intset(bytes: &[u8], limits: &SetLimits) -> Result<Set, RdbError> {
-    let ints =
-        Intset::from_bytes(bytes).map_err(|_| RdbError::Malformed("an intset is damaged"))?;
+fn decode_intset(bytes: &[u8], limits: &SetLimits) -> Result<Set, RdbError> {
+    let ints = Intset::from_bytes(bytes).map_err(|_| RdbError::Malformed("corrupt intset"))?;
     let mut set = Set::Intset(ints);
-    set.prepare(b"0", set.len(), limits);
+    set.convert_for_size_hint(b"0", set.len(), limits);
     Ok(set)
 }
 
-fn packed_set(bytes: &[u8], limits: &SetLimits) -> Result<Set, RdbError> {
-    let pack = listpack(bytes)?;
+fn decode_listpack_set(bytes: &[u8], limits: &SetLimits) -> Result<Set, RdbError> {
+    let pack = decode_listpack(bytes)?;
     check_unique(pack.iter())?;
     let mut set = Set::Listpack(pack);
-    set.prepare(b"", set.len(), limits);
+    set.convert_for_size_hint(b"", set.len(), limits);
     Ok(set)
 }
 
-// --- sorted sets ----------------------------------------------------------------------------------
+// Sorted sets
 
-fn zset(kind: Kind, reader: &mut Reader<'_>, limits: zset::Limits) -> Result<Zset, RdbError> {
-    // Large at first: a small one does not tell -0 from 0, and Valkey forgets that only in the end, too.
+fn decode_zset(
+    kind: RdbType,
+    reader: &mut Reader<'_>,
+    limits: zset::Limits,
+) -> Result<Zset, RdbError> {
+    // Start with the large encoding, because a listpack does not distinguish -0 from 0. Valkey also
+    // converts only at the end.
     let mut zset = Zset::new();
-    zset.expect_growth(usize::MAX, 0, limits);
+    zset.convert_for_size_hint(usize::MAX, 0, limits);
     let count = reader.length()?;
-    zset.reserve(reader.room_for(count));
+    zset.reserve(reader.capacity_for(count));
     let read = |zset: &Zset| {
         let member = reader.string()?;
         zset.prefetch(1, Some(&member));
         let score = match kind {
-            Kind::Zset => f64::from_le_bytes(reader.array()?),
+            RdbType::Zset => f64::from_le_bytes(reader.array()?),
             _ => reader.score_text()?,
         };
         Ok((member, score))
     };
     let add = |zset: &mut Zset, (member, score): (Cow<'_, [u8]>, f64)| {
-        insert(zset, score, &member, limits)
+        insert_member(zset, score, &member, limits)
     };
-    in_groups(count, &mut zset, read, add)?;
+    insert_prefetched(count, &mut zset, read, add)?;
     zset.pack_if_small(limits);
     Ok(zset)
 }
 
-fn insert(
+fn insert_member(
     zset: &mut Zset,
     score: f64,
     member: &[u8],
     limits: zset::Limits,
 ) -> Result<(), RdbError> {
     if score.is_nan() {
-        return Err(RdbError::Malformed("a score is no number"));
+        return Err(RdbError::Malformed("score is not a number"));
     }
     match zset.insert(score, member, limits) {
-        Outcome::Added(_) => Ok(()),
+        AddOutcome::Added(_) => Ok(()),
         _ => Err(DUPLICATE),
     }
 }
 
-fn packed_zset(pack: Listpack, limits: zset::Limits) -> Result<Zset, RdbError> {
+fn decode_listpack_zset(pack: Listpack, limits: zset::Limits) -> Result<Zset, RdbError> {
     check_pairs(&pack)?;
     let score_of = |value: Value<'_>| match value {
         Value::Int(int) => Some(int as f64),
@@ -272,23 +300,23 @@ fn packed_zset(pack: Listpack, limits: zset::Limits) -> Result<Zset, RdbError> {
     let mut last: Option<(f64, Value<'_>)> = None;
     let mut is_ordered = true;
     for (member, score) in pack.pairs() {
-        let score = score_of(score).ok_or(RdbError::Malformed("a score is no number"))?;
+        let score = score_of(score).ok_or(RdbError::Malformed("score is not a number"))?;
         is_ordered &= last.is_none_or(|(last_score, last_member)| {
             last_score < score || last_score == score && is_before(last_member, member)
         });
         last = Some((score, member));
     }
     if !is_ordered {
-        // Nobody writes this, but ranges rely on the order.
+        // No server writes an unsorted listpack, but range queries depend on the order.
         let mut zset = Zset::new();
         for (member, score) in pack.pairs() {
             let member = member.bytes(&mut itoa::Buffer::new()).to_vec();
-            insert(&mut zset, score_of(score).unwrap_or_default(), &member, limits)?;
+            insert_member(&mut zset, score_of(score).unwrap_or_default(), &member, limits)?;
         }
         return Ok(zset);
     }
     let mut zset = Zset::from_listpack(pack);
-    zset.expect_growth(zset.len(), 0, limits);
+    zset.convert_for_size_hint(zset.len(), 0, limits);
     Ok(zset)
 }
 
@@ -296,106 +324,111 @@ fn is_before(a: Value<'_>, b: Value<'_>) -> bool {
     a.bytes(&mut itoa::Buffer::new()) < b.bytes(&mut itoa::Buffer::new())
 }
 
-// --- hashes ---------------------------------------------------------------------------------------
+// Hashes
 
-fn packed_hash(pack: Listpack, limits: &HashLimits) -> Result<Hash, RdbError> {
+fn decode_listpack_hash(pack: Listpack, limits: &HashLimits) -> Result<Hash, RdbError> {
     check_pairs(&pack)?;
     let mut hash = Hash::Listpack(pack);
-    hash.prepare(hash.len(), 0, limits);
+    hash.convert_for_size_hint(hash.len(), 0, limits);
     Ok(hash)
 }
 
-/// A hash that is being put together field by field.
-struct Fields<'a> {
+/// Builds a hash field by field.
+struct HashBuilder<'a> {
     hash: Hash,
     limits: &'a HashLimits,
-    horizon_ms: u64,
+    expiry_cutoff_ms: u64,
     has_expired: bool,
 }
 
-impl<'a> Fields<'a> {
-    fn new(limits: &'a HashLimits, horizon_ms: u64) -> Self {
-        Self { hash: Hash::new(), limits, horizon_ms, has_expired: false }
+impl<'a> HashBuilder<'a> {
+    fn new(limits: &'a HashLimits, expiry_cutoff_ms: u64) -> Self {
+        Self { hash: Hash::new(), limits, expiry_cutoff_ms, has_expired: false }
     }
 
-    fn read(&mut self, kind: Kind, reader: &mut Reader<'_>) -> Result<(), RdbError> {
-        let first_deadline = match kind {
-            Kind::HashTtls | Kind::HashListpackTtls => u64::from_le_bytes(reader.array()?),
+    fn read(&mut self, kind: RdbType, reader: &mut Reader<'_>) -> Result<(), RdbError> {
+        let min_expiry_ms = match kind {
+            RdbType::HashTtls | RdbType::HashListpackTtls => u64::from_le_bytes(reader.array()?),
             _ => 0,
         };
-        if matches!(kind, Kind::HashListpackTtls | Kind::HashListpackTtlsPreGa) {
-            return self.read_pack(&listpack(&reader.string()?)?);
+        if matches!(kind, RdbType::HashListpackTtls | RdbType::HashListpackTtlsPreGa) {
+            return self.read_listpack(&decode_listpack(&reader.string()?)?);
         }
         let count = reader.length()?;
-        // One that has deadlines is never small.
+        // A hash with field expiry times never uses the listpack encoding.
         let expected = match kind {
-            Kind::Hash => usize::try_from(count).unwrap_or(usize::MAX),
+            RdbType::Hash => usize::try_from(count).unwrap_or(usize::MAX),
             _ => usize::MAX,
         };
-        self.hash.prepare(expected, 0, self.limits);
-        self.hash.reserve(reader.room_for(count));
+        self.hash.convert_for_size_hint(expected, 0, self.limits);
+        self.hash.reserve(reader.capacity_for(count));
         let read = |fields: &Self| {
-            let mut deadline = match kind {
-                Kind::HashTtls => match reader.length()? {
+            let mut expires_at_ms = match kind {
+                RdbType::HashTtls => match reader.length()? {
                     0 => None,
-                    ttl => Some(first_deadline.saturating_add(ttl - 1)),
+                    ttl => Some(min_expiry_ms.saturating_add(ttl - 1)),
                 },
-                Kind::HashTtlsPreGa => Some(reader.length()?).filter(|at| *at > 0),
+                RdbType::HashTtlsPreGa => Some(reader.length()?).filter(|at| *at > 0),
                 _ => None,
             };
             let (name, value) = (reader.string()?, reader.string()?);
             fields.hash.prefetch(1, Some(&name));
-            if kind == Kind::HashDeadlines {
-                deadline = match i64::from_le_bytes(reader.array()?) {
+            if kind == RdbType::HashExpiry {
+                expires_at_ms = match i64::from_le_bytes(reader.array()?) {
                     -1 => None,
-                    at => Some(u64::try_from(at).map_err(|_| DEADLINE)?),
+                    at => Some(u64::try_from(at).map_err(|_| INVALID_EXPIRY)?),
                 }
             }
-            Ok((name, value, deadline))
+            Ok((name, value, expires_at_ms))
         };
-        in_groups(count, self, read, |fields, (name, value, deadline)| {
-            fields.add(&name, &value, deadline)
+        insert_prefetched(count, self, read, |fields, (name, value, expires_at_ms)| {
+            fields.add(&name, &value, expires_at_ms)
         })
     }
 
-    /// Names, values and deadlines by turns, zero for none.
-    fn read_pack(&mut self, pack: &Listpack) -> Result<(), RdbError> {
+    /// Reads triples of name, value and expiry time. A time of zero means no expiry.
+    fn read_listpack(&mut self, pack: &Listpack) -> Result<(), RdbError> {
         let mut values = pack.iter();
         let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
         while let Some(name) = values.next() {
             let (Some(value), Some(Value::Int(at))) = (values.next(), values.next()) else {
-                return Err(RdbError::Malformed("a listpack ends too early"));
+                return Err(RdbError::Malformed("truncated listpack"));
             };
-            let deadline = u64::try_from(at).map_err(|_| DEADLINE)?;
+            let expires_at_ms = u64::try_from(at).map_err(|_| INVALID_EXPIRY)?;
             let (name, value) = (name.bytes(&mut name_digits), value.bytes(&mut value_digits));
-            self.add(name, value, Some(deadline).filter(|at| *at > 0))?;
+            self.add(name, value, Some(expires_at_ms).filter(|at| *at > 0))?;
         }
         Ok(())
     }
 
-    fn add(&mut self, name: &[u8], value: &[u8], deadline: Option<u64>) -> Result<(), RdbError> {
-        if deadline.is_some_and(|at| at < self.horizon_ms) {
+    fn add(
+        &mut self,
+        name: &[u8],
+        value: &[u8],
+        expires_at_ms: Option<u64>,
+    ) -> Result<(), RdbError> {
+        if expires_at_ms.is_some_and(|at| at < self.expiry_cutoff_ms) {
             self.has_expired = true;
             return Ok(());
         }
-        let ttl = deadline.map_or(Ttl::Clear, Ttl::At);
-        // At the time 0 no field has expired yet, so what is there twice is seen.
+        let ttl = expires_at_ms.map_or(Ttl::Clear, Ttl::At);
+        // No field has expired at time 0, so duplicates are always detected.
         match self.hash.set(name, value, ttl, self.limits, 0) {
-            Stored::New => Ok(()),
-            Stored::Updated | Stored::OverExpired => Err(DUPLICATE),
+            SetOutcome::New => Ok(()),
+            SetOutcome::Updated | SetOutcome::ReplacedExpired => Err(DUPLICATE),
         }
     }
 }
 
-// --- what must not be there twice -----------------------------------------------------------------
+// Duplicate checks
 
-const DUPLICATE: RdbError = RdbError::Malformed("an element is there twice");
-const DEADLINE: RdbError = RdbError::Malformed("a deadline is damaged");
+const DUPLICATE: RdbError = RdbError::Malformed("duplicate element");
+const INVALID_EXPIRY: RdbError = RdbError::Malformed("invalid field expiry time");
 
-/// Pairs whose first parts differ.
+/// Checks that a listpack consists of pairs whose first elements are unique.
 fn check_pairs(pack: &Listpack) -> Result<(), RdbError> {
     if !pack.len().is_multiple_of(2) {
-        return Err(RdbError::Malformed("a listpack ends too early"));
+        return Err(RdbError::Malformed("truncated listpack"));
     }
     check_unique(pack.pairs().map(|(name, _)| name))
 }

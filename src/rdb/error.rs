@@ -1,22 +1,22 @@
-//! Why bytes are not RDB, or not of a kind that can be loaded.
+//! RDB decoding errors.
 
 use std::io;
 
-/// See the module documentation.
+/// The input is not valid RDB, or contains data that cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum RdbError {
-    #[error("no magic of an RDB file")]
+    #[error("invalid RDB signature")]
     Magic,
-    // Tools look for the words before the version.
+    // External tools match on the text before the version.
     #[error("Can't handle RDB format version {0}")]
     Version(String),
     #[error("unknown type {0}")]
     UnknownType(u8),
     #[error("{0}")]
     Malformed(&'static str),
-    #[error("the file ends too early")]
+    #[error("unexpected end of file")]
     Truncated,
-    #[error("wrong checksum: the file says {stored:016x}, its content {computed:016x}")]
+    #[error("wrong checksum: stored {stored:016x}, computed {computed:016x}")]
     Checksum { stored: u64, computed: u64 },
     #[error("a value of module type '{0}' cannot be loaded")]
     Module(String),

@@ -1,4 +1,4 @@
-//! Payloads of FUNCTION DUMP: the code of libraries, each as it stands in a file.
+//! FUNCTION DUMP payloads: the source code of each library, encoded as in an RDB file.
 //!
 //! ```text
 //! (F5 code) … version:u16 CRC64:u64, of everything before it      both little-endian
@@ -6,10 +6,10 @@
 
 use super::code::op;
 use super::encoder::Encoder;
-use super::payload::{open, seal};
+use super::payload::{append_footer, verify_footer};
 use super::reader::Reader;
 
-/// Why libraries cannot be read; the texts are Valkey's.
+/// The reason that a payload cannot be read. The messages match Valkey's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FunctionsError {
     #[error("DUMP payload version or checksum are wrong")]
@@ -22,23 +22,24 @@ pub enum FunctionsError {
     Code,
 }
 
-/// What [`restore_functions`] takes.
+/// Serializes libraries into a payload for [`restore_functions`].
 pub fn dump_functions<'a>(encoder: &Encoder, codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     codes.for_each(|code| encoder.function(&mut out, code));
-    seal(&mut out, encoder.format);
+    append_footer(&mut out, encoder.format);
     out
 }
 
-/// The code of each library of a payload, up to the first that cannot be read; `takes_newer` as for a value.
+/// Returns an iterator over the source code of the libraries in a payload. It ends after the first
+/// error. `accept_newer` allows unknown, newer RDB versions.
 pub fn restore_functions(
     payload: &[u8],
-    takes_newer: bool,
+    accept_newer: bool,
 ) -> Result<impl Iterator<Item = Result<Vec<u8>, FunctionsError>>, FunctionsError> {
-    let (content, _) = open(payload, takes_newer).ok_or(FunctionsError::Footer)?;
-    let (mut reader, mut is_over) = (Reader::new(content), false);
+    let (content, _) = verify_footer(payload, accept_newer).ok_or(FunctionsError::Footer)?;
+    let (mut reader, mut has_failed) = (Reader::new(content), false);
     Ok(std::iter::from_fn(move || {
-        if is_over || reader.at == content.len() {
+        if has_failed || reader.position == content.len() {
             return None;
         }
         let code = match reader.byte() {
@@ -46,7 +47,7 @@ pub fn restore_functions(
             Ok(op::FUNCTION_PRE_GA) => Err(FunctionsError::PreGa),
             _ => Err(FunctionsError::OtherType),
         };
-        is_over = code.is_err();
+        has_failed = code.is_err();
         Some(code.map(|code| code.into_owned()))
     }))
 }
@@ -60,9 +61,9 @@ mod tests {
         restore_functions(payload, false)?.collect()
     }
 
-    /// As Valkey 9.1 and Redis 8.2 and 7.0 dump the same two libraries.
+    /// The payloads are dumps of the same two libraries from Valkey 9.1, Redis 8.2 and Redis 7.0.
     #[test]
-    fn payloads_of_the_peers_are_read() {
+    fn reads_redis_and_valkey_payloads() {
         let content = b"\xf5\xc3@D@t\x1f#!lua name=b\nredis.register_func\x08tion('g',\xe0\x00\x0c\n) return 'x\
             \xe0(\x00\x05' end)\xf5@C#!lua name=a\nredis.register_function('f',function() return 'x' end)";
         let b = format!(
@@ -84,10 +85,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_payload_is_refused() {
+    fn invalid_payloads_are_rejected() {
         let sealed = |content: &[u8]| {
             let mut payload = content.to_vec();
-            seal(&mut payload, Format::Valkey80);
+            append_footer(&mut payload, Format::Valkey80);
             payload
         };
         assert_eq!(codes(&sealed(b"")), Ok(Vec::new()));

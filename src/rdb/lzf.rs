@@ -1,73 +1,77 @@
-//! LZF, the compression of strings.
+//! LZF string compression.
 //!
 //! ```text
-//! 000nnnnn bytes                       n + 1 bytes as they are
-//! nnnooooo oooooooo                    n + 2 bytes (n < 7) once more, from o + 1 bytes before
-//! 111ooooo nnnnnnnn oooooooo           n + 9 bytes
+//! 000nnnnn bytes                       n + 1 literal bytes
+//! nnnooooo oooooooo                    match of n + 2 bytes (n < 7) at distance o + 1
+//! 111ooooo nnnnnnnn oooooooo           match of n + 9 bytes
 //! ```
 //!
-//! The crate `lzf` clears 512 KB and allocates for each string, which are a million in a snapshot; here the
-//! table is as large as the string asks for, and lies on the stack.
+//! The `lzf` crate clears 512 KB and allocates for each string, which is too slow for the millions
+//! of strings in a snapshot. Here the hash table is sized for the input and lives on the stack.
 
 const LITERALS_MAX: usize = 32;
 const DISTANCE_MAX: usize = 1 << 13;
-const COPY_MIN: usize = 3;
-const COPY_MAX: usize = 264;
-/// The longest copy takes three bytes, so no byte stands for more than this.
-const EXPANSION_MAX: u64 = (COPY_MAX / 3) as u64;
+const MATCH_MIN: usize = 3;
+const MATCH_MAX: usize = 264;
+/// The maximum expansion ratio. The longest match is encoded in three bytes.
+const EXPANSION_MAX: u64 = (MATCH_MAX / 3) as u64;
 
-/// Appends the compressed `input` to `out`, if that is at least four bytes shorter.
-pub(super) fn pack(input: &[u8], out: &mut Vec<u8>) -> bool {
-    let Some(room) = input.len().checked_sub(4) else { return false };
+/// Appends the compressed `input` to `out`. Returns `false` and leaves `out` unchanged unless that
+/// saves at least four bytes.
+pub(super) fn compress(input: &[u8], out: &mut Vec<u8>) -> bool {
+    let Some(len_max) = input.len().checked_sub(4) else { return false };
     let start = out.len();
-    let is_packed = match input.len() {
-        0..=256 => pack_with::<256>(input, out, start + room),
-        257..=4096 => pack_with::<2048>(input, out, start + room),
-        _ => pack_with::<16384>(input, out, start + room),
+    let is_compressed = match input.len() {
+        0..=256 => compress_with::<256>(input, out, start + len_max),
+        257..=4096 => compress_with::<2048>(input, out, start + len_max),
+        _ => compress_with::<16384>(input, out, start + len_max),
     };
-    if !is_packed {
+    if !is_compressed {
         out.truncate(start);
     }
-    is_packed
+    is_compressed
 }
 
-/// With a table of `N` places, a power of two, in which sequences of three bytes were seen.
-fn pack_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize) -> bool {
+/// Compresses with a hash table of `N` three-byte sequences. `N` must be a power of two.
+fn compress_with<const N: usize>(input: &[u8], out: &mut Vec<u8>, end_max: usize) -> bool {
     let shift = 32 - N.trailing_zeros();
-    // One more than the position, so that zero is none.
-    let mut seen = [0u32; N];
+    // Stores the position plus one, so that zero means empty.
+    let mut table = [0u32; N];
     let (mut at, mut literals) = (0, 0);
-    while let Some(&[a, b, c]) = input.get(at..at + COPY_MIN) {
+    while let Some(&[a, b, c]) = input.get(at..at + MATCH_MIN) {
         let hash = u32::from_le_bytes([a, b, c, 0]).wrapping_mul(0x9E37_79B1) >> shift;
-        let before = std::mem::replace(&mut seen[hash as usize], at as u32 + 1) as usize;
-        let distance = (at + 1).wrapping_sub(before);
-        if before == 0 || distance > DISTANCE_MAX || input[before - 1..][..COPY_MIN] != [a, b, c] {
-            // What has found nothing for long looks less closely.
+        let candidate = std::mem::replace(&mut table[hash as usize], at as u32 + 1) as usize;
+        let distance = (at + 1).wrapping_sub(candidate);
+        if candidate == 0
+            || distance > DISTANCE_MAX
+            || input[candidate - 1..][..MATCH_MIN] != [a, b, c]
+        {
+            // Skip ahead faster after a long run without a match.
             at += 1 + (at - literals) / 128;
             if out.len() + at.min(input.len()) - literals > end_max {
                 return false;
             }
             continue;
         }
-        let ahead = input[at..].iter().zip(&input[before - 1..]).take(COPY_MAX);
+        let ahead = input[at..].iter().zip(&input[candidate - 1..]).take(MATCH_MAX);
         let len = ahead.take_while(|(a, b)| a == b).count();
-        put_literals(&input[literals..at], out);
-        put_copy(distance - 1, len - 2, out);
+        write_literals(&input[literals..at], out);
+        write_match(distance - 1, len - 2, out);
         at += len;
         literals = at;
     }
-    put_literals(&input[literals..], out);
+    write_literals(&input[literals..], out);
     out.len() <= end_max
 }
 
-fn put_literals(literals: &[u8], out: &mut Vec<u8>) {
+fn write_literals(literals: &[u8], out: &mut Vec<u8>) {
     for run in literals.chunks(LITERALS_MAX) {
         out.push(run.len() as u8 - 1);
         out.extend_from_slice(run);
     }
 }
 
-fn put_copy(distance: usize, len: usize, out: &mut Vec<u8>) {
+fn write_match(distance: usize, len: usize, out: &mut Vec<u8>) {
     let high = (distance >> 8) as u8;
     if len < 7 {
         out.push((len as u8) << 5 | high);
@@ -77,35 +81,35 @@ fn put_copy(distance: usize, len: usize, out: &mut Vec<u8>) {
     out.push(distance as u8);
 }
 
-/// What `packed` stands for, if that has the length `len`.
-pub(super) fn unpack(packed: &[u8], len: u64) -> Option<Vec<u8>> {
-    if len > packed.len() as u64 * EXPANSION_MAX {
+/// Decompresses the input. Returns `None` if it is corrupt or does not yield exactly `len` bytes.
+pub(super) fn decompress(compressed: &[u8], len: u64) -> Option<Vec<u8>> {
+    if len > compressed.len() as u64 * EXPANSION_MAX {
         return None;
     }
     let len = len as usize;
     let mut out = Vec::with_capacity(len);
-    let mut rest = packed;
-    while let Some((&head, behind)) = rest.split_first() {
-        rest = behind;
-        if head < 1 << 5 {
-            let (literals, behind) = rest.split_at_checked(usize::from(head) + 1)?;
+    let mut rest = compressed;
+    while let Some((&control, tail)) = rest.split_first() {
+        rest = tail;
+        if control < 1 << 5 {
+            let (literals, tail) = rest.split_at_checked(usize::from(control) + 1)?;
             out.extend_from_slice(literals);
-            rest = behind;
+            rest = tail;
         } else {
-            let mut count = usize::from(head >> 5) + 2;
-            if head >> 5 == 7 {
-                let (&more, behind) = rest.split_first()?;
+            let mut count = usize::from(control >> 5) + 2;
+            if control >> 5 == 7 {
+                let (&more, tail) = rest.split_first()?;
                 count += usize::from(more);
-                rest = behind;
+                rest = tail;
             }
-            let (&low, behind) = rest.split_first()?;
-            rest = behind;
-            let distance = (usize::from(head & 0x1F) << 8 | usize::from(low)) + 1;
+            let (&low, tail) = rest.split_first()?;
+            rest = tail;
+            let distance = (usize::from(control & 0x1F) << 8 | usize::from(low)) + 1;
             let from = out.len().checked_sub(distance)?;
             if distance >= count {
                 out.extend_from_within(from..from + count);
             } else {
-                // It repeats what it is just writing.
+                // The match overlaps its own output.
                 (from..from + count).for_each(|at| out.push(out[at]));
             }
         }
@@ -125,12 +129,12 @@ mod tests {
 
     fn check(input: &[u8]) -> Result<(), TestCaseError> {
         let mut out = b"before".to_vec();
-        if pack(input, &mut out) {
+        if compress(input, &mut out) {
             prop_assert!(out.len() - 6 + 4 <= input.len());
-            let unpacked = unpack(&out[6..], input.len() as u64);
+            let unpacked = decompress(&out[6..], input.len() as u64);
             prop_assert_eq!(unpacked.as_deref(), Some(input));
-            prop_assert_eq!(unpack(&out[6..], input.len() as u64 + 1), None);
-            prop_assert_eq!(unpack(&out[6..], input.len() as u64 - 1), None);
+            prop_assert_eq!(decompress(&out[6..], input.len() as u64 + 1), None);
+            prop_assert_eq!(decompress(&out[6..], input.len() as u64 - 1), None);
         } else {
             prop_assert_eq!(&out[..], b"before");
         }
@@ -138,34 +142,34 @@ mod tests {
     }
 
     #[test]
-    fn repetitions_shrink_and_noise_stays() {
+    fn compresses_repetitions_but_not_noise() {
         for len in [24, 300, 5_000, 100_000] {
             let mut out = Vec::new();
-            assert!(pack(&vec![b'a'; len], &mut out));
+            assert!(compress(&vec![b'a'; len], &mut out));
             assert!(out.len() <= 8 + len / 80, "{len}: {}", out.len());
-            assert_eq!(unpack(&out, len as u64), Some(vec![b'a'; len]));
+            assert_eq!(decompress(&out, len as u64), Some(vec![b'a'; len]));
             let mut state = 1u64;
             let noise = (0..len).map(|_| {
                 state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
                 (state >> 56) as u8
             });
             let before = out.len();
-            assert!(!pack(&noise.collect::<Vec<_>>(), &mut out));
+            assert!(!compress(&noise.collect::<Vec<_>>(), &mut out));
             assert_eq!(out.len(), before);
         }
     }
 
     #[test]
-    fn a_claimed_length_that_cannot_be_is_refused_before_it_is_allocated() {
-        assert_eq!(unpack(&[0, b'a'], 1 << 40), None);
-        assert_eq!(unpack(&[0x20, 0], 3), None, "a copy from before the beginning");
-        assert_eq!(unpack(&[0, b'a', 0xE0, 255, 0], 265), Some(vec![b'a'; 265]));
+    fn impossible_length_is_rejected_before_allocating() {
+        assert_eq!(decompress(&[0, b'a'], 1 << 40), None);
+        assert_eq!(decompress(&[0x20, 0], 3), None, "a match before the start of the output");
+        assert_eq!(decompress(&[0, b'a', 0xE0, 255, 0], 265), Some(vec![b'a'; 265]));
     }
 
     proptest! {
         #[test]
-        fn what_is_packed_comes_back(runs in vec((any::<u8>(), 1usize..4, 1usize..300), 0..40)) {
-            // Runs of a byte, of a few by turns, and of many different ones.
+        fn compression_round_trips(runs in vec((any::<u8>(), 1usize..4, 1usize..300), 0..40)) {
+            // Runs of one byte, of short cycles, and of long cycles.
             let run = |(first, step, len): (u8, usize, usize)| {
                 (0..len).map(move |at| first.wrapping_add((at % (step * step * step)) as u8))
             };
@@ -173,8 +177,8 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_unpacked_or_refused(packed in vec(any::<u8>(), 0..200), len in 0u64..9000) {
-            if let Some(bytes) = unpack(&packed, len) {
+        fn arbitrary_input_does_not_panic(packed in vec(any::<u8>(), 0..200), len in 0u64..9000) {
+            if let Some(bytes) = decompress(&packed, len) {
                 prop_assert_eq!(bytes.len() as u64, len);
             }
         }

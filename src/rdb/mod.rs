@@ -1,4 +1,5 @@
-//! RDB: keys and values as Redis and Valkey write them to snapshot files, DUMP payloads and replicas.
+//! The RDB format, which Redis and Valkey use for snapshot files, DUMP payloads and full
+//! synchronization.
 //!
 //! ```text
 //! ┌───────────┬────────┬───┬───────────────────────────────────────────┬───┬─────┬──────────┐
@@ -8,11 +9,12 @@
 //! string = length and bytes | C0 i8 | C1 i16 | C2 i32, low byte first | C3 packed length, length, LZF
 //! ```
 //!
-//! [`Encoder`] writes records of keys, [`Parser`] cuts a stream into them without looking into values, so that
-//! [`Record::decode`] can run on other threads. Both hold no state of the server: this module knows entries and
-//! types, but no files, threads, clients or commands.
+//! [`Encoder`] serializes keys. [`Parser`] splits a stream into records without decoding the
+//! values, so that [`Record::decode`] can run on other threads. Neither holds server state: this
+//! module depends on entries and value types, but not on files, threads, clients or commands.
 //!
-//! From version 12 on the same numbers mean other things in files of Redis and of Valkey; [`Dialect`] tells which.
+//! From version 12 on, Redis and Valkey assign different meanings to the same codes. [`Dialect`]
+//! distinguishes them.
 
 mod checksum;
 mod code;
@@ -20,12 +22,12 @@ mod decode;
 mod encoder;
 mod error;
 mod functions;
+mod layout;
 mod lzf;
 mod parser;
 mod parts;
 mod payload;
 mod reader;
-mod shape;
 mod stream;
 mod ziplist;
 mod zipmap;
@@ -40,5 +42,5 @@ pub use encoder::{Encoder, Unsupported};
 pub use error::RdbError;
 pub use functions::{FunctionsError, dump_functions, restore_functions};
 pub use parser::{Item, Parser, Record};
-pub use parts::Parts;
+pub use parts::PartEncoder;
 pub use payload::{PayloadError, dump, restore, with_checksum};

@@ -1,8 +1,9 @@
-//! Cutting a stream into items.
+//! Splits an RDB stream into items.
 //!
-//! One thread reads and feeds all others, so it only looks for where things end: [`Parser`] walks over what
-//! it has read, notes the length of each whole item, and hands them out as parts of one shared block. It never
-//! waits for more than the item that is asked for needs, nor does it allocate for what has not arrived.
+//! One thread reads for all decoders, so [`Parser`] only finds item boundaries. It scans its
+//! buffer, records the length of each complete item, and returns the items as slices of one shared
+//! block. It never blocks for more input than the requested item needs, and never allocates based
+//! on a declared length.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read};
@@ -10,70 +11,71 @@ use std::io::{ErrorKind, Read};
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::checksum::Checksum;
-use super::code::{Dialect, Kind, op};
+use super::code::{Dialect, RdbType, op};
 use super::decode::{self, Decoded, module_name};
 use super::error::RdbError;
-use super::reader::{Flaw, Reader};
-use super::shape::{Part, Walk, are_items_empty, parts_of, parts_of_operation};
+use super::layout::{Part, Scanner, are_items_empty, opcode_layout, value_layout};
+use super::reader::{ReadError, Reader};
 use crate::keyspace::Usage;
 use crate::types::Limits;
 
 const MAGIC_BYTES: usize = 9;
 const CHECKSUM_BYTES: usize = 8;
-/// Slots that are on their way have the name of their move before them.
+/// The length of the job name in a slot import record.
 const JOB_NAME_LEN: usize = 40;
-/// What is read at once, if there is as much.
+/// The maximum size of one read.
 const READ_BYTES: usize = 256 * 1024;
-/// What the records of a block share.
+/// The allocation size of a block, which its records share.
 const BLOCK_BYTES: usize = 1024 * 1024;
 
-/// What a file consists of.
+/// An element of an RDB file.
 #[derive(Debug)]
 pub enum Item {
-    /// A fact about the file; unknown ones are to be ignored.
+    /// An aux field. Unknown fields should be ignored.
     Aux {
         name: Vec<u8>,
         value: Vec<u8>,
     },
-    /// The following keys are in this database.
-    Database(u64),
-    /// How many keys this database has, and how many of them expire.
-    Sizes {
+    /// Selects the database for the following keys.
+    SelectDb(u64),
+    /// The number of keys in this database, and the number that have an expiry time.
+    ResizeDb {
         keys: u64,
         expires: u64,
     },
-    /// The same of a slot of it.
-    SlotSizes {
+    /// The same counts for one hash slot.
+    SlotInfo {
         slot: u64,
         keys: u64,
         expires: u64,
     },
-    /// Slots that were being moved to the writer, and the name of that job.
+    /// A slot import that was in progress on the source: its job name and slot ranges.
     SlotImport {
         job: Vec<u8>,
         ranges: Vec<(u64, u64)>,
     },
     Key(Record),
-    /// The code of a library.
+    /// The source code of a function library.
     Function(Vec<u8>),
-    /// What a module keeps beside the keys. Peers without the module refuse to load the file.
+    /// Module data that belongs to no key. Redis and Valkey reject the file if they lack the
+    /// module.
     ModuleAux {
         module: String,
-        /// The record holds nothing but zeros and empty strings, as those of an unused module do.
+        /// The record contains only zeros and empty strings, which is typical of an unused module.
         is_empty: bool,
     },
-    /// The checksum was right, or there is none.
+    /// The end of the file. The checksum matched or was not checked.
     End,
 }
 
-/// A key as it lies in the file.
+/// A serialized key and value.
 #[derive(Debug, Clone)]
 pub struct Record {
-    /// When it expires, in Unix milliseconds.
-    pub deadline: Option<u64>,
+    /// The expiry time in Unix milliseconds.
+    pub expires_at_ms: Option<u64>,
     pub usage: Option<Usage>,
-    kind: Kind,
-    /// Key and value.
+    kind: RdbType,
+    /// The serialized key, followed by the value.
     bytes: Bytes,
 }
 
@@ -82,17 +84,17 @@ impl Record {
         Ok(Reader::new(&self.bytes).string()?.into_owned())
     }
 
-    /// What TYPE would say of it.
+    /// Returns the name that TYPE reports.
     pub fn type_name(&self) -> &'static str {
         self.kind.type_name()
     }
 
-    /// What holds the elements, in the words of the peers' logs.
+    /// Returns the name of the encoding as Redis and Valkey log it.
     pub fn encoding_name(&self) -> &'static str {
         self.kind.encoding_name()
     }
 
-    /// Bytes that key and value take in the file.
+    /// Returns the serialized size of the key and value.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -101,110 +103,123 @@ impl Record {
         self.bytes.is_empty()
     }
 
-    /// The key with its value. Fields of hashes whose deadline is before `horizon_ms` are left out, as a primary
-    /// does when it loads.
-    pub fn decode(&self, limits: &Limits, horizon_ms: u64) -> Result<Decoded, RdbError> {
+    /// Decodes the key and value. Hash fields that expire before `expiry_cutoff_ms` are dropped, as
+    /// on a primary that loads a file.
+    pub fn decode(&self, limits: &Limits, expiry_cutoff_ms: u64) -> Result<Decoded, RdbError> {
         let mut reader = Reader::new(&self.bytes);
         let key = reader.string()?;
-        decode::entry(self.kind, &key, self.deadline, &mut reader, limits, horizon_ms)
+        decode::decode_entry(
+            self.kind,
+            &key,
+            self.expires_at_ms,
+            &mut reader,
+            limits,
+            expiry_cutoff_ms,
+        )
     }
 }
 
-/// See the module documentation.
+/// A streaming RDB parser.
 pub struct Parser<R> {
     source: R,
-    /// The version and whose it is, once the head was read.
-    head: Option<(u16, Dialect)>,
-    /// What was read behind the last whole item, and as far as `walk` has come in it.
+    /// The version and dialect, once the header has been read.
+    header: Option<(u16, Dialect)>,
+    /// The bytes after the last complete item, and how far `scanner` has advanced in them.
     buffer: BytesMut,
-    walked: usize,
-    walk: Walk,
-    /// Where the walk ends, the item does; else another operation follows, as the key behind its deadline.
+    scanned: usize,
+    scanner: Scanner,
+    /// Whether the item ends where the current scan ends. It does not after a prefix opcode such as
+    /// an expiry time.
     ends_item: bool,
-    /// The walk is through the last item.
+    /// The scanner has reached the EOF opcode.
     is_last: bool,
-    /// Whole items, and their lengths.
+    /// Complete items that have not been returned, and their lengths.
     items: Bytes,
     lens: VecDeque<usize>,
-    /// What comes after them, if that is an error.
-    flaw: Option<RdbError>,
+    /// The error to return after those items.
+    pending_error: Option<RdbError>,
     position: u64,
     checksum: Option<Checksum>,
-    takes_newer: bool,
+    accept_newer: bool,
 }
 
 impl<R: Read> Parser<R> {
     pub fn new(source: R) -> Self {
         Self {
             source,
-            head: None,
+            header: None,
             buffer: BytesMut::new(),
-            walked: 0,
-            walk: Walk::new(),
+            scanned: 0,
+            scanner: Scanner::new(),
             ends_item: true,
             is_last: false,
             items: Bytes::new(),
             lens: VecDeque::new(),
-            flaw: None,
+            pending_error: None,
             position: 0,
             checksum: Some(Checksum::new()),
-            takes_newer: false,
+            accept_newer: false,
         }
     }
 
-    /// Believes the file whatever its checksum: `rdbchecksum no`.
+    /// Disables checksum verification (`rdbchecksum no`).
     pub fn without_checksum(mut self) -> Self {
         self.checksum = None;
         self
     }
 
-    /// Reads files of versions that we do not know, as far as all in them is known: `rdb-version-check relaxed`.
-    pub fn taking_newer(mut self) -> Self {
-        self.takes_newer = true;
+    /// Accepts unknown, newer RDB versions, provided that all opcodes and types are known
+    /// (`rdb-version-check relaxed`).
+    pub fn accepting_newer(mut self) -> Self {
+        self.accept_newer = true;
         self
     }
 
-    /// The version that the head names, and whose it is; reads the head if that was not done.
+    /// Returns the RDB version and dialect. Reads the header on the first call.
     pub fn version(&mut self) -> Result<(u16, Dialect), RdbError> {
-        if let Some(head) = self.head {
-            return Ok(head);
+        if let Some(header) = self.header {
+            return Ok(header);
         }
         while self.buffer.len() < MAGIC_BYTES {
             self.fill()?;
         }
         let magic = self.buffer.split_to(MAGIC_BYTES);
-        let head = parse_magic(&magic, self.takes_newer)?;
+        let header = parse_magic(&magic, self.accept_newer)?;
         if let Some(checksum) = &mut self.checksum {
             checksum.update(&magic);
         }
         self.position = MAGIC_BYTES as u64;
-        self.head = Some(head);
-        Ok(head)
+        self.header = Some(header);
+        Ok(header)
     }
 
-    /// Where the items end that were handed out, so after an error where the damaged one begins.
+    /// Returns the offset after the last returned item. After an error, this is the start of the
+    /// corrupt item.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// The source, and what was read from it behind the end.
+    /// Returns the source and the bytes that were read beyond the end of the RDB data.
     pub fn into_rest(self) -> (R, Bytes) {
         (self.source, self.buffer.freeze())
     }
 
-    /// The next item; after the end, the end again.
-    #[expect(clippy::should_implement_trait, reason = "it can fail, and has no end")]
+    /// Returns the next item. Keeps returning [`Item::End`] at the end.
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "parsing is fallible and never yields `None`"
+    )]
     pub fn next(&mut self) -> Result<Item, RdbError> {
         let (version, dialect) = self.version()?;
         while self.lens.is_empty() {
-            if let Some(flaw) = self.flaw.take() {
-                return Err(flaw);
+            if let Some(error) = self.pending_error.take() {
+                return Err(error);
             }
-            if self.is_cut() {
+            if self.is_fully_scanned() {
                 return Ok(Item::End);
             }
-            self.cut(version, dialect);
-            if self.lens.is_empty() && self.flaw.is_none() {
+            self.scan(version, dialect);
+            if self.lens.is_empty() && self.pending_error.is_none() {
                 self.fill()?;
             }
         }
@@ -215,55 +230,57 @@ impl<R: Read> Parser<R> {
         Ok(item)
     }
 
-    /// Whether all items were found.
-    fn is_cut(&self) -> bool {
-        self.is_last && self.walk.is_done()
+    /// Returns `true` if all items of the file have been found.
+    fn is_fully_scanned(&self) -> bool {
+        self.is_last && self.scanner.is_done()
     }
 
-    /// Finds the whole items in the buffer.
-    fn cut(&mut self, version: u16, dialect: Dialect) {
+    /// Finds the complete items in the buffer.
+    fn scan(&mut self, version: u16, dialect: Dialect) {
         let mut reader = Reader::new(&self.buffer);
-        reader.at = self.walked;
+        reader.position = self.scanned;
         let mut end = 0;
         let result = loop {
-            match self.walk.go_on(&mut reader) {
+            match self.scanner.advance(&mut reader) {
                 Ok(()) => {}
-                Err(Flaw::Short) => break Ok(()),
-                Err(flaw) => break Err(flaw.into()),
+                Err(ReadError::Incomplete) => break Ok(()),
+                Err(error) => break Err(error.into()),
             }
-            if self.ends_item && reader.at > end {
-                self.lens.push_back(reader.at - end);
-                end = reader.at;
+            if self.ends_item && reader.position > end {
+                self.lens.push_back(reader.position - end);
+                end = reader.position;
             }
             let code = match reader.byte() {
                 Ok(code) if !self.is_last => code,
                 _ => break Ok(()),
             };
             self.ends_item = !is_prefix(code);
-            self.is_last = code == op::END;
-            if let Err(error) = begin(&mut self.walk, code, version, dialect) {
+            self.is_last = code == op::EOF;
+            if let Err(error) = start_item(&mut self.scanner, code, version, dialect) {
                 break Err(error);
             }
         };
-        self.walked = reader.at - end;
+        self.scanned = reader.position - end;
         self.items = self.buffer.split_to(end).freeze();
-        // The last item has the checksum in it.
-        let footer = if self.is_cut() && has_checksum(version) { CHECKSUM_BYTES } else { 0 };
+        // The last item includes the checksum, which is not part of the checksummed data.
+        let footer =
+            if self.is_fully_scanned() && has_checksum(version) { CHECKSUM_BYTES } else { 0 };
         if let Some(checksum) = &mut self.checksum {
             checksum.update(&self.items[..end.saturating_sub(footer)]);
         }
-        self.flaw = result.err();
+        self.pending_error = result.err();
     }
 
-    /// Reads more.
+    /// Reads more input into the buffer.
     fn fill(&mut self) -> Result<(), RdbError> {
         let len = self.buffer.len();
         if self.buffer.capacity() - len < READ_BYTES {
-            // An item that is longer than a block doubles it, so it never takes more than has come.
+            // The buffer doubles for an item larger than a block, so its size stays proportional to
+            // the input.
             self.buffer.reserve(len.max(BLOCK_BYTES));
         }
-        let room = READ_BYTES.min(self.buffer.capacity() - len);
-        self.buffer.resize(len + room, 0);
+        let read_len = READ_BYTES.min(self.buffer.capacity() - len);
+        self.buffer.resize(len + read_len, 0);
         let result = loop {
             match self.source.read(&mut self.buffer[len..]) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -278,15 +295,15 @@ impl<R: Read> Parser<R> {
     }
 }
 
-/// The version and whose it is.
-fn parse_magic(magic: &[u8], takes_newer: bool) -> Result<(u16, Dialect), RdbError> {
+/// Parses the magic string into a version and dialect.
+fn parse_magic(magic: &[u8], accept_newer: bool) -> Result<(u16, Dialect), RdbError> {
     let (digits, dialect) = match magic.strip_prefix(b"VALKEY") {
         Some(digits) => (digits, Dialect::Valkey),
         None => (magic.strip_prefix(b"REDIS").ok_or(RdbError::Magic)?, Dialect::Redis),
     };
     let digits = std::str::from_utf8(digits).map_err(|_| RdbError::Magic)?;
     let version: u16 = digits.parse().map_err(|_| RdbError::Magic)?;
-    if Dialect::of_version(version, takes_newer) != Some(dialect) {
+    if Dialect::from_version(version, accept_newer) != Some(dialect) {
         return Err(RdbError::Version(String::from_utf8_lossy(magic).into_owned()));
     }
     Ok((version, dialect))
@@ -296,65 +313,78 @@ fn has_checksum(version: u16) -> bool {
     version >= 5
 }
 
-/// Whether the item goes on behind what this code announces: a key behind its deadline.
+/// Returns `true` if the opcode is metadata for the following key, such as its expiry time.
 fn is_prefix(code: u8) -> bool {
-    matches!(code, op::DEADLINE_MS | op::DEADLINE_S | op::IDLE | op::FREQUENCY)
+    matches!(code, op::EXPIRETIME_MS | op::EXPIRETIME | op::IDLE | op::FREQ)
 }
 
-/// Begins to walk through what follows `code`.
-fn begin(walk: &mut Walk, code: u8, version: u16, dialect: Dialect) -> Result<(), RdbError> {
-    if code == op::END {
-        walk.begin(if has_checksum(version) { &[Part::Bytes(CHECKSUM_BYTES as u64)] } else { &[] });
-    } else if let Some(parts) = parts_of_operation(code) {
-        walk.begin(parts);
+/// Prepares the scanner for the data that follows `code`.
+fn start_item(
+    scanner: &mut Scanner,
+    code: u8,
+    version: u16,
+    dialect: Dialect,
+) -> Result<(), RdbError> {
+    if code == op::EOF {
+        scanner.push(if has_checksum(version) {
+            &[Part::Bytes(CHECKSUM_BYTES as u64)]
+        } else {
+            &[]
+        });
+    } else if let Some(parts) = opcode_layout(code) {
+        scanner.push(parts);
     } else if code == op::FUNCTION_PRE_GA {
-        return Err(RdbError::Malformed("functions of a release candidate of Redis 7.0"));
+        return Err(RdbError::Malformed(
+            "the function format of Redis 7.0 release candidates is not supported",
+        ));
     } else {
-        let Some(kind) = Kind::of(code, dialect) else { return Err(RdbError::UnknownType(code)) };
-        let Some(parts) = parts_of(kind) else {
-            let text = "a module's value of a release candidate of Redis 4.0";
+        let Some(kind) = RdbType::from_code(code, dialect) else {
+            return Err(RdbError::UnknownType(code));
+        };
+        let Some(parts) = value_layout(kind) else {
+            let text = "the module format of Redis 4.0 release candidates is not supported";
             return Err(RdbError::Malformed(text));
         };
-        walk.begin(parts);
-        walk.begin(&[Part::String]);
+        scanner.push(parts);
+        scanner.push(&[Part::String]);
     }
     Ok(())
 }
 
-/// Makes an item of its bytes, of which it is known that they are all there.
+/// Parses an item that is known to be complete.
 fn parse_item(
     mut bytes: Bytes,
     dialect: Dialect,
     checksum: Option<&Checksum>,
 ) -> Result<Item, RdbError> {
-    let (mut deadline, mut usage) = (None, None);
+    let (mut expires_at_ms, mut usage) = (None, None);
     let mut reader = Reader::new(&bytes);
     let kind = loop {
         let code = reader.byte()?;
         match code {
-            // What is before the epoch has expired, too.
-            op::DEADLINE_MS => {
+            // A negative time is treated as expired.
+            op::EXPIRETIME_MS => {
                 let at = i64::from_le_bytes(reader.array()?);
-                deadline = Some(u64::try_from(at).unwrap_or(0));
+                expires_at_ms = Some(u64::try_from(at).unwrap_or(0));
             }
-            op::DEADLINE_S => {
+            op::EXPIRETIME => {
                 let at = i32::from_le_bytes(reader.array()?);
-                deadline = Some(u64::try_from(at).unwrap_or(0) * 1000);
+                expires_at_ms = Some(u64::try_from(at).unwrap_or(0) * 1000);
             }
             op::IDLE => usage = Some(Usage::Idle(reader.length()?)),
-            op::FREQUENCY => usage = Some(Usage::Frequency(reader.byte()?)),
-            _ => match Kind::of(code, dialect) {
+            op::FREQ => usage = Some(Usage::Frequency(reader.byte()?)),
+            _ => match RdbType::from_code(code, dialect) {
                 Some(kind) => break kind,
-                None => return parse_operation(code, &mut reader, checksum),
+                None => return parse_opcode(code, &mut reader, checksum),
             },
         }
     };
-    let at = reader.at;
+    let at = reader.position;
     bytes.advance(at);
-    Ok(Item::Key(Record { deadline, usage, kind, bytes }))
+    Ok(Item::Key(Record { expires_at_ms, usage, kind, bytes }))
 }
 
-fn parse_operation(
+fn parse_opcode(
     code: u8,
     reader: &mut Reader<'_>,
     checksum: Option<&Checksum>,
@@ -364,9 +394,9 @@ fn parse_operation(
             let name = reader.string()?.into_owned();
             Item::Aux { name, value: reader.string()?.into_owned() }
         }
-        op::DATABASE => Item::Database(reader.length()?),
-        op::SIZES => Item::Sizes { keys: reader.length()?, expires: reader.length()? },
-        op::SLOT_SIZES => Item::SlotSizes {
+        op::SELECTDB => Item::SelectDb(reader.length()?),
+        op::RESIZEDB => Item::ResizeDb { keys: reader.length()?, expires: reader.length()? },
+        op::SLOT_INFO => Item::SlotInfo {
             slot: reader.length()?,
             keys: reader.length()?,
             expires: reader.length()?,
@@ -374,11 +404,11 @@ fn parse_operation(
         op::SLOT_IMPORT => {
             let job = reader.string()?.into_owned();
             if job.len() != JOB_NAME_LEN {
-                return Err(Flaw::Malformed("Invalid slot import job name length").into());
+                return Err(ReadError::Malformed("Invalid slot import job name length").into());
             }
             let count = reader.length()?;
             let ranges = (0..count).map(|_| Ok((reader.length()?, reader.length()?)));
-            Item::SlotImport { job, ranges: ranges.collect::<Result<_, Flaw>>()? }
+            Item::SlotImport { job, ranges: ranges.collect::<Result<_, ReadError>>()? }
         }
         op::FUNCTION => Item::Function(reader.string()?.into_owned()),
         op::MODULE_AUX => {
@@ -388,7 +418,7 @@ fn parse_operation(
             Item::ModuleAux { module, is_empty: are_items_empty(reader)? }
         }
         _ => {
-            // The last item. Zero stands for no checksum.
+            // The EOF opcode. A stored checksum of zero means that there is none.
             if let (Some(checksum), Ok(stored)) = (checksum, reader.array()) {
                 let (stored, computed) = (u64::from_le_bytes(stored), checksum.value());
                 if stored != 0 && stored != computed {

@@ -1,11 +1,11 @@
-//! DUMP payloads: one value on its way between servers.
+//! DUMP payloads, which hold one serialized value.
 //!
 //! ```text
 //! type value version:u16 CRC64:u64, of everything before it      both little-endian
 //! ```
 
 use super::checksum::Checksum;
-use super::code::{Dialect, Format, Kind};
+use super::code::{Dialect, Format, RdbType};
 use super::decode::{self, Decoded};
 use super::encoder::{Encoder, Unsupported};
 use super::error::RdbError;
@@ -13,9 +13,9 @@ use super::reader::Reader;
 use crate::keyspace::ValueRef;
 use crate::types::Limits;
 
-const FOOTER: usize = 10;
+const FOOTER_BYTES: usize = 10;
 
-/// Why a payload was refused.
+/// The reason that a payload was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum PayloadError {
     #[error("DUMP payload version or checksum are wrong")]
@@ -24,54 +24,54 @@ pub enum PayloadError {
     Content { encoding: &'static str, error: RdbError },
 }
 
-/// What [`restore`] takes.
+/// Serializes a value into a payload for [`restore`].
 pub fn dump(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupported> {
     let mut out = Vec::new();
-    encoder.value_behind(&mut out, value, |_, _| {})?;
-    seal(&mut out, encoder.format);
+    encoder.typed_value(&mut out, value, |_, _| {})?;
+    append_footer(&mut out, encoder.format);
     Ok(out)
 }
 
-/// Ends a payload.
-pub(super) fn seal(out: &mut Vec<u8>, format: Format) {
+/// Appends the RDB version and the checksum.
+pub(super) fn append_footer(out: &mut Vec<u8>, format: Format) {
     out.extend_from_slice(&format.version().to_le_bytes());
-    let checksum = Checksum::of(out);
+    let checksum = Checksum::compute(out);
     out.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// A payload with the checksum that it should have.
+/// Returns a copy of `payload` with a recomputed checksum.
 pub fn with_checksum(payload: &[u8]) -> Vec<u8> {
     let mut payload = payload[..payload.len().saturating_sub(8)].to_vec();
-    let checksum = Checksum::of(&payload);
+    let checksum = Checksum::compute(&payload);
     payload.extend_from_slice(&checksum.to_le_bytes());
     payload
 }
 
-/// What is before the footer of a payload, and whose numbers are used there; `None` if it is damaged, or of a version
-/// that we do not know, unless `takes_newer`.
-pub(super) fn open(payload: &[u8], takes_newer: bool) -> Option<(&[u8], Dialect)> {
-    let (content, footer) = payload.split_at(payload.len().checked_sub(FOOTER)?);
-    let dialect = Dialect::of_version(u16::from_le_bytes([footer[0], footer[1]]), takes_newer)?;
-    let is_whole = Checksum::of(&payload[..content.len() + 2]).to_le_bytes() == footer[2..];
-    is_whole.then_some((content, dialect))
+/// Verifies the footer and returns the content and its dialect. Returns `None` if the checksum is
+/// wrong or the version is unknown. `accept_newer` allows newer versions.
+pub(super) fn verify_footer(payload: &[u8], accept_newer: bool) -> Option<(&[u8], Dialect)> {
+    let (content, footer) = payload.split_at(payload.len().checked_sub(FOOTER_BYTES)?);
+    let dialect = Dialect::from_version(u16::from_le_bytes([footer[0], footer[1]]), accept_newer)?;
+    let is_valid = Checksum::compute(&payload[..content.len() + 2]).to_le_bytes() == footer[2..];
+    is_valid.then_some((content, dialect))
 }
 
-/// The entry that a payload makes of `key`, also one of a version that we do not know if `takes_newer`. Fields whose
-/// deadline is before `horizon_ms` are left out.
+/// Decodes a payload into an entry for `key`. Hash fields that expire before `expiry_cutoff_ms` are
+/// dropped. `accept_newer` allows unknown, newer RDB versions.
 pub fn restore(
     payload: &[u8],
     key: &[u8],
-    deadline: Option<u64>,
+    expires_at_ms: Option<u64>,
     limits: &Limits,
-    horizon_ms: u64,
-    takes_newer: bool,
+    expiry_cutoff_ms: u64,
+    accept_newer: bool,
 ) -> Result<Decoded, PayloadError> {
-    let (content, dialect) = open(payload, takes_newer).ok_or(PayloadError::Footer)?;
+    let (content, dialect) = verify_footer(payload, accept_newer).ok_or(PayloadError::Footer)?;
     let mut reader = Reader::new(content);
-    let flawed = |encoding| move |error| PayloadError::Content { encoding, error };
-    let number = reader.byte().map_err(RdbError::from).map_err(flawed("Type"))?;
-    let kind = Kind::of(number, dialect).ok_or(RdbError::UnknownType(number));
-    let kind = kind.map_err(flawed("Type"))?;
-    decode::entry(kind, key, deadline, &mut reader, limits, horizon_ms)
-        .map_err(flawed(kind.encoding_name()))
+    let content_error = |encoding| move |error| PayloadError::Content { encoding, error };
+    let code = reader.byte().map_err(RdbError::from).map_err(content_error("Type"))?;
+    let kind = RdbType::from_code(code, dialect).ok_or(RdbError::UnknownType(code));
+    let kind = kind.map_err(content_error("Type"))?;
+    decode::decode_entry(kind, key, expires_at_ms, &mut reader, limits, expiry_cutoff_ms)
+        .map_err(content_error(kind.encoding_name()))
 }

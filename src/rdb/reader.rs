@@ -1,135 +1,138 @@
-//! Reading numbers and strings from bytes that may end too early.
+//! Reads RDB lengths and strings from a buffer that may be incomplete.
 
 use std::borrow::Cow;
 
 use super::error::RdbError;
 use super::lzf;
 
-/// What is wrong with bytes.
+/// The reason that a read failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Flaw {
-    /// They end too early; more may be on its way.
-    Short,
+pub(super) enum ReadError {
+    /// The buffer ends too early. The read may succeed with more input.
+    Incomplete,
     Malformed(&'static str),
 }
 
-impl From<Flaw> for RdbError {
-    fn from(flaw: Flaw) -> Self {
-        match flaw {
-            Flaw::Short => Self::Malformed("a value ends too early"),
-            Flaw::Malformed(text) => Self::Malformed(text),
+impl From<ReadError> for RdbError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Incomplete => Self::Malformed("truncated value"),
+            ReadError::Malformed(text) => Self::Malformed(text),
         }
     }
 }
 
-/// A string as it lies there.
+/// A string in its serialized encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Text<'a> {
+pub(super) enum EncodedString<'a> {
     Bytes(&'a [u8]),
     Int(i32),
-    Packed { bytes: &'a [u8], len: u64 },
+    Compressed { bytes: &'a [u8], len: u64 },
 }
 
-impl<'a> Text<'a> {
-    pub(super) fn bytes(self) -> Result<Cow<'a, [u8]>, Flaw> {
+impl<'a> EncodedString<'a> {
+    pub(super) fn bytes(self) -> Result<Cow<'a, [u8]>, ReadError> {
         match self {
             Self::Bytes(bytes) => Ok(Cow::Borrowed(bytes)),
             Self::Int(int) => Ok(Cow::Owned(itoa::Buffer::new().format(int).into())),
-            Self::Packed { bytes, len } => lzf::unpack(bytes, len)
+            Self::Compressed { bytes, len } => lzf::decompress(bytes, len)
                 .map(Cow::Owned)
-                .ok_or(Flaw::Malformed("a compressed string is damaged")),
+                .ok_or(ReadError::Malformed("corrupt LZF string")),
         }
     }
 }
 
-/// A length, or the number of a special form of string in its place.
+/// A length, or the code of a special string encoding.
 enum Length {
     Plain(u64),
-    Form(u8),
+    Encoding(u8),
 }
 
-/// See the module documentation.
+/// A cursor over RDB bytes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reader<'a> {
     bytes: &'a [u8],
-    /// Where it goes on.
-    pub(super) at: usize,
+    /// The offset of the next byte.
+    pub(super) position: usize,
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0 }
+        Self { bytes, position: 0 }
     }
 
     #[inline]
-    pub(super) fn take(&mut self, len: u64) -> Result<&'a [u8], Flaw> {
-        let rest = &self.bytes[self.at..];
-        let len = usize::try_from(len).map_err(|_| Flaw::Short)?;
-        let taken = rest.get(..len).ok_or(Flaw::Short)?;
-        self.at += len;
+    pub(super) fn take(&mut self, len: u64) -> Result<&'a [u8], ReadError> {
+        let rest = &self.bytes[self.position..];
+        let len = usize::try_from(len).map_err(|_| ReadError::Incomplete)?;
+        let taken = rest.get(..len).ok_or(ReadError::Incomplete)?;
+        self.position += len;
         Ok(taken)
     }
 
-    /// How many of so many elements there can be at most: each takes a byte.
-    pub(super) fn room_for(&self, elements: u64) -> usize {
-        let rest = self.bytes.len() - self.at;
+    /// Caps a declared element count at the number of remaining bytes, since each element needs at
+    /// least one.
+    pub(super) fn capacity_for(&self, elements: u64) -> usize {
+        let rest = self.bytes.len() - self.position;
         usize::try_from(elements).map_or(rest, |elements| elements.min(rest))
     }
 
     #[inline]
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], Flaw> {
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], ReadError> {
         let taken = self.take(N as u64)?;
-        Ok(taken.try_into().expect("as many as were asked for"))
+        Ok(taken.try_into().expect("the slice has N bytes"))
     }
 
     #[inline]
-    pub(super) fn byte(&mut self) -> Result<u8, Flaw> {
+    pub(super) fn byte(&mut self) -> Result<u8, ReadError> {
         self.array::<1>().map(|[byte]| byte)
     }
 
     #[inline]
-    fn length_or_form(&mut self) -> Result<Length, Flaw> {
+    fn length_or_encoding(&mut self) -> Result<Length, ReadError> {
         let first = self.byte()?;
         Ok(Length::Plain(match first >> 6 {
             0 => u64::from(first),
             1 => u64::from(first & 0x3F) << 8 | u64::from(self.byte()?),
             2 if first == 0x80 => u32::from_be_bytes(self.array()?).into(),
             2 if first == 0x81 => u64::from_be_bytes(self.array()?),
-            2 => return Err(Flaw::Malformed("a length is of no known form")),
-            _ => return Ok(Length::Form(first & 0x3F)),
+            2 => return Err(ReadError::Malformed("unknown length encoding")),
+            _ => return Ok(Length::Encoding(first & 0x3F)),
         }))
     }
 
     #[inline]
-    pub(super) fn length(&mut self) -> Result<u64, Flaw> {
-        match self.length_or_form()? {
+    pub(super) fn length(&mut self) -> Result<u64, ReadError> {
+        match self.length_or_encoding()? {
             Length::Plain(len) => Ok(len),
-            Length::Form(_) => Err(Flaw::Malformed("a string where a length belongs")),
+            Length::Encoding(_) => {
+                Err(ReadError::Malformed("expected a length, found an encoded string"))
+            }
         }
     }
 
     #[inline]
-    pub(super) fn text(&mut self) -> Result<Text<'a>, Flaw> {
-        Ok(match self.length_or_form()? {
-            Length::Plain(len) => Text::Bytes(self.take(len)?),
-            Length::Form(0) => Text::Int(i8::from_le_bytes(self.array()?).into()),
-            Length::Form(1) => Text::Int(i16::from_le_bytes(self.array()?).into()),
-            Length::Form(2) => Text::Int(i32::from_le_bytes(self.array()?)),
-            Length::Form(3) => {
-                let packed_len = self.length()?;
+    pub(super) fn encoded_string(&mut self) -> Result<EncodedString<'a>, ReadError> {
+        Ok(match self.length_or_encoding()? {
+            Length::Plain(len) => EncodedString::Bytes(self.take(len)?),
+            Length::Encoding(0) => EncodedString::Int(i8::from_le_bytes(self.array()?).into()),
+            Length::Encoding(1) => EncodedString::Int(i16::from_le_bytes(self.array()?).into()),
+            Length::Encoding(2) => EncodedString::Int(i32::from_le_bytes(self.array()?)),
+            Length::Encoding(3) => {
+                let compressed_len = self.length()?;
                 let len = self.length()?;
-                Text::Packed { bytes: self.take(packed_len)?, len }
+                EncodedString::Compressed { bytes: self.take(compressed_len)?, len }
             }
-            Length::Form(_) => return Err(Flaw::Malformed("a string is of no known form")),
+            Length::Encoding(_) => return Err(ReadError::Malformed("unknown string encoding")),
         })
     }
 
-    pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>, Flaw> {
-        self.text()?.bytes()
+    pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>, ReadError> {
+        self.encoded_string()?.bytes()
     }
 
-    /// A score as text: its length, or 253 to 255 for what has no digits.
-    pub(super) fn score_text(&mut self) -> Result<f64, Flaw> {
+    /// Reads a score in text form. The length bytes 253 to 255 stand for NaN, +inf and -inf.
+    pub(super) fn score_text(&mut self) -> Result<f64, ReadError> {
         let text = match self.byte()? {
             255 => return Ok(f64::NEG_INFINITY),
             254 => return Ok(f64::INFINITY),
@@ -137,6 +140,6 @@ impl<'a> Reader<'a> {
             len => self.take(len.into())?,
         };
         let score = std::str::from_utf8(text).ok().and_then(|text| text.trim().parse().ok());
-        score.ok_or(Flaw::Malformed("a score is no number"))
+        score.ok_or(ReadError::Malformed("score is not a number"))
     }
 }

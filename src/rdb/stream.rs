@@ -1,162 +1,169 @@
-//! Streams. Their nodes are listpacks here (`types/stream/node/listed.rs`).
+//! RDB encoding of streams. Nodes are serialized as listpacks.
 //!
 //! ```text
-//! nodes    = count (first ID, listpack) …
-//! summary  = length, last ID, first ID, greatest deleted ID, entries ever added
-//! groups   = count (name, last ID, entries read, pending …, consumers …) …
-//! pending  = count (ID ×16, time ×8, deliveries) …
-//! consumers = count (name, time seen ×8, time active ×8, count ID ×16 …) …
+//! nodes     = count (first ID, listpack) …
+//! summary   = length, last ID, first ID, max deleted ID, entries added
+//! groups    = count (name, last ID, entries read, pending …, consumers …) …
+//! pending   = count (ID ×16, delivery time ×8, delivery count) …
+//! consumers = count (name, seen time ×8, active time ×8, count ID ×16 …) …
 //! ```
 //!
-//! From Redis 8.6 on there is more behind the groups. Redis 8.8 also ends each group with what was given back:
+//! Redis 8.6 adds idempotent producers after the groups. Redis 8.8 also ends each group with its
+//! unowned pending IDs.
 //!
 //! ```text
-//! producers = seconds, marks of each, count (name, count (mark, ID) …) …, marks ever set, duplicates
+//! producers = duration, max size, count (name, count (IID, ID) …) …, IIDs added, duplicates
 //! ```
 //!
-//! IDs are two lengths, but for those marked with their 16 bytes, high bytes first. Redis 5.0 did without first ID,
-//! deleted ID and both counts of entries, Redis 7.0 without the time active.
+//! An ID is two lengths, except where marked ×16, which is 16 big-endian bytes. Redis 5.0 lacks the
+//! first ID, the max deleted ID, entries added and entries read. Redis 7.0 lacks the active time.
 
 use std::collections::BTreeMap;
 
-use super::code::{Format, Kind};
-use super::encoder::{Encoder, length};
+use super::code::{Format, RdbType};
+use super::encoder::{Encoder, write_length};
 use super::error::RdbError;
-use super::reader::{Flaw, Reader};
+use super::reader::{ReadError, Reader};
 use crate::types::stream::{
-    Delivery, Entries, Group, MarkLimits, NOBODY, Producers, Stream, StreamId, StreamPart, Summary,
+    Entries, Group, IdmpLimits, PendingEntry, Producers, Stream, StreamId, StreamMetadata,
+    StreamPart, UNOWNED,
 };
 
-const UNKNOWN_OR_TWICE: RdbError =
-    RdbError::Malformed("Duplicated consumer PEL entry, or one that its group does not have");
-const PENDING: RdbError = RdbError::Malformed("what a stream's group has pending does not add up");
+const INVALID_CONSUMER_PEL: RdbError =
+    RdbError::Malformed("Duplicated consumer PEL entry, or entry missing from the group PEL");
+const INCONSISTENT_PEL: RdbError = RdbError::Malformed("inconsistent consumer group PEL");
 
-fn short_id(reader: &mut Reader<'_>) -> Result<StreamId, Flaw> {
+fn read_id(reader: &mut Reader<'_>) -> Result<StreamId, ReadError> {
     Ok(StreamId::new(reader.length()?, reader.length()?))
 }
 
-fn whole_id(reader: &mut Reader<'_>) -> Result<StreamId, Flaw> {
+fn read_raw_id(reader: &mut Reader<'_>) -> Result<StreamId, ReadError> {
     Ok(StreamId::new(u64::from_be_bytes(reader.array()?), u64::from_be_bytes(reader.array()?)))
 }
 
-fn write_short_id(out: &mut Vec<u8>, id: StreamId) {
-    length(out, id.ms);
-    length(out, id.seq);
+fn write_id(out: &mut Vec<u8>, id: StreamId) {
+    write_length(out, id.ms);
+    write_length(out, id.seq);
 }
 
-fn whole(id: StreamId) -> [u8; 16] {
+fn raw_id(id: StreamId) -> [u8; 16] {
     (u128::from(id.ms) << 64 | u128::from(id.seq)).to_be_bytes()
 }
 
-/// The stream that is next in `reader`.
-pub(super) fn decode(kind: Kind, reader: &mut Reader<'_>) -> Result<Stream, RdbError> {
+/// Decodes the next stream in `reader`.
+pub(super) fn decode(kind: RdbType, reader: &mut Reader<'_>) -> Result<Stream, RdbError> {
     let mut stream = Stream::default();
     for _ in 0..reader.length()? {
-        let first = whole_id(&mut Reader::new(&reader.string()?))?;
+        let first = read_raw_id(&mut Reader::new(&reader.string()?))?;
         let node = reader.string()?;
         if !stream.entries.push_node(first, &node) {
-            return Err(RdbError::Malformed("a node of a stream is damaged"));
+            return Err(RdbError::Malformed("corrupt stream node"));
         }
     }
     let len = reader.length()?;
-    let last_id = short_id(reader)?;
-    let known = stream.entries.summary();
-    let mut summary = Summary { last_id, added: len, ..known };
-    if kind != Kind::Stream1 {
-        let _first_id = short_id(reader)?;
-        summary.max_deleted_id = short_id(reader)?;
-        summary.added = reader.length()?;
+    let last_id = read_id(reader)?;
+    let known = stream.entries.metadata();
+    let mut summary = StreamMetadata { last_id, entries_added: len, ..known };
+    if kind != RdbType::Stream1 {
+        let _first_id = read_id(reader)?;
+        summary.max_deleted_id = read_id(reader)?;
+        summary.entries_added = reader.length()?;
     }
     if len != known.len || last_id < known.last_id {
-        return Err(RdbError::Malformed("a stream does not have the entries that it claims"));
+        return Err(RdbError::Malformed("stream metadata does not match its entries"));
     }
-    stream.entries.set_summary(summary);
+    stream.entries.set_metadata(summary);
     for _ in 0..reader.length()? {
         let name = reader.string()?;
         let group = decode_group(kind, reader, &stream.entries)?;
         if !stream.groups.add(&name, group) {
-            return Err(RdbError::Malformed("a stream has two groups of one name"));
+            return Err(RdbError::Malformed("duplicate consumer group name"));
         }
     }
-    if matches!(kind, Kind::Stream4 | Kind::Stream5) {
+    if matches!(kind, RdbType::Stream4 | RdbType::Stream5) {
         decode_producers(reader, &mut stream)?;
     }
     Ok(stream)
 }
 
 fn decode_producers(reader: &mut Reader<'_>, stream: &mut Stream) -> Result<(), RdbError> {
-    let limits = MarkLimits { duration_s: reader.length()?, marks: reader.length()? };
-    let mut found = Producers::new(limits);
+    let limits = IdmpLimits { duration_s: reader.length()?, max_size: reader.length()? };
+    let mut producers = Producers::new(limits);
     for _ in 0..reader.length()? {
         let producer = reader.string()?;
         for _ in 0..reader.length()? {
-            let mark = reader.string()?;
-            found.restore(&producer, &mark, short_id(reader)?);
+            let idempotency_id = reader.string()?;
+            producers.restore(&producer, &idempotency_id, read_id(reader)?);
         }
     }
-    (found.added, found.duplicates) = (reader.length()?, reader.length()?);
-    // Redis says this of each stream, also where nobody has marked anything.
-    if found.added > 0 || !found.is_empty() || limits != MarkLimits::default() {
-        *stream.producers_mut() = found;
+    (producers.iids_added, producers.duplicates) = (reader.length()?, reader.length()?);
+    // Redis writes this section for every stream, even one without producers.
+    if producers.iids_added > 0 || !producers.is_empty() || limits != IdmpLimits::default() {
+        *stream.producers_mut() = producers;
     }
     Ok(())
 }
 
-fn decode_group(kind: Kind, reader: &mut Reader<'_>, entries: &Entries) -> Result<Group, RdbError> {
-    let last_id = short_id(reader)?;
+fn decode_group(
+    kind: RdbType,
+    reader: &mut Reader<'_>,
+    entries: &Entries,
+) -> Result<Group, RdbError> {
+    let last_id = read_id(reader)?;
     let read = match kind {
-        Kind::Stream1 => entries.added_until(last_id),
-        // All bits set: nobody knows.
+        RdbType::Stream1 => entries.estimate_entries_read(last_id),
+        // All bits set means unknown.
         _ => Some(reader.length()? as i64).filter(|read| *read != -1),
     };
     let mut group = Group::new(last_id, read);
     let mut pending = BTreeMap::new();
     for _ in 0..reader.length()? {
-        let id = whole_id(reader)?;
+        let id = read_raw_id(reader)?;
         let delivery = (u64::from_le_bytes(reader.array()?), reader.length()?);
         if pending.insert(id, delivery).is_some() {
-            return Err(PENDING);
+            return Err(INCONSISTENT_PEL);
         }
     }
     for _ in 0..reader.length()? {
         let name = reader.string()?;
         let seen_ms = u64::from_le_bytes(reader.array()?);
         let active_ms = match kind {
-            _ if kind.knows_active_time() => {
-                u64::try_from(i64::from_le_bytes(reader.array()?)).ok()
-            }
+            _ if kind.has_active_time() => u64::try_from(i64::from_le_bytes(reader.array()?)).ok(),
             _ => Some(seen_ms),
         };
         let consumer = if name.is_empty() && seen_ms == 0 {
-            NOBODY
+            UNOWNED
         } else {
-            let consumer = group.join(&name, seen_ms);
+            let consumer = group.create_consumer(&name, seen_ms);
             let consumer =
                 consumer.ok_or(RdbError::Malformed("Duplicate stream consumer detected"))?;
             group.set_active(consumer, active_ms);
             consumer
         };
         for _ in 0..reader.length()? {
-            let id = whole_id(reader)?;
-            let (at_ms, count) = pending.remove(&id).ok_or(UNKNOWN_OR_TWICE)?;
-            group.deliver(id, Delivery { at_ms, count, consumer });
+            let id = read_raw_id(reader)?;
+            let (at_ms, count) = pending.remove(&id).ok_or(INVALID_CONSUMER_PEL)?;
+            group.set_pending(
+                id,
+                PendingEntry { delivered_at_ms: at_ms, delivery_count: count, consumer },
+            );
         }
     }
-    if kind == Kind::Stream5 {
+    if kind == RdbType::Stream5 {
         for _ in 0..reader.length()? {
-            let id = whole_id(reader)?;
-            let (_, count) = pending.remove(&id).ok_or(PENDING)?;
-            let delivery = group.given_back(count);
-            group.deliver(id, delivery);
+            let id = read_raw_id(reader)?;
+            let (_, count) = pending.remove(&id).ok_or(INCONSISTENT_PEL)?;
+            let delivery = group.nacked_entry(count);
+            group.set_pending(id, delivery);
         }
     }
-    if pending.is_empty() { Ok(group) } else { Err(PENDING) }
+    if pending.is_empty() { Ok(group) } else { Err(INCONSISTENT_PEL) }
 }
 
 impl Encoder {
-    pub(super) fn stream(&self, out: &mut Vec<u8>, stream: &Stream) -> Kind {
-        let kind = self.kind_of_stream(stream);
-        length(out, stream.entries.node_count() as u64);
+    pub(super) fn stream(&self, out: &mut Vec<u8>, stream: &Stream) -> RdbType {
+        let kind = self.stream_type(stream);
+        write_length(out, stream.entries.node_count() as u64);
         for (first, node) in stream.entries.nodes() {
             self.stream_node(out, first, &node.to_listpack());
         }
@@ -164,71 +171,72 @@ impl Encoder {
         kind
     }
 
-    /// What producers have marked goes only into what none of the older servers reads.
-    pub(super) fn kind_of_stream(&self, stream: &Stream) -> Kind {
+    /// Returns the RDB type for a stream. Producer state is written only in the Valkey format,
+    /// which older servers cannot read anyway.
+    pub(super) fn stream_type(&self, stream: &Stream) -> RdbType {
         match self.format {
-            Format::Redis10 => Kind::Stream2,
-            Format::Valkey80 if stream.producers().is_some() => Kind::Stream4,
-            _ => Kind::Stream3,
+            Format::Redis10 => RdbType::Stream2,
+            Format::Valkey80 if stream.producers().is_some() => RdbType::Stream4,
+            _ => RdbType::Stream3,
         }
     }
 
     pub(super) fn stream_node(&self, out: &mut Vec<u8>, first: StreamId, node: &[u8]) {
-        self.blob(out, &whole(first));
+        self.raw_string(out, &raw_id(first));
         self.listpack(out, node);
     }
 
-    /// Something of what comes behind the nodes.
-    pub(super) fn stream_part(&self, out: &mut Vec<u8>, kind: Kind, part: StreamPart<'_>) {
+    /// Writes one of the parts that follow the nodes.
+    pub(super) fn stream_part(&self, out: &mut Vec<u8>, kind: RdbType, part: StreamPart<'_>) {
         match part {
-            StreamPart::Summary(summary, groups) => {
-                length(out, summary.len);
+            StreamPart::Metadata(summary, groups) => {
+                write_length(out, summary.len);
                 for id in [summary.last_id, summary.first_id, summary.max_deleted_id] {
-                    write_short_id(out, id);
+                    write_id(out, id);
                 }
-                length(out, summary.added);
-                length(out, groups as u64);
+                write_length(out, summary.entries_added);
+                write_length(out, groups as u64);
             }
-            StreamPart::Group { name, last_id, read, pending } => {
+            StreamPart::Group { name, last_id, entries_read: read, pending } => {
                 self.string(out, name);
-                write_short_id(out, last_id);
-                length(out, read.unwrap_or(-1) as u64);
-                length(out, pending as u64);
+                write_id(out, last_id);
+                write_length(out, read.unwrap_or(-1) as u64);
+                write_length(out, pending as u64);
             }
             StreamPart::Pending(id, at_ms, count, _) => {
-                out.extend_from_slice(&whole(id));
+                out.extend_from_slice(&raw_id(id));
                 out.extend_from_slice(&at_ms.to_le_bytes());
-                length(out, count);
+                write_length(out, count);
             }
-            StreamPart::Consumers(count) => length(out, count as u64),
+            StreamPart::Consumers(count) => write_length(out, count as u64),
             StreamPart::Consumer { name, seen_ms, active_ms, pending } => {
                 self.string(out, name);
                 out.extend_from_slice(&seen_ms.to_le_bytes());
-                if kind.knows_active_time() {
+                if kind.has_active_time() {
                     let active_ms = active_ms.map_or(-1, |at| at as i64);
                     out.extend_from_slice(&active_ms.to_le_bytes());
                 }
-                length(out, pending as u64);
+                write_length(out, pending as u64);
             }
-            StreamPart::PendingOf(id) => out.extend_from_slice(&whole(id)),
+            StreamPart::ConsumerPending(id) => out.extend_from_slice(&raw_id(id)),
             StreamPart::Producers(_) | StreamPart::Producer(..) | StreamPart::ProducersEnd(_)
-                if kind != Kind::Stream4 => {}
+                if kind != RdbType::Stream4 => {}
             StreamPart::Producers(producers) => {
-                length(out, producers.limits.duration_s);
-                length(out, producers.limits.marks);
-                length(out, producers.len() as u64);
+                write_length(out, producers.limits.duration_s);
+                write_length(out, producers.limits.max_size);
+                write_length(out, producers.len() as u64);
             }
-            StreamPart::Producer(name, marks) => {
+            StreamPart::Producer(name, idempotency_ids) => {
                 self.string(out, name);
-                length(out, marks.iter().len() as u64);
-                for (mark, id) in marks.iter() {
-                    self.string(out, mark);
-                    write_short_id(out, id);
+                write_length(out, idempotency_ids.iter().len() as u64);
+                for (idempotency_id, id) in idempotency_ids.iter() {
+                    self.string(out, idempotency_id);
+                    write_id(out, id);
                 }
             }
             StreamPart::ProducersEnd(producers) => {
-                length(out, producers.added);
-                length(out, producers.duplicates);
+                write_length(out, producers.iids_added);
+                write_length(out, producers.duplicates);
             }
         }
     }
@@ -238,8 +246,8 @@ impl Encoder {
 mod tests {
     use super::*;
 
-    /// A stream of two nodes with a deleted entry, a group that has read it, and one whose name is a number: up to
-    /// the times of its consumers.
+    /// A stream with two nodes, a deleted entry, a group that has read that entry, and a group with
+    /// a numeric name. The data ends before the consumers.
     const STREAM: &str = "021000000000000003e800000000000000014044440000001800020101010201816e02846e616d65\
         050001020100010001010181780205010301c3e802010102018278780305010201c7d002020103018378787804\
         0501ff100000000000000fa00000000000000004404f4f0000001900030100010201816e02846e616d65050001\
@@ -247,52 +255,52 @@ mod tests {
         6f746865720601010601ff055b580043e80147d0020602c00753880081ffffffffffffffff0000016747d00202\
         0200000000000003e800000000000000010068e5cf8b010000412c00000000000007d000000000000000020068\
         e5cf8b010000412c02";
-    /// Its consumers, of whom one never got anything.
+    /// The consumers of that stream. One of them has never received an entry.
     const CONSUMERS: &str = "0163288a3486a2010000288a3486a20100000200000000000003e800000000000000010000\
         0000000007d000000000000000020164288a3486a2010000ffffffffffffffff00";
 
-    fn bytes(hex: &str) -> Vec<u8> {
-        let digit = |digit: u8| char::from(digit).to_digit(16).expect("a digit") as u8;
+    fn from_hex(hex: &str) -> Vec<u8> {
+        let digit = |digit: u8| char::from(digit).to_digit(16).expect("a hex digit") as u8;
         hex.as_bytes().chunks(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect()
     }
 
-    /// Payloads of DUMP of Valkey 9.1 and of Redis 7.0, which knows no time active.
+    /// The payloads are from DUMP in Valkey 9.1 and in Redis 7.0, which has no active time.
     #[test]
-    fn streams_of_the_peers_are_read_and_written_as_they_are() {
-        let of_redis = "01633b8a3486a20100000200000000000003e8000000000000000100000000000007d000000000\
+    fn redis_and_valkey_streams_round_trip() {
+        let redis_consumers = "01633b8a3486a20100000200000000000003e8000000000000000100000000000007d000000000\
             0000000201643b8a3486a201000000";
         for (kind, format, consumers) in [
-            (Kind::Stream3, Format::Valkey80, CONSUMERS),
-            (Kind::Stream2, Format::Redis10, of_redis),
+            (RdbType::Stream3, Format::Valkey80, CONSUMERS),
+            (RdbType::Stream2, Format::Redis10, redis_consumers),
         ] {
-            let bytes = bytes(&[STREAM, consumers].concat());
+            let bytes = from_hex(&[STREAM, consumers].concat());
             let mut reader = Reader::new(&bytes);
-            let stream = decode(kind, &mut reader).expect("a peer has written it");
-            assert_eq!(reader.at, bytes.len());
-            assert_eq!(stream.entries.summary().len, 5);
+            let stream = decode(kind, &mut reader).expect("the payload is valid");
+            assert_eq!(reader.position, bytes.len());
+            assert_eq!(stream.entries.metadata().len, 5);
             let mut out = Vec::new();
             assert_eq!(Encoder { format, compress: false }.stream(&mut out, &stream), kind);
             assert_eq!(out, bytes);
         }
     }
 
-    /// Whatever byte is another one, the stream is refused or can be read and changed.
+    /// After any single-bit flip, the stream is either rejected or safe to read and modify.
     #[test]
-    fn a_damaged_stream_does_no_harm() {
-        let whole = bytes(&[STREAM, CONSUMERS].concat());
+    fn corrupt_stream_is_rejected_or_usable() {
+        let original = from_hex(&[STREAM, CONSUMERS].concat());
         let mut accepted = 0;
-        for at in 0..whole.len() {
+        for at in 0..original.len() {
             for bit in 0..8 {
-                let mut bytes = whole.clone();
+                let mut bytes = original.clone();
                 bytes[at] ^= 1 << bit;
-                let Ok(mut stream) = decode(Kind::Stream3, &mut Reader::new(&bytes)) else {
+                let Ok(mut stream) = decode(RdbType::Stream3, &mut Reader::new(&bytes)) else {
                     continue;
                 };
                 accepted += 1;
                 let ids: Vec<StreamId> = stream.entries.iter().map(|entry| entry.id).collect();
-                assert_eq!(ids.len() as u64, stream.entries.summary().len);
+                assert_eq!(ids.len() as u64, stream.entries.metadata().len);
                 assert!(
-                    stream.entries.range_back(StreamId::ZERO, StreamId::MAX).count() == ids.len()
+                    stream.entries.range_rev(StreamId::ZERO, StreamId::MAX).count() == ids.len()
                 );
                 ids.iter().for_each(|id| assert!(stream.entries.remove(*id)));
             }

@@ -1,10 +1,11 @@
-//! What a primary sends, done here.
+//! Applies the replication stream on a replica.
 //!
-//! Its log is cut into batches of whole steps (a transaction is never divided), and each is run behind the closed gate,
-//! where other cores help with a long one. So whoever reads here sees the primary's data as they were at one moment
-//! after the other: who sees a change sees each one before it, on whatever key.
+//! The stream is split into batches, never within a transaction. Each batch runs under the global
+//! barrier, and other workers help with a long one. Readers therefore always see a prefix of the
+//! primary's history, across all keys.
 //!
-//! The link hands batches over to a core and goes on to receive, so neither waits for the other ([`Lane`]).
+//! The link task queues batches for a worker ([`ApplyQueue`]) and keeps receiving while they are
+//! applied.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,75 +21,77 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::LinkState;
-use super::follow::{LinkError, Wire, note_received, repl_timeout};
-use super::plan::Plan;
+use super::plan::BatchPlan;
+use super::primary_link::{LinkError, PrimaryConnection, record_received, repl_timeout};
 use crate::acl::Account;
-use crate::dispatch::{Busy, Core, Work};
-use crate::persistence::Obstacle;
+use crate::dispatch::{Busy, Executor, Task};
+use crate::persistence::RejectReason;
 use crate::protocol::{
-    Args, Limits, Progress, RespVersion, Resume, Span, parse_i64, parse_request,
+    Args, ParseStatus, PartialRequest, RequestLimits, RespVersion, Span, parse_i64, parse_request,
 };
-use crate::server::{PauseFor, Server};
+use crate::server::{PausePurpose, Server};
 use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
 use crate::sys::unix_ms;
 
-/// Bytes of a batch, if no single step has more, for each two cores that run it.
+/// The target size of a batch for every two workers. A single transaction may exceed it.
 const BATCH_BYTES: usize = 64 * 1024;
 
-/// Bytes of a batch at the most.
+/// The upper limit of the target size.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 
-/// Bytes that may wait for the core; then the primary waits.
-const WAITING_BYTES_MAX: u64 = 2 << 20;
+/// The number of queued bytes at which the replica stops reading from the primary.
+const QUEUED_BYTES_MAX: u64 = 2 << 20;
 
-/// A core that has run batches for so many microseconds looks after its clients before it goes on.
-const ROUND_US: u64 = 500;
+/// After applying batches for this many microseconds, the worker yields to its clients.
+const TIME_SLICE_US: u64 = 500;
 
-/// How often the primary is told how far we are.
+/// The interval between REPLCONF ACK messages.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// While CLIENT PAUSE holds the log up, it is looked so often whether that is over.
-const PAUSE_LOOK: Duration = Duration::from_millis(50);
+/// How often the link checks whether a pause has ended.
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Commands that are run together.
+/// Commands that are applied under one acquisition of the barrier.
 pub(super) struct Batch {
     pub(super) bytes: Vec<u8>,
     pub(super) spans: Vec<Span>,
-    /// How many spans each command has.
+    /// The number of spans of each command.
     pub(super) lens: Vec<u32>,
 }
 
-/// Cuts a log into batches.
+/// Splits the replication stream into batches.
 #[derive(Default)]
-struct Cutter {
-    /// Parsed commands that are not in a batch yet, and where they end.
+struct BatchSplitter {
+    /// The parsed commands that are not in a batch yet, and their end offset.
     spans: Vec<Span>,
     lens: Vec<u32>,
     end: usize,
-    /// Up to where a batch may go: commands, spans, bytes.
-    whole: (usize, usize, usize),
+    /// The last position outside a transaction, at which a batch may end: commands, spans, bytes.
+    boundary: (usize, usize, usize),
     in_transaction: bool,
-    resume: Option<Box<Resume>>,
-    /// Somebody wants to know how far we are.
+    resume: Option<Box<PartialRequest>>,
+    /// The primary has sent REPLCONF GETACK.
     wants_ack: bool,
-    /// The batch ends here: it tells of slots, and what the bus says of them is older or newer than this place in the log.
-    is_full: bool,
-    /// How many databases there are.
+    /// The batch must end after a CLUSTER command. Its log offset orders it relative to slot
+    /// information from the cluster bus.
+    must_end_batch: bool,
+    /// The number of databases.
     databases: u16,
-    /// Bytes of a batch.
+    /// The target size of a batch.
     batch_bytes: usize,
 }
 
-impl Cutter {
-    /// Takes whole steps from the start of `bytes`; `None`: there is none yet.
-    fn cut(&mut self, bytes: &mut Vec<u8>) -> Result<Option<Batch>, LinkError> {
-        while self.whole.2 < self.batch_bytes && (!self.is_full || self.in_transaction) {
+impl BatchSplitter {
+    /// Removes a batch from the start of `bytes`. Returns `None` if no complete command or
+    /// transaction is available.
+    fn next_batch(&mut self, bytes: &mut Vec<u8>) -> Result<Option<Batch>, LinkError> {
+        while self.boundary.2 < self.batch_bytes && (!self.must_end_batch || self.in_transaction) {
             let (first, start) = (self.spans.len(), self.end);
             match self.parse(bytes) {
                 Ok(true) => {}
                 Ok(false) => break,
-                // What comes before it is done first.
-                Err(_) if self.whole.2 > 0 => {
+                // Apply the valid commands before the error first.
+                Err(_) if self.boundary.2 > 0 => {
                     self.spans.truncate(first);
                     (self.end, self.resume) = (start, None);
                     break;
@@ -96,11 +99,11 @@ impl Cutter {
                 Err(error) => return Err(error),
             }
         }
-        let (commands, spans, len) = std::mem::take(&mut self.whole);
+        let (commands, spans, len) = std::mem::take(&mut self.boundary);
         if len == 0 {
             return Ok(None);
         }
-        self.is_full &= self.in_transaction;
+        self.must_end_batch &= self.in_transaction;
         let rest = bytes.split_off(len);
         let batch = Batch {
             bytes: std::mem::replace(bytes, rest),
@@ -114,20 +117,23 @@ impl Cutter {
         Ok(Some(batch))
     }
 
-    /// Parses the next command. `false`: it is not whole.
+    /// Parses the next command. Returns `false` if it is incomplete.
     fn parse(&mut self, bytes: &mut [u8]) -> Result<bool, LinkError> {
-        let limits = Limits { bulk_bytes_max: i64::MAX, authenticated: true };
+        let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
         let (first, start) = (self.spans.len(), self.end);
         if bytes.get(start).is_some_and(|byte| *byte != b'*') {
-            let shown = &bytes[start..bytes.len().min(start + 32)];
-            return Err(LinkError::Log(format!("it has '{}'", shown.escape_ascii())));
+            let preview = &bytes[start..bytes.len().min(start + 32)];
+            return Err(LinkError::InvalidStream(format!(
+                "expected a command, got '{}'",
+                preview.escape_ascii()
+            )));
         }
-        // What has been parsed of an incomplete command is kept beside, counted from its start.
+        // The parser state of an incomplete command is relative to the start of that command.
         let mut at = 0;
         let rest = &mut bytes[start..];
         let progress = parse_request(rest, &mut at, &mut self.spans, limits, &mut self.resume)
-            .map_err(|error| LinkError::Log(error.to_string()))?;
-        if progress == Progress::Incomplete {
+            .map_err(|error| LinkError::InvalidStream(error.to_string()))?;
+        if progress == ParseStatus::Incomplete {
             return Ok(false);
         }
         for span in &mut self.spans[first..] {
@@ -138,144 +144,150 @@ impl Cutter {
             if args.is(0, "select") {
                 let db = args.get(1).and_then(parse_i64).unwrap_or(-1);
                 if !(0..i64::from(self.databases)).contains(&db) {
-                    return Err(LinkError::Databases(db));
+                    return Err(LinkError::UnknownDatabase(db));
                 }
             }
             self.in_transaction =
                 (self.in_transaction || args.is(0, "multi")) && !args.is(0, "exec");
-            self.is_full |= args.is(0, "cluster");
+            self.must_end_batch |= args.is(0, "cluster");
             self.wants_ack |= args.is(0, "replconf") && args.len() > 1 && args.is(1, "getack");
         }
         self.end += at;
         self.lens.push((self.spans.len() - first) as u32);
         if !self.in_transaction {
-            self.whole = (self.lens.len(), self.spans.len(), self.end);
+            self.boundary = (self.lens.len(), self.spans.len(), self.end);
         }
         Ok(true)
     }
 }
 
-/// Has a core do something with every shard held. `None`: the process ends.
-pub(super) async fn with_all_held<R: Send + 'static>(
+/// Runs `f` on worker 0 under the global barrier. Returns `None` if the server is shutting down.
+pub(super) async fn run_exclusive_async<R: Send + 'static>(
     server: &Server,
-    act: impl FnOnce(&mut Core) -> R + Send + 'static,
+    f: impl FnOnce(&mut Executor) -> R + Send + 'static,
 ) -> Option<R> {
-    let (done, ended) = oneshot::channel();
-    let mut order = Some((act, done));
-    let work = Work::new(move |core| {
-        core.with_gate(|core| {
-            if let Some((act, done)) = order.take() {
-                // Who asked may have gone meanwhile.
-                let _ = done.send(act(core));
+    let (done, receiver) = oneshot::channel();
+    let mut pending = Some((f, done));
+    let task = Task::new(move |executor| {
+        executor.with_barrier(|executor| {
+            if let Some((f, done)) = pending.take() {
+                // The caller may have been cancelled.
+                let _ = done.send(f(executor));
             }
         })
     });
-    server.post(0, Message::Work(work));
-    ended.await.ok()
+    server.post(0, Message::Task(task));
+    receiver.await.ok()
 }
 
-/// The way of batches from the link to the core that runs them.
-struct Lane {
+/// The queue of batches between the link task and the worker that applies them.
+struct ApplyQueue {
     server: Arc<Server>,
     generation: u64,
-    state: Mutex<LaneState>,
-    /// Told when there is what `awaited` says.
-    moved: Notify,
-    /// Notified when the lane stops running batches.
-    ended: Notify,
+    state: Mutex<QueueState>,
+    /// Notified when `wake_at_bytes` is reached or the queue stops.
+    progressed: Notify,
+    /// Notified when the queue stops applying batches.
+    stopped: Notify,
 }
 
-/// Why a lane runs no more batches.
+/// The reason that a queue applies no more batches.
 #[derive(Debug, Clone, Copy)]
-enum End {
+enum StopReason {
     /// The server has another primary now, or none.
     Replaced,
     /// A command could not be applied.
     Halted,
 }
 
-struct LaneState {
+struct QueueState {
     batches: VecDeque<Batch>,
-    /// Bytes that were handed over, and those that are done.
-    handed: u64,
-    done: u64,
-    /// The link wants to know when so many are done.
-    awaited: Option<u64>,
-    /// What stands for the primary among the clients, with the database that it has chosen. A core that runs batches
-    /// has it.
+    /// The total bytes queued, and the total bytes applied.
+    queued_bytes: u64,
+    applied_bytes: u64,
+    /// The value of `applied_bytes` that the link task is waiting for.
+    wake_at_bytes: Option<u64>,
+    /// The fake client for the primary, which tracks the selected database. `None` while a worker
+    /// is using it to apply batches.
     client: Option<Box<Client>>,
-    end: Option<End>,
+    stop_reason: Option<StopReason>,
 }
 
-impl Lane {
-    /// Hands a batch over, once there is room for it. Answers how many bytes that makes.
-    async fn hand_over(self: &Arc<Self>, batch: Batch) -> Result<u64, LinkError> {
-        let handed = self.state.lock().handed;
-        self.until_done(handed.saturating_sub(WAITING_BYTES_MAX)).await?;
+impl ApplyQueue {
+    /// Queues a batch, waiting while the queue is full. Returns the total number of bytes queued.
+    async fn push(self: &Arc<Self>, batch: Batch) -> Result<u64, LinkError> {
+        let queued_bytes = self.state.lock().queued_bytes;
+        self.wait_until_applied(queued_bytes.saturating_sub(QUEUED_BYTES_MAX)).await?;
         let mut state = self.state.lock();
-        state.handed += batch.bytes.len() as u64;
+        state.queued_bytes += batch.bytes.len() as u64;
         state.batches.push_back(batch);
-        let handed = state.handed;
+        let queued_bytes = state.queued_bytes;
         let client = state.client.take();
         drop(state);
         if let Some(client) = client {
-            self.run_on(client);
+            self.schedule(client);
         }
-        Ok(handed)
+        Ok(queued_bytes)
     }
 
-    /// Waits until so many bytes are done.
-    async fn until_done(&self, bytes: u64) -> Result<(), LinkError> {
+    /// Waits until a total of `bytes` has been applied.
+    async fn wait_until_applied(&self, bytes: u64) -> Result<(), LinkError> {
         loop {
             {
                 let mut state = self.state.lock();
-                match state.end {
-                    Some(End::Replaced) => return Err(LinkError::Replaced),
-                    Some(End::Halted) => return Err(LinkError::Halted),
-                    None if state.done >= bytes => return Ok(()),
-                    None => state.awaited = Some(bytes),
+                match state.stop_reason {
+                    Some(StopReason::Replaced) => return Err(LinkError::Replaced),
+                    Some(StopReason::Halted) => return Err(LinkError::Halted),
+                    None if state.applied_bytes >= bytes => return Ok(()),
+                    None => state.wake_at_bytes = Some(bytes),
                 }
             }
-            self.moved.notified().await;
+            self.progressed.notified().await;
         }
     }
 
-    /// Has a core run what waits.
-    fn run_on(self: &Arc<Self>, client: Box<Client>) {
+    /// Posts a task to worker 0 that applies the queued batches.
+    fn schedule(self: &Arc<Self>, client: Box<Client>) {
         let (this, mut client, mut next) = (self.clone(), Some(client), None);
-        let work = Work::new(move |core| {
-            let begin = core.ticks();
-            while let Some(batch) = next.take().or_else(|| this.next(&mut client))
-                && let Some(mine) = &mut client
+        let task = Task::new(move |executor| {
+            let started = executor.ticks();
+            while let Some(batch) = next.take().or_else(|| this.pop(&mut client))
+                && let Some(primary_client) = &mut client
             {
                 let (bytes, mut batch) = (batch.bytes.len(), Some(batch));
-                let ran = core.with_gate(|core| {
+                let ran = executor.with_barrier(|executor| {
                     // DEBUG RELOAD and the final save would lose what is applied after their
                     // snapshot point.
-                    let is_paused = core.server.pause.is_for(PauseFor::Work, core.now_ms);
-                    batch.take_if(|_| !is_paused).map(|batch| this.run(core, mine, batch))
+                    let is_paused = executor
+                        .server
+                        .pause
+                        .is_active_for(PausePurpose::SaveOrLoad, executor.now_ms);
+                    batch
+                        .take_if(|_| !is_paused)
+                        .map(|batch| this.apply_batch(executor, primary_client, batch))
                 });
                 let Ok(Some(result)) = ran else {
                     next = batch;
                     return Err(Busy);
                 };
-                this.note_done(bytes, result.err());
+                this.record_applied(bytes, result.err());
                 if result.is_err() {
                     // Without the client, no later batch can run.
                     return Ok(());
                 }
-                if core.micros(core.ticks().wrapping_sub(begin)) >= ROUND_US {
-                    client.take().into_iter().for_each(|client| this.run_on(client));
+                if executor.micros(executor.ticks().wrapping_sub(started)) >= TIME_SLICE_US {
+                    client.take().into_iter().for_each(|client| this.schedule(client));
                     return Ok(());
                 }
             }
             Ok(())
         });
-        self.server.post(0, Message::Work(work));
+        self.server.post(0, Message::Task(task));
     }
 
-    /// The next batch. If there is none, the client stays here until there is.
-    fn next(&self, client: &mut Option<Box<Client>>) -> Option<Batch> {
+    /// Returns the next batch. If there is none, stores the client so that the next push schedules
+    /// a task.
+    fn pop(&self, client: &mut Option<Box<Client>>) -> Option<Batch> {
         let mut state = self.state.lock();
         let batch = state.batches.pop_front();
         if batch.is_none() {
@@ -284,155 +296,176 @@ impl Lane {
         batch
     }
 
-    /// Runs a batch, and adds what has run to our log in the same moment.
-    fn run(&self, core: &mut Core, client: &mut Client, batch: Batch) -> Result<(), End> {
+    /// Applies a batch, and appends the applied part to this server's log under the same barrier.
+    fn apply_batch(
+        &self,
+        executor: &mut Executor,
+        client: &mut Client,
+        batch: Batch,
+    ) -> Result<(), StopReason> {
         let replication = &self.server.replication;
         if !replication.is_current(self.generation) {
-            return Err(End::Replaced);
+            return Err(StopReason::Replaced);
         }
-        let halt = Plan::of(core, client, batch).run(core, client);
-        replication.choose_db(client.db);
-        replication.note_applied(self.server.oplog.end());
+        let halt = BatchPlan::new(executor, client, batch).run(executor, client);
+        replication.set_selected_db(client.db);
+        replication.record_applied(self.server.oplog.end());
         let Some(halt) = halt else { return Ok(()) };
         let has_diverged = halt.has_diverged;
-        replication.note_halt(self.generation, halt);
+        replication.record_halt(self.generation, halt);
         if has_diverged {
             // The replication ID has changed, and a rewritten AOF must not carry the old one.
-            self.server.name_log();
+            self.server.record_repl_id_in_aof();
         }
-        Err(End::Halted)
+        Err(StopReason::Halted)
     }
 
-    fn note_done(&self, bytes: usize, end: Option<End>) {
+    fn record_applied(&self, bytes: usize, stop_reason: Option<StopReason>) {
         let mut state = self.state.lock();
-        state.done += bytes as u64;
-        if end.is_some() {
-            state.end = end;
+        state.applied_bytes += bytes as u64;
+        if stop_reason.is_some() {
+            state.stop_reason = stop_reason;
             state.batches.clear();
-            self.ended.notify_one();
+            self.stopped.notify_one();
         }
-        let done = state.done;
-        if state.awaited.take_if(|awaited| *awaited <= done || end.is_some()).is_some() {
-            self.moved.notify_one();
+        let done = state.applied_bytes;
+        if state
+            .wake_at_bytes
+            .take_if(|wake_at_bytes| *wake_at_bytes <= done || stop_reason.is_some())
+            .is_some()
+        {
+            self.progressed.notify_one();
         }
     }
 }
 
-/// The end of a link at which its log is received.
+/// Receives the replication stream and sends acknowledgements.
 pub(super) struct Applier {
     server: Arc<Server>,
     generation: u64,
     info: Arc<ClientInfo>,
-    lane: Arc<Lane>,
+    queue: Arc<ApplyQueue>,
 }
 
 impl Applier {
-    /// `db` is the database that the log has chosen where it goes on.
-    pub(super) fn new(server: Arc<Server>, generation: u64, wire: &Wire, db: u16) -> Self {
-        let conn = ConnId { core: 0, slot: u32::MAX, client: server.clients.next_id() };
-        let show = |address: Option<io::Result<SocketAddr>>| match address {
+    /// Creates an applier. `db` is the database that is selected where the stream continues.
+    pub(super) fn new(
+        server: Arc<Server>,
+        generation: u64,
+        connection: &PrimaryConnection,
+        db: u16,
+    ) -> Self {
+        let conn = ConnId { worker: 0, slot: u32::MAX, client: server.clients.next_id() };
+        let format_addr = |address: Option<io::Result<SocketAddr>>| match address {
             Some(Ok(address)) => address.to_string(),
             _ => "?:0".to_owned(),
         };
-        let tcp = wire.socket.tcp();
-        let (peer, own) =
-            (show(tcp.map(TcpStream::peer_addr)), show(tcp.map(TcpStream::local_addr)));
-        let fd = i64::from(wire.socket.as_raw_fd());
-        let info = Arc::new(ClientInfo::new(conn, peer, own, fd, unix_ms()));
-        info.flags.store(ClientFlags::LOG.0, Ordering::Relaxed);
+        let tcp = connection.socket.tcp();
+        let (peer, local) = (
+            format_addr(tcp.map(TcpStream::peer_addr)),
+            format_addr(tcp.map(TcpStream::local_addr)),
+        );
+        let fd = i64::from(connection.socket.as_raw_fd());
+        let info = Arc::new(ClientInfo::new(conn, peer, local, fd, unix_ms()));
+        info.flags.store(ClientFlags::REPLAY.0, Ordering::Relaxed);
         server.clients.add(info.clone());
         let mut client = Box::new(Client::proxy(info.clone(), None, db, RespVersion::Resp2));
-        client.log_in(Arc::new(Account::of_log()));
-        client.flags.set(ClientFlags::LOG, true);
-        let state = LaneState {
+        client.set_user(Arc::new(Account::superuser()));
+        client.flags.set(ClientFlags::REPLAY, true);
+        let state = QueueState {
             batches: VecDeque::new(),
-            handed: 0,
-            done: 0,
-            awaited: None,
+            queued_bytes: 0,
+            applied_bytes: 0,
+            wake_at_bytes: None,
             client: Some(client),
-            end: None,
+            stop_reason: None,
         };
-        let (state, moved, ended) = (Mutex::new(state), Notify::new(), Notify::new());
-        let lane = Arc::new(Lane { server: server.clone(), generation, state, moved, ended });
-        Self { server, generation, info, lane }
+        let (state, progressed, stopped) = (Mutex::new(state), Notify::new(), Notify::new());
+        let queue =
+            Arc::new(ApplyQueue { server: server.clone(), generation, state, progressed, stopped });
+        Self { server, generation, info, queue }
     }
 
-    /// Does what the primary sends, until it sends no more.
-    pub(super) async fn go_on(self, wire: &mut Wire) -> Result<(), LinkError> {
-        let ended = self.receive(wire).await;
-        // The next link goes on where our log ends.
-        let handed = self.lane.state.lock().handed;
-        self.lane.until_done(handed).await?;
-        ended
+    /// Applies the primary's stream until the link fails.
+    pub(super) async fn run(self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+        let result = self.receive(connection).await;
+        // Drain the queue, because the next link resumes at the end of this server's log.
+        let queued_bytes = self.queue.state.lock().queued_bytes;
+        self.queue.wait_until_applied(queued_bytes).await?;
+        result
     }
 
-    async fn receive(&self, wire: &mut Wire) -> Result<(), LinkError> {
-        self.server.replication.note_link(self.generation, LinkState::Connected);
-        let begin = self.server.oplog.end();
+    async fn receive(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+        self.server.replication.set_link_state(self.generation, LinkState::Connected);
+        let start_offset = self.server.oplog.end();
         let databases = self.server.store.databases();
-        let batch_bytes = (BATCH_BYTES * self.server.cores().div_ceil(2)).min(BATCH_BYTES_MAX);
-        let mut cutter = Cutter { databases, batch_bytes, ..Cutter::default() };
-        let (mut next_ack, mut heard) = (Instant::now(), Instant::now());
-        // Bytes that were handed over, and how many of them were there when the primary first and last asked how far we
-        // are, if it has not been told.
-        let (mut handed, mut asked) = (0, None);
+        let batch_bytes =
+            (BATCH_BYTES * self.server.worker_count().div_ceil(2)).min(BATCH_BYTES_MAX);
+        let mut splitter = BatchSplitter { databases, batch_bytes, ..BatchSplitter::default() };
+        let (mut next_ack, mut last_received_at) = (Instant::now(), Instant::now());
+        // The total bytes queued, and that total at the first and the last unanswered GETACK.
+        let (mut queued_bytes, mut pending_getack) = (0, None);
         loop {
             if self.info.killed.load(Ordering::Relaxed) {
                 return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
             }
-            // What the primary sends would write here, too.
-            let is_paused =
-                self.server.pause.of_client(unix_ms()).is_some() || self.server.is_aof_behind();
-            while !is_paused && let Some(batch) = cutter.cut(&mut wire.bytes)? {
-                handed = self.lane.hand_over(batch).await?;
+            // CLIENT PAUSE also applies to the primary's writes.
+            let is_paused = self.server.pause.client_pause_until(unix_ms()).is_some()
+                || self.server.is_aof_behind();
+            while !is_paused && let Some(batch) = splitter.next_batch(&mut connection.bytes)? {
+                queued_bytes = self.queue.push(batch).await?;
             }
-            let received = begin + handed + wire.bytes.len() as u64;
+            let received = start_offset + queued_bytes + connection.bytes.len() as u64;
             self.server.replication.received.store(received, Ordering::Relaxed);
-            if std::mem::take(&mut cutter.wants_ack) {
-                asked = Some((asked.map_or(handed, |(first, _)| first), handed));
+            if std::mem::take(&mut splitter.wants_ack) {
+                pending_getack =
+                    Some((pending_getack.map_or(queued_bytes, |(first, _)| first), queued_bytes));
             }
             if next_ack <= Instant::now() {
                 next_ack = Instant::now() + ACK_INTERVAL;
-                self.acknowledge(wire).await?;
+                self.acknowledge(connection).await?;
             }
-            let next_look =
-                if is_paused { next_ack.min(Instant::now() + PAUSE_LOOK) } else { next_ack };
+            let next_poll = if is_paused {
+                next_ack.min(Instant::now() + PAUSE_POLL_INTERVAL)
+            } else {
+                next_ack
+            };
             // Backpressure: the rest stays with the primary, whose output buffer limit bounds it.
-            let is_full = is_paused && wire.bytes.len() as u64 >= WAITING_BYTES_MAX;
+            let is_full = is_paused && connection.bytes.len() as u64 >= QUEUED_BYTES_MAX;
             tokio::select! {
-                received = wire.receive(), if !is_full => {
-                    note_received(&self.server, self.generation, received?);
-                    heard = Instant::now();
+                received = connection.receive(), if !is_full => {
+                    record_received(&self.server, self.generation, received?);
+                    last_received_at = Instant::now();
                 }
-                () = tokio::time::sleep_until(next_look) => {}
-                () = self.lane.ended.notified() => self.lane.until_done(0).await?,
-                done = self.lane.until_done(asked.map_or(0, |(first, _)| first)), if asked.is_some() => {
+                () = tokio::time::sleep_until(next_poll) => {}
+                () = self.queue.stopped.notified() => self.queue.wait_until_applied(0).await?,
+                done = self.queue.wait_until_applied(pending_getack.map_or(0, |(first, _)| first)), if pending_getack.is_some() => {
                     done?;
-                    asked = asked.filter(|(first, last)| first < last).map(|(_, last)| (last, last));
+                    pending_getack = pending_getack.filter(|(first, last)| first < last).map(|(_, last)| (last, last));
                     next_ack = Instant::now();
                 }
             }
-            // It says something now and then even if nothing changes.
+            // A healthy primary sends PINGs even when there are no writes.
             if is_full {
-                heard = Instant::now();
-            } else if heard.elapsed() > repl_timeout(&self.server) {
-                return Err(LinkError::Silence);
+                last_received_at = Instant::now();
+            } else if last_received_at.elapsed() > repl_timeout(&self.server) {
+                return Err(LinkError::Idle);
             }
         }
     }
 
-    async fn acknowledge(&self, wire: &mut Wire) -> Result<(), LinkError> {
-        if self.server.persistence.refuses(Obstacle::Unwritten) {
+    async fn acknowledge(&self, connection: &mut PrimaryConnection) -> Result<(), LinkError> {
+        if self.server.persistence.is_rejecting(RejectReason::AofWriteFailed) {
             // The stream is not applied, so `min-replicas-to-write` must not count this replica.
             return Ok(());
         }
         let offset = self.server.oplog.end().to_string();
         // Without a base, nothing in the AOF would be loaded after a crash.
         if !self.server.persistence.aof.has_base() {
-            return wire.send(&["REPLCONF", "ACK", &offset]).await;
+            return connection.send(&["REPLCONF", "ACK", &offset]).await;
         }
-        let synced = self.server.reach.synced().to_string();
-        wire.send(&["REPLCONF", "ACK", &offset, "FACK", &synced]).await
+        let synced = self.server.durable_offset.synced().to_string();
+        connection.send(&["REPLCONF", "ACK", &offset, "FACK", &synced]).await
     }
 }
 
@@ -451,26 +484,31 @@ mod tests {
     fn commands(lines: &[&str]) -> Vec<u8> {
         let mut out = Vec::new();
         for line in lines {
-            let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
-            write_command(&mut out, words.into_iter());
+            let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+            write_command(&mut out, args.into_iter());
         }
         out
     }
 
-    /// However the bytes come, batches hold whole steps, and nothing is lost or changed.
+    /// Batches contain whole transactions and preserve the stream, however the input is split.
     #[test]
-    fn steps_are_never_divided() {
+    fn transactions_are_never_split() {
         let lines =
             ["SET a 1", "MULTI", "SET b 1", "SET c 1", "EXEC", "PING", "MULTI", "DEL a", "EXEC"];
         let stream = commands(&lines);
         for piece in 1..stream.len() {
-            let mut cutter =
-                Cutter { databases: 16, batch_bytes: BATCH_BYTES, ..Cutter::default() };
+            let mut splitter = BatchSplitter {
+                databases: 16,
+                batch_bytes: BATCH_BYTES,
+                ..BatchSplitter::default()
+            };
             let mut bytes = Vec::new();
             let (mut seen, mut raw) = (Vec::new(), Vec::new());
             for part in stream.chunks(piece) {
                 bytes.extend_from_slice(part);
-                while let Some(batch) = cutter.cut(&mut bytes).expect("the log is well formed") {
+                while let Some(batch) =
+                    splitter.next_batch(&mut bytes).expect("the log is well formed")
+                {
                     let words = |args: Args<'_>| {
                         let words: Vec<_> = args.iter().map(String::from_utf8_lossy).collect();
                         words.join(" ")
@@ -483,7 +521,7 @@ mod tests {
                     };
                     let batch_lines: Vec<_> =
                         batch.lens.iter().map(|len| words(next(len))).collect();
-                    let count = |word: &str| batch_lines.iter().filter(|l| *l == word).count();
+                    let count = |arg: &str| batch_lines.iter().filter(|l| *l == arg).count();
                     assert_eq!(count("MULTI"), count("EXEC"), "{batch_lines:?}");
                     seen.extend(batch_lines);
                     raw.extend_from_slice(&batch.bytes);
@@ -494,9 +532,9 @@ mod tests {
         }
     }
 
-    /// So the log's end says when they were.
+    /// The end of the log then gives the position of the command.
     #[test]
-    fn what_tells_of_slots_ends_its_batch() {
+    fn cluster_command_ends_its_batch() {
         let lines = [
             "SET a 1",
             "CLUSTER SETSLOT 1 STABLE",
@@ -507,27 +545,37 @@ mod tests {
             "EXEC",
             "SET d 1",
         ];
-        let mut cutter = Cutter { databases: 16, batch_bytes: BATCH_BYTES, ..Cutter::default() };
+        let mut splitter =
+            BatchSplitter { databases: 16, batch_bytes: BATCH_BYTES, ..BatchSplitter::default() };
         let mut bytes = commands(&lines);
-        let cut = || cutter.cut(&mut bytes).expect("it is a log").map(|batch| batch.lens.len());
-        assert_eq!(std::iter::from_fn(cut).collect::<Vec<_>>(), [2, 5, 1]);
+        let next_len = || {
+            splitter
+                .next_batch(&mut bytes)
+                .expect("the stream is valid")
+                .map(|batch| batch.lens.len())
+        };
+        assert_eq!(std::iter::from_fn(next_len).collect::<Vec<_>>(), [2, 5, 1]);
     }
 
-    /// What cannot be a log ends the link, as does a database that there is not; what came before is done.
+    /// A protocol error or an unknown database ends the link, after the preceding commands are
+    /// applied.
     #[test]
-    fn what_is_no_log_is_refused() {
-        let is_refused = |text: &[u8]| {
-            let mut cutter =
-                Cutter { databases: 16, batch_bytes: BATCH_BYTES, ..Cutter::default() };
+    fn invalid_stream_is_rejected() {
+        let error_of = |text: &[u8]| {
+            let mut splitter = BatchSplitter {
+                databases: 16,
+                batch_bytes: BATCH_BYTES,
+                ..BatchSplitter::default()
+            };
             let mut bytes = [&commands(&["SET a 1"]), text].concat();
-            let before = cutter.cut(&mut bytes).expect("the log begins well");
-            assert_eq!(before.expect("a whole command").lens, [3], "{text:?}");
-            cutter.cut(&mut bytes).err()
+            let before = splitter.next_batch(&mut bytes).expect("the first command is valid");
+            assert_eq!(before.expect("a complete command").lens, [3], "{text:?}");
+            splitter.next_batch(&mut bytes).err()
         };
         for text in [&b"hello\r\n"[..], b"\0\0", b"*1\r\n+OK\r\n", b"\r\n"] {
-            assert!(matches!(is_refused(text), Some(LinkError::Log(_))), "{text:?}");
+            assert!(matches!(error_of(text), Some(LinkError::InvalidStream(_))), "{text:?}");
         }
         let text = commands(&["SELECT 16", "SET a 2"]);
-        assert!(matches!(is_refused(&text), Some(LinkError::Databases(16))));
+        assert!(matches!(error_of(&text), Some(LinkError::UnknownDatabase(16))));
     }
 }

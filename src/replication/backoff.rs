@@ -13,7 +13,8 @@ const FORGET_AFTER_MS: u64 = 10 * 60 * 1000;
 /// The number of replica addresses whose failures a primary remembers.
 const ADDRESSES_MAX: usize = 1024;
 
-/// The delay after this many consecutive failures: 0, 1, 2, 4, ... seconds, at most a minute.
+/// Returns the delay after this many consecutive failures: 0, 1, 2, 4, ... seconds, at most a
+/// minute.
 pub(super) fn delay_after(failures: u32) -> Duration {
     let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
     Duration::from_secs(2u64.saturating_pow(doublings)).min(DELAY_MAX)
@@ -34,7 +35,8 @@ struct Failures {
 }
 
 impl SyncFailures {
-    /// How long the next snapshot for this replica has to wait. The first retry does not wait.
+    /// Returns how long the next snapshot for this replica has to wait. The first retry does not
+    /// wait.
     pub(super) fn remaining_delay(&self, address: &Address, now_ms: u64) -> Duration {
         self.0.lock().get(address).map_or(Duration::ZERO, |failures| {
             let elapsed = Duration::from_millis(now_ms.saturating_sub(failures.last_ms));
@@ -67,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_delay_only_the_replica_that_had_them() {
+    fn failures_are_tracked_per_replica() {
         let failures = SyncFailures::default();
         let (bad, good) = (("a".to_owned(), 1), ("a".to_owned(), 2));
         let delays = [(); 4].map(|()| {

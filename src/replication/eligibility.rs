@@ -1,4 +1,4 @@
-//! Whether this replica may be promoted.
+//! Decides whether this replica may be promoted.
 //!
 //! [`Server::promotion_blocker`] is the single source for cluster elections, `CLUSTER FAILOVER`,
 //! `FAILOVER`, the priority that Sentinel reads, and `/ready`. `REPLICAOF NO ONE` is the operator's
@@ -6,10 +6,10 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{History, Replication};
+use super::{ReplHistory, Replication};
 use crate::commands::{Command, CommandError};
 use crate::config::{PropagationErrorBehavior, UnsupportedCommand};
-use crate::persistence::Obstacle;
+use crate::persistence::RejectReason;
 use crate::server::Server;
 
 /// Why a replica must not be promoted.
@@ -24,7 +24,7 @@ pub enum PromotionBlocker {
 }
 
 impl PromotionBlocker {
-    /// The value of `replica_promotion_blocker` in INFO.
+    /// Returns the value of `replica_promotion_blocker` in INFO.
     pub fn name(self) -> &'static str {
         match self {
             Self::IncompleteSync => "incomplete_sync",
@@ -51,66 +51,65 @@ impl Replication {
     /// Returns true from the moment a full synchronization discards the old data set until the new
     /// one is loaded and persisted. No snapshot may be taken in that state.
     pub fn is_sync_incomplete(&self) -> bool {
-        self.roles.lock().is_sync_incomplete
+        self.role.lock().is_sync_incomplete
     }
 
-    /// Records that the old data set is gone. The caller holds every shard.
-    pub fn note_data_discarded(&self) {
-        let mut roles = self.roles.lock();
-        roles.is_sync_incomplete = true;
+    /// Records that the old data set is gone. The caller holds the global barrier.
+    pub fn mark_data_discarded(&self) {
+        let mut role = self.role.lock();
+        role.is_sync_incomplete = true;
         // The old replication ID no longer describes the data, so PSYNC must not offer it.
-        roles.history = History::default();
-        if let Some(primary) = &mut roles.primary {
+        role.history = ReplHistory::default();
+        if let Some(primary) = &mut role.primary {
             primary.was_in_sync = false;
         }
     }
 
     /// Records that the primary's snapshot is loaded and persisted.
-    pub fn note_sync_complete(&self) {
-        let mut roles = self.roles.lock();
-        (roles.is_sync_incomplete, roles.halt) = (false, None);
+    pub fn mark_sync_complete(&self) {
+        let mut role = self.role.lock();
+        (role.is_sync_incomplete, role.halt) = (false, None);
     }
 
     /// Returns the point at which replication stopped, if it did.
     pub fn halt(&self) -> Option<Halt> {
-        self.roles.lock().halt.clone()
+        self.role.lock().halt.clone()
     }
 
     /// Records that the link of `generation` stopped applying the stream.
-    pub(super) fn note_halt(&self, generation: u64, halt: Halt) {
-        let mut roles = self.roles.lock();
-        if roles.generation != generation {
+    pub(super) fn record_halt(&self, generation: u64, halt: Halt) {
+        let mut role = self.role.lock();
+        if role.generation != generation {
             return;
         }
         if halt.has_diverged {
             // No offset describes the data any more: only a full synchronization can follow.
-            roles.history = History::default();
+            role.history = ReplHistory::default();
             // Readers must be refused before the barrier is released; see `Server::is_stale`.
             self.is_link_up.store(false, Ordering::Relaxed);
         }
-        roles.halt = Some(halt);
+        role.halt = Some(halt);
     }
 
     /// Records that the stream is applied up to `offset`, which clears a halt before it.
-    pub(super) fn note_applied(&self, offset: u64) {
-        self.roles.lock().halt.take_if(|halt| halt.offset < offset);
+    pub(super) fn record_applied(&self, offset: u64) {
+        self.role.lock().halt.take_if(|halt| halt.offset < offset);
     }
 }
 
 impl Server {
     /// Returns why this replica must not be promoted, if there is a reason.
     pub fn promotion_blocker(&self) -> Option<PromotionBlocker> {
-        let roles = self.replication.roles.lock();
-        if roles.is_sync_incomplete {
+        let role = self.replication.role.lock();
+        if role.is_sync_incomplete {
             return Some(PromotionBlocker::IncompleteSync);
         }
-        if roles.primary.is_some() && self.persistence.refuses(Obstacle::Unwritten) {
+        if role.primary.is_some() && self.persistence.is_rejecting(RejectReason::AofWriteFailed) {
             return Some(PromotionBlocker::AofError);
         }
         // With `skip` the operator accepts the loss, even if the primary is gone by now.
         let is_accepted = |halt: &Halt| halt.is_skippable && self.skips_unsupported_commands();
-        roles
-            .halt
+        role.halt
             .as_ref()
             .is_some_and(|halt| !is_accepted(halt))
             .then_some(PromotionBlocker::Halted)
@@ -120,7 +119,7 @@ impl Server {
     /// one, because replication stopped. Such data is neither served nor saved.
     pub fn has_partial_transaction(&self) -> bool {
         let is_accepted = |halt: &Halt| halt.is_skippable && self.skips_unsupported_commands();
-        let roles = self.replication.roles.lock();
+        let roles = self.replication.role.lock();
         roles.halt.as_ref().is_some_and(|halt| halt.has_diverged && !is_accepted(halt))
     }
 
@@ -132,11 +131,13 @@ impl Server {
     /// Returns the error reply for a failover command if this replica must not be promoted.
     pub fn check_promotable(&self) -> Result<(), CommandError> {
         match self.promotion_blocker() {
-            Some(why @ PromotionBlocker::Halted) => Err(CommandError::text(format!(
-                "This replica can't be promoted: {why}. To accept the loss of that command, set \
+            Some(reason @ PromotionBlocker::Halted) => Err(CommandError::text(format!(
+                "This replica can't be promoted: {reason}. To accept the loss of that command, set \
                  replica-on-unsupported-command to skip."
             ))),
-            Some(why) => Err(CommandError::text(format!("This replica can't be promoted: {why}"))),
+            Some(reason) => {
+                Err(CommandError::text(format!("This replica can't be promoted: {reason}")))
+            }
             None => Ok(()),
         }
     }
@@ -162,7 +163,8 @@ impl Server {
     }
 }
 
-/// Tells an option or payload that this server rejects from a conflict with the stored data.
+/// Returns `true` if `error` means that this server rejects an option or payload, as opposed to a
+/// conflict with the stored data.
 fn is_unsupported(error: &str, is_read_only: bool) -> bool {
     use CommandError::{IndexOutOfRange, NoSuchKey, NotFloat, NotInteger, Syntax};
     let is = |known: &CommandError| known.to_string() == error;
@@ -180,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejected_options_and_payloads_are_unsupported_and_data_conflicts_are_not() {
+    fn distinguishes_unsupported_commands_from_data_conflicts() {
         for (error, on_read_only, on_writable) in [
             ("ERR syntax error", true, true),
             ("ERR wrong number of arguments for 'mset' command", true, true),

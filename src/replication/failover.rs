@@ -1,43 +1,44 @@
-//! FAILOVER: a primary hands its role to one of its replicas, and follows it.
+//! FAILOVER: a primary hands its role to one of its replicas and then replicates it.
 //!
-//! Writes are held back until the replica has everything; then it is told to lead by the one who asks it for its
-//! log. Nothing that was acknowledged is lost.
+//! Writes are paused until the replica has the whole log. The old primary then connects to it and
+//! requests its promotion with PSYNC FAILOVER. No acknowledged write is lost, unless FORCE is
+//! given.
 
 use std::sync::Arc;
 
 use super::{Replica, ReplicaState, Replication};
-use crate::oplog::Record;
-use crate::server::{PauseFor, PauseKind, Server};
+use crate::oplog::PendingWrites;
+use crate::server::{PauseKind, PausePurpose, Server};
 
-/// How far a failover is.
+/// The state of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailoverState {
-    /// Writes are held back; a replica has yet to apply the last ones.
+    /// Writes are paused until a replica has caught up.
     WaitingForSync,
-    /// The replica is asked to lead.
+    /// The replica is being asked to become the primary.
     InProgress,
 }
 
-/// What FAILOVER asks for.
+/// The arguments and state of a FAILOVER command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failover {
-    /// The replica that is to lead; `None`: the first that has everything.
+    /// The replica to promote. `None` selects the first one that catches up.
     pub target: Option<(String, u16)>,
-    /// Unix milliseconds after which it is given up, or done all the same if it `is_forced`.
+    /// The time by `monotonic_ms` at which the failover is aborted, or forced if `is_forced` is set.
     pub deadline_ms: Option<u64>,
     pub is_forced: bool,
     pub state: FailoverState,
 }
 
-/// Why a failover does not begin.
+/// The reason that a failover cannot be started or aborted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FailoverError {
     #[error("FAILOVER already in progress.")]
-    UnderWay,
+    InProgress,
     #[error("FAILOVER requires connected replicas.")]
     NoReplicas,
     #[error("FAILOVER with force option requires both a timeout and target HOST and IP.")]
-    ForceAlone,
+    ForceNeedsTargetAndTimeout,
     #[error("FAILOVER target HOST and PORT is not a replica.")]
     NoSuchReplica,
     #[error("FAILOVER target replica is not online.")]
@@ -45,11 +46,11 @@ pub enum FailoverError {
     #[error("FAILOVER is not valid when server is a replica.")]
     IsReplica,
     #[error("No failover in progress.")]
-    None,
+    NotInProgress,
 }
 
 impl Replication {
-    /// As INFO calls it.
+    /// Returns the failover state that INFO reports.
     pub fn failover_state(&self) -> &'static str {
         match self.failover.lock().as_ref().map(|failover| failover.state) {
             None => "no-failover",
@@ -58,12 +59,12 @@ impl Replication {
         }
     }
 
-    /// Whether the role of the primary is being handed over.
+    /// Returns `true` while a failover is running.
     pub fn is_failing_over(&self) -> bool {
         self.failover.lock().is_some()
     }
 
-    /// Whether our next primary is to be told that it leads now.
+    /// Returns `true` if the next PSYNC must include the FAILOVER option.
     pub fn is_handing_over(&self) -> bool {
         let failover = self.failover.lock();
         failover.as_ref().is_some_and(|failover| failover.state == FailoverState::InProgress)
@@ -71,12 +72,12 @@ impl Replication {
 }
 
 impl Server {
-    /// Begins to hand the role of the primary over.
-    pub fn begin_failover(&self, failover: Failover) -> Result<(), FailoverError> {
+    /// Starts a failover and pauses writes.
+    pub fn start_failover(&self, failover: Failover) -> Result<(), FailoverError> {
         let replication = &self.replication;
         let mut current = replication.failover.lock();
         if current.is_some() {
-            return Err(FailoverError::UnderWay);
+            return Err(FailoverError::InProgress);
         }
         if replication.is_replica() {
             return Err(FailoverError::IsReplica);
@@ -86,108 +87,121 @@ impl Server {
             return Err(FailoverError::NoReplicas);
         }
         if failover.is_forced && (failover.target.is_none() || failover.deadline_ms.is_none()) {
-            return Err(FailoverError::ForceAlone);
+            return Err(FailoverError::ForceNeedsTargetAndTimeout);
         }
         if let Some(target) = &failover.target {
-            let replica = replicas.iter().find(|replica| is_at(replica, target));
+            let replica = replicas.iter().find(|replica| has_address(replica, target));
             let replica = replica.ok_or(FailoverError::NoSuchReplica)?;
             if replica.state() != ReplicaState::Online {
                 return Err(FailoverError::NotOnline);
             }
         }
-        tracing::info!("FAILOVER requested to {}.", shown(failover.target.as_ref()));
-        self.pause.hold_for(PauseFor::Failover, PauseKind::Write);
-        replication.be_silent(true);
-        replication.ask_how_far();
+        tracing::info!("FAILOVER requested to {}.", describe_target(failover.target.as_ref()));
+        self.pause.set(PausePurpose::Failover, PauseKind::Write);
+        replication.set_suppresses_pings(true);
+        replication.request_acks();
         *current = Some(failover);
         Ok(())
     }
 
-    /// The new primary leads, and feeds us.
-    pub(super) fn end_failover(&self) {
+    /// Completes a running failover. Called when the new primary has accepted PSYNC.
+    pub(super) fn complete_failover(&self) {
         if self.replication.failover.lock().take().is_some() {
             tracing::info!("Failover completed.");
-            self.replication.be_silent(false);
-            self.end_waits();
-            self.end_pause(PauseFor::Failover);
+            self.replication.set_suppresses_pings(false);
+            self.unblock_clients_after_demotion();
+            self.end_pause(PausePurpose::Failover);
         }
     }
 
-    /// The replica that can lead now, if one is to.
-    pub(super) fn successor(&self, now_ms: u64) -> Successor {
+    /// Decides the next step of a failover that is waiting for a replica.
+    pub(super) fn failover_decision(&self, now_ms: u64) -> FailoverDecision {
         let failover = self.replication.failover.lock();
-        let Some(failover) = failover.as_ref() else { return Successor::NotYet };
+        let Some(failover) = failover.as_ref() else { return FailoverDecision::Wait };
         if failover.state == FailoverState::InProgress {
-            return Successor::NotYet;
+            return FailoverDecision::Wait;
         }
         let end = self.oplog.end();
-        let is_meant = |replica: &&Arc<Replica>| match &failover.target {
-            Some(target) => is_at(replica, target),
+        let is_candidate = |replica: &&Arc<Replica>| match &failover.target {
+            Some(target) => has_address(replica, target),
             None => true,
         };
         let replicas = self.replication.replicas();
-        let has_all = |replica: &&Arc<Replica>| {
+        let is_caught_up = |replica: &&Arc<Replica>| {
             replica.state() == ReplicaState::Online && replica.acked() >= end
         };
-        let place = |replica: &Arc<Replica>| (replica.ip.clone(), replica.port);
-        if let Some(replica) = replicas.iter().filter(is_meant).find(has_all) {
-            return Successor::Ready(place(replica));
+        let address = |replica: &Arc<Replica>| (replica.ip.clone(), replica.port);
+        if let Some(replica) = replicas.iter().filter(is_candidate).find(is_caught_up) {
+            return FailoverDecision::Ready(address(replica));
         }
-        let is_late = failover.deadline_ms.is_some_and(|deadline| now_ms >= deadline);
-        match (is_late, &failover.target) {
-            (true, Some(target)) if failover.is_forced => Successor::Forced(target.clone()),
-            (true, _) => Successor::TooLate,
-            (false, _) => Successor::NotYet,
+        let has_timed_out = failover.deadline_ms.is_some_and(|deadline| now_ms >= deadline);
+        match (has_timed_out, &failover.target) {
+            (true, Some(target)) if failover.is_forced => FailoverDecision::Forced(target.clone()),
+            (true, _) => FailoverDecision::TimedOut,
+            (false, _) => FailoverDecision::Wait,
         }
     }
 }
 
 impl Server {
-    /// Gives a failover up. Every shard is held.
-    pub fn abort_failover(&self, log: &mut Record, why: &str) -> Result<(), FailoverError> {
-        let failover = self.replication.failover.lock().take().ok_or(FailoverError::None)?;
-        tracing::info!("FAILOVER to {} aborted: {why}", shown(failover.target.as_ref()));
+    /// Aborts the failover and resumes as primary. The caller holds the global barrier.
+    pub fn abort_failover(
+        &self,
+        log: &mut PendingWrites,
+        reason: &str,
+    ) -> Result<(), FailoverError> {
+        let failover =
+            self.replication.failover.lock().take().ok_or(FailoverError::NotInProgress)?;
+        tracing::info!(
+            "FAILOVER to {} aborted: {reason}",
+            describe_target(failover.target.as_ref())
+        );
         if failover.state == FailoverState::InProgress {
-            self.lead(log);
+            self.become_primary(log);
         }
-        self.replication.be_silent(false);
-        self.end_pause(PauseFor::Failover);
+        self.replication.set_suppresses_pings(false);
+        self.end_pause(PausePurpose::Failover);
         Ok(())
     }
 
-    /// Follows the replica that is to lead from now on. Every shard is held.
-    pub(super) fn hand_over(&self, log: &mut Record, (host, port): (String, u16), is_synced: bool) {
+    /// Starts to replicate the failover target. The caller holds the global barrier.
+    pub(super) fn fail_over_to(
+        &self,
+        log: &mut PendingWrites,
+        (host, port): (String, u16),
+        is_synced: bool,
+    ) {
         match self.replication.failover.lock().as_mut() {
             Some(failover) => {
                 failover.state = FailoverState::InProgress;
                 failover.target = Some((host.clone(), port));
             }
-            // Given up meanwhile.
+            // The failover was aborted in the meantime.
             None => return,
         }
         match is_synced {
             true => tracing::info!("Failover target is synced, failing over to {host}:{port}."),
-            // Tools look for the end of this line.
+            // External tools match on the end of this line.
             false => tracing::info!("Failover to {host}:{port} time out exceeded, failing over."),
         }
-        self.follow(log, host, port);
+        self.become_replica(log, host, port);
     }
 }
 
-/// Who can take over.
-pub(super) enum Successor {
+/// The next step of a failover.
+pub(super) enum FailoverDecision {
     Ready((String, u16)),
-    /// It does not have everything, but the time is up.
+    /// The target has not caught up, but the timeout has expired and FORCE was given.
     Forced((String, u16)),
-    NotYet,
-    TooLate,
+    Wait,
+    TimedOut,
 }
 
-/// How the log names whom a failover is to.
-fn shown(target: Option<&(String, u16)>) -> String {
+/// Formats the failover target for the server log.
+fn describe_target(target: Option<&(String, u16)>) -> String {
     target.map_or_else(|| "any replica".to_owned(), |(host, port)| format!("{host}:{port}"))
 }
 
-fn is_at(replica: &Replica, (host, port): &(String, u16)) -> bool {
+fn has_address(replica: &Replica, (host, port): &(String, u16)) -> bool {
     replica.port == *port && replica.ip.eq_ignore_ascii_case(host)
 }

@@ -1,4 +1,5 @@
-//! A replica of ours: the log, from where the replica is; before it a snapshot, if it has too little.
+//! The primary's side of a replication link: handles PSYNC, sends a snapshot if needed, and streams
+//! the log.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -12,75 +13,75 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use super::apply::with_all_held;
-use super::line::{Ended, Line, Shown};
-use super::snapshots::{SnapshotKind, Snapshots, StartedSnapshot};
+use super::apply::run_exclusive_async;
+use super::direct_feed::{DirectFeed, FeedClosed, FeedRegistration};
+use super::snapshots::{SnapshotKind, SnapshotScheduler, StartedSnapshot};
 use super::transfer::{TransferError, TransferReader};
-use super::{FeedRequest, NewReplica, ReplId, Replica, ReplicaHello, ReplicaState};
+use super::{NewReplica, ReplId, Replica, ReplicaHandshake, ReplicaState, SyncRequest};
 use crate::net::Stream;
 use crate::oplog::Reader;
-use crate::protocol::{Args, Limits, Progress, parse_request, parse_u64};
+use crate::protocol::{Args, ParseStatus, RequestLimits, parse_request, parse_u64};
 use crate::rdb::Format;
 use crate::server::Server;
 use crate::session::Message;
-use crate::sys::{steady_ms, unix_ms};
+use crate::sys::{monotonic_ms, unix_ms};
 
-/// What is sent at a time.
-const PART_BYTES: usize = 256 * 1024;
+/// The number of log bytes that are read per iteration.
+const SEND_CHUNK_BYTES: usize = 256 * 1024;
 
-/// Who waits for a snapshot hears something this often.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+/// The interval between the newlines sent to a replica that is waiting for a snapshot.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Starts to feed a connection, and shows it among the replicas for as long as that lasts.
-pub(super) fn begin(
+/// Spawns the task for a replica's connection. The replica is registered until that task ends.
+pub(super) fn spawn(
     server: &Arc<Server>,
-    snapshots: &Arc<Snapshots>,
+    snapshots: &Arc<SnapshotScheduler>,
     new: NewReplica,
 ) -> (Arc<Replica>, JoinHandle<()>) {
-    let NewReplica { socket, info, hello, request } = new;
-    let ip = hello.ip.clone().unwrap_or_else(|| {
+    let NewReplica { socket, info, handshake, request } = new;
+    let ip = handshake.ip.clone().unwrap_or_else(|| {
         let host = info.addr.rsplit_once(':').map_or("", |(host, _)| host);
         host.trim_matches(['[', ']']).to_owned()
     });
     // Tools announce no port.
-    if hello.port != 0 && hello.format() == Format::Redis10 {
-        server.replication.has_fed_redis_7.store(true, Ordering::Relaxed);
+    if handshake.port != 0 && handshake.format() == Format::Redis10 {
+        server.replication.has_seen_redis_7_replica.store(true, Ordering::Relaxed);
     }
-    let now_ms = steady_ms();
+    let now_ms = monotonic_ms();
     let replica = Arc::new(Replica {
         info,
         ip,
-        port: hello.port,
-        node: hello.node,
-        state: AtomicU8::new(ReplicaState::WaitsForSnapshot as u8),
+        port: handshake.port,
+        node: handshake.node,
+        state: AtomicU8::new(ReplicaState::WaitSnapshotStart as u8),
         acked: AtomicU64::new(0),
-        acked_file: AtomicU64::new(0),
+        acked_fsync: AtomicU64::new(0),
         acked_ms: AtomicU64::new(now_ms),
         write_started_ms: AtomicU64::new(0),
         is_loading: AtomicBool::new(false),
         retains_log: AtomicBool::new(false),
         sent: AtomicU64::new(0),
-        acknowledges: request != FeedRequest::Everything,
-        is_hopeless: AtomicBool::new(false),
+        sends_acks: request != SyncRequest::Sync,
+        exceeded_buffer_limit: AtomicBool::new(false),
         task: OnceLock::new(),
     });
     server.replication.replicas.lock().push(replica.clone());
-    let presence = Presence { server: server.clone(), replica: replica.clone() };
-    let feed = Feed {
+    let registration = ReplicaRegistration { server: server.clone(), replica: replica.clone() };
+    let feed = ReplicaFeed {
         server: server.clone(),
         snapshots: snapshots.clone(),
         replica: replica.clone(),
-        hello,
-        socket: socket.plain().map(Arc::new),
-        full_sync: Mutex::new(FullSync::NotStarted),
+        handshake,
+        socket: socket.try_clone_plaintext().map(Arc::new),
+        full_sync: Mutex::new(FullSyncState::NotStarted),
     };
     let task = tokio::spawn(async move {
         let name = format!("{}:{}", feed.replica.ip, feed.replica.port);
-        let ended = match Stream::from_socket(socket) {
-            Ok(socket) => feed.run(socket, request, presence).await,
+        let result = match Stream::from_socket(socket) {
+            Ok(socket) => feed.run(socket, request, registration).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::warn!("Connection with replica {name} lost: {error}");
         }
     });
@@ -88,45 +89,45 @@ pub(super) fn begin(
     (replica, task)
 }
 
-/// Shows a replica to others until its link ends, however that happens.
-struct Presence {
+/// Unregisters a replica when its task ends or is aborted.
+struct ReplicaRegistration {
     server: Arc<Server>,
     replica: Arc<Replica>,
 }
 
-impl Drop for Presence {
+impl Drop for ReplicaRegistration {
     fn drop(&mut self) {
         let Self { server, replica } = self;
         let replication = &server.replication;
-        // Who keeps everything on the disk anyway also keeps what the replica lacks if it soon comes back.
+        // A server with an AOF also retains the log for the replica, in case it reconnects soon.
         if server.persistence.aof.is_on()
             && replica.state() == ReplicaState::Online
-            && !replica.is_hopeless.load(Ordering::Relaxed)
-            && let Ok(lacking) = server.oplog.read_from(replica.acked(), || {})
+            && !replica.exceeded_buffer_limit.load(Ordering::Relaxed)
+            && let Ok(reader) = server.oplog.read_from(replica.acked(), || {})
         {
-            replication.lost.lock().push((lacking, steady_ms()));
+            replication.disconnected_readers.lock().push((reader, monotonic_ms()));
         }
-        // Whoever finds it gone from INFO finds the memory free, too, that was kept for it.
+        // Trim first, so that the replica's memory is free by the time it disappears from INFO.
         server.trim_log();
         replication.replicas.lock().retain(|other| !Arc::ptr_eq(other, replica));
-        replication.count_good_replicas(&server.config);
+        replication.refresh_good_replicas(&server.config);
         server.clients.remove(&replica.info);
     }
 }
 
-struct Feed {
+struct ReplicaFeed {
     server: Arc<Server>,
-    snapshots: Arc<Snapshots>,
+    snapshots: Arc<SnapshotScheduler>,
     replica: Arc<Replica>,
-    hello: ReplicaHello,
-    /// Where cores may write to.
+    handshake: ReplicaHandshake,
+    /// The socket for direct writes by workers. `None` with TLS.
     socket: Option<Arc<OwnedFd>>,
-    full_sync: Mutex<FullSync>,
+    full_sync: Mutex<FullSyncState>,
 }
 
 /// The state of a link's full sync. When the link ends, it decides about the backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FullSync {
+enum FullSyncState {
     NotStarted,
     /// The replica has not acknowledged the snapshot yet.
     Started,
@@ -135,54 +136,67 @@ enum FullSync {
     Succeeded,
 }
 
-impl Drop for Feed {
+impl Drop for ReplicaFeed {
     fn drop(&mut self) {
         let Replica { ip, port, info, .. } = &*self.replica;
         let (failures, address) = (&self.snapshots.failures, (ip.clone(), *port));
         match *self.full_sync.get_mut() {
-            FullSync::NotStarted => {}
-            // Tools announce no port, so one that gives up cannot be told from the next.
-            FullSync::Started if *port == 0 || info.killed.load(Ordering::Relaxed) => {}
-            FullSync::Started | FullSync::Failed => failures.record(address, steady_ms()),
-            FullSync::Succeeded => failures.reset(&address),
+            FullSyncState::NotStarted => {}
+            // Tools announce no port, so one that disconnects cannot be distinguished from the
+            // next.
+            FullSyncState::Started if *port == 0 || info.killed.load(Ordering::Relaxed) => {}
+            FullSyncState::Started | FullSyncState::Failed => {
+                failures.record(address, monotonic_ms())
+            }
+            FullSyncState::Succeeded => failures.reset(&address),
         }
     }
 }
 
-/// A place in the log, with the name under which the replica knows it.
-struct Place {
+/// A log reader, with the replication ID that the replica was sent.
+struct LogCursor {
     id: ReplId,
     reader: Reader,
 }
 
-impl Feed {
-    async fn run(self, socket: Stream, request: FeedRequest, presence: Presence) -> io::Result<()> {
-        let (mut from, mut to) = tokio::io::split(socket);
-        // Goes before the socket does: whoever sees the link closed finds no replica in INFO any more.
-        let _presence = presence;
+impl ReplicaFeed {
+    async fn run(
+        self,
+        socket: Stream,
+        request: SyncRequest,
+        registration: ReplicaRegistration,
+    ) -> io::Result<()> {
+        let (mut read_half, mut write_half) = tokio::io::split(socket);
+        // Dropped before the socket, so that INFO never lists a replica whose link is closed.
+        let _registration = registration;
         let acked = Arc::new(Notify::new());
         tokio::select! {
-            ended = self.listen(&mut from, &acked) => ended,
-            ended = self.talk(&mut to, request, &acked) => ended,
+            result = self.read_loop(&mut read_half, &acked) => result,
+            result = self.write_loop(&mut write_half, request, &acked) => result,
         }
     }
 
-    /// Hears how far the replica is, until it hangs up.
-    async fn listen(&self, mut from: impl AsyncRead + Unpin, acked: &Notify) -> io::Result<()> {
-        let limits = Limits { bulk_bytes_max: 64 * 1024, authenticated: false };
+    /// Reads acknowledgements until the replica disconnects.
+    async fn read_loop(
+        &self,
+        mut read_half: impl AsyncRead + Unpin,
+        acked: &Notify,
+    ) -> io::Result<()> {
+        let limits = RequestLimits { bulk_bytes_max: 64 * 1024, authenticated: false };
         let mut bytes = Vec::new();
         loop {
-            if from.read_buf(&mut bytes).await? == 0 {
+            if read_half.read_buf(&mut bytes).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            // Also an empty line, which it sends while it loads a snapshot.
-            self.replica.acked_ms.store(steady_ms(), Ordering::Relaxed);
+            // Any input counts, including the newlines that a replica sends while it loads a
+            // snapshot.
+            self.replica.acked_ms.store(monotonic_ms(), Ordering::Relaxed);
             let (mut at, mut spans) = (0, Vec::new());
             loop {
                 spans.clear();
                 match parse_request(&mut bytes, &mut at, &mut spans, limits, &mut None) {
-                    Ok(Progress::Request) => self.hear(&Args::new(&bytes, &spans), acked),
-                    Ok(Progress::Incomplete) => break,
+                    Ok(ParseStatus::Request) => self.handle_ack(&Args::new(&bytes, &spans), acked),
+                    Ok(ParseStatus::Incomplete) => break,
                     Err(error) => return Err(io::Error::other(error)),
                 }
             }
@@ -190,8 +204,8 @@ impl Feed {
         }
     }
 
-    /// REPLCONF ACK with the offset that it has applied, and FACK with the one in its file.
-    fn hear(&self, args: &Args<'_>, acked: &Notify) {
+    /// Handles REPLCONF ACK with the applied offset, and its FACK option with the fsynced offset.
+    fn handle_ack(&self, args: &Args<'_>, acked: &Notify) {
         if args.len() < 3 || !args.is(0, "replconf") {
             return;
         }
@@ -200,140 +214,161 @@ impl Feed {
         let replica = &self.replica;
         replica.acked.fetch_max(offset, Ordering::AcqRel);
         if let Some(offset) = number(4).filter(|_| args.is(3, "fack")) {
-            replica.acked_file.fetch_max(offset, Ordering::AcqRel);
+            replica.acked_fsync.fetch_max(offset, Ordering::AcqRel);
         }
         replica.info.last_active_ms.store(unix_ms(), Ordering::Relaxed);
-        self.note_synced();
+        self.mark_synced();
         acked.notify_one();
-        self.server.replication.heard.notify_waiters();
-        self.server.post_to(self.server.reach.look_again(), || Message::Reached);
+        self.server.replication.ack_notify.notify_waiters();
+        self.server.post_to(self.server.durable_offset.take_waiters(), || Message::LogAdvanced);
     }
 
-    fn note_synced(&self) {
+    fn mark_synced(&self) {
         let mut full_sync = self.full_sync.lock();
-        if *full_sync == FullSync::Started {
-            *full_sync = FullSync::Succeeded;
+        if *full_sync == FullSyncState::Started {
+            *full_sync = FullSyncState::Succeeded;
         }
     }
 
     /// From now on the replica has to send something within every `repl-timeout`.
-    fn note_loading(&self) {
-        self.replica.acked_ms.store(steady_ms(), Ordering::Relaxed);
+    fn mark_loading(&self) {
+        self.replica.acked_ms.store(monotonic_ms(), Ordering::Relaxed);
         self.replica.is_loading.store(true, Ordering::Relaxed);
     }
 
-    /// Sends bytes, and notes whenever the replica takes some.
-    async fn send(&self, to: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
+    /// Writes `bytes`, and records when each write starts so that a stalled replica is detected.
+    async fn send(
+        &self,
+        write_half: &mut (impl AsyncWrite + Unpin),
+        mut bytes: &[u8],
+    ) -> io::Result<()> {
         while !bytes.is_empty() {
-            self.replica.write_started_ms.store(steady_ms().max(1), Ordering::Relaxed);
-            let len = to.write(bytes).await?;
+            self.replica.write_started_ms.store(monotonic_ms().max(1), Ordering::Relaxed);
+            let len = write_half.write(bytes).await?;
             self.replica.write_started_ms.store(0, Ordering::Relaxed);
             if len == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             bytes = &bytes[len..];
-            self.replica.note_taken(&self.server, len as u64);
+            self.replica.record_bytes_sent(&self.server, len as u64);
         }
         Ok(())
     }
 
-    async fn talk(
+    async fn write_loop(
         &self,
-        mut to: impl AsyncWrite + Unpin,
-        request: FeedRequest,
+        mut write_half: impl AsyncWrite + Unpin,
+        request: SyncRequest,
         acked: &Notify,
     ) -> io::Result<()> {
-        if let FeedRequest::From { id, is_to_lead: true, .. } = &request {
-            self.lead(id.clone()).await?;
+        if let SyncRequest::Psync { id, is_failover: true, .. } = &request {
+            self.accept_failover(id.clone()).await?;
         }
         let notify = Arc::new(Notify::new());
-        if let Some(filter) = self.hello.filter {
-            let place = self.begin_log(&notify).await?;
-            let (id, offset) = (place.id, place.reader.position());
-            let place = (!self.hello.rdb_only).then_some(place);
-            if place.is_some() {
+        if let Some(filter) = self.handshake.filter {
+            let cursor = self.open_log_cursor(&notify).await?;
+            let (id, offset) = (cursor.id, cursor.reader.position());
+            let cursor = (!self.handshake.rdb_only).then_some(cursor);
+            if cursor.is_some() {
                 self.replica.retain_log_from(offset);
             }
-            self.note_loading();
+            self.mark_loading();
             let at = (&id, offset);
-            super::filtered::send(&self.server, &self.hello, filter, &request, at, &mut to).await?;
+            super::filtered::send(
+                &self.server,
+                &self.handshake,
+                filter,
+                &request,
+                at,
+                &mut write_half,
+            )
+            .await?;
             // A client that wants only the snapshot closes the connection itself.
-            let Some(place) = place else { return std::future::pending().await };
-            if self.hello.takes_eof {
+            let Some(cursor) = cursor else { return std::future::pending().await };
+            if self.handshake.supports_eof {
                 acked.notified().await;
             }
-            return self.send_log(to, place, &notify).await;
+            return self.send_log(write_half, cursor, &notify).await;
         }
-        let place = match self.goes_on(&request, &notify) {
-            Some(place) => {
-                self.server.replication.counts.partial_syncs.fetch_add(1, Ordering::Relaxed);
+        let cursor = match self.try_partial_resync(&request, &notify) {
+            Some(cursor) => {
+                self.server.replication.stats.partial_syncs.fetch_add(1, Ordering::Relaxed);
                 tracing::info!(
                     "Partial resynchronization request from {}:{} accepted. Sending {} bytes of backlog \
                      starting from offset {}.",
                     self.replica.ip,
                     self.replica.port,
-                    place.reader.end().saturating_sub(place.reader.position()),
-                    place.reader.position() + 1
+                    cursor.reader.end().saturating_sub(cursor.reader.position()),
+                    cursor.reader.position() + 1
                 );
-                let answer = match self.hello.takes_psync2 {
-                    true => format!("+CONTINUE {}\r\n", place.id),
+                let reply = match self.handshake.supports_psync2 {
+                    true => format!("+CONTINUE {}\r\n", cursor.id),
                     false => "+CONTINUE\r\n".to_owned(),
                 };
-                self.send(&mut to, answer.as_bytes()).await?;
-                (!self.hello.rdb_only).then_some(place)
+                self.send(&mut write_half, reply.as_bytes()).await?;
+                (!self.handshake.rdb_only).then_some(cursor)
             }
-            None => self.send_snapshot(&mut to, &request, &notify, acked).await?,
+            None => self.send_snapshot(&mut write_half, &request, &notify, acked).await?,
         };
-        let Some(place) = place else {
+        let Some(cursor) = cursor else {
             // A client that wants only the snapshot closes the connection itself.
-            self.note_loading();
+            self.mark_loading();
             return std::future::pending().await;
         };
-        self.send_log(to, place, &notify).await
+        self.send_log(write_half, cursor, &notify).await
     }
 
-    /// The log from this moment on.
-    async fn begin_log(&self, notify: &Arc<Notify>) -> io::Result<Place> {
+    /// Returns a cursor at the current end of the log.
+    async fn open_log_cursor(&self, notify: &Arc<Notify>) -> io::Result<LogCursor> {
         let notify = notify.clone();
-        let begun = with_all_held(&self.server, move |core| {
-            let server = core.server.clone();
-            let (id, offset, _) = server.begin_feeding(&mut core.effects.log);
-            server.oplog.read_from(offset, caller(&notify)).ok().map(|reader| Place { id, reader })
+        let cursor = run_exclusive_async(&self.server, move |executor| {
+            let server = executor.server.clone();
+            let (id, offset, _) = server.start_backlog(&mut executor.effects.log);
+            server
+                .oplog
+                .read_from(offset, waker_for(&notify))
+                .ok()
+                .map(|reader| LogCursor { id, reader })
         });
-        let begun = begun.await.flatten();
-        begun.ok_or_else(|| io::Error::other("the log has been cut off"))
+        let cursor = cursor.await.flatten();
+        cursor.ok_or_else(|| io::Error::other("the log offset is no longer available"))
     }
 
-    /// Our primary hands its role over, if it is ours: it names the history that we are in.
-    async fn lead(&self, id: Vec<u8>) -> io::Result<()> {
-        let led = with_all_held(&self.server, move |core| {
-            let server = core.server.clone();
-            let is_ours = server.replication.history().covers(&id, server.oplog.end());
-            let may_lead = is_ours && server.promotion_blocker().is_none();
-            // It may ask once more, since it has not heard that we do.
-            !server.replication.is_replica() || may_lead && server.lead(&mut core.effects.log)
+    /// Handles PSYNC FAILOVER: promotes this server if `id` matches its history.
+    async fn accept_failover(&self, id: Vec<u8>) -> io::Result<()> {
+        let is_primary = run_exclusive_async(&self.server, move |executor| {
+            let server = executor.server.clone();
+            let is_same_history = server.replication.history().covers(&id, server.oplog.end());
+            let may_promote = is_same_history && server.promotion_blocker().is_none();
+            // The old primary may retry because it missed the reply, so an existing primary accepts
+            // too.
+            !server.replication.is_replica()
+                || may_promote && server.become_primary(&mut executor.effects.log)
         });
-        match led.await {
+        match is_primary.await {
             Some(true) => Ok(()),
             _ => Err(io::Error::other("PSYNC FAILOVER replid must match my replid.")),
         }
     }
 
-    /// The log from where the replica is, if it is in the same history and not too far behind.
-    fn goes_on(&self, request: &FeedRequest, notify: &Arc<Notify>) -> Option<Place> {
-        let FeedRequest::From { id, offset, .. } = request else { return None };
+    /// Returns a cursor at the replica's offset, if the history matches and the backlog still
+    /// covers it.
+    fn try_partial_resync(&self, request: &SyncRequest, notify: &Arc<Notify>) -> Option<LogCursor> {
+        let SyncRequest::Psync { id, offset, .. } = request else { return None };
         let server = &self.server;
-        // What has been written since the last time may have moved the backlog on.
-        let kept = server.config.repl_backlog_size.get() as u64;
-        server.accounting.count(|| server.oplog.trim(kept.max(server.aof_lag_bytes())));
-        // It names the byte that it wants next, counted from 1.
+        // Writes since the last trim may have moved the start of the backlog.
+        let backlog_bytes = server.config.repl_backlog_size.get() as u64;
+        server
+            .accounting
+            .account_free(|| server.oplog.trim(backlog_bytes.max(server.aof_lag_bytes())));
+        // PSYNC gives the 1-based offset of the next byte that the replica needs.
         let position = u64::try_from(*offset).ok().and_then(|offset| offset.checked_sub(1));
         let found = position.and_then(|position| {
-            let read = || server.oplog.read_from(position, caller(notify)).ok();
-            server.replication.read_on(id, position, read)
+            let read = || server.oplog.read_from(position, waker_for(notify)).ok();
+            server.replication.try_partial_resync(id, position, read)
         });
         if found.is_none() && id != b"?" {
-            server.replication.counts.partial_refusals.fetch_add(1, Ordering::Relaxed);
+            server.replication.stats.partial_sync_errors.fetch_add(1, Ordering::Relaxed);
             tracing::info!(
                 "Partial resynchronization not accepted: replica {}:{} asked for {} from offset {offset}",
                 self.replica.ip,
@@ -341,87 +376,87 @@ impl Feed {
                 String::from_utf8_lossy(id)
             );
         }
-        found.map(|(id, reader)| Place { id, reader })
+        found.map(|(id, reader)| LogCursor { id, reader })
     }
 
     /// Performs a full sync. Returns the log from the snapshot point on, if the replica wants it.
     async fn send_snapshot(
         &self,
-        to: &mut (impl AsyncWrite + Unpin),
-        request: &FeedRequest,
+        write_half: &mut (impl AsyncWrite + Unpin),
+        request: &SyncRequest,
         notify: &Arc<Notify>,
         acked: &Notify,
-    ) -> io::Result<Option<Place>> {
+    ) -> io::Result<Option<LogCursor>> {
         let (server, replica) = (&self.server, &self.replica);
-        server.replication.counts.full_syncs.fetch_add(1, Ordering::Relaxed);
+        server.replication.stats.full_syncs.fetch_add(1, Ordering::Relaxed);
         tracing::info!("Full resync requested by replica {}:{}", replica.ip, replica.port);
-        let is_diskless = self.hello.takes_eof && server.config.repl_diskless_sync.get();
+        let is_diskless = self.handshake.supports_eof && server.config.repl_diskless_sync.get();
         let StartedSnapshot { id, offset, mut data, log } =
-            self.await_snapshot(to, is_diskless, notify).await?;
-        *self.full_sync.lock() = FullSync::Started;
-        if matches!(request, FeedRequest::From { .. }) {
-            self.send(to, format!("+FULLRESYNC {id} {offset}\r\n").as_bytes()).await?;
+            self.wait_for_snapshot(write_half, is_diskless, notify).await?;
+        *self.full_sync.lock() = FullSyncState::Started;
+        if matches!(request, SyncRequest::Psync { .. }) {
+            self.send(write_half, format!("+FULLRESYNC {id} {offset}\r\n").as_bytes()).await?;
         }
-        replica.set_state(ReplicaState::TakesSnapshot);
-        let mark = random_mark();
+        replica.set_state(ReplicaState::WaitSnapshotEnd);
+        let eof_marker = random_eof_marker();
         if is_diskless {
-            self.send(to, format!("$EOF:{mark}\r\n").as_bytes()).await?;
+            self.send(write_half, format!("$EOF:{eof_marker}\r\n").as_bytes()).await?;
         } else {
-            let len = self.keep_alive(to, data.total_len()).await?;
+            let len = self.keep_alive(write_half, data.total_len()).await?;
             let len = len.map_err(|error| self.transfer_failed(error))?;
-            replica.set_state(ReplicaState::TakesFile);
-            self.send(to, format!("${len}\r\n").as_bytes()).await?;
+            replica.set_state(ReplicaState::SendBulk);
+            self.send(write_half, format!("${len}\r\n").as_bytes()).await?;
         }
-        self.send_snapshot_data(to, data, log.as_ref()).await?;
+        self.send_snapshot_data(write_half, data, log.as_ref()).await?;
         if is_diskless {
-            self.send(to, mark.as_bytes()).await?;
+            self.send(write_half, eof_marker.as_bytes()).await?;
         }
-        if log.is_none() || !replica.acknowledges {
-            self.note_synced();
+        if log.is_none() || !replica.sends_acks {
+            self.mark_synced();
         }
-        // The replica looks for the mark at the end of its input, so nothing may follow it yet.
+        // The replica looks for the marker at the end of its input, so nothing may follow it yet.
         if is_diskless && log.is_some() {
-            self.note_loading();
+            self.mark_loading();
             acked.notified().await;
         }
         tracing::info!("Synchronization with replica {}:{} succeeded", replica.ip, replica.port);
-        Ok(log.map(|reader| Place { id, reader }))
+        Ok(log.map(|reader| LogCursor { id, reader }))
     }
 
-    /// Waits out the backoff of earlier failures, and then for the start of a snapshot.
-    async fn await_snapshot(
+    /// Waits for the backoff after earlier failures, and then for the start of a snapshot.
+    async fn wait_for_snapshot(
         &self,
-        to: &mut (impl AsyncWrite + Unpin),
+        write_half: &mut (impl AsyncWrite + Unpin),
         is_diskless: bool,
         notify: &Arc<Notify>,
     ) -> io::Result<StartedSnapshot> {
         let Replica { ip, port, .. } = &*self.replica;
-        let delay = self.snapshots.failures.remaining_delay(&(ip.clone(), *port), steady_ms());
+        let delay = self.snapshots.failures.remaining_delay(&(ip.clone(), *port), monotonic_ms());
         if !delay.is_zero() {
             let seconds = delay.as_millis().div_ceil(1000);
             tracing::warn!(
                 "Delaying the full sync of replica {ip}:{port} by {seconds} s after repeated failures"
             );
-            self.keep_alive(to, tokio::time::sleep(delay)).await?;
+            self.keep_alive(write_half, tokio::time::sleep(delay)).await?;
         }
-        let formats = self.hello.formats(self.server.rdb_encoder().format);
+        let formats = self.handshake.formats(self.server.rdb_encoder().format);
         let kind = SnapshotKind { formats, is_diskless };
-        let log_notify = (!self.hello.rdb_only).then(|| notify.clone());
+        let log_notify = (!self.handshake.rdb_only).then(|| notify.clone());
         let started = self.snapshots.request(kind, self.replica.clone(), log_notify);
-        let reason = match self.keep_alive(to, started).await? {
+        let reason = match self.keep_alive(write_half, started).await? {
             Ok(Ok(started)) => return Ok(started),
             Ok(Err(reason)) => reason,
             Err(_) => "the server is stopping".to_owned(),
         };
-        *self.full_sync.lock() = FullSync::Failed;
+        *self.full_sync.lock() = FullSyncState::Failed;
         let text = format!("cannot create a snapshot for this replica: {reason}");
-        self.send(to, format!("-ERR {text}\r\n").as_bytes()).await?;
+        self.send(write_half, format!("-ERR {text}\r\n").as_bytes()).await?;
         Err(io::Error::other(text))
     }
 
     async fn send_snapshot_data(
         &self,
-        to: &mut (impl AsyncWrite + Unpin),
+        write_half: &mut (impl AsyncWrite + Unpin),
         mut data: TransferReader,
         log: Option<&Reader>,
     ) -> io::Result<()> {
@@ -434,72 +469,73 @@ impl Feed {
                 return Ok(());
             }
             for part in parts {
-                self.send(to, &part).await?;
+                self.send(write_half, &part).await?;
             }
         }
     }
 
     fn transfer_failed(&self, error: TransferError) -> io::Error {
-        *self.full_sync.lock() = FullSync::Failed;
+        *self.full_sync.lock() = FullSyncState::Failed;
         io::Error::other(error)
     }
 
     /// Waits for `event`, and sends empty lines meanwhile so that the replica does not time out.
     async fn keep_alive<T>(
         &self,
-        to: &mut (impl AsyncWrite + Unpin),
+        write_half: &mut (impl AsyncWrite + Unpin),
         event: impl Future<Output = T>,
     ) -> io::Result<T> {
         let mut event = std::pin::pin!(event);
         loop {
-            match tokio::time::timeout(SIGN_OF_LIFE, &mut event).await {
+            match tokio::time::timeout(KEEPALIVE_INTERVAL, &mut event).await {
                 Ok(output) => return Ok(output),
-                Err(_) => self.send(to, b"\n").await?,
+                Err(_) => self.send(write_half, b"\n").await?,
             }
         }
     }
 
     async fn send_log(
         &self,
-        mut to: impl AsyncWrite + Unpin,
-        Place { id, reader }: Place,
+        mut write_half: impl AsyncWrite + Unpin,
+        LogCursor { id, reader }: LogCursor,
         notify: &Arc<Notify>,
     ) -> io::Result<()> {
         let replica = &self.replica;
         replica.acked.fetch_max(reader.position(), Ordering::AcqRel);
         replica.retain_log_from(reader.position());
         replica.is_loading.store(false, Ordering::Relaxed);
-        replica.acked_ms.store(steady_ms(), Ordering::Relaxed);
+        replica.acked_ms.store(monotonic_ms(), Ordering::Relaxed);
         replica.set_state(ReplicaState::Online);
-        let line = Line::new(replica.clone(), id, reader, self.socket.clone(), notify.clone());
-        let shown = Shown::new(self.server.clone(), line);
+        let direct_feed =
+            DirectFeed::new(replica.clone(), id, reader, self.socket.clone(), notify.clone());
+        let registration = FeedRegistration::new(self.server.clone(), direct_feed);
         loop {
-            let parts = shown.line.take(&self.server, PART_BYTES);
-            let parts = parts.map_err(|Ended(reason)| io::Error::other(reason))?;
+            let parts = registration.feed.read_for_task(&self.server, SEND_CHUNK_BYTES);
+            let parts = parts.map_err(|FeedClosed(reason)| io::Error::other(reason))?;
             if parts.is_empty() {
                 if self.server.is_stopping() {
                     return Ok(());
                 }
-                if shown.line.rest() {
+                if registration.feed.switch_to_direct() {
                     notify.notified().await;
                 }
                 continue;
             }
             for part in parts {
-                self.send(&mut to, &part).await?;
+                self.send(&mut write_half, &part).await?;
                 replica.sent.fetch_add(part.len() as u64, Ordering::Relaxed);
             }
         }
     }
 }
 
-fn caller(notify: &Arc<Notify>) -> impl Fn() + Send + Sync + 'static {
+fn waker_for(notify: &Arc<Notify>) -> impl Fn() + Send + Sync + 'static {
     let notify = notify.clone();
     move || notify.notify_one()
 }
 
-/// What ends a snapshot of unknown length: 40 digits that it holds by no chance.
-pub(super) fn random_mark() -> String {
+/// Returns 40 random hex digits, which mark the end of a snapshot of unknown length.
+pub(super) fn random_eof_marker() -> String {
     let mut rng = rand::rng();
     (0..40).map(|_| char::from_digit(rng.random_range(0..16), 16).unwrap_or('0')).collect()
 }

@@ -1,57 +1,57 @@
-//! Snapshots without keys, for those who want the libraries of functions alone (`redis-cli --functions-rdb`), or only
-//! what is written from then on (`redis-cli --replica`).
+//! Snapshots without keys, for clients that want only the function libraries
+//! (`redis-cli --functions-rdb`) or only the replication stream (`redis-cli --replica`).
 
 use std::io;
 
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::feed::random_mark;
-use super::{FeedRequest, ReplId, ReplicaHello};
+use super::feed::random_eof_marker;
+use super::{ReplId, ReplicaHandshake, SyncRequest};
 use crate::rdb::{Checksum, Encoder};
 use crate::server::Server;
 
-/// What is left of a snapshot.
+/// The contents of a filtered snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Filter {
+pub struct RdbFilter {
     pub has_libraries: bool,
 }
 
-/// Sends such a snapshot as any other.
+/// Sends a filtered snapshot with the normal full sync framing.
 pub(super) async fn send(
     server: &Server,
-    hello: &ReplicaHello,
-    filter: Filter,
-    request: &FeedRequest,
+    handshake: &ReplicaHandshake,
+    filter: RdbFilter,
+    request: &SyncRequest,
     (id, offset): (&ReplId, u64),
-    to: &mut (impl AsyncWrite + Unpin),
+    write_half: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
-    let mut answer = Vec::new();
-    if matches!(request, FeedRequest::From { .. }) {
-        answer.extend_from_slice(format!("+FULLRESYNC {id} {offset}\r\n").as_bytes());
+    let mut reply = Vec::new();
+    if matches!(request, SyncRequest::Psync { .. }) {
+        reply.extend_from_slice(format!("+FULLRESYNC {id} {offset}\r\n").as_bytes());
     }
-    let file = file(server, hello, filter);
-    let mark = if hello.takes_eof { random_mark() } else { String::new() };
-    let head = match hello.takes_eof {
-        true => format!("$EOF:{mark}\r\n"),
-        false => format!("${}\r\n", file.len()),
+    let rdb = encode_rdb(server, handshake, filter);
+    let eof_marker = if handshake.supports_eof { random_eof_marker() } else { String::new() };
+    let header = match handshake.supports_eof {
+        true => format!("$EOF:{eof_marker}\r\n"),
+        false => format!("${}\r\n", rdb.len()),
     };
-    answer.extend_from_slice(head.as_bytes());
-    answer.extend_from_slice(&file);
-    answer.extend_from_slice(mark.as_bytes());
-    to.write_all(&answer).await
+    reply.extend_from_slice(header.as_bytes());
+    reply.extend_from_slice(&rdb);
+    reply.extend_from_slice(eof_marker.as_bytes());
+    write_half.write_all(&reply).await
 }
 
-fn file(server: &Server, hello: &ReplicaHello, filter: Filter) -> Vec<u8> {
+fn encode_rdb(server: &Server, handshake: &ReplicaHandshake, filter: RdbFilter) -> Vec<u8> {
     let compress = server.config.rdbcompression.get();
-    let encoder = Encoder { format: hello.format(), compress };
+    let encoder = Encoder { format: handshake.format(), compress };
     let mut out = Vec::new();
     encoder.header(&mut out);
     if filter.has_libraries {
         let registry = server.scripting.functions.get();
         registry.libraries().for_each(|library| encoder.function(&mut out, &library.code));
     }
-    encoder.end(&mut out);
-    let checksum = Checksum::of(&out);
+    encoder.eof(&mut out);
+    let checksum = Checksum::compute(&out);
     out.extend_from_slice(&checksum.to_le_bytes());
     out
 }

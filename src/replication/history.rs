@@ -1,19 +1,19 @@
-//! Which history a server's data has, and who may go on with it instead of copying everything.
+//! Replication IDs, which decide whether a partial resynchronization is possible.
 //!
-//! A history is a log with a name, the *replication id*. Who follows a primary has the primary's; who stops
-//! following begins a new one, which until then was the old. So a server knows two names: that of its own
-//! history, and one that holds up to an offset.
+//! A *replication ID* identifies a history of writes. A replica uses its primary's ID. A promoted
+//! replica generates a new ID and remembers the old one, which stays valid up to the offset of the
+//! promotion.
 
 use std::fmt;
 
 use rand::Rng;
 
-/// The name of a history: 40 hexadecimal digits.
+/// A replication ID: 40 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ReplId([u8; 40]);
 
 impl ReplId {
-    /// The name of no history.
+    /// The all-zero ID, which identifies no history.
     pub const NONE: Self = Self([b'0'; 40]);
 
     pub fn random() -> Self {
@@ -49,48 +49,48 @@ impl fmt::Debug for ReplId {
     }
 }
 
-/// See the module documentation.
+/// The current and the previous replication ID (`replid` and `replid2` in Redis).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct History {
+pub struct ReplHistory {
     pub id: ReplId,
-    /// The name that the log had before, and up to which offset.
-    pub former: Option<(ReplId, u64)>,
+    /// The previous ID, and the offset up to which it is valid.
+    pub previous: Option<(ReplId, u64)>,
 }
 
-impl Default for History {
+impl Default for ReplHistory {
     fn default() -> Self {
-        Self { id: ReplId::random(), former: None }
+        Self { id: ReplId::random(), previous: None }
     }
 }
 
-impl History {
-    /// A server at `offset` writes from now on what its primary has not written.
+impl ReplHistory {
+    /// Starts a new history at `offset`, after a promotion.
     pub fn branch(&mut self, offset: u64) {
-        self.former = Some((self.id, offset));
+        self.previous = Some((self.id, offset));
         self.id = ReplId::random();
     }
 
-    /// The primary of a server at `offset` goes on under another name.
-    pub fn rename(&mut self, id: ReplId, offset: u64) {
+    /// Switches to the primary's new ID at `offset`.
+    pub fn switch_id(&mut self, id: ReplId, offset: u64) {
         if id != self.id {
-            self.former = Some((std::mem::replace(&mut self.id, id), offset));
+            self.previous = Some((std::mem::replace(&mut self.id, id), offset));
         }
     }
 
-    /// A server leads whose data are as they were at `offset` of the history `id`: before it was restarted.
+    /// Starts a new history for a restarted primary whose data is at `offset` of the history `id`.
     pub fn resume(&mut self, id: ReplId, offset: u64) {
-        *self = Self { id: ReplId::random(), former: Some((id, offset)) };
+        *self = Self { id: ReplId::random(), previous: Some((id, offset)) };
     }
 
-    /// The data were copied from a server of this history.
+    /// Adopts the primary's ID after its data has been copied.
     pub fn adopt(&mut self, id: ReplId) {
-        *self = Self { id, former: None };
+        *self = Self { id, previous: None };
     }
 
-    /// Whether who has read the history `id` up to `offset` has read the same as we have.
+    /// Returns `true` if the history `id` up to `offset` matches this server's history.
     pub fn covers(&self, id: &[u8], offset: u64) -> bool {
         let is = |known: &ReplId| known.as_str().as_bytes().eq_ignore_ascii_case(id);
-        is(&self.id) || self.former.as_ref().is_some_and(|(old, end)| is(old) && offset <= *end)
+        is(&self.id) || self.previous.as_ref().is_some_and(|(old, end)| is(old) && offset <= *end)
     }
 }
 
@@ -99,8 +99,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promoted_replica_feeds_those_who_had_no_more_than_it() {
-        let mut history = History::default();
+    fn previous_id_is_valid_up_to_the_promotion_offset() {
+        let mut history = ReplHistory::default();
         let old = history.id;
         history.branch(100);
         let new = history.id;
@@ -108,14 +108,14 @@ mod tests {
         assert!(!history.covers(old.as_str().as_bytes(), 101));
         assert!(history.covers(new.as_str().as_bytes(), 200));
         assert!(!history.covers(ReplId::NONE.as_str().as_bytes(), 0));
-        history.rename(new, 300);
-        assert_eq!(history.former, Some((old, 100)), "the same name changes nothing");
-        history.rename(old, 300);
-        assert_eq!(history, History { id: old, former: Some((new, 300)) });
+        history.switch_id(new, 300);
+        assert_eq!(history.previous, Some((old, 100)), "switching to the same ID changes nothing");
+        history.switch_id(old, 300);
+        assert_eq!(history, ReplHistory { id: old, previous: Some((new, 300)) });
     }
 
     #[test]
-    fn names_are_40_digits() {
+    fn ids_are_40_hex_digits() {
         assert!(ReplId::parse(b"?").is_none());
         assert!(ReplId::parse(&[b'g'; 40]).is_none());
         let id = ReplId::random();

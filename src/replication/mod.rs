@@ -1,23 +1,26 @@
-//! Replication: this server follows another, or others follow it.
+//! Asynchronous replication with the PSYNC protocol, as a primary and as a replica.
 //!
-//! Every link has a task on a thread of its own, beside the event loops. A *replica* of ours is a reader of the
-//! log with a socket ([`feed`]), to which cores write as long as it keeps up ([`line`]); what it lacks from before is a snapshot. Our *primary* sends us its log, which
-//! we apply and keep as our own ([`follow`]), so that offsets are the same along a chain and whoever was fed by
-//! one server can go on with another. [`Replication`] is what commands know and decide of it.
+//! Every link is a Tokio task on the `replication` thread. On a primary, a replica is a reader of
+//! the operation log with a socket ([`feed`]). Workers write to that socket directly while the
+//! replica keeps up ([`direct_feed`]). A replica that is too far behind first receives a snapshot.
 //!
-//! Knows nothing of files or event loops; a replica's connection is handed over by its event loop once it has
-//! asked to be fed.
+//! A replica applies its primary's stream and appends it unchanged to its own log
+//! ([`primary_link`]). Offsets are therefore the same along a chain, and a replica can continue
+//! with a different primary. [`Replication`] holds the state that commands read and change.
+//!
+//! This module does not depend on files or event loops. An event loop hands over a replica's
+//! connection after PSYNC or SYNC.
 
 mod apply;
 mod backoff;
+mod direct_feed;
 mod eligibility;
 mod failover;
 mod feed;
 mod filtered;
-mod follow;
 mod history;
-mod line;
 mod plan;
+mod primary_link;
 mod service;
 mod snapshots;
 mod transfer;
@@ -34,68 +37,70 @@ use tokio::task::AbortHandle;
 
 pub use eligibility::{Halt, PromotionBlocker};
 pub use failover::{Failover, FailoverError, FailoverState};
-pub use filtered::Filter;
-pub use follow::connect;
-pub use history::{History, ReplId};
+pub use filtered::RdbFilter;
+pub use history::{ReplHistory, ReplId};
+pub use primary_link::connect;
 pub use service::start;
 
 use crate::cluster::NodeId;
-use crate::commands::{Ending, LogGoal};
+use crate::commands::{Completion, WaitTarget};
 use crate::config::Config;
 use crate::net::Socket;
 use crate::oplog::Reader;
 use crate::rdb::Format;
 use crate::session::ClientInfo;
-use crate::sys::steady_ms;
-use line::Line;
+use crate::sys::monotonic_ms;
+use direct_feed::DirectFeed;
 
-/// What a replica has said of itself before it asks to be fed.
+/// The options that a replica announced with REPLCONF before it requested a sync.
 #[derive(Debug, Clone, Default)]
-pub struct ReplicaHello {
+pub struct ReplicaHandshake {
     pub port: u16,
     pub ip: Option<String>,
-    /// It finds the end of a snapshot whose length it is not told.
-    pub takes_eof: bool,
-    /// It goes on with a primary of another name.
-    pub takes_psync2: bool,
-    /// Which node it is, in a cluster.
+    /// `capa eof`: the replica accepts a snapshot that ends with a marker instead of having a
+    /// length.
+    pub supports_eof: bool,
+    /// `capa psync2`: the replica accepts a new replication ID in `+CONTINUE`.
+    pub supports_psync2: bool,
+    /// The replica's cluster node ID.
     pub node: Option<NodeId>,
-    /// Valkey's version, as major and minor number.
+    /// The replica's Valkey version: major and minor.
     pub version: Option<(u32, u32)>,
     /// Redis 8 and later offer a second connection for the snapshot.
     pub offers_rdb_channel: bool,
-    /// It wants a snapshot and nothing after it.
+    /// The replica wants only the snapshot, without the replication stream.
     pub rdb_only: bool,
-    /// It wants a snapshot without keys.
-    pub filter: Option<Filter>,
+    /// The replica wants a snapshot without keys.
+    pub filter: Option<RdbFilter>,
 }
 
 /// The RDB formats in which a replica is sent its snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Formats {
-    usual: Format,
+struct RdbFormats {
+    default: Format,
     /// The format if the data has hash field TTLs. `None` if the replica cannot read them.
     with_field_ttls: Option<Format>,
 }
 
-impl ReplicaHello {
-    /// The newest format that it reads, so far as it can be told.
+impl ReplicaHandshake {
+    /// Returns the newest RDB format that the replica is known to read.
     pub fn format(&self) -> Format {
         match self.version {
             Some(version) if version >= (9, 0) => Format::Valkey80,
             Some(_) => Format::Redis11,
             None if self.offers_rdb_channel => Format::Redis12,
-            // Valkey's and Redis' own tools, which say nothing of themselves, read this.
+            // The tools of Valkey and Redis announce no version, and can read this format.
             None if self.rdb_only => Format::Redis11,
             None => Format::Redis10,
         }
     }
 
-    /// `configured` is `rdb-format`. It decides where the handshake does not identify the peer.
-    fn formats(&self, configured: Format) -> Formats {
-        let usual = self.format();
-        let with_field_ttls = match (usual, configured) {
-            (Format::Valkey80 | Format::Redis12, _) => Some(usual),
+    /// Returns the formats for this replica. `configured` is `rdb-format`, which decides if the
+    /// handshake does not identify the peer.
+    fn formats(&self, configured: Format) -> RdbFormats {
+        let default = self.format();
+        let with_field_ttls = match (default, configured) {
+            (Format::Valkey80 | Format::Redis12, _) => Some(default),
             // Valkey before 9 has no field TTLs.
             _ if self.version.is_some() => None,
             (_, Format::Redis11 | Format::Redis10) => None,
@@ -104,75 +109,75 @@ impl ReplicaHello {
             // Redis 7.4 has the same handshake as older versions, which cannot load this data.
             _ => Some(Format::Redis12),
         };
-        Formats { usual, with_field_ttls }
+        RdbFormats { default, with_field_ttls }
     }
 }
 
-/// A wish to be fed.
+/// The command with which a replica requested the replication stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FeedRequest {
-    /// PSYNC: from an offset of a history on, if that can be had. The asker may have been our primary until now,
-    /// who wants us to lead.
-    From { id: Vec<u8>, offset: i64, is_to_lead: bool },
-    /// SYNC: a snapshot, without a word before it.
-    Everything,
+pub enum SyncRequest {
+    /// PSYNC: continue from an offset, if possible. With `is_failover`, the sender is this server's
+    /// primary and asks it to take over.
+    Psync { id: Vec<u8>, offset: i64, is_failover: bool },
+    /// SYNC: a snapshot without a `+FULLRESYNC` line.
+    Sync,
 }
 
-/// A connection that is to be fed, on its way from its event loop.
+/// A replica's connection, as it is handed from a worker to the replication thread.
 #[derive(Debug)]
 pub struct NewReplica {
     pub socket: Socket,
     pub info: Arc<ClientInfo>,
-    pub hello: ReplicaHello,
-    pub request: FeedRequest,
+    pub handshake: ReplicaHandshake,
+    pub request: SyncRequest,
 }
 
-/// How far a replica is.
+/// The synchronization state of a connected replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// Its snapshot has not begun.
-    WaitsForSnapshot,
-    /// Its snapshot is being taken, and may be on its way already.
-    TakesSnapshot,
-    /// It takes a snapshot that was complete before.
-    TakesFile,
+    /// The snapshot has not started.
+    WaitSnapshotStart,
+    /// The snapshot is being generated. A diskless one is also being sent.
+    WaitSnapshotEnd,
+    /// A complete snapshot is being sent.
+    SendBulk,
     Online,
 }
 
 impl ReplicaState {
-    /// As INFO calls it.
+    /// Returns the name that INFO reports.
     pub fn name(self) -> &'static str {
         match self {
-            Self::WaitsForSnapshot | Self::TakesSnapshot => "wait_bgsave",
-            Self::TakesFile => "send_bulk",
+            Self::WaitSnapshotStart | Self::WaitSnapshotEnd => "wait_bgsave",
+            Self::SendBulk => "send_bulk",
             Self::Online => "online",
         }
     }
 
-    /// Whether it has been told how the log is called that it is to follow.
-    fn has_begun(self) -> bool {
-        self != Self::WaitsForSnapshot
+    /// Returns `true` if the replica has been sent a replication ID.
+    fn has_repl_id(self) -> bool {
+        self != Self::WaitSnapshotStart
     }
 
     fn from_u8(state: u8) -> Self {
-        let all = [Self::WaitsForSnapshot, Self::TakesSnapshot, Self::TakesFile, Self::Online];
+        let all = [Self::WaitSnapshotStart, Self::WaitSnapshotEnd, Self::SendBulk, Self::Online];
         all[usize::from(state)]
     }
 }
 
-/// What others may know of a replica that is fed here.
+/// The shared state of a connected replica.
 #[derive(Debug)]
 pub struct Replica {
     pub info: Arc<ClientInfo>,
     pub ip: String,
     pub port: u16,
-    /// Known if the replica says it, which those of Valkey do since 9.0.
+    /// The cluster node ID, if the replica announces it. Valkey does so from version 9.0.
     pub node: Option<NodeId>,
     state: AtomicU8,
-    /// The offsets that it has applied, and has safely in its file.
+    /// The offsets that the replica has acknowledged as applied, and as fsynced to its AOF.
     acked: AtomicU64,
-    acked_file: AtomicU64,
-    /// By [`steady_ms`].
+    acked_fsync: AtomicU64,
+    /// The time of the last input from the replica, by [`monotonic_ms`].
     acked_ms: AtomicU64,
     /// When the pending write to its socket started, by the same clock; 0 if there is none.
     write_started_ms: AtomicU64,
@@ -180,12 +185,12 @@ pub struct Replica {
     is_loading: AtomicBool,
     /// The log from `sent` on is retained for it.
     retains_log: AtomicBool,
-    /// How far it was sent the log.
+    /// The log offset up to which data has been sent.
     sent: AtomicU64,
-    /// It says how far it is. Who asks by SYNC does not.
-    acknowledges: bool,
+    /// Whether the replica sends REPLCONF ACK. A client that used SYNC does not.
+    sends_acks: bool,
     /// It was disconnected for being too far behind, so the log is not retained for its return.
-    is_hopeless: AtomicBool,
+    exceeded_buffer_limit: AtomicBool,
     task: OnceLock<AbortHandle>,
 }
 
@@ -202,11 +207,11 @@ impl Replica {
         self.acked.load(Ordering::Acquire)
     }
 
-    pub fn acked_file(&self) -> u64 {
-        self.acked_file.load(Ordering::Acquire)
+    pub fn acked_fsync(&self) -> u64 {
+        self.acked_fsync.load(Ordering::Acquire)
     }
 
-    /// How far it was sent the log.
+    /// Returns the log offset up to which data has been sent.
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }
@@ -217,24 +222,24 @@ impl Replica {
         self.retains_log.store(true, Ordering::Release);
     }
 
-    fn tell_end(&self, reason: &str) {
+    fn log_disconnect(&self, reason: &str) {
         tracing::warn!("Disconnecting replica {}:{}: {reason}", self.ip, self.port);
     }
 
-    /// Seconds since it said how far it is.
+    /// Returns the seconds since the last acknowledgement.
     pub fn lag_s(&self) -> u64 {
-        steady_ms().saturating_sub(self.acked_ms.load(Ordering::Relaxed)) / 1000
+        monotonic_ms().saturating_sub(self.acked_ms.load(Ordering::Relaxed)) / 1000
     }
 }
 
-/// How far we are with our primary.
+/// The state of the link to the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkState {
-    /// There is none yet, or no more.
+    /// Not connected. A connection attempt will follow.
     Connect,
     Connecting,
     Handshake,
-    /// It sends a snapshot, so many bytes of so many (0: it does not say), since so long (Unix milliseconds).
+    /// Receiving a snapshot. `total` is 0 if the primary does not announce the length.
     Sync {
         received: u64,
         total: u64,
@@ -243,7 +248,7 @@ pub enum LinkState {
 }
 
 impl LinkState {
-    /// As ROLE calls it.
+    /// Returns the name that ROLE reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Connect => "connect",
@@ -255,98 +260,102 @@ impl LinkState {
     }
 }
 
-/// The server that this one follows.
+/// The primary that this server replicates.
 #[derive(Debug, Clone)]
 pub struct Primary {
     pub host: String,
     pub port: u16,
     pub link: LinkState,
-    /// When it was last heard of, and since when it is gone, by [`steady_ms`].
-    pub heard_ms: u64,
+    /// When data last arrived, and when the link went down, by [`monotonic_ms`].
+    pub last_io_ms: u64,
     pub down_since_ms: u64,
-    /// We have had all of its data.
+    /// This server has been in sync with the primary at least once.
     pub was_in_sync: bool,
 }
 
-/// What changes together when it changes.
+/// The role state, whose fields change together under one lock.
 #[derive(Debug, Default)]
-struct Roles {
-    history: History,
+struct RoleState {
+    history: ReplHistory,
     primary: Option<Primary>,
-    /// Changes with the primary: what an older link still brings is not wanted any more.
+    /// Incremented whenever the primary changes. Data from a link of an older generation is
+    /// discarded.
     generation: u64,
     /// See [`Replication::is_sync_incomplete`].
     is_sync_incomplete: bool,
     halt: Option<Halt>,
 }
 
-/// An order for the thread of the links.
+/// A request to the replication thread.
 #[derive(Debug)]
-enum Order {
-    Feed(Box<NewReplica>),
-    AskHowFar,
-    /// Somebody waits until replicas have applied the log, for so long at the most.
-    AwaitReplicas(LogGoal, Duration, Ending),
-    /// The node with this id is to take over; for a cluster.
-    HandOver(NodeId),
-    /// The primary has changed, or there is none any more.
-    Follow,
+enum ServiceRequest {
+    AddReplica(Box<NewReplica>),
+    GetAck,
+    /// Completes when enough replicas have acknowledged an offset, or after the timeout.
+    WaitForReplicas(WaitTarget, Duration, Completion),
+    /// Orders the replica with this node ID to take over. Cluster mode only.
+    ForceFailover(NodeId),
+    /// The primary was set, changed or removed.
+    PrimaryChanged,
     Stop,
 }
 
-/// What this server knows of its replicas and of its primary.
+/// The replication state of the server: its role, its primary and its replicas.
 #[derive(Debug)]
 pub struct Replication {
-    roles: Mutex<Roles>,
+    role: Mutex<RoleState>,
     is_replica: AtomicBool,
     is_link_up: AtomicBool,
     replicas: Mutex<Vec<Arc<Replica>>>,
-    /// Those that the log is sent to.
-    lines: RwLock<Vec<Arc<Line>>>,
-    /// Replicas that are online and have answered lately.
+    /// The feeds of the online replicas.
+    direct_feeds: RwLock<Vec<Arc<DirectFeed>>>,
+    /// The number of online replicas within `min-replicas-max-lag`.
     good_replicas: AtomicUsize,
-    /// Up to where in the log the primary has sent it; 0 without a link.
+    /// The offset up to which the primary's stream has been received, or 0 without a link.
     pub received: AtomicU64,
-    /// A snapshot of the log that we have is being loaded beside our data, as `repl-diskless-load swapdb` asks.
-    pub loads_beside: AtomicBool,
-    /// Snapshots for replicas that are being taken.
+    /// A snapshot with the current replication ID is being loaded while the old data is served
+    /// (`repl-diskless-load swapdb`).
+    pub is_async_loading: AtomicBool,
+    /// The number of running snapshots for replicas.
     pub snapshots: AtomicUsize,
     /// A replica with the handshake of Redis 7 has connected since the start.
-    has_fed_redis_7: AtomicBool,
-    orders: OnceLock<UnboundedSender<Order>>,
+    has_seen_redis_7_replica: AtomicBool,
+    requests: OnceLock<UnboundedSender<ServiceRequest>>,
     failover: Mutex<Option<Failover>>,
-    /// Links begin when the data are loaded that this server starts with.
-    is_open: AtomicBool,
-    /// Nothing is said to replicas but changes: they are to stop where the log does.
-    is_silent: AtomicBool,
-    /// What replicas lack that have been lost, and since when they are, by [`steady_ms`].
-    lost: Mutex<Vec<(Reader, u64)>>,
-    /// The database that the primary's log has chosen where we are in it.
-    chosen_db: AtomicU16,
+    /// Set once the initial data set is loaded. No link starts before then.
+    is_enabled: AtomicBool,
+    /// No PINGs are sent, so that the replicas can reach the exact end of the log.
+    suppresses_pings: AtomicBool,
+    /// Readers that retain the log for recently disconnected replicas, with the disconnect time by
+    /// [`monotonic_ms`].
+    disconnected_readers: Mutex<Vec<(Reader, u64)>>,
+    /// The database that is selected at the current position in the primary's stream.
+    selected_db: AtomicU16,
     keeps_backlog: AtomicBool,
-    /// The last part of the log in which our primary has changed nothing: it only says that it is there.
-    quiet: Mutex<Range<u64>>,
-    /// Told whenever a replica says how far it is.
-    heard: Notify,
-    pub counts: Counts,
+    /// The most recent range of the log that holds no writes, only keepalives from the primary.
+    idle_range: Mutex<Range<u64>>,
+    /// Notified on every acknowledgement from a replica.
+    ack_notify: Notify,
+    pub stats: ReplicationStats,
 }
 
-/// What INFO counts.
+/// The replication counters that INFO reports.
 #[derive(Debug, Default)]
-pub struct Counts {
+pub struct ReplicationStats {
     pub full_syncs: AtomicU64,
     pub partial_syncs: AtomicU64,
-    pub partial_refusals: AtomicU64,
-    /// What came from primaries and went to replicas: snapshots and the log.
+    pub partial_sync_errors: AtomicU64,
+    /// The bytes received from primaries and sent to replicas, including snapshots.
     pub received_bytes: AtomicU64,
     pub sent_bytes: AtomicU64,
 }
 
-impl Counts {
-    /// CONFIG RESETSTAT.
+impl ReplicationStats {
+    /// Resets the counters for CONFIG RESETSTAT.
     pub fn reset(&self) {
-        let Self { full_syncs, partial_syncs, partial_refusals, received_bytes, sent_bytes } = self;
-        for count in [full_syncs, partial_syncs, partial_refusals, received_bytes, sent_bytes] {
+        let Self { full_syncs, partial_syncs, partial_sync_errors, received_bytes, sent_bytes } =
+            self;
+        for count in [full_syncs, partial_syncs, partial_sync_errors, received_bytes, sent_bytes] {
             count.store(0, Ordering::Relaxed);
         }
     }
@@ -355,171 +364,175 @@ impl Counts {
 impl Default for Replication {
     fn default() -> Self {
         Self {
-            roles: Mutex::default(),
+            role: Mutex::default(),
             is_replica: AtomicBool::new(false),
             is_link_up: AtomicBool::new(false),
             replicas: Mutex::default(),
-            lines: RwLock::default(),
+            direct_feeds: RwLock::default(),
             good_replicas: AtomicUsize::new(0),
             received: AtomicU64::new(0),
-            loads_beside: AtomicBool::new(false),
+            is_async_loading: AtomicBool::new(false),
             snapshots: AtomicUsize::new(0),
-            has_fed_redis_7: AtomicBool::new(false),
-            orders: OnceLock::new(),
+            has_seen_redis_7_replica: AtomicBool::new(false),
+            requests: OnceLock::new(),
             failover: Mutex::default(),
-            is_open: AtomicBool::new(false),
-            is_silent: AtomicBool::new(false),
-            lost: Mutex::default(),
-            chosen_db: AtomicU16::new(0),
+            is_enabled: AtomicBool::new(false),
+            suppresses_pings: AtomicBool::new(false),
+            disconnected_readers: Mutex::default(),
+            selected_db: AtomicU16::new(0),
             keeps_backlog: AtomicBool::new(false),
-            quiet: Mutex::default(),
-            heard: Notify::new(),
-            counts: Counts::default(),
+            idle_range: Mutex::default(),
+            ack_notify: Notify::new(),
+            stats: ReplicationStats::default(),
         }
     }
 }
 
 impl Replication {
-    /// Whether this server follows another.
+    /// Returns `true` if this server is a replica.
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.is_replica.load(Ordering::Relaxed)
     }
 
-    /// Whether a replica with the handshake of Redis 7 has connected since the start.
-    pub fn has_fed_redis_7(&self) -> bool {
-        self.has_fed_redis_7.load(Ordering::Relaxed)
+    /// Returns `true` if a replica with the handshake of Redis 7 has connected since startup.
+    pub fn has_seen_redis_7_replica(&self) -> bool {
+        self.has_seen_redis_7_replica.load(Ordering::Relaxed)
     }
 
-    /// Our primary has changed nothing in this part of the log.
-    fn note_quiet(&self, part: Range<u64>) {
-        let mut quiet = self.quiet.lock();
-        if part.is_empty() {
+    /// Records that a range of the primary's stream contains no writes.
+    fn record_idle_range(&self, range: Range<u64>) {
+        let mut idle_range = self.idle_range.lock();
+        if range.is_empty() {
             return;
         }
-        if quiet.end == part.start {
-            quiet.end = part.end;
+        if idle_range.end == range.start {
+            idle_range.end = range.end;
         } else {
-            *quiet = part;
+            *idle_range = range;
         }
     }
 
-    /// Up to where there are changes in a log that ends at `end`.
-    pub fn last_change(&self, end: u64) -> u64 {
-        let quiet = self.quiet.lock();
-        if quiet.end == end { quiet.start } else { end }
+    /// Returns the offset after the last write in a log that ends at `end`, ignoring trailing
+    /// keepalives.
+    pub fn last_write_offset(&self, end: u64) -> u64 {
+        let idle_range = self.idle_range.lock();
+        if idle_range.end == end { idle_range.start } else { end }
     }
 
-    /// Whether the primary's changes arrive.
+    /// Returns `true` if the link to the primary is connected and in sync.
     #[inline]
     pub fn is_link_up(&self) -> bool {
         self.is_link_up.load(Ordering::Relaxed)
     }
 
     pub fn primary(&self) -> Option<Primary> {
-        self.roles.lock().primary.clone()
+        self.role.lock().primary.clone()
     }
 
-    /// How many milliseconds our primary was not heard; `None` if there is none, or we never had its data.
-    pub fn data_age(&self) -> Option<u64> {
-        let roles = self.roles.lock();
-        let primary = roles.primary.as_ref().filter(|primary| primary.was_in_sync)?;
+    /// Returns the milliseconds since the last contact with the primary. Returns `None` if there is
+    /// no primary or this server was never in sync with it.
+    pub fn data_age_ms(&self) -> Option<u64> {
+        let role = self.role.lock();
+        let primary = role.primary.as_ref().filter(|primary| primary.was_in_sync)?;
         let is_up = primary.link == LinkState::Connected;
-        let since = if is_up { primary.heard_ms } else { primary.down_since_ms };
-        Some(steady_ms().saturating_sub(since))
+        let since = if is_up { primary.last_io_ms } else { primary.down_since_ms };
+        Some(monotonic_ms().saturating_sub(since))
     }
 
-    pub fn history(&self) -> History {
-        self.roles.lock().history.clone()
+    pub fn history(&self) -> ReplHistory {
+        self.role.lock().history.clone()
     }
 
-    /// The database that the primary's log has chosen where we are in it.
-    pub fn chosen_db(&self) -> u16 {
-        self.chosen_db.load(Ordering::Relaxed)
+    /// Returns the database that is selected at the current position in the primary's stream.
+    pub fn selected_db(&self) -> u16 {
+        self.selected_db.load(Ordering::Relaxed)
     }
 
-    /// Whether the end of the log is kept for replicas that may come back.
+    /// Returns `true` if a replication backlog is kept for partial resynchronization.
     pub fn keeps_backlog(&self) -> bool {
         self.keeps_backlog.load(Ordering::Relaxed)
     }
 
-    pub fn keep_backlog(&self, keeps: bool) {
+    pub fn set_keeps_backlog(&self, keeps: bool) {
         self.keeps_backlog.store(keeps, Ordering::Relaxed);
     }
 
-    /// What comes from now on belongs to nothing that others know.
-    pub fn begin_history(&self) {
-        self.roles.lock().history = History::default();
+    /// Switches to a new replication ID and forgets the previous one.
+    pub fn reset_history(&self) {
+        self.role.lock().history = ReplHistory::default();
     }
 
-    /// The same, if there is a primary: it does not say it again for those who begin to read there.
-    pub fn db_of_primary(&self) -> Option<u16> {
-        self.is_replica().then(|| self.chosen_db())
+    /// Returns the selected database of the primary's stream, or `None` on a primary. A new log
+    /// reader needs it, because the primary does not repeat SELECT.
+    pub fn primary_selected_db(&self) -> Option<u16> {
+        self.is_replica().then(|| self.selected_db())
     }
 
-    fn choose_db(&self, db: u16) {
-        self.chosen_db.store(db, Ordering::Relaxed);
+    fn set_selected_db(&self, db: u16) {
+        self.selected_db.store(db, Ordering::Relaxed);
     }
 
-    /// The data are a copy of a primary's, whose log goes on where `restart` has ours begin. Nobody comes between the
-    /// two who asks for the log. Every shard is held.
+    /// Adopts the primary's replication ID after a full sync. `restart` resets the log to the
+    /// primary's offset, atomically with respect to PSYNC. The caller holds the global barrier.
     fn adopt_history(&self, id: ReplId, db: u16, restart: impl FnOnce()) {
-        let mut roles = self.roles.lock();
-        roles.history.adopt(id);
+        let mut role = self.role.lock();
+        role.history.adopt(id);
         restart();
-        drop(roles);
-        self.choose_db(db);
-        self.drop_replicas();
+        drop(role);
+        self.set_selected_db(db);
+        self.disconnect_replicas();
     }
 
-    /// The data are those that this server had before it was restarted, at an offset of a log.
+    /// Restores the replication ID and offset from the data that was loaded at startup.
     pub fn resume_history(&self, id: ReplId, offset: u64, db: u16) {
-        let mut roles = self.roles.lock();
-        match roles.primary {
-            Some(_) => roles.history.adopt(id),
-            None => roles.history.resume(id, offset),
+        let mut role = self.role.lock();
+        match role.primary {
+            Some(_) => role.history.adopt(id),
+            None => role.history.resume(id, offset),
         }
-        drop(roles);
-        self.choose_db(db);
-        self.keep_backlog(true);
+        drop(role);
+        self.set_selected_db(db);
+        self.set_keeps_backlog(true);
     }
 
-    /// Has somebody begin to read who has read the history `id` up to `position`, if that is what we have. Answers its
-    /// name, too.
-    fn read_on<T>(
+    /// Calls `read` if the history `id` up to `position` is a prefix of this server's history.
+    /// Returns its result with the current replication ID.
+    fn try_partial_resync<T>(
         &self,
         id: &[u8],
         position: u64,
         read: impl FnOnce() -> Option<T>,
     ) -> Option<(ReplId, T)> {
-        let roles = self.roles.lock();
-        let is_same = roles.history.covers(id, position);
-        if is_same { Some((roles.history.id, read()?)) } else { None }
+        let role = self.role.lock();
+        let is_same = role.history.covers(id, position);
+        if is_same { Some((role.history.id, read()?)) } else { None }
     }
 
-    /// Whether the log up to `position` is the one that is known as `id`.
-    fn is_known_as(&self, id: &ReplId, position: u64) -> bool {
-        self.roles.lock().history.covers(id.as_str().as_bytes(), position)
+    /// Returns `true` if the log up to `position` belongs to the history `id`.
+    fn history_matches(&self, id: &ReplId, position: u64) -> bool {
+        self.role.lock().history.covers(id.as_str().as_bytes(), position)
     }
 
-    /// Ends the links to replicas who were told another name of the log. They come back at once, and hear how it is
-    /// called now; or they get everything, if what they have is not a part of it.
-    pub fn drop_replicas(&self) {
+    /// Disconnects the replicas that were sent the previous replication ID. They reconnect at once
+    /// and learn the new one, with a full sync if their history has diverged.
+    pub fn disconnect_replicas(&self) {
         let replicas = self.replicas.lock();
-        let was_told = |replica: &&Arc<Replica>| replica.state().has_begun();
-        for task in replicas.iter().filter(was_told).filter_map(|replica| replica.task.get()) {
+        let has_repl_id = |replica: &&Arc<Replica>| replica.state().has_repl_id();
+        for task in replicas.iter().filter(has_repl_id).filter_map(|replica| replica.task.get()) {
             task.abort();
         }
     }
 
-    /// Ends the link to a replica if that is the client that was just killed, before it is sent what is written next.
-    pub fn end_link(&self, killed: &ClientInfo) {
+    /// Aborts the link of a killed client if it is a replica, before any further write is sent to
+    /// it.
+    pub fn disconnect_killed_replica(&self, killed: &ClientInfo) {
         let replicas = self.replicas.lock();
         let found = replicas.iter().find(|replica| replica.info.id == killed.id);
         if let Some((replica, task)) =
             found.and_then(|replica| Some((replica, replica.task.get()?)))
         {
-            replica.tell_end("it was to be closed");
+            replica.log_disconnect("the client was killed");
             task.abort();
         }
     }
@@ -528,14 +541,15 @@ impl Replication {
         self.replicas.lock().clone()
     }
 
-    /// Replicas that are online and have answered within `min-replicas-max-lag`.
+    /// Returns the number of online replicas that have acknowledged within `min-replicas-max-lag`.
     pub fn good_replicas(&self) -> usize {
         self.good_replicas.load(Ordering::Relaxed)
     }
 
-    /// Counts them anew.
-    pub(crate) fn count_good_replicas(&self, config: &Config) {
-        let (now_ms, max_lag_ms) = (steady_ms(), config.min_replicas_max_lag.get() as u64 * 1000);
+    /// Recomputes the number of good replicas.
+    pub(crate) fn refresh_good_replicas(&self, config: &Config) {
+        let (now_ms, max_lag_ms) =
+            (monotonic_ms(), config.min_replicas_max_lag.get() as u64 * 1000);
         let is_good = |replica: &&Arc<Replica>| {
             let lag_ms = now_ms.saturating_sub(replica.acked_ms.load(Ordering::Relaxed));
             replica.state() == ReplicaState::Online && lag_ms <= max_lag_ms
@@ -544,154 +558,165 @@ impl Replication {
         self.good_replicas.store(good, Ordering::Relaxed);
     }
 
-    /// Replicas that have applied the log up to an offset, or have it in their files.
-    pub fn replicas_at(&self, offset: u64, in_files: bool) -> usize {
+    /// Returns the number of online replicas that have acknowledged `offset` as applied or, with
+    /// `is_fsynced`, as fsynced.
+    pub fn count_acked(&self, offset: u64, is_fsynced: bool) -> usize {
         let replicas = self.replicas.lock();
-        let reached = |r: &Replica| if in_files { r.acked_file() } else { r.acked() };
-        let has_it = |r: &&Arc<Replica>| r.state() == ReplicaState::Online && reached(r) >= offset;
-        replicas.iter().filter(has_it).count()
+        let reached = |r: &Replica| if is_fsynced { r.acked_fsync() } else { r.acked() };
+        let has_acked =
+            |r: &&Arc<Replica>| r.state() == ReplicaState::Online && reached(r) >= offset;
+        replicas.iter().filter(has_acked).count()
     }
 
-    /// Whether a replica that is in sync has yet to say that it has the log up to an offset.
-    pub fn is_awaited_at(&self, offset: u64) -> bool {
+    /// Returns `true` if an online replica that sends acknowledgements has not acknowledged
+    /// `offset` yet.
+    pub fn has_replica_behind(&self, offset: u64) -> bool {
         let replicas = self.replicas.lock();
-        let says_so = |r: &&Arc<Replica>| r.state() == ReplicaState::Online && r.acknowledges;
-        replicas.iter().filter(says_so).any(|replica| replica.acked() < offset)
+        let sends_acks = |r: &&Arc<Replica>| r.state() == ReplicaState::Online && r.sends_acks;
+        replicas.iter().filter(sends_acks).any(|replica| replica.acked() < offset)
     }
 
-    /// Asks all replicas how far they are: otherwise they tell it once a second.
-    pub fn ask_how_far(&self) {
-        self.order(Order::AskHowFar);
+    /// Sends REPLCONF GETACK to all replicas. Otherwise they acknowledge once per second.
+    pub fn request_acks(&self) {
+        self.send_request(ServiceRequest::GetAck);
     }
 
-    /// Tells when replicas have applied the log as far as `goal`, or that the time is up.
-    pub fn await_replicas(&self, goal: LogGoal, patience: Duration, ending: Ending) {
-        self.order(Order::AwaitReplicas(goal, patience, ending));
+    /// Signals `completion` when the replicas have reached `goal`, or when the timeout expires.
+    pub fn wait_for_replicas(
+        &self,
+        goal: WaitTarget,
+        time_limit: Duration,
+        completion: Completion,
+    ) {
+        self.send_request(ServiceRequest::WaitForReplicas(goal, time_limit, completion));
     }
 
-    /// Tells all replicas that the one with this node id is to take over.
-    pub fn hand_over_to(&self, node: NodeId) {
-        self.order(Order::HandOver(node));
+    /// Sends a forced CLUSTER FAILOVER for the replica `node` through the replication stream.
+    pub fn force_failover_to(&self, node: NodeId) {
+        self.send_request(ServiceRequest::ForceFailover(node));
     }
 
-    /// Feeds a connection from now on.
-    pub fn feed(&self, replica: NewReplica) {
-        self.order(Order::Feed(Box::new(replica)));
+    /// Hands a replica's connection to the replication thread.
+    pub fn add_replica(&self, replica: NewReplica) {
+        self.send_request(ServiceRequest::AddReplica(Box::new(replica)));
     }
 
-    /// Follows a primary from now on. Every shard is held, and nothing of the old one's comes any more.
-    pub fn follow(&self, host: String, port: u16) {
-        let mut roles = self.roles.lock();
-        roles.generation += 1;
+    /// Starts to replicate a new primary. The caller holds the global barrier, so nothing more is
+    /// applied from the old one.
+    pub fn set_primary(&self, host: String, port: u16) {
+        let mut role = self.role.lock();
+        role.generation += 1;
         let link = LinkState::Connect;
-        roles.primary = Some(Primary {
+        role.primary = Some(Primary {
             host,
             port,
             link,
-            heard_ms: 0,
-            down_since_ms: steady_ms(),
+            last_io_ms: 0,
+            down_since_ms: monotonic_ms(),
             was_in_sync: false,
         });
         self.is_replica.store(true, Ordering::Relaxed);
-        self.keep_backlog(true);
+        self.set_keeps_backlog(true);
         self.is_link_up.store(false, Ordering::Relaxed);
-        drop(roles);
-        self.order(Order::Follow);
+        drop(role);
+        self.send_request(ServiceRequest::PrimaryChanged);
     }
 
-    /// Follows nobody any more; the log is at `offset`. Every shard is held. `false`: it followed nobody.
-    pub fn lead(&self, offset: u64) -> bool {
-        let mut roles = self.roles.lock();
-        if roles.primary.take().is_none() {
+    /// Makes this server a primary at log offset `offset`. Returns `false` if it already was one.
+    /// The caller holds the global barrier.
+    pub fn promote(&self, offset: u64) -> bool {
+        let mut role = self.role.lock();
+        if role.primary.take().is_none() {
             return false;
         }
-        roles.generation += 1;
-        roles.history.branch(offset);
-        (roles.is_sync_incomplete, roles.halt) = (false, None);
+        role.generation += 1;
+        role.history.branch(offset);
+        (role.is_sync_incomplete, role.halt) = (false, None);
         self.is_replica.store(false, Ordering::Relaxed);
         self.is_link_up.store(false, Ordering::Relaxed);
-        drop(roles);
-        self.drop_replicas();
-        self.order(Order::Follow);
+        drop(role);
+        self.disconnect_replicas();
+        self.send_request(ServiceRequest::PrimaryChanged);
         true
     }
 
-    /// The data that this server starts with are there: links begin.
-    pub fn open(&self) {
-        self.is_open.store(true, Ordering::Release);
-        self.order(Order::Follow);
+    /// Allows links to start. Called when the initial data set has been loaded.
+    pub fn enable(&self) {
+        self.is_enabled.store(true, Ordering::Release);
+        self.send_request(ServiceRequest::PrimaryChanged);
     }
 
-    /// Whether they are there.
-    pub fn is_open(&self) -> bool {
-        self.is_open.load(Ordering::Acquire)
+    /// Returns `true` once the initial data set has been loaded.
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled.load(Ordering::Acquire)
     }
 
-    /// Says nothing to replicas but changes from now on, or speaks again.
-    pub fn be_silent(&self, is_silent: bool) {
-        self.is_silent.store(is_silent, Ordering::Relaxed);
+    /// Stops or resumes the periodic PINGs to replicas.
+    pub fn set_suppresses_pings(&self, suppresses_pings: bool) {
+        self.suppresses_pings.store(suppresses_pings, Ordering::Relaxed);
     }
 
     pub fn stop(&self) {
-        self.order(Order::Stop);
+        self.send_request(ServiceRequest::Stop);
     }
 
-    fn order(&self, order: Order) {
-        if let Some(orders) = self.orders.get() {
-            // Without the thread the process ends.
-            let _ = orders.send(order);
+    fn send_request(&self, request: ServiceRequest) {
+        if let Some(requests) = self.requests.get() {
+            // The thread is gone only during shutdown.
+            let _ = requests.send(request);
         }
     }
 
-    /// Whom to follow, and the number of that decision.
-    fn target(&self) -> (u64, Option<(String, u16)>) {
-        let roles = self.roles.lock();
-        let primary = roles.primary.as_ref().filter(|_| self.is_open());
+    /// Returns the current generation and the address of the primary to connect to, if any.
+    fn primary_address(&self) -> (u64, Option<(String, u16)>) {
+        let role = self.role.lock();
+        let primary = role.primary.as_ref().filter(|_| self.is_enabled());
         let target = primary.map(|primary| (primary.host.clone(), primary.port));
-        (roles.generation, target)
+        (role.generation, target)
     }
 
-    /// Whether a link is still wanted.
+    /// Returns `true` if the primary has not changed since the link of `generation` started.
     pub fn is_current(&self, generation: u64) -> bool {
-        self.roles.lock().generation == generation
+        self.role.lock().generation == generation
     }
 
-    /// Our primary goes on under another name, from an offset on.
-    fn rename_history(&self, id: ReplId, offset: u64) {
-        let mut roles = self.roles.lock();
-        let is_new = roles.history.id != id;
-        roles.history.rename(id, offset);
-        drop(roles);
+    /// Records that the primary continues under a new replication ID from `offset` on.
+    fn switch_repl_id(&self, id: ReplId, offset: u64) {
+        let mut role = self.role.lock();
+        let is_new = role.history.id != id;
+        role.history.switch_id(id, offset);
+        drop(role);
         if is_new {
-            self.drop_replicas();
+            self.disconnect_replicas();
         }
     }
 
-    /// Notes how far the link of a generation is.
-    fn note_link(&self, generation: u64, state: LinkState) {
-        let mut roles = self.roles.lock();
-        if roles.generation != generation {
+    /// Sets the link state, unless `generation` is out of date.
+    fn set_link_state(&self, generation: u64, state: LinkState) {
+        let mut role = self.role.lock();
+        if role.generation != generation {
             return;
         }
-        let Some(primary) = &mut roles.primary else { return };
+        let Some(primary) = &mut role.primary else { return };
         if primary.link == LinkState::Connected && state != LinkState::Connected {
-            primary.down_since_ms = steady_ms();
+            primary.down_since_ms = monotonic_ms();
         }
         if state == LinkState::Connected {
-            // It has just said how the log goes on, and may say nothing more before it fails.
-            primary.heard_ms = steady_ms();
+            // The PSYNC reply counts as contact. The primary may fail before it sends anything
+            // else.
+            primary.last_io_ms = monotonic_ms();
             primary.was_in_sync = true;
         }
         primary.link = state;
         self.is_link_up.store(state == LinkState::Connected, Ordering::Relaxed);
     }
 
-    fn note_heard(&self, generation: u64) {
-        let mut roles = self.roles.lock();
-        if roles.generation == generation
-            && let Some(primary) = &mut roles.primary
+    fn record_primary_io(&self, generation: u64) {
+        let mut role = self.role.lock();
+        if role.generation == generation
+            && let Some(primary) = &mut role.primary
         {
-            primary.heard_ms = steady_ms();
+            primary.last_io_ms = monotonic_ms();
         }
     }
 }
@@ -700,16 +725,16 @@ impl Replication {
 mod tests {
     use super::*;
 
-    /// A primary that is started again from a file has not heard its own PINGs. It has lost nothing by that.
+    /// A primary that restarts from a file lacks its own trailing PINGs, but has lost no data.
     #[test]
-    fn signs_of_life_are_no_changes() {
+    fn pings_do_not_count_as_writes() {
         let replication = Replication::default();
-        assert_eq!(replication.last_change(100), 100);
-        replication.note_quiet(100..114);
-        replication.note_quiet(114..128);
-        assert_eq!(replication.last_change(128), 100);
-        assert_eq!(replication.last_change(200), 200, "something was changed since");
-        replication.note_quiet(200..214);
-        assert_eq!(replication.last_change(214), 200);
+        assert_eq!(replication.last_write_offset(100), 100);
+        replication.record_idle_range(100..114);
+        replication.record_idle_range(114..128);
+        assert_eq!(replication.last_write_offset(128), 100);
+        assert_eq!(replication.last_write_offset(200), 200, "a write followed the PINGs");
+        replication.record_idle_range(200..214);
+        assert_eq!(replication.last_write_offset(214), 200);
     }
 }

@@ -1,7 +1,8 @@
 //! Applies one batch of the replication stream, up to the first command that cannot be applied.
 //!
-//! A *unit* is a transaction or a command outside of one. Only whole units that were applied enter
-//! this server's log, and with it the acknowledged offset, the AOF and the stream to its replicas.
+//! A *unit* is a transaction, or a command outside of one. Only units that were applied completely
+//! enter this server's log, and with it the acknowledged offset, the AOF and the stream to its
+//! replicas.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,26 +10,26 @@ use std::sync::Arc;
 use super::Halt;
 use super::apply::Batch;
 use crate::commands::CommandError;
-use crate::dispatch::{Core, Logged, Steps, feed_monitors};
+use crate::dispatch::{Executor, ReplayBatch, ReplayCommand, feed_monitors_from_primary};
 use crate::protocol::{Args, parse_i64};
 use crate::session::Client;
 
-/// A command name from the primary is cut to this length for INFO and the log.
+/// A command name from the primary is truncated to this length for INFO and the server log.
 const NAME_BYTES_MAX: usize = 64;
 
 /// A position between two units of a batch.
 #[derive(Debug, Clone, Copy)]
 struct Boundary {
-    /// The index of the next step.
-    step: usize,
+    /// The index of the next command to execute.
+    command_index: usize,
     byte: usize,
     /// The database that is selected there.
     db: u16,
 }
 
 /// The commands of a batch after lookup.
-pub(super) struct Plan {
-    steps: Arc<Steps>,
+pub(super) struct BatchPlan {
+    commands: Arc<ReplayBatch>,
     /// The start of the batch and the end of every unit that is to be applied.
     boundaries: Vec<Boundary>,
     /// The start of the unit with a CLUSTER command, which ends its batch.
@@ -37,48 +38,48 @@ pub(super) struct Plan {
     unsupported: Option<String>,
     /// The bytes of unsupported commands that are skipped.
     skipped: Vec<Range<usize>>,
-    /// The end of the last step. What follows changes no data.
-    changed: usize,
+    /// The end of the last command to execute. The bytes after it change no data.
+    last_write_end: usize,
 }
 
-impl Plan {
-    /// Looks up the commands of a batch, and shows them to MONITOR.
-    pub(super) fn of(core: &mut Core, client: &mut Client, batch: Batch) -> Self {
-        let server = core.server.clone();
-        let mut steps = Steps::new(batch.bytes, batch.spans);
-        let mut unit = Boundary { step: 0, byte: 0, db: client.db };
+impl BatchPlan {
+    /// Looks up the commands of a batch, and feeds them to MONITOR.
+    pub(super) fn new(executor: &mut Executor, client: &mut Client, batch: Batch) -> Self {
+        let server = executor.server.clone();
+        let mut commands = ReplayBatch::new(batch.bytes, batch.spans);
+        let mut unit = Boundary { command_index: 0, byte: 0, db: client.db };
         let mut boundaries = Vec::with_capacity(batch.lens.len() + 1);
         boundaries.push(unit);
         let (mut cluster_unit, mut unsupported, mut skipped) = (None, None, Vec::new());
-        let (mut next_span, mut byte, mut changed, mut in_transaction) = (0, 0, 0, false);
+        let (mut next_span, mut byte, mut last_write_end, mut in_transaction) = (0, 0, 0, false);
         for len in batch.lens.into_iter().filter(|len| *len > 0) {
             let spans = next_span..next_span + len as usize;
-            let bytes = byte..steps.end_of(spans.end - 1);
+            let bytes = byte..commands.end_of(spans.end - 1);
             (next_span, byte) = (spans.end, bytes.end);
-            let args = steps.args(spans.clone());
-            feed_monitors(core, client, &args);
-            match Logged::of(&server, client.db, &args) {
+            let args = commands.args(spans.clone());
+            feed_monitors_from_primary(executor, client, &args);
+            match ReplayCommand::parse(&server, client.db, &args) {
                 Ok(logged) => match logged.command.full_name.as_str() {
-                    // Every shard is held for the whole batch, so these only delimit units.
+                    // The barrier is held for the whole batch, so these only delimit units.
                     "multi" => in_transaction = true,
                     "exec" => in_transaction = false,
                     "ping" | "replconf" => {}
                     "select" => {
-                        // The cutter has checked that the database exists.
-                        let db = parse_i64(args.at(1)).and_then(|db| server.store.choose(db));
+                        // The batch splitter has checked that the database exists.
+                        let db = parse_i64(args.at(1)).and_then(|db| server.store.select_db(db));
                         client.db = db.unwrap_or(client.db);
                     }
                     name => {
                         if name.starts_with("cluster|") {
                             cluster_unit.get_or_insert(unit);
                         }
-                        changed = byte;
-                        steps.push(logged, spans);
+                        last_write_end = byte;
+                        commands.push(logged, spans);
                     }
                 },
                 Err(error) => {
                     let skips = server.skips_unsupported_commands();
-                    let name = report_unsupported(core, &args, &error, skips);
+                    let name = report_unsupported(executor, &args, &error, skips);
                     if !skips {
                         unsupported = Some(name);
                         break;
@@ -87,42 +88,57 @@ impl Plan {
                 }
             }
             if !in_transaction {
-                unit = Boundary { step: steps.len(), byte, db: client.db };
+                unit = Boundary { command_index: commands.len(), byte, db: client.db };
                 boundaries.push(unit);
             }
         }
-        if unsupported.is_none() && unit.byte < steps.bytes().len() {
+        if unsupported.is_none() && unit.byte < commands.bytes().len() {
             // Empty commands count for the offset too.
-            let byte = steps.bytes().len();
-            boundaries.push(Boundary { step: steps.len(), byte, db: client.db });
+            let byte = commands.bytes().len();
+            boundaries.push(Boundary { command_index: commands.len(), byte, db: client.db });
         }
-        Self { steps: Arc::new(steps), boundaries, cluster_unit, unsupported, skipped, changed }
+        Self {
+            commands: Arc::new(commands),
+            boundaries,
+            cluster_unit,
+            unsupported,
+            skipped,
+            last_write_end,
+        }
     }
 
-    /// Runs the plan with every shard held. Returns where it stopped, unless it ran to the end.
-    pub(super) fn run(self, core: &mut Core, client: &mut Client) -> Option<Halt> {
-        let start = core.server.oplog.end();
-        let last = *self.boundaries.last().expect("the start of the batch is one");
+    /// Runs the plan under the global barrier. Returns where it stopped, unless it ran to the end.
+    pub(super) fn run(self, executor: &mut Executor, client: &mut Client) -> Option<Halt> {
+        let start = executor.server.oplog.end();
+        let last = *self.boundaries.last().expect("the start of the batch is a boundary");
         let split = self.cluster_unit.unwrap_or(last);
-        let mut failure = core.replay_held(client, &self.steps, 0..split.step);
-        let mut end = failure.as_ref().map_or(split, |failure| self.unit_of(failure.step));
-        self.append_to_log(core, 0..end.byte);
+        let mut failure =
+            executor.replay_from_primary(client, &self.commands, 0..split.command_index);
+        let mut end = failure.as_ref().map_or(split, |failure| self.unit_of(failure.index));
+        self.append_to_log(executor, 0..end.byte);
         if failure.is_none() && split.byte < last.byte {
             // A CLUSTER command reads its own position from the end of the log.
-            self.append_to_log(core, split.byte..last.byte);
-            failure = core.replay_held(client, &self.steps, split.step..last.step);
+            self.append_to_log(executor, split.byte..last.byte);
+            failure = executor.replay_from_primary(
+                client,
+                &self.commands,
+                split.command_index..last.command_index,
+            );
             end = last;
         }
         client.db = end.db;
         let offset = start + end.byte as u64;
-        core.server.replication.note_quiet(start + self.changed.min(end.byte) as u64..offset);
-        let is_skippable = !core.server.skips_unsupported_commands();
+        executor
+            .server
+            .replication
+            .record_idle_range(start + self.last_write_end.min(end.byte) as u64..offset);
+        let is_skippable = !executor.server.skips_unsupported_commands();
         match failure {
             Some(failure) => Some(Halt {
                 is_skippable,
                 command: failure.command.full_name.clone(),
                 offset,
-                has_diverged: failure.has_run_later_steps || failure.step != end.step,
+                has_diverged: failure.has_run_later_commands || failure.index != end.command_index,
             }),
             None => self.unsupported.map(|command| Halt {
                 command,
@@ -133,36 +149,45 @@ impl Plan {
         }
     }
 
-    /// Returns the start of the unit that contains a step.
-    fn unit_of(&self, step: usize) -> Boundary {
-        self.boundaries[self.boundaries.partition_point(|boundary| boundary.step <= step) - 1]
+    /// Returns the start of the unit that contains a command.
+    fn unit_of(&self, command_index: usize) -> Boundary {
+        self.boundaries[self
+            .boundaries
+            .partition_point(|boundary| boundary.command_index <= command_index)
+            - 1]
     }
 
     /// Appends a range of the batch to the log. Skipped commands stay in the log, because offsets
     /// must agree with the primary's, but are left out of the AOF.
-    fn append_to_log(&self, core: &mut Core, range: Range<usize>) {
-        let start = core.server.oplog.end();
+    fn append_to_log(&self, executor: &mut Executor, range: Range<usize>) {
+        let start = executor.server.oplog.end();
         let offset = |byte: usize| start + (byte - range.start) as u64;
         for skipped in self.skipped.iter().filter(|skipped| range.contains(&skipped.start)) {
-            core.server.persistence.aof.omit(offset(skipped.start)..offset(skipped.end));
+            executor.server.persistence.aof.omit(offset(skipped.start)..offset(skipped.end));
         }
-        core.adopt_log(&self.steps.bytes()[range]);
+        executor.append_replicated_log(&self.commands.bytes()[range]);
     }
 }
 
 /// Counts and logs a command that failed lookup, and returns its name.
-fn report_unsupported(core: &Core, args: &Args<'_>, error: &CommandError, skips: bool) -> String {
-    let known = core.server.commands.find(args.at(0));
-    let words = if known.is_some_and(|command| command.has_subcommands()) { 2 } else { 1 };
-    let printable = |word: &[u8]| word[..word.len().min(NAME_BYTES_MAX)].escape_ascii().to_string();
-    let name = args.iter().take(words).map(printable).collect::<Vec<_>>().join("|").to_lowercase();
+fn report_unsupported(
+    executor: &Executor,
+    args: &Args<'_>,
+    error: &CommandError,
+    skips: bool,
+) -> String {
+    let known = executor.server.commands.find(args.at(0));
+    let name_parts = if known.is_some_and(|command| command.has_subcommands()) { 2 } else { 1 };
+    let printable = |arg: &[u8]| arg[..arg.len().min(NAME_BYTES_MAX)].escape_ascii().to_string();
+    let name =
+        args.iter().take(name_parts).map(printable).collect::<Vec<_>>().join("|").to_lowercase();
     // The error text of an unknown command quotes its arguments, which are user data.
     let cause = match error {
         CommandError::WrongArity(_) => "wrong number of arguments",
         _ => "unknown command",
     };
     let action = if skips { "Skipping it: this replica now lacks its data" } else { "Stopping" };
-    core.stats.unexpected_error_replies.add(1);
+    executor.stats.unexpected_error_replies.add(1);
     tracing::error!("== CRITICAL == Can't apply '{name}' from the primary: {cause}. {action}.");
     name
 }

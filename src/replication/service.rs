@@ -1,4 +1,4 @@
-//! The thread of the links: starts and ends them, and does what is due now and then.
+//! The replication thread, which starts and stops links and runs the replication cron.
 
 use std::io;
 use std::pin::pin;
@@ -11,213 +11,222 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::{self, AbortHandle};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::apply::with_all_held;
-use super::failover::Successor;
-use super::snapshots::Snapshots;
-use super::{Order, Replica, ReplicaState, feed, follow};
-use crate::commands::{CommandError, Ending, LogGoal};
+use super::apply::run_exclusive_async;
+use super::failover::FailoverDecision;
+use super::snapshots::SnapshotScheduler;
+use super::{Replica, ReplicaState, ServiceRequest, feed, primary_link};
+use crate::commands::{CommandError, Completion, WaitTarget};
 use crate::config::ClientClass;
-use crate::dispatch::Core;
+use crate::dispatch::Executor;
 use crate::oplog::write_command;
-use crate::persistence::Obstacle;
-use crate::server::{PauseFor, Server};
-use crate::sys::{steady_ms, unix_ms};
+use crate::persistence::RejectReason;
+use crate::server::{PausePurpose, Server};
+use crate::sys::{monotonic_ms, unix_ms};
 
-const TICK: Duration = Duration::from_millis(100);
+const CRON_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What slow replicas make pile up in memory beyond the backlog, before it goes to the disk.
-const SLACK_BYTES: u64 = 32 << 20;
+/// The log is spilled to disk when slow replicas make it exceed the backlog size by this much.
+const SPILL_THRESHOLD_BYTES: u64 = 32 << 20;
 
-/// How soon that is tried again if it has failed.
+/// The delay before a failed spill is retried.
 const SPILL_RETRY_MS: u64 = 10_000;
 
 /// While the AOF cannot be written, published messages are logged until it is this far behind.
 const UNWRITTEN_BYTES_MAX: u64 = 32 << 20;
 
-/// When the server ends, replicas are sent what there is for so long at the most.
-const PARTING: Duration = Duration::from_millis(500);
+/// The maximum time spent sending the rest of the log to replicas at shutdown.
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Starts the thread, which ends when it is told to.
+/// Spawns the replication thread, which runs until it receives a stop request.
 pub fn start(server: Arc<Server>) -> io::Result<JoinHandle<()>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let server_ref = Arc::downgrade(&server);
+    let weak_server = Arc::downgrade(&server);
     server.config.on_change(&["min-replicas-max-lag", "min-replicas-to-write"], move |config| {
-        if let Some(server) = server_ref.upgrade() {
-            server.replication.count_good_replicas(config);
+        if let Some(server) = weak_server.upgrade() {
+            server.replication.refresh_good_replicas(config);
         }
         Ok(())
     });
-    let (sender, orders) = unbounded_channel();
-    let _ = server.replication.orders.set(sender);
+    let (sender, requests) = unbounded_channel();
+    let _ = server.replication.requests.set(sender);
     std::thread::Builder::new().name("replication".into()).spawn(move || {
-        let links = Links {
-            snapshots: Arc::new(Snapshots::new(server.clone())),
+        let service = ReplicationService {
+            snapshots: Arc::new(SnapshotScheduler::new(server.clone())),
             server,
-            link: None,
+            primary_link: None,
             feeds: Vec::new(),
-            spilling: None,
-            spills_after_ms: 0,
-            pinged_ms: 0,
-            alone_ms: steady_ms(),
+            spill_task: None,
+            spill_retry_at_ms: 0,
+            last_ping_ms: 0,
+            no_replicas_since_ms: monotonic_ms(),
         };
-        runtime.block_on(links.run(orders));
+        runtime.block_on(service.run(requests));
     })
 }
 
-/// A replica that is fed.
-struct Fed {
+/// A connected replica and its task.
+struct ReplicaTask {
     replica: Arc<Replica>,
     task: task::JoinHandle<()>,
-    /// Since when it has been further behind than it may be for long (Unix milliseconds).
+    /// When the replica started to exceed the soft output buffer limit, by [`monotonic_ms`].
     behind_since_ms: Option<u64>,
 }
 
-struct Links {
+struct ReplicationService {
     server: Arc<Server>,
-    snapshots: Arc<Snapshots>,
-    /// The link to our primary.
-    link: Option<AbortHandle>,
-    feeds: Vec<Fed>,
-    /// Puts a part of the log on the disk.
-    spilling: Option<task::JoinHandle<io::Result<()>>>,
-    /// Until then the disk is left alone, since it has taken nothing (Unix milliseconds).
-    spills_after_ms: u64,
-    pinged_ms: u64,
-    /// Since when there is no replica.
-    alone_ms: u64,
+    snapshots: Arc<SnapshotScheduler>,
+    /// The task of the link to the primary.
+    primary_link: Option<AbortHandle>,
+    feeds: Vec<ReplicaTask>,
+    /// The running task that spills a part of the log to disk.
+    spill_task: Option<task::JoinHandle<io::Result<()>>>,
+    /// After a failure, no spill is attempted before this time, by [`monotonic_ms`].
+    spill_retry_at_ms: u64,
+    last_ping_ms: u64,
+    /// The last time that this server had a replica or was one.
+    no_replicas_since_ms: u64,
 }
 
-/// Ends somebody's wait when replicas have applied the log as far as he wants, or when the time is up.
-async fn await_replicas(server: Arc<Server>, goal: LogGoal, patience: Duration, ending: Ending) {
+/// Signals `completion` when enough replicas have acknowledged the offset, or when the timeout
+/// expires.
+async fn wait_for_replicas(
+    server: Arc<Server>,
+    goal: WaitTarget,
+    time_limit: Duration,
+    completion: Completion,
+) {
     let reached = async {
-        let mut heard = pin!(server.replication.heard.notified());
+        let mut acked = pin!(server.replication.ack_notify.notified());
         loop {
-            heard.as_mut().enable();
-            if server.replication.replicas_at(goal.offset, false) as u64 >= goal.replicas {
+            acked.as_mut().enable();
+            if server.replication.count_acked(goal.offset, false) as u64 >= goal.replicas {
                 return;
             }
-            heard.as_mut().await;
-            heard.set(server.replication.heard.notified());
+            acked.as_mut().await;
+            acked.set(server.replication.ack_notify.notified());
         }
     };
-    let result = timeout(patience, reached).await.map_err(|_| CommandError::NoReplicas);
-    ending.tell(&server, result);
+    let result = timeout(time_limit, reached).await.map_err(|_| CommandError::NoReplicas);
+    completion.complete(&server, result);
 }
 
-impl Links {
-    async fn run(mut self, mut orders: UnboundedReceiver<Order>) {
-        let mut ticks = interval(TICK);
+impl ReplicationService {
+    async fn run(mut self, mut requests: UnboundedReceiver<ServiceRequest>) {
+        let mut ticks = interval(CRON_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.follow();
+        self.restart_primary_link();
         loop {
             tokio::select! {
-                _ = ticks.tick() => self.tick().await,
-                order = orders.recv() => match order {
-                    Some(Order::Feed(new)) => {
-                        let (replica, task) = feed::begin(&self.server, &self.snapshots, *new);
-                        self.feeds.push(Fed { replica, task, behind_since_ms: None });
-                        // The task has not begun: what follows its snapshot has the messages, too.
-                        self.choose_messages();
+                _ = ticks.tick() => self.cron().await,
+                request = requests.recv() => match request {
+                    Some(ServiceRequest::AddReplica(new)) => {
+                        let (replica, task) = feed::spawn(&self.server, &self.snapshots, *new);
+                        self.feeds.push(ReplicaTask { replica, task, behind_since_ms: None });
+                        // The task has not run yet, so the stream after its snapshot includes
+                        // published messages.
+                        self.update_pubsub_propagation();
                     }
-                    Some(Order::Follow) => self.follow(),
-                    Some(Order::HandOver(node)) => {
-                        self.say(&["CLUSTER", "FAILOVER", "FORCE", "REPLICAID", &node.to_string()]);
+                    Some(ServiceRequest::PrimaryChanged) => self.restart_primary_link(),
+                    Some(ServiceRequest::ForceFailover(node)) => {
+                        self.broadcast(&["CLUSTER", "FAILOVER", "FORCE", "REPLICAID", &node.to_string()]);
                     }
-                    Some(Order::AskHowFar) => self.ask_how_far(),
-                    Some(Order::AwaitReplicas(goal, patience, ending)) => {
-                        self.ask_how_far();
-                        tokio::spawn(await_replicas(self.server.clone(), goal, patience, ending));
+                    Some(ServiceRequest::GetAck) => self.request_acks(),
+                    Some(ServiceRequest::WaitForReplicas(goal, time_limit, completion)) => {
+                        self.request_acks();
+                        tokio::spawn(wait_for_replicas(self.server.clone(), goal, time_limit, completion));
                     }
-                    Some(Order::Stop) | None => break,
+                    Some(ServiceRequest::Stop) | None => break,
                 },
             }
         }
-        self.part().await;
+        self.flush_on_shutdown().await;
     }
 
-    /// Sends replicas what they lack, as far as they take it.
-    async fn part(self) {
+    /// Sends the rest of the log to the online replicas, within a timeout.
+    async fn flush_on_shutdown(self) {
         let Self { server, feeds, .. } = self;
-        server.oplog.call_all_readers();
-        let is_fed = |fed: &Fed| fed.replica.state() == ReplicaState::Online;
+        server.oplog.wake_all_readers();
+        let is_online = |feed: &ReplicaTask| feed.replica.state() == ReplicaState::Online;
         let all = async {
-            for fed in feeds.into_iter().filter(is_fed) {
-                // However it ends.
-                let _ = fed.task.await;
+            for feed in feeds.into_iter().filter(is_online) {
+                // The outcome does not matter.
+                let _ = feed.task.await;
             }
         };
-        let _ = timeout(PARTING, all).await;
+        let _ = timeout(SHUTDOWN_FLUSH_TIMEOUT, all).await;
     }
 
-    /// Follows whom the server is to follow now.
-    fn follow(&mut self) {
-        if let Some(link) = self.link.take() {
+    /// Aborts the link to the old primary, and starts one to the current primary, if any.
+    fn restart_primary_link(&mut self) {
+        if let Some(link) = self.primary_link.take() {
             link.abort();
         }
-        let (generation, target) = self.server.replication.target();
+        let (generation, target) = self.server.replication.primary_address();
         if let Some((host, port)) = target {
-            let link = follow::run(self.server.clone(), generation, host, port);
-            self.link = Some(tokio::spawn(link).abort_handle());
+            let link = primary_link::run(self.server.clone(), generation, host, port);
+            self.primary_link = Some(tokio::spawn(link).abort_handle());
         }
     }
 
-    /// Asks replicas how far they are, unless the log is to end where it is: for the file that is saved last, or for a node that
-    /// takes over when it is exactly there. They say it once a second anyway.
-    fn ask_how_far(&self) {
+    /// Sends REPLCONF GETACK, unless the log must not grow: during the final save, or while a
+    /// cluster replica waits for an exact offset to take over. Replicas acknowledge once per second
+    /// anyway.
+    fn request_acks(&self) {
         let Server { pause, is_cluster, .. } = &*self.server;
-        let gives_way = *is_cluster && pause.is_for(PauseFor::Failover, unix_ms());
-        if !gives_way && pause.purpose() != Some(PauseFor::Work) {
-            self.say(&["REPLCONF", "GETACK", "*"]);
+        let is_failing_over = *is_cluster && pause.is_active_for(PausePurpose::Failover, unix_ms());
+        if !is_failing_over && pause.purpose() != Some(PausePurpose::SaveOrLoad) {
+            self.broadcast(&["REPLCONF", "GETACK", "*"]);
         }
     }
 
-    /// Says something to all replicas that changes no data. One that passes on what its primary sends says
-    /// nothing itself.
-    fn say(&self, words: &[&str]) {
+    /// Appends a control command to the replication stream. Does nothing on a replica, which only
+    /// forwards its primary's stream.
+    fn broadcast(&self, args: &[&str]) {
         if !self.server.replication.is_replica() && !self.feeds.is_empty() {
             let mut bytes = Vec::new();
-            write_command(&mut bytes, words.iter().map(|word| word.as_bytes()));
+            write_command(&mut bytes, args.iter().map(|arg| arg.as_bytes()));
             self.server.oplog.append_raw(&bytes);
-            self.server.oplog.call_readers();
+            self.server.oplog.wake_readers();
         }
     }
 
-    async fn tick(&mut self) {
-        let now_ms = steady_ms();
-        // A core that is long at a command has not passed on what it changed just before.
-        self.server.oplog.call_readers();
-        self.end_feeds(now_ms);
-        self.heed_failover(now_ms);
-        self.server.replication.count_good_replicas(&self.server.config);
-        self.choose_messages();
+    async fn cron(&mut self) {
+        let now_ms = monotonic_ms();
+        // A worker that is stuck in a long command has not published its earlier writes yet.
+        self.server.oplog.wake_readers();
+        self.disconnect_failed_replicas(now_ms);
+        self.advance_failover(now_ms);
+        self.server.replication.refresh_good_replicas(&self.server.config);
+        self.update_pubsub_propagation();
         self.ping(now_ms);
-        self.heed_backlog(now_ms);
+        self.expire_backlog(now_ms);
         self.release_disk_if_full();
-        self.keep_memory_small().await;
+        self.spill_log_if_needed().await;
     }
 
-    /// Who listens to a replica hears what is published here; in a cluster the bus tells it.
-    fn choose_messages(&self) {
+    /// Decides whether published messages are propagated to replicas. In cluster mode the bus
+    /// delivers them.
+    fn update_pubsub_propagation(&self) {
         let Server { oplog, persistence, is_cluster, .. } = &*self.server;
         // A failing AOF makes the server refuse writes, but messages would still fill its queue.
-        let is_aof_full = persistence.refuses(Obstacle::Unwritten)
-            && oplog.end().saturating_sub(persistence.aof.written()) > UNWRITTEN_BYTES_MAX;
-        if is_aof_full && oplog.has_messages() {
+        let is_aof_full = persistence.is_rejecting(RejectReason::AofWriteFailed)
+            && oplog.end().saturating_sub(persistence.aof.written_offset()) > UNWRITTEN_BYTES_MAX;
+        if is_aof_full && oplog.logs_messages() {
             tracing::warn!("Not sending published messages to replicas until the AOF is writable");
         }
-        oplog.carry_messages(!self.feeds.is_empty() && !is_cluster && !is_aof_full);
+        oplog.set_logs_messages(!self.feeds.is_empty() && !is_cluster && !is_aof_full);
     }
 
-    /// Ends links that are not worth going on with.
-    fn end_feeds(&mut self, now_ms: u64) {
+    /// Disconnects replicas that were killed, timed out or exceeded their output buffer limit.
+    fn disconnect_failed_replicas(&mut self, now_ms: u64) {
         let server = &self.server;
         let timeout_ms = server.config.repl_timeout.get() as u64 * 1000;
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica);
-        // Less than the backlog takes no memory of its own.
-        let least = server.config.repl_backlog_size.get() as u64;
+        // A lag within the backlog needs no additional memory.
+        let limit_min = server.config.repl_backlog_size.get() as u64;
         let (end, (in_memory, _)) = (server.oplog.end(), server.oplog.sizes());
         let data_bytes = server.snapshot_size_estimate();
-        self.feeds.retain_mut(|Fed { replica, task, behind_since_ms }| {
+        self.feeds.retain_mut(|ReplicaTask { replica, task, behind_since_ms }| {
             if task.is_finished() {
                 return false;
             }
@@ -227,24 +236,25 @@ impl Links {
             let write_started_ms = replica.write_started_ms.load(Ordering::Relaxed);
             let is_stalled = write_started_ms > 0 && is_overdue(write_started_ms);
             // Such a replica may apply backpressure for as long as the buffer limits allow.
-            let sends_acks = is_online && replica.acknowledges;
+            let sends_acks = is_online && replica.sends_acks;
             let retains_log = replica.retains_log.load(Ordering::Acquire);
             let behind = if retains_log { end.saturating_sub(replica.sent()) } else { 0 };
-            // What lies on the disk burdens nobody.
-            let burden = behind.min(in_memory);
-            let is_over = |limit: u64| limit > 0 && burden > limit.max(least);
-            match is_over(limit.soft) {
+            // Spilled data does not count against the limit.
+            let memory_bytes = behind.min(in_memory);
+            let exceeds = |limit: u64| limit > 0 && memory_bytes > limit.max(limit_min);
+            match exceeds(limit.soft) {
                 true => _ = behind_since_ms.get_or_insert(now_ms),
                 false => *behind_since_ms = None,
             }
-            let is_late =
+            let is_soft_limit_expired =
                 behind_since_ms.is_some_and(|since| now_ms - since >= limit.soft_seconds * 1000);
-            let is_hopeless = limit.hard > 0 && behind > data_bytes.max(limit.hard).max(least);
+            let is_full_sync_cheaper =
+                limit.hard > 0 && behind > data_bytes.max(limit.hard).max(limit_min);
             let reason = if replica.info.killed.load(Ordering::Relaxed) {
-                "it was to be closed"
-            } else if is_over(limit.hard) || is_late || is_hopeless {
+                "the client was killed"
+            } else if exceeds(limit.hard) || is_soft_limit_expired || is_full_sync_cheaper {
                 server.stats[0].client_output_buffer_limit_disconnections.add(1);
-                replica.is_hopeless.store(true, Ordering::Relaxed);
+                replica.exceeded_buffer_limit.store(true, Ordering::Relaxed);
                 "it is further behind than client-output-buffer-limit allows"
             } else if is_silent && (sends_acks || replica.is_loading.load(Ordering::Relaxed)) {
                 "it has not answered for repl-timeout"
@@ -253,75 +263,79 @@ impl Links {
             } else {
                 return true;
             };
-            replica.tell_end(reason);
+            replica.log_disconnect(reason);
             task.abort();
             false
         });
     }
 
-    fn heed_failover(&self, now_ms: u64) {
-        match self.server.successor(now_ms) {
-            Successor::NotYet => {}
-            Successor::Ready(place) => self.hand_over(place, true),
-            Successor::Forced(place) => self.hand_over(place, false),
-            Successor::TooLate => self.act(|core| {
-                let why = "Replica never caught up before timeout";
-                // Somebody else may have given it up.
-                let _ = core.server.clone().abort_failover(&mut core.effects.log, why);
+    fn advance_failover(&self, now_ms: u64) {
+        match self.server.failover_decision(now_ms) {
+            FailoverDecision::Wait => {}
+            FailoverDecision::Ready(address) => self.fail_over_to(address, true),
+            FailoverDecision::Forced(address) => self.fail_over_to(address, false),
+            FailoverDecision::TimedOut => self.spawn_exclusive(|executor| {
+                let reason = "Replica never caught up before timeout";
+                // The failover may already have been aborted.
+                let _ = executor.server.clone().abort_failover(&mut executor.effects.log, reason);
             }),
         }
     }
 
-    fn hand_over(&self, place: (String, u16), is_synced: bool) {
-        self.act(move |core| {
-            core.server.clone().hand_over(&mut core.effects.log, place, is_synced);
+    fn fail_over_to(&self, address: (String, u16), is_synced: bool) {
+        self.spawn_exclusive(move |executor| {
+            executor.server.clone().fail_over_to(&mut executor.effects.log, address, is_synced);
         });
     }
 
-    /// Has a core do something with every shard held, some time soon.
-    fn act(&self, act: impl FnOnce(&mut Core) + Send + 'static) {
+    /// Schedules `f` to run under the global barrier, without waiting for it.
+    fn spawn_exclusive(&self, f: impl FnOnce(&mut Executor) + Send + 'static) {
         let server = self.server.clone();
-        tokio::spawn(async move { with_all_held(&server, act).await });
+        tokio::spawn(async move { run_exclusive_async(&server, f).await });
     }
 
-    /// Has replicas hear something now and then.
+    /// Sends a PING to the replicas every `repl-ping-replica-period`.
     fn ping(&mut self, now_ms: u64) {
         let period_ms = self.server.config.repl_ping_replica_period.get() as u64 * 1000;
-        let is_silent = self.server.replication.is_silent.load(Ordering::Relaxed)
+        let is_silent = self.server.replication.suppresses_pings.load(Ordering::Relaxed)
             || self.server.pause.purpose().is_some();
-        if !is_silent && now_ms.saturating_sub(self.pinged_ms) >= period_ms {
-            self.pinged_ms = now_ms;
-            self.say(&["PING"]);
+        if !is_silent && now_ms.saturating_sub(self.last_ping_ms) >= period_ms {
+            self.last_ping_ms = now_ms;
+            self.broadcast(&["PING"]);
         }
     }
 
-    /// Forgets the backlog when no replica has come for long, and what lost ones lack.
-    fn heed_backlog(&mut self, now_ms: u64) {
+    /// Releases the log retained for disconnected replicas, and frees the backlog after
+    /// `repl-backlog-ttl`.
+    fn expire_backlog(&mut self, now_ms: u64) {
         let (server, replication) = (&self.server, &self.server.replication);
         let timeout_ms = server.config.repl_timeout.get() as u64 * 1000;
         let (end, (in_memory, _)) = (server.oplog.end(), server.oplog.sizes());
         // Beyond these sizes a full sync is cheaper, or a connected replica would be disconnected.
-        let bytes_max = server.snapshot_size_estimate().max(SLACK_BYTES);
+        let bytes_max = server.snapshot_size_estimate().max(SPILL_THRESHOLD_BYTES);
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica).hard;
-        replication.lost.lock().retain(|(lacking, since_ms)| {
+        replication.disconnected_readers.lock().retain(|(reader, since_ms)| {
             let is_recent = now_ms.saturating_sub(*since_ms) <= timeout_ms;
-            let behind = end.saturating_sub(lacking.position());
+            let behind = end.saturating_sub(reader.position());
             let is_over_limit = limit > 0 && behind.min(in_memory) > limit;
-            is_recent && !lacking.is_cut_off() && behind <= bytes_max && !is_over_limit
+            is_recent && !reader.is_cut_off() && behind <= bytes_max && !is_over_limit
         });
         if !self.feeds.is_empty() || replication.is_replica() {
-            self.alone_ms = now_ms;
+            self.no_replicas_since_ms = now_ms;
         }
         let ttl_ms = server.config.repl_backlog_ttl.get() as u64 * 1000;
-        let is_alone = ttl_ms > 0 && now_ms.saturating_sub(self.alone_ms) > ttl_ms;
-        if is_alone && replication.keeps_backlog() {
-            self.alone_ms = now_ms;
-            self.act(|core| core.server.clone().end_feeding(&mut core.effects.log));
+        let is_backlog_expired =
+            ttl_ms > 0 && now_ms.saturating_sub(self.no_replicas_since_ms) > ttl_ms;
+        if is_backlog_expired && replication.keeps_backlog() {
+            self.no_replicas_since_ms = now_ms;
+            self.spawn_exclusive(|executor| {
+                executor.server.clone().free_backlog(&mut executor.effects.log)
+            });
         }
         server.trim_log();
     }
 
-    /// Gives the space of spill files back before the AOF or a save runs out of it.
+    /// Frees the spill files before the AOF or a save runs out of disk space.
     fn release_disk_if_full(&self) {
         let server = &self.server;
         if server.oplog.sizes().1 > 0 && server.spill_area().must_release() {
@@ -331,29 +345,31 @@ impl Links {
         self.snapshots.release_disk_if_full();
     }
 
-    /// Puts on the disk what slow replicas make pile up.
-    async fn keep_memory_small(&mut self) {
-        if let Some(spilling) = self.spilling.take_if(|spilling| spilling.is_finished()) {
-            match spilling.await {
+    /// Spills the log to disk if slow replicas make it use too much memory.
+    async fn spill_log_if_needed(&mut self) {
+        if let Some(spill_task) = self.spill_task.take_if(|spill_task| spill_task.is_finished()) {
+            match spill_task.await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
-                    tracing::warn!("What replicas lack cannot be put on the disk: {error}");
-                    self.spills_after_ms = steady_ms() + SPILL_RETRY_MS;
+                    tracing::warn!(
+                        "Failed to spill the replication buffer to disk, will retry: {error}"
+                    );
+                    self.spill_retry_at_ms = monotonic_ms() + SPILL_RETRY_MS;
                 }
                 Err(error) => tracing::error!("{error}"),
             }
         }
-        let memory_max = self.server.config.repl_backlog_size.get() as u64 + SLACK_BYTES;
-        let may_spill = self.spilling.is_none() && steady_ms() >= self.spills_after_ms;
+        let memory_max = self.server.config.repl_backlog_size.get() as u64 + SPILL_THRESHOLD_BYTES;
+        let may_spill = self.spill_task.is_none() && monotonic_ms() >= self.spill_retry_at_ms;
         if may_spill && self.server.oplog.sizes().0 > memory_max {
             let server = self.server.clone();
-            self.spilling = Some(task::spawn_blocking(move || {
+            self.spill_task = Some(task::spawn_blocking(move || {
                 // Spill files can be discarded, so the AOF must never have to read from one.
                 let (end, aof) = (server.oplog.end(), &server.persistence.aof);
-                let offset_max = if aof.is_on() { aof.written() } else { end };
+                let offset_max = if aof.is_on() { aof.written_offset() } else { end };
                 let area = server.spill_area();
                 server.oplog.spill_and_account(memory_max, offset_max, &area, |free| {
-                    server.accounting.count(free)
+                    server.accounting.account_free(free)
                 })
             }));
         }

@@ -14,13 +14,13 @@ use tokio::time::{Instant, timeout};
 
 use super::backoff::SyncFailures;
 use super::transfer::{Transfer, TransferReader};
-use super::{Formats, ReplId, Replica};
-use crate::cluster::nodes_conf::{OPEN_SLOTS_FACT, open_slots_word};
-use crate::dispatch::Core;
+use super::{RdbFormats, ReplId, Replica};
+use crate::cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, encode_open_slots};
+use crate::dispatch::Executor;
 use crate::keyspace::Db;
 use crate::oplog::Reader;
-use crate::persistence::load::behind_gate;
-use crate::persistence::snapshot::{self, Order, SnapshotError};
+use crate::persistence::load::run_exclusive;
+use crate::persistence::snapshot::{self, SnapshotError, SnapshotOptions};
 use crate::rdb::{Encoder, Format, Unsupported};
 use crate::server::Server;
 
@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Replicas can share a snapshot if they agree on this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SnapshotKind {
-    pub(super) formats: Formats,
+    pub(super) formats: RdbFormats,
     /// The snapshot is sent while it is written, without its length.
     pub(super) is_diskless: bool,
 }
@@ -57,22 +57,22 @@ struct Waiter {
 }
 
 /// A snapshot that has not started. There is at most one of each kind.
-struct Pending {
+struct PendingSnapshot {
     kind: SnapshotKind,
     waiters: Vec<Waiter>,
     /// Ends the wait for more replicas. It also identifies this snapshot.
     is_due: Arc<Notify>,
 }
 
-/// See the module documentation.
-pub(super) struct Snapshots {
+/// Groups the replicas that need a full sync and starts their snapshots.
+pub(super) struct SnapshotScheduler {
     server: Arc<Server>,
-    pending: Mutex<Vec<Pending>>,
+    pending: Mutex<Vec<PendingSnapshot>>,
     transfers: Mutex<Vec<Weak<Transfer>>>,
     pub(super) failures: SyncFailures,
 }
 
-impl Snapshots {
+impl SnapshotScheduler {
     pub(super) fn new(server: Arc<Server>) -> Self {
         let (pending, transfers, failures) = Default::default();
         Self { server, pending, transfers, failures }
@@ -98,11 +98,11 @@ impl Snapshots {
             return receiver;
         }
         let is_due = Arc::new(Notify::new());
-        pending.push(Pending { kind, waiters: vec![waiter], is_due: is_due.clone() });
+        pending.push(PendingSnapshot { kind, waiters: vec![waiter], is_due: is_due.clone() });
         let this = self.clone();
         tokio::spawn(async move {
             if kind.is_diskless && replicas_max != 1 {
-                this.await_others(&is_due).await;
+                this.wait_for_more_replicas(&is_due).await;
             }
             this.spawn_writer(kind, is_due);
         });
@@ -116,16 +116,17 @@ impl Snapshots {
         });
     }
 
-    /// `repl-diskless-sync-delay`, which may be changed meanwhile, unless enough replicas come before.
-    async fn await_others(&self, is_due: &Notify) {
-        let (began, mut is_told) = (Instant::now(), false);
+    /// Waits for `repl-diskless-sync-delay`, which may change meanwhile, or until enough replicas
+    /// have joined.
+    async fn wait_for_more_replicas(&self, is_due: &Notify) {
+        let (started, mut has_logged) = (Instant::now(), false);
         loop {
             let delay = self.server.config.repl_diskless_sync_delay.get().max(0) as u64;
-            let left = Duration::from_secs(delay).saturating_sub(began.elapsed());
+            let left = Duration::from_secs(delay).saturating_sub(started.elapsed());
             if left.is_zero() {
                 return;
             }
-            if !std::mem::replace(&mut is_told, true) {
+            if !std::mem::replace(&mut has_logged, true) {
                 tracing::info!("Delay next BGSAVE for diskless SYNC");
             }
             if timeout(left.min(POLL_INTERVAL), is_due.notified()).await.is_ok() {
@@ -175,19 +176,21 @@ impl Snapshots {
         let server = &self.server;
         let target = if kind.is_diskless { "replicas sockets" } else { "disk" };
         tracing::info!("Starting BGSAVE for SYNC with target: {target}");
-        let turn = snapshot::await_turn(server);
+        let permit = snapshot::acquire_permit(server);
         let format = choose_format(server, kind.formats)?;
         let transfer = Transfer::new(server.clone(), kind.is_diskless);
         self.transfers.lock().push(Arc::downgrade(&transfer));
         let (this, key, started) = (self.clone(), key.clone(), transfer.clone());
-        let order = Order {
+        let options = SnapshotOptions {
             encoder: Encoder { format, compress: server.config.rdbcompression.get() },
             has_checksum: server.config.rdbchecksum.get(),
-            at_cut: Box::new(move |core| start(core, &started, this.take_waiters(&key))),
-            course: transfer.course.clone(),
+            at_snapshot_point: Box::new(move |executor| {
+                on_snapshot_point(executor, &started, this.take_waiters(&key))
+            }),
+            handle: transfer.handle.clone(),
         };
-        let result = snapshot::take_in_turn(server, turn, order, &mut transfer.writer());
-        let is_cancelled = transfer.course.is_cancelled();
+        let result = snapshot::take_with_permit(server, permit, options, &mut transfer.writer());
+        let is_cancelled = transfer.handle.is_cancelled();
         transfer.finish(result.is_ok());
         result
             .map(drop)
@@ -197,36 +200,36 @@ impl Snapshots {
 
 /// Chooses the format from the current data. If the first hash field TTL is set between this check
 /// and the snapshot point, the snapshot fails and the replica's retry gets the newer format.
-fn choose_format(server: &Server, formats: Formats) -> Result<Format, SnapshotError> {
-    if formats.with_field_ttls == Some(formats.usual) {
-        return Ok(formats.usual);
+fn choose_format(server: &Server, formats: RdbFormats) -> Result<Format, SnapshotError> {
+    if formats.with_field_ttls == Some(formats.default) {
+        return Ok(formats.default);
     }
     let (sender, receiver) = channel();
-    let checked = behind_gate(server, move |core| {
-        let server = core.server.clone();
+    let checked = run_exclusive(server, move |executor| {
+        let server = executor.server.clone();
         let shards = &server.store.shards;
         let has_field_ttls = (0..shards.count()).any(|shard| {
-            shards.data_mut(&mut core.held, shard).dbs().iter().any(Db::has_field_ttls)
+            shards.data_mut(&mut executor.held, shard).dbs().iter().any(Db::has_field_ttls)
         });
         // The receiver is gone only if the server is stopping.
         let _ = sender.send(has_field_ttls);
     });
     match checked.ok().and_then(|()| receiver.recv().ok()) {
         Some(true) => Ok(formats.with_field_ttls.ok_or(Unsupported)?),
-        Some(false) => Ok(formats.usual),
+        Some(false) => Ok(formats.default),
         None => Err(SnapshotError::Cancelled),
     }
 }
 
-/// Runs at the snapshot point with every shard held. Hands each replica its readers and returns the
-/// aux fields of the snapshot.
-fn start(
-    core: &mut Core,
+/// Runs at the snapshot point under the global barrier. Hands each replica its readers and returns
+/// the aux fields of the snapshot.
+fn on_snapshot_point(
+    executor: &mut Executor,
     transfer: &Arc<Transfer>,
     waiters: Vec<Waiter>,
 ) -> Vec<(&'static str, String)> {
-    let server = core.server.clone();
-    let (id, offset, db) = server.begin_feeding(&mut core.effects.log);
+    let server = executor.server.clone();
+    let (id, offset, db) = server.start_backlog(&mut executor.effects.log);
     for (data, waiter) in transfer.readers(waiters.len()).into_iter().zip(waiters) {
         let log = waiter.log_notify.map(|notify| {
             waiter.replica.retain_log_from(offset);
@@ -234,12 +237,12 @@ fn start(
         });
         let started = match log.transpose() {
             Ok(log) => Ok(StartedSnapshot { id, offset, data, log }),
-            Err(_) => Err("the log has been cut off".to_owned()),
+            Err(_) => Err("the log offset is no longer available".to_owned()),
         };
         // The replica may have disconnected.
         let _ = waiter.reply.send(started);
     }
-    let mut facts = vec![
+    let mut aux_fields = vec![
         ("repl-stream-db", db.to_string()),
         ("repl-id", id.to_string()),
         ("repl-offset", offset.to_string()),
@@ -247,7 +250,7 @@ fn start(
     let cluster = server.cluster.as_ref();
     let open = cluster.map_or(Vec::new(), |it| it.with(|cluster, _| cluster.open_slots()));
     if !open.is_empty() {
-        facts.push((OPEN_SLOTS_FACT, open_slots_word(&open)));
+        aux_fields.push((OPEN_SLOTS_AUX_FIELD, encode_open_slots(&open)));
     }
-    facts
+    aux_fields
 }

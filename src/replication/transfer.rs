@@ -3,7 +3,7 @@
 //! The buffer is a private [`Oplog`] with one reader for each replica. A diskless transfer keeps a
 //! small window in memory and blocks the writer when the window is full, so it needs no disk. It
 //! uses spill files only to keep a slow replica from delaying other work, and only if the disk has
-//! room. A disk-based transfer spills everything, because its length must be sent first.
+//! space. A disk-based transfer spills everything, because its length must be sent first.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -13,18 +13,18 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::follow::repl_timeout;
+use super::primary_link::repl_timeout;
 use crate::oplog::{Oplog, Reader};
-use crate::persistence::snapshot::Course;
-use crate::server::{PauseFor, Server};
-use crate::sys::{SpillArea, Temporary, unix_ms};
+use crate::persistence::snapshot::SnapshotHandle;
+use crate::server::{PausePurpose, Server};
+use crate::sys::{SpillArea, TemporaryMemory, unix_ms};
 use crate::types::SharedBytes;
 
 /// The writer waits, or spills, while this much is buffered in memory.
 const WINDOW_BYTES: u64 = 4 << 20;
 
 /// The size of one read.
-const PART_BYTES: usize = 256 * 1024;
+const READ_BYTES: usize = 256 * 1024;
 
 /// How long one replica may hold up the others before the transfer spills.
 const SPILL_AFTER: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ const SPILL_AFTER: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
+enum TransferState {
     Writing,
     Complete,
     Failed,
@@ -44,11 +44,11 @@ pub(super) struct Transfer {
     server: Arc<Server>,
     buffer: Arc<Oplog>,
     is_diskless: bool,
-    pub(super) course: Arc<Course>,
-    progress: watch::Sender<Progress>,
+    pub(super) handle: Arc<SnapshotHandle>,
+    state: watch::Sender<TransferState>,
     writer_thread: Thread,
     /// Keeps the buffer from causing eviction. The writer and the readers update it.
-    temporary: Mutex<Temporary>,
+    temporary: Mutex<TemporaryMemory>,
 }
 
 impl Transfer {
@@ -58,8 +58,8 @@ impl Transfer {
             server,
             buffer: Arc::default(),
             is_diskless,
-            course: Arc::default(),
-            progress: watch::Sender::new(Progress::Writing),
+            handle: Arc::default(),
+            state: watch::Sender::new(TransferState::Writing),
             writer_thread: std::thread::current(),
             temporary: Mutex::default(),
         })
@@ -71,18 +71,22 @@ impl Transfer {
 
     /// Creates the readers, before the first write. Dropping the last one cancels the snapshot.
     pub(super) fn readers(self: &Arc<Self>, count: usize) -> Vec<TransferReader> {
-        let cancel = Arc::new(CancelOnDrop(self.course.clone()));
+        let cancel = Arc::new(CancelOnDrop(self.handle.clone()));
         let reader = |_| TransferReader {
             transfer: self.clone(),
             reader: self.buffer.read_from(0, || {}).expect("nothing has been written yet"),
-            progress: self.progress.subscribe(),
+            state: self.state.subscribe(),
             _cancel: cancel.clone(),
         };
         (0..count).map(reader).collect()
     }
 
     pub(super) fn finish(&self, is_complete: bool) {
-        self.progress.send_replace(if is_complete { Progress::Complete } else { Progress::Failed });
+        self.state.send_replace(if is_complete {
+            TransferState::Complete
+        } else {
+            TransferState::Failed
+        });
     }
 
     /// Frees the spill files if the disk is nearly full. The replicas that need them fail.
@@ -92,9 +96,9 @@ impl Transfer {
             tracing::warn!("The disk is nearly full: discarding a spilled snapshot for replicas");
             self.buffer.discard_spilled();
         }
-        if self.course.spilled_bytes() > 0 && self.server.spill_area().must_release() {
+        if self.handle.spilled_bytes() > 0 && self.server.spill_area().must_release() {
             tracing::warn!("The disk is nearly full: cancelling the snapshot for replicas");
-            self.course.cancel();
+            self.handle.cancel();
         }
     }
 
@@ -121,15 +125,15 @@ pub(super) struct TransferWriter<'a> {
 }
 
 impl TransferWriter<'_> {
-    fn wait_for_room(&mut self) -> io::Result<()> {
+    fn wait_for_capacity(&mut self) -> io::Result<()> {
         let transfer = self.transfer;
-        let Transfer { server, buffer, course, .. } = transfer;
+        let Transfer { server, buffer, handle, .. } = transfer;
         let started = Instant::now();
         loop {
             transfer.trim();
-            let is_wanted = !course.is_cancelled() && !server.is_stopping();
+            let is_wanted = !handle.is_cancelled() && !server.is_stopping();
             let Some((slowest, fastest)) = buffer.reader_positions().filter(|_| is_wanted) else {
-                course.cancel();
+                handle.cancel();
                 return Err(io::Error::other("the snapshot was cancelled"));
             };
             if buffer.sizes().0 < WINDOW_BYTES {
@@ -145,10 +149,10 @@ impl TransferWriter<'_> {
             if should_spill && transfer.spill().is_ok() {
                 return Ok(());
             }
-            if delays_snapshot && server.pause.is_for(PauseFor::Work, unix_ms()) {
+            if delays_snapshot && server.pause.is_active_for(PausePurpose::SaveOrLoad, unix_ms()) {
                 // Clients are paused until that snapshot is written, as in a shutdown.
                 tracing::warn!("Cancelling the snapshot for replicas: a blocking save is waiting");
-                course.cancel();
+                handle.cancel();
             } else if delays_replica && started.elapsed() >= repl_timeout(server) / 2 {
                 // The other replicas would give up on this primary after a whole timeout.
                 tracing::warn!("Removing a stalled replica from a shared snapshot");
@@ -162,9 +166,9 @@ impl TransferWriter<'_> {
 
 impl Write for TransferWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.wait_for_room()?;
+        self.wait_for_capacity()?;
         self.transfer.buffer.append_raw(bytes);
-        self.transfer.progress.send_replace(Progress::Writing);
+        self.transfer.state.send_replace(TransferState::Writing);
         Ok(bytes.len())
     }
 
@@ -186,16 +190,16 @@ pub(super) enum TransferError {
 pub(super) struct TransferReader {
     transfer: Arc<Transfer>,
     reader: Reader,
-    progress: watch::Receiver<Progress>,
+    state: watch::Receiver<TransferState>,
     _cancel: Arc<CancelOnDrop>,
 }
 
 impl TransferReader {
     /// Waits until the snapshot is complete and returns its length.
     pub(super) async fn total_len(&mut self) -> Result<u64, TransferError> {
-        let progress = self.progress.wait_for(|progress| *progress != Progress::Writing).await;
-        match progress.as_deref() {
-            Ok(Progress::Complete) => Ok(self.transfer.buffer.end()),
+        let state = self.state.wait_for(|state| *state != TransferState::Writing).await;
+        match state.as_deref() {
+            Ok(TransferState::Complete) => Ok(self.transfer.buffer.end()),
             _ => Err(TransferError::Failed),
         }
     }
@@ -203,25 +207,25 @@ impl TransferReader {
     /// Waits for the next bytes. Returns no parts at the end of the snapshot.
     pub(super) async fn read(&mut self) -> Result<Vec<SharedBytes>, TransferError> {
         loop {
-            let progress = *self.progress.borrow_and_update();
-            if progress == Progress::Failed {
+            let state = *self.state.borrow_and_update();
+            if state == TransferState::Failed {
                 return Err(TransferError::Failed);
             }
-            let parts = self.reader.read(PART_BYTES);
+            let parts = self.reader.read(READ_BYTES);
             if self.reader.is_cut_off() {
                 return Err(TransferError::Discarded);
             }
-            if !parts.is_empty() || progress == Progress::Complete {
+            if !parts.is_empty() || state == TransferState::Complete {
                 self.transfer.trim();
                 self.transfer.writer_thread.unpark();
                 return Ok(parts);
             }
-            self.progress.changed().await.map_err(|_| TransferError::Failed)?;
+            self.state.changed().await.map_err(|_| TransferError::Failed)?;
         }
     }
 }
 
-struct CancelOnDrop(Arc<Course>);
+struct CancelOnDrop(Arc<SnapshotHandle>);
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {

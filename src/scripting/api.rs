@@ -1,4 +1,4 @@
-//! The `redis` and `server` tables: the functions a script calls the server with.
+//! The `redis` (alias `server`) table: the API through which scripts call the server.
 
 use sha1::{Digest, Sha1};
 use smallvec::SmallVec;
@@ -6,33 +6,33 @@ use smallvec::SmallVec;
 use super::context::ScriptResp;
 use super::convert::{self, TooDeep};
 use super::errors::{push_error, raise_error, with_code};
-use super::host::{CallEnd, LogLevel, ReplicationTargets, UnknownCommand};
-use super::lua::{Frame, Kind, LuaResult, NESTING_ROOM, Raised};
+use super::host::{CallOutcome, LogLevel, ReplicationTargets, UnknownCommand};
+use super::lua::{Frame, LuaResult, LuaType, NESTING_STACK_SLOTS, Raised};
 use super::number;
 use super::sandbox::{add_function, add_library};
 
-/// Replies above this size do not stay in memory after their command.
-const REPLY_BYTES_KEPT: usize = 64 * 1024;
+/// The reply buffer is freed after a command if it has grown beyond this size.
+const REPLY_BUFFER_RETAINED_MAX: usize = 64 * 1024;
 
 const REPL_AOF: u8 = 1;
 const REPL_REPLICA: u8 = 2;
 
-/// Adds `server` and `redis`, which are the same table, to the globals of scripts on top of the stack.
-pub(super) fn add_to(frame: &mut Frame<'_>) {
+/// Adds the API for EVAL scripts, as both `server` and `redis`, to the globals on top of the stack.
+pub(super) fn register_for_scripts(frame: &mut Frame<'_>) {
     frame.push_table(0, 32);
     add_function(frame, "replicate_commands", replicate_commands);
     add_function(frame, "breakpoint", breakpoint);
     add_function(frame, "debug", debug);
-    add_all_but_old(frame);
+    register_common(frame);
 }
 
-/// The same for functions, which came after some of it was of no use any more.
-pub(super) fn add_to_functions(frame: &mut Frame<'_>) {
+/// Adds the API for functions, which omits the deprecated and debugger functions.
+pub(super) fn register_for_functions(frame: &mut Frame<'_>) {
     frame.push_table(0, 32);
-    add_all_but_old(frame);
+    register_common(frame);
 }
 
-fn add_all_but_old(frame: &mut Frame<'_>) {
+fn register_common(frame: &mut Frame<'_>) {
     add_function(frame, "call", call);
     add_function(frame, "pcall", pcall);
     add_function(frame, "setresp", setresp);
@@ -51,7 +51,7 @@ fn add_all_but_old(frame: &mut Frame<'_>) {
             ("REPL_ALL", REPL_AOF | REPL_REPLICA),
         ],
     );
-    add_basics(frame);
+    register_log_and_version(frame);
     add_library(frame, &["server", "redis"]);
 }
 
@@ -62,8 +62,9 @@ fn add_numbers(frame: &mut Frame<'_>, numbers: &[(&str, u8)]) {
     }
 }
 
-/// Adds what needs no server to the table on top: the log, and who we are.
-pub(super) fn add_basics(frame: &mut Frame<'_>) {
+/// Adds logging and the server's name and versions to the table on top. These are also available
+/// while a library is loading.
+pub(super) fn register_log_and_version(frame: &mut Frame<'_>) {
     add_function(frame, "log", log);
     add_numbers(
         frame,
@@ -75,7 +76,7 @@ pub(super) fn add_basics(frame: &mut Frame<'_>) {
     for (prefix, version) in [("VALKEY", identity.version), ("REDIS", identity.redis_version)] {
         frame.push_bytes(version.as_bytes());
         frame.raw_set_field(-2, format!("{prefix}_VERSION").as_bytes());
-        // A byte for each of its parts.
+        // One byte per version component.
         let number = version
             .split('.')
             .fold(0, |number: u32, part| number << 8 | part.parse::<u32>().unwrap_or_default());
@@ -97,40 +98,40 @@ fn call(frame: &mut Frame<'_>) -> LuaResult {
 fn pcall(frame: &mut Frame<'_>) -> LuaResult {
     match run_command(frame) {
         Ok(CommandOutcome::Stopped(raised)) => Err(raised),
-        // An error of either kind is a table on top, which is the result.
+        // Both kinds of error leave an error table on top, which becomes the result.
         _ => Ok(1),
     }
 }
 
 enum CommandOutcome {
     Value,
-    /// The command replied with an error, which is on top as a table.
+    /// The command replied with an error, which is on top of the stack as a table.
     Error,
-    /// The script does not go on.
+    /// The script must stop, even inside `pcall`.
     Stopped(Raised),
 }
 
 type Argv<'a> = SmallVec<[&'a [u8]; 16]>;
 
-/// Runs the command in the arguments and pushes its reply.
+/// Runs the command given by the arguments and pushes its reply.
 fn run_command(frame: &mut Frame<'_>) -> Result<CommandOutcome, Raised> {
     let context = frame.context();
     let mut numbers = context.numbers.borrow_mut();
     let mut argv = Argv::new();
-    if let Err(message) = command_arguments(frame, &mut numbers, &mut argv) {
+    if let Err(message) = collect_command_args(frame, &mut numbers, &mut argv) {
         return Err(raise_error(frame, message));
     }
     let mut reply = context.reply.borrow_mut();
     reply.clear();
     let resp = context.resp.get();
     match frame.with_host(|host| host.call(&argv, resp, &mut reply)) {
-        Some(CallEnd::Replied) => {}
-        Some(CallEnd::RepliedLate) => {
-            if let Err(raised) = frame.spend(usize::MAX) {
+        Some(CallOutcome::Replied) => {}
+        Some(CallOutcome::RepliedTickDue) => {
+            if let Err(raised) = frame.charge_steps(usize::MAX) {
                 return Ok(CommandOutcome::Stopped(raised));
             }
         }
-        Some(CallEnd::Abandoned) => return Ok(CommandOutcome::Stopped(frame.abandon())),
+        Some(CallOutcome::Abandoned) => return Ok(CommandOutcome::Stopped(frame.abandon())),
         None => {
             let message = "server.call can only be called inside a script";
             return Err(raise_error(frame, message));
@@ -142,24 +143,24 @@ fn run_command(frame: &mut Frame<'_>) -> Result<CommandOutcome, Raised> {
         return Err(raise_error(frame, "reached lua stack limit"));
     }
     let mut reply = context.reply.borrow_mut();
-    if reply.capacity() > REPLY_BYTES_KEPT {
+    if reply.capacity() > REPLY_BUFFER_RETAINED_MAX {
         *reply = Vec::new();
     }
     Ok(if failed { CommandOutcome::Error } else { CommandOutcome::Value })
 }
 
-/// Pushes the reply that the command has left in the context. With nearly as many arguments as the stack
-/// may hold there is no room above them, but in a call of its own there is.
+/// Converts the reply in the context's buffer and pushes it. If the arguments nearly fill the Lua
+/// stack, this is done in a nested call, which gets its own stack space.
 fn push_reply(frame: &mut Frame<'_>) -> Result<(), Raised> {
-    if frame.has_room(NESTING_ROOM) {
-        push_reply_here(frame).map(|_| ())
+    if frame.check_stack(NESTING_STACK_SLOTS) {
+        push_reply_in_frame(frame).map(|_| ())
     } else {
-        frame.push_function(push_reply_here, 0);
+        frame.push_function(push_reply_in_frame, 0);
         frame.protected_call(0)
     }
 }
 
-fn push_reply_here(frame: &mut Frame<'_>) -> LuaResult {
+fn push_reply_in_frame(frame: &mut Frame<'_>) -> LuaResult {
     let reply = frame.context().reply.borrow();
     match convert::push_reply(frame, &reply) {
         Ok(()) => Ok(1),
@@ -167,9 +168,9 @@ fn push_reply_here(frame: &mut Frame<'_>) -> LuaResult {
     }
 }
 
-/// Puts the arguments as the slices of a command into `argv`, or says what is wrong with them. Numbers get
-/// their text in `numbers`.
-fn command_arguments<'a>(
+/// Collects the arguments into `argv`, or returns an error message. Numbers are formatted into the
+/// `numbers` buffer.
+fn collect_command_args<'a>(
     frame: &Frame<'a>,
     numbers: &'a mut Vec<u8>,
     argv: &mut Argv<'a>,
@@ -179,13 +180,13 @@ fn command_arguments<'a>(
         return Err("Please specify at least one argument for this call");
     }
     numbers.clear();
-    // Which arguments are numbers, and where their texts end.
+    // The index of each numeric argument and the end of its text in `numbers`.
     let mut ends: SmallVec<[(usize, usize); 8]> = SmallVec::new();
     for n in 1..=arg_count {
         match frame.kind(n as i32) {
-            Kind::String => argv.push(frame.arg_bytes(n).unwrap_or_default()),
-            Kind::Number => {
-                number::push_argument(numbers, frame.number(n as i32).unwrap_or_default());
+            LuaType::String => argv.push(frame.arg_bytes(n).unwrap_or_default()),
+            LuaType::Number => {
+                number::format_argument(numbers, frame.number(n as i32).unwrap_or_default());
                 ends.push((n - 1, numbers.len()));
                 argv.push(b"");
             }
@@ -193,8 +194,8 @@ fn command_arguments<'a>(
         }
     }
     let (numbers, mut start) = (&*numbers, 0);
-    for (at, end) in ends {
-        argv[at] = &numbers[start..end];
+    for (index, end) in ends {
+        argv[index] = &numbers[start..end];
         start = end;
     }
     Ok(())
@@ -204,10 +205,10 @@ fn acl_check_cmd(frame: &mut Frame<'_>) -> LuaResult {
     let context = frame.context();
     let mut numbers = context.numbers.borrow_mut();
     let mut argv = Argv::new();
-    if let Err(message) = command_arguments(frame, &mut numbers, &mut argv) {
+    if let Err(message) = collect_command_args(frame, &mut numbers, &mut argv) {
         return Err(raise_error(frame, message));
     }
-    match frame.with_host(|host| host.may_run(&argv)) {
+    match frame.with_host(|host| host.check_acl(&argv)) {
         Some(Ok(allowed)) => {
             frame.push_boolean(allowed);
             Ok(1)
@@ -220,13 +221,15 @@ fn acl_check_cmd(frame: &mut Frame<'_>) -> LuaResult {
 
 // Replies -----------------------------------------------------------------------------------------
 
-/// The string that is the only argument of `error_reply` and `status_reply`.
-fn only_string<'l>(frame: &Frame<'l>) -> Option<&'l [u8]> {
-    (frame.arg_count() == 1 && frame.kind(1) == Kind::String).then(|| frame.arg_bytes(1)).flatten()
+/// Returns the argument if there is exactly one and it is a string.
+fn single_string_arg<'l>(frame: &Frame<'l>) -> Option<&'l [u8]> {
+    (frame.arg_count() == 1 && frame.kind(1) == LuaType::String)
+        .then(|| frame.arg_bytes(1))
+        .flatten()
 }
 
 fn error_reply(frame: &mut Frame<'_>) -> LuaResult {
-    match only_string(frame) {
+    match single_string_arg(frame) {
         Some(message) => {
             let message = message.strip_prefix(b"-").unwrap_or(message);
             push_error(frame, &with_code(message));
@@ -237,7 +240,7 @@ fn error_reply(frame: &mut Frame<'_>) -> LuaResult {
 }
 
 fn status_reply(frame: &mut Frame<'_>) -> LuaResult {
-    if only_string(frame).is_none() {
+    if single_string_arg(frame).is_none() {
         push_error(frame, b"ERR wrong number or type of arguments");
         return Ok(1);
     }
@@ -247,7 +250,7 @@ fn status_reply(frame: &mut Frame<'_>) -> LuaResult {
     Ok(1)
 }
 
-// The rest ----------------------------------------------------------------------------------------
+// Other functions ---------------------------------------------------------------------------------
 
 fn sha1hex(frame: &mut Frame<'_>) -> LuaResult {
     if frame.arg_count() != 1 {
@@ -315,19 +318,19 @@ fn set_repl(frame: &mut Frame<'_>) -> LuaResult {
     Ok(0)
 }
 
-/// Kept for old scripts: effects have been replicated in every case since Redis 7.
+/// A no-op for old scripts: since Redis 7, scripts are always replicated by their effects.
 fn replicate_commands(frame: &mut Frame<'_>) -> LuaResult {
     frame.push_boolean(true);
     Ok(1)
 }
 
-/// What Valkey answers while no debugger is attached.
+/// Returns `false`, as Valkey does without a debugger.
 fn breakpoint(frame: &mut Frame<'_>) -> LuaResult {
     frame.push_boolean(false);
     Ok(1)
 }
 
-/// What Valkey does while no debugger is attached.
+/// Does nothing, as in Valkey without a debugger.
 fn debug(_frame: &mut Frame<'_>) -> LuaResult {
     Ok(0)
 }

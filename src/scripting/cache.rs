@@ -1,8 +1,9 @@
-//! The scripts that the server knows, by the SHA-1 of their text.
+//! The script cache, which maps a SHA-1 digest to source code.
 //!
-//! Shared by all cores; each core compiles what it runs (see [`super::interpreter`]). Scripts that came by
-//! EVAL are evicted when there are too many, the least recently used first; those that came by SCRIPT LOAD
-//! stay until SCRIPT FLUSH. Clients that rely on EVALSHA after EVAL must therefore handle NOSCRIPT.
+//! The cache is shared, and each worker compiles the scripts that it runs (see
+//! [`super::interpreter`]). Scripts added by EVAL are evicted in LRU order when there are too many.
+//! Scripts added by SCRIPT LOAD stay until SCRIPT FLUSH. Clients that use EVALSHA after EVAL must
+//! therefore handle NOSCRIPT.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,19 +14,19 @@ use sha1::{Digest, Sha1};
 
 use super::shebang::{self, ScriptFlags, ShebangError};
 
-/// How many scripts that came by EVAL are kept, as in Valkey.
+/// Maximum number of cached EVAL scripts, as in Valkey.
 const EVAL_SCRIPTS_MAX: usize = 500;
 
-/// A script used again within so many uses of others keeps its place in the order of eviction, so
-/// that a few busy scripts do not write to shared memory at every call.
-const USES_APART: u64 = 16;
+/// The LRU stamp of a script is updated only if it is more than this many ticks old, so that hot
+/// scripts do not write to shared memory on every call.
+const LRU_UPDATE_INTERVAL: u64 = 16;
 
-/// The SHA-1 of a script's text.
+/// The SHA-1 digest of a script's source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ScriptDigest([u8; 20]);
 
-/// What each byte is worth as a hexadecimal digit; 16 for none.
-const DIGITS: [u8; 256] = {
+/// The value of each byte as a hexadecimal digit, or 16 if it is not one.
+const HEX_VALUES: [u8; 256] = {
     let mut digits = [16; 256];
     let mut value = 0;
     while value < 16 {
@@ -38,71 +39,71 @@ const DIGITS: [u8; 256] = {
 };
 
 impl ScriptDigest {
-    pub fn of(source: &[u8]) -> ScriptDigest {
+    pub fn from_source(source: &[u8]) -> ScriptDigest {
         ScriptDigest(Sha1::digest(source).into())
     }
 
-    /// Reads 40 hexadecimal digits of either case.
+    /// Parses 40 hexadecimal digits, ignoring case.
     pub fn parse(text: &[u8]) -> Option<ScriptDigest> {
         if text.len() != 40 {
             return None;
         }
-        let (mut digest, mut seen) = ([0; 20], 0);
+        let (mut digest, mut all_digits) = ([0; 20], 0);
         for (byte, pair) in digest.iter_mut().zip(text.chunks_exact(2)) {
-            let (high, low) = (DIGITS[pair[0] as usize], DIGITS[pair[1] as usize]);
-            seen |= high | low;
+            let (high, low) = (HEX_VALUES[pair[0] as usize], HEX_VALUES[pair[1] as usize]);
+            all_digits |= high | low;
             *byte = high << 4 | low;
         }
-        (seen < 16).then_some(ScriptDigest(digest))
+        (all_digits < 16).then_some(ScriptDigest(digest))
     }
 
-    /// 40 lower-case hexadecimal digits.
+    /// Returns the digest as 40 lowercase hexadecimal digits.
     pub fn to_hex(self) -> String {
         super::hex(&self.0)
     }
 }
 
-/// How a script came to be known.
+/// The command that added a script to the cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum ScriptOrigin {
     Eval,
     Load,
 }
 
-/// One script.
+/// The source and metadata of a script.
 #[derive(Debug)]
 pub struct Script {
     pub digest: ScriptDigest,
     pub source: Box<[u8]>,
     pub flags: ScriptFlags,
-    body_at: usize,
+    body_offset: usize,
     evictable: AtomicBool,
     last_use: AtomicU64,
-    dropped: AtomicBool,
+    removed: AtomicBool,
 }
 
 impl Script {
-    fn new(source: &[u8], origin: Origin) -> Result<Script, ShebangError> {
+    fn new(source: &[u8], origin: ScriptOrigin) -> Result<Script, ShebangError> {
         let (flags, body) = shebang::parse(source)?;
         Ok(Script {
-            digest: ScriptDigest::of(source),
+            digest: ScriptDigest::from_source(source),
             source: source.into(),
             flags,
-            body_at: source.len() - body.len(),
-            evictable: AtomicBool::new(origin == Origin::Eval),
+            body_offset: source.len() - body.len(),
+            evictable: AtomicBool::new(origin == ScriptOrigin::Eval),
             last_use: AtomicU64::new(0),
-            dropped: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
         })
     }
 
-    /// What Lua compiles.
+    /// Returns the source without the shebang line.
     pub(super) fn body(&self) -> &[u8] {
-        &self.source[self.body_at..]
+        &self.source[self.body_offset..]
     }
 
-    /// Whether the cache no longer has it.
-    pub fn is_dropped(&self) -> bool {
-        self.dropped.load(Ordering::Relaxed)
+    /// Returns `true` if the script has been evicted or flushed.
+    pub fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Relaxed)
     }
 
     fn bytes(&self) -> usize {
@@ -110,30 +111,31 @@ impl Script {
     }
 }
 
-/// See the module documentation.
+/// The scripts that are available to EVALSHA, shared by all workers.
 #[derive(Debug, Default)]
 pub struct ScriptCache {
-    scripts: Mutex<Scripts>,
-    /// Counts uses of evictable scripts that were not recent.
+    scripts: Mutex<CacheEntries>,
+    /// The LRU clock. Advances whenever the stamp of an evictable script is set.
     clock: AtomicU64,
-    /// Counts flushes: an interpreter of an earlier epoch is thrown away before its next use.
+    /// Incremented by every flush. An interpreter from an earlier epoch is discarded before its
+    /// next use.
     epoch: AtomicU64,
-    /// Whether the interpreters of this epoch have the functions of `lua-enable-insecure-api`.
+    /// Whether interpreters of this epoch expose the functions of `lua-enable-insecure-api`.
     insecure_api: AtomicBool,
     evicted_count: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Scripts {
+struct CacheEntries {
     by_digest: HashMap<ScriptDigest, Arc<Script>>,
     evictable_count: usize,
     bytes: usize,
 }
 
-impl Scripts {
+impl CacheEntries {
     fn remove(&mut self, digest: ScriptDigest) {
         let Some(script) = self.by_digest.remove(&digest) else { return };
-        script.dropped.store(true, Ordering::Relaxed);
+        script.removed.store(true, Ordering::Relaxed);
         self.bytes -= script.bytes();
         if script.evictable.load(Ordering::Relaxed) {
             self.evictable_count -= 1;
@@ -141,7 +143,7 @@ impl Scripts {
     }
 }
 
-/// For INFO.
+/// Cache statistics for INFO.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScriptCacheStats {
     pub script_count: usize,
@@ -154,20 +156,24 @@ impl ScriptCache {
         self.scripts.lock().by_digest.get(&digest).cloned()
     }
 
-    /// Reads the shebang line of a script that is not known yet. It is kept by [`ScriptCache::insert`] once
-    /// it compiled.
-    pub fn prepare(&self, source: &[u8], origin: Origin) -> Result<Arc<Script>, ShebangError> {
+    /// Creates a script and parses its shebang line. Pass it to [`ScriptCache::insert`] once it has
+    /// compiled.
+    pub fn prepare(
+        &self,
+        source: &[u8],
+        origin: ScriptOrigin,
+    ) -> Result<Arc<Script>, ShebangError> {
         Script::new(source, origin).map(Arc::new)
     }
 
-    /// Keeps a script; if it is known already, that one is returned.
+    /// Adds a script to the cache. If it is already cached, returns the existing entry.
     pub fn insert(&self, script: Arc<Script>) -> Arc<Script> {
         let mut scripts = self.scripts.lock();
-        if let Some(known) = scripts.by_digest.get(&script.digest).cloned() {
+        if let Some(cached) = scripts.by_digest.get(&script.digest).cloned() {
             if !script.evictable.load(Ordering::Relaxed) {
-                self.keep_locked(&mut scripts, &known);
+                self.pin_locked(&mut scripts, &cached);
             }
-            return known;
+            return cached;
         }
         if script.evictable.load(Ordering::Relaxed) {
             if scripts.evictable_count >= EVAL_SCRIPTS_MAX {
@@ -181,18 +187,18 @@ impl ScriptCache {
         script
     }
 
-    /// SCRIPT LOAD of a known script: from now on it stays.
-    pub fn keep(&self, script: &Script) {
-        self.keep_locked(&mut self.scripts.lock(), script);
+    /// Exempts a cached script from eviction, for SCRIPT LOAD.
+    pub fn pin(&self, script: &Script) {
+        self.pin_locked(&mut self.scripts.lock(), script);
     }
 
-    fn keep_locked(&self, scripts: &mut Scripts, script: &Script) {
-        if script.evictable.swap(false, Ordering::Relaxed) && !script.is_dropped() {
+    fn pin_locked(&self, scripts: &mut CacheEntries, script: &Script) {
+        if script.evictable.swap(false, Ordering::Relaxed) && !script.is_removed() {
             scripts.evictable_count -= 1;
         }
     }
 
-    fn evict_one(&self, scripts: &mut Scripts) {
+    fn evict_one(&self, scripts: &mut CacheEntries) {
         let oldest = scripts
             .by_digest
             .values()
@@ -205,35 +211,36 @@ impl ScriptCache {
         }
     }
 
-    /// Notes that a script is about to run.
+    /// Marks a script as recently used.
     pub fn touch(&self, script: &Script) {
         if !script.evictable.load(Ordering::Relaxed) {
             return;
         }
         let now = self.clock.load(Ordering::Relaxed);
-        if now.saturating_sub(script.last_use.load(Ordering::Relaxed)) > USES_APART {
+        if now.saturating_sub(script.last_use.load(Ordering::Relaxed)) > LRU_UPDATE_INTERVAL {
             let now = self.clock.fetch_add(1, Ordering::Relaxed);
             script.last_use.store(now, Ordering::Relaxed);
         }
     }
 
-    /// SCRIPT FLUSH. Returns what was there, for whoever is to free it.
+    /// SCRIPT FLUSH. Returns the removed scripts, so that the caller can choose where to free them.
     pub fn flush(&self) -> Vec<Arc<Script>> {
         let mut scripts = self.scripts.lock();
         self.epoch.fetch_add(1, Ordering::Release);
         let flushed = std::mem::take(&mut *scripts);
         let flushed: Vec<_> = flushed.by_digest.into_values().collect();
         for script in &flushed {
-            script.dropped.store(true, Ordering::Relaxed);
+            script.removed.store(true, Ordering::Relaxed);
         }
         flushed
     }
 
-    /// `lua-enable-insecure-api`: gives scripts `getfenv`, `setfenv` and `newproxy`, by which one can get
-    /// at what others see, or takes them away. All scripts are forgotten:
-    /// they are returned, for whoever is to free them.
-    pub fn set_insecure_api(&self, has: bool) -> Vec<Arc<Script>> {
-        self.insecure_api.store(has, Ordering::Relaxed);
+    /// Applies `lua-enable-insecure-api`, which exposes `getfenv`, `setfenv` and `newproxy`. With
+    /// those, a script can affect the environment of other scripts.
+    ///
+    /// Flushes the cache and returns the removed scripts.
+    pub fn set_insecure_api(&self, is_enabled: bool) -> Vec<Arc<Script>> {
+        self.insecure_api.store(is_enabled, Ordering::Relaxed);
         self.flush()
     }
 
@@ -264,13 +271,13 @@ impl ScriptCache {
 mod tests {
     use super::*;
 
-    fn add(cache: &ScriptCache, source: &str, origin: Origin) -> Arc<Script> {
+    fn add(cache: &ScriptCache, source: &str, origin: ScriptOrigin) -> Arc<Script> {
         cache.insert(cache.prepare(source.as_bytes(), origin).unwrap())
     }
 
     #[test]
-    fn a_digest_is_read_in_either_case() {
-        let digest = ScriptDigest::of(b"return 1");
+    fn digest_parsing_ignores_case() {
+        let digest = ScriptDigest::from_source(b"return 1");
         let text = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
         assert_eq!(digest.to_hex(), text);
         assert_eq!(ScriptDigest::parse(text.to_uppercase().as_bytes()), Some(digest));
@@ -281,37 +288,37 @@ mod tests {
     #[test]
     fn eval_scripts_beyond_the_limit_evict_the_least_recently_used() {
         let cache = ScriptCache::default();
-        let loaded = add(&cache, "return 'loaded'", Origin::Load);
+        let loaded = add(&cache, "return 'loaded'", ScriptOrigin::Load);
         let scripts: Vec<_> = (0..EVAL_SCRIPTS_MAX)
-            .map(|n| add(&cache, &format!("return {n}"), Origin::Eval))
+            .map(|n| add(&cache, &format!("return {n}"), ScriptOrigin::Eval))
             .collect();
         cache.touch(&scripts[0]);
         assert_eq!(cache.stats().script_count, EVAL_SCRIPTS_MAX + 1);
-        add(&cache, "return 'one more'", Origin::Eval);
+        add(&cache, "return 'one more'", ScriptOrigin::Eval);
         assert_eq!(cache.stats().evicted_count, 1);
-        assert!(scripts[1].is_dropped() && cache.get(scripts[1].digest).is_none());
-        assert!(!scripts[0].is_dropped() && !loaded.is_dropped());
+        assert!(scripts[1].is_removed() && cache.get(scripts[1].digest).is_none());
+        assert!(!scripts[0].is_removed() && !loaded.is_removed());
     }
 
     #[test]
-    fn loading_an_eval_script_keeps_it() {
+    fn script_load_pins_an_eval_script() {
         let cache = ScriptCache::default();
-        let script = add(&cache, "return 1", Origin::Eval);
-        add(&cache, "return 1", Origin::Load);
+        let script = add(&cache, "return 1", ScriptOrigin::Eval);
+        add(&cache, "return 1", ScriptOrigin::Load);
         for n in 0..=EVAL_SCRIPTS_MAX {
-            add(&cache, &format!("return -{n}"), Origin::Eval);
+            add(&cache, &format!("return -{n}"), ScriptOrigin::Eval);
         }
-        assert!(!script.is_dropped());
+        assert!(!script.is_removed());
         assert_eq!(cache.stats().evicted_count, 1);
     }
 
     #[test]
-    fn a_flush_forgets_all_and_starts_an_epoch() {
+    fn flush_removes_all_scripts_and_bumps_the_epoch() {
         let cache = ScriptCache::default();
-        let script = add(&cache, "return 1", Origin::Load);
+        let script = add(&cache, "return 1", ScriptOrigin::Load);
         let epoch = cache.epoch();
         assert_eq!(cache.flush().len(), 1);
-        assert!(script.is_dropped() && cache.get(script.digest).is_none());
+        assert!(script.is_removed() && cache.get(script.digest).is_none());
         assert!(cache.epoch() > epoch);
         assert_eq!(cache.stats(), ScriptCacheStats { script_count: 0, bytes: 0, evicted_count: 0 });
     }

@@ -1,4 +1,4 @@
-//! What EVAL, EVALSHA and FCALL run: a script or a function.
+//! The target of an EVAL, EVALSHA or FCALL.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use super::cache::Script;
 use super::functions::LoadedFunction;
 use super::shebang::ScriptFlags;
 
-/// See the module documentation. A function belongs to the core that has found it.
+/// A script or a function. A function can only run on the worker that looked it up.
 #[derive(Debug, Clone)]
 pub enum Callee {
     Script(Arc<Script>),
@@ -24,7 +24,7 @@ impl Callee {
         }
     }
 
-    /// The name of the function, or the digest of the script.
+    /// Returns the name of the function or the digest of the script.
     pub fn name(&self) -> Cow<'_, str> {
         match self {
             Self::Script(script) => script.digest.to_hex().into(),

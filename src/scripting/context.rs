@@ -1,12 +1,12 @@
-//! What the native functions of one interpreter share.
+//! Per-interpreter state for native functions.
 
 use std::cell::{Cell, RefCell};
 
-use super::functions::Registered;
+use super::functions::RegisteredFunction;
 use super::random::ScriptRandom;
-use crate::sys::{RoomCheck, Temporary};
+use crate::sys::{CapacityCheck, TemporaryMemory};
 
-/// The RESP version in which a script sees replies and returns values.
+/// The RESP version in which a script receives replies and returns values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ScriptResp {
     #[default]
@@ -14,61 +14,62 @@ pub enum ScriptResp {
     Resp3,
 }
 
-/// How a server presents itself to scripts (`server.SERVER_NAME` and its like).
+/// The server name and versions that scripts see, such as `server.SERVER_NAME`.
 #[derive(Debug, Clone)]
-pub struct Identity {
+pub struct ServerIdentity {
     /// `SERVER_NAME`.
     pub server_name: &'static str,
-    /// `VALKEY_VERSION`: three numbers with points between.
+    /// `VALKEY_VERSION`, in the form `major.minor.patch`.
     pub version: &'static str,
     /// `REDIS_VERSION`: the version of Redis that scripts may assume.
     pub redis_version: &'static str,
 }
 
-/// State of one interpreter outside of Lua's own.
+/// The Rust-side state of one interpreter.
 #[derive(Debug)]
-pub(in crate::scripting) struct Context {
-    pub(in crate::scripting) identity: Identity,
+pub(in crate::scripting) struct LuaContext {
+    pub(in crate::scripting) identity: ServerIdentity,
     /// The state of `math.random`.
     pub(in crate::scripting) random: ScriptRandom,
     /// Set by `redis.setresp`; every script starts with RESP2.
     pub(in crate::scripting) resp: Cell<ScriptResp>,
-    /// Registry slot of the table that maps a protected table to the table behind it.
-    pub(in crate::scripting) protected: Cell<i32>,
-    /// Registry slot of the table that maps a protected table to the metatable shown to scripts.
-    pub(in crate::scripting) shown_metatables: Cell<i32>,
-    /// Registry slot of the globals behind the protected ones: where KEYS and ARGV are set.
+    /// Registry slot of the table that maps each read-only proxy to its backing table.
+    pub(in crate::scripting) proxy_targets: Cell<i32>,
+    /// Registry slot of the table that maps each read-only proxy to the metatable that scripts see.
+    pub(in crate::scripting) visible_metatables: Cell<i32>,
+    /// Registry slot of the backing table of the globals, in which KEYS and ARGV are set.
     pub(in crate::scripting) globals: Cell<i32>,
-    /// Buffers kept between calls of `redis.call`: the reply, and numbers turned into text.
+    /// Buffers that `redis.call` reuses: for the reply and, below, for formatted numeric arguments.
     pub(in crate::scripting) reply: RefCell<Vec<u8>>,
     pub(in crate::scripting) numbers: RefCell<Vec<u8>>,
-    /// The spare capacity of these two.
-    spare: Temporary,
-    /// While a library is loaded: what it has registered.
-    pub(in crate::scripting) registered: RefCell<Option<Vec<Registered>>>,
+    /// Accounts for the unused capacity of the two buffers.
+    spare_capacity: TemporaryMemory,
+    /// The functions registered so far, while a library is loading.
+    pub(in crate::scripting) registered: RefCell<Option<Vec<RegisteredFunction>>>,
 }
 
-impl Context {
-    pub(in crate::scripting) fn new(identity: Identity) -> Context {
-        Context {
+impl LuaContext {
+    pub(in crate::scripting) fn new(identity: ServerIdentity) -> LuaContext {
+        LuaContext {
             identity,
             random: ScriptRandom::default(),
             resp: Cell::default(),
-            protected: Cell::default(),
-            shown_metatables: Cell::default(),
+            proxy_targets: Cell::default(),
+            visible_metatables: Cell::default(),
             globals: Cell::default(),
             reply: RefCell::default(),
             numbers: RefCell::default(),
-            spare: Temporary::default(),
+            spare_capacity: TemporaryMemory::default(),
             registered: RefCell::default(),
         }
     }
 
-    /// Looks at the room that the buffers have, between two calls.
-    pub(in crate::scripting) fn check_room(&self, check: &mut RoomCheck) {
-        check.exclude(&self.spare, |check| {
-            check.look(&mut *self.reply.borrow_mut());
-            check.look(&mut *self.numbers.borrow_mut());
+    /// Accounts for the spare capacity of the buffers, and shrinks them if `check` asks for that.
+    /// Called between scripts.
+    pub(in crate::scripting) fn check_buffers(&self, check: &mut CapacityCheck) {
+        check.exclude(&self.spare_capacity, |check| {
+            check.visit(&mut *self.reply.borrow_mut());
+            check.visit(&mut *self.numbers.borrow_mut());
         });
     }
 }

@@ -1,49 +1,49 @@
-//! Values between RESP and Lua, both ways.
+//! Conversion between RESP and Lua values.
 //!
-//! Replies of commands come as bytes that this server wrote, so they are well-formed. What RESP3 has and
-//! Lua has not is a table with one field: `{double = 3.5}`, `{map = {…}}`, `{set = {…}}`,
-//! `{big_number = "…"}`, `{verbatim_string = {format = "txt", string = "…"}}`; as in RESP2, a status is
-//! `{ok = "…"}` and an error `{err = "…"}`.
+//! Command replies are produced by this server, so they are well-formed. RESP3 types without a Lua
+//! equivalent become a table with one field: `{double = 3.5}`, `{map = {…}}`, `{set = {…}}`,
+//! `{big_number = "…"}` or `{verbatim_string = {format = "txt", string = "…"}}`. As in RESP2, a
+//! status is `{ok = "…"}` and an error is `{err = "…"}`.
 
 use super::context::ScriptResp;
-use super::errors::{one_line, until_zero, with_code};
-use super::lua::{Frame, Kind, NESTING_MAX, NESTING_ROOM, truncate};
+use super::errors::{to_single_line, until_nul, with_code};
+use super::lua::{Frame, LuaType, NESTING_MAX, NESTING_STACK_SLOTS, truncate};
 use crate::types::double::format_double;
 
-/// The Lua stack cannot take a value nested this deep.
+/// A value is nested too deeply for the Lua stack.
 #[derive(Debug)]
 pub(super) struct TooDeep;
 
-/// Counts the values of a reply, and lets the host serve others after every 256 of them.
+/// Counts converted values and yields to the host after every 256 of them.
 #[derive(Default)]
-struct Pace(u8);
+struct YieldCounter(u8);
 
-impl Pace {
+impl YieldCounter {
     #[inline]
     fn count(&mut self, frame: &Frame<'_>) {
         self.0 = self.0.wrapping_add(1);
         if self.0 == 0 {
-            frame.with_host(|host| host.give_way());
+            frame.with_host(|host| host.maybe_yield());
         }
     }
 }
 
 // RESP to Lua -------------------------------------------------------------------------------------
 
-/// Pushes the value of one reply.
+/// Converts one reply to a Lua value and pushes it.
 pub(super) fn push_reply(frame: &mut Frame<'_>, reply: &[u8]) -> Result<(), TooDeep> {
-    let mut reader = Reader { rest: reply, depth: 0, pace: Pace::default() };
+    let mut reader = RespToLua { rest: reply, depth: 0, yield_counter: YieldCounter::default() };
     reader.push_value(frame)
 }
 
-struct Reader<'r> {
+struct RespToLua<'r> {
     rest: &'r [u8],
     depth: u32,
-    pace: Pace,
+    yield_counter: YieldCounter,
 }
 
-impl<'r> Reader<'r> {
-    /// The next line without its end.
+impl<'r> RespToLua<'r> {
+    /// Consumes the next line and returns it without the CRLF.
     fn line(&mut self) -> &'r [u8] {
         let end = memchr::memchr(b'\r', self.rest).unwrap_or(self.rest.len());
         let line = &self.rest[..end];
@@ -59,11 +59,11 @@ impl<'r> Reader<'r> {
     }
 
     fn push_value(&mut self, frame: &mut Frame<'_>) -> Result<(), TooDeep> {
-        if self.depth >= NESTING_MAX || !frame.has_room(NESTING_ROOM) {
+        if self.depth >= NESTING_MAX || !frame.check_stack(NESTING_STACK_SLOTS) {
             return Err(TooDeep);
         }
         self.depth += 1;
-        self.pace.count(frame);
+        self.yield_counter.count(frame);
         let pushed = self.push_nested(frame);
         self.depth -= 1;
         pushed
@@ -82,12 +82,12 @@ impl<'r> Reader<'r> {
                 frame.push_boolean(true);
                 frame.raw_set_field(-2, b"ignore_error_stats_update");
             }
-            b':' => frame.push_number(integer(text) as f64),
-            b'$' => match usize::try_from(integer(text)) {
+            b':' => frame.push_number(parse_integer(text) as f64),
+            b'$' => match usize::try_from(parse_integer(text)) {
                 Ok(len) => frame.push_bytes(self.bytes(len)),
                 Err(_) => frame.push_boolean(false),
             },
-            b'*' | b'>' => match usize::try_from(integer(text)) {
+            b'*' | b'>' => match usize::try_from(parse_integer(text)) {
                 Ok(len) => self.push_array(frame, len)?,
                 Err(_) => frame.push_boolean(false),
             },
@@ -95,16 +95,16 @@ impl<'r> Reader<'r> {
             b'#' => frame.push_boolean(text == b"t"),
             b',' => {
                 frame.push_table(0, 1);
-                frame.push_number(double(text));
+                frame.push_number(parse_double(text));
                 frame.raw_set_field(-2, b"double");
             }
             b'(' => push_field(frame, b"big_number", text),
-            b'=' => self.push_verbatim(frame, integer(text).max(0) as usize),
-            b'%' => self.push_map(frame, integer(text).max(0) as usize)?,
-            b'~' => self.push_set(frame, integer(text).max(0) as usize)?,
+            b'=' => self.push_verbatim(frame, parse_integer(text).max(0) as usize),
+            b'%' => self.push_map(frame, parse_integer(text).max(0) as usize)?,
+            b'~' => self.push_set(frame, parse_integer(text).max(0) as usize)?,
             b'|' => {
-                // Attributes are about the value that follows; scripts do not see them.
-                for _ in 0..2 * integer(text).max(0) {
+                // Skip the attributes: scripts see only the value that follows them.
+                for _ in 0..2 * parse_integer(text).max(0) {
                     self.push_value(frame)?;
                     frame.pop(1);
                 }
@@ -167,7 +167,7 @@ fn push_field(frame: &mut Frame<'_>, name: &[u8], text: &[u8]) {
     frame.raw_set_field(-2, name);
 }
 
-/// Pops a value and a key into the table below; a key that Lua cannot have is left out.
+/// Pops a value and a key and stores them in the table below. A pair with a nil key is dropped.
 fn set_unless_nil_key(frame: &mut Frame<'_>) {
     if frame.is_nil_or_none(-2) {
         frame.pop(2);
@@ -176,98 +176,98 @@ fn set_unless_nil_key(frame: &mut Frame<'_>) {
     }
 }
 
-fn integer(text: &[u8]) -> i64 {
+fn parse_integer(text: &[u8]) -> i64 {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
-fn double(text: &[u8]) -> f64 {
+fn parse_double(text: &[u8]) -> f64 {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or_default()
 }
 
 // Lua to RESP -------------------------------------------------------------------------------------
 
-/// Errors that a reply holds besides being one.
+/// The errors nested inside a script's reply, for the error statistics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NestedErrors {
-    /// Those that the script made.
-    pub made_up: Vec<String>,
-    /// Whether there are some that commands replied with, who counted them.
-    pub counted: bool,
+    /// Errors that the script created.
+    pub from_script: Vec<String>,
+    /// Whether any errors came from commands, which have already counted them.
+    pub has_counted: bool,
 }
 
-/// Appends the value on top of the stack as a reply to a client that speaks `client`.
+/// Appends the value on top of the stack to `out`, in the RESP version `client`.
 pub(super) fn write_result(
     frame: &mut Frame<'_>,
     client: ScriptResp,
     out: &mut Vec<u8>,
 ) -> NestedErrors {
     let script = frame.context().resp.get();
-    let mut writer = Writer {
+    let mut writer = LuaToResp {
         client,
         script,
         out,
         depth: 0,
-        pace: Pace::default(),
+        yield_counter: YieldCounter::default(),
         errors: NestedErrors::default(),
     };
     writer.value(frame);
     writer.errors
 }
 
-struct Writer<'o> {
-    /// What the client speaks.
+struct LuaToResp<'o> {
+    /// The RESP version of the client.
     client: ScriptResp,
-    /// What the script chose: how it means its booleans.
+    /// The RESP version that the script selected, which determines how booleans are converted.
     script: ScriptResp,
     out: &'o mut Vec<u8>,
     depth: u32,
-    pace: Pace,
+    yield_counter: YieldCounter,
     errors: NestedErrors,
 }
 
-impl Writer<'_> {
+impl LuaToResp<'_> {
     fn value(&mut self, frame: &mut Frame<'_>) {
-        self.pace.count(frame);
+        self.yield_counter.count(frame);
         match frame.kind(-1) {
-            Kind::String => {
+            LuaType::String => {
                 let text = frame.bytes(-1).unwrap_or_default();
                 write_bulk(self.out, text);
             }
-            Kind::Number => {
+            LuaType::Number => {
                 self.header(b':', truncate(frame.number(-1).unwrap_or_default()));
             }
-            Kind::Boolean => self.boolean(frame.boolean(-1)),
-            Kind::Table => self.table(frame),
+            LuaType::Boolean => self.boolean(frame.boolean(-1)),
+            LuaType::Table => self.table(frame),
             _ => self.null(),
         }
     }
 
     fn table(&mut self, frame: &mut Frame<'_>) {
-        if self.depth >= NESTING_MAX || !frame.has_room(NESTING_ROOM) {
+        if self.depth >= NESTING_MAX || !frame.check_stack(NESTING_STACK_SLOTS) {
             self.out.extend_from_slice(b"-ERR reached lua stack limit\r\n");
             return;
         }
         self.depth += 1;
-        let written = self.special(frame, b"err", Kind::String, Self::error)
-            || self.special(frame, b"ok", Kind::String, Self::status)
-            || self.special(frame, b"double", Kind::Number, Self::double)
-            || self.special(frame, b"map", Kind::Table, Self::map)
-            || self.special(frame, b"set", Kind::Table, Self::set)
-            || self.special(frame, b"big_number", Kind::String, Self::big_number)
-            || self.special(frame, b"verbatim_string", Kind::Table, Self::verbatim);
+        let written = self.try_typed_table(frame, b"err", LuaType::String, Self::error)
+            || self.try_typed_table(frame, b"ok", LuaType::String, Self::status)
+            || self.try_typed_table(frame, b"double", LuaType::Number, Self::double)
+            || self.try_typed_table(frame, b"map", LuaType::Table, Self::map)
+            || self.try_typed_table(frame, b"set", LuaType::Table, Self::set)
+            || self.try_typed_table(frame, b"big_number", LuaType::String, Self::big_number)
+            || self.try_typed_table(frame, b"verbatim_string", LuaType::Table, Self::verbatim);
         if !written {
             self.array(frame);
         }
         self.depth -= 1;
     }
 
-    /// Writes the table on top through its field `name`, if that has the right kind. The writer finds the
-    /// field's value on top and may refuse it.
-    fn special(
+    /// If the table on top has a field `name` of type `kind`, calls `write` with that field on top
+    /// of the stack. Returns `false` if there is no such field or `write` rejects it.
+    fn try_typed_table(
         &mut self,
         frame: &mut Frame<'_>,
         name: &[u8],
-        kind: Kind,
+        kind: LuaType,
         write: impl FnOnce(&mut Self, &mut Frame<'_>) -> bool,
     ) -> bool {
         frame.raw_get_field(-1, name);
@@ -279,33 +279,33 @@ impl Writer<'_> {
     #[inline(never)] // keeps the frames of nested calls small
     fn error(&mut self, frame: &mut Frame<'_>) -> bool {
         if self.depth > 1 {
-            self.note_nested(frame);
+            self.record_nested_error(frame);
         }
-        self.text_line(b'-', until_zero(frame.bytes(-1).unwrap_or_default()))
+        self.text_line(b'-', until_nul(frame.bytes(-1).unwrap_or_default()))
     }
 
-    /// The text of an error is on top, its table below.
+    /// Records a nested error. Its message is on top of the stack, above its table.
     #[cold]
-    fn note_nested(&mut self, frame: &mut Frame<'_>) {
+    fn record_nested_error(&mut self, frame: &mut Frame<'_>) {
         frame.raw_get_field(-2, b"ignore_error_stats_update");
         let counted = frame.boolean(-1);
         frame.pop(1);
         if counted {
-            self.errors.counted = true;
+            self.errors.has_counted = true;
             return;
         }
-        let text = until_zero(frame.bytes(-1).unwrap_or_default());
-        self.errors.made_up.push(String::from_utf8_lossy(text).into_owned());
+        let text = until_nul(frame.bytes(-1).unwrap_or_default());
+        self.errors.from_script.push(String::from_utf8_lossy(text).into_owned());
     }
 
     #[inline(never)] // keeps the frames of nested calls small
     fn status(&mut self, frame: &mut Frame<'_>) -> bool {
-        self.text_line(b'+', until_zero(frame.bytes(-1).unwrap_or_default()))
+        self.text_line(b'+', until_nul(frame.bytes(-1).unwrap_or_default()))
     }
 
     fn text_line(&mut self, kind: u8, text: &[u8]) -> bool {
         self.out.push(kind);
-        self.out.extend_from_slice(&one_line(text));
+        self.out.extend_from_slice(&to_single_line(text));
         self.out.extend_from_slice(b"\r\n");
         true
     }
@@ -324,7 +324,7 @@ impl Writer<'_> {
 
     #[inline(never)] // keeps the frames of nested calls small
     fn big_number(&mut self, frame: &mut Frame<'_>) -> bool {
-        let text = one_line(frame.bytes(-1).unwrap_or_default());
+        let text = to_single_line(frame.bytes(-1).unwrap_or_default());
         match self.client {
             ScriptResp::Resp2 => write_bulk(self.out, &text),
             ScriptResp::Resp3 => {
@@ -338,15 +338,15 @@ impl Writer<'_> {
     fn verbatim(&mut self, frame: &mut Frame<'_>) -> bool {
         frame.raw_get_field(-1, b"format");
         frame.raw_get_field(-2, b"string");
-        let both = frame.kind(-1) == Kind::String && frame.kind(-2) == Kind::String;
-        if both {
+        let is_valid = frame.kind(-1) == LuaType::String && frame.kind(-2) == LuaType::String;
+        if is_valid {
             let text = frame.bytes(-1).unwrap_or_default();
-            let format = until_zero(frame.bytes(-2).unwrap_or_default());
+            let format = until_nul(frame.bytes(-2).unwrap_or_default());
             match self.client {
                 ScriptResp::Resp2 => write_bulk(self.out, text),
                 ScriptResp::Resp3 => {
                     write_header(self.out, b'=', text.len() as i64 + 4);
-                    // Formats have three characters: padded or cut.
+                    // The format is padded or truncated to three characters.
                     for n in 0..3 {
                         self.out.push(format.get(n).copied().unwrap_or(b' '));
                     }
@@ -357,7 +357,7 @@ impl Writer<'_> {
             }
         }
         frame.pop(2);
-        both
+        is_valid
     }
 
     fn map(&mut self, frame: &mut Frame<'_>) -> bool {
@@ -373,8 +373,8 @@ impl Writer<'_> {
             len += 1;
         }
         match self.client {
-            ScriptResp::Resp2 => self.header_before(start, b'*', 2 * len),
-            ScriptResp::Resp3 => self.header_before(start, b'%', len),
+            ScriptResp::Resp2 => self.insert_header(start, b'*', 2 * len),
+            ScriptResp::Resp3 => self.insert_header(start, b'%', len),
         }
         true
     }
@@ -391,17 +391,17 @@ impl Writer<'_> {
             len += 1;
         }
         let kind = if self.client == ScriptResp::Resp3 { b'~' } else { b'*' };
-        self.header_before(start, kind, len);
+        self.insert_header(start, kind, len);
         true
     }
 
-    /// The items from 1 up to the first that is nil.
+    /// Writes the elements from index 1 up to the first nil as an array.
     fn array(&mut self, frame: &mut Frame<'_>) {
-        // The length is nearly always what Lua says, so its digits rarely have to be moved.
+        // Lua's length is almost always right, so the header rarely has to be replaced.
         let start = self.out.len();
-        let guess = frame.len(-1) as i64;
-        self.header(b'*', guess);
-        let items_at = self.out.len();
+        let expected_len = frame.len(-1) as i64;
+        self.header(b'*', expected_len);
+        let items_start = self.out.len();
         let mut len = 0;
         loop {
             frame.raw_get_item(-1, (len + 1) as i32);
@@ -413,15 +413,15 @@ impl Writer<'_> {
             frame.pop(1);
             len += 1;
         }
-        if len != guess {
+        if len != expected_len {
             let mut header = Vec::with_capacity(16);
             write_header(&mut header, b'*', len);
-            self.out.splice(start..items_at, header);
+            self.out.splice(start..items_start, header);
         }
     }
 
-    /// Inserts a header before what was written since `start`.
-    fn header_before(&mut self, start: usize, kind: u8, len: i64) {
+    /// Inserts an aggregate header at offset `start` of the output.
+    fn insert_header(&mut self, start: usize, kind: u8, len: i64) {
         let mut header = Vec::with_capacity(16);
         write_header(&mut header, kind, len);
         self.out.splice(start..start, header);

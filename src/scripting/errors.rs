@@ -1,9 +1,9 @@
-//! Errors as scripts and their callers see them.
+//! Creates Lua error values and converts them to error replies.
 //!
-//! An error of the server is a table `{err = "CODE message"}`. When one leaves a script, the error
-//! handler adds where it happened, and the reply tells it.
+//! A server error is a table `{err = "CODE message"}`. When an error escapes from a script, the
+//! error handler adds its source position, which is included in the reply.
 
-use super::lua::{Frame, Kind, LuaResult, Raised};
+use super::lua::{Frame, LuaResult, LuaType, Raised};
 
 /// Pushes an error table.
 pub(super) fn push_error(frame: &mut Frame<'_>, message: &[u8]) {
@@ -12,41 +12,41 @@ pub(super) fn push_error(frame: &mut Frame<'_>, message: &[u8]) {
     frame.raw_set_field(-2, b"err");
 }
 
-/// An error of the server itself, with the code `ERR`.
+/// Pushes an error table with the code `ERR`, for the caller to raise.
 pub(super) fn raise_error(frame: &mut Frame<'_>, message: &str) -> Raised {
     push_error(frame, format!("ERR {message}").as_bytes());
     Raised
 }
 
-/// An error line as scripts get it: one without a code, that is without a space, gets `ERR`.
+/// Normalizes an error line. A line without a space has no error code and is prefixed with `ERR`.
 pub(super) fn with_code(line: &[u8]) -> Vec<u8> {
     let (code, message) = match memchr::memchr(b' ', line) {
-        Some(at) => (&line[..at], &line[at + 1..]),
+        Some(index) => (&line[..index], &line[index + 1..]),
         None => (&b"ERR"[..], line),
     };
     let is_newline = |byte: &u8| matches!(byte, b'\r' | b'\n');
     let start = message.iter().position(|byte| !is_newline(byte)).unwrap_or(message.len());
-    let end = message.iter().rposition(|byte| !is_newline(byte)).map_or(start, |at| at + 1);
+    let end = message.iter().rposition(|byte| !is_newline(byte)).map_or(start, |index| index + 1);
     [code, b" ", &message[start..end]].concat()
 }
 
-/// The error handler of every script: makes a table of the error and adds its position.
-pub(super) fn handle(frame: &mut Frame<'_>) -> LuaResult {
-    if frame.kind(1) == Kind::Table {
+/// The error handler of all scripts. Converts the error to a table and adds its source position.
+pub(super) fn error_handler(frame: &mut Frame<'_>) -> LuaResult {
+    if frame.kind(1) == LuaType::Table {
         frame.push_copy(1);
     } else {
         let mut message = b"ERR ".to_vec();
-        push_as_text(frame, &mut message);
+        append_tostring(frame, &mut message);
         push_error(frame, &message);
     }
     add_position(frame)
 }
 
-/// Adds source and line of whoever raised the error to the table on top.
+/// Adds the source and line at which the error was raised to the table on top.
 fn add_position(frame: &mut Frame<'_>) -> LuaResult {
-    let mut raiser = frame.caller(1);
-    if raiser.as_ref().is_some_and(|caller| caller.native) {
-        raiser = frame.caller(2);
+    let mut raiser = frame.call_info(1);
+    if raiser.as_ref().is_some_and(|caller| caller.is_native) {
+        raiser = frame.call_info(2);
     }
     if let Some(raiser) = raiser {
         frame.push_bytes(&raiser.source);
@@ -57,32 +57,34 @@ fn add_position(frame: &mut Frame<'_>) -> LuaResult {
     Ok(1)
 }
 
-/// Appends argument 1 as Lua's `tostring` would write it.
-fn push_as_text(frame: &Frame<'_>, out: &mut Vec<u8>) {
+/// Appends argument 1, formatted like Lua's `tostring`.
+fn append_tostring(frame: &Frame<'_>, out: &mut Vec<u8>) {
     match frame.kind(1) {
-        Kind::None | Kind::Nil => out.extend_from_slice(b"nil"),
-        Kind::Boolean => out.extend_from_slice(if frame.boolean(1) { b"true" } else { b"false" }),
-        Kind::String | Kind::Number => {
+        LuaType::None | LuaType::Nil => out.extend_from_slice(b"nil"),
+        LuaType::Boolean => {
+            out.extend_from_slice(if frame.boolean(1) { b"true" } else { b"false" })
+        }
+        LuaType::String | LuaType::Number => {
             out.extend_from_slice(frame.arg_bytes(1).unwrap_or_default())
         }
         kind => out.extend_from_slice(kind.name().as_bytes()),
     }
 }
 
-/// What the error on top of the stack says, without its position.
-pub(super) fn message(frame: &mut Frame<'_>) -> Vec<u8> {
-    let text = if frame.kind(-1) == Kind::Table { field_text(frame, b"err") } else { None };
+/// Returns the message of the error on top of the stack, without its position.
+pub(super) fn error_message(frame: &mut Frame<'_>) -> Vec<u8> {
+    let text = if frame.kind(-1) == LuaType::Table { field_text(frame, b"err") } else { None };
     text.unwrap_or_else(|| b"ERR unknown error".to_vec())
 }
 
-/// The reply for the error on top of the stack, without the leading `-` and the line end.
-pub(super) fn describe(frame: &mut Frame<'_>) -> Vec<u8> {
-    if frame.kind(-1) != Kind::Table {
-        // The handler itself failed: no table, no position.
+/// Returns the reply for the error on top of the stack, without the leading `-` and the CRLF.
+pub(super) fn format_error_reply(frame: &mut Frame<'_>) -> Vec<u8> {
+    if frame.kind(-1) != LuaType::Table {
+        // The error handler itself failed, so there is no table and no position.
         let message = frame.bytes(-1).unwrap_or(b"execution failure");
         let message = &message[..message.len().min(100)];
         let text = [b"ERR Error running script, ", message].concat();
-        return one_line(&text);
+        return to_single_line(&text);
     }
     let mut text = field_text(frame, b"err").unwrap_or_else(|| b"ERR unknown error".to_vec());
     let source = field_text(frame, b"source");
@@ -94,12 +96,13 @@ pub(super) fn describe(frame: &mut Frame<'_>) -> Vec<u8> {
         text.extend_from_slice(&line);
         text.push(b'.');
     }
-    one_line(&text)
+    to_single_line(&text)
 }
 
-/// Whether the error on top of the stack came from a command, which counted it already.
+/// Returns `true` if the error on top of the stack came from a command, which has already counted
+/// it in the error statistics.
 pub(super) fn was_counted(frame: &mut Frame<'_>) -> bool {
-    if frame.kind(-1) != Kind::Table {
+    if frame.kind(-1) != LuaType::Table {
         return false;
     }
     frame.raw_get_field(-1, b"ignore_error_stats_update");
@@ -108,14 +111,15 @@ pub(super) fn was_counted(frame: &mut Frame<'_>) -> bool {
     counted
 }
 
-/// A field of the table on top, if it is a string (cut at a zero byte) or a number.
+/// Returns a field of the table on top as text, if it is a number or a string. A string is
+/// truncated at the first NUL.
 fn field_text(frame: &mut Frame<'_>, name: &[u8]) -> Option<Vec<u8>> {
     frame.raw_get_field(-1, name);
     let text = match frame.kind(-1) {
-        Kind::String => frame.bytes(-1).map(|text| until_zero(text).to_vec()),
-        Kind::Number => frame.number(-1).map(|number| {
+        LuaType::String => frame.bytes(-1).map(|text| until_nul(text).to_vec()),
+        LuaType::Number => frame.number(-1).map(|number| {
             let mut text = Vec::new();
-            super::number::push_general(&mut text, number, 14);
+            super::number::format_general(&mut text, number, 14);
             text
         }),
         _ => None,
@@ -124,12 +128,12 @@ fn field_text(frame: &mut Frame<'_>, name: &[u8]) -> Option<Vec<u8>> {
     text
 }
 
-/// The text before the first zero byte.
-pub(super) fn until_zero(text: &[u8]) -> &[u8] {
+/// Returns the text before the first NUL byte.
+pub(super) fn until_nul(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }
 
-/// The text with line ends turned into spaces, so that it fits in one line of RESP.
-pub(super) fn one_line(text: &[u8]) -> Vec<u8> {
+/// Replaces CR and LF with spaces, so that the text fits in one RESP line.
+pub(super) fn to_single_line(text: &[u8]) -> Vec<u8> {
     text.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }).collect()
 }

@@ -1,23 +1,23 @@
-//! What a running script asks of the server: the only way out of the interpreter.
+//! The interface through which a running script accesses the server.
 
 use super::context::ScriptResp;
 
-/// Whether a script may go on; asked every thousand or so instructions.
+/// The result of [`ScriptHost::tick`]: whether the script may continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Interrupt {
     Continue,
-    /// Stop it with this error, which the script cannot catch.
+    /// Stop the script with this error, which it cannot catch.
     Stop(&'static str),
 }
 
-/// How a command of a script ended.
+/// The outcome of a command that a script called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CallEnd {
+pub enum CallOutcome {
     Replied,
-    /// It has replied, and it is time to ask [`ScriptHost::tick`].
-    RepliedLate,
-    /// The script has to begin anew: it is stopped where it is, and its result means nothing.
-    /// [`ScriptHost::tick`] answers `Stop` from now on.
+    /// The command replied, and [`ScriptHost::tick`] must be called now.
+    RepliedTickDue,
+    /// The script must restart. It is stopped immediately and its result is discarded.
+    /// [`ScriptHost::tick`] returns `Stop` from now on.
     Abandoned,
 }
 
@@ -43,32 +43,34 @@ impl LogLevel {
     }
 }
 
-/// Where `server.set_repl` sends the writes that follow.
+/// The destinations of subsequent writes, as selected by `server.set_repl`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicationTargets {
     pub aof: bool,
     pub replicas: bool,
 }
 
-/// `server.acl_check_cmd` was asked about something that is no command.
+/// `server.acl_check_cmd` was called with an unknown command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnknownCommand;
 
-/// The server as a script sees it.
+/// The server operations that are available to a script.
 pub trait ScriptHost {
-    /// Runs one command and appends its reply, in the given version of RESP, to `reply`. A command
-    /// that is refused, for whatever reason, replies with an error.
-    fn call(&mut self, argv: &[&[u8]], resp: ScriptResp, reply: &mut Vec<u8>) -> CallEnd;
+    /// Runs one command and appends its reply, in the RESP version `resp`, to `reply`. A command
+    /// that is rejected for any reason produces an error reply.
+    fn call(&mut self, argv: &[&[u8]], resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome;
 
-    /// Whether the user of the script may run this command on these keys.
-    fn may_run(&mut self, argv: &[&[u8]]) -> Result<bool, UnknownCommand>;
+    /// Returns whether the script's user is permitted to run this command with these arguments.
+    fn check_acl(&mut self, argv: &[&[u8]]) -> Result<bool, UnknownCommand>;
 
     fn log(&mut self, level: LogLevel, message: &[u8]);
 
     fn set_replication(&mut self, targets: ReplicationTargets);
 
+    /// Called about every 1,000 instructions. The host may suspend or stop the script here.
     fn tick(&mut self) -> Interrupt;
 
-    /// As [`ScriptHost::tick`] where the script cannot be stopped: in the middle of a long reply.
-    fn give_way(&mut self) {}
+    /// Like [`ScriptHost::tick`], but cannot stop the script. Called while a large reply is
+    /// converted.
+    fn maybe_yield(&mut self) {}
 }

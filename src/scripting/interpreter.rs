@@ -1,26 +1,26 @@
-//! The interpreter of one core, with the scripts that it compiled.
+//! A worker's Lua interpreter for EVAL scripts, with its cache of compiled scripts.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cache::{Origin, Script, ScriptCache, ScriptDigest};
-use super::context::{Context, Identity, ScriptResp};
+use super::cache::{Script, ScriptCache, ScriptDigest, ScriptOrigin};
+use super::context::{LuaContext, ScriptResp, ServerIdentity};
 use super::convert::NestedErrors;
 use super::host::ScriptHost;
 use super::libraries::{bit, cjson, cmsgpack, structs};
-use super::lua::{Frame, FunctionRef, Kind, Raised, State};
+use super::lua::{Frame, FunctionRef, LuaState, LuaType, Raised};
 use super::{api, convert, errors, sandbox};
-use crate::sys::RoomCheck;
+use crate::sys::CapacityCheck;
 use crate::types::table::hash_bytes;
 
-/// How many texts of EVAL are recognised without computing their SHA-1.
-const RECENT_TEXTS: usize = 64;
+/// Number of recent EVAL scripts that are recognized without computing their SHA-1.
+const RECENT_SCRIPTS: usize = 64;
 
-/// Compiled scripts beyond this number are checked for ones that the cache dropped.
-const COMPILED_CHECKED_FROM: usize = 1024;
+/// Once this many scripts are compiled, those that have left the script cache are pruned.
+const PRUNE_THRESHOLD_MIN: usize = 1024;
 
-/// Why there is no script to run; the text is what the client gets.
+/// An error in loading a script. The message is sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScriptLoadError {
     #[error("ERR {0}")]
@@ -29,81 +29,83 @@ pub enum ScriptLoadError {
     Compile(String),
 }
 
-/// What a script or function is called with.
+/// The arguments of a script or function call.
 #[derive(Debug, Clone, Copy)]
 pub struct ScriptCall<'a> {
     pub keys: &'a [&'a [u8]],
     pub args: &'a [&'a [u8]],
-    /// What the client speaks.
+    /// The RESP version of the client.
     pub resp: ScriptResp,
 }
 
-/// How a script or function ended. Its reply, or its error, was appended to the output.
+/// The outcome of a script or function. In every case, a reply was appended to the output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ScriptOutcome {
     Replied,
-    /// What it returned is no error, but holds some.
-    RepliedWith(NestedErrors),
-    /// It raised or returned an error; one that a command replied with was counted there already.
+    /// The reply is not an error itself, but contains nested errors.
+    RepliedWithErrors(NestedErrors),
+    /// The script raised or returned an error. `counted` is set if it came from a command, which
+    /// has already counted it.
     Failed {
         counted: bool,
     },
 }
 
-/// See the module documentation. It never leaves its thread.
+/// A sandboxed Lua interpreter for EVAL scripts. It never leaves its thread.
 pub struct Interpreter {
-    identity: Identity,
-    state: State,
-    /// The epoch of the cache that this state belongs to.
+    identity: ServerIdentity,
+    state: LuaState,
+    /// The cache epoch in which this interpreter was created.
     epoch: u64,
-    compiled: HashMap<ScriptDigest, Compiled, ahash::RandomState>,
-    compiled_checked_at: usize,
-    /// The last scripts that came by EVAL, by a hash of their text.
-    recent: Box<[Option<Arc<Script>>; RECENT_TEXTS]>,
+    compiled: HashMap<ScriptDigest, CompiledScript, ahash::RandomState>,
+    prune_threshold: usize,
+    /// Recent EVAL scripts, indexed by a hash of their source.
+    recent: Box<[Option<Arc<Script>>; RECENT_SCRIPTS]>,
 }
 
-struct Compiled {
+struct CompiledScript {
     script: Arc<Script>,
     function: FunctionRef,
 }
 
 impl Interpreter {
-    pub fn new(identity: Identity, cache: &ScriptCache) -> Interpreter {
-        // Read first: what changes the functions begins an epoch afterwards.
+    pub fn new(identity: ServerIdentity, cache: &ScriptCache) -> Interpreter {
+        // Read the epoch first: a change of the insecure API setting increments it afterwards.
         let epoch = cache.epoch();
         Interpreter {
             state: new_state(&identity, cache.has_insecure_api()),
             identity,
             epoch,
             compiled: HashMap::with_hasher(ahash::RandomState::new()),
-            compiled_checked_at: COMPILED_CHECKED_FROM,
-            recent: Box::new([const { None }; RECENT_TEXTS]),
+            prune_threshold: PRUNE_THRESHOLD_MIN,
+            recent: Box::new([const { None }; RECENT_SCRIPTS]),
         }
     }
 
-    /// The script with this text, compiled and cached: EVAL, and SCRIPT LOAD.
+    /// Returns the script with this source, compiling and caching it if it is new. Used by EVAL and
+    /// SCRIPT LOAD.
     pub fn load(
         &mut self,
         cache: &ScriptCache,
         source: &[u8],
-        origin: Origin,
+        origin: ScriptOrigin,
     ) -> Result<Arc<Script>, ScriptLoadError> {
-        self.follow(cache);
-        let slot = hash_bytes(source) as usize % RECENT_TEXTS;
+        self.reset_if_flushed(cache);
+        let slot = hash_bytes(source) as usize % RECENT_SCRIPTS;
         if let Some(script) = &self.recent[slot]
             && *script.source == *source
-            && !script.is_dropped()
+            && !script.is_removed()
         {
-            if origin == Origin::Load {
-                cache.keep(script);
+            if origin == ScriptOrigin::Load {
+                cache.pin(script);
             }
             return Ok(Arc::clone(script));
         }
-        let digest = ScriptDigest::of(source);
+        let digest = ScriptDigest::from_source(source);
         let script = match cache.get(digest) {
             Some(script) => {
-                if origin == Origin::Load {
-                    cache.keep(&script);
+                if origin == ScriptOrigin::Load {
+                    cache.pin(&script);
                 }
                 script
             }
@@ -117,16 +119,16 @@ impl Interpreter {
         Ok(script)
     }
 
-    /// The script with this digest, if the server knows it: EVALSHA.
+    /// Returns the cached script with this digest, for EVALSHA.
     pub fn find(&mut self, cache: &ScriptCache, digest: ScriptDigest) -> Option<Arc<Script>> {
-        self.follow(cache);
+        self.reset_if_flushed(cache);
         match self.compiled.get(&digest) {
-            Some(compiled) if !compiled.script.is_dropped() => Some(Arc::clone(&compiled.script)),
+            Some(compiled) if !compiled.script.is_removed() => Some(Arc::clone(&compiled.script)),
             _ => cache.get(digest),
         }
     }
 
-    /// Runs a script; `host` does what it asks for, and its reply is appended to `out`.
+    /// Runs a script against `host` and appends its reply to `out`.
     pub fn run(
         &mut self,
         script: &Arc<Script>,
@@ -143,7 +145,7 @@ impl Interpreter {
         };
         self.state.context().resp.set(ScriptResp::Resp2);
         let push_arguments = |frame: &mut Frame<'_>| {
-            // EVAL's keys and arguments are globals, and the function has no parameters.
+            // EVAL passes its keys and arguments as globals, not as parameters.
             frame.push_registry(frame.context().globals.get());
             push_list(frame, call.keys);
             frame.raw_set_field(-2, b"KEYS");
@@ -157,18 +159,18 @@ impl Interpreter {
         })
     }
 
-    /// Looks after what scripts left, for so long at the most: garbage, and room in buffers.
-    pub fn tend(&mut self, check: &mut RoomCheck, max: Duration) {
-        self.state.collect_leftovers(max);
-        self.state.context().check_room(check);
+    /// Collects garbage for at most `time_limit` and checks the capacity of the buffers.
+    pub fn maintain(&mut self, check: &mut CapacityCheck, time_limit: Duration) {
+        self.state.collect_garbage(time_limit);
+        self.state.context().check_buffers(check);
     }
 
-    /// Bytes that Lua holds here.
+    /// Returns the size of the Lua heap in bytes.
     pub fn bytes(&self) -> usize {
         self.state.bytes()
     }
 
-    /// Whether SCRIPT FLUSH came after this state was made.
+    /// Returns `true` if the cache was flushed after this interpreter was created.
     pub fn is_flushed(&self, cache: &ScriptCache) -> bool {
         self.epoch != cache.epoch()
     }
@@ -180,59 +182,59 @@ impl Interpreter {
         let function = self.state.compile(script.body(), c"@user_script").map_err(|message| {
             ScriptLoadError::Compile(String::from_utf8_lossy(&message).into_owned())
         })?;
-        if self.compiled.len() >= self.compiled_checked_at {
-            self.forget_dropped();
+        if self.compiled.len() >= self.prune_threshold {
+            self.prune_compiled();
         }
-        let compiled = Compiled { script: Arc::clone(script), function };
+        let compiled = CompiledScript { script: Arc::clone(script), function };
         self.compiled.insert(script.digest, compiled);
         Ok(function)
     }
 
-    fn forget_dropped(&mut self) {
+    fn prune_compiled(&mut self) {
         let state = &mut self.state;
         self.compiled.retain(|_, compiled| {
-            let keep = !compiled.script.is_dropped();
+            let keep = !compiled.script.is_removed();
             if !keep {
-                state.forget(compiled.function);
+                state.release_function(compiled.function);
             }
             keep
         });
-        self.compiled_checked_at = COMPILED_CHECKED_FROM.max(2 * self.compiled.len());
+        self.prune_threshold = PRUNE_THRESHOLD_MIN.max(2 * self.compiled.len());
     }
 
-    /// After SCRIPT FLUSH: starts anew.
-    fn follow(&mut self, cache: &ScriptCache) {
+    /// Recreates the interpreter after a SCRIPT FLUSH.
+    fn reset_if_flushed(&mut self, cache: &ScriptCache) {
         if self.is_flushed(cache) {
             *self = Interpreter::new(self.identity.clone(), cache);
         }
     }
 }
 
-fn new_state(identity: &Identity, has_insecure_api: bool) -> State {
-    let mut state = State::new(Context::new(identity.clone()));
+fn new_state(identity: &ServerIdentity, has_insecure_api: bool) -> LuaState {
+    let mut state = LuaState::new(LuaContext::new(identity.clone()));
     state.configure(|frame| {
         sandbox::install(frame, has_insecure_api, |frame| {
-            api::add_to(frame);
+            api::register_for_scripts(frame);
             add_libraries(frame);
             // The handler is a global in Valkey too.
             for name in ["__server__err__handler", "__redis__err__handler"] {
-                sandbox::add_function(frame, name, errors::handle);
+                sandbox::add_function(frame, name, errors::error_handler);
             }
         });
     });
-    state.set_error_handler(errors::handle);
+    state.set_error_handler(errors::error_handler);
     state
 }
 
-/// Adds the libraries that are no part of Lua to the globals on top of the stack.
+/// Adds the bundled non-standard libraries to the globals on top of the stack.
 pub(super) fn add_libraries(frame: &mut Frame<'_>) {
-    bit::add_to(frame);
-    structs::add_to(frame);
-    cjson::add_to(frame);
-    cmsgpack::add_to(frame);
+    bit::register(frame);
+    structs::register(frame);
+    cjson::register(frame);
+    cmsgpack::register(frame);
 }
 
-/// Writes what a call came to: its result or its error is on top of the stack.
+/// Writes the reply for a finished call, whose result or error is on top of the stack.
 pub(super) fn write_outcome(
     frame: &mut Frame<'_>,
     result: Result<(), Raised>,
@@ -240,7 +242,7 @@ pub(super) fn write_outcome(
     out: &mut Vec<u8>,
 ) -> ScriptOutcome {
     if result.is_err() {
-        let text = errors::describe(frame);
+        let text = errors::format_error_reply(frame);
         write_error(out, &text);
         return ScriptOutcome::Failed { counted: errors::was_counted(frame) };
     }
@@ -249,22 +251,22 @@ pub(super) fn write_outcome(
     match out.get(start) {
         Some(b'-') => ScriptOutcome::Failed { counted },
         _ if errors == NestedErrors::default() => ScriptOutcome::Replied,
-        _ => ScriptOutcome::RepliedWith(errors),
+        _ => ScriptOutcome::RepliedWithErrors(errors),
     }
 }
 
-/// Pushes a table with these strings.
+/// Pushes an array of strings.
 pub(super) fn push_list(frame: &mut Frame<'_>, items: &[&[u8]]) {
     frame.push_table(items.len(), 0);
     for (n, item) in items.iter().enumerate() {
         frame.push_bytes(item);
         frame.raw_set_item(-2, n as i32 + 1);
     }
-    debug_assert!(frame.kind(-1) == Kind::Table);
+    debug_assert!(frame.kind(-1) == LuaType::Table);
 }
 
 pub(super) fn write_error(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'-');
-    out.extend_from_slice(&errors::one_line(text));
+    out.extend_from_slice(&errors::to_single_line(text));
     out.extend_from_slice(b"\r\n");
 }

@@ -1,17 +1,18 @@
-//! Lua scripts: EVAL and its family, and functions.
+//! Lua scripting: EVAL scripts and functions.
 //!
-//! Each core has an [`Interpreter`] with Lua 5.1 in a sandbox; the [`ScriptCache`] that maps a SHA-1 to the
-//! text of a script is shared. Functions have interpreters and a registry of their own ([`functions`]). A running script
-//! reaches the server through a [`ScriptHost`] only, and its reply is RESP in a buffer.
+//! Each worker has an [`Interpreter`] that runs sandboxed Lua 5.1. The [`ScriptCache`], which maps
+//! a SHA-1 digest to source code, is shared. Functions have their own interpreters and registry
+//! ([`functions`]). A running script accesses the server only through a [`ScriptHost`], and its
+//! result is written to a buffer as RESP.
 //!
-//! Knows nothing of connections, shards or the keyspace.
+//! This module does not know about connections, shards or the keyspace.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use crate::shard::SEATS_PER_CORE;
+use crate::shard::EXECUTORS_PER_WORKER;
 
 mod api;
 mod cache;
@@ -25,7 +26,7 @@ mod interpreter;
 mod libraries;
 mod lua;
 mod number;
-mod of_thread;
+mod pool;
 mod random;
 mod running;
 mod sandbox;
@@ -33,71 +34,71 @@ mod shebang;
 #[cfg(test)]
 mod tests;
 
-pub use cache::{Origin, Script, ScriptCache, ScriptCacheStats, ScriptDigest};
+pub use cache::{Script, ScriptCache, ScriptCacheStats, ScriptDigest, ScriptOrigin};
 pub use callee::Callee;
-pub use context::{Identity, ScriptResp};
-use functions::Functions;
-pub use host::{CallEnd, Interrupt, LogLevel, ReplicationTargets, ScriptHost, UnknownCommand};
+pub use context::{ScriptResp, ServerIdentity};
+use functions::SharedRegistry;
+pub use host::{CallOutcome, Interrupt, LogLevel, ReplicationTargets, ScriptHost, UnknownCommand};
 pub use interpreter::{Interpreter, ScriptCall, ScriptLoadError, ScriptOutcome};
-pub use running::{KillOutcome, Running};
+pub use running::{KillOutcome, RunningScripts};
 pub use shebang::{ScriptFlags, ShebangError};
 
-/// What the cores share of scripting.
+/// The scripting state that all workers share.
 #[derive(Debug)]
 pub struct Scripting {
-    identity: Identity,
+    identity: ServerIdentity,
     pub cache: ScriptCache,
-    pub functions: Functions,
-    pub running: Running,
-    /// The functions that have been running for a while, by seat.
+    pub functions: SharedRegistry,
+    pub running: RunningScripts,
+    /// The long-running function of each executor, indexed by executor ID.
     pub slow_functions: Box<[Mutex<Option<SlowFunction>>]>,
-    /// Bytes that Lua holds, by interpreter: for scripts, and for functions.
+    /// Lua heap size of each script interpreter and, below, of each function interpreter.
     interpreter_bytes: Box<[AtomicUsize]>,
     engine_bytes: Box<[AtomicUsize]>,
 }
 
-/// What FUNCTION STATS tells of a function that is running.
+/// A running function, as reported by FUNCTION STATS.
 #[derive(Debug, Clone)]
 pub struct SlowFunction {
     pub name: Box<str>,
-    /// The command that has called it.
+    /// The command that called it.
     pub command: Vec<Box<[u8]>>,
-    pub since: Instant,
+    pub started_at: Instant,
 }
 
 impl Scripting {
-    pub fn new(cores: usize, identity: Identity) -> Scripting {
-        let seats = cores * SEATS_PER_CORE;
-        let counters = || (0..seats).map(|_| AtomicUsize::new(0)).collect();
+    pub fn new(worker_count: usize, identity: ServerIdentity) -> Scripting {
+        let executor_count = worker_count * EXECUTORS_PER_WORKER;
+        let counters = || (0..executor_count).map(|_| AtomicUsize::new(0)).collect();
         Scripting {
             identity,
             cache: ScriptCache::default(),
-            functions: Functions::default(),
-            running: Running::new(seats),
-            slow_functions: (0..seats).map(|_| Mutex::default()).collect(),
+            functions: SharedRegistry::default(),
+            running: RunningScripts::new(executor_count),
+            slow_functions: (0..executor_count).map(|_| Mutex::default()).collect(),
             interpreter_bytes: counters(),
             engine_bytes: counters(),
         }
     }
 
-    /// Bytes that the cache, the libraries and all interpreters hold.
+    /// Returns the memory used by the script cache, the libraries and all interpreters, in bytes.
     pub fn bytes(&self) -> u64 {
-        let texts = self.cache.stats().bytes + self.functions.get().bytes();
-        (texts + self.vm_bytes() + self.function_vm_bytes()) as u64
+        let sources = self.cache.stats().bytes + self.functions.get().bytes();
+        (sources + self.vm_bytes() + self.function_vm_bytes()) as u64
     }
 
-    /// Bytes that Lua holds in all interpreters of scripts, for INFO's `used_memory_vm_eval`.
+    /// Returns the Lua heap size of all script interpreters (`used_memory_vm_eval` in INFO).
     pub fn vm_bytes(&self) -> usize {
         self.interpreter_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
     }
 
-    /// The same of functions, for `used_memory_vm_functions`.
+    /// Returns the Lua heap size of all function interpreters (`used_memory_vm_functions` in INFO).
     pub fn function_vm_bytes(&self) -> usize {
         self.engine_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
     }
 }
 
-/// Lower-case hexadecimal digits.
+/// Encodes bytes as lowercase hexadecimal.
 fn hex(bytes: &[u8]) -> String {
     let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
     bytes.iter().flat_map(|&byte| [digit(byte >> 4), digit(byte & 15)]).collect()

@@ -1,22 +1,22 @@
-//! Numbers of Lua as text: as arguments of commands, and as C's `%g` writes them.
+//! Formats Lua numbers as command arguments and in C's `%g` format.
 
 use std::io::Write;
 
 use crate::types::double::{as_integer, format_double};
 
-/// Appends the number as an argument of a command: digits if it is an integer, else the shortest text
-/// that reads back as the same number.
-pub(super) fn push_argument(out: &mut Vec<u8>, number: f64) {
+/// Appends a number as a command argument: as an integer if it is one, otherwise in the shortest
+/// form that round-trips.
+pub(super) fn format_argument(out: &mut Vec<u8>, number: f64) {
     match as_integer(number) {
         Some(integer) => out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes()),
-        // As C prints what 0/0 gives on x86-64.
+        // Matches what C prints for 0/0 on x86-64.
         None if number.is_nan() && number.is_sign_negative() => out.extend_from_slice(b"-nan"),
         None => out.extend_from_slice(format_double(number).as_bytes()),
     }
 }
 
-/// Appends the number as C's `%.<precision>g` writes it.
-pub(super) fn push_general(out: &mut Vec<u8>, number: f64, precision: usize) {
+/// Appends a number in C's `%.<precision>g` format.
+pub(super) fn format_general(out: &mut Vec<u8>, number: f64, precision: usize) {
     if number.is_nan() || number.is_infinite() {
         if number.is_sign_negative() {
             out.push(b'-');
@@ -24,7 +24,7 @@ pub(super) fn push_general(out: &mut Vec<u8>, number: f64, precision: usize) {
         return out.extend_from_slice(if number.is_nan() { b"nan" } else { b"inf" });
     }
     let precision = precision.max(1);
-    // Most numbers are integers, and their digits are the whole text.
+    // Fast path: most numbers are integers that fit the precision.
     if let Some(integer) = as_integer(number)
         && integer.unsigned_abs() < 10u64.saturating_pow(precision as u32)
         && !(integer == 0 && number.is_sign_negative())
@@ -32,8 +32,8 @@ pub(super) fn push_general(out: &mut Vec<u8>, number: f64, precision: usize) {
         return out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
     }
     let text = format!("{number:.*e}", precision - 1);
-    let (mantissa, exponent) = text.split_once('e').expect("Rust writes an exponent");
-    let exponent: i32 = exponent.parse().expect("Rust writes a decimal exponent");
+    let (mantissa, exponent) = text.split_once('e').expect("scientific notation has an exponent");
+    let exponent: i32 = exponent.parse().expect("exponent is a decimal integer");
     if exponent < -4 || exponent >= precision as i32 {
         out.extend_from_slice(without_trailing_zeros(mantissa).as_bytes());
         let sign = if exponent < 0 { '-' } else { '+' };
@@ -59,9 +59,9 @@ mod tests {
         String::from_utf8(out).unwrap()
     }
 
-    /// Texts taken from Valkey 9.1: `redis.call('echo', number)`.
+    /// The expected values come from `redis.call('echo', number)` on Valkey 9.1.
     #[test]
-    fn an_argument_has_the_shortest_text() {
+    fn argument_uses_the_shortest_representation() {
         for (number, expected) in [
             (3.0, "3"),
             (-0.0, "0"),
@@ -81,12 +81,12 @@ mod tests {
             (f64::NEG_INFINITY, "-inf"),
             (f64::NAN, "nan"),
         ] {
-            assert_eq!(text(|out| push_argument(out, number)), expected);
+            assert_eq!(text(|out| format_argument(out, number)), expected);
         }
     }
 
     #[test]
-    fn general_notation_is_that_of_c() {
+    fn general_format_matches_c() {
         for (number, precision, expected) in [
             (0.0, 14, "0"),
             (100_000.0, 14, "100000"),
@@ -99,7 +99,7 @@ mod tests {
             (-2.5, 14, "-2.5"),
             (1e300, 14, "1e+300"),
         ] {
-            assert_eq!(text(|out| push_general(out, number, precision)), expected);
+            assert_eq!(text(|out| format_general(out, number, precision)), expected);
         }
     }
 }

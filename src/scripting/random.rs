@@ -1,5 +1,5 @@
-//! `math.random` and `math.randomseed`: the generator of `lrand48`, so that a seed gives the same
-//! numbers everywhere.
+//! `math.random` and `math.randomseed`, using the `lrand48` algorithm so that a seed produces the
+//! same numbers on every platform.
 //!
 //! As in Valkey, the process has one sequence, which continues from script to script. Scripts on
 //! all threads draw from it. A script that calls `math.randomseed` draws from a private generator
@@ -62,7 +62,7 @@ impl Rand48 {
         Rand48((u64::from(seed as u32) << 16) | 0x330E)
     }
 
-    /// 31 random bits.
+    /// Returns 31 random bits.
     fn next(&mut self) -> u32 {
         self.0 = self.0.wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & MASK;
         (self.0 >> 17) as u32
@@ -106,19 +106,19 @@ pub(super) fn randomseed(frame: &mut Frame<'_>) -> LuaResult {
 mod tests {
     use super::*;
 
-    fn of_a_million(generator: &mut Rand48) -> u32 {
+    fn random_up_to_a_million(generator: &mut Rand48) -> u32 {
         let fraction = f64::from(generator.next() % RANGE) / f64::from(RANGE);
         (fraction * 1e6).floor() as u32 + 1
     }
 
-    /// Figures taken from Valkey 9.1.
+    /// The expected values come from Valkey 9.1.
     #[test]
-    fn gives_the_numbers_that_valkey_gives() {
+    fn sequence_matches_valkey() {
         let mut unseeded = Rand48::UNSEEDED;
-        assert_eq!([396_465, 840_486], [0; 2].map(|_| of_a_million(&mut unseeded)));
+        assert_eq!([396_465, 840_486], [0; 2].map(|_| random_up_to_a_million(&mut unseeded)));
         let mut zero = Rand48::seeded(0);
-        assert_eq!([170_829, 749_902], [0; 2].map(|_| of_a_million(&mut zero)));
+        assert_eq!([170_829, 749_902], [0; 2].map(|_| random_up_to_a_million(&mut zero)));
         let mut minus_one = Rand48::seeded(-1);
-        assert_eq!([300_026, 45_312], [0; 2].map(|_| of_a_million(&mut minus_one)));
+        assert_eq!([300_026, 45_312], [0; 2].map(|_| random_up_to_a_million(&mut minus_one)));
     }
 }

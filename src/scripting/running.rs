@@ -1,152 +1,155 @@
-//! Which scripts run now, for how long, and whether they may be stopped.
+//! Tracks running scripts and functions, for `BUSY` replies and SCRIPT KILL.
 //!
-//! Each script, or function, has a seat. Once it has run for longer than `busy-reply-threshold` it is
-//! *busy*: other clients are told so. SCRIPT KILL, or FUNCTION KILL, may stop it before, unless it has written.
+//! There is one state per executor. A script becomes *busy* after `busy-reply-threshold`, and other
+//! clients then receive `BUSY`. SCRIPT KILL or FUNCTION KILL can stop it even earlier, once it is
+//! *slow*, unless it has written.
 
 #[cfg(loom)]
 use loom::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 #[cfg(not(loom))]
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
-/// What there is to say of the script of one seat. One word: whether it has written and whether it is
-/// killed exclude each other.
+/// The state flags of one executor's script. They share one atomic word, so that `WRITTEN` and
+/// `KILLED` are mutually exclusive.
 #[derive(Debug)]
-struct Slot(AtomicU8);
+struct ScriptState(AtomicU8);
 
-/// It has been running for too long.
+/// The script has exceeded `busy-reply-threshold`.
 const BUSY: u8 = 1;
-/// It takes so long that others are served beside it, who may want to stop it.
+/// The script has run long enough that other clients are served concurrently and can kill it.
 const SLOW: u8 = 1 << 3;
 const WRITTEN: u8 = 1 << 1;
 const KILLED: u8 = 1 << 2;
-/// It is a function's.
+/// The script is a function.
 const FUNCTION: u8 = 1 << 4;
-/// It has declared keys, and holds nothing but these.
-const ASIDE: u8 = 1 << 5;
+/// The script is detached: it holds only the locks of its declared keys.
+const DETACHED: u8 = 1 << 5;
 
-impl Slot {
+impl ScriptState {
     fn has(&self, flag: u8) -> bool {
         self.0.load(Ordering::Relaxed) & flag != 0
     }
 
-    /// Sets a flag unless the other is set; says what there was.
+    /// Atomically sets `flag` unless `other` is set. Returns the previous flags.
     fn set_unless(&self, flag: u8, other: u8) -> u8 {
         let set = |state: u8| (state & other == 0).then_some(state | flag);
         match self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, set) {
-            Ok(before) | Err(before) => before,
+            Ok(previous) | Err(previous) => previous,
         }
     }
 }
 
-/// What SCRIPT KILL or FUNCTION KILL came to; of several scripts, the last of these.
+/// The result of SCRIPT KILL or FUNCTION KILL. With several scripts, the greatest value is
+/// reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum KillOutcome {
     NotBusy,
-    /// What runs is for the other command to stop.
-    OfOtherKind,
-    /// It has written, and what it wrote cannot be taken back.
+    /// A function is running and SCRIPT KILL was used, or vice versa.
+    OtherKind,
+    /// The script has already written, so it cannot be stopped.
     Unkillable,
     Killed,
 }
 
-/// The running scripts of all cores.
+/// The running scripts of all executors.
 #[derive(Debug)]
-pub struct Running {
-    slots: Box<[Slot]>,
+pub struct RunningScripts {
+    states: Box<[ScriptState]>,
     busy_count: AtomicUsize,
 }
 
-impl Running {
-    pub fn new(seats: usize) -> Running {
-        Running {
-            slots: (0..seats).map(|_| Slot(AtomicU8::new(0))).collect(),
+impl RunningScripts {
+    pub fn new(executor_count: usize) -> RunningScripts {
+        RunningScripts {
+            states: (0..executor_count).map(|_| ScriptState(AtomicU8::new(0))).collect(),
             busy_count: AtomicUsize::new(0),
         }
     }
 
-    /// Whether some script has been running for too long.
+    /// Returns `true` if any script has exceeded `busy-reply-threshold`.
     #[inline]
     pub fn is_busy(&self) -> bool {
         self.busy_count.load(Ordering::Relaxed) > 0
     }
 
-    /// The script of this seat is about to write. `false`: it is killed, and must not.
-    pub fn begin_write(&self, seat: usize) -> bool {
-        let slot = &self.slots[seat];
-        // Written only when it changes, since this is asked at every write of a script.
-        slot.has(WRITTEN) || slot.set_unless(WRITTEN, KILLED) & KILLED == 0
+    /// Marks the script as having written. Returns `false` if it has been killed and must not
+    /// write.
+    pub fn try_start_write(&self, executor_id: usize) -> bool {
+        let script = &self.states[executor_id];
+        // This runs for every write of a script, so skip the atomic update if the flag is set.
+        script.has(WRITTEN) || script.set_unless(WRITTEN, KILLED) & KILLED == 0
     }
 
-    /// What this seat runs is a function; told before others are served beside it.
-    pub fn note_function(&self, seat: usize) {
-        if !self.slots[seat].has(FUNCTION) {
-            self.slots[seat].0.fetch_or(FUNCTION, Ordering::SeqCst);
+    /// Marks the script as a function. Must be called before other clients are served concurrently.
+    pub fn mark_function(&self, executor_id: usize) {
+        if !self.states[executor_id].has(FUNCTION) {
+            self.states[executor_id].0.fetch_or(FUNCTION, Ordering::SeqCst);
         }
     }
 
-    /// Whether what has been running for too long are functions only.
+    /// Returns `true` if there are busy scripts and all of them are functions.
     pub fn is_busy_with_functions(&self) -> bool {
-        let mut busy = self.slots.iter().filter(|slot| slot.has(BUSY)).peekable();
-        busy.peek().is_some() && busy.all(|slot| slot.has(FUNCTION))
+        let mut busy = self.states.iter().filter(|script| script.has(BUSY)).peekable();
+        busy.peek().is_some() && busy.all(|script| script.has(FUNCTION))
     }
 
-    /// Whether all that have been running for too long are in the way of their declared keys alone.
-    pub fn are_busy_ones_aside(&self) -> bool {
-        self.slots.iter().all(|slot| !slot.has(BUSY) || slot.has(ASIDE))
+    /// Returns `true` if every busy script is detached, and so blocks only its declared keys.
+    pub fn are_all_busy_detached(&self) -> bool {
+        self.states.iter().all(|script| !script.has(BUSY) || script.has(DETACHED))
     }
 
-    pub fn is_aside(&self, seat: usize) -> bool {
-        self.slots[seat].has(ASIDE)
+    pub fn is_detached(&self, executor_id: usize) -> bool {
+        self.states[executor_id].has(DETACHED)
     }
 
-    /// The script of this seat holds nothing but keys that it has declared, or does so no more.
-    pub fn note_aside(&self, seat: usize, is_aside: bool) {
-        match is_aside {
-            true => self.slots[seat].0.fetch_or(ASIDE, Ordering::SeqCst),
-            false => self.slots[seat].0.fetch_and(!ASIDE, Ordering::SeqCst),
+    /// Records whether the script is detached.
+    pub fn set_detached(&self, executor_id: usize, is_detached: bool) {
+        match is_detached {
+            true => self.states[executor_id].0.fetch_or(DETACHED, Ordering::SeqCst),
+            false => self.states[executor_id].0.fetch_and(!DETACHED, Ordering::SeqCst),
         };
     }
 
-    /// Others are served beside the script of this seat.
-    pub fn note_slow(&self, seat: usize) {
-        if !self.slots[seat].has(SLOW) {
-            self.slots[seat].0.fetch_or(SLOW, Ordering::SeqCst);
+    /// Marks the script as slow, which allows it to be killed.
+    pub fn mark_slow(&self, executor_id: usize) {
+        if !self.states[executor_id].has(SLOW) {
+            self.states[executor_id].0.fetch_or(SLOW, Ordering::SeqCst);
         }
     }
 
-    /// The script of this seat has been running for too long. `true` if that is news.
-    pub fn note_busy(&self, seat: usize) -> bool {
-        let news = self.slots[seat].0.fetch_or(BUSY, Ordering::SeqCst) & BUSY == 0;
-        if news {
+    /// Marks the script as busy. Returns `true` if it was not busy before.
+    pub fn mark_busy(&self, executor_id: usize) -> bool {
+        let is_new = self.states[executor_id].0.fetch_or(BUSY, Ordering::SeqCst) & BUSY == 0;
+        if is_new {
             self.busy_count.fetch_add(1, Ordering::SeqCst);
         }
-        news
+        is_new
     }
 
-    /// Whether the script of this seat is to stop.
-    pub fn is_killed(&self, seat: usize) -> bool {
-        self.slots[seat].has(KILLED)
+    /// Returns `true` if the script has been killed and must stop.
+    pub fn is_killed(&self, executor_id: usize) -> bool {
+        self.states[executor_id].has(KILLED)
     }
 
-    /// The script of this seat has ended.
-    pub fn end(&self, seat: usize) {
-        let slot = &self.slots[seat];
-        if slot.0.load(Ordering::Relaxed) != 0 && slot.0.swap(0, Ordering::SeqCst) & BUSY != 0 {
+    /// Clears the state of a script that has ended.
+    pub fn finish(&self, executor_id: usize) {
+        let script = &self.states[executor_id];
+        if script.0.load(Ordering::Relaxed) != 0 && script.0.swap(0, Ordering::SeqCst) & BUSY != 0 {
             self.busy_count.fetch_sub(1, Ordering::SeqCst);
         }
     }
 
-    /// SCRIPT KILL, or FUNCTION KILL: stops the slow scripts, or functions, that have not written. While some are busy,
-    /// these are meant, and not who works beside them.
-    pub fn kill(&self, functions: bool) -> KillOutcome {
-        let kill = |slot: &Slot| match slot.has(FUNCTION) == functions {
-            true if slot.set_unless(KILLED, WRITTEN) & WRITTEN == 0 => KillOutcome::Killed,
-            false if !slot.has(WRITTEN) => KillOutcome::OfOtherKind,
+    /// SCRIPT KILL or FUNCTION KILL: kills the slow scripts or functions that have not written. If
+    /// any are busy, only the busy ones are affected.
+    pub fn kill(&self, is_function: bool) -> KillOutcome {
+        let kill = |script: &ScriptState| match script.has(FUNCTION) == is_function {
+            true if script.set_unless(KILLED, WRITTEN) & WRITTEN == 0 => KillOutcome::Killed,
+            false if !script.has(WRITTEN) => KillOutcome::OtherKind,
             _ => KillOutcome::Unkillable,
         };
-        let meant = if self.is_busy() { BUSY } else { SLOW };
-        let slow = self.slots.iter().filter(|slot| slot.has(meant));
-        slow.map(kill).max().unwrap_or(KillOutcome::NotBusy)
+        let target_flag = if self.is_busy() { BUSY } else { SLOW };
+        let targets = self.states.iter().filter(|script| script.has(target_flag));
+        targets.map(kill).max().unwrap_or(KillOutcome::NotBusy)
     }
 }
 
@@ -155,36 +158,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_slow_script_that_has_not_written_is_killed() {
-        let running = Running::new(2);
+    fn only_slow_scripts_without_writes_are_killed() {
+        let running = RunningScripts::new(2);
         assert_eq!(running.kill(false), KillOutcome::NotBusy);
-        assert!(running.begin_write(0));
+        assert!(running.try_start_write(0));
         assert_eq!(running.kill(false), KillOutcome::NotBusy);
-        running.note_slow(0);
-        assert!(running.note_busy(0) && !running.note_busy(0));
+        running.mark_slow(0);
+        assert!(running.mark_busy(0) && !running.mark_busy(0));
         assert_eq!(running.kill(false), KillOutcome::Unkillable);
-        running.note_slow(1);
+        running.mark_slow(1);
         assert_eq!(running.kill(false), KillOutcome::Unkillable);
-        running.note_busy(1);
+        running.mark_busy(1);
         assert_eq!(running.kill(false), KillOutcome::Killed);
         assert!(running.is_killed(1) && !running.is_killed(0));
-        assert!(!running.begin_write(1) && running.begin_write(0));
-        running.end(0);
-        running.end(1);
+        assert!(!running.try_start_write(1) && running.try_start_write(0));
+        running.finish(0);
+        running.finish(1);
         assert!(!running.is_busy() && !running.is_killed(1));
     }
 
     #[test]
-    fn functions_and_scripts_are_stopped_by_commands_of_their_own() {
-        let running = Running::new(2);
-        running.note_function(0);
-        running.note_slow(0);
-        running.note_busy(0);
+    fn script_kill_and_function_kill_affect_only_their_kind() {
+        let running = RunningScripts::new(2);
+        running.mark_function(0);
+        running.mark_slow(0);
+        running.mark_busy(0);
         assert!(running.is_busy_with_functions());
-        assert_eq!(running.kill(false), KillOutcome::OfOtherKind);
+        assert_eq!(running.kill(false), KillOutcome::OtherKind);
         assert!(!running.is_killed(0));
-        running.note_slow(1);
-        running.note_busy(1);
+        running.mark_slow(1);
+        running.mark_busy(1);
         assert!(!running.is_busy_with_functions());
         assert_eq!(running.kill(true), KillOutcome::Killed);
         assert!(running.is_killed(0) && !running.is_killed(1));
@@ -197,17 +200,17 @@ mod model {
 
     use super::*;
 
-    /// Either the write or the kill comes first, and the other one knows.
+    /// Exactly one of the write and the kill succeeds, and the other one sees that.
     #[test]
-    fn a_script_that_writes_is_not_killed() {
+    fn write_and_kill_are_mutually_exclusive() {
         loom::model(|| {
-            let running = Arc::new(Running::new(1));
-            running.note_slow(0);
+            let running = Arc::new(RunningScripts::new(1));
+            running.mark_slow(0);
             let killer = {
                 let running = running.clone();
                 loom::thread::spawn(move || running.kill(false))
             };
-            let writes = running.begin_write(0);
+            let writes = running.try_start_write(0);
             let outcome = killer.join().expect("no panic");
             assert_eq!(writes, outcome == KillOutcome::Unkillable);
             assert_eq!(writes, !running.is_killed(0));

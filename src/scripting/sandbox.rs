@@ -1,22 +1,22 @@
-//! The globals of a script, and why it cannot change them.
+//! The Lua sandbox: a restricted, read-only set of globals.
 //!
-//! Scripts of all clients share an interpreter, so nothing that one leaves behind may reach another:
-//! the globals, the libraries and their metatables are *protected*. Lua 5.1 has no read-only tables;
-//! a protected table is an empty one whose metatable reads from the table behind it and refuses
-//! writes. The functions of the base library that would see through this (`pairs`, `next`, `rawget`,
-//! `rawset`, `getmetatable`, `setmetatable`, `table.insert`, `table.foreach`) are replaced by ones that know.
+//! Scripts of all clients share an interpreter, so one script must not be able to affect the next.
+//! The globals, the libraries and their metatables are therefore *protected*. Lua 5.1 has no
+//! read-only tables, so a protected table is an empty proxy whose metatable reads from a backing
+//! table and rejects writes. Functions that would bypass the proxy are replaced: `pairs`, `next`,
+//! `rawget`, `rawset`, `getmetatable`, `setmetatable`, `table.insert` and `table.foreach`.
 //!
-//! So are those that lead Lua 5.1 out of its own memory: `unpack` counts in 32 bits, and `load` and
-//! `loadstring` take bytecode. And those that a few bytes of script keep busy for as long as it likes, since
-//! no hook is called meanwhile: patterns, which are a library of their own here, and `string.rep`.
+//! Functions that can break memory safety are replaced too: `unpack` has a 32-bit overflow, and
+//! `load` and `loadstring` accept bytecode. So are pattern matching and `string.rep`, which could
+//! run for an unbounded time without calling the hook.
 
 use std::ffi::CString;
 
 use super::libraries::{patterns, tables};
-use super::lua::{Frame, Kind, LuaResult, Raised};
+use super::lua::{Frame, LuaResult, LuaType, Raised};
 use super::random;
 
-/// What remains of the base library besides the functions replaced here.
+/// The functions of the base library that are exposed unchanged.
 const BASE_FUNCTIONS: &[&str] = &[
     "assert",
     "collectgarbage",
@@ -31,24 +31,24 @@ const BASE_FUNCTIONS: &[&str] = &[
     "xpcall",
 ];
 
-/// Those that `lua-enable-insecure-api` adds.
+/// Additional functions that `lua-enable-insecure-api` exposes.
 const INSECURE_FUNCTIONS: &[&str] = &["getfenv", "newproxy", "setfenv"];
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
 
-/// Replaces the globals of a bare interpreter by the sandbox. `add_libraries` adds what scripts find
-/// besides Lua's own libraries, through [`add_library`], to the table on top of the stack.
+/// Replaces the globals of a new interpreter with the sandbox. `add_libraries` adds the
+/// non-standard libraries, using [`add_library`], to the table on top of the stack.
 pub(super) fn install(
     frame: &mut Frame<'_>,
     has_insecure_api: bool,
     add_libraries: impl FnOnce(&mut Frame<'_>),
 ) {
     frame.push_table(0, 32);
-    frame.context().protected.set(frame.pop_to_registry());
+    frame.context().proxy_targets.set(frame.pop_to_registry());
     frame.push_table(0, 4);
-    frame.context().shown_metatables.set(frame.pop_to_registry());
+    frame.context().visible_metatables.set(frame.pop_to_registry());
 
-    frame.push_table(0, 64); // the globals behind the protected ones
+    frame.push_table(0, 64); // the backing table of the globals
     let insecure = if has_insecure_api { INSECURE_FUNCTIONS } else { &[] };
     for name in BASE_FUNCTIONS.iter().chain(insecure) {
         copy_field(frame, name);
@@ -63,7 +63,7 @@ pub(super) fn install(
     add_os_library(frame);
     add_libraries(frame);
 
-    refuse_absent(frame);
+    forbid_undefined_reads(frame);
     frame.push_copy(-1);
     protect(frame, true);
     frame.push_copy(-1);
@@ -72,7 +72,7 @@ pub(super) fn install(
     frame.context().globals.set(frame.pop_to_registry());
 }
 
-/// Pops a library table and adds it, protected, under its names to the table below it.
+/// Pops a library table, protects it, and stores it under each of `names` in the table below.
 pub(super) fn add_library(frame: &mut Frame<'_>, names: &[&str]) {
     protect(frame, false);
     for name in names {
@@ -82,8 +82,8 @@ pub(super) fn add_library(frame: &mut Frame<'_>, names: &[&str]) {
     frame.pop(1);
 }
 
-/// Makes it an error to read what the table on top does not have.
-pub(super) fn refuse_absent(frame: &mut Frame<'_>) {
+/// Makes reading an undefined field of the table on top an error.
+pub(super) fn forbid_undefined_reads(frame: &mut Frame<'_>) {
     frame.push_table(0, 1);
     frame.push_function(undefined_global, 0);
     frame.raw_set_field(-2, b"__index");
@@ -99,29 +99,30 @@ where
     frame.raw_set_field(-2, name.as_bytes());
 }
 
-/// Replaces the table on top by a protected one. Scripts see a metatable only `with_metatable`.
-fn protect(frame: &mut Frame<'_>, with_metatable: bool) {
-    frame.push_table(0, 0); // behind, shell
-    frame.push_table(0, 2); // behind, shell, metatable
+/// Replaces the table on top with a read-only proxy. `getmetatable` returns nil for the proxy
+/// unless `has_visible_metatable` is set.
+fn protect(frame: &mut Frame<'_>, has_visible_metatable: bool) {
+    frame.push_table(0, 0); // backing, proxy
+    frame.push_table(0, 2); // backing, proxy, metatable
     frame.push_copy(-3);
     frame.raw_set_field(-2, b"__index");
-    frame.push_function(refuse_write, 0);
+    frame.push_function(reject_write, 0);
     frame.raw_set_field(-2, b"__newindex");
-    frame.pop_metatable(-2); // behind, shell
-    frame.push_registry(frame.context().protected.get());
+    frame.pop_metatable(-2); // backing, proxy
+    frame.push_registry(frame.context().proxy_targets.get());
     frame.push_copy(-2);
     frame.push_copy(-4);
-    frame.raw_set(-3); // protected[shell] = behind
+    frame.raw_set(-3); // proxy_targets[proxy] = backing
     frame.pop(1);
-    if with_metatable {
+    if has_visible_metatable {
         frame.push_table(0, 1);
         if frame.push_metatable(-3) {
             frame.raw_get_field(-1, b"__index");
             frame.remove(-2);
             frame.raw_set_field(-2, b"__index");
         }
-        protect(frame, false); // behind, shell, shown metatable
-        frame.push_registry(frame.context().shown_metatables.get());
+        protect(frame, false); // backing, proxy, visible metatable
+        frame.push_registry(frame.context().visible_metatables.get());
         frame.push_copy(-3);
         frame.push_copy(-3);
         frame.raw_set(-3);
@@ -130,14 +131,14 @@ fn protect(frame: &mut Frame<'_>, with_metatable: bool) {
     frame.remove(-2);
 }
 
-/// If the value at `index` is a protected table, pushes the table behind it.
-fn push_behind(frame: &mut Frame<'_>, index: i32) -> bool {
-    // Most tables have no metatable, so this is quick.
-    if frame.kind(index) != Kind::Table || !frame.push_metatable(index) {
+/// If the value at `index` is a protected table, pushes its backing table and returns `true`.
+fn push_backing_table(frame: &mut Frame<'_>, index: i32) -> bool {
+    // Fast path: most tables have no metatable.
+    if frame.kind(index) != LuaType::Table || !frame.push_metatable(index) {
         return false;
     }
     frame.pop(1);
-    frame.push_registry(frame.context().protected.get());
+    frame.push_registry(frame.context().proxy_targets.get());
     frame.push_copy(index);
     frame.raw_get(-2);
     frame.remove(-2);
@@ -149,7 +150,7 @@ fn push_behind(frame: &mut Frame<'_>, index: i32) -> bool {
 }
 
 fn is_protected(frame: &mut Frame<'_>, index: i32) -> bool {
-    let found = push_behind(frame, index);
+    let found = push_backing_table(frame, index);
     if found {
         frame.pop(1);
     }
@@ -164,7 +165,7 @@ fn copy_field(frame: &mut Frame<'_>, name: &str) {
     frame.raw_set_field(-2, name.as_bytes());
 }
 
-/// Pushes a table with some functions of one of Lua's libraries.
+/// Pushes a table with the given functions of a standard library.
 fn push_subset(frame: &mut Frame<'_>, library: &str, names: &[&str]) {
     frame.push_globals();
     frame.raw_get_field(-1, library.as_bytes());
@@ -185,9 +186,9 @@ fn add_base_functions(frame: &mut Frame<'_>) {
     add_function(frame, "load", load);
     add_function(frame, "loadstring", loadstring);
     add_function(frame, "unpack", unpack);
-    frame.push_protected_call(caught);
+    frame.push_protected_call(pcall_error);
     frame.raw_set_field(-2, b"pcall");
-    // Lua's own `next`, then ours, which knows protected tables; `pairs` chooses.
+    // Our `next` wraps the original and supports protected tables. `pairs` returns the right one.
     frame.push_globals();
     frame.raw_get_field(-1, b"next");
     frame.remove(-2);
@@ -206,16 +207,16 @@ fn add_string_library(frame: &mut Frame<'_>) {
         &["byte", "char", "dump", "format", "len", "lower", "reverse", "sub", "upper"],
     );
     add_function(frame, "rep", string_rep);
-    patterns::add_to(frame);
+    patterns::register(frame);
     frame.push_copy(-1);
     protect(frame, false); // globals, string, protected string
-    // Methods of strings are looked up behind the protection; what scripts see of their metatable is not.
+    // String methods use the backing table directly. Scripts see a protected copy of the metatable.
     frame.push_bytes(b"");
     assert!(frame.push_metatable(-1), "the string library sets a metatable");
     frame.push_copy(-4);
     frame.raw_set_field(-2, b"__index");
     frame.pop(2);
-    frame.push_registry(frame.context().shown_metatables.get());
+    frame.push_registry(frame.context().visible_metatables.get());
     frame.push_table(0, 1);
     frame.push_copy(-3);
     frame.raw_set_field(-2, b"__index");
@@ -232,7 +233,7 @@ fn add_table_library(frame: &mut Frame<'_>) {
         "table",
         &["concat", "foreach", "foreachi", "getn", "maxn", "remove", "setn", "sort"],
     );
-    tables::add_to(frame);
+    tables::register(frame);
     add_function(frame, "insert", table_insert);
     frame.raw_get_field(-1, b"foreach");
     frame.push_function(table_foreach, 1);
@@ -265,13 +266,14 @@ fn add_os_library(frame: &mut Frame<'_>) {
     add_library(frame, &["os"]);
 }
 
-// What protected tables do ------------------------------------------------------------------------
+// Metamethods of protected tables -----------------------------------------------------------------
 
-fn refuse_write(frame: &mut Frame<'_>) -> LuaResult {
+fn reject_write(frame: &mut Frame<'_>) -> LuaResult {
     Err(frame.raise(READ_ONLY))
 }
 
-/// `__index` of the globals. Scripts can fetch it from the metatable and call it with anything.
+/// The `__index` handler of the globals. Scripts can obtain it from the metatable and call it with
+/// arbitrary arguments.
 fn undefined_global(frame: &mut Frame<'_>) -> LuaResult {
     if frame.arg_count() != 2 {
         return Err(frame.raise("Wrong number of arguments to luaProtectedTableError"));
@@ -296,13 +298,13 @@ fn check_any(frame: &Frame<'_>, n: usize) -> Result<(), Raised> {
 
 fn getmetatable(frame: &mut Frame<'_>) -> LuaResult {
     check_any(frame, 1)?;
-    if frame.kind(1) == Kind::String {
-        frame.push_registry(frame.context().shown_metatables.get());
+    if frame.kind(1) == LuaType::String {
+        frame.push_registry(frame.context().visible_metatables.get());
         frame.raw_get_field(-1, b"string");
         return Ok(1);
     }
     if is_protected(frame, 1) {
-        frame.push_registry(frame.context().shown_metatables.get());
+        frame.push_registry(frame.context().visible_metatables.get());
         frame.push_copy(1);
         frame.raw_get(-2);
         return Ok(1);
@@ -320,7 +322,7 @@ fn getmetatable(frame: &mut Frame<'_>) -> LuaResult {
 
 fn setmetatable(frame: &mut Frame<'_>) -> LuaResult {
     frame.check_table_arg(1)?;
-    if frame.arg_count() < 2 || !matches!(frame.kind(2), Kind::Nil | Kind::Table) {
+    if frame.arg_count() < 2 || !matches!(frame.kind(2), LuaType::Nil | LuaType::Table) {
         return Err(frame.arg_error(2, "nil or table expected"));
     }
     if is_protected(frame, 1) {
@@ -342,7 +344,7 @@ fn setmetatable(frame: &mut Frame<'_>) -> LuaResult {
 fn rawget(frame: &mut Frame<'_>) -> LuaResult {
     frame.check_table_arg(1)?;
     check_any(frame, 2)?;
-    let protected = push_behind(frame, 1);
+    let protected = push_backing_table(frame, 1);
     frame.push_copy(2);
     frame.raw_get(if protected { -2 } else { 1 });
     Ok(1)
@@ -356,8 +358,8 @@ fn rawset(frame: &mut Frame<'_>) -> LuaResult {
         return Err(frame.raise_plain(READ_ONLY));
     }
     match frame.kind(2) {
-        Kind::Nil => return Err(frame.raise_plain("table index is nil")),
-        Kind::Number if frame.number(2).is_some_and(f64::is_nan) => {
+        LuaType::Nil => return Err(frame.raise_plain("table index is nil")),
+        LuaType::Number if frame.number(2).is_some_and(f64::is_nan) => {
             return Err(frame.raise_plain("table index is NaN"));
         }
         _ => {}
@@ -375,7 +377,7 @@ fn unpack(frame: &mut Frame<'_>) -> LuaResult {
     let to =
         if frame.is_nil_or_none(3) { frame.len(1) as i32 } else { frame.check_integer(3)? as i32 };
     let count = usize::try_from(i64::from(to) - i64::from(from) + 1).unwrap_or(0);
-    if !frame.has_room(count) {
+    if !frame.check_stack(count) {
         return Err(frame.raise("too many results to unpack"));
     }
     (from..=to).for_each(|n| frame.raw_get_item(1, n));
@@ -391,10 +393,10 @@ fn pairs(frame: &mut Frame<'_>) -> LuaResult {
     Ok(3)
 }
 
-/// `next`, with Lua's own as upvalue 1.
+/// `next` with support for protected tables. Upvalue 1 is the original.
 fn next(frame: &mut Frame<'_>) -> LuaResult {
     frame.check_table_arg(1)?;
-    let protected = push_behind(frame, 1);
+    let protected = push_backing_table(frame, 1);
     if frame.is_nil_or_none(2) {
         frame.push_nil();
         if frame.next(if protected { -2 } else { 1 }) {
@@ -403,7 +405,7 @@ fn next(frame: &mut Frame<'_>) -> LuaResult {
         frame.push_nil();
         return Ok(1);
     }
-    // Any value may come as the key, and only Lua's own `next` can refuse it.
+    // The key may be invalid, which only the original `next` can detect and report.
     let top = frame.top() - i32::from(protected);
     frame.push_upvalue(1);
     frame.push_copy(if protected { -2 } else { 1 });
@@ -412,12 +414,13 @@ fn next(frame: &mut Frame<'_>) -> LuaResult {
     Ok((frame.top() - top) as usize - usize::from(protected))
 }
 
-/// What `pcall` returns for an error. A table that `redis.call` raised arrives as its message.
-fn caught(frame: &mut Frame<'_>) -> LuaResult {
+/// Builds the results of `pcall` for an error. An error table from `redis.call` is replaced with
+/// its message.
+fn pcall_error(frame: &mut Frame<'_>) -> LuaResult {
     frame.push_boolean(false);
-    if frame.kind(1) == Kind::Table {
+    if frame.kind(1) == LuaType::Table {
         frame.raw_get_field(1, b"err");
-        if matches!(frame.kind(-1), Kind::String | Kind::Number) {
+        if matches!(frame.kind(-1), LuaType::String | LuaType::Number) {
             return Ok(2);
         }
         frame.pop(1);
@@ -426,12 +429,12 @@ fn caught(frame: &mut Frame<'_>) -> LuaResult {
     Ok(2)
 }
 
-/// Compiles text as `loadstring` does: the function, or nil and the message.
+/// Compiles source code like `loadstring`. Returns the function, or nil and an error message.
 fn compile(frame: &mut Frame<'_>, source: &[u8], name: &[u8]) -> LuaResult {
     let name = name.split(|&byte| byte == 0).next().unwrap_or_default();
-    let name = CString::new(name).expect("cut at the first zero");
-    // Bytecode could break out of the interpreter, so only text is accepted. Lua would say this of any
-    // other source that begins with the same byte.
+    let name = CString::new(name).expect("name was truncated at the first NUL");
+    // Bytecode could escape the sandbox, so it is rejected with the syntax error that Lua would
+    // report for source code that starts with the same byte.
     let result = if source.first() == Some(&0x1b) {
         let _ = frame.load(b"\x01", &name);
         let message = frame.bytes(-1).unwrap_or_default().to_vec();
@@ -459,7 +462,7 @@ fn loadstring(frame: &mut Frame<'_>) -> LuaResult {
 }
 
 fn load(frame: &mut Frame<'_>) -> LuaResult {
-    if frame.kind(1) != Kind::Function {
+    if frame.kind(1) != LuaType::Function {
         return Err(frame.type_error(1, "function"));
     }
     let name = if frame.is_nil_or_none(2) { &b"=(load)"[..] } else { frame.check_bytes(2)? };
@@ -477,17 +480,17 @@ fn load(frame: &mut Frame<'_>) -> LuaResult {
         }
         let piece = -(frame.top() - top);
         match frame.kind(piece) {
-            Kind::Nil => break,
-            Kind::String => {
+            LuaType::Nil => break,
+            LuaType::String => {
                 let piece = frame.bytes(piece).unwrap_or_default();
                 if piece.is_empty() {
                     break;
                 }
                 source.extend_from_slice(piece);
             }
-            Kind::Number => {
+            LuaType::Number => {
                 let number = frame.number(piece).unwrap_or_default();
-                super::number::push_general(&mut source, number, 14);
+                super::number::format_general(&mut source, number, 14);
             }
             _ => {
                 frame.push_nil();
@@ -509,16 +512,16 @@ fn string_rep(frame: &mut Frame<'_>) -> LuaResult {
         frame.push_bytes(&text.repeat(count));
         return Ok(1);
     }
-    // There has to be room for Lua's copy as well: without it the process would end.
+    // Reserve memory for Lua's copy too, because a failed Lua allocation aborts the process.
     let mut result = Vec::new();
     if result.try_reserve_exact(len.saturating_mul(2)).is_err() {
         return Err(frame.raise_plain("not enough memory"));
     }
     let block = text.repeat((BLOCK / text.len()).max(1));
     while result.len() < len {
-        let more = block.len().min(len - result.len());
-        result.extend_from_slice(&block[..more]);
-        frame.spend(more / 64)?;
+        let chunk_len = block.len().min(len - result.len());
+        result.extend_from_slice(&block[..chunk_len]);
+        frame.charge_steps(chunk_len / 64)?;
     }
     frame.push_bytes(&result);
     Ok(1)
@@ -535,7 +538,7 @@ fn table_insert(frame: &mut Frame<'_>) -> LuaResult {
                 if is_protected(frame, 1) {
                     break;
                 }
-                frame.spend(1)?;
+                frame.charge_steps(1)?;
                 frame.raw_get_item(1, at);
                 frame.raw_set_item(1, at + 1);
             }
@@ -551,17 +554,17 @@ fn table_insert(frame: &mut Frame<'_>) -> LuaResult {
     Ok(0)
 }
 
-/// `table.foreach`, with Lua's own as upvalue 1.
+/// `table.foreach` with support for protected tables. Upvalue 1 is the original.
 fn table_foreach(frame: &mut Frame<'_>) -> LuaResult {
     let top = frame.top();
     frame.push_upvalue(1);
     for n in 1..=frame.arg_count() as i32 {
-        if n > 1 || !push_behind(frame, 1) {
+        if n > 1 || !push_backing_table(frame, 1) {
             frame.push_copy(n);
         }
     }
     frame.check_table_arg(1)?;
-    if frame.kind(2) != Kind::Function {
+    if frame.kind(2) != LuaType::Function {
         return Err(frame.type_error(2, "function"));
     }
     frame.protected_call(frame.arg_count())?;

@@ -1,12 +1,12 @@
-//! The first line of a script: `#!lua flags=no-writes,allow-stale`.
+//! Parses the shebang line of a script, such as `#!lua flags=no-writes,allow-stale`.
 
 use crate::protocol::split_quoted;
 
-/// What a script declares about itself.
+/// The flags of a script or function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScriptFlags {
-    /// Scripts without a shebang line keep the rules from before there were flags: they may write, and
-    /// each of their commands is checked for memory, staleness and slots on its own.
+    /// False for a script without a shebang line, which follows the legacy rules: it may write, and
+    /// each of its commands is checked separately for memory, staleness and slots.
     pub declared: bool,
     pub no_writes: bool,
     pub allow_oom: bool,
@@ -15,11 +15,11 @@ pub struct ScriptFlags {
     pub allow_cross_slot_keys: bool,
 }
 
-/// What is wrong with a shebang line; the text is what the client gets after `ERR `.
+/// An invalid shebang line. The message is sent to the client after `ERR `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ShebangError {
     #[error("Invalid script shebang")]
-    NoEnd,
+    Unterminated,
     #[error("Invalid engine in script shebang")]
     InvalidEngine,
     #[error("Could not find scripting engine '{0}'")]
@@ -31,7 +31,7 @@ pub enum ShebangError {
 }
 
 impl ScriptFlags {
-    /// Sets the flag of this name. `false`: there is none.
+    /// Sets the flag with this name. Returns `false` if the name is unknown.
     pub(super) fn set(&mut self, name: &[u8]) -> bool {
         let flag = match name {
             b"no-writes" => &mut self.no_writes,
@@ -45,7 +45,7 @@ impl ScriptFlags {
         true
     }
 
-    /// The names of those that are set, in the order of Valkey's replies.
+    /// Returns the names of the flags that are set, in the order that Valkey uses.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         let all = [
             (self.no_writes, "no-writes"),
@@ -57,22 +57,23 @@ impl ScriptFlags {
         all.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name)
     }
 
-    /// What the text of a script declares; `None` if nothing, or nothing that makes sense.
-    pub fn of_text(source: &[u8]) -> Option<Self> {
+    /// Returns the flags that a script declares, or `None` if it has no valid shebang line.
+    pub fn from_source(source: &[u8]) -> Option<Self> {
         parse(source).ok().map(|(flags, _)| flags).filter(|flags| flags.declared)
     }
 }
 
-/// The flags, and the text after the shebang line. Its line end stays, so that lines keep their numbers.
+/// Returns the flags and the source after the shebang line. The newline is kept, to preserve line
+/// numbers.
 pub(super) fn parse(source: &[u8]) -> Result<(ScriptFlags, &[u8]), ShebangError> {
     if !source.starts_with(b"#!") {
         return Ok((ScriptFlags::default(), source));
     }
     let end = memchr::memchr2(b'\n', 0, source)
         .filter(|&end| source[end] == b'\n')
-        .ok_or(ShebangError::NoEnd)?;
-    let words = split_quoted(&source[..end]).ok_or(ShebangError::InvalidEngine)?;
-    let (engine, options) = words.split_first().ok_or(ShebangError::InvalidEngine)?;
+        .ok_or(ShebangError::Unterminated)?;
+    let args = split_quoted(&source[..end]).ok_or(ShebangError::InvalidEngine)?;
+    let (engine, options) = args.split_first().ok_or(ShebangError::InvalidEngine)?;
     let mut flags = ScriptFlags { declared: true, ..ScriptFlags::default() };
     for option in options {
         let Some(list) = option.strip_prefix(b"flags=") else {
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_read_and_lines_keep_their_numbers() {
+    fn flags_are_parsed_and_line_numbers_are_preserved() {
         let (flags, rest) =
             parse(b"#!lua flags=no-writes,allow-stale flags=allow-oom\nreturn 1").unwrap();
         let expected = ScriptFlags {
@@ -127,9 +128,9 @@ mod tests {
         assert_eq!(parse(b"return 1").unwrap().0, ScriptFlags::default());
     }
 
-    /// Texts taken from Valkey 9.1.
+    /// The expected messages come from Valkey 9.1.
     #[test]
-    fn a_bad_line_is_refused_with_its_reason() {
+    fn invalid_shebang_gives_the_right_error() {
         assert_eq!(error("#!lua"), "Invalid script shebang");
         assert_eq!(error("#!lua\0x\n"), "Invalid script shebang");
         assert_eq!(error("#!py\n"), "Could not find scripting engine 'py'");

@@ -1,4 +1,5 @@
-//! Scripts against a small host: the cases recorded from Valkey, and what cannot be recorded.
+//! Runs scripts against a test host: cases recorded from Valkey, and behaviour that cannot be
+//! recorded.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -12,11 +13,11 @@ struct TestHost {
     log: Vec<(LogLevel, Vec<u8>)>,
     targets: Option<ReplicationTargets>,
     calls: u32,
-    /// The call that ends in having to begin anew.
+    /// The number of the call that returns `Abandoned`.
     abandons_at: Option<u32>,
-    /// Ticks after which the script is stopped.
+    /// Number of ticks until the script is stopped.
     ticks_left: Option<u32>,
-    ways_given: u32,
+    yield_count: u32,
 }
 
 impl TestHost {
@@ -60,16 +61,16 @@ impl TestHost {
 }
 
 impl ScriptHost for TestHost {
-    fn call(&mut self, argv: &[&[u8]], resp: ScriptResp, reply: &mut Vec<u8>) -> CallEnd {
+    fn call(&mut self, argv: &[&[u8]], resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome {
         self.calls += 1;
         if self.abandons_at == Some(self.calls) {
-            return CallEnd::Abandoned;
+            return CallOutcome::Abandoned;
         }
         self.run(argv, resp, reply);
-        CallEnd::Replied
+        CallOutcome::Replied
     }
 
-    fn may_run(&mut self, argv: &[&[u8]]) -> Result<bool, UnknownCommand> {
+    fn check_acl(&mut self, argv: &[&[u8]]) -> Result<bool, UnknownCommand> {
         match argv[0] {
             b"get" => Ok(true),
             b"set" => Ok(false),
@@ -85,8 +86,8 @@ impl ScriptHost for TestHost {
         self.targets = Some(targets);
     }
 
-    fn give_way(&mut self) {
-        self.ways_given += 1;
+    fn maybe_yield(&mut self) {
+        self.yield_count += 1;
     }
 
     fn tick(&mut self) -> Interrupt {
@@ -104,24 +105,28 @@ impl ScriptHost for TestHost {
     }
 }
 
-const IDENTITY: Identity =
-    Identity { server_name: "valkey", version: "9.1.2", redis_version: "7.2.4" };
+const IDENTITY: ServerIdentity =
+    ServerIdentity { server_name: "valkey", version: "9.1.2", redis_version: "7.2.4" };
 
-struct Server {
+struct TestServer {
     cache: ScriptCache,
     interpreter: Interpreter,
     host: TestHost,
 }
 
-impl Server {
-    fn new() -> Server {
+impl TestServer {
+    fn new() -> TestServer {
         let cache = ScriptCache::default();
-        Server { interpreter: Interpreter::new(IDENTITY, &cache), cache, host: TestHost::default() }
+        TestServer {
+            interpreter: Interpreter::new(IDENTITY, &cache),
+            cache,
+            host: TestHost::default(),
+        }
     }
 
     fn eval(&mut self, source: &[u8], resp: ScriptResp) -> Vec<u8> {
         let mut out = Vec::new();
-        let script = match self.interpreter.load(&self.cache, source, Origin::Eval) {
+        let script = match self.interpreter.load(&self.cache, source, ScriptOrigin::Eval) {
             Ok(script) => script,
             Err(error) => return format!("-{error}\r\n").into_bytes(),
         };
@@ -130,16 +135,16 @@ impl Server {
         out
     }
 
-    fn eval2(&mut self, source: &str) -> String {
+    fn eval_resp2(&mut self, source: &str) -> String {
         printable(&self.eval(source.as_bytes(), ScriptResp::Resp2))
     }
 
-    fn eval3(&mut self, source: &str) -> String {
+    fn eval_resp3(&mut self, source: &str) -> String {
         printable(&self.eval(source.as_bytes(), ScriptResp::Resp3))
     }
 }
 
-/// As the recorded cases are written.
+/// Escapes bytes in the format of the recorded cases.
 fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for &byte in bytes {
@@ -154,7 +159,7 @@ fn printable(bytes: &[u8]) -> String {
     text
 }
 
-/// Every case in `testdata/cases.txt` gives the reply that Valkey gave.
+/// Every case in `testdata/cases.txt` produces the same reply as on Valkey.
 #[test]
 fn recorded_cases_give_the_recorded_replies() {
     let (mut script, mut source) = (Vec::new(), String::new());
@@ -183,7 +188,7 @@ fn recorded_cases_give_the_recorded_replies() {
             resps.push(ScriptResp::Resp3);
         }
         for resp in resps {
-            let got = printable(&Server::new().eval(source.as_bytes(), resp));
+            let got = printable(&TestServer::new().eval(source.as_bytes(), resp));
             if got != expected {
                 writeln!(failures, "{source}\n  expected {expected}\n  got      {got}\n").unwrap();
             }
@@ -195,7 +200,7 @@ fn recorded_cases_give_the_recorded_replies() {
 
 #[test]
 fn replies_in_resp3_become_tables() {
-    let mut server = Server::new();
+    let mut server = TestServer::new();
     for (reply, lua, expected) in [
         (
             r"%1\r\n+k\r\n:2\r\n",
@@ -228,13 +233,13 @@ fn replies_in_resp3_become_tables() {
         (r"*2\r\n:1\r\n*1\r\n$-1\r\n", "return tostring(r[2][1])", "$5\\r\\nfalse\\r\\n"),
     ] {
         let script = format!("redis.setresp(3) local r = redis.call('raw', '{reply}') {lua}");
-        assert_eq!(server.eval2(&script), expected, "{script}");
+        assert_eq!(server.eval_resp2(&script), expected, "{script}");
     }
 }
 
 #[test]
-fn what_comes_in_resp3_goes_out_as_the_client_speaks() {
-    let mut server = Server::new();
+fn resp3_values_are_converted_to_the_client_protocol() {
+    let mut server = TestServer::new();
     let script = |reply| format!("redis.setresp(3) return redis.call('raw', '{reply}')");
     for (reply, resp2, resp3) in [
         (r"%1\r\n+k\r\n:2\r\n", r"*2\r\n+k\r\n:2\r\n", r"%1\r\n+k\r\n:2\r\n"),
@@ -244,54 +249,54 @@ fn what_comes_in_resp3_goes_out_as_the_client_speaks() {
         (r"#f\r\n", r":0\r\n", r"#f\r\n"),
         (r"_\r\n", r"$-1\r\n", r"_\r\n"),
     ] {
-        assert_eq!(server.eval2(&script(reply)), resp2);
-        assert_eq!(server.eval3(&script(reply)), resp3);
+        assert_eq!(server.eval_resp2(&script(reply)), resp2);
+        assert_eq!(server.eval_resp3(&script(reply)), resp3);
     }
 }
 
 #[test]
-fn setresp_ends_with_the_script() {
-    let mut server = Server::new();
-    assert_eq!(server.eval3("redis.setresp(3) return true"), r"#t\r\n");
-    assert_eq!(server.eval3("return true"), r":1\r\n");
+fn setresp_is_reset_for_the_next_script() {
+    let mut server = TestServer::new();
+    assert_eq!(server.eval_resp3("redis.setresp(3) return true"), r"#t\r\n");
+    assert_eq!(server.eval_resp3("return true"), r":1\r\n");
 }
 
 #[test]
-fn a_stopped_script_cannot_catch_that() {
-    let mut server = Server::new();
+fn script_cannot_catch_a_kill() {
+    let mut server = TestServer::new();
     server.host.ticks_left = Some(5);
     let script = "while true do pcall(function() while true do end end) end";
     assert_eq!(
-        server.eval2(script),
+        server.eval_resp2(script),
         r"-ERR Script killed by user with SCRIPT KILL. script: on @user_script:1.\r\n"
     );
     server.host.ticks_left = None;
-    assert_eq!(server.eval2("for i = 1, 100000 do end return 1"), r":1\r\n");
+    assert_eq!(server.eval_resp2("for i = 1, 100000 do end return 1"), r":1\r\n");
 }
 
 #[test]
-fn a_coroutine_is_stopped_as_well() {
-    let mut server = Server::new();
+fn kill_stops_a_coroutine() {
+    let mut server = TestServer::new();
     server.host.ticks_left = Some(5);
     let script =
         "local co = coroutine.wrap(function() while true do end end) while true do pcall(co) end";
-    assert!(server.eval2(script).starts_with("-ERR Script killed by user"));
+    assert!(server.eval_resp2(script).starts_with("-ERR Script killed by user"));
 }
 
-/// How often the host is asked while a script runs.
-fn ticks_of(script: &str) -> u32 {
-    let mut server = Server::new();
+/// Returns the number of host ticks during a script.
+fn count_ticks(script: &str) -> u32 {
+    let mut server = TestServer::new();
     server.host.ticks_left = Some(u32::MAX);
-    assert_eq!(server.eval2(script), r":1\r\n", "{script}");
-    u32::MAX - server.host.ticks_left.expect("they are counted")
+    assert_eq!(server.eval_resp2(script), r":1\r\n", "{script}");
+    u32::MAX - server.host.ticks_left.expect("ticks are counted")
 }
 
 #[test]
-fn native_functions_that_take_long_ask_the_host() {
+fn slow_native_functions_call_the_tick_hook() {
     const MANY: &str = "local t = {} for i = 1, 100000 do t[i] = 100000 - i end
         local json, packed = string.rep('[', 1) .. string.rep('1,', 100000) .. '1]'
         packed = string.char(0xdd, 0, 1, 0x86, 0xa0) .. string.rep('\\1', 100000)";
-    let before = ticks_of(&format!("{MANY} return 1"));
+    let before = count_ticks(&format!("{MANY} return 1"));
     for call in [
         "table.concat(t, ',')",
         "table.sort(t)",
@@ -302,28 +307,29 @@ fn native_functions_that_take_long_ask_the_host() {
         "cmsgpack.pack(t)",
         "cmsgpack.unpack(packed)",
     ] {
-        let ticks = ticks_of(&format!("{MANY} {call} return 1")) - before;
+        let ticks = count_ticks(&format!("{MANY} {call} return 1")) - before;
         assert!(ticks >= 100, "{call}: {ticks}");
     }
 }
 
 #[test]
 fn log_and_set_repl_reach_the_host() {
-    let mut server = Server::new();
-    server.eval2("redis.log(redis.LOG_NOTICE, 'a', 1, {}, 2.5)");
+    let mut server = TestServer::new();
+    server.eval_resp2("redis.log(redis.LOG_NOTICE, 'a', 1, {}, 2.5)");
     assert_eq!(server.host.log, [(LogLevel::Notice, b"a 1 2.5".to_vec())]);
-    server.eval2("redis.set_repl(redis.REPL_AOF)");
+    server.eval_resp2("redis.set_repl(redis.REPL_AOF)");
     assert_eq!(server.host.targets, Some(ReplicationTargets { aof: true, replicas: false }));
     assert_eq!(
-        server
-            .eval2("return {redis.acl_check_cmd('get', 'k'), redis.acl_check_cmd('set', 'k', 1)}"),
+        server.eval_resp2(
+            "return {redis.acl_check_cmd('get', 'k'), redis.acl_check_cmd('set', 'k', 1)}"
+        ),
         r"*2\r\n:1\r\n$-1\r\n"
     );
 }
 
 #[test]
-fn nothing_of_a_script_remains_for_the_next() {
-    let mut server = Server::new();
+fn script_cannot_modify_the_shared_environment() {
+    let mut server = TestServer::new();
     for change in [
         "nosuch = 1",
         "rawset(_G, 'nosuch', 1)",
@@ -337,19 +343,19 @@ fn nothing_of_a_script_remains_for_the_next() {
         "coroutine.wrap(function() nosuch = 1 end)()",
         "KEYS = nil",
     ] {
-        assert!(server.eval2(change).contains("readonly"), "{change}");
-        assert!(server.eval2("return nosuch").contains("nonexistent"), "{change}");
+        assert!(server.eval_resp2(change).contains("readonly"), "{change}");
+        assert!(server.eval_resp2("return nosuch").contains("nonexistent"), "{change}");
         assert_eq!(
-            server.eval2("return {('x'):upper(), tostring(redis.nosuch)}"),
+            server.eval_resp2("return {('x'):upper(), tostring(redis.nosuch)}"),
             r"*2\r\n$1\r\nX\r\n$3\r\nnil\r\n"
         );
     }
 }
 
-/// Nothing in the sandbox leads to the tables behind the protected ones.
+/// The backing tables of the protected tables are unreachable from inside the sandbox.
 #[test]
-fn no_way_leads_behind_the_protection() {
-    let mut server = Server::new();
+fn no_writable_table_is_reachable_from_the_globals() {
+    let mut server = TestServer::new();
     let script = "
         local seen, found = {}, {}
         local function walk(value, path)
@@ -363,60 +369,62 @@ fn no_way_leads_behind_the_protection() {
         walk(_G, '_G')
         walk(getmetatable(''), 'string(meta)')
         return found";
-    assert_eq!(server.eval2(script), r"*0\r\n");
+    assert_eq!(server.eval_resp2(script), r"*0\r\n");
 }
 
 #[test]
-fn deep_values_end_in_an_error_and_not_in_a_crash() {
-    let mut server = Server::new();
-    let reply = server.eval2("local t = {} t[1] = t return t");
+fn deeply_nested_values_fail_without_a_crash() {
+    let mut server = TestServer::new();
+    let reply = server.eval_resp2("local t = {} t[1] = t return t");
     assert!(reply.ends_with(r"*1\r\n-ERR reached lua stack limit\r\n"), "{}", reply.len());
-    assert!(server.eval2("local t = {} t.map = t return t").contains("stack limit"));
-    assert!(server.eval2("return cjson.decode(string.rep('[', 2000))").contains("nested"));
+    assert!(server.eval_resp2("local t = {} t.map = t return t").contains("stack limit"));
+    assert!(server.eval_resp2("return cjson.decode(string.rep('[', 2000))").contains("nested"));
     let deep = "redis.call('raw', string.rep('*1\\r\\n', 100000) .. ':1\\r\\n')";
-    assert!(server.eval2(deep).contains("stack limit"));
+    assert!(server.eval_resp2(deep).contains("stack limit"));
     assert!(
-        server.eval2("return cmsgpack.unpack(string.rep('\\145', 100000))").starts_with("-ERR")
+        server
+            .eval_resp2("return cmsgpack.unpack(string.rep('\\145', 100000))")
+            .starts_with("-ERR")
     );
-    assert_eq!(server.eval2("return 1"), r":1\r\n");
+    assert_eq!(server.eval_resp2("return 1"), r":1\r\n");
 }
 
 #[test]
-fn memory_is_given_back() {
-    let mut server = Server::new();
-    server.eval2("return 1");
+fn memory_is_released() {
+    let mut server = TestServer::new();
+    server.eval_resp2("return 1");
     let before = server.interpreter.bytes();
     assert!(before > 1000);
     for n in 0..300 {
-        server.eval2("local t = {} for i = 1, 1000 do t[i] = tostring(i) end return #t");
+        server.eval_resp2("local t = {} for i = 1, 1000 do t[i] = tostring(i) end return #t");
         assert!(server.interpreter.bytes() < before + 4_000_000, "after {n}");
     }
     server.cache.flush();
-    server.eval2("collectgarbage() return 1");
+    server.eval_resp2("collectgarbage() return 1");
     assert!(server.interpreter.bytes() < 2 * before);
 }
 
 #[test]
-fn an_abandoned_script_does_not_go_on() {
-    let mut server = Server::new();
+fn abandoned_script_runs_no_more_commands() {
+    let mut server = TestServer::new();
     server.host.abandons_at = Some(2);
     let script = "redis.call('set', 'a', 1)
         local ok = pcall(function() redis.pcall('set', 'a', 2) end)
         redis.call('set', 'a', 3)
         coroutine.wrap(function() redis.call('set', 'a', 4) end)()
         return ok";
-    assert!(server.eval2(script).starts_with("-ERR abandoned"));
+    assert!(server.eval_resp2(script).starts_with("-ERR abandoned"));
     assert_eq!(server.host.calls, 2);
     assert_eq!(server.host.strings[&b"a"[..]], b"1");
 }
 
 #[test]
-fn others_are_served_while_a_long_reply_goes_into_lua_and_out_of_it() {
-    for (source, ways) in
+fn large_reply_conversion_yields_in_both_directions() {
+    for (source, yields) in
         [("return #redis.call('smembers', 'k')", 11), ("return redis.call('smembers', 'k')", 22)]
     {
-        let mut server = Server::new();
+        let mut server = TestServer::new();
         server.eval(source.as_bytes(), ScriptResp::Resp2);
-        assert_eq!(server.host.ways_given, ways);
+        assert_eq!(server.host.yield_count, yields);
     }
 }

@@ -11,8 +11,8 @@ use crate::config::Config;
 /// A shorter secret can be guessed offline from recorded bus traffic.
 const SECRET_BYTES_ADVISED: usize = 16;
 
-/// Returns the policy, which follows CONFIG SET from now on.
-pub(super) fn follow(server: &Arc<Server>) -> PolicyWatch {
+/// Returns a watch channel with the current policy, which `CONFIG SET` updates.
+pub(super) fn watch_policy(server: &Arc<Server>) -> PolicyWatch {
     let (sender, receiver) = watch::channel(Arc::new(policy(&server.config)));
     warn_if_weak(server);
     let names = [
@@ -22,12 +22,12 @@ pub(super) fn follow(server: &Arc<Server>) -> PolicyWatch {
         "requirepass",
         "tls-cluster",
     ];
-    let server_ref = Arc::downgrade(server);
+    let weak_server = Arc::downgrade(server);
     // A hook runs after all values of one CONFIG SET are stored, so the bus never sees half of a
     // rotation step.
     server.config.on_change(&names, move |config| {
         sender.send_replace(Arc::new(policy(config)));
-        if let Some(server) = server_ref.upgrade() {
+        if let Some(server) = weak_server.upgrade() {
             warn_if_weak(&server);
         }
         Ok(())
@@ -52,8 +52,8 @@ fn warn_if_weak(server: &Server) {
     if policy.is_required() || config.tls_cluster.get() {
         return;
     }
-    let has_passwords =
-        !server.users.is_open() || server.users.all().iter().any(|user| user.passwords().len() > 0);
+    let has_passwords = !server.users.allows_anonymous()
+        || server.users.all().iter().any(|user| user.passwords().len() > 0);
     if policy.is_enabled() {
         tracing::warn!(
             "WARNING: The cluster bus accepts unauthenticated connections. Set \

@@ -1,5 +1,5 @@
-//! The cluster's place in the process: its settings from the configuration, its start and its end,
-//! and what the bus wants done by the cores.
+//! Connects the cluster module to the server: its settings, its startup, and the operations that
+//! the bus requests from the workers.
 
 use std::io;
 use std::net::{IpAddr, TcpListener};
@@ -9,23 +9,23 @@ use std::thread::JoinHandle;
 use crate::cluster::bus::{self, BusHost, PolicyWatch};
 use crate::cluster::nodes_conf::{NodesConfError, NodesFile};
 use crate::cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
-use crate::cluster::state::{Cluster, Engine, Role};
+use crate::cluster::state::{Cluster, ReplState, Role};
 use crate::cluster::{Clocks, ClusterHandle, SLOTS, SlotSet};
 use crate::config::{self, Config, ConfigSaveBehavior};
-use crate::dispatch::{Busy, Core, Work, drop_slots};
+use crate::dispatch::{Busy, Executor, Task, drop_slots};
 use crate::keyspace::key_slot;
-use crate::oplog::Record;
+use crate::oplog::PendingWrites;
 use crate::replication::LinkState;
 use crate::session::Message;
-use crate::shard::Release;
+use crate::shard::WakeSet;
 
-use crate::sys::{steady_ms, unix_ms};
-use crate::tls::Context;
+use crate::sys::{monotonic_ms, unix_ms};
+use crate::tls::TlsContext;
 
-use super::pulse::Pulse;
-use super::{PauseFor, PauseKind, Server};
+use super::watchdog::Watchdog;
+use super::{PauseKind, PausePurpose, Server};
 
-/// Why a node of a cluster does not start.
+/// An error that prevents a cluster node from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterStartError {
     #[error(transparent)]
@@ -44,23 +44,23 @@ pub enum ClusterStartError {
     Save(io::Error),
 }
 
-/// A node that is ready to talk to others.
-pub(super) struct Prepared {
+/// A node whose state is loaded and whose bus port is bound.
+pub(super) struct PreparedNode {
     pub(super) handle: Arc<ClusterHandle>,
     listeners: Vec<TcpListener>,
 }
 
-/// Reads or makes `nodes.conf` and binds the bus port.
-pub(super) fn prepare(config: &Config) -> Result<Prepared, ClusterStartError> {
+/// Loads or creates `nodes.conf` and binds the bus port.
+pub(super) fn prepare(config: &Config) -> Result<PreparedNode, ClusterStartError> {
     let settings = Arc::new(settings(config));
     let (file, conf) = NodesFile::open(&config.cluster_config_file.path())?;
     let port = settings.bus_listen_port().ok_or(ClusterStartError::PortTooHigh)?;
-    let (seed, now) = (rand::random(), steady_ms());
+    let (seed, now) = (rand::random(), monotonic_ms());
     let cluster = match conf {
         Some(conf) => Cluster::load(&conf, settings.clone(), seed, now),
         None => Cluster::new(settings.clone(), seed, now),
     };
-    let clocks = || Clocks { steady: steady_ms(), wall: unix_ms() };
+    let clocks = || Clocks { steady: monotonic_ms(), wall: unix_ms() };
     let handle = ClusterHandle::new(cluster, file, clocks);
     handle.save(true).map_err(ClusterStartError::Save)?;
     apply_save_behavior(&handle, config);
@@ -72,7 +72,7 @@ pub(super) fn prepare(config: &Config) -> Result<Prepared, ClusterStartError> {
         tracing::warn!("Could not create the cluster bus listening socket: {error}");
         ClusterStartError::Listen(port)
     })?;
-    Ok(Prepared { handle: Arc::new(handle), listeners })
+    Ok(PreparedNode { handle: Arc::new(handle), listeners })
 }
 
 fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {
@@ -80,18 +80,18 @@ fn apply_save_behavior(handle: &ClusterHandle, config: &Config) {
     handle.set_exit_on_save_error(behavior == ConfigSaveBehavior::Sync);
 }
 
-/// Starts the bus of a node.
-pub(super) fn start(server: Arc<Server>, prepared: Prepared) -> io::Result<JoinHandle<()>> {
+/// Starts the cluster bus thread.
+pub(super) fn start(server: Arc<Server>, prepared: PreparedNode) -> io::Result<JoinHandle<()>> {
     let source = server.config.bind_source_addr.string().parse::<IpAddr>().ok();
-    let Prepared { handle, listeners } = prepared;
-    let auth_policy = super::bus_auth::follow(&server);
-    let host = Host { server, pulse: Pulse::default(), auth_policy };
+    let PreparedNode { handle, listeners } = prepared;
+    let auth_policy = super::bus_auth::watch_policy(&server);
+    let host = Host { server, watchdog: Watchdog::default(), auth_policy };
     bus::start(handle, Arc::new(host), listeners, source)
 }
 
 impl Server {
-    /// The configuration has changed: what the node tells of itself follows at once, not at the
-    /// next tick of the bus.
+    /// Applies changed settings to the cluster state immediately, instead of at the next tick of
+    /// the bus.
     pub fn apply_cluster_settings(&self) {
         if let Some(cluster) = &self.cluster {
             apply_save_behavior(cluster, &self.config);
@@ -99,90 +99,97 @@ impl Server {
         }
     }
 
-    /// Has the keys go that are left of slots which this node has lost.
+    /// Starts deleting the keys of slots that this node has lost.
     pub fn drop_slots(&self, slots: &SlotSet) {
         if slots.is_empty() {
             return;
         }
-        for core in 0..self.cores() {
-            self.post(core, Message::Work(drop_slots(slots.clone())));
+        for worker in 0..self.worker_count() {
+            self.post(worker, Message::Task(drop_slots(slots.clone())));
         }
     }
 
-    /// All data have come from a file: has keys and slots agree, and then calls `then`.
-    pub fn settle_slots(&self, then: impl FnOnce(&Arc<Server>) + Send + 'static) {
-        let mut then = Some(then);
-        let work = Work::new(move |core| {
-            core.with_gate(settle_slots)?;
-            if let Some(then) = then.take() {
-                then(&core.server);
+    /// After loading, reconciles slot ownership with the loaded keys on a worker, and then calls
+    /// `on_done`.
+    pub fn reconcile_slots(&self, on_done: impl FnOnce(&Arc<Server>) + Send + 'static) {
+        let mut on_done = Some(on_done);
+        let task = Task::new(move |executor| {
+            executor.with_barrier(reconcile_slots_with_keys)?;
+            if let Some(on_done) = on_done.take() {
+                on_done(&executor.server);
             }
             Ok(())
         });
-        self.post(0, Message::Work(work));
+        self.post(0, Message::Task(task));
     }
 
-    /// Whether this node is to lead instead of taking all data anew from its primary, which offers less than there is
-    /// here: it was started again without its data.
-    pub fn replaces_forgetful_primary(&self, offset: u64) -> bool {
+    /// Returns `true` if this replica should take over instead of doing a full sync. That is the
+    /// case if its primary, at `offset`, has restarted with less data than this node has.
+    pub fn should_replace_restarted_primary(&self, offset: u64) -> bool {
         let Some(cluster) = &self.cluster else { return false };
         let replication = &self.replication;
-        let last_change = replication.data_age().map(|_| replication.last_change(self.oplog.end()));
-        cluster.note(|cluster, now| cluster.has_more_than_primary(now, offset, last_change))
+        let last_change =
+            replication.data_age_ms().map(|_| replication.last_write_offset(self.oplog.end()));
+        cluster.with_deferred_save(|cluster, now| {
+            cluster.is_ahead_of_primary(now, offset, last_change)
+        })
     }
 
-    /// Follows whom the cluster says, or nobody. Every shard is held, by a core whose record of changes is
-    /// `log`.
-    pub fn take_cluster_role(&self, log: &mut Record) {
+    /// Applies the replication role that the cluster state requires. The calling executor must hold
+    /// all shards, and `log` is its pending log record.
+    pub fn apply_cluster_role(&self, log: &mut PendingWrites) {
         let Some(cluster) = &self.cluster else { return };
         if self.promotion_blocker().is_some() {
             // The election may have been won just before the blocker appeared.
-            cluster.note(|cluster, _| cluster.cancel_promotion());
+            cluster.with_deferred_save(|cluster, _| cluster.cancel_promotion());
         }
-        match cluster.note(|cluster, _| cluster.role()) {
+        match cluster.with_deferred_save(|cluster, _| cluster.role()) {
             None => {}
-            Some(Role::Lead) => {
-                self.lead(log);
-                // Only now are the slots claimed that it takes over.
-                cluster.note(|cluster, now| cluster.engine_leads(now));
-                for unfinished in self.migration.slots.abandon(log, &cluster.map()) {
-                    cluster.add_leftovers(&unfinished);
+            Some(Role::Primary) => {
+                self.become_primary(log);
+                // Claim the taken-over slots only after the server has become a primary.
+                cluster.with_deferred_save(|cluster, now| cluster.on_promoted(now));
+                for unfinished in self.migration.slots.finish_orphaned_imports(log, &cluster.map())
+                {
+                    cluster.add_pending_deletions(&unfinished);
                 }
-                self.drop_slots(&cluster.inherited_leftovers());
-                self.hide_arriving_slots();
+                self.drop_slots(&cluster.inherited_pending_deletions());
+                self.hide_importing_slots();
             }
-            Some(Role::Follow { ip, port }) => {
+            Some(Role::Replica { ip, port }) => {
                 let now = self.replication.primary();
                 if now.is_none_or(|now| now.host != ip || now.port != port) {
-                    self.follow(log, ip, port);
+                    self.become_replica(log, ip, port);
                 }
             }
         }
     }
 }
 
-/// Every shard is held.
-fn settle_slots(core: &mut Core) {
-    let server = core.server.clone();
+/// Reconciles slot ownership with the existing keys, and drops the keys of foreign slots. All
+/// shards must be held.
+fn reconcile_slots_with_keys(executor: &mut Executor) {
+    let server = executor.server.clone();
     let Some(cluster) = &server.cluster else { return };
     if !server.replication.is_replica() {
         // The keys of a failed import belong to foreign slots, and are dropped below.
-        server.migration.slots.abandon(&mut core.effects.log, &cluster.map());
-        server.hide_arriving_slots();
+        server.migration.slots.finish_orphaned_imports(&mut executor.effects.log, &cluster.map());
+        server.hide_importing_slots();
     }
     let store = &server.store;
     let is_populated = |slot: &u16| {
-        let data = store.shards.data(&core.held, store.shards.of_slot(*slot));
+        let data = store.shards.data(&executor.held, store.shards.of_slot(*slot));
         let mut tables = (0..store.databases()).map(|db| data.db(db).slot_table(*slot));
         tables.any(|table| table.is_some_and(|table| !table.is_empty()))
     };
     let populated: Vec<u16> = (0..SLOTS).filter(is_populated).collect();
-    let foreign = cluster.note(|cluster, _| cluster.settle_populated(populated));
-    cluster.add_leftovers(&foreign);
+    let foreign =
+        cluster.with_deferred_save(|cluster, _| cluster.verify_slots_with_data(populated));
+    cluster.add_pending_deletions(&foreign);
     server.drop_slots(&foreign);
 }
 
-/// The configuration as the cluster sees it.
+/// Builds the cluster settings from the configuration.
 fn settings(config: &Config) -> ClusterSettings {
     let port = |value: i64| u16::try_from(value).unwrap_or(0);
     let client = ClientAnnounce {
@@ -229,16 +236,17 @@ fn settings(config: &Config) -> ClusterSettings {
     }
 }
 
+/// The server's side of the cluster bus.
 struct Host {
     server: Arc<Server>,
-    pulse: Pulse,
+    watchdog: Watchdog,
     auth_policy: PolicyWatch,
 }
 
 impl Host {
-    /// Has a core do something with every shard held.
-    fn alone(&self, act: impl Fn(&mut Core) + Send + 'static) {
-        self.server.post(0, Message::Work(Work::new(move |core| core.with_gate(&act))));
+    /// Posts a task that runs `f` on a worker under the global barrier.
+    fn run_under_barrier(&self, f: impl Fn(&mut Executor) + Send + 'static) {
+        self.server.post(0, Message::Task(Task::new(move |executor| executor.with_barrier(&f))));
     }
 }
 
@@ -247,50 +255,51 @@ impl BusHost for Host {
         settings(&self.server.config)
     }
 
-    fn tls(&self) -> io::Result<Option<Arc<Context>>> {
-        self.server.tls.wanted(self.server.config.tls_cluster.get())
+    fn tls(&self) -> io::Result<Option<Arc<TlsContext>>> {
+        self.server.tls.context_if(self.server.config.tls_cluster.get())
     }
 
     fn auth_policy(&self) -> PolicyWatch {
         self.auth_policy.clone()
     }
 
-    fn goes_on_without_saving(&self) -> bool {
+    fn is_save_best_effort(&self) -> bool {
         self.server.config.cluster_config_save_behavior.get() == ConfigSaveBehavior::BestEffort
     }
 
-    fn engine(&self) -> Engine {
+    fn repl_state(&self) -> ReplState {
         let replication = &self.server.replication;
-        // Asked first: once they are loaded, the offset is theirs.
+        // Read this before the offset: once loading has finished, the offset belongs to the loaded
+        // data.
         let is_syncing = replication
             .primary()
             .is_some_and(|primary| matches!(primary.link, LinkState::Sync { .. }));
-        let is_loading = !replication.is_open() || is_syncing;
+        let is_loading = !replication.is_enabled() || is_syncing;
         let offset = self.server.oplog.end();
-        Engine {
+        ReplState {
             offset,
-            branch_offset: replication.history().former.map(|(_, offset)| offset),
-            last_change: replication.last_change(offset),
-            leads: !replication.is_replica(),
-            data_age: replication.data_age(),
-            is_fed: replication.is_link_up(),
+            branch_offset: replication.history().previous.map(|(_, offset)| offset),
+            last_change: replication.last_write_offset(offset),
+            is_primary: !replication.is_replica(),
+            data_age: replication.data_age_ms(),
+            is_streaming: replication.is_link_up(),
             is_loading,
             is_promotable: self.server.promotion_blocker().is_none(),
             has_aof: self.server.config.appendonly.get(),
         }
     }
 
-    fn stands_still(&self) -> bool {
-        let most_ms = self.server.config.cluster_node_timeout.get().max(0) as u64;
-        self.pulse.has_stopped(&self.server, most_ms)
+    fn is_stalled(&self) -> bool {
+        let timeout_ms = self.server.config.cluster_node_timeout.get().max(0) as u64;
+        self.watchdog.is_stalled(&self.server, timeout_ms)
     }
 
-    fn published(&self, sharded: bool, channel: &[u8], message: &[u8]) {
+    fn deliver_published(&self, sharded: bool, channel: &[u8], message: &[u8]) {
         self.server.publish(sharded, channel, message);
     }
 
-    fn publishers_go_on(&self) {
-        self.server.tell(Release::ALL);
+    fn resume_publishers(&self) {
+        self.server.wake(WakeSet::ALL);
     }
 
     fn slots_lost(&self, slots: &SlotSet) {
@@ -299,38 +308,41 @@ impl BusHost for Host {
 
     fn slots_moved(&self, slots: &SlotSet) {
         for slot in slots.iter() {
-            self.server.stats.iter().for_each(|core| core.slots.reset_slot(slot));
+            self.server.stats.iter().for_each(|stats| stats.slots.reset_slot(slot));
         }
-        self.server.end_shard_channels(|channel| slots.contains(key_slot(channel)));
+        self.server.remove_shard_channels(|channel| slots.contains(key_slot(channel)));
     }
 
     fn role_changed(&self) {
-        self.alone(|core| core.server.clone().take_cluster_role(&mut core.effects.log));
+        self.run_under_barrier(|executor| {
+            executor.server.clone().apply_cluster_role(&mut executor.effects.log)
+        });
     }
 
-    fn hold_writes(&self, most: u64) {
-        let until = unix_ms() + most;
-        let hold = move |core: &mut Core| {
-            let server = core.server.clone();
-            // Slots that another node is just about to serve are not to go to a replica as well.
+    fn pause_writes(&self, duration_ms: u64) {
+        let until = unix_ms() + duration_ms;
+        let hold = move |executor: &mut Executor| {
+            let server = executor.server.clone();
+            // Wait while slots are being handed to another node, so that a replica does not take
+            // them over as well.
             if server.migration.slots.has_granted() && unix_ms() < until {
                 return Err(Busy);
             }
-            server.pause.hold_until(PauseFor::Failover, PauseKind::Write, until);
+            server.pause.set_until(PausePurpose::Failover, PauseKind::Write, until);
             let offset = server.oplog.end();
             if let Some(cluster) = &server.cluster {
-                cluster.note(|cluster, now| cluster.writes_are_held(now, offset));
+                cluster.with_deferred_save(|cluster, now| cluster.on_writes_paused(now, offset));
             }
             Ok(())
         };
-        let work = Work::new(move |core| core.with_gate(hold).flatten());
-        self.server.post(0, Message::Work(work));
+        let task = Task::new(move |executor| executor.with_barrier(hold).flatten());
+        self.server.post(0, Message::Task(task));
     }
 
-    fn release_writes(&self) {
-        // Behind the order to hold them, should that still be under way.
-        self.alone(|core| {
-            core.server.end_pause(PauseFor::Failover);
+    fn resume_writes(&self) {
+        // Use a task, so that this runs after a `pause_writes` task that may still be queued.
+        self.run_under_barrier(|executor| {
+            executor.server.end_pause(PausePurpose::Failover);
         });
     }
 }

@@ -1,183 +1,185 @@
-//! What all threads share, and how the process starts and ends.
+//! The state that all threads share, and the startup and shutdown of the process.
 
-mod announce;
 mod banner;
 mod bus_auth;
 mod cluster;
+mod debug_switches;
 mod hot_keys;
+mod notify;
 mod pause;
-mod pulse;
 mod rebind;
 mod replication;
 mod run;
 mod shutdown;
-mod testing;
+mod watchdog;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use crate::acl::{Terms, Users};
-use crate::commands::{CommandTable, SlotsReplies};
+use crate::acl::{RuleContext, Users};
+use crate::commands::{CommandTable, SlotsReplyCache};
 use crate::config::{AclPubsubDefault, ClientClass, Config};
-use crate::dispatch::Claims;
-use crate::keyspace::{Expired, Store};
+use crate::dispatch::Reservations;
+use crate::keyspace::{ExpiryPolicy, Store};
 use crate::migration::Migration;
-use crate::net::Listening;
-use crate::oplog::{Oplog, Reach};
-use crate::persistence::{Obstacle, Persistence};
-use crate::pubsub::{Mail, Monitors, PubSub, Trackers};
+use crate::net::Listeners;
+use crate::oplog::{DurableOffset, Oplog};
+use crate::persistence::{Persistence, RejectReason};
+use crate::pubsub::{Monitors, PubSub, PushBatch, Trackers};
 use crate::replication::Replication;
 use crate::scripting::Scripting;
 use crate::session::{
-    ADMIN_REPLY_BYTES_MAX, Client, ClientFlags, ClientInfo, Message, REPLY_ROOM_MAX, Registry,
+    ADMIN_REPLY_BYTES_MAX, Client, ClientFlags, ClientInfo, ClientRegistry, Message,
+    REPLY_BUFFER_BYTES_MAX,
 };
-use crate::shard::{Gate, Line, Mailbox, Release};
-use crate::stats::{Accounting, CommandStats, CoreStats, Counter, Journal, Measure, Overrun};
+use crate::shard::{Barrier, Mailbox, StarvationGuard, WakeSet};
+use crate::stats::{
+    CommandStats, Counter, Diagnostics, MemoryAccounting, OverLimitTimer, RateMetric, WorkerStats,
+};
 use crate::sys::{huge_pages, program_pages};
 use crate::tls::Tls;
 
 pub use cluster::ClusterStartError;
-pub use hot_keys::{HotKeyHunt, HotKeyReport, Work};
-pub use pause::{Pause, PauseFor, PauseKind};
-pub use pulse::Pulse;
+pub use debug_switches::{DebugSwitches, REPLY_PEAK_RESET_MS};
+pub use hot_keys::{HotKeyReport, HotKeyTracker, ResourceUsage};
+pub use pause::{PauseKind, PausePurpose, PauseState};
 pub use run::{RunError, run};
-pub use shutdown::{End, Shutdown};
-pub use testing::{REPLY_PEAK_RESET_MS, Testing};
+pub use shutdown::{Shutdown, ShutdownStatus};
+pub use watchdog::Watchdog;
 
-/// The mailbox of an event loop.
-pub type CoreMailbox = Mailbox<Message, mio::Waker>;
+/// The mailbox of a worker.
+pub type WorkerMailbox = Mailbox<Message, mio::Waker>;
 
-/// `maxmemory-clients` is no less than this.
+/// The lowest effective value of `maxmemory-clients`.
 const CLIENT_MEMORY_MIN: u64 = 128 * 1024;
 
-/// What the log takes, in bytes.
+/// The memory used by the operation log, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogMemory {
-    /// For replicas that may come back.
+    /// The replication backlog, kept for partial resynchronization.
     pub backlog: u64,
-    /// Since somebody is behind.
+    /// Kept only because a reader is lagging.
     pub beyond_backlog: u64,
 }
 
-/// What was counted of a command.
+/// The statistics of one command, summed over all workers.
 #[derive(Debug, Clone, Copy)]
 pub struct CommandTotals {
     pub calls: u64,
-    /// How long they took.
+    /// Total execution time.
     pub micros: u64,
-    /// Refused before it ran.
+    /// Calls that were rejected before execution.
     pub rejected: u64,
-    /// Ran and answered an error.
+    /// Calls that ran and replied with an error.
     pub failed: u64,
 }
 
-/// Everything that the threads of the process share.
+/// The state that all threads of the process share.
 pub struct Server {
     pub config: Arc<Config>,
     pub store: Store,
-    pub gate: Gate,
-    /// What every change has done, for who follows.
+    pub barrier: Barrier,
+    /// The ordered stream of committed writes, read by the AOF and the replicas.
     pub oplog: Arc<Oplog>,
-    /// Who waits for the gate.
-    pub line: Line,
-    /// Likewise who waits for keys that long steps have.
-    pub claims: Claims,
-    pub mailboxes: Box<[CoreMailbox]>,
-    pub stats: Box<[Arc<CoreStats>]>,
-    pub clients: Registry,
-    /// Connections of each core, for placing new ones.
-    pub loads: Box<[AtomicUsize]>,
+    /// Gives priority to operations that keep failing to acquire the barrier.
+    pub barrier_starvation: StarvationGuard,
+    /// Gives priority to clients that keep waiting for key locks.
+    pub reservations: Reservations,
+    pub mailboxes: Box<[WorkerMailbox]>,
+    pub stats: Box<[Arc<WorkerStats>]>,
+    pub clients: ClientRegistry,
+    /// The number of connections of each worker, for assigning new ones.
+    pub conn_counts: Box<[AtomicUsize]>,
     pub commands: &'static CommandTable,
     pub pubsub: PubSub,
-    pub pause: Pause,
-    /// Clients in MONITOR mode.
+    pub pause: PauseState,
+    /// Clients in `MONITOR` mode.
     pub monitors: Monitors,
-    /// Clients with tracking on.
+    /// Clients with tracking enabled.
     pub trackers: Trackers,
     pub is_cluster: bool,
-    /// This node of the cluster.
+    /// The cluster state of this node. `None` in standalone mode.
     pub cluster: Option<Arc<crate::cluster::ClusterHandle>>,
-    /// What clients are told of its slots.
-    pub slots_replies: SlotsReplies,
-    pub testing: Testing,
+    /// Cached replies that describe the slot map.
+    pub slots_replies: SlotsReplyCache,
+    pub debug: DebugSwitches,
     pub shutdown: Shutdown,
-    pub listening: Listening,
-    /// Unix milliseconds.
+    pub listeners: Listeners,
+    /// The Unix time at which the server started.
     pub started_ms: u64,
     pub run_id: String,
     stopping: AtomicBool,
-    /// Waits of clients that have begun: each has its number.
-    pub waits: AtomicU64,
+    /// The sequence number for the next client that blocks.
+    pub next_wait_number: AtomicU64,
     pub lazy_free: crate::sys::LazyFree,
-    /// How much memory is in use.
-    pub accounting: Arc<Accounting>,
-    /// For how long that was too much.
-    pub overrun: Overrun,
-    pub journal: Journal,
-    pub hot_keys: HotKeyHunt,
+    /// Tracks memory usage.
+    pub accounting: Arc<MemoryAccounting>,
+    /// Tracks for how long `maxmemory` has been exceeded.
+    pub overrun: OverLimitTimer,
+    pub journal: Diagnostics,
+    pub hot_keys: HotKeyTracker,
     pub clock: quanta::Clock,
     pub scripting: Scripting,
     pub users: Users,
     pub replication: Replication,
     pub migration: Migration,
     pub persistence: Persistence,
-    /// How far the log has come beyond this process.
-    pub reach: Reach,
-    /// What connections are encrypted with.
+    /// How far the log is durable, and the clients that wait for it.
+    pub durable_offset: DurableOffset,
+    /// The TLS configuration.
     pub tls: Tls,
 }
 
 impl Server {
-    /// Event loops.
-    pub fn cores(&self) -> usize {
+    /// Returns the number of workers.
+    pub fn worker_count(&self) -> usize {
         self.mailboxes.len()
     }
 
-    /// Tells the cores that asked for what was released. Bit `c` stands for all cores equal to `c`
-    /// modulo 64.
-    pub fn tell(&self, release: Release) {
-        self.post_to(release, || Message::Retry);
+    /// Wakes `workers`, so that they retry their parked connections and waiting transactions.
+    pub fn wake(&self, workers: WakeSet) {
+        self.post_to(workers, || Message::Retry);
     }
 
-    /// Posts a message to each of these cores.
-    pub fn post_to(&self, cores: Release, message: impl Fn() -> Message) {
-        if cores.is_empty() {
+    /// Posts a message to each of `workers`.
+    pub fn post_to(&self, workers: WakeSet, message: impl Fn() -> Message) {
+        if workers.is_empty() {
             return;
         }
-        for (core, mailbox) in self.mailboxes.iter().enumerate() {
-            if cores.0 >> (core % 64) & 1 != 0 {
+        for (worker, mailbox) in self.mailboxes.iter().enumerate() {
+            if workers.0 >> (worker % 64) & 1 != 0 {
                 mailbox.post(message());
             }
         }
     }
 
-    pub fn post(&self, core: usize, message: Message) {
-        self.mailboxes[core].post(message);
+    pub fn post(&self, worker: usize, message: Message) {
+        self.mailboxes[worker].post(message);
     }
 
-    /// Sends a message to everybody here who listens to a channel. Answers how many that are.
+    /// Publishes a message to the subscribers on this node. Returns the number of receivers.
     pub fn publish(&self, is_sharded: bool, channel: &[u8], payload: &[u8]) -> usize {
-        self.pubsub.publish(is_sharded, channel, payload, self.mail(ClientClass::Pubsub))
+        self.pubsub.publish(is_sharded, channel, payload, self.push_batch(ClientClass::Pubsub))
     }
 
-    /// Mail to clients of a class.
-    pub fn mail(&self, class: ClientClass) -> Mail<'_> {
-        Mail::new(&self.mailboxes, self.config.client_output_buffer_limit.get(class).hard)
+    /// Returns an empty batch of push messages, with the output buffer limit of `class`.
+    pub fn push_batch(&self, class: ClientClass) -> PushBatch<'_> {
+        PushBatch::new(&self.mailboxes, self.config.client_output_buffer_limit.get(class).hard)
     }
 
-    /// Tells those who listen to shard channels of which `gone` holds that they do no more.
-    pub fn end_shard_channels(&self, gone: impl Fn(&[u8]) -> bool) {
-        for (channel, listeners) in self.pubsub.shard_listeners(gone) {
+    /// Unsubscribes all clients from the shard channels that match `is_removed`, and notifies them.
+    pub fn remove_shard_channels(&self, is_removed: impl Fn(&[u8]) -> bool) {
+        for (channel, subscribers) in self.pubsub.shard_subscribers(is_removed) {
             let channel: Arc<[u8]> = channel.into();
-            for conn in listeners {
+            for conn in subscribers {
                 let channel = channel.clone();
-                self.post(usize::from(conn.core), Message::ShardChannelGone { conn, channel });
+                self.post(usize::from(conn.worker), Message::ShardChannelRemoved { conn, channel });
             }
         }
     }
 
-    /// What all clients together may take, in bytes; 0 for no limit. A percentage is one of
-    /// `maxmemory`, and never so little that nobody could talk to the server any more.
+    /// Returns `maxmemory-clients` in bytes, or 0 for no limit. A percentage refers to `maxmemory`.
+    /// The result is never so low that no client could use the server.
     pub fn client_memory_max(&self) -> u64 {
         let max = match self.config.maxmemory_clients.get() {
             0 => return 0,
@@ -191,13 +193,13 @@ impl Server {
         if max == 0 { 0 } else { max.max(CLIENT_MEMORY_MIN) }
     }
 
-    /// How many more bytes the admin port may buffer.
+    /// Returns how many more bytes the admin port may buffer.
     pub fn admin_memory_available(&self) -> u64 {
         self.clients.admin.available(self.client_memory_max())
     }
 
-    /// The hard limit of a client's output buffer, or 0 if it has none. A connection that carries a
-    /// request of the admin port always has one.
+    /// Returns the hard limit of a client's output buffer, or 0 if it has none. A connection that
+    /// carries a request of the admin port always has one.
     pub fn output_bytes_max(&self, client: &ClientInfo, class: ClientClass) -> u64 {
         let configured = self.config.client_output_buffer_limit.get(class).hard;
         if client.relay.is_none() {
@@ -205,25 +207,25 @@ impl Server {
         }
         let buffered = client.output_bytes.load(Ordering::Relaxed);
         let limit = (buffered + self.admin_memory_available())
-            .clamp(REPLY_ROOM_MAX.into(), ADMIN_REPLY_BYTES_MAX as u64);
+            .clamp(REPLY_BUFFER_BYTES_MAX.into(), ADMIN_REPLY_BYTES_MAX as u64);
         if configured == 0 { limit } else { limit.min(configured) }
     }
 
-    /// By how many bytes the memory that counts exceeds `max`. What clients use above
-    /// `maxmemory-clients` does not count: they are evicted, rather than keys.
+    /// Returns the number of bytes by which the counted memory exceeds `max`. Client memory above
+    /// `maxmemory-clients` is not counted, because clients are evicted for it instead of keys.
     #[inline]
     pub fn memory_above(&self, max: u64) -> u64 {
         let uncounted = || {
-            let of_clients = match self.client_memory_max() {
+            let client_excess = match self.client_memory_max() {
                 0 => 0,
                 clients_max => self.clients.memory().saturating_sub(clients_max),
             };
-            of_clients
-                + self.clients.leaving()
+            client_excess
+                + self.clients.closing_bytes()
                 + self.clients.admin.exempt_bytes()
                 + self.log_memory().beyond_backlog
         };
-        // Read on both sides, since other threads change it along with their balances.
+        // Read this before and after the total, because other threads change both concurrently.
         let before = uncounted();
         match self.accounting.counted().saturating_sub(max) {
             above if above <= before => 0,
@@ -231,22 +233,23 @@ impl Server {
         }
     }
 
-    /// What the log takes. What is kept only since somebody has yet to read it does not count towards
-    /// `maxmemory`: each key that was evicted for it would make it longer.
+    /// Returns the memory used by the log. The part kept only for lagging readers does not count
+    /// towards `maxmemory`, because each eviction would make the log longer.
     pub fn log_memory(&self) -> LogMemory {
-        let (bytes, kept) = (self.oplog.heap_bytes(), self.backlog_bytes_max());
-        let backlog = bytes.min(kept);
+        let (bytes, backlog_max) = (self.oplog.heap_bytes(), self.backlog_bytes_max());
+        let backlog = bytes.min(backlog_max);
         let exports = self.migration.slots.buffered_bytes.load(Ordering::Relaxed);
         LogMemory { backlog, beyond_backlog: bytes - backlog + exports }
     }
 
-    /// Forgets what nobody reads any more of the log, but for the backlog.
+    /// Frees the part of the log that all readers have consumed, except for the backlog.
     pub fn trim_log(&self) {
         // The AOF writer shares the chunks that it has read but not written. They stay in the log,
         // so that `log_memory` excludes them from `maxmemory`.
         let kept_bytes = self.backlog_bytes_max().max(self.aof_lag_bytes());
-        // Else keys would be evicted for what is neither in the log any more nor known to be free.
-        self.accounting.count(|| self.oplog.trim(kept_bytes));
+        // Account for the freed memory at once. Otherwise keys could be evicted for memory that is
+        // no longer in the log but still counts as used.
+        self.accounting.account_free(|| self.oplog.trim(kept_bytes));
     }
 
     fn backlog_bytes_max(&self) -> u64 {
@@ -254,15 +257,16 @@ impl Server {
         if keeps { self.config.repl_backlog_size.get() as u64 } else { 0 }
     }
 
-    /// A counter of all cores together.
-    pub fn total(&self, of: impl Fn(&CoreStats) -> u64) -> u64 {
-        self.stats.iter().map(|stats| of(stats)).sum()
+    /// Returns the sum of a counter over all workers.
+    pub fn total(&self, counter: impl Fn(&WorkerStats) -> u64) -> u64 {
+        self.stats.iter().map(|stats| counter(stats)).sum()
     }
 
-    /// What all cores have counted of a command.
+    /// Returns the statistics of the command with the given ID, summed over all workers.
     pub fn command_totals(&self, id: usize) -> CommandTotals {
-        let total =
-            |of: fn(&CommandStats) -> &Counter| self.total(|core| of(&core.commands[id]).get());
+        let total = |counter: fn(&CommandStats) -> &Counter| {
+            self.total(|worker| counter(&worker.commands[id]).get())
+        };
         CommandTotals {
             calls: total(|stats| &stats.calls),
             micros: self.clock.delta_as_nanos(0, total(|stats| &stats.ticks)) / 1000,
@@ -271,134 +275,139 @@ impl Server {
         }
     }
 
-    /// Puts the account of the memory in use right, which drifts while threads that are no cores take
-    /// or free some. Asking the allocator is dear, the more so for what it pushes out of the caches.
+    /// Corrects the memory accounting from the allocator's statistics. It drifts when threads other
+    /// than workers allocate or free. The query is expensive, mainly because it pollutes the CPU
+    /// caches.
     pub fn correct_accounting(&self) {
         self.accounting.correct();
         self.clients.admin.end_period();
     }
 
-    /// Lets go of what only the start needed, a second after it or after the data have come.
-    pub fn forget_start(&self, now_ms: u64) {
+    /// Releases the program pages that only startup needed, once a second has passed and the data
+    /// is loaded.
+    pub fn release_startup_pages(&self, now_ms: u64) {
         if now_ms >= self.started_ms + 1000 && !self.persistence.is_starting() {
-            program_pages::forget_start();
+            program_pages::release_startup_pages();
         }
     }
 
-    /// What is in use for other things than data: what the server started with, clients, scripts, and
-    /// buffers that have grown for a giant command.
-    pub fn memory_beside_data(&self) -> u64 {
+    /// Returns the memory not used for data: the startup baseline, clients, scripts, the log and
+    /// excess buffer capacity.
+    pub fn memory_overhead(&self) -> u64 {
         self.journal.memory_at_start()
             + self.clients.memory_with_admin()
             + self.scripting.bytes()
             + self.oplog.heap_bytes()
-            + self.total(|core| core.spare_room.get())
+            + self.total(|worker| worker.excess_capacity.get())
     }
 
-    /// Takes the samples from which `instantaneous_*` of INFO are averaged, and looks at how much data
-    /// there is.
+    /// Takes the samples for the `instantaneous_*` fields of `INFO`, records the memory usage, and
+    /// allows huge pages once the data set is large enough.
     pub fn sample_rates(&self) {
         let used = self.accounting.used();
-        self.journal.note_memory(used);
-        if used > self.journal.memory_at_start() + huge_pages::WORTH_BYTES {
-            huge_pages::release();
+        self.journal.update_memory_peak(used);
+        if used > self.journal.memory_at_start() + huge_pages::ENABLE_THRESHOLD_BYTES {
+            huge_pages::resume();
         }
         self.journal.rates.sample(crate::sys::unix_us(), |measure| match measure {
-            Measure::Commands => self.total(|core| core.commands_processed.get()),
-            Measure::InputBytes => self.total(|core| core.net_input_bytes.get()),
-            Measure::OutputBytes => self.total(|core| core.net_output_bytes.get()),
-            Measure::Rounds => self.total(|core| core.loops.get()),
-            Measure::Work => {
-                self.clock.delta_as_nanos(0, self.total(|core| core.loop_ticks.get())) / 1000
+            RateMetric::Commands => self.total(|worker| worker.commands_processed.get()),
+            RateMetric::InputBytes => self.total(|worker| worker.net_input_bytes.get()),
+            RateMetric::OutputBytes => self.total(|worker| worker.net_output_bytes.get()),
+            RateMetric::Rounds => self.total(|worker| worker.loops.get()),
+            RateMetric::BusyMicros => {
+                self.clock.delta_as_nanos(0, self.total(|worker| worker.loop_ticks.get())) / 1000
             }
-            Measure::ReplicationInputBytes => {
-                self.replication.counts.received_bytes.load(Ordering::Relaxed)
+            RateMetric::ReplicationInputBytes => {
+                self.replication.stats.received_bytes.load(Ordering::Relaxed)
             }
-            Measure::ReplicationOutputBytes => {
-                self.replication.counts.sent_bytes.load(Ordering::Relaxed)
+            RateMetric::ReplicationOutputBytes => {
+                self.replication.stats.sent_bytes.load(Ordering::Relaxed)
             }
         });
     }
 
-    /// Whether a client has to log in before it may do anything else.
+    /// Returns `true` if the client must authenticate before it can run other commands.
     #[inline]
-    pub fn is_stranger(&self, client: &Client) -> bool {
-        client.flags.has(ClientFlags::UNAUTHENTICATED) && !self.users.is_open()
+    pub fn is_unauthenticated(&self, client: &Client) -> bool {
+        client.flags.has(ClientFlags::UNAUTHENTICATED) && !self.users.allows_anonymous()
     }
 
-    /// What rules of users mean now.
-    pub fn acl_terms(&self) -> Terms<'static> {
+    /// Returns the context in which ACL rules are currently interpreted.
+    pub fn acl_context(&self) -> RuleContext<'static> {
         let all_channels = self.config.acl_pubsub_default.get() == AclPubsubDefault::AllChannels;
-        Terms { catalog: crate::commands::catalog(), all_channels }
+        RuleContext { catalog: crate::commands::catalog(), all_channels }
     }
 
-    /// Closes another client's connection. Nobody finds it any more from now on.
-    pub fn dismiss(&self, info: &ClientInfo) {
+    /// Kills another client. It is removed from the registry immediately, and its worker closes the
+    /// connection later.
+    pub fn kill_client(&self, info: &ClientInfo) {
         info.killed.store(true, Ordering::Release);
-        self.replication.end_link(info);
-        if self.clients.dismiss(info) {
-            let message = Message::Kill { conn: info.conn, gently: false };
-            self.post(usize::from(info.conn.core), message);
+        self.replication.disconnect_killed_replica(info);
+        if self.clients.unregister_killed(info) {
+            let message = Message::Kill { conn: info.conn, after_reply: false };
+            self.post(usize::from(info.conn.worker), message);
         }
     }
 
-    /// Whether keys that expired stay: they are merely not there, for now.
+    /// Returns `true` if expired keys must not be deleted now. They are only hidden.
     pub fn keeps_expired(&self, now_ms: u64) -> bool {
         self.config.import_mode.get()
             || self.replication.is_replica()
             || self.pause.until(now_ms).is_some()
-            // What follows in the file may give them more time.
-            || self.persistence.refuses(Obstacle::Loading)
+            // A later command in the file may extend their expiry time.
+            || self.persistence.is_rejecting(RejectReason::Loading)
     }
 
-    /// What becomes of expired keys and fields that a client meets.
-    pub fn expired(&self, client: &Client, now_ms: u64) -> Expired {
+    /// Returns how expired keys and fields are treated when `client` accesses them.
+    pub fn expired_key_policy(&self, client: &Client, now_ms: u64) -> ExpiryPolicy {
         match self.keeps_expired(now_ms) {
-            _ if client.flags.has(ClientFlags::LOG) => Expired::Shows,
-            false => Expired::Goes,
+            _ if client.flags.has(ClientFlags::REPLAY) => ExpiryPolicy::Ignore,
+            false => ExpiryPolicy::Delete,
             true if client.flags.has(ClientFlags::IMPORT_SOURCE)
                 && self.config.import_mode.get() =>
             {
-                Expired::Shows
+                ExpiryPolicy::Ignore
             }
-            true => Expired::Stays,
+            true => ExpiryPolicy::Hide,
         }
     }
 
-    /// Whether clients may change nothing, since the data are a primary's.
+    /// Returns `true` if this server is a read-only replica.
     pub fn refuses_writes(&self) -> bool {
         self.replication.is_replica() && self.config.replica_read_only.get()
     }
 
-    /// Whether the data are a replica's that has lost its primary, and are not to be shown.
+    /// Returns `true` if this replica must not serve data: `replica-serve-stale-data` is off, and
+    /// its link is down or its AOF is failing.
     pub fn is_stale(&self) -> bool {
         self.replication.is_replica()
-            && (!self.replication.is_link_up() || self.persistence.refuses(Obstacle::Unwritten))
+            && (!self.replication.is_link_up()
+                || self.persistence.is_rejecting(RejectReason::AofWriteFailed))
             && (!self.config.replica_serve_stale_data.get() || self.has_partial_transaction())
     }
 
-    /// Whether `min-replicas-to-write` asks for more replicas than there are.
+    /// Returns `true` if there are fewer good replicas than `min-replicas-to-write`.
     #[inline]
     pub fn lacks_replicas(&self) -> bool {
-        let wanted = self.config.min_replicas_to_write.get();
-        wanted > 0
+        let required = self.config.min_replicas_to_write.get();
+        required > 0
             && self.config.min_replicas_max_lag.get() > 0
             && !self.replication.is_replica()
-            && (self.replication.good_replicas() as i64) < wanted
+            && (self.replication.good_replicas() as i64) < required
     }
 
-    /// Whether the loops were told to stop.
+    /// Returns `true` if the workers have been told to stop.
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    /// Asks all loops to stop.
+    /// Tells all workers to stop.
     pub fn stop(&self) {
         if !self.stopping.swap(true, Ordering::SeqCst) {
-            // Whose connection closes knows that there is no use in connecting again.
-            self.listening.end();
-            for core in 0..self.cores() {
-                self.post(core, Message::Stop);
+            // Close the listeners first, so that a disconnected client cannot reconnect.
+            self.listeners.close();
+            for worker in 0..self.worker_count() {
+                self.post(worker, Message::Stop);
             }
         }
     }

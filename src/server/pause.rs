@@ -1,49 +1,56 @@
-//! Holding commands back for a while: CLIENT PAUSE, and what the server has to do undisturbed.
+//! Pauses client commands, for `CLIENT PAUSE` and for internal operations such as failover and
+//! shutdown.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use super::Server;
-use crate::commands::Ending;
-use crate::dispatch::Work;
+use crate::commands::Completion;
+use crate::dispatch::Task;
 use crate::session::Message;
-use crate::shard::Release;
+use crate::shard::WakeSet;
 
-/// What is held back.
+/// The commands that a pause delays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PauseKind {
     Write,
     All,
 }
 
-/// Why the server itself holds something back.
+/// The reason for an internal pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PauseFor {
-    /// It saves or loads.
-    Work,
-    /// It ends as soon as its replicas have everything.
+pub enum PausePurpose {
+    /// The server is saving or loading.
+    SaveOrLoad,
+    /// The server shuts down once its replicas have caught up.
     Shutdown,
-    /// One of its replicas is to lead as soon as it has everything.
+    /// A replica takes over once it has caught up.
     Failover,
-    /// Slots are to go to another node as soon as that has everything.
-    Slots,
-    /// The AOF is being started, and would miss a write.
+    /// Slots move to another node once that node has caught up.
+    SlotMigration,
+    /// The AOF is being enabled and would miss a write.
     AofSwitch,
     /// A replica loads a small snapshot; its clients wait instead of getting `-LOADING`.
     ShortLoad,
 }
 
-impl PauseFor {
-    const ALL: [Self; 6] =
-        [Self::Work, Self::Shutdown, Self::Failover, Self::Slots, Self::AofSwitch, Self::ShortLoad];
+impl PausePurpose {
+    const ALL: [Self; 6] = [
+        Self::SaveOrLoad,
+        Self::Shutdown,
+        Self::Failover,
+        Self::SlotMigration,
+        Self::AofSwitch,
+        Self::ShortLoad,
+    ];
 
-    /// As INFO calls it.
+    /// Returns the name that `INFO` reports.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Work | Self::Shutdown => "shutdown_in_progress",
+            Self::SaveOrLoad | Self::Shutdown => "shutdown_in_progress",
             Self::Failover => "failover_in_progress",
-            Self::Slots => "slot_migration_in_progress",
+            Self::SlotMigration => "slot_migration_in_progress",
             Self::AofSwitch => "aof_switch_in_progress",
             Self::ShortLoad => "loading_in_progress",
         }
@@ -51,140 +58,143 @@ impl PauseFor {
 }
 
 impl Server {
-    /// Ends what [`Pause::hold_for`] began, and has those go on who were held back.
-    pub fn end_pause(&self, purpose: PauseFor) {
-        self.pause.release_from(purpose);
-        self.tell(Release::ALL);
+    /// Ends a pause started by [`PauseState::set`], and wakes the paused clients.
+    pub fn end_pause(&self, purpose: PausePurpose) {
+        self.pause.clear(purpose);
+        self.wake(WakeSet::ALL);
     }
 }
 
 impl Server {
-    /// Tells a client that there is a pause, once whoever had begun before it has done so: a heavy command may take
-    /// seconds.
-    pub fn tell_when_still(&self, ending: Ending) {
-        let mut ending = Some(ending);
-        let work = Work::new(move |core| {
-            core.with_gate(|core| {
-                if let Some(ending) = ending.take() {
-                    ending.tell(&core.server, Ok(()));
+    /// Signals `completion` once all commands that started before the pause have finished. An
+    /// offloaded command can take seconds.
+    pub fn complete_when_quiescent(&self, completion: Completion) {
+        let mut completion = Some(completion);
+        let task = Task::new(move |executor| {
+            executor.with_barrier(|executor| {
+                if let Some(completion) = completion.take() {
+                    completion.complete(&executor.server, Ok(()));
                 }
             })
         });
-        self.post(0, Message::Work(work));
+        self.post(0, Message::Task(task));
     }
 }
 
-/// The pause of the process.
+/// The pauses that are in effect for the process.
 #[derive(Debug, Default)]
-pub struct Pause {
-    /// Unix milliseconds until which anything is held back; 0 for no pause.
+pub struct PauseState {
+    /// The Unix time at which the last pause ends, or 0 if there is none.
     until_ms: AtomicU64,
-    reasons: Mutex<Reasons>,
+    pauses: Mutex<ActivePauses>,
 }
 
 #[derive(Debug, Default)]
-struct Reasons {
-    /// What CLIENT PAUSE holds back, and until when.
+struct ActivePauses {
+    /// The kind and end time of `CLIENT PAUSE`.
     client: Option<(PauseKind, u64)>,
-    /// What the server itself holds back for each purpose, and until when at the latest.
-    own: [Option<(PauseKind, u64)>; PauseFor::ALL.len()],
-    /// How many have called [`Pause::hold`] for each purpose: slots may go to two nodes at once.
-    holders: [usize; PauseFor::ALL.len()],
+    /// The kind and latest end time of the internal pause for each purpose.
+    internal: [Option<(PauseKind, u64)>; PausePurpose::ALL.len()],
+    /// The number of holders from [`PauseState::acquire`] for each purpose. Slots can migrate to
+    /// two nodes at once.
+    holders: [usize; PausePurpose::ALL.len()],
 }
 
-impl Pause {
-    /// Begins a pause, or prolongs one; `All` stays `All`.
-    pub fn begin(&self, kind: PauseKind, until_ms: u64, now_ms: u64) {
-        self.change(|reasons| {
-            let (kind, until_ms) = match reasons.client {
+impl PauseState {
+    /// Starts or extends `CLIENT PAUSE`. An active pause keeps the stricter kind and the later end
+    /// time.
+    pub fn start_client_pause(&self, kind: PauseKind, until_ms: u64, now_ms: u64) {
+        self.update(|pauses| {
+            let (kind, until_ms) = match pauses.client {
                 Some((old, until)) if until > now_ms => (kind.max(old), until_ms.max(until)),
                 _ => (kind, until_ms),
             };
-            reasons.client = Some((kind, until_ms));
+            pauses.client = Some((kind, until_ms));
         });
     }
 
-    /// CLIENT UNPAUSE.
-    pub fn end(&self) {
-        self.change(|reasons| reasons.client = None);
+    /// Implements `CLIENT UNPAUSE`.
+    pub fn end_client_pause(&self) {
+        self.update(|pauses| pauses.client = None);
     }
 
-    /// Holds commands back until everybody who has called this for the purpose has called [`Pause::release`]. Once the
-    /// gate was closed after this, nothing that is held back runs any more.
-    pub fn hold(&self, purpose: PauseFor, kind: PauseKind) {
-        self.change(|reasons| {
-            let held = &mut reasons.own[purpose as usize];
+    /// Pauses commands until every caller for this purpose has called [`PauseState::release`].
+    /// After the barrier has next been acquired, no paused command is still running.
+    pub fn acquire(&self, purpose: PausePurpose, kind: PauseKind) {
+        self.update(|pauses| {
+            let held = &mut pauses.internal[purpose as usize];
             *held = Some((held.map_or(kind, |(old, _)| old.max(kind)), u64::MAX));
-            reasons.holders[purpose as usize] += 1;
+            pauses.holders[purpose as usize] += 1;
         });
     }
 
-    /// Ends what [`Pause::hold`] began. The cores are to be told.
-    pub fn release(&self, purpose: PauseFor) {
-        self.change(|reasons| {
-            reasons.holders[purpose as usize] -= 1;
-            if reasons.holders[purpose as usize] == 0 {
-                reasons.own[purpose as usize] = None;
+    /// Undoes one [`PauseState::acquire`]. The caller must wake the workers.
+    pub fn release(&self, purpose: PausePurpose) {
+        self.update(|pauses| {
+            pauses.holders[purpose as usize] -= 1;
+            if pauses.holders[purpose as usize] == 0 {
+                pauses.internal[purpose as usize] = None;
             }
         });
     }
 
-    /// Holds commands back for one purpose, until that ends.
-    pub fn hold_for(&self, purpose: PauseFor, kind: PauseKind) {
-        self.hold_until(purpose, kind, u64::MAX);
+    /// Pauses commands for `purpose` until that pause is cleared. Calls are not counted.
+    pub fn set(&self, purpose: PausePurpose, kind: PauseKind) {
+        self.set_until(purpose, kind, u64::MAX);
     }
 
-    /// As [`Pause::hold_for`], but then it ends in any case.
-    pub fn hold_until(&self, purpose: PauseFor, kind: PauseKind, until_ms: u64) {
-        self.change(|reasons| reasons.own[purpose as usize] = Some((kind, until_ms)));
+    /// Like [`PauseState::set`], but the pause ends at `until_ms` at the latest.
+    pub fn set_until(&self, purpose: PausePurpose, kind: PauseKind, until_ms: u64) {
+        self.update(|pauses| pauses.internal[purpose as usize] = Some((kind, until_ms)));
     }
 
-    pub fn release_from(&self, purpose: PauseFor) {
-        self.change(|reasons| reasons.own[purpose as usize] = None);
+    pub fn clear(&self, purpose: PausePurpose) {
+        self.update(|pauses| pauses.internal[purpose as usize] = None);
     }
 
-    /// Why the server itself holds something back, if it does.
-    pub fn purpose(&self) -> Option<PauseFor> {
-        let own = self.reasons.lock().own;
-        PauseFor::ALL.into_iter().find(|purpose| own[*purpose as usize].is_some())
+    /// Returns the purpose of the first internal pause that is set, if any.
+    pub fn purpose(&self) -> Option<PausePurpose> {
+        let internal = self.pauses.lock().internal;
+        PausePurpose::ALL.into_iter().find(|purpose| internal[*purpose as usize].is_some())
     }
 
-    /// Whether the server holds something back for a purpose.
-    pub fn is_for(&self, purpose: PauseFor, now_ms: u64) -> bool {
-        self.reasons.lock().own[purpose as usize].is_some_and(|(_, until)| until >= now_ms)
+    /// Returns `true` if an internal pause for `purpose` is in effect.
+    pub fn is_active_for(&self, purpose: PausePurpose, now_ms: u64) -> bool {
+        self.pauses.lock().internal[purpose as usize].is_some_and(|(_, until)| until >= now_ms)
     }
 
-    fn change(&self, change: impl FnOnce(&mut Reasons)) {
-        let mut reasons = self.reasons.lock();
-        change(&mut reasons);
+    fn update(&self, update: impl FnOnce(&mut ActivePauses)) {
+        let mut pauses = self.pauses.lock();
+        update(&mut pauses);
         let latest = |reason: Option<(PauseKind, u64)>| reason.map_or(0, |(_, until)| until);
-        let until = reasons.own.into_iter().map(latest).fold(latest(reasons.client), u64::max);
+        let until = pauses.internal.into_iter().map(latest).fold(latest(pauses.client), u64::max);
         self.until_ms.store(until, Ordering::Relaxed);
     }
 
-    /// Until when, if commands are held back now; in that millisecond they still are, so that
-    /// nobody waits for less than was asked.
+    /// Returns the end time if a pause is in effect. The end time is inclusive, so a pause is never
+    /// shorter than requested.
     #[inline]
     pub fn until(&self, now_ms: u64) -> Option<u64> {
         let until = self.until_ms.load(Ordering::Relaxed);
         (until >= now_ms && until != 0).then_some(until)
     }
 
-    /// What is held back now.
+    /// Returns the strictest kind of pause that is in effect.
     pub fn kind(&self, now_ms: u64) -> Option<PauseKind> {
         self.until(now_ms)?;
-        let reasons = self.reasons.lock();
-        let own = reasons.own.into_iter();
-        own.chain([reasons.client])
+        let pauses = self.pauses.lock();
+        let internal = pauses.internal.into_iter();
+        internal
+            .chain([pauses.client])
             .flatten()
             .filter(|(_, until)| *until >= now_ms)
             .map(|(kind, _)| kind)
             .max()
     }
 
-    /// Until when CLIENT PAUSE holds commands back.
-    pub fn of_client(&self, now_ms: u64) -> Option<u64> {
-        self.reasons.lock().client.map(|(_, until)| until).filter(|until| *until >= now_ms)
+    /// Returns the end time of `CLIENT PAUSE` if it is in effect.
+    pub fn client_pause_until(&self, now_ms: u64) -> Option<u64> {
+        self.pauses.lock().client.map(|(_, until)| until).filter(|until| *until >= now_ms)
     }
 }
 
@@ -193,27 +203,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_unpauses_clients_does_not_disturb_the_server() {
-        let pause = Pause::default();
-        pause.begin(PauseKind::All, 100, 10);
-        pause.hold(PauseFor::Slots, PauseKind::Write);
+    fn client_pause_and_internal_pause_are_independent() {
+        let pause = PauseState::default();
+        pause.start_client_pause(PauseKind::All, 100, 10);
+        pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);
         assert_eq!(pause.kind(50), Some(PauseKind::All));
-        pause.end();
+        pause.end_client_pause();
         assert_eq!(pause.kind(500), Some(PauseKind::Write));
-        pause.begin(PauseKind::All, 100, 10);
-        pause.release(PauseFor::Slots);
+        pause.start_client_pause(PauseKind::All, 100, 10);
+        pause.release(PausePurpose::SlotMigration);
         assert_eq!((pause.kind(100), pause.until(101)), (Some(PauseKind::All), None));
     }
 
-    /// Slots went to two nodes at once. When the first had them, writes to the others went on, and were lost.
+    /// Regression test: with two concurrent slot migrations, the first to finish resumed writes,
+    /// and writes to the other's slots were lost.
     #[test]
-    fn who_is_done_first_does_not_end_the_pause_of_others() {
-        let pause = Pause::default();
-        pause.hold(PauseFor::Slots, PauseKind::Write);
-        pause.hold(PauseFor::Slots, PauseKind::Write);
-        pause.release(PauseFor::Slots);
+    fn pause_lasts_until_its_last_holder_releases_it() {
+        let pause = PauseState::default();
+        pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);
+        pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);
+        pause.release(PausePurpose::SlotMigration);
         assert_eq!(pause.kind(1), Some(PauseKind::Write));
-        pause.release(PauseFor::Slots);
+        pause.release(PausePurpose::SlotMigration);
         assert_eq!(pause.kind(1), None);
     }
 }

@@ -1,12 +1,12 @@
-//! CONFIG SET of ports, addresses and TLS: listening elsewhere, and encrypting otherwise, while the server runs.
+//! Applies `CONFIG SET` of ports, addresses and TLS settings to the running server.
 
 use std::sync::Arc;
 
 use super::Server;
 use crate::session::Message;
 
-/// What connections are encrypted with depends on these.
-const TLS: [&str; 19] = [
+/// The directives that affect the TLS configuration.
+const TLS_DIRECTIVES: [&str; 19] = [
     "tls-auth-clients",
     "tls-ca-cert-dir",
     "tls-ca-cert-file",
@@ -29,45 +29,45 @@ const TLS: [&str; 19] = [
 ];
 
 impl Server {
-    /// `tls-auto-reload-interval`, once a second: a thread of its own reads the files, since no client is to wait for
-    /// a disk.
-    pub fn heed_tls_files(self: &Arc<Self>) {
+    /// Implements `tls-auto-reload-interval`. Called once a second. A separate thread reads the
+    /// files, so that clients do not wait for the disk.
+    pub fn reload_tls_if_due(self: &Arc<Self>) {
         if !self.tls.is_reload_due(&self.config) {
             return;
         }
         let server = self.clone();
         let thread = std::thread::Builder::new().name("tls-reload".into());
         if let Err(error) = thread.spawn(move || server.tls.reload(&server.config)) {
-            tracing::warn!("The TLS files cannot be looked at: {error}");
+            tracing::warn!("Failed to start the TLS reload thread: {error}");
         }
     }
 }
 
-/// Has the server listen on other addresses when the directives that name them change.
-pub(super) fn follow(server: &Arc<Server>) {
-    // First of all: who listens for TLS has to know how to speak it.
-    let server_ref = Arc::downgrade(server);
-    server.config.on_change(&TLS, move |config| {
-        let Some(server) = server_ref.upgrade() else { return Ok(()) };
+/// Registers the hooks that reconfigure TLS and rebind the listeners when their directives change.
+pub(super) fn register_config_hooks(server: &Arc<Server>) {
+    // Register this hook first: TLS must be configured before a TLS port is opened.
+    let weak_server = Arc::downgrade(server);
+    server.config.on_change(&TLS_DIRECTIVES, move |config| {
+        let Some(server) = weak_server.upgrade() else { return Ok(()) };
         server.tls.configure(config).map_err(|error| {
             tracing::warn!("{error}");
             "Unable to update TLS configuration. Check server logs.".to_owned()
         })
     });
-    for (names, refusal) in [
+    for (names, message) in [
         (["port"], "Unable to listen on this port. Check server logs."),
         (["tls-port"], "Unable to listen on this port. Check server logs."),
         (["bind"], "Failed to bind to specified addresses."),
     ] {
-        // The configuration belongs to the server, and must not keep it alive.
-        let server_ref = Arc::downgrade(server);
+        // The server owns the configuration, so a strong reference would form a cycle.
+        let weak_server = Arc::downgrade(server);
         server.config.on_change(&names, move |config| {
-            let Some(server) = server_ref.upgrade() else { return Ok(()) };
-            server.listening.rebind(config).map_err(|error| {
+            let Some(server) = weak_server.upgrade() else { return Ok(()) };
+            server.listeners.rebind(config).map_err(|error| {
                 tracing::warn!("Warning: {error}");
-                refusal.to_owned()
+                message.to_owned()
             })?;
-            (0..server.cores()).for_each(|core| server.post(core, Message::Rebind));
+            (0..server.worker_count()).for_each(|worker| server.post(worker, Message::Rebind));
             Ok(())
         });
     }

@@ -1,11 +1,13 @@
-//! The end of the server: by a signal, or by SHUTDOWN.
+//! Shutdown, requested by a signal or by `SHUTDOWN`.
 //!
-//! A signal only leaves a request, which the cron of the first core carries out. So it waits for a
-//! script that runs there, and SHUTDOWN ABORT can take it back until then.
+//! A signal only sets a flag, which the cron of worker 0 acts on. It therefore waits for a script
+//! on that worker, and `SHUTDOWN ABORT` can cancel it until then. The steps are:
 //!
-//! First writes are held back, and replicas get time to catch up (`shutdown-timeout`); that can be taken back, too.
-//! With `FAILOVER` one of them is then told to take over, in Valkey's words, and is waited for in the same time.
-//! Then the data are saved, and the loops are told to stop.
+//! 1. Pause writes and give the replicas up to `shutdown-timeout` to catch up. This can still be
+//!    aborted.
+//! 2. With `FAILOVER`, tell a replica to take over, using Valkey's protocol, and wait for it within
+//!    the same timeout.
+//! 3. Save the data and stop the workers.
 
 use std::fmt;
 use std::io;
@@ -16,250 +18,272 @@ use parking_lot::Mutex;
 use signal_hook::consts::{SIGALRM, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
-use super::{PauseFor, PauseKind, Server};
+use super::{PauseKind, PausePurpose, Server};
 use crate::cluster::state::Cluster;
 use crate::config::ShutdownFlags;
 use crate::crash;
-use crate::dispatch::Work;
-use crate::persistence::save::clear_away;
+use crate::dispatch::Task;
+use crate::persistence::save::remove_unfinished_save;
 use crate::replication::{Replica, ReplicaState};
 use crate::session::Message;
 use crate::sys::{process, unix_ms};
 
 /// No signal has this number.
-const NONE: i32 = 0;
+const NO_SIGNAL: i32 = 0;
 
-/// Told if the server goes on after all.
-type Failed = Box<dyn FnOnce(&Server) + Send>;
+/// Called if the shutdown fails or is aborted.
+type FailureCallback = Box<dyn FnOnce(&Server) + Send>;
 
-/// What has asked for the end, and what it waits for.
+/// The state of a requested shutdown.
 #[derive(Debug, Default)]
 pub struct Shutdown {
     signal: AtomicI32,
-    waiting: Mutex<Option<Waiting>>,
+    pending: Mutex<Option<PendingShutdown>>,
 }
 
-/// An end that waits for replicas.
-struct Waiting {
+/// A shutdown that is waiting for replicas.
+struct PendingShutdown {
     flags: ShutdownFlags,
-    /// Unix milliseconds.
+    /// The Unix time at which the wait ends.
     deadline_ms: u64,
-    /// Nothing is written any more, so the end of the log is known.
-    is_still: bool,
-    /// A replica was told to take over.
-    has_heir: bool,
-    failed: Vec<Failed>,
+    /// No write is running any more, so the final log offset is known.
+    are_writes_paused: bool,
+    /// A replica has been told to take over.
+    has_successor: bool,
+    on_failure: Vec<FailureCallback>,
 }
 
-impl fmt::Debug for Waiting {
+impl fmt::Debug for PendingShutdown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Waiting({:?}, {})", self.flags, self.deadline_ms)
     }
 }
 
 impl Shutdown {
-    /// Whether a signal has asked for the end and nobody has looked at it yet.
-    pub fn is_asked(&self) -> bool {
-        self.signal.load(Ordering::Relaxed) != NONE
+    /// Returns `true` if a shutdown signal has arrived and has not been handled yet.
+    pub fn is_signalled(&self) -> bool {
+        self.signal.load(Ordering::Relaxed) != NO_SIGNAL
     }
 
-    /// Takes the request of a signal back. `false`: there is none.
-    fn forget_signal(&self) -> bool {
-        self.signal.swap(NONE, Ordering::Relaxed) != NONE
+    /// Discards a pending shutdown signal. Returns `false` if there is none.
+    fn clear_signal(&self) -> bool {
+        self.signal.swap(NO_SIGNAL, Ordering::Relaxed) != NO_SIGNAL
     }
 
-    /// Until when the end waits for replicas, if it does.
+    /// Returns the deadline of the wait for replicas, if a shutdown is waiting.
     pub fn deadline_ms(&self) -> Option<u64> {
-        self.waiting.lock().as_ref().map(|waiting| waiting.deadline_ms)
+        self.pending.lock().as_ref().map(|pending| pending.deadline_ms)
     }
 }
 
-/// How the end has begun.
+/// The immediate result of a shutdown request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
-    /// The loops are told.
-    Begun,
-    /// As soon as replicas have everything and the data are saved; if that fails, the server goes on.
-    Later,
+pub enum ShutdownStatus {
+    /// The workers have been told to stop.
+    Stopping,
+    /// The server stops once the replicas have caught up and the data is saved. If that fails, it
+    /// keeps running.
+    Pending,
     Refused,
 }
 
 impl Server {
-    /// Ends the server if a signal asked for it or replicas have caught up: for the cron of the first core.
-    pub fn heed_shutdown(&self) {
-        if self.shutdown.is_asked() && self.shutdown.deadline_ms().is_none() {
-            let flags = match self.shutdown.signal.swap(NONE, Ordering::Relaxed) {
+    /// Starts a shutdown if a signal is pending, and continues one whose wait for replicas is over.
+    /// Called by the cron of worker 0.
+    pub fn check_shutdown(&self) {
+        if self.shutdown.is_signalled() && self.shutdown.deadline_ms().is_none() {
+            let flags = match self.shutdown.signal.swap(NO_SIGNAL, Ordering::Relaxed) {
                 SIGINT => self.config.shutdown_on_sigint.get(),
                 _ => self.config.shutdown_on_sigterm.get(),
             };
             self.shut_down(flags, "", |_| {});
         }
-        let mut waiting = self.shutdown.waiting.lock();
-        let is_over = |waiting: &mut Waiting| {
-            if waiting.deadline_ms <= unix_ms() {
-                // Some replicas lack something. One that does not can take over all the same.
-                self.hands_over(waiting);
+        let mut pending = self.shutdown.pending.lock();
+        let is_wait_over = |pending: &mut PendingShutdown| {
+            if pending.deadline_ms <= unix_ms() {
+                // Some replicas are lagging, but one that has caught up can still take over.
+                self.try_failover(pending);
                 return true;
             }
-            waiting.has_heir && !self.is_voting_primary()
-                || waiting.is_still && self.lagging_replicas() == 0 && !self.hands_over(waiting)
+            pending.has_successor && !self.is_voting_primary()
+                || pending.are_writes_paused
+                    && self.lagging_replicas() == 0
+                    && !self.try_failover(pending)
         };
-        if let Some(Waiting { flags, failed, .. }) = waiting.take_if(is_over) {
-            drop(waiting);
-            self.save_and_end(flags, failed);
+        if let Some(PendingShutdown { flags, on_failure, .. }) = pending.take_if(is_wait_over) {
+            drop(pending);
+            self.save_and_stop(flags, on_failure);
         }
     }
 
-    /// Begins the end. `by` says who wants it, if that is a client. `failed` is told if the server goes on, since it
-    /// cannot save or somebody has changed his mind.
+    /// Starts a shutdown. `requester` describes the client for the log, and is empty for a signal.
+    /// `on_failure` is called if the server keeps running because the save fails or the shutdown is
+    /// aborted.
     pub fn shut_down(
         &self,
         flags: ShutdownFlags,
-        by: &str,
-        failed: impl FnOnce(&Server) + Send + 'static,
-    ) -> End {
-        let mut waiting = self.shutdown.waiting.lock();
-        if let Some(waiting) = &mut *waiting {
-            // It is as good as his own.
-            waiting.failed.push(Box::new(failed));
-            return End::Later;
+        requester: &str,
+        on_failure: impl FnOnce(&Server) + Send + 'static,
+    ) -> ShutdownStatus {
+        let mut pending = self.shutdown.pending.lock();
+        if let Some(pending) = &mut *pending {
+            // Join the shutdown that is already in progress.
+            pending.on_failure.push(Box::new(on_failure));
+            return ShutdownStatus::Pending;
         }
-        tracing::info!("User requested shutdown...{by}");
+        tracing::info!("User requested shutdown...{requester}");
         let is_forced = flags.has(ShutdownFlags::FORCE);
         if flags.has(ShutdownFlags::SAFE) && self.is_voting_primary() {
-            let fate = if is_forced { "Exit anyway." } else { "Can't exit." };
+            let outcome = if is_forced { "Exit anyway." } else { "Can't exit." };
             tracing::warn!(
-                "This is a voting primary. Shutting down may cause the cluster to go down. {fate}"
+                "This is a voting primary. Shutting down may cause the cluster to go down. {outcome}"
             );
             if !is_forced {
-                tell_of_refusal();
-                return End::Refused;
+                log_shutdown_failure();
+                return ShutdownStatus::Refused;
             }
         }
-        let patience_ms = self.config.shutdown_timeout.get() as u64 * 1000;
+        let timeout_ms = self.config.shutdown_timeout.get() as u64 * 1000;
         let has_replicas = !self.replication.replicas().is_empty();
-        if flags.has(ShutdownFlags::NOW) || patience_ms == 0 || !has_replicas {
-            drop(waiting);
+        if flags.has(ShutdownFlags::NOW) || timeout_ms == 0 || !has_replicas {
+            drop(pending);
             if flags.has(ShutdownFlags::FAILOVER) && self.is_voting_primary() {
-                self.name_heir();
+                self.request_shutdown_failover();
             }
-            return self.save_and_end(flags, vec![Box::new(failed)]);
+            return self.save_and_stop(flags, vec![Box::new(on_failure)]);
         }
-        let deadline_ms = unix_ms() + patience_ms;
-        let failed: Vec<Failed> = vec![Box::new(failed)];
-        *waiting = Some(Waiting { flags, deadline_ms, is_still: false, has_heir: false, failed });
-        drop(waiting);
-        self.pause.hold_for(PauseFor::Shutdown, PauseKind::Write);
-        // Whoever is about to write has done so once the gate was closed.
-        let work = Work::new(|core| core.with_gate(|core| core.server.await_replicas()));
-        self.post(0, Message::Work(work));
-        End::Later
+        let deadline_ms = unix_ms() + timeout_ms;
+        let on_failure: Vec<FailureCallback> = vec![Box::new(on_failure)];
+        *pending = Some(PendingShutdown {
+            flags,
+            deadline_ms,
+            are_writes_paused: false,
+            has_successor: false,
+            on_failure,
+        });
+        drop(pending);
+        self.pause.set(PausePurpose::Shutdown, PauseKind::Write);
+        // Once the barrier is acquired, all writes that started before the pause have finished.
+        let task = Task::new(|executor| {
+            executor.with_barrier(|executor| executor.server.await_replicas())
+        });
+        self.post(0, Message::Task(task));
+        ShutdownStatus::Pending
     }
 
-    /// Nothing is written any more: has replicas say when they have everything.
+    /// Records that writes have stopped, and requests acknowledgements from lagging replicas.
     fn await_replicas(&self) {
-        if let Some(waiting) = &mut *self.shutdown.waiting.lock() {
-            waiting.is_still = true;
+        if let Some(pending) = &mut *self.shutdown.pending.lock() {
+            pending.are_writes_paused = true;
             if self.lagging_replicas() > 0 {
                 tracing::info!("Waiting for replicas before shutting down.");
-                self.replication.ask_how_far();
+                self.replication.request_acks();
             }
         }
     }
 
-    /// Whether this node still has slots that a replica is to have. It is told to take over, once.
-    fn hands_over(&self, waiting: &mut Waiting) -> bool {
-        if !waiting.flags.has(ShutdownFlags::FAILOVER) || !self.is_voting_primary() {
+    /// Starts the failover if one was requested and has not been started. Returns `true` while this
+    /// node is waiting for a replica to take over.
+    fn try_failover(&self, pending: &mut PendingShutdown) -> bool {
+        if !pending.flags.has(ShutdownFlags::FAILOVER) || !self.is_voting_primary() {
             return false;
         }
-        waiting.has_heir = waiting.has_heir || self.name_heir();
-        waiting.has_heir
+        pending.has_successor = pending.has_successor || self.request_shutdown_failover();
+        pending.has_successor
     }
 
-    /// Tells a replica that has everything to take over. `false`: there is none.
-    fn name_heir(&self) -> bool {
+    /// Tells a replica that has caught up to take over. Returns `false` if there is none.
+    fn request_shutdown_failover(&self) -> bool {
         let end = self.oplog.end();
         let replicas = self.replication.replicas();
-        // Who does not say which node it is does not understand the order either, and would stumble over it.
-        let is_old = replicas.iter().any(|replica| replica.node.is_none());
-        let is_whole = |replica: &&Arc<Replica>| {
+        // A replica that has not reported its node ID does not understand the failover request, and
+        // would fail on it.
+        let has_legacy_replica = replicas.iter().any(|replica| replica.node.is_none());
+        let is_caught_up = |replica: &&Arc<Replica>| {
             replica.state() == ReplicaState::Online && replica.acked() == end
         };
-        let heir = replicas.iter().find(is_whole).and_then(|replica| replica.node);
-        let Some(heir) = heir.filter(|_| !is_old) else {
-            let why = match is_old {
+        let successor = replicas.iter().find(is_caught_up).and_then(|replica| replica.node);
+        let Some(successor) = successor.filter(|_| !has_legacy_replica) else {
+            let reason = match has_legacy_replica {
                 true => {
                     "Unable to perform auto failover on shutdown since there are legacy replicas."
                 }
                 false => "Unable to find a replica to perform the auto failover on shutdown.",
             };
-            tracing::warn!("{why}");
+            tracing::warn!("{reason}");
             return false;
         };
-        tracing::info!("Perform auto failover to replica {heir} on shutdown.");
-        self.replication.hand_over_to(heir);
+        tracing::info!("Perform auto failover to replica {successor} on shutdown.");
+        self.replication.force_failover_to(successor);
         true
     }
 
-    /// Replicas that have not said that they have everything.
+    /// Returns the number of replicas that have not acknowledged the whole log.
     fn lagging_replicas(&self) -> usize {
         let end = self.oplog.end();
         self.replication.replicas().iter().filter(|replica| replica.acked() != end).count()
     }
 
-    /// SHUTDOWN ABORT. `false`: the server is not about to end, or cannot be held back.
+    /// Implements `SHUTDOWN ABORT`. Returns `false` if no shutdown is pending or it is too late to
+    /// abort.
     pub fn abort_shutdown(&self) -> bool {
-        let waiting = self.shutdown.waiting.lock().take();
-        let Some(Waiting { failed, .. }) = waiting else { return self.shutdown.forget_signal() };
-        self.go_on(failed);
+        let pending = self.shutdown.pending.lock().take();
+        let Some(PendingShutdown { on_failure, .. }) = pending else {
+            return self.shutdown.clear_signal();
+        };
+        self.cancel_shutdown(on_failure);
         true
     }
 
-    /// The server does not end after all.
-    fn go_on(&self, failed: Vec<Failed>) {
-        self.end_pause(PauseFor::Shutdown);
-        failed.into_iter().for_each(|failed| failed(self));
+    /// Resumes writes and runs the failure callbacks.
+    fn cancel_shutdown(&self, on_failure: Vec<FailureCallback>) {
+        self.end_pause(PausePurpose::Shutdown);
+        on_failure.into_iter().for_each(|on_failure| on_failure(self));
     }
 
-    /// The last steps, whatever replicas have.
-    fn save_and_end(&self, flags: ShutdownFlags, failed: Vec<Failed>) -> End {
-        self.tell_of_replicas();
+    /// Saves the data if required and stops the server, whether or not the replicas have caught up.
+    fn save_and_stop(
+        &self,
+        flags: ShutdownFlags,
+        on_failure: Vec<FailureCallback>,
+    ) -> ShutdownStatus {
+        self.log_replica_lag();
         let is_forced = flags.has(ShutdownFlags::FORCE);
         let is_loading = !self.has_complete_data();
         let aof = &self.persistence.aof;
         if self.config.appendonly.get() && !is_loading && aof.is_writing_first_base() {
-            // Nothing could be loaded from what there is of the file.
-            let fate = if is_forced { ". Exit anyway." } else { ", can't exit." };
-            tracing::warn!("Writing initial AOF{fate}");
+            // The incomplete AOF could not be loaded.
+            let outcome = if is_forced { ". Exit anyway." } else { ", can't exit." };
+            tracing::warn!("Writing initial AOF{outcome}");
             if !is_forced {
-                tell_of_refusal();
-                self.go_on(failed);
-                return End::Refused;
+                log_shutdown_failure();
+                self.cancel_shutdown(on_failure);
+                return ShutdownStatus::Refused;
             }
         }
         let wants_save = flags.has(ShutdownFlags::SAVE)
             || !flags.has(ShutdownFlags::NOSAVE) && !self.config.save.get().is_empty();
-        // What is not loaded yet is still in the file, and what is there is not all.
+        // Never save an incomplete data set: the file that is being loaded has the complete one.
         if !wants_save || is_loading {
-            self.end();
-            return End::Begun;
+            self.notify_and_stop();
+            return ShutdownStatus::Stopping;
         }
         // The final snapshot must not wait for the copy of a slot.
-        self.migration.slots.cancel();
-        self.save_at_end(move |server, is_saved| {
+        self.migration.slots.cancel_exports();
+        self.save_on_shutdown(move |server, is_saved| {
             if is_saved || is_forced {
-                server.end();
+                server.notify_and_stop();
                 return;
             }
             tracing::warn!("Error trying to save the DB, can't exit.");
-            tell_of_refusal();
-            server.go_on(failed);
+            log_shutdown_failure();
+            server.cancel_shutdown(on_failure);
         });
-        End::Later
+        ShutdownStatus::Pending
     }
 
-    /// Logs which replicas lack something.
-    fn tell_of_replicas(&self) {
+    /// Logs the replicas that are lagging, and how many are in sync.
+    fn log_replica_lag(&self) {
         let end = self.oplog.end();
         let replicas = self.replication.replicas();
         for replica in replicas.iter().filter(|replica| replica.acked() != end) {
@@ -281,42 +305,44 @@ impl Server {
         }
     }
 
-    fn end(&self) {
+    fn notify_and_stop(&self) {
         process::notify_stopping(&self.config);
         self.stop();
     }
 
-    /// Whether the cluster may go down without this node.
+    /// Returns `true` if this node is a voting primary, without which the cluster may go down.
     fn is_voting_primary(&self) -> bool {
         let me = |cluster: &mut Cluster, _| cluster.node(cluster.my_key()).is_voting();
         self.cluster.as_ref().is_some_and(|cluster| cluster.with(me))
     }
 }
 
-fn tell_of_refusal() {
+fn log_shutdown_failure() {
     tracing::warn!("Errors trying to shut down the server. Check the logs for more information.");
 }
 
-/// Has SIGTERM and SIGINT end the server. A second SIGINT ends the process at once.
-pub(super) fn follow_signals(server: Arc<Server>) -> io::Result<()> {
+/// Starts the thread that turns SIGTERM and SIGINT into shutdown requests. SIGINT during a shutdown
+/// exits immediately. SIGALRM logs the state of all threads.
+pub(super) fn spawn_signal_thread(server: Arc<Server>) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGALRM])?;
-    // A file that may not grow is an error, as is a full disk, and not the end of the process.
+    // Exceeding the file size limit must be a write error, like a full disk, and must not kill the
+    // process.
     signal_hook::flag::register(SIGXFSZ, Arc::default())?;
     std::thread::Builder::new().name("signals".into()).spawn(move || {
         for signal in signals.forever() {
             if signal == SIGALRM {
-                let threads = crash::threads().unwrap_or_default();
+                let threads = crash::thread_report().unwrap_or_default();
                 tracing::warn!("Received SIGALRM. The threads:\n{}", threads.trim_end());
                 continue;
             }
             let name = if signal == SIGINT { "SIGINT" } else { "SIGTERM" };
-            let is_under_way = server.shutdown.is_asked()
+            let is_in_progress = server.shutdown.is_signalled()
                 || server.shutdown.deadline_ms().is_some()
-                || server.pause.purpose() == Some(PauseFor::Work)
+                || server.pause.purpose() == Some(PausePurpose::SaveOrLoad)
                 || server.is_stopping();
-            if signal == SIGINT && is_under_way {
+            if signal == SIGINT && is_in_progress {
                 tracing::warn!("You insist... exiting now.");
-                clear_away(&server);
+                remove_unfinished_save(&server);
                 std::process::exit(1);
             }
             tracing::warn!("Received {name} scheduling shutdown...");
@@ -331,13 +357,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_request_that_is_there_can_be_taken_back() {
+    fn clear_signal_succeeds_only_if_a_signal_is_pending() {
         let shutdown = Shutdown::default();
-        assert!(!shutdown.forget_signal());
+        assert!(!shutdown.clear_signal());
         shutdown.signal.store(SIGTERM, Ordering::Relaxed);
-        assert!(shutdown.is_asked());
-        assert!(shutdown.forget_signal());
-        assert!(!shutdown.is_asked());
-        assert!(!shutdown.forget_signal());
+        assert!(shutdown.is_signalled());
+        assert!(shutdown.clear_signal());
+        assert!(!shutdown.is_signalled());
+        assert!(!shutdown.clear_signal());
     }
 }

@@ -5,11 +5,11 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// The most reply data that one request may buffer.
+/// Maximum size of the replies that one request may buffer.
 pub const ADMIN_REPLY_BYTES_MAX: usize = 32 << 20;
 
-/// The most that all requests together may buffer. The largest reply exists three times for a
-/// moment: in the event loop, as read from there, and as JSON.
+/// Maximum size that all requests together may buffer. The largest reply briefly exists three
+/// times: in the event loop, as read from there, and as JSON.
 const TOTAL_BYTES_MAX: u64 = 128 << 20;
 
 /// The state that an event loop shares with the admin port for one relayed connection.
@@ -19,7 +19,7 @@ pub struct Relay {
     pub is_over_limit: AtomicBool,
 }
 
-/// See the module documentation.
+/// The memory usage of the admin port's clients.
 #[derive(Debug, Default)]
 pub struct AdminMemory {
     /// Buffers of the admin port's own threads.
@@ -31,12 +31,13 @@ pub struct AdminMemory {
 }
 
 impl AdminMemory {
-    /// Bytes in the buffers of the admin port's own threads.
+    /// Returns the size of the buffers of the admin port's own threads.
     pub fn http_bytes(&self) -> u64 {
         self.http.load(Relaxed)
     }
 
-    /// How many more bytes may be buffered. `clients_max` is `maxmemory-clients` in bytes, or 0.
+    /// Returns how many more bytes may be buffered. `clients_max` is `maxmemory-clients` in bytes,
+    /// or 0.
     pub fn available(&self, clients_max: u64) -> u64 {
         let max = if clients_max == 0 { TOTAL_BYTES_MAX } else { clients_max.min(TOTAL_BYTES_MAX) };
         max.saturating_sub(self.total.load(Relaxed))
@@ -56,7 +57,7 @@ impl AdminMemory {
         self.peaks[0].fetch_max(total.cast_signed().max(0).cast_unsigned(), Relaxed);
     }
 
-    /// The most that `used_memory` may contain of this memory.
+    /// Returns an upper bound for the part of `used_memory` that is admin memory.
     ///
     /// The admin threads' allocations enter `used_memory` only when it is corrected from the
     /// allocator's statistics. A freed buffer must therefore stay exempt until the next correction.

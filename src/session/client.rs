@@ -5,132 +5,132 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::info::{ClientFlags, ClientInfo, Trace};
-use super::message::{ConnId, Ear};
+use super::message::{ConnId, PushMode};
 use crate::acl::Account;
-use crate::commands::{Awaited, Command, CommandError, LogGoal, TimeoutReply};
+use crate::commands::{Command, CommandError, PendingReply, TimeoutReply, WaitTarget};
 use crate::keyspace::WatchFlag;
-use crate::migration::slots::SlotMove;
+use crate::migration::slots::SlotMigration;
 use crate::protocol::{OwnedArgs, RespVersion};
-use crate::pubsub::{Space, Tracker};
-use crate::replication::{FeedRequest, ReplicaHello};
+use crate::pubsub::{ChannelKind, Tracker};
+use crate::replication::{ReplicaHandshake, SyncRequest};
 use crate::shard::{ShardSet, Ticket};
 
-/// A command that MULTI has queued.
+/// A command queued by `MULTI`.
 #[derive(Debug)]
 pub struct QueuedCommand {
     pub command: &'static Command,
     pub args: OwnedArgs,
 }
 
-/// An open transaction.
+/// The state of an open `MULTI`.
 #[derive(Debug, Default)]
 pub struct Multi {
     pub queue: Vec<QueuedCommand>,
-    /// A command was refused while queueing; EXEC will refuse the rest.
+    /// A command was rejected while queueing, so `EXEC` fails with `EXECABORT`.
     pub is_dirty: bool,
     pub bytes: usize,
     /// The size of the queue for `client-query-buffer-limit`, as Valkey counts it.
     pub argument_bytes: usize,
-    /// Bytes that MULTI was received in; EXEC counts them for its slot.
+    /// The size of the `MULTI` request. `EXEC` adds it to the statistics of its slot.
     pub wire_bytes: u64,
 }
 
-/// A key under WATCH.
+/// A key that a client watches.
 #[derive(Debug)]
-pub struct Watched {
+pub struct WatchedKey {
     pub db: u16,
     pub key: Box<[u8]>,
 }
 
-/// What a client listens to, of one kind.
+/// A client's subscriptions of one kind.
 #[derive(Debug, Default)]
-pub struct Names {
-    /// A number for each that is higher than those of all before it.
-    places: HashMap<Box<[u8]>, u64>,
-    next: u64,
+pub struct SubscriptionSet {
+    /// Maps each name to a number that increases in subscription order.
+    sequence_numbers: HashMap<Box<[u8]>, u64>,
+    next_number: u64,
 }
 
-impl Names {
+impl SubscriptionSet {
     fn insert(&mut self, name: &[u8]) -> bool {
-        if self.places.contains_key(name) {
+        if self.sequence_numbers.contains_key(name) {
             return false;
         }
-        self.places.insert(name.into(), self.next);
-        self.next += 1;
+        self.sequence_numbers.insert(name.into(), self.next_number);
+        self.next_number += 1;
         true
     }
 
     fn remove(&mut self, name: &[u8]) -> bool {
-        self.places.remove(name).is_some()
+        self.sequence_numbers.remove(name).is_some()
     }
 
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.sequence_numbers.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.sequence_numbers.is_empty()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.places.keys().map(|name| &**name)
+        self.sequence_numbers.keys().map(|name| &**name)
     }
 
-    /// In the order in which the client began to listen, as Valkey has them while they are few.
+    /// Returns the names in subscription order, as Valkey does for small sets.
     pub fn in_order(&self) -> Vec<Box<[u8]>> {
-        let mut names: Vec<_> = self.places.iter().collect();
-        names.sort_unstable_by_key(|(_, place)| **place);
+        let mut names: Vec<_> = self.sequence_numbers.iter().collect();
+        names.sort_unstable_by_key(|(_, number)| **number);
         names.into_iter().map(|(name, _)| name.clone()).collect()
     }
 }
 
-/// Channels and patterns a client listens to.
+/// The channels, patterns and shard channels that a client is subscribed to.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    pub channels: Names,
-    pub patterns: Names,
-    pub shard_channels: Names,
-    /// What the names take.
+    pub channels: SubscriptionSet,
+    pub patterns: SubscriptionSet,
+    pub shard_channels: SubscriptionSet,
+    /// Memory usage of the names.
     bytes: usize,
 }
 
 impl Subscriptions {
-    /// The names of one kind.
-    pub fn of(&self, space: Space) -> &Names {
-        match space {
-            Space::Channel => &self.channels,
-            Space::Pattern => &self.patterns,
-            Space::Shard => &self.shard_channels,
+    /// Returns the subscriptions of one kind.
+    pub fn of_kind(&self, kind: ChannelKind) -> &SubscriptionSet {
+        match kind {
+            ChannelKind::Channel => &self.channels,
+            ChannelKind::Pattern => &self.patterns,
+            ChannelKind::Shard => &self.shard_channels,
         }
     }
 
-    fn of_mut(&mut self, space: Space) -> &mut Names {
-        match space {
-            Space::Channel => &mut self.channels,
-            Space::Pattern => &mut self.patterns,
-            Space::Shard => &mut self.shard_channels,
+    fn of_kind_mut(&mut self, kind: ChannelKind) -> &mut SubscriptionSet {
+        match kind {
+            ChannelKind::Channel => &mut self.channels,
+            ChannelKind::Pattern => &mut self.patterns,
+            ChannelKind::Shard => &mut self.shard_channels,
         }
     }
 
-    /// Adds a name. `false`: it was there already.
-    pub fn insert(&mut self, space: Space, name: &[u8]) -> bool {
-        let is_new = self.of_mut(space).insert(name);
+    /// Adds a subscription. Returns `false` if it already exists.
+    pub fn insert(&mut self, kind: ChannelKind, name: &[u8]) -> bool {
+        let is_new = self.of_kind_mut(kind).insert(name);
         if is_new {
-            self.bytes += name.len() + ELEMENT_BYTES;
+            self.bytes += name.len() + ELEMENT_OVERHEAD_BYTES;
         }
         is_new
     }
 
-    /// Takes a name out. `false`: it was not there.
-    pub fn remove(&mut self, space: Space, name: &[u8]) -> bool {
-        let was_there = self.of_mut(space).remove(name);
-        if was_there {
-            self.bytes -= name.len() + ELEMENT_BYTES;
+    /// Removes a subscription. Returns `false` if it does not exist.
+    pub fn remove(&mut self, kind: ChannelKind, name: &[u8]) -> bool {
+        let was_present = self.of_kind_mut(kind).remove(name);
+        if was_present {
+            self.bytes -= name.len() + ELEMENT_OVERHEAD_BYTES;
         }
-        was_there
+        was_present
     }
 
-    /// What SUBSCRIBE and PSUBSCRIBE report as the count.
+    /// Returns the count that `SUBSCRIBE` and `PSUBSCRIBE` report. It excludes shard channels.
     pub fn count(&self) -> usize {
         self.channels.len() + self.patterns.len()
     }
@@ -140,7 +140,7 @@ impl Subscriptions {
     }
 }
 
-/// Beginnings of keys of whose changes a client hears.
+/// The key prefixes of a client in broadcast tracking mode.
 #[derive(Debug, Default)]
 pub struct Prefixes {
     names: BTreeSet<Box<[u8]>>,
@@ -148,11 +148,11 @@ pub struct Prefixes {
 }
 
 impl Prefixes {
-    /// Adds one. `false`: it was there already.
+    /// Adds a prefix. Returns `false` if it is already present.
     pub fn insert(&mut self, prefix: &[u8]) -> bool {
         let is_new = self.names.insert(prefix.into());
         if is_new {
-            self.bytes += prefix.len() + ELEMENT_BYTES;
+            self.bytes += prefix.len() + ELEMENT_OVERHEAD_BYTES;
         }
         is_new
     }
@@ -165,53 +165,56 @@ impl Prefixes {
         self.names.is_empty()
     }
 
-    /// All of them in order.
+    /// Returns the prefixes in lexicographic order.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.names.iter().map(|prefix| &**prefix)
     }
 }
 
-/// Why a client that nobody has served waits no longer.
+/// Why a blocked client is unblocked without being served.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WaitEnd {
+pub enum UnblockReason {
     TimedOut,
-    /// CLIENT UNBLOCK with ERROR.
+    /// `CLIENT UNBLOCK` with `ERROR`.
     Unblocked,
-    /// What it waited for has come about.
-    Reached,
-    /// Nobody will serve it here any more: another node has its keys now, or the append-only file is off.
+    /// The log offset that `WAIT` or `WAITAOF` was waiting for has been reached.
+    OffsetReached,
+    /// This server can no longer serve the client, for example because its keys have moved or the
+    /// AOF was disabled.
     Redirected(CommandError),
 }
 
-/// A wait in progress.
+/// The state of a client in a blocking command.
 #[derive(Debug)]
-pub struct Blocked {
+pub struct BlockedState {
     pub ticket: Arc<Ticket>,
-    /// The wait is to end, unless whoever tries to serve the client does.
-    pub ending: Option<WaitEnd>,
+    /// Set if the wait was cancelled during an attempt to serve the client. Applies if that attempt
+    /// fails.
+    pub cancel_reason: Option<UnblockReason>,
     pub db: u16,
     pub keys: Vec<Box<[u8]>>,
     pub deadline_ms: Option<u64>,
     pub on_timeout: TimeoutReply,
     pub command: &'static Command,
     pub args: Arc<OwnedArgs>,
-    /// Ticks that the command took until it began to wait.
-    pub spent: u64,
-    /// Bytes of its request.
+    /// Execution time before the command blocked.
+    pub spent_ticks: u64,
+    /// The size of the request.
     pub wire_bytes: u64,
-    /// When to try again though no key was changed, in Unix milliseconds; whoever tries says when next.
-    pub retry_ms: Option<Arc<AtomicU64>>,
+    /// The Unix time at which the command is retried even if no key changes. Each failed attempt
+    /// updates it.
+    pub retry_at_ms: Option<Arc<AtomicU64>>,
 }
 
-impl Blocked {
-    /// When something is to be done about the wait, if nobody serves the client before.
-    pub fn next_ms(&self) -> Option<u64> {
-        let retry_ms = self.retry_ms.as_ref().map(|at| at.load(Ordering::Relaxed));
+impl BlockedState {
+    /// Returns the earlier of the timeout and the next retry time, if there is either.
+    pub fn next_timer_ms(&self) -> Option<u64> {
+        let retry_ms = self.retry_at_ms.as_ref().map(|at| at.load(Ordering::Relaxed));
         self.deadline_ms.into_iter().chain(retry_ms).min()
     }
 
-    /// What the client waits for, if that is the log.
-    pub fn goal(&self) -> Option<LogGoal> {
+    /// Returns the log condition that the client waits for, if it is in `WAIT` or `WAITAOF`.
+    pub fn log_goal(&self) -> Option<WaitTarget> {
         match self.on_timeout {
             TimeoutReply::Progress(goal) => Some(goal),
             _ => None,
@@ -219,7 +222,7 @@ impl Blocked {
     }
 }
 
-/// CLIENT REPLY.
+/// The argument of `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplyMode {
     On,
@@ -227,48 +230,51 @@ pub enum ReplyMode {
     Skip,
 }
 
-/// The state of one client, owned by the core of its connection.
+/// The state of one client, owned by the worker of its connection.
 #[derive(Debug)]
 pub struct Client {
     pub id: u64,
     pub conn: ConnId,
     pub info: Arc<ClientInfo>,
-    /// Whom it is logged in as, or would be if no login were needed. Without one it may do nothing.
+    /// The client's user, which is the default user before authentication. With `None`, all
+    /// permissions are denied.
     pub user: Option<Arc<Account>>,
     pub flags: ClientFlags,
     pub db: u16,
     pub resp: RespVersion,
     pub multi: Option<Box<Multi>>,
-    /// Keys under WATCH, and the flag that is raised when one changes.
-    pub watched: Vec<Watched>,
+    /// The watched keys. `watch_flag` is set when one of them changes.
+    pub watched: Vec<WatchedKey>,
     pub watch_flag: Option<WatchFlag>,
-    /// Watches that are still in the shards but mean nothing any more; the core takes them out.
-    pub stale_watches: Vec<(Vec<Watched>, WatchFlag)>,
+    /// Dropped watches that are still registered in their shards. The worker removes them.
+    pub stale_watches: Vec<(Vec<WatchedKey>, WatchFlag)>,
     watched_bytes: usize,
     pub subscriptions: Option<Box<Subscriptions>>,
-    /// CLIENT TRACKING, and the prefixes of its BCAST.
+    /// The settings of `CLIENT TRACKING`. `prefixes` holds those of `BCAST`.
     pub tracking: Option<Arc<Tracker>>,
     pub prefixes: Option<Box<Prefixes>>,
-    pub blocked: Option<Box<Blocked>>,
-    /// The shards that its script was found to need before it had to wait.
-    pub wider: Option<Box<ShardSet>>,
-    /// The mark of the last loan that its command has waited for, and how many there were.
-    pub loans_awaited: (u32, u8),
-    /// What other threads do for it.
-    pub awaited: Option<Awaited>,
-    /// Commands that it has run.
+    pub blocked: Option<Box<BlockedState>>,
+    /// The shards that its transaction turned out to need before it was parked.
+    pub retry_shards: Option<Box<ShardSet>>,
+    /// The number that identifies the last key lock its command waited for, and how many locks it
+    /// has waited for.
+    pub lock_waits: (u32, u8),
+    /// Set while another thread works on its command.
+    pub pending_reply: Option<PendingReply>,
+    /// Number of commands that it has run.
     pub commands: u64,
-    /// What it has said of itself as a replica, and how it wants to be fed.
-    pub hello: Option<Box<ReplicaHello>>,
-    pub feed_request: Option<Box<FeedRequest>>,
-    /// It brings slots from another node: its connection leaves the event loop.
-    pub slots_to_take: Option<Arc<SlotMove>>,
-    /// The offset in the log behind what it has changed last.
-    pub logged: u64,
+    /// What it has reported about itself as a replica. `feed_request` is its synchronization
+    /// request.
+    pub replica_hello: Option<Box<ReplicaHandshake>>,
+    pub feed_request: Option<Box<SyncRequest>>,
+    /// Set if the connection imports slots from another node, and so must leave the event loop.
+    pub slot_import: Option<Arc<SlotMigration>>,
+    /// The log offset after its last write.
+    pub write_offset: u64,
 }
 
-/// What a table or list takes for an element, beside the element's own bytes.
-const ELEMENT_BYTES: usize = 48;
+/// Estimated overhead of one element in a table or list.
+const ELEMENT_OVERHEAD_BYTES: usize = 48;
 
 impl Client {
     pub fn new(info: Arc<ClientInfo>, user: Option<Arc<Account>>) -> Self {
@@ -289,39 +295,40 @@ impl Client {
             tracking: None,
             prefixes: None,
             blocked: None,
-            wider: None,
-            loans_awaited: (0, 0),
-            awaited: None,
+            retry_shards: None,
+            lock_waits: (0, 0),
+            pending_reply: None,
             commands: 0,
-            hello: None,
+            replica_hello: None,
             feed_request: None,
-            slots_to_take: None,
-            logged: 0,
+            slot_import: None,
+            write_offset: 0,
         }
     }
 
-    /// Bytes of what the client has said that is kept: queued commands, watched keys,
-    /// subscriptions.
+    /// Returns the memory used by queued commands, watched keys, subscriptions and tracking
+    /// prefixes.
     pub fn state_bytes(&self) -> usize {
         let multi = self.multi.as_ref().map_or(0, |multi| multi.bytes);
-        let subscriptions = self.subscriptions.as_ref().map_or(0, |of| of.bytes);
-        let prefixes = self.prefixes.as_ref().map_or(0, |of| of.bytes);
+        let subscriptions = self.subscriptions.as_ref().map_or(0, |set| set.bytes);
+        let prefixes = self.prefixes.as_ref().map_or(0, |set| set.bytes);
         multi + self.watched_bytes + subscriptions + prefixes
     }
 
-    /// Keeps a key under watch.
-    pub fn watch(&mut self, key: Watched) {
-        self.watched_bytes += key.key.len() + size_of::<Watched>() + ELEMENT_BYTES;
+    /// Adds a watched key.
+    pub fn watch(&mut self, key: WatchedKey) {
+        self.watched_bytes += key.key.len() + size_of::<WatchedKey>() + ELEMENT_OVERHEAD_BYTES;
         self.watched.push(key);
     }
 
-    /// Forgets the watched keys.
-    pub fn take_watched(&mut self) -> Vec<Watched> {
+    /// Removes and returns the watched keys.
+    pub fn take_watched(&mut self) -> Vec<WatchedKey> {
         self.watched_bytes = 0;
         std::mem::take(&mut self.watched)
     }
 
-    /// A client that stands for another while its command is run elsewhere.
+    /// Creates a proxy client, which runs commands on behalf of the client described by `info`.
+    /// Changes to its flags, database and protocol are not published.
     pub fn proxy(
         info: Arc<ClientInfo>,
         user: Option<Arc<Account>>,
@@ -335,19 +342,19 @@ impl Client {
         client
     }
 
-    /// Whether it may do everything.
+    /// Returns `true` if the client's user has all permissions.
     #[inline]
-    pub fn is_free(&self) -> bool {
-        self.user.as_ref().is_some_and(|account| account.is_free())
+    pub fn is_unrestricted(&self) -> bool {
+        self.user.as_ref().is_some_and(|account| account.is_unrestricted())
     }
 
-    /// Makes it act for a user from now on.
-    pub fn log_in(&mut self, account: Arc<Account>) {
+    /// Switches the client to another user.
+    pub fn set_user(&mut self, account: Arc<Account>) {
         self.info.names.lock().user.clone_from(&account.user().name);
         self.user = Some(account);
     }
 
-    /// Sets or clears a flag, also where others see it.
+    /// Sets or clears a flag and, unless this is a proxy, publishes the flags to other threads.
     pub fn set_flag(&mut self, flag: ClientFlags, on: bool) {
         self.flags.set(flag, on);
         if !self.flags.has(ClientFlags::PROXY) {
@@ -355,22 +362,22 @@ impl Client {
         }
     }
 
-    /// CLIENT TRACE: a trace has the next `commands`.
-    pub fn begin_trace(&mut self, parent: &[u8], commands: u32) {
-        // The one that says so counts as well.
-        let trace = Trace { parent: parent.into(), left: commands.saturating_add(1) };
+    /// Implements `CLIENT TRACE`: attaches the next `commands` commands to a trace.
+    pub fn start_trace(&mut self, parent: &[u8], commands: u32) {
+        // The `CLIENT TRACE` command itself is counted too.
+        let trace = Trace { parent: parent.into(), remaining: commands.saturating_add(1) };
         self.info.names.lock().trace = Some(trace);
         self.set_flag(ClientFlags::TRACED, true);
     }
 
-    /// A command of a trace is over.
+    /// Counts a finished command against the trace, and ends the trace after its last command.
     pub fn count_traced(&mut self) {
         let mut names = self.info.names.lock();
-        let trace = names.trace.take().filter(|trace| trace.left > 1);
-        names.trace = trace.map(|trace| Trace { left: trace.left - 1, ..trace });
-        let goes_on = names.trace.is_some();
+        let trace = names.trace.take().filter(|trace| trace.remaining > 1);
+        names.trace = trace.map(|trace| Trace { remaining: trace.remaining - 1, ..trace });
+        let is_traced = names.trace.is_some();
         drop(names);
-        self.set_flag(ClientFlags::TRACED, goes_on);
+        self.set_flag(ClientFlags::TRACED, is_traced);
     }
 
     pub fn select(&mut self, db: u16) {
@@ -388,7 +395,7 @@ impl Client {
         }
     }
 
-    /// Whether it is on this machine.
+    /// Returns `true` for a loopback or Unix socket connection.
     pub fn is_local(&self) -> bool {
         let addr = self.info.addr.as_str();
         self.flags.has(ClientFlags::UNIX_SOCKET)
@@ -399,11 +406,11 @@ impl Client {
         self.resp == RespVersion::Resp3
     }
 
-    pub fn ear(&self) -> Ear {
-        Ear { version: self.resp, listens: self.flags.has(ClientFlags::PUBSUB) }
+    pub fn push_mode(&self) -> PushMode {
+        PushMode { version: self.resp, is_subscribed: self.flags.has(ClientFlags::PUBSUB) }
     }
 
-    /// CLIENT REPLY.
+    /// Implements `CLIENT REPLY`.
     pub fn set_reply_mode(&mut self, mode: ReplyMode) {
         self.set_flag(ClientFlags::REPLY_OFF, mode == ReplyMode::Off);
         self.set_flag(ClientFlags::REPLY_SKIP_NEXT, mode == ReplyMode::Skip);
@@ -412,7 +419,7 @@ impl Client {
         }
     }
 
-    /// The flag of this client's watched keys, made at the first WATCH.
+    /// Returns the flag that is set when a watched key changes, creating it on first use.
     pub fn watch_flag(&mut self) -> WatchFlag {
         self.watch_flag.get_or_insert_with(|| Arc::new(AtomicBool::new(false))).clone()
     }
@@ -421,8 +428,8 @@ impl Client {
         self.subscriptions.get_or_insert_default()
     }
 
-    /// Publishes how many subscriptions there are, and whether there are any.
-    pub fn note_subscriptions(&mut self) {
+    /// Publishes the subscription counts and updates the `PUBSUB` flag.
+    pub fn update_subscription_state(&mut self) {
         let counts = self
             .subscriptions
             .as_ref()

@@ -1,4 +1,4 @@
-//! What anybody may know of a client.
+//! The part of a client's state that all threads can read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
@@ -9,10 +9,12 @@ use super::Relay;
 use super::message::ConnId;
 use crate::acl::DEFAULT_USER;
 
-/// Replies up to this wait in a buffer that a client has anyway, as the peers count it.
-pub const REPLY_ROOM_MAX: u32 = 16 * 1024;
+/// The size of a client's static reply buffer in Valkey. Replies up to this size do not count
+/// towards the output limits.
+pub const REPLY_BUFFER_BYTES_MAX: u32 = 16 * 1024;
 
-/// States of a client that CLIENT LIST shows as letters and CLIENT KILL selects by.
+/// Client state flags. `CLIENT LIST` shows many of them as letters, and `CLIENT KILL` can filter by
+/// those.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClientFlags(pub u32);
 
@@ -32,46 +34,49 @@ impl ClientFlags {
     pub const REPLY_OFF: Self = Self(1 << 12);
     pub const REPLY_SKIP: Self = Self(1 << 13);
     pub const UNAUTHENTICATED: Self = Self(1 << 14);
-    /// Serves a script, a waiter or EXEC rather than a socket.
+    /// The client has no connection of its own. It runs commands for a script, a blocked client or
+    /// a log.
     pub const PROXY: Self = Self(1 << 15);
     pub const TRACKING: Self = Self(1 << 16);
-    /// Held back by CLIENT PAUSE; shown as blocked.
+    /// The command is delayed by a pause or runs on another thread. The client is reported as
+    /// blocked.
     pub const POSTPONED: Self = Self(1 << 19);
-    /// Its wait ends by the clock.
+    /// The client is blocked with a timeout.
     pub const HAS_DEADLINE: Self = Self(1 << 18);
-    /// CLIENT REPLY SKIP is being run; the command after it is the one to skip.
+    /// `CLIENT REPLY SKIP` is running. The reply of the next command is skipped.
     pub const REPLY_SKIP_NEXT: Self = Self(1 << 20);
-    /// CLIENT CAPA REDIRECT: it understands -REDIRECT.
+    /// `CLIENT CAPA REDIRECT`: the client understands `-REDIRECT`.
     pub const CAPA_REDIRECT: Self = Self(1 << 17);
 
-    /// CLIENT IMPORT-SOURCE: in `import-mode`, it sees what has expired.
+    /// `CLIENT IMPORT-SOURCE`: in `import-mode`, the client sees expired keys.
     pub const IMPORT_SOURCE: Self = Self(1 << 21);
-    /// It stands for a log, whose commands run again: nothing is refused, and nothing has expired but what
-    /// the log deletes.
-    pub const LOG: Self = Self(1 << 22);
+    /// The client replays a log. Its commands are never rejected, and keys expire only when the log
+    /// deletes them.
+    pub const REPLAY: Self = Self(1 << 22);
 
-    /// It is fed with the log: its connection leaves the event loop.
+    /// The client is a replica or a slot import, so its connection leaves the event loop.
     pub const REPLICA: Self = Self(1 << 23);
 
-    /// CLIENT TRACKING with BCAST.
+    /// `CLIENT TRACKING` with `BCAST`.
     pub const BROADCAST: Self = Self(1 << 24);
-    /// Who was to be told of changed keys instead of it is gone. Kept beside the others, since any core may
-    /// find out.
+    /// The tracking redirect target is gone. Stored separately from the other flags, because any
+    /// worker can detect this.
     pub const REDIRECT_BROKEN: Self = Self(1 << 25);
-    /// CLIENT CACHING came: that is for the next command.
+    /// `CLIENT CACHING` applies to the next command.
     pub const CACHING: Self = Self(1 << 26);
-    /// Its connection is encrypted.
+    /// The connection uses TLS.
     pub const TLS: Self = Self(1 << 27);
-    /// CLIENT TRACE came: that is for the next commands.
+    /// `CLIENT TRACE` applies to the next commands.
     pub const TRACED: Self = Self(1 << 31);
-    /// Its heavy command runs elsewhere, or has run.
-    pub const IS_HEAVY: Self = Self(1 << 28);
+    /// The current command is known to be expensive. It is waiting to be offloaded, or has been.
+    pub const EXPENSIVE: Self = Self(1 << 28);
 
-    /// CLUSTER MIGRATESLOTS: slots go to it, or come from it.
+    /// The connection of an outgoing slot migration (`CLUSTER MIGRATESLOTS`). `SLOT_IMPORT` marks
+    /// an incoming one.
     pub const SLOT_EXPORT: Self = Self(1 << 29);
     pub const SLOT_IMPORT: Self = Self(1 << 30);
 
-    /// Any of these takes a command off the fast path.
+    /// Any of these flags rules out the fast path.
     pub const SLOW_PATH: Self = Self(
         Self::MULTI.0
             | Self::BLOCKED.0
@@ -85,7 +90,7 @@ impl ClientFlags {
             | Self::REPLY_SKIP.0
             | Self::NO_TOUCH.0
             | Self::UNAUTHENTICATED.0
-            | Self::IS_HEAVY.0
+            | Self::EXPENSIVE.0
             | Self::TRACED.0,
     );
 
@@ -106,7 +111,7 @@ impl ClientFlags {
     }
 }
 
-/// Names a client gave itself, and who it is.
+/// The names that a client has set, its user and its trace.
 #[derive(Debug, Clone, Default)]
 pub struct ClientNames {
     pub name: Vec<u8>,
@@ -119,13 +124,14 @@ pub struct ClientNames {
 /// The distributed trace that a client's next commands belong to.
 #[derive(Debug, Clone)]
 pub struct Trace {
-    /// As W3C's Trace Context writes it.
+    /// The W3C Trace Context `traceparent` value.
     pub parent: Box<[u8]>,
-    /// Commands that are still to come, the present one among them.
-    pub left: u32,
+    /// Number of commands left in the trace, including the current one.
+    pub remaining: u32,
 }
 
-/// The public side of a client. The numbers are written by its core alone, without a lock.
+/// The state of a client that other threads can read. Most counters are written only by its own
+/// worker, without a lock.
 #[derive(Debug)]
 pub struct ClientInfo {
     pub id: u64,
@@ -135,60 +141,63 @@ pub struct ClientInfo {
     pub fd: i64,
     /// Set if the connection carries a request of the admin port.
     pub relay: Option<Arc<Relay>>,
-    /// Unix milliseconds.
+    /// The Unix time at which the client connected.
     pub created_ms: u64,
     pub names: Mutex<ClientNames>,
     pub last_active_ms: AtomicU64,
     pub flags: AtomicU32,
     pub db: AtomicU32,
     pub resp: AtomicU32,
-    /// Id of the command that ran last, one more than its index; 0 for none.
+    /// 1 plus the ID of the last command, or 0 for none.
     pub last_command: AtomicU32,
     pub channels: AtomicU32,
     pub patterns: AtomicU32,
     pub shard_channels: AtomicU32,
     pub watched: AtomicU32,
-    /// Commands queued by MULTI, -1 outside of it.
+    /// Number of commands queued by `MULTI`, or -1 outside a transaction.
     pub multi: AtomicI64,
     pub multi_bytes: AtomicU64,
-    /// Received and not parsed yet.
+    /// Bytes received but not yet parsed.
     pub query_bytes: AtomicU64,
-    /// Room for more in its own buffer.
+    /// Unused capacity of the query buffer.
     pub query_free: AtomicU64,
-    /// Parsed arguments of a request that is not complete yet.
+    /// Bytes already parsed of an incomplete request.
     pub args_bytes: AtomicU64,
-    /// Replies that the socket did not take yet.
+    /// Reply bytes that the socket has not accepted yet.
     pub output_bytes: AtomicU64,
-    /// Room for its replies, as the peers give each client, and the most that was used of it lately.
-    pub reply_room: AtomicU32,
+    /// The reported size of the reply buffer, which emulates Valkey's. `reply_peak` is its recent
+    /// peak usage.
+    pub reply_buffer_bytes: AtomicU32,
     pub reply_peak: AtomicU32,
-    /// Everything that the client takes; changed by [`super::Registry`] alone.
+    /// Total memory usage of the client. Only [`super::ClientRegistry`] changes it.
     pub memory: AtomicU64,
-    /// What it took when it was taken out of the registry, until its connection is closed.
-    pub(super) leaving: AtomicU64,
+    /// Its memory usage when it was killed, until its connection is closed.
+    pub(super) closing_bytes: AtomicU64,
     pub net_in: AtomicU64,
     pub net_out: AtomicU64,
     pub commands: AtomicU64,
-    /// CLIENT KILL came; the core closes it when it next looks.
+    /// The client was killed. Its worker closes the connection at the next opportunity.
     pub killed: AtomicBool,
-    /// CLIENT UNBLOCK came; the core ends the client's wait when it next looks.
-    pub dismissed: AtomicBool,
-    /// Messages in the mailbox of its core.
-    mail_bytes: AtomicU64,
-    /// These were too many: it gets no more, and its core closes it with the next that it finds.
-    is_overrun: AtomicBool,
+    /// `CLIENT UNBLOCK` was called. The client's worker ends the wait at the next opportunity.
+    pub unblock_requested: AtomicBool,
+    /// The size of its push messages in its worker's mailbox.
+    pending_push_bytes: AtomicU64,
+    /// Push messages have exceeded its output limit. It gets no more, and its worker closes it on
+    /// the next one that it finds.
+    is_over_push_limit: AtomicBool,
     /// See [`ClientFlags::REDIRECT_BROKEN`].
     pub is_redirect_broken: AtomicBool,
-    /// It is out of the registry.
-    pub(super) is_gone: AtomicBool,
+    /// The client has been removed from the registry.
+    pub(super) is_unregistered: AtomicBool,
 }
 
 impl ClientInfo {
-    /// Notes that so many bytes of replies were written at once.
+    /// Records that `bytes` of replies were written at once.
     #[inline]
-    pub fn note_replies(&self, bytes: usize) {
+    pub fn record_reply_bytes(&self, bytes: usize) {
         self.net_out.store(self.net_out.load(Ordering::Relaxed) + bytes as u64, Ordering::Relaxed);
-        let used = (bytes as u64).min(u64::from(self.reply_room.load(Ordering::Relaxed))) as u32;
+        let used =
+            (bytes as u64).min(u64::from(self.reply_buffer_bytes.load(Ordering::Relaxed))) as u32;
         if used > self.reply_peak.load(Ordering::Relaxed) {
             self.reply_peak.store(used, Ordering::Relaxed);
         }
@@ -219,59 +228,65 @@ impl ClientInfo {
             query_free: AtomicU64::new(0),
             args_bytes: AtomicU64::new(0),
             output_bytes: AtomicU64::new(0),
-            reply_room: AtomicU32::new(REPLY_ROOM_MAX),
+            reply_buffer_bytes: AtomicU32::new(REPLY_BUFFER_BYTES_MAX),
             reply_peak: AtomicU32::new(0),
             memory: AtomicU64::new(0),
             net_in: AtomicU64::new(0),
             net_out: AtomicU64::new(0),
             commands: AtomicU64::new(0),
             killed: AtomicBool::new(false),
-            dismissed: AtomicBool::new(false),
-            mail_bytes: AtomicU64::new(0),
-            is_overrun: AtomicBool::new(false),
+            unblock_requested: AtomicBool::new(false),
+            pending_push_bytes: AtomicU64::new(0),
+            is_over_push_limit: AtomicBool::new(false),
             is_redirect_broken: AtomicBool::new(false),
-            is_gone: AtomicBool::new(false),
-            leaving: AtomicU64::new(0),
+            is_unregistered: AtomicBool::new(false),
+            closing_bytes: AtomicU64::new(0),
         }
     }
 
-    /// Counts a message that is about to be left for the client, who may have so many bytes (0: any
-    /// number) in the mailbox and in its output. `false`: it had too many, and is not left this one.
-    pub fn expect_mail(&self, bytes: usize, bytes_max: u64) -> bool {
-        if self.is_overrun() {
+    /// Accounts for a push message that is about to be posted. `bytes_max` limits the pending
+    /// pushes plus the output buffer; 0 means no limit.
+    ///
+    /// Returns `false` if the limit was already exceeded, and the message must be dropped. The
+    /// message that first exceeds it is still posted, so that the worker notices and closes the
+    /// client.
+    pub fn reserve_push(&self, bytes: usize, bytes_max: u64) -> bool {
+        if self.is_over_push_limit() {
             return false;
         }
         let bytes = bytes as u64;
-        let mail_bytes = self.mail_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if bytes_max > 0 && mail_bytes + self.output_bytes.load(Ordering::Relaxed) > bytes_max {
-            self.is_overrun.store(true, Ordering::Relaxed);
+        let pending_bytes = self.pending_push_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if bytes_max > 0 && pending_bytes + self.output_bytes.load(Ordering::Relaxed) > bytes_max {
+            self.is_over_push_limit.store(true, Ordering::Relaxed);
         }
         true
     }
 
-    /// Notes that its core has taken messages out of the mailbox.
-    pub fn note_mail_taken(&self, bytes: usize) {
-        self.mail_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
+    /// Records that the worker has taken `bytes` of push messages from its mailbox.
+    pub fn release_push(&self, bytes: usize) {
+        self.pending_push_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Whether messages wait for it, or are about to be left.
+    /// Returns `true` if push messages for the client are in the mailbox or about to be posted.
     #[inline]
-    pub fn has_mail(&self) -> bool {
-        self.mail_bytes.load(Ordering::Relaxed) > 0
+    pub fn has_pending_pushes(&self) -> bool {
+        self.pending_push_bytes.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether more was left for it than it may have.
-    pub fn is_overrun(&self) -> bool {
-        self.is_overrun.load(Ordering::Relaxed)
+    /// Returns `true` if push messages have exceeded the client's output limit.
+    pub fn is_over_push_limit(&self) -> bool {
+        self.is_over_push_limit.load(Ordering::Relaxed)
     }
 
-    /// Whether somebody was told that the client waits no more, so that nobody may serve it.
-    pub fn is_dismissed(&self) -> bool {
-        self.killed.load(Ordering::Acquire) || self.dismissed.load(Ordering::Acquire)
+    /// Returns `true` if `CLIENT KILL` or `CLIENT UNBLOCK` has been acknowledged for this client,
+    /// so that its blocked command must not be served.
+    pub fn is_killed_or_unblocked(&self) -> bool {
+        self.killed.load(Ordering::Acquire) || self.unblock_requested.load(Ordering::Acquire)
     }
 
-    /// Shows others that the client waits no more, though its own core has yet to learn of it.
-    pub fn note_served(&self) {
+    /// Shows the client as unblocked to other threads, before its own worker has received the
+    /// reply.
+    pub fn mark_served(&self) {
         self.flags.fetch_and(!ClientFlags::BLOCKED.0, Ordering::Relaxed);
     }
 
@@ -282,11 +297,11 @@ impl ClientInfo {
         flags
     }
 
-    /// Whether it is gone, or goes: what is left for it now may reach nobody.
-    pub fn is_leaving(&self) -> bool {
+    /// Returns `true` if the client is closed or closing, so that new messages may not reach it.
+    pub fn is_closing(&self) -> bool {
         let closes = ClientFlags::CLOSE_AFTER_REPLY.or(ClientFlags::CLOSE_ASAP);
         self.flags().has(closes)
             || self.killed.load(Ordering::Acquire)
-            || self.is_gone.load(Ordering::Acquire)
+            || self.is_unregistered.load(Ordering::Acquire)
     }
 }

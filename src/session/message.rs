@@ -1,116 +1,122 @@
-//! What cores tell each other.
+//! The messages that workers receive in their mailboxes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::acl::Account;
-use crate::dispatch::{SharedReplay, Work};
+use crate::dispatch::{ParallelReplay, Task};
 use crate::protocol::RespVersion;
 use crate::shard::Ticket;
 
-/// A connection: its core, its place there, and the client's id, which is never used again.
+/// Identifies a connection by its worker, its slot in that worker's table, and its client ID. Slots
+/// are reused, but client IDs are not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ConnId {
-    pub core: u16,
+    pub worker: u16,
     pub slot: u32,
     pub client: u64,
 }
 
 impl ConnId {
-    /// Its core and its place there, by which messages list the connections they are for.
-    pub fn place(&self) -> (u16, u32) {
-        (self.core, self.slot)
+    /// Returns the worker and slot, by which lists of recipients are sorted.
+    pub fn sort_key(&self) -> (u16, u32) {
+        (self.worker, self.slot)
     }
 }
 
-/// How a client can be told what is no reply.
+/// The client state that determines how push messages are encoded for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Ear {
+pub struct PushMode {
     pub version: RespVersion,
-    /// It listens to channels.
-    pub listens: bool,
+    /// The client has Pub/Sub subscriptions.
+    pub is_subscribed: bool,
 }
 
-/// Bytes outside of any reply, in the forms of both protocols.
+/// An out-of-band message for clients, encoded in both protocol versions.
 #[derive(Debug, Clone)]
-pub struct Letter {
+pub struct PushMessage {
     resp2: Arc<[u8]>,
     resp3: Arc<[u8]>,
-    /// In RESP2 only who listens to channels can tell it from a reply; others do not get it.
-    is_of_channel: bool,
+    /// In RESP2, only a subscribed client can tell this message from a reply, so other RESP2
+    /// clients do not get it.
+    is_channel_message: bool,
 }
 
-impl Letter {
-    /// What whoever gets it expects in either form.
+impl PushMessage {
+    /// Creates a message that every recipient gets, in its protocol version.
     pub fn new(resp2: Arc<[u8]>, resp3: Arc<[u8]>) -> Self {
-        Self { resp2, resp3, is_of_channel: false }
+        Self { resp2, resp3, is_channel_message: false }
     }
 
-    /// What looks like a message of a channel in RESP2.
-    pub fn of_channel(resp2: Arc<[u8]>, resp3: Arc<[u8]>) -> Self {
-        Self { resp2, resp3, is_of_channel: true }
+    /// Creates a message whose RESP2 form is a channel message, and so is sent only to subscribed
+    /// clients.
+    pub fn channel_message(resp2: Arc<[u8]>, resp3: Arc<[u8]>) -> Self {
+        Self { resp2, resp3, is_channel_message: true }
     }
 
-    /// What cannot be said in RESP2.
-    pub fn in_resp3(resp3: Arc<[u8]>) -> Self {
+    /// Creates a message that RESP2 clients do not get.
+    pub fn resp3_only(resp3: Arc<[u8]>) -> Self {
         Self::new(Arc::default(), resp3)
     }
 
-    /// What a client gets, which may be nothing.
-    pub fn read(&self, ear: Ear) -> &[u8] {
-        match ear.version {
+    /// Returns the bytes to send to a client, which may be empty.
+    pub fn encoded_for(&self, mode: PushMode) -> &[u8] {
+        match mode.version {
             RespVersion::Resp3 => &self.resp3,
-            RespVersion::Resp2 if self.is_of_channel && !ear.listens => &[],
+            RespVersion::Resp2 if self.is_channel_message && !mode.is_subscribed => &[],
             RespVersion::Resp2 => &self.resp2,
         }
     }
 
-    /// What it counts while it is under way, to whomever.
-    pub fn bytes(&self) -> usize {
+    /// Returns the size that counts towards a recipient's output limit while the message is
+    /// pending, regardless of its protocol.
+    pub fn accounted_bytes(&self) -> usize {
         self.resp2.len().max(self.resp3.len())
     }
 }
 
-/// Somebody who has logged in at another door than the socket that his commands come by.
+/// A client that has authenticated on the admin port, and whose commands are relayed through an
+/// internal socket.
 #[derive(Debug, Clone)]
-pub struct Caller {
+pub struct RelayedClient {
     pub addr: SocketAddr,
-    /// Our end of his connection.
+    /// The local address of its original connection.
     pub laddr: SocketAddr,
     pub account: Arc<Account>,
 }
 
-/// A message for a core.
+/// A message for a worker.
 #[derive(Debug)]
 pub enum Message {
-    /// A new connection that was accepted elsewhere.
+    /// A new connection that another worker has accepted.
     Accepted(crate::net::Socket),
-    /// A connection of the process to itself, which stands for somebody else's.
-    Relayed(crate::net::Socket, Box<(Caller, Arc<super::Relay>)>),
-    /// A shard or the gate that a connection of this core was put aside for may be free, or the
-    /// pause over that held one back.
+    /// An internal connection that carries the commands of an admin port client.
+    Relayed(crate::net::Socket, Box<(RelayedClient, Arc<super::Relay>)>),
+    /// Retry parked and paused connections: a lock may have been released, or a pause may have
+    /// ended.
     Retry,
-    /// A core has closed the gate, and could do with help there.
-    Help(Arc<SharedReplay>),
-    /// A blocked client was served: its reply, and the offset in the log behind what its command has done.
-    /// Without one it was not, and its core wants the wait to end.
-    Unblocked { conn: ConnId, ticket: Arc<Ticket>, served: Option<(Vec<u8>, u64)> },
-    /// CLIENT UNBLOCK: as if the time was up, or with an error.
+    /// The worker that holds the barrier requests help with a parallel replay.
+    HelpReplay(Arc<ParallelReplay>),
+    /// The result of an attempt to serve a blocked client. `served` holds the reply and the log
+    /// offset after its command. It is `None` if the attempt failed and the wait was cancelled in
+    /// the meantime.
+    ServeResult { conn: ConnId, ticket: Arc<Ticket>, served: Option<(Vec<u8>, u64)> },
+    /// `CLIENT UNBLOCK`: end the wait as if it had timed out, or with an error.
     Unblock { conn: ConnId, error: bool },
-    /// For connections of the core, in the order of their places.
-    Push { to: Vec<ConnId>, letter: Letter },
-    /// Close the connection; `gently` lets it write what it has.
-    Kill { conn: ConnId, gently: bool },
-    /// The log has come further than when the core has asked.
-    Reached,
-    /// Something to be done under locks.
-    Work(Work),
-    /// The slot of a shard channel is served elsewhere now: who listens to it here is told so.
-    ShardChannelGone { conn: ConnId, channel: Arc<[u8]> },
-    /// The server follows another now: who waits for keys here would change data that are not its own.
-    EndWaits,
-    /// Listen on other addresses, or no more.
+    /// A push message for connections of this worker, sorted by slot.
+    Push { to: Vec<ConnId>, push: PushMessage },
+    /// Close the connection. With `after_reply`, send its queued output first.
+    Kill { conn: ConnId, after_reply: bool },
+    /// The durable or replicated log offset has advanced since the worker requested a notification.
+    LogAdvanced,
+    /// A task that needs access to the keyspace.
+    Task(Task),
+    /// The slot of a shard channel has moved to another node. Unsubscribe the client and notify it.
+    ShardChannelRemoved { conn: ConnId, channel: Arc<[u8]> },
+    /// The server has become a replica. Unblock the clients whose commands it can no longer serve.
+    Demoted,
+    /// The listeners have changed. Register the current ones.
     Rebind,
-    /// The process ends: close everything.
+    /// The server is shutting down. Close all connections and stop.
     Stop,
 }

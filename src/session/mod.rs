@@ -1,7 +1,8 @@
-//! Connections as commands see them: the state of a client, and the registry of all of them.
+//! Client state, and the registry of all clients.
 //!
-//! A [`Client`] belongs to the core of its connection, which alone changes it. What others may
-//! look at (CLIENT LIST, CLIENT KILL) is in its [`ClientInfo`]. Knows no sockets.
+//! A [`Client`] belongs to the worker of its connection, and only that worker changes it. The state
+//! that other threads can read, for example for `CLIENT LIST` and `CLIENT KILL`, is in its
+//! [`ClientInfo`]. This module performs no socket I/O.
 
 mod admin_memory;
 mod client;
@@ -11,8 +12,9 @@ mod registry;
 
 pub use admin_memory::{ADMIN_REPLY_BYTES_MAX, Relay};
 pub use client::{
-    Blocked, Client, Multi, Prefixes, QueuedCommand, ReplyMode, Subscriptions, WaitEnd, Watched,
+    BlockedState, Client, Multi, Prefixes, QueuedCommand, ReplyMode, Subscriptions, UnblockReason,
+    WatchedKey,
 };
-pub use info::{ClientFlags, ClientInfo, ClientNames, REPLY_ROOM_MAX, Trace};
-pub use message::{Caller, ConnId, Ear, Letter, Message};
-pub use registry::Registry;
+pub use info::{ClientFlags, ClientInfo, ClientNames, REPLY_BUFFER_BYTES_MAX, Trace};
+pub use message::{ConnId, Message, PushMessage, PushMode, RelayedClient};
+pub use registry::ClientRegistry;

@@ -1,4 +1,4 @@
-//! All clients of the process, by id.
+//! The registry of all clients, by ID.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,22 +9,22 @@ use parking_lot::Mutex;
 use super::admin_memory::AdminMemory;
 use super::info::{ClientFlags, ClientInfo};
 
-/// Clients in the order of their ids, which is the order in which they came.
+/// All clients in ID order, which is the order in which they connected.
 #[derive(Debug, Default)]
-pub struct Registry {
+pub struct ClientRegistry {
     clients: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
     next_id: AtomicU64,
     count: AtomicUsize,
-    /// What all clients take together.
+    /// Total memory usage of all clients.
     memory: AtomicI64,
-    /// What those take who are out, though their connections are yet to be closed.
-    leaving: AtomicU64,
+    /// Memory usage of killed clients whose connections have not been closed yet.
+    closing_bytes: AtomicU64,
     /// The memory of the admin port's clients.
     pub admin: AdminMemory,
 }
 
-impl Registry {
-    /// An id that no client had before; the first is 1.
+impl ClientRegistry {
+    /// Returns a new, unique client ID. The first is 1.
     pub fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -34,50 +34,53 @@ impl Registry {
         self.count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Takes out a client whose connection is over.
+    /// Removes a client whose connection has been closed.
     pub fn remove(&self, info: &ClientInfo) {
-        self.take_out(info);
-        self.part_with(info);
+        self.unregister(info);
+        self.release_closing_bytes(info);
     }
 
-    /// Takes a client out, and what it takes off the account. `false`: it was out already.
-    pub fn take_out(&self, info: &ClientInfo) -> bool {
-        info.is_gone.store(true, Ordering::Release);
-        self.note_memory(info, 0);
-        let was_there = self.clients.lock().remove(&info.id).is_some();
-        if was_there {
+    /// Removes a client and subtracts its memory from the total. Returns `false` if it was already
+    /// removed.
+    pub fn unregister(&self, info: &ClientInfo) -> bool {
+        info.is_unregistered.store(true, Ordering::Release);
+        self.set_memory(info, 0);
+        let was_registered = self.clients.lock().remove(&info.id).is_some();
+        if was_registered {
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
-        was_there
+        was_registered
     }
 
-    /// Takes a client out whose connection is another core's, which has yet to close it. `false`: it was out already.
-    pub fn dismiss(&self, info: &ClientInfo) -> bool {
+    /// Removes a killed client whose worker has yet to close the connection. Its memory counts as
+    /// closing until then. Returns `false` if it was already removed.
+    pub fn unregister_killed(&self, info: &ClientInfo) -> bool {
         let bytes = info.memory.load(Ordering::Relaxed);
-        // First, since its core may be about to close it, and parts with it then.
-        self.leaving.fetch_add(bytes, Ordering::Relaxed);
-        let before = info.leaving.swap(bytes, Ordering::AcqRel);
-        self.leaving.fetch_sub(before, Ordering::Relaxed);
-        let was_there = self.take_out(info);
-        if !was_there {
-            self.part_with(info);
+        // Record the bytes first, because the client's worker may close it and release them at any
+        // moment.
+        self.closing_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let before = info.closing_bytes.swap(bytes, Ordering::AcqRel);
+        self.closing_bytes.fetch_sub(before, Ordering::Relaxed);
+        let was_registered = self.unregister(info);
+        if !was_registered {
+            self.release_closing_bytes(info);
         }
-        was_there
+        was_registered
     }
 
-    /// A connection is closed, and its memory free.
-    pub fn part_with(&self, info: &ClientInfo) {
-        let bytes = info.leaving.swap(0, Ordering::Acquire);
-        self.leaving.fetch_sub(bytes, Ordering::Relaxed);
+    /// Records that a connection has been closed and its memory freed.
+    pub fn release_closing_bytes(&self, info: &ClientInfo) {
+        let bytes = info.closing_bytes.swap(0, Ordering::Acquire);
+        self.closing_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes that are free as soon as connections are closed that are to be.
-    pub fn leaving(&self) -> u64 {
-        self.leaving.load(Ordering::Relaxed)
+    /// Returns the memory that will be freed once the connections of killed clients are closed.
+    pub fn closing_bytes(&self) -> u64 {
+        self.closing_bytes.load(Ordering::Relaxed)
     }
 
-    /// Notes what a client takes now.
-    pub fn note_memory(&self, info: &ClientInfo, bytes: u64) {
+    /// Sets the memory usage of a client and updates the total.
+    pub fn set_memory(&self, info: &ClientInfo, bytes: u64) {
         let before = info.memory.swap(bytes, Ordering::Relaxed);
         self.memory.fetch_add(bytes as i64 - before as i64, Ordering::Relaxed);
         if info.relay.is_some() {
@@ -85,27 +88,28 @@ impl Registry {
         }
     }
 
-    /// Client memory as INFO reports it: connections of the event loops and of the admin port.
+    /// Returns client memory as `INFO` reports it: connections of the event loops and of the admin
+    /// port.
     pub fn memory_with_admin(&self) -> u64 {
         self.memory() + self.admin.http_bytes()
     }
 
-    /// Bytes that all clients take together.
+    /// Returns the total memory usage of all clients, in bytes.
     pub fn memory(&self) -> u64 {
         self.memory.load(Ordering::Relaxed).max(0) as u64
     }
 
-    /// Whether some client has a flag.
-    pub fn has(&self, flag: ClientFlags) -> bool {
+    /// Returns `true` if any client has `flag`.
+    pub fn any_has_flag(&self, flag: ClientFlags) -> bool {
         self.clients.lock().values().any(|info| info.flags().has(flag))
     }
 
-    /// The client that takes most, of those that satisfy `may`.
-    pub fn largest(&self, may: impl Fn(&ClientInfo) -> bool) -> Option<Arc<ClientInfo>> {
+    /// Returns the client that uses the most memory among those that match `predicate`.
+    pub fn largest(&self, predicate: impl Fn(&ClientInfo) -> bool) -> Option<Arc<ClientInfo>> {
         let clients = self.clients.lock();
         let largest = clients
             .values()
-            .filter(|info| may(info))
+            .filter(|info| predicate(info))
             .max_by_key(|info| info.memory.load(Ordering::Relaxed));
         largest.cloned()
     }
@@ -114,7 +118,7 @@ impl Registry {
         self.clients.lock().get(&id).cloned()
     }
 
-    /// All clients as they are now.
+    /// Returns a snapshot of all clients.
     pub fn list(&self) -> Vec<Arc<ClientInfo>> {
         self.clients.lock().values().cloned().collect()
     }

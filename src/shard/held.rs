@@ -1,10 +1,10 @@
-//! Which shards a thread holds, and access to their data by that proof.
-#![expect(unsafe_code, reason = "data behind the shard locks lives in UnsafeCells")]
+//! Shards, the set of latches that an executor holds, and data access guarded by that set.
+#![expect(unsafe_code, reason = "shard data is stored in UnsafeCells that the latches protect")]
 
 use std::cell::UnsafeCell;
 
 use super::SHARDS_MAX;
-use super::lock::ShardLock;
+use super::latch::Latch;
 
 const WORDS: usize = SHARDS_MAX / 64;
 
@@ -17,7 +17,7 @@ pub struct ShardSet {
 impl ShardSet {
     pub const EMPTY: Self = Self { words: [0; WORDS] };
 
-    /// Every shard that there may be.
+    /// The set of all possible shards.
     pub const ALL: Self = Self { words: [u64::MAX; WORDS] };
 
     pub fn insert(&mut self, shard: usize) {
@@ -45,7 +45,7 @@ impl ShardSet {
         self.words.iter().zip(&other.words).all(|(mine, theirs)| mine & !theirs == 0)
     }
 
-    /// The shards in ascending order.
+    /// Returns the shards in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = usize> + '_ {
         self.words.iter().enumerate().flat_map(|(index, &word)| {
             let mut rest = word;
@@ -61,64 +61,68 @@ impl ShardSet {
     }
 }
 
-/// The proof that a thread holds certain shards.
+/// Proof that an executor holds certain shards.
 ///
-/// A shard lock excludes other lock holders, but not a thread that has closed the gate. Locks are
-/// therefore granted only inside a batch, which the gate waits for. The default value is outside a
-/// batch: it holds nothing and cannot lock anything.
+/// A latch excludes other latch holders, but not the holder of the global barrier. Latches are
+/// therefore granted only inside a batch, which the barrier waits for. The default value is outside
+/// a batch: it holds nothing and cannot latch anything.
 #[derive(Debug, Default)]
-pub struct Held {
+pub struct HeldLatches {
     set: ShardSet,
-    /// The gate is closed by this thread, or there is only one: every shard is held.
-    all: bool,
-    /// Set between [`Shards::begin_batch`] and [`Held::end_batch`].
-    in_batch: bool,
+    /// All shards are held, because this executor holds the barrier or there is only one worker.
+    holds_all: bool,
+    /// Set between [`Shards::begin_batch`] and [`HeldLatches::end_batch`].
+    is_in_batch: bool,
 }
 
-impl Held {
+impl HeldLatches {
     #[inline]
     pub fn contains(&self, shard: usize) -> bool {
-        self.all || self.set.contains(shard)
+        self.holds_all || self.set.contains(shard)
     }
 
     pub fn holds_all(&self) -> bool {
-        self.all
+        self.holds_all
     }
 
-    /// The shards that are held by their own locks.
-    pub fn locked(&self) -> ShardSet {
+    /// Returns the shards that are held through their own latches, rather than through the barrier.
+    pub fn latched(&self) -> ShardSet {
         self.set
     }
 
     #[inline]
     pub fn is_in_batch(&self) -> bool {
-        self.in_batch
+        self.is_in_batch
     }
 
-    /// Revokes all access to shards. Must be called before the thread leaves the gate.
+    /// Revokes all access to shards. Must be called before the executor leaves its batch at the
+    /// barrier.
     ///
     /// # Panics
-    /// If a shard is still locked.
+    /// If a latch is still held.
     #[inline]
     pub fn end_batch(&mut self) {
-        assert!(self.set.is_empty(), "a batch ended with shards locked");
-        (self.all, self.in_batch) = (false, false);
+        assert!(self.set.is_empty(), "a batch ended with latches held");
+        (self.holds_all, self.is_in_batch) = (false, false);
     }
 
-    /// Moves the locks to the returned value, for use by a helper thread. The caller stays in its
-    /// batch until it has assigned that value back.
-    pub fn take_locks(&mut self) -> Held {
-        std::mem::replace(self, Held { in_batch: self.in_batch, ..Held::default() })
+    /// Moves the latches to the returned value, for use by a helper thread. The caller must stay in
+    /// its batch until it has assigned that value back.
+    pub fn take_latches(&mut self) -> HeldLatches {
+        std::mem::replace(
+            self,
+            HeldLatches { is_in_batch: self.is_in_batch, ..HeldLatches::default() },
+        )
     }
 }
 
-/// Cores (bits modulo 64) that asked to be told of what was just released.
+/// The workers to wake after a release. Bit `w` stands for all workers equal to `w` modulo 64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[must_use = "cores that wait for a shard must be told"]
-pub struct Release(pub u64);
+#[must_use = "workers that wait for a latch must be woken"]
+pub struct WakeSet(pub u64);
 
-impl Release {
-    /// Every core.
+impl WakeSet {
+    /// All workers.
     pub const ALL: Self = Self(u64::MAX);
 
     pub fn is_empty(self) -> bool {
@@ -128,27 +132,28 @@ impl Release {
 
 #[repr(align(128))]
 struct Shard<T> {
-    lock: ShardLock,
+    latch: Latch,
     data: UnsafeCell<T>,
 }
 
-/// All shards of the process.
+/// All shards of a store, each with its latch.
 pub struct Shards<T> {
     shards: Box<[Shard<T>]>,
-    /// One thread only: nothing is locked.
-    single: bool,
+    /// Only one thread uses the shards, so latches are skipped.
+    is_single: bool,
 }
 
-// SAFETY: the data of a shard is only reached through `Held`, which only the methods below fill,
-// after taking the shard's lock or (unsafe to call) all of them by the gate.
+// SAFETY: shard data is reachable only through a `HeldLatches`. Only the methods below fill one,
+// after taking the shard's latch or, in the unsafe methods, the global barrier.
 unsafe impl<T: Send> Sync for Shards<T> {}
 
 impl<T> Shards<T> {
-    /// `single` promises that only one thread will ever use these shards.
-    pub fn new(count: usize, single: bool, mut make: impl FnMut(usize) -> T) -> Self {
+    /// Creates `count` shards. With `is_single`, the caller guarantees that only one thread will
+    /// ever use them.
+    pub fn new(count: usize, is_single: bool, mut make: impl FnMut(usize) -> T) -> Self {
         assert!(count.is_power_of_two() && count <= SHARDS_MAX);
-        let shard = |index| Shard { lock: ShardLock::new(), data: UnsafeCell::new(make(index)) };
-        Self { shards: (0..count).map(shard).collect(), single }
+        let shard = |index| Shard { latch: Latch::new(), data: UnsafeCell::new(make(index)) };
+        Self { shards: (0..count).map(shard).collect(), is_single }
     }
 
     pub fn count(&self) -> usize {
@@ -156,67 +161,73 @@ impl<T> Shards<T> {
     }
 
     pub fn is_single(&self) -> bool {
-        self.single
+        self.is_single
     }
 
-    /// The shard of a slot: neighbours lie apart, so that a node's range of slots uses them all.
+    /// Returns the shard of a slot. Adjacent slots map to different shards, so a node's slot range
+    /// uses all of them.
     #[inline]
     pub fn of_slot(&self, slot: u16) -> usize {
         usize::from(slot) & (self.shards.len() - 1)
     }
 
-    /// Returns an empty proof for shards that have no gate, such as those of a scratch store.
-    pub fn nothing_held(&self) -> Held {
-        Held { set: ShardSet::EMPTY, all: self.single, in_batch: true }
+    /// Returns an empty proof for shards that have no barrier, such as those of a scratch store.
+    pub fn held_without_barrier(&self) -> HeldLatches {
+        HeldLatches { set: ShardSet::EMPTY, holds_all: self.is_single, is_in_batch: true }
     }
 
-    /// Allows `held` to lock shards until [`Held::end_batch`].
+    /// Allows `held` to latch shards until [`HeldLatches::end_batch`].
     ///
     /// # Safety
-    /// No thread has exclusive access until then: the caller has entered the gate, or the thread
-    /// that closed the gate has left exclusive mode and waits for the caller.
+    /// No other thread may have exclusive access until then. Either the caller has entered a batch
+    /// at the barrier, or the holder of the barrier has left exclusive mode and waits for the
+    /// caller.
     #[inline]
-    pub unsafe fn begin_batch(&self, held: &mut Held) {
-        (held.all, held.in_batch) = (self.single, true);
+    pub unsafe fn begin_batch(&self, held: &mut HeldLatches) {
+        (held.holds_all, held.is_in_batch) = (self.is_single, true);
     }
 
-    /// Takes one more shard without waiting.
+    /// Tries to latch one more shard, without waiting.
     #[inline]
-    pub fn try_lock(&self, held: &mut Held, shard: usize) -> bool {
-        self.lock_with(held, shard, ShardLock::try_lock)
+    pub fn try_lock(&self, held: &mut HeldLatches, shard: usize) -> bool {
+        self.lock_with(held, shard, Latch::try_lock)
     }
 
-    /// Takes a shard, spinning for about a microsecond.
-    pub fn spin_lock(&self, held: &mut Held, shard: usize) -> bool {
-        self.lock_with(held, shard, ShardLock::spin_lock)
+    /// Tries to latch a shard, spinning for about a microsecond.
+    pub fn spin_lock(&self, held: &mut HeldLatches, shard: usize) -> bool {
+        self.lock_with(held, shard, Latch::spin_lock)
     }
 
-    /// Takes a shard or asks for `core` to be told when it is released.
-    pub fn lock_or_ask(&self, held: &mut Held, shard: usize, core: usize) -> bool {
-        self.lock_with(held, shard, |lock| lock.lock_or_ask(core))
+    /// Latches a shard, or registers `worker` to be woken on its release and returns `false`.
+    pub fn lock_or_register(&self, held: &mut HeldLatches, shard: usize, worker: usize) -> bool {
+        self.lock_with(held, shard, |lock| lock.lock_or_register(worker))
     }
 
-    /// The only place that grants a shard lock. Outside a batch every shard counts as busy.
+    /// The only function that grants a latch. Outside a batch, every shard counts as busy.
     #[inline(always)]
     fn lock_with(
         &self,
-        held: &mut Held,
+        held: &mut HeldLatches,
         shard: usize,
-        lock: impl FnOnce(&ShardLock) -> bool,
+        lock: impl FnOnce(&Latch) -> bool,
     ) -> bool {
         if held.contains(shard) {
             return true;
         }
-        let taken = held.in_batch && lock(&self.shards[shard].lock);
+        let taken = held.is_in_batch && lock(&self.shards[shard].latch);
         if taken {
             held.set.insert(shard);
         }
         taken
     }
 
-    /// Takes all of `set` or nothing, ascending. `Err` names the shard that was not to be had;
-    /// what was taken in the attempt is released again.
-    pub fn try_lock_all(&self, held: &mut Held, set: &ShardSet) -> Result<(), (usize, Release)> {
+    /// Latches all shards of `set` in ascending order, or none. On failure, releases the latches
+    /// taken by this call and returns the busy shard and the workers to wake.
+    pub fn try_lock_all(
+        &self,
+        held: &mut HeldLatches,
+        set: &ShardSet,
+    ) -> Result<(), (usize, WakeSet)> {
         let mut taken = ShardSet::EMPTY;
         for shard in set.iter() {
             if held.contains(shard) {
@@ -230,65 +241,66 @@ impl<T> Shards<T> {
         Ok(())
     }
 
-    /// Releases everything that is held by locks.
+    /// Releases all latches. Returns the workers to wake.
     #[inline]
-    pub fn unlock_all(&self, held: &mut Held) -> Release {
-        if self.single {
-            return Release(0);
+    pub fn unlock_all(&self, held: &mut HeldLatches) -> WakeSet {
+        if self.is_single {
+            return WakeSet(0);
         }
-        held.all = false;
-        let mut told = 0;
+        held.holds_all = false;
+        let mut to_wake = 0;
         for (index, word) in held.set.words.iter_mut().enumerate() {
             while *word != 0 {
                 let shard = index * 64 + word.trailing_zeros() as usize;
                 *word &= *word - 1;
-                told |= self.shards[shard].lock.unlock();
+                to_wake |= self.shards[shard].latch.unlock();
             }
         }
-        Release(told)
+        WakeSet(to_wake)
     }
 
-    fn unlock_set(&self, held: &mut Held, set: &ShardSet) -> Release {
-        let mut told = 0;
+    fn unlock_set(&self, held: &mut HeldLatches, set: &ShardSet) -> WakeSet {
+        let mut to_wake = 0;
         for shard in set.iter() {
             held.set.remove(shard);
-            told |= self.shards[shard].lock.unlock();
+            to_wake |= self.shards[shard].latch.unlock();
         }
-        Release(told)
+        WakeSet(to_wake)
     }
 
-    /// Marks every shard as held by this thread.
+    /// Marks all shards as held.
     ///
     /// # Safety
-    /// The caller has closed the gate, and calls [`Shards::leave_exclusive`] before it opens it.
-    pub unsafe fn enter_exclusive(&self, held: &mut Held) {
-        assert!(held.set.is_empty(), "the gate was closed with shards locked");
-        held.all = true;
+    /// The caller must hold the barrier, and must call [`Shards::leave_exclusive`] before releasing
+    /// it.
+    pub unsafe fn enter_exclusive(&self, held: &mut HeldLatches) {
+        assert!(held.set.is_empty(), "the barrier was acquired with latches held");
+        held.holds_all = true;
     }
 
-    pub fn leave_exclusive(&self, held: &mut Held) {
-        held.all = self.single;
+    pub fn leave_exclusive(&self, held: &mut HeldLatches) {
+        held.holds_all = self.is_single;
     }
 
-    /// The data of a shard that is held.
+    /// Returns the data of a shard. Panics if the shard is not held.
     #[inline]
-    pub fn data<'h>(&'h self, held: &'h Held, shard: usize) -> &'h T {
+    pub fn data<'h>(&'h self, held: &'h HeldLatches, shard: usize) -> &'h T {
         assert!(held.contains(shard), "shard {shard} is not held");
-        // SAFETY: `held` proves that no other thread reaches this shard, and is borrowed shared,
-        // so that no `data_mut` of this thread is alive.
+        // SAFETY: `held` proves that no other thread can access this shard. It is borrowed
+        // immutably, so no reference from `data_mut` is alive on this thread.
         unsafe { &*self.shards[shard].data.get() }
     }
 
-    /// The data of a shard that is held, to be changed.
+    /// Returns the data of a shard for writing. Panics if the shard is not held.
     #[inline]
-    pub fn data_mut<'h>(&'h self, held: &'h mut Held, shard: usize) -> &'h mut T {
+    pub fn data_mut<'h>(&'h self, held: &'h mut HeldLatches, shard: usize) -> &'h mut T {
         assert!(held.contains(shard), "shard {shard} is not held");
-        // SAFETY: `held` proves that no other thread reaches this shard, and is borrowed mutably,
-        // so that no other reference of this thread is alive.
+        // SAFETY: `held` proves that no other thread can access this shard. It is borrowed mutably,
+        // so no other reference is alive on this thread.
         unsafe { &mut *self.shards[shard].data.get() }
     }
 
-    /// The address of a shard's data, for prefetching without the lock.
+    /// Returns the address of a shard's data, for prefetching without the latch.
     pub fn data_ptr(&self, shard: usize) -> *const T {
         self.shards[shard].data.get()
     }
@@ -299,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_lists_its_shards_in_order() {
+    fn set_iterates_in_ascending_order() {
         let mut set = ShardSet::default();
         for shard in [1000, 3, 64, 63] {
             set.insert(shard);
@@ -310,42 +322,42 @@ mod tests {
     }
 
     #[test]
-    fn all_or_nothing() {
+    fn try_lock_all_takes_all_latches_or_none() {
         let shards = Shards::new(16, false, |_| 0u32);
-        let (mut mine, mut theirs) = (shards.nothing_held(), shards.nothing_held());
+        let (mut mine, mut theirs) = (shards.held_without_barrier(), shards.held_without_barrier());
         assert!(shards.try_lock(&mut theirs, 5));
         let mut set = ShardSet::default();
         for shard in [2, 5, 7] {
             set.insert(shard);
         }
-        assert_eq!(shards.try_lock_all(&mut mine, &set), Err((5, Release(0))));
-        assert!(!mine.contains(2), "what was taken is released");
-        assert!(!shards.lock_or_ask(&mut mine, 5, 1));
-        assert_eq!(shards.unlock_all(&mut theirs), Release(1 << 1));
+        assert_eq!(shards.try_lock_all(&mut mine, &set), Err((5, WakeSet(0))));
+        assert!(!mine.contains(2), "latches taken by the failed attempt are released");
+        assert!(!shards.lock_or_register(&mut mine, 5, 1));
+        assert_eq!(shards.unlock_all(&mut theirs), WakeSet(1 << 1));
         assert_eq!(shards.try_lock_all(&mut mine, &set), Ok(()));
         *shards.data_mut(&mut mine, 7) += 1;
         assert_eq!(*shards.data(&mine, 7), 1);
-        assert_eq!(shards.unlock_all(&mut mine), Release(0));
+        assert_eq!(shards.unlock_all(&mut mine), WakeSet(0));
     }
 
     #[test]
     fn no_shard_can_be_locked_outside_a_batch() {
-        for single in [false, true] {
-            let shards = Shards::new(16, single, |_| 0u32);
-            let mut held = shards.nothing_held();
+        for is_single in [false, true] {
+            let shards = Shards::new(16, is_single, |_| 0u32);
+            let mut held = shards.held_without_barrier();
             held.end_batch();
             assert!(!held.contains(3));
             assert!(!shards.try_lock(&mut held, 3));
             assert!(!shards.spin_lock(&mut held, 3));
-            assert!(!shards.lock_or_ask(&mut held, 3, 0));
+            assert!(!shards.lock_or_register(&mut held, 3, 0));
         }
     }
 
     #[test]
     #[should_panic(expected = "not held")]
-    fn a_shard_that_is_not_held_is_out_of_reach() {
+    fn accessing_an_unlatched_shard_panics() {
         let shards = Shards::new(16, false, |_| 0u32);
-        let held = shards.nothing_held();
+        let held = shards.held_without_barrier();
         shards.data(&held, 3);
     }
 }

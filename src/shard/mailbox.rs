@@ -1,10 +1,11 @@
-//! A core's mailbox: any thread posts, the core takes all at once; only a sleeper is woken.
+//! A worker's multi-producer, single-consumer message queue. A sender wakes the worker only if it
+//! is asleep.
 
 use std::iter::Peekable;
 
 use super::sync::{AtomicBool, Mutex, Ordering, fence, with_lock};
 
-/// How a sleeping core is woken; `mio::Waker` in the server.
+/// Wakes a sleeping worker. The server uses `mio::Waker`.
 pub trait Wake {
     fn wake(&self);
 }
@@ -17,14 +18,14 @@ impl Wake for mio::Waker {
     }
 }
 
-/// Messages for one core.
+/// The message queue of one worker, its *owner*.
 #[derive(Debug)]
 pub struct Mailbox<M, W> {
     queue: Mutex<Vec<M>>,
-    /// The core waits for events, or has looked into the queue and is about to.
-    asleep: AtomicBool,
-    /// The queue may have something in it; spares the owner the lock when it has not.
-    full: AtomicBool,
+    /// The owner is waiting for events, or has checked the queue and is about to wait.
+    is_asleep: AtomicBool,
+    /// The queue may be non-empty. Lets the owner skip the lock when it is empty.
+    has_messages: AtomicBool,
     waker: W,
 }
 
@@ -32,95 +33,96 @@ impl<M, W: Wake> Mailbox<M, W> {
     pub fn new(waker: W) -> Self {
         Self {
             queue: Mutex::new(Vec::new()),
-            asleep: AtomicBool::new(false),
-            full: AtomicBool::new(false),
+            is_asleep: AtomicBool::new(false),
+            has_messages: AtomicBool::new(false),
             waker,
         }
     }
 
-    /// Leaves a message. Costs a system call only if the core sleeps and nobody woke it yet.
+    /// Posts a message. Makes a system call only if the owner is asleep and has not been woken yet.
     pub fn post(&self, message: M) {
         with_lock(&self.queue, |queue| queue.push(message));
-        self.ring();
+        self.notify();
     }
 
-    /// The owner leaves messages that it had taken before all others again.
-    pub fn put_back(&self, messages: Vec<M>) {
+    /// Puts messages that the owner has taken back at the front of the queue.
+    pub fn requeue_front(&self, messages: Vec<M>) {
         if !messages.is_empty() {
             with_lock(&self.queue, |queue| drop(queue.splice(..0, messages)));
-            self.ring();
+            self.notify();
         }
     }
 
-    /// Leaves messages, sorted by mailbox, in all of them at once: of any two that are left so, the same
-    /// comes first wherever both are.
+    /// Posts messages to several mailboxes atomically. Any two calls deliver in the same order in
+    /// all mailboxes that they share. `messages` must be sorted by mailbox index.
     pub fn post_all(mailboxes: &[Self], messages: Vec<(usize, M)>) {
         debug_assert!(messages.is_sorted_by_key(|(to, _)| *to));
         let mut to: Vec<usize> = messages.iter().map(|(to, _)| *to).collect();
         to.dedup();
-        Self::fill(mailboxes, messages.into_iter().peekable());
-        to.iter().for_each(|to| mailboxes[*to].ring());
+        Self::lock_and_push(mailboxes, messages.into_iter().peekable());
+        to.iter().for_each(|to| mailboxes[*to].notify());
     }
 
-    /// Holds each mailbox until all that follow have their messages. Everybody takes them in
-    /// ascending order, so nobody waits in a circle.
-    fn fill(mailboxes: &[Self], mut messages: Peekable<impl Iterator<Item = (usize, M)>>) {
+    /// Keeps each mailbox locked until all later ones have received their messages. All callers
+    /// lock in ascending order, so they cannot deadlock.
+    fn lock_and_push(mailboxes: &[Self], mut messages: Peekable<impl Iterator<Item = (usize, M)>>) {
         let Some(&(first, _)) = messages.peek() else { return };
         with_lock(&mailboxes[first].queue, |queue| {
             while let Some((_, message)) = messages.next_if(|(to, _)| *to == first) {
                 queue.push(message);
             }
-            Self::fill(mailboxes, messages);
+            Self::lock_and_push(mailboxes, messages);
         });
     }
 
-    fn ring(&self) {
-        self.full.store(true, Ordering::SeqCst);
+    fn notify(&self) {
+        self.has_messages.store(true, Ordering::SeqCst);
         fence(Ordering::SeqCst);
-        if self.asleep.load(Ordering::SeqCst) && self.asleep.swap(false, Ordering::SeqCst) {
+        if self.is_asleep.load(Ordering::SeqCst) && self.is_asleep.swap(false, Ordering::SeqCst) {
             self.waker.wake();
         }
     }
 
-    /// Wakes the core without a message.
-    pub fn nudge(&self) {
-        if self.asleep.swap(false, Ordering::SeqCst) {
+    /// Wakes the owner without posting a message.
+    pub fn wake_if_asleep(&self) {
+        if self.is_asleep.swap(false, Ordering::SeqCst) {
             self.waker.wake();
         }
     }
 
-    /// The owner announces that it will wait for events. `false`: there is mail, do not wait.
-    pub fn fall_asleep(&self) -> bool {
-        self.asleep.store(true, Ordering::Relaxed);
-        // Either we see the message, or its sender sees that we sleep.
+    /// Announces that the owner is about to wait for events. Returns `false` if there are messages,
+    /// in which case it must not wait.
+    pub fn prepare_to_sleep(&self) -> bool {
+        self.is_asleep.store(true, Ordering::Relaxed);
+        // Either the owner sees the message, or the sender sees that the owner is asleep.
         fence(Ordering::SeqCst);
-        if self.full.load(Ordering::Relaxed) {
-            self.asleep.store(false, Ordering::Relaxed);
+        if self.has_messages.load(Ordering::Relaxed) {
+            self.is_asleep.store(false, Ordering::Relaxed);
             return false;
         }
         true
     }
 
-    /// The owner is awake: nobody needs to wake it. Who does not see it yet wakes it once too often.
-    pub fn wake_up(&self) {
-        self.asleep.store(false, Ordering::Relaxed);
+    /// Announces that the owner is awake. A sender that misses this only causes a spurious wake-up.
+    pub fn mark_awake(&self) {
+        self.is_asleep.store(false, Ordering::Relaxed);
     }
 
     /// Moves all messages, oldest first, to the end of `into`.
     #[inline]
     pub fn take(&self, into: &mut Vec<M>) {
-        if !self.full.load(Ordering::Relaxed) {
+        if !self.has_messages.load(Ordering::Relaxed) {
             return;
         }
-        self.full.store(false, Ordering::SeqCst);
+        self.has_messages.store(false, Ordering::SeqCst);
         with_lock(&self.queue, |queue| into.append(queue));
     }
 
-    /// Moves the messages that `wanted` picks to the end of `into`; the others stay in their order.
-    /// For the owner alone, who takes none meanwhile.
-    pub fn pick(&self, into: &mut Vec<M>, wanted: impl FnMut(&mut M) -> bool) {
+    /// Moves the messages that match `predicate` to the end of `into`, and keeps the others in
+    /// order. Only the owner may call this, and `predicate` must not take messages.
+    pub fn take_matching(&self, into: &mut Vec<M>, predicate: impl FnMut(&mut M) -> bool) {
         let mut messages = with_lock(&self.queue, std::mem::take);
-        into.extend(messages.extract_if(.., wanted));
+        into.extend(messages.extract_if(.., predicate));
         with_lock(&self.queue, |queue| {
             messages.append(queue);
             *queue = messages;
@@ -142,9 +144,9 @@ mod model {
         }
     }
 
-    /// A message that the owner did not see before it fell asleep has woken it.
+    /// If the owner goes to sleep without having seen a message, that message wakes it.
     #[test]
-    fn no_message_is_slept_over() {
+    fn message_posted_while_going_to_sleep_wakes_the_owner() {
         loom::model(|| {
             let count = Arc::new(Count(AtomicUsize::new(0)));
             let mailbox = Arc::new(Mailbox::new(count.clone()));
@@ -154,20 +156,20 @@ mod model {
             };
             let mut got = Vec::new();
             mailbox.take(&mut got);
-            let sleeps = mailbox.fall_asleep();
+            let sleeps = mailbox.prepare_to_sleep();
             sender.join().expect("no panic");
             if got.is_empty() && sleeps {
                 assert_eq!(count.0.load(Ordering::SeqCst), 1);
             }
-            mailbox.wake_up();
+            mailbox.mark_awake();
             mailbox.take(&mut got);
             assert_eq!(got, [1]);
         });
     }
 
-    /// Two who leave messages in the same two mailboxes come in one order in both.
+    /// The messages of two concurrent senders have the same order in both mailboxes.
     #[test]
-    fn what_is_left_in_several_mailboxes_has_one_order() {
+    fn post_all_gives_the_same_order_in_all_mailboxes() {
         loom::model(|| {
             let mailbox = || Mailbox::new(Arc::new(Count(AtomicUsize::new(0))));
             let mailboxes = Arc::new([mailbox(), mailbox()]);

@@ -1,53 +1,54 @@
-//! Shards and how several cores share them.
+//! Shards, and the primitives with which workers share them.
 //!
-//! A shard is a piece of the keyspace behind one lock. A core that has read a command locks the
-//! shards its keys live in, runs it to completion and unlocks. Four pieces make that up:
+//! A shard is a part of the keyspace that is protected by one latch. A worker latches the shards of
+//! a command's keys, runs the command and releases them. The main types are:
 //!
-//! - [`Shards`]: the shards with their locks. Locks are *tried*, with a short spin. A core that
-//!   does not get one puts the connection aside and is told ([`Release`]) when to try again; it
-//!   never sleeps in a lock. Since nobody waits while holding, there is no deadlock whatever the
-//!   order in which a batch takes its locks.
-//! - [`Gate`]: the exclusive mode, reached when every other core has passed the end of its batch.
-//!   It holds all shards at once and costs the others one store and one load a batch.
-//! - [`Mailbox`]: how a core is told something, woken only if it sleeps.
-//! - [`Ticket`]: who answers a client that waits, when several cores want to.
+//! - [`Shards`]: the shards and their latches. A worker only *tries* to take a latch, with a short
+//!   spin. If that fails, it parks the connection and is woken ([`WakeSet`]) when it should retry.
+//!   No worker waits while it holds a latch, so latches cannot deadlock, in whatever order they are
+//!   taken.
+//! - [`Barrier`]: exclusive access to all shards, granted once all other batches have ended. It
+//!   costs the other workers one store and one load per batch.
+//! - [`Mailbox`]: a worker's message queue. A sender wakes the worker only if it is asleep.
+//! - [`Ticket`]: decides which worker replies to a blocked client when several race to do so.
 //!
-//! With one thread, locks and the gate cost a predicted branch.
+//! With one worker, latches and the barrier cost one predictable branch.
 //!
-//! Shard locks are granted only inside a batch ([`Held`]). A script that cannot lock another shard
-//! rolls back and retries (`dispatch::unit`).
+//! Latches are granted only inside a batch ([`HeldLatches`]). A script that cannot latch another
+//! shard rolls back and retries (`dispatch::restartable`).
 //!
-//! This module knows nothing of keys or clients: the data of a shard is a type parameter.
+//! This module knows nothing about keys or clients: the data of a shard is a type parameter.
 
-mod gate;
+mod atomic_slot_set;
+mod barrier;
 mod held;
-mod line;
-mod lock;
+mod latch;
 mod mailbox;
-mod slot_marks;
+mod starvation_guard;
 mod sync;
 mod ticket;
 
-pub use gate::{Gate, relax};
-pub use held::{Held, Release, ShardSet, Shards};
-pub use line::Line;
+pub use atomic_slot_set::AtomicSlotSet;
+pub use barrier::{Barrier, spin_wait};
+pub use held::{HeldLatches, ShardSet, Shards, WakeSet};
 pub use mailbox::{Mailbox, Wake};
-pub use slot_marks::SlotMarks;
-pub use ticket::{EndWait, Ticket};
+pub use starvation_guard::StarvationGuard;
+pub use ticket::{CancelOutcome, Ticket};
 
-/// Hash slots of a cluster. A key's slot is the CRC16 of its hash tag modulo this.
+/// Number of cluster hash slots. A key's slot is the CRC16 of its hash tag modulo this number.
 pub const SLOTS: usize = 16384;
 
-/// The most shards a process has; a [`ShardSet`] is a bitmap of them.
+/// Maximum number of shards, and so the size of the [`ShardSet`] bitmap.
 pub const SHARDS_MAX: usize = 1024;
 
-/// How many shards a process with `threads` event loops has.
+/// Returns the number of shards for `threads` workers.
 ///
-/// A window of commands holds several shards at once, so there must be many more than all cores'
-/// windows together hold. A core alone has nobody to meet.
+/// A window latches several shards at once, so there must be far more shards than all workers'
+/// windows hold together. A single worker has no contention and needs only a few.
 pub fn shard_count(threads: usize) -> usize {
     if threads == 1 { 16 } else { (threads * 512).next_power_of_two().min(SHARDS_MAX) }
 }
 
-/// Seats at the gate that an event loop has: its own, and one for each long step that may be under way beside it.
-pub const SEATS_PER_CORE: usize = 9;
+/// Number of executor IDs per worker: one for its event loop, and one for each transaction that can
+/// be suspended.
+pub const EXECUTORS_PER_WORKER: usize = 9;

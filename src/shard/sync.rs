@@ -1,4 +1,4 @@
-//! The primitives that loom replaces when it model-checks this module.
+//! Synchronization primitives, which loom replaces when it model-checks this module.
 
 #[cfg(loom)]
 pub(super) use loom::{
@@ -16,11 +16,11 @@ pub(super) use std::{
 #[cfg(not(loom))]
 pub(super) use parking_lot::Mutex;
 
-/// Runs `f` with the mutex held, whichever of the two mutexes this build has.
+/// Runs `f` with the mutex locked. Hides the difference between the loom and `parking_lot` mutexes.
 pub(super) fn with_lock<T, R>(mutex: &Mutex<T>, f: impl FnOnce(&mut T) -> R) -> R {
     #[cfg(loom)]
     {
-        f(&mut mutex.lock().expect("no panic under the lock"))
+        f(&mut mutex.lock().expect("the mutex is not poisoned"))
     }
     #[cfg(not(loom))]
     {

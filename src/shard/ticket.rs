@@ -1,33 +1,36 @@
-//! Who ends a client's wait: the core that serves it, or its own.
+//! Decides the race to unblock a client: between a worker that serves it and the client's own
+//! worker.
 
 use super::sync::{AtomicU32, Ordering};
 
 const WAITING: u32 = 0;
-/// A core runs the client's command, and may find that the client has to go on waiting.
-const HELD: u32 = 1;
-/// So, and the client's own core wants the wait to end if it does find that.
-const LAPSING: u32 = 2;
-const OVER: u32 = 3;
+/// A worker is running the client's command, which may block again.
+const CLAIMED: u32 = 1;
+/// Like `CLAIMED`, but the client's own worker wants the wait to end if the command blocks again.
+const CANCEL_REQUESTED: u32 = 2;
+const ENDED: u32 = 3;
 
-/// What became of the wish to end a wait.
+/// The result of [`Ticket::cancel`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EndWait {
-    /// It is over, and nobody else answers the client.
-    Now,
-    /// Somebody tries to serve the client at this moment, and tells its core how that went.
-    AfterTry,
-    /// It was over already.
-    Before,
+pub enum CancelOutcome {
+    /// The wait has ended, and the caller must reply to the client.
+    Cancelled,
+    /// A worker is trying to serve the client, and will report the outcome to the client's worker.
+    Deferred,
+    /// The wait had already ended.
+    AlreadyEnded,
 }
 
-/// One wait of one client. Whatever it waits for, it is answered once: by whoever serves it, or by its own core, which
-/// knows the time, the connection and CLIENT UNBLOCK.
+/// The state of one wait of a blocked client. It guarantees exactly one reply, either from the
+/// worker that serves the client or from the client's own worker, which handles timeouts,
+/// disconnects and `CLIENT UNBLOCK`.
 ///
-/// Only one core at a time may [`Ticket::hold`] a ticket; the locks of what the client waits for see to that.
+/// Only one worker at a time may call [`Ticket::try_claim`]. The latches of the awaited keys ensure
+/// that.
 #[derive(Debug)]
 pub struct Ticket {
     state: AtomicU32,
-    /// Higher than those of the waits that began before.
+    /// A sequence number, higher than those of all earlier waits.
     pub number: u64,
 }
 
@@ -36,45 +39,45 @@ impl Ticket {
         Self { state: AtomicU32::new(WAITING), number }
     }
 
-    /// Begins a try to serve the client. `false`: it waits no more.
-    pub fn hold(&self) -> bool {
-        self.swap(WAITING, HELD)
+    /// Starts an attempt to serve the client. Returns `false` if the client is no longer waiting.
+    pub fn try_claim(&self) -> bool {
+        self.transition(WAITING, CLAIMED)
     }
 
-    /// The try was in vain. `false`: the client's core wanted the wait to end meanwhile, so it is over, and that core
-    /// has to be told.
-    pub fn put_back(&self) -> bool {
-        let goes_on = self.swap(HELD, WAITING);
-        if !goes_on {
-            self.settle();
+    /// Ends an attempt that did not serve the client. Returns `false` if the wait was cancelled in
+    /// the meantime; it has then ended, and the caller must notify the client's worker.
+    pub fn unclaim(&self) -> bool {
+        let is_waiting = self.transition(CLAIMED, WAITING);
+        if !is_waiting {
+            self.complete();
         }
-        goes_on
+        is_waiting
     }
 
-    /// The try served the client.
-    pub fn settle(&self) {
-        self.state.swap(OVER, Ordering::AcqRel);
+    /// Ends an attempt that served the client.
+    pub fn complete(&self) {
+        self.state.swap(ENDED, Ordering::AcqRel);
     }
 
-    /// Ends the wait, on behalf of the client's own core.
-    pub fn end(&self) -> EndWait {
+    /// Cancels the wait. Called by the client's own worker.
+    pub fn cancel(&self) -> CancelOutcome {
         let next = |state| match state {
-            WAITING => Some(OVER),
-            HELD => Some(LAPSING),
+            WAITING => Some(ENDED),
+            CLAIMED => Some(CANCEL_REQUESTED),
             _ => None,
         };
         match self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, next) {
-            Ok(WAITING) => EndWait::Now,
-            Ok(_) | Err(LAPSING) => EndWait::AfterTry,
-            Err(_) => EndWait::Before,
+            Ok(WAITING) => CancelOutcome::Cancelled,
+            Ok(_) | Err(CANCEL_REQUESTED) => CancelOutcome::Deferred,
+            Err(_) => CancelOutcome::AlreadyEnded,
         }
     }
 
-    pub fn is_over(&self) -> bool {
-        self.state.load(Ordering::Acquire) == OVER
+    pub fn has_ended(&self) -> bool {
+        self.state.load(Ordering::Acquire) == ENDED
     }
 
-    fn swap(&self, from: u32, to: u32) -> bool {
+    fn transition(&self, from: u32, to: u32) -> bool {
         self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 }
@@ -84,44 +87,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_comes_first_answers() {
+    fn first_to_end_the_wait_wins() {
         let ticket = Ticket::new(1);
-        assert!(ticket.hold());
-        ticket.settle();
-        assert_eq!(ticket.end(), EndWait::Before);
-        assert!(!ticket.hold());
+        assert!(ticket.try_claim());
+        ticket.complete();
+        assert_eq!(ticket.cancel(), CancelOutcome::AlreadyEnded);
+        assert!(!ticket.try_claim());
 
         let ticket = Ticket::new(2);
-        assert_eq!(ticket.end(), EndWait::Now);
-        assert!(ticket.is_over() && !ticket.hold());
-        assert_eq!(ticket.end(), EndWait::Before);
+        assert_eq!(ticket.cancel(), CancelOutcome::Cancelled);
+        assert!(ticket.has_ended() && !ticket.try_claim());
+        assert_eq!(ticket.cancel(), CancelOutcome::AlreadyEnded);
     }
 
     #[test]
-    fn a_try_in_vain_leaves_the_wait_as_it_was() {
+    fn failed_attempt_keeps_the_client_waiting() {
         let ticket = Ticket::new(1);
         for _ in 0..2 {
-            assert!(ticket.hold());
-            assert!(!ticket.is_over());
-            assert!(ticket.put_back());
+            assert!(ticket.try_claim());
+            assert!(!ticket.has_ended());
+            assert!(ticket.unclaim());
         }
-        assert_eq!(ticket.end(), EndWait::Now);
+        assert_eq!(ticket.cancel(), CancelOutcome::Cancelled);
     }
 
-    /// A time-out that came during a try was once forgotten, and the client waited for ever.
+    /// Regression test: a timeout during an attempt was lost, and the client blocked forever.
     #[test]
-    fn an_end_that_comes_during_a_try_is_not_lost() {
+    fn cancellation_during_an_attempt_is_not_lost() {
         let ticket = Ticket::new(1);
-        assert!(ticket.hold());
-        assert_eq!([ticket.end(), ticket.end()], [EndWait::AfterTry; 2]);
-        assert!(!ticket.put_back(), "the client's core is to be told");
-        assert!(ticket.is_over() && !ticket.hold(), "and nobody else serves it");
+        assert!(ticket.try_claim());
+        assert_eq!([ticket.cancel(), ticket.cancel()], [CancelOutcome::Deferred; 2]);
+        assert!(!ticket.unclaim(), "the client's worker must be notified");
+        assert!(ticket.has_ended() && !ticket.try_claim(), "no other worker can serve the client");
 
         let ticket = Ticket::new(2);
-        assert!(ticket.hold());
-        assert_eq!(ticket.end(), EndWait::AfterTry);
-        ticket.settle();
-        assert_eq!(ticket.end(), EndWait::Before);
+        assert!(ticket.try_claim());
+        assert_eq!(ticket.cancel(), CancelOutcome::Deferred);
+        ticket.complete();
+        assert_eq!(ticket.cancel(), CancelOutcome::AlreadyEnded);
     }
 }
 
@@ -131,36 +134,38 @@ mod model {
 
     use super::*;
 
-    /// However two writers, of whom `serving` succeed, and the client's core meet: the client is answered once, or still
-    /// waits if nobody served it and nobody wanted an end.
+    /// Checks all interleavings of two writers and the client's worker. `serving` says which
+    /// writers succeed, and `ends` whether the wait is cancelled. The client gets exactly one
+    /// reply, or keeps waiting if it was neither served nor cancelled.
     fn check(serving: [bool; 2], ends: bool) {
         loom::model(move || {
             let ticket = Arc::new(Ticket::new(1));
             let writers = {
                 let ticket = ticket.clone();
-                // One after the other, as the locks have it.
+                // The latches serialize the writers.
                 loom::thread::spawn(move || {
-                    let answer = |&serves: &bool| match ticket.hold() {
+                    let answer = |&serves: &bool| match ticket.try_claim() {
                         false => false,
                         true if serves => {
-                            ticket.settle();
+                            ticket.complete();
                             true
                         }
-                        // The client's core is told, and answers.
-                        true => !ticket.put_back(),
+                        // The client's worker is notified and replies.
+                        true => !ticket.unclaim(),
                     };
                     serving.iter().filter(|serves| answer(serves)).count()
                 })
             };
-            let end = if ends { ticket.end() } else { EndWait::Before };
-            let answers = writers.join().expect("no panic") + usize::from(end == EndWait::Now);
+            let end = if ends { ticket.cancel() } else { CancelOutcome::AlreadyEnded };
+            let answers =
+                writers.join().expect("no panic") + usize::from(end == CancelOutcome::Cancelled);
             assert_eq!(answers, usize::from(ends || serving.contains(&true)));
-            assert_eq!(ticket.is_over(), answers == 1);
+            assert_eq!(ticket.has_ended(), answers == 1);
         });
     }
 
     #[test]
-    fn every_wait_is_answered_once() {
+    fn every_wait_gets_exactly_one_reply() {
         for serving in [[false, false], [false, true], [true, false], [true, true]] {
             check(serving, true);
             check(serving, false);

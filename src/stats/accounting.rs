@@ -1,39 +1,39 @@
-//! How much memory the process holds, and how much of it counts towards `maxmemory`.
+//! Tracks the memory that the process uses, and how much of it counts towards `maxmemory`.
 //!
-//! The allocator counts the bytes that each thread has allocated and freed. Event loops publish
-//! the difference between commands, so the scratch memory of a command is never seen. One thread's
-//! balance may be negative: it frees what another thread allocated. The share of all other threads
-//! is derived from the allocator's statistics. See `docs/internals/eviction.md`.
+//! The allocator counts the bytes that each thread has allocated and freed. Workers publish the
+//! difference, their *balance*, between commands, so a command's scratch memory is never visible. A
+//! balance can be negative if the thread frees memory that another thread allocated. The usage of
+//! all other threads is derived from the allocator's statistics. See `docs/internals/eviction.md`.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use super::memory::MemoryUse;
+use super::memory::MemoryUsage;
 use crate::sys::allocator::{self, ThreadCounters, thread_balance};
 use crate::sys::lazy_free::PendingFrees;
 use crate::sys::temporary::{self, ThreadRole};
-use crate::sys::{Temporary, large_calls, steady_ms};
+use crate::sys::{TemporaryMemory, large_allocs, monotonic_ms};
 
-/// A sum that differs from the allocator's statistics by more than this is corrected.
-const DRIFT_MAX: i64 = 1 << 20;
+/// The total is corrected if it differs from the allocator's statistics by more than this.
+const DRIFT_BYTES_MAX: i64 = 1 << 20;
 
-/// A reading of the allocator's statistics is reused for this long: it takes 60 µs.
-const READING_MS: u64 = 100;
+/// How long a reading of the allocator's statistics is cached. A reading takes 60 µs.
+const READING_CACHE_MS: u64 = 100;
 
 /// The published balance of one thread. Only that thread writes it.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub struct Share {
+pub struct ThreadShare {
     used: AtomicI64,
-    /// Without temporary memory.
+    /// `used` without temporary memory.
     counted: AtomicI64,
     counters: OnceLock<ThreadCounters>,
 }
 
-impl Share {
-    /// Publishes what the calling thread holds now.
+impl ThreadShare {
+    /// Publishes the current balance of the calling thread.
     #[inline]
     pub fn publish(&self) {
         if temporary::role() != ThreadRole::Publishing {
@@ -49,33 +49,33 @@ impl Share {
         self.counters.get_or_init(ThreadCounters::current);
     }
 
-    /// The bytes that the thread has freed since it last published.
+    /// Returns the net bytes that the thread has freed since it last published.
     pub fn freed_since_published(&self) -> u64 {
         let live = self.counters.get().map_or(0, |counters| balance(counters.read()));
         (self.used.load(Ordering::Relaxed) - live).max(0) as u64
     }
 }
 
-/// See the module documentation.
+/// Process-wide memory accounting. See the module documentation.
 #[derive(Debug)]
-pub struct Accounting {
-    shares: Box<[Share]>,
-    /// What untracked threads hold.
+pub struct MemoryAccounting {
+    shares: Box<[ThreadShare]>,
+    /// Bytes held by untracked threads.
     untracked: AtomicI64,
     scratch: Mutex<ScratchThreads>,
     /// When `untracked` was last corrected, and [`temporary::untracked_releases`] at that time.
     corrected_ms: AtomicU64,
     corrected_releases: AtomicU64,
-    /// The last reading, and when it was taken.
-    reading: Mutex<(u64, MemoryUse)>,
-    /// Memory that is being freed and is still counted.
+    /// The time and value of the last reading.
+    reading: Mutex<(u64, MemoryUsage)>,
+    /// Frees that are in progress, whose memory is still counted.
     pub frees: Arc<PendingFrees>,
 }
 
 #[derive(Debug, Default)]
 struct ScratchThreads {
     running: Vec<Arc<ScratchCounters>>,
-    /// The balances of those that have finished. They count once their [`Temporary`] is dropped.
+    /// The balances of finished threads. They count once their [`TemporaryMemory`] is dropped.
     finished: i64,
 }
 
@@ -96,13 +96,13 @@ impl ScratchCounters {
 #[derive(Debug)]
 #[must_use = "the thread is a scratch thread until this is dropped"]
 pub struct ScratchThread<'a> {
-    accounting: &'a Accounting,
+    accounting: &'a MemoryAccounting,
     counters: Arc<ScratchCounters>,
-    left: &'a Temporary,
+    remainder: &'a TemporaryMemory,
 }
 
 impl ScratchThread<'_> {
-    /// Runs `work` as on an untracked thread: for code that passes buffers to such threads.
+    /// Runs `work` as if on an untracked thread. For code that passes buffers to such threads.
     pub fn untracked<R>(&self, work: impl FnOnce() -> R) -> R {
         let before = thread_balance();
         let result = work();
@@ -118,15 +118,15 @@ impl Drop for ScratchThread<'_> {
         threads.running.retain(|other| !Arc::ptr_eq(other, &self.counters));
         let balance = self.counters.balance();
         threads.finished += balance;
-        self.left.adopt(balance);
+        self.remainder.adopt(balance);
     }
 }
 
-impl Accounting {
-    /// For so many publishing threads. The calling thread has the first share.
+impl MemoryAccounting {
+    /// Creates the accounting for `threads` publishing threads. The calling thread has share 0.
     pub fn new(threads: usize) -> Self {
         let this = Self {
-            shares: (0..threads).map(|_| Share::default()).collect(),
+            shares: (0..threads).map(|_| ThreadShare::default()).collect(),
             untracked: AtomicI64::new(0),
             scratch: Mutex::default(),
             corrected_ms: AtomicU64::new(0),
@@ -139,26 +139,26 @@ impl Accounting {
         this
     }
 
-    /// What is in use now, with what the allocator and the kernel reported in the last 100 ms.
-    pub fn memory(&self) -> MemoryUse {
+    /// Returns the current usage, with allocator and kernel statistics that are at most 100 ms old.
+    pub fn memory(&self) -> MemoryUsage {
         let mut reading = self.reading.lock();
-        let now_ms = steady_ms();
-        if now_ms >= reading.0 + READING_MS {
+        let now_ms = monotonic_ms();
+        if now_ms >= reading.0 + READING_CACHE_MS {
             self.correct_with(|| {
-                *reading = (now_ms, MemoryUse::read());
+                *reading = (now_ms, MemoryUsage::read());
                 reading.1.allocated
             });
         }
-        MemoryUse { allocated: self.used(), ..reading.1 }
+        MemoryUsage { allocated: self.used(), ..reading.1 }
     }
 
-    /// The share of a thread.
+    /// Returns the share of a publishing thread.
     #[inline]
-    pub fn share(&self, thread: usize) -> &Share {
+    pub fn share(&self, thread: usize) -> &ThreadShare {
         &self.shares[thread]
     }
 
-    /// Bytes in use.
+    /// Returns the bytes in use.
     pub fn used(&self) -> u64 {
         let threads = self.scratch.lock();
         let scratch: i64 = threads.running.iter().map(|thread| thread.balance()).sum();
@@ -166,7 +166,7 @@ impl Accounting {
         (shares + scratch + threads.finished + self.untracked.load(Ordering::Relaxed)).max(0) as u64
     }
 
-    /// Bytes in use, without temporary memory.
+    /// Returns the bytes that count towards `maxmemory`, which excludes temporary memory.
     #[inline]
     pub fn counted(&self) -> u64 {
         let shares: i64 = self.shares.iter().map(|it| it.counted.load(Ordering::Acquire)).sum();
@@ -174,20 +174,21 @@ impl Accounting {
         (shares + others).max(0) as u64
     }
 
-    /// Makes the calling thread, which is untracked, a scratch thread. What it leaves allocated
-    /// goes to `left`, and counts once that is dropped.
-    pub fn scratch_thread<'a>(&'a self, left: &'a Temporary) -> ScratchThread<'a> {
+    /// Turns the calling thread, which must be untracked, into a scratch thread. Memory that it
+    /// leaves allocated is added to `remainder`, and counts once that is dropped.
+    pub fn scratch_thread<'a>(&'a self, remainder: &'a TemporaryMemory) -> ScratchThread<'a> {
         let before = temporary::set_role(ThreadRole::Scratch);
         debug_assert_eq!(before, ThreadRole::Untracked);
         let counters = ThreadCounters::current();
         let counters = Arc::new(ScratchCounters { counters, base: thread_balance().into() });
         self.scratch.lock().running.push(counters.clone());
-        ScratchThread { accounting: self, counters, left }
+        ScratchThread { accounting: self, counters, remainder }
     }
 
-    /// Runs `work`, which frees memory, on any thread. No key is evicted until that is accounted.
-    pub fn count<R>(&self, work: impl FnOnce() -> R) -> R {
-        let _freeing = self.frees.begin();
+    /// Runs `work`, which frees memory, on any thread. Eviction waits until the free is accounted
+    /// for.
+    pub fn account_free<R>(&self, work: impl FnOnce() -> R) -> R {
+        let _freeing = self.frees.start();
         let before = thread_balance();
         let result = work();
         match temporary::role() {
@@ -196,8 +197,8 @@ impl Accounting {
             }
             ThreadRole::Publishing => {
                 let counters = ThreadCounters::current();
-                let is_own = |share: &&Share| share.counters.get() == Some(&counters);
-                self.shares.iter().filter(is_own).for_each(Share::publish);
+                let is_own = |share: &&ThreadShare| share.counters.get() == Some(&counters);
+                self.shares.iter().filter(is_own).for_each(ThreadShare::publish);
             }
             ThreadRole::Scratch => {}
         }
@@ -209,10 +210,10 @@ impl Accounting {
         self.correct_with(|| allocator::usage()[0]);
     }
 
-    /// As [`Accounting::correct`], unless that was done within `age_ms` and no untracked thread is
-    /// known to have freed memory since.
+    /// Like [`MemoryAccounting::correct`], but skipped if the last correction is less than `age_ms`
+    /// old and no untracked thread is known to have freed memory since.
     pub fn correct_if_older(&self, age_ms: u64) {
-        if steady_ms() >= self.corrected_ms.load(Ordering::Acquire) + age_ms
+        if monotonic_ms() >= self.corrected_ms.load(Ordering::Acquire) + age_ms
             || temporary::untracked_releases() != self.corrected_releases.load(Ordering::Acquire)
         {
             self.correct();
@@ -230,21 +231,21 @@ impl Accounting {
             let scratch = threads.running.iter();
             let scratch = scratch.map(|it| (&it.counters, it.base.load(Ordering::Relaxed)));
             shares.chain(scratch).fold((0, 0), |(allocated, freed), (counters, base)| {
-                let [more, less] = counters.read();
-                (allocated + more as i64 - base, freed + less as i64)
+                let [thread_allocated, thread_freed] = counters.read();
+                (allocated + thread_allocated as i64 - base, freed + thread_freed as i64)
             })
         };
         let before = tracked();
-        let (allocated, in_progress) = large_calls::during(read_allocated);
+        let (allocated, in_progress) = large_allocs::in_progress_during(read_allocated);
         let after = tracked();
         // The threads keep running, so their balance at the time of the reading is only bounded.
         let rest = allocated as i64 - threads.finished - self.untracked.load(Ordering::Relaxed);
-        let (least, most) = (before.0 - after.1, after.0 - before.1 + in_progress as i64);
-        let drift = 0.max(rest - most).min(rest - least);
-        if drift.abs() > DRIFT_MAX {
+        let (min, max) = (before.0 - after.1, after.0 - before.1 + in_progress as i64);
+        let drift = 0.max(rest - max).min(rest - min);
+        if drift.abs() > DRIFT_BYTES_MAX {
             self.untracked.fetch_add(drift, Ordering::Relaxed);
         }
-        self.corrected_ms.store(steady_ms(), Ordering::Release);
+        self.corrected_ms.store(monotonic_ms(), Ordering::Release);
         self.corrected_releases.store(releases, Ordering::Release);
     }
 }
@@ -253,22 +254,22 @@ fn balance([allocated, freed]: [u64; 2]) -> i64 {
     allocated.wrapping_sub(freed) as i64
 }
 
-/// For how long more memory was in use than `maxmemory` allows.
+/// Measures the time during which memory usage exceeds `maxmemory`.
 #[derive(Debug, Default)]
-pub struct Overrun {
-    /// Unix milliseconds; 0 while it is not.
+pub struct OverLimitTimer {
+    /// Start of the current period in Unix milliseconds, or 0 while usage is within the limit.
     since_ms: AtomicU64,
     total_ms: AtomicU64,
 }
 
-impl Overrun {
-    /// Notes whether too much is in use now.
-    pub fn note(&self, is_over: bool, now_ms: u64) {
+impl OverLimitTimer {
+    /// Records whether usage currently exceeds the limit.
+    pub fn update(&self, is_over: bool, now_ms: u64) {
         let since = self.since_ms.load(Ordering::Relaxed);
         if is_over && since == 0 {
             self.since_ms.store(now_ms, Ordering::Relaxed);
         } else if !is_over && since != 0 {
-            // Of the cores that notice, one counts.
+            // If several workers get here, only one adds the period.
             let since = self.since_ms.swap(0, Ordering::Relaxed);
             if since != 0 {
                 self.total_ms.fetch_add(now_ms.saturating_sub(since), Ordering::Relaxed);
@@ -276,13 +277,13 @@ impl Overrun {
         }
     }
 
-    /// CONFIG RESETSTAT: what still is so counts from when it is noticed next.
+    /// Resets the timer for `CONFIG RESETSTAT`. A current period restarts at the next update.
     pub fn reset(&self) {
         self.since_ms.store(0, Ordering::Relaxed);
         self.total_ms.store(0, Ordering::Relaxed);
     }
 
-    /// For how long it is so now.
+    /// Returns the length of the current period over the limit, or 0.
     pub fn current_ms(&self, now_ms: u64) -> u64 {
         match self.since_ms.load(Ordering::Relaxed) {
             0 => 0,
@@ -290,7 +291,7 @@ impl Overrun {
         }
     }
 
-    /// For how long it was so since the start, or the last reset.
+    /// Returns the total time over the limit since startup or the last reset.
     pub fn total_ms(&self, now_ms: u64) -> u64 {
         self.total_ms.load(Ordering::Relaxed) + self.current_ms(now_ms)
     }
@@ -301,33 +302,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_above_the_ceiling_is_counted_once() {
-        let overrun = Overrun::default();
-        overrun.note(true, 1000);
-        overrun.note(true, 1500);
+    fn time_over_maxmemory_is_counted_once() {
+        let overrun = OverLimitTimer::default();
+        overrun.update(true, 1000);
+        overrun.update(true, 1500);
         assert_eq!((overrun.current_ms(2000), overrun.total_ms(2000)), (1000, 1000));
-        overrun.note(false, 2500);
-        overrun.note(false, 3000);
+        overrun.update(false, 2500);
+        overrun.update(false, 3000);
         assert_eq!((overrun.current_ms(9000), overrun.total_ms(9000)), (0, 1500));
-        overrun.note(true, 9000);
+        overrun.update(true, 9000);
         overrun.reset();
         assert_eq!((overrun.current_ms(9500), overrun.total_ms(9500)), (0, 0));
-        overrun.note(true, 9600);
+        overrun.update(true, 9600);
         assert_eq!((overrun.current_ms(9700), overrun.total_ms(9700)), (100, 100));
     }
 
-    /// Keys were evicted for the parts of the log that the thread of replication had freed.
+    /// Regression test: keys were evicted for log chunks that the replication thread had already
+    /// freed.
     #[test]
     #[cfg(feature = "jemalloc")]
-    #[expect(unsafe_code, reason = "unit tests have another allocator than the one that counts")]
-    fn what_a_thread_frees_is_counted_once_and_at_once() {
+    #[expect(unsafe_code, reason = "unit tests do not use jemalloc as the global allocator")]
+    fn frees_are_accounted_immediately_and_only_once() {
         use std::alloc::{GlobalAlloc, Layout};
         use std::sync::atomic::AtomicPtr;
 
         use crate::sys::Allocator;
         let layout = Layout::new::<[u8; 8 << 20]>();
         for has_share in [false, true] {
-            let accounting = Accounting::new(1);
+            let accounting = MemoryAccounting::new(1);
             let before = accounting.used();
             // SAFETY: the size is not zero.
             let block = AtomicPtr::new(unsafe { Allocator.alloc(layout) });
@@ -335,7 +337,7 @@ mod tests {
             assert!(accounting.used() >= before + (8 << 20));
             // SAFETY: allocated above with this layout.
             let dealloc = || unsafe { Allocator.dealloc(block.into_inner(), layout) };
-            let free = || accounting.count(dealloc);
+            let free = || accounting.account_free(dealloc);
             match has_share {
                 true => free(),
                 false => std::thread::scope(|scope| drop(scope.spawn(free))),
@@ -346,8 +348,8 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_never_published_is_made_up_for() {
-        let accounting = Accounting::new(2);
+    fn correction_covers_untracked_threads() {
+        let accounting = MemoryAccounting::new(2);
         accounting.correct_with(|| 100 << 20);
         accounting.share(0).publish();
         let used = accounting.used();

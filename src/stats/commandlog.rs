@@ -1,4 +1,4 @@
-//! The logs of noteworthy commands: slow ones, large requests, large replies.
+//! The logs behind `COMMANDLOG` and `SLOWLOG`: slow commands, large requests and large replies.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,22 +8,22 @@ use parking_lot::Mutex;
 use crate::config::Config;
 use crate::protocol::Args;
 
-/// Which log.
+/// Selects one of the command logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogKind {
-    /// Commands that took long; the value is in microseconds.
+pub enum CommandLogKind {
+    /// Slow commands. The value is in microseconds.
     Slow,
-    /// Commands with many bytes of arguments.
+    /// Commands with large arguments. The value is in bytes.
     LargeRequest,
-    /// Commands with a reply of many bytes.
+    /// Commands with a large reply. The value is in bytes.
     LargeReply,
 }
 
-/// A command worth remembering.
+/// A logged command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogEntry {
+pub struct CommandLogEntry {
     pub id: u64,
-    /// Unix seconds at which it ran.
+    /// Execution time as a Unix timestamp in seconds.
     pub time: u64,
     /// Microseconds or bytes, depending on the log.
     pub value: u64,
@@ -34,7 +34,7 @@ pub struct LogEntry {
 
 #[derive(Debug, Default)]
 struct Log {
-    entries: Mutex<VecDeque<LogEntry>>,
+    entries: Mutex<VecDeque<CommandLogEntry>>,
     next_id: AtomicU64,
 }
 
@@ -43,29 +43,30 @@ struct Log {
 pub struct CommandLog([Log; 3]);
 
 impl CommandLog {
-    /// The threshold of a log: a value at or above it is logged; negative for none.
+    /// Returns the threshold at or above which a command is logged. A negative value disables the
+    /// log.
     #[inline]
-    pub fn threshold(config: &Config, kind: LogKind) -> i64 {
+    pub fn threshold(config: &Config, kind: CommandLogKind) -> i64 {
         match kind {
-            LogKind::Slow => config.commandlog_execution_slower_than.get(),
-            LogKind::LargeRequest => config.commandlog_request_larger_than.get(),
-            LogKind::LargeReply => config.commandlog_reply_larger_than.get(),
+            CommandLogKind::Slow => config.commandlog_execution_slower_than.get(),
+            CommandLogKind::LargeRequest => config.commandlog_request_larger_than.get(),
+            CommandLogKind::LargeReply => config.commandlog_reply_larger_than.get(),
         }
     }
 
-    fn len_max(config: &Config, kind: LogKind) -> usize {
+    fn len_max(config: &Config, kind: CommandLogKind) -> usize {
         match kind {
-            LogKind::Slow => config.commandlog_slow_execution_max_len.get_usize(),
-            LogKind::LargeRequest => config.commandlog_large_request_max_len.get_usize(),
-            LogKind::LargeReply => config.commandlog_large_reply_max_len.get_usize(),
+            CommandLogKind::Slow => config.commandlog_slow_execution_max_len.get_usize(),
+            CommandLogKind::LargeRequest => config.commandlog_large_request_max_len.get_usize(),
+            CommandLogKind::LargeReply => config.commandlog_large_reply_max_len.get_usize(),
         }
     }
 
-    /// Adds an entry in front, and drops what is over the log's length.
-    pub fn add(&self, config: &Config, kind: LogKind, mut entry: LogEntry) {
+    /// Adds an entry and drops the oldest ones beyond the maximum length.
+    pub fn add(&self, config: &Config, kind: CommandLogKind, mut entry: CommandLogEntry) {
         let len_max = Self::len_max(config, kind);
         if len_max == 0 {
-            // Not even an id is used up.
+            // A disabled log does not consume IDs.
             return;
         }
         let log = &self.0[kind as usize];
@@ -75,23 +76,23 @@ impl CommandLog {
         entries.truncate(len_max);
     }
 
-    /// The newest `count` entries.
-    pub fn newest(&self, kind: LogKind, count: usize) -> Vec<LogEntry> {
+    /// Returns the newest `count` entries.
+    pub fn newest(&self, kind: CommandLogKind, count: usize) -> Vec<CommandLogEntry> {
         self.0[kind as usize].entries.lock().iter().take(count).cloned().collect()
     }
 
-    pub fn len(&self, kind: LogKind) -> usize {
+    pub fn len(&self, kind: CommandLogKind) -> usize {
         self.0[kind as usize].entries.lock().len()
     }
 
-    pub fn reset(&self, kind: LogKind) {
+    pub fn reset(&self, kind: CommandLogKind) {
         self.0[kind as usize].entries.lock().clear();
     }
 }
 
-/// The arguments as a log keeps them: not too many, and not too long. `redacted` tells which are
-/// secrets.
-pub(super) fn shorten(
+/// Copies the arguments for a log entry, limiting their number and length. `redacted` returns
+/// `true` for the index of a secret.
+pub(super) fn truncate_args(
     config: &Config,
     args: &Args<'_>,
     redacted: impl Fn(usize) -> bool,
@@ -99,7 +100,7 @@ pub(super) fn shorten(
     let args_max = config.slowlog_entry_max_argc.get_usize();
     let arg_bytes_max = config.slowlog_entry_max_string_len.get_usize();
     let kept = if args.len() > args_max { args_max - 1 } else { args.len() };
-    let mut short: Vec<Vec<u8>> = (0..kept)
+    let mut truncated: Vec<Vec<u8>> = (0..kept)
         .map(|index| match args.at(index) {
             _ if redacted(index) => b"(redacted)".to_vec(),
             arg if arg.len() > arg_bytes_max => {
@@ -110,9 +111,9 @@ pub(super) fn shorten(
         })
         .collect();
     if kept < args.len() {
-        short.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
+        truncated.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
     }
-    short
+    truncated
 }
 
 #[cfg(test)]
@@ -120,44 +121,44 @@ mod tests {
     use super::*;
     use crate::protocol::OwnedArgs;
 
-    fn entry(value: u64) -> LogEntry {
-        LogEntry { id: 0, time: 0, value, args: vec![], addr: String::new(), name: vec![] }
+    fn entry(value: u64) -> CommandLogEntry {
+        CommandLogEntry { id: 0, time: 0, value, args: vec![], addr: String::new(), name: vec![] }
     }
 
     #[test]
-    fn the_newest_come_first_and_the_oldest_go() {
+    fn newest_entries_come_first_and_oldest_are_dropped() {
         let (config, log) = (Config::default(), CommandLog::default());
         config.commandlog_slow_execution_max_len.store(2);
         for value in 0..3 {
-            log.add(&config, LogKind::Slow, entry(value));
+            log.add(&config, CommandLogKind::Slow, entry(value));
         }
-        let ids: Vec<u64> = log.newest(LogKind::Slow, 10).iter().map(|e| e.id).collect();
+        let ids: Vec<u64> = log.newest(CommandLogKind::Slow, 10).iter().map(|e| e.id).collect();
         assert_eq!(ids, [2, 1]);
-        assert_eq!(log.len(LogKind::LargeReply), 0);
-        log.reset(LogKind::Slow);
-        log.add(&config, LogKind::Slow, entry(9));
-        assert_eq!(log.newest(LogKind::Slow, 1)[0].id, 3);
+        assert_eq!(log.len(CommandLogKind::LargeReply), 0);
+        log.reset(CommandLogKind::Slow);
+        log.add(&config, CommandLogKind::Slow, entry(9));
+        assert_eq!(log.newest(CommandLogKind::Slow, 1)[0].id, 3);
     }
 
     #[test]
-    fn a_log_without_room_uses_no_ids() {
+    fn disabled_log_does_not_consume_ids() {
         let (config, log) = (Config::default(), CommandLog::default());
         config.commandlog_slow_execution_max_len.store(0);
-        log.add(&config, LogKind::Slow, entry(1));
+        log.add(&config, CommandLogKind::Slow, entry(1));
         config.commandlog_slow_execution_max_len.store(2);
-        log.add(&config, LogKind::Slow, entry(2));
-        let ids: Vec<u64> = log.newest(LogKind::Slow, 10).iter().map(|e| e.id).collect();
+        log.add(&config, CommandLogKind::Slow, entry(2));
+        let ids: Vec<u64> = log.newest(CommandLogKind::Slow, 10).iter().map(|e| e.id).collect();
         assert_eq!(ids, [0]);
     }
 
     #[test]
-    fn long_commands_are_shortened() {
-        let words: Vec<Vec<u8>> = (0..40).map(|n| vec![b'x'; 100 + n]).collect();
-        let owned = OwnedArgs::of(words.iter().map(Vec::as_slice));
-        let short = shorten(&Config::default(), &owned.view(), |index| index == 1);
-        assert_eq!(short.len(), 32);
-        assert_eq!(short[1], b"(redacted)");
-        assert!(short[30].ends_with(b"... (2 more bytes)"));
-        assert_eq!(short[31], b"... (9 more arguments)");
+    fn long_commands_are_truncated() {
+        let args: Vec<Vec<u8>> = (0..40).map(|n| vec![b'x'; 100 + n]).collect();
+        let owned = OwnedArgs::from_slices(args.iter().map(Vec::as_slice));
+        let truncated = truncate_args(&Config::default(), &owned.view(), |index| index == 1);
+        assert_eq!(truncated.len(), 32);
+        assert_eq!(truncated[1], b"(redacted)");
+        assert!(truncated[30].ends_with(b"... (2 more bytes)"));
+        assert_eq!(truncated[31], b"... (9 more arguments)");
     }
 }

@@ -1,11 +1,12 @@
-//! Counters that one core writes and anybody reads.
+//! Per-worker counters that any thread can read.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::histogram::Histogram;
 use super::slots::SlotCounters;
 
-/// A number that only its owning core changes, by a plain load and store.
+/// A counter with a single writer. It is updated with a plain load and store instead of an atomic
+/// read-modify-write.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -28,39 +29,40 @@ impl Counter {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// CONFIG RESETSTAT, from another core; an addition at the same moment may survive it.
+    /// Resets the counter from another thread, for `CONFIG RESETSTAT`. A concurrent update can
+    /// overwrite the reset.
     pub fn reset(&self) {
         self.0.store(0, Ordering::Relaxed);
     }
 
-    /// Moves by a twentieth towards `n`: an average that forgets.
-    pub fn approach(&self, n: u64) {
+    /// Adds a sample to an exponential moving average, with a weight of 1/20.
+    pub fn update_average(&self, n: u64) {
         self.0.store((self.get() * 19 + n) / 20, Ordering::Relaxed);
     }
 
-    /// Keeps the larger.
-    pub fn raise(&self, n: u64) {
+    /// Stores `n` if it is larger than the current value.
+    pub fn update_max(&self, n: u64) {
         if n > self.get() {
             self.0.store(n, Ordering::Relaxed);
         }
     }
 }
 
-/// What `INFO commandstats` tells of one command, on one core.
+/// The `INFO commandstats` counters of one command on one worker.
 #[derive(Debug, Default)]
 pub struct CommandStats {
     pub calls: Counter,
-    /// Ticks of the core's clock.
+    /// Execution time in ticks of the worker's clock.
     pub ticks: Counter,
-    /// Refused before it ran: arity, ACL, OOM, …
+    /// Calls rejected before execution, for example by arity, ACL or OOM checks.
     pub rejected: Counter,
-    /// Ran and answered an error.
+    /// Calls that ran and replied with an error.
     pub failed: Counter,
-    /// How long its calls took.
+    /// Distribution of execution times.
     pub latency: Histogram,
 }
 
-/// What was counted of one command.
+/// A copy of the counters in [`CommandStats`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CommandCounts([u64; 4]);
 
@@ -74,16 +76,16 @@ impl CommandStats {
         CommandCounts(self.counters().map(Counter::get))
     }
 
-    /// Takes back what was counted of calls that were undone. How long they took stays in the
-    /// histogram: that was so.
-    pub fn take_back(&self, CommandCounts(counts): CommandCounts) {
+    /// Subtracts the counts of calls that were rolled back. Their durations stay in the histogram,
+    /// because the time was really spent.
+    pub fn rollback(&self, CommandCounts(counts): CommandCounts) {
         self.counters().into_iter().zip(counts).for_each(|(counter, count)| counter.sub(count));
     }
 }
 
 impl CommandCounts {
-    /// Adds what was counted between two moments.
-    pub fn add(
+    /// Adds the difference between two readings.
+    pub fn add_delta(
         &mut self,
         CommandCounts(before): CommandCounts,
         CommandCounts(after): CommandCounts,
@@ -98,26 +100,26 @@ impl CommandCounts {
     }
 }
 
-macro_rules! core_stats {
+macro_rules! worker_stats {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// The counters of one core.
+        /// The counters of one worker.
         #[derive(Debug, Default)]
         #[repr(align(128))]
-        pub struct CoreStats {
+        pub struct WorkerStats {
             $($(#[$doc])* pub $name: Counter,)*
-            /// By the command's id.
+            /// Indexed by command ID.
             pub commands: Box<[CommandStats]>,
             pub slots: SlotCounters,
-            /// Changes since the last save; statistics that begin anew do not make it one.
+            /// Changes since the last save. Not reset by `CONFIG RESETSTAT`.
             pub dirty: Counter,
-            /// The system's id of its thread.
+            /// The operating system's ID of the worker thread.
             pub thread: Counter,
-            /// Bytes that buffers have beyond the usual, as of the last tick.
-            pub spare_room: Counter,
+            /// Excess buffer capacity in bytes, as of the last cron tick.
+            pub excess_capacity: Counter,
         }
 
-        impl CoreStats {
-            /// CONFIG RESETSTAT.
+        impl WorkerStats {
+            /// Resets the counters for `CONFIG RESETSTAT`.
             pub fn reset(&self) {
                 $(self.$name.reset();)*
                 self.slots.reset();
@@ -133,7 +135,7 @@ macro_rules! core_stats {
     };
 }
 
-core_stats! {
+worker_stats! {
     connections_received,
     connections_rejected,
     commands_processed,
@@ -147,63 +149,64 @@ core_stats! {
     evicted_keys,
     evicted_clients,
     errors,
-    /// Rounds of the event loop.
+    /// Event loop iterations.
     loops,
-    /// Ticks of loops outside of waiting, and the most of one round.
+    /// Ticks that the event loop spent working rather than waiting: the total, and the maximum of
+    /// one iteration.
     loop_ticks,
     loop_ticks_max,
-    /// The most commands of one round.
+    /// Maximum number of commands in one iteration.
     loop_commands_max,
-    /// The tick at which the running round began; 0 between rounds.
+    /// The tick at which the current iteration started, or 0 between iterations.
     busy_since,
-    /// Ticks of what is done by the clock, and of expiry in it.
+    /// Ticks spent in cron, and in active expiry as part of it.
     cron_ticks,
     expire_ticks,
-    /// Ticks of long works for other threads, and the most of one turn: how long a snapshot has held
-    /// clients up.
-    errand_ticks,
-    errand_ticks_max,
-    /// Expiry had more to do than time.
+    /// Ticks spent on background tasks such as snapshots: the total, and the longest time slice.
+    task_ticks,
+    task_ticks_max,
+    /// Expiry cycles that stopped at their time limit.
     expire_capped,
-    /// How many of a million keys with a deadline, and hashes with such fields, were there after
-    /// their time; averages over the last ticks of expiry.
+    /// Estimated share, in parts per million, of keys with an expiry time (and of hashes with
+    /// expiring fields) that have expired but are not deleted yet. A moving average over recent
+    /// expiry cycles.
     stale_keys_ppm,
     stale_hashes_ppm,
-    reply_room_shrinks,
-    reply_room_expands,
+    reply_buffer_shrinks,
+    reply_buffer_expands,
     /// Ticks spent executing commands.
     busy_ticks,
     reads,
     writes,
-    /// Windows that ended early because a shard was held by another core.
+    /// Windows that ended early because another worker held a latch.
     lock_contended,
-    /// Shard locks taken, and ticks they were held.
+    /// Windows for which latches were acquired.
     lock_windows,
-    /// Connections put aside for a shard or the gate.
-    put_aside,
-    gate_closed,
-    /// Runs of scripts, and of commands that find out on their way which keys they need, that were undone
-    /// since a shard was lacking.
-    unit_reruns,
+    /// Connections parked for a latch or the barrier.
+    parked,
+    barrier_acquisitions,
+    /// Restartable transactions that were rolled back and retried after a lock conflict.
+    transaction_retries,
     client_query_buffer_limit_disconnections,
     client_output_buffer_limit_disconnections,
 }
 
-/// What a core had counted of reads and changes of keys at some moment.
+/// A reading of the worker's counters that change when keys are read or written.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct KeyspaceCounts([u64; 6]);
 
 impl KeyspaceCounts {
-    /// Moves the moment on by what was counted since `earlier`.
-    pub fn skip(&mut self, earlier: KeyspaceCounts, now: KeyspaceCounts) {
+    /// Advances the reading by the difference between `earlier` and `now`, which exempts those
+    /// counts from a rollback.
+    pub fn advance(&mut self, earlier: KeyspaceCounts, now: KeyspaceCounts) {
         for (count, (before, after)) in self.0.iter_mut().zip(earlier.0.into_iter().zip(now.0)) {
             *count = count.wrapping_add(after.wrapping_sub(before));
         }
     }
 }
 
-impl CoreStats {
-    /// What is counted while keys are read and changed.
+impl WorkerStats {
+    /// Returns the counters that change when keys are read or written.
     fn keyspace_counters(&self) -> [&Counter; 6] {
         let Self {
             dirty,
@@ -217,12 +220,12 @@ impl CoreStats {
         [dirty, keyspace_hits, keyspace_misses, expired_keys, expired_fields, errors]
     }
 
-    pub fn of_keyspace(&self) -> KeyspaceCounts {
+    pub fn keyspace_counts(&self) -> KeyspaceCounts {
         KeyspaceCounts(self.keyspace_counters().map(Counter::get))
     }
 
-    /// Takes back what was counted since, by a script that was undone.
-    pub fn take_back(&self, since: KeyspaceCounts) {
+    /// Restores the keyspace counters to the reading `since`, after a rollback.
+    pub fn rollback(&self, since: KeyspaceCounts) {
         for (counter, before) in self.keyspace_counters().into_iter().zip(since.0) {
             counter.sub(counter.get().wrapping_sub(before));
         }

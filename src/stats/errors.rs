@@ -1,14 +1,15 @@
-//! How often each error code was answered.
+//! Counts error replies by error code.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 
-/// Codes that scripts make up are not told apart beyond this many codes.
+/// Once this many codes are tracked, new custom codes from scripts are counted as
+/// `ERRORSTATS_OVERFLOW`.
 const CODES_MAX: usize = 128;
 
-/// Bytes of a code.
-const CODE_MAX: usize = 30;
+/// Maximum length of an error code.
+const CODE_BYTES_MAX: usize = 30;
 
 const OVERFLOW: &str = "ERRORSTATS_OVERFLOW";
 
@@ -17,20 +18,20 @@ const OVERFLOW: &str = "ERRORSTATS_OVERFLOW";
 pub struct ErrorStats(Mutex<BTreeMap<String, u64>>);
 
 impl ErrorStats {
-    /// Counts an error by the first word of its text.
+    /// Counts an error under the first word of its message.
     pub fn add(&self, error: &str) {
-        *self.0.lock().entry(code(error).to_owned()).or_default() += 1;
+        *self.0.lock().entry(error_code(error).to_owned()).or_default() += 1;
     }
 
-    /// As [`ErrorStats::add`] for an error that a script has made up.
-    pub fn add_made_up(&self, error: &str) {
+    /// Like [`ErrorStats::add`], for a custom error from a script.
+    pub fn add_custom(&self, error: &str) {
         let mut counts = self.0.lock();
-        let is_known = counts.len() < CODES_MAX || counts.contains_key(code(error));
-        let code = if is_known { code(error) } else { OVERFLOW };
+        let is_known = counts.len() < CODES_MAX || counts.contains_key(error_code(error));
+        let code = if is_known { error_code(error) } else { OVERFLOW };
         *counts.entry(code.to_owned()).or_default() += 1;
     }
 
-    /// Codes and counts, by code.
+    /// Returns the codes and their counts, sorted by code.
     pub fn list(&self) -> Vec<(String, u64)> {
         self.0.lock().iter().map(|(code, count)| (code.clone(), *count)).collect()
     }
@@ -40,10 +41,11 @@ impl ErrorStats {
     }
 }
 
-/// The first word, if it is short and not all there is.
-fn code(error: &str) -> &str {
+/// Returns the first word of the message, or `ERR` if that word is too long or is the whole
+/// message.
+fn error_code(error: &str) -> &str {
     match error.split_once(' ') {
-        Some((code, _)) if code.len() <= CODE_MAX => code,
+        Some((code, _)) if code.len() <= CODE_BYTES_MAX => code,
         _ => "ERR",
     }
 }
@@ -53,8 +55,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_without_a_short_code_is_any_error() {
-        let longest = "L".repeat(CODE_MAX);
+    fn error_without_a_short_code_counts_as_err() {
+        let longest = "L".repeat(CODE_BYTES_MAX);
         for (error, expected) in [
             ("WRONGTYPE Operation", "WRONGTYPE"),
             ("alone", "ERR"),
@@ -63,17 +65,17 @@ mod tests {
             (&format!("{longest} x"), &longest),
             (&format!("{longest}L x"), "ERR"),
         ] {
-            assert_eq!(code(error), expected, "{error}");
+            assert_eq!(error_code(error), expected, "{error}");
         }
     }
 
     #[test]
-    fn codes_that_scripts_make_up_are_told_apart_up_to_a_number() {
+    fn custom_codes_beyond_the_limit_count_as_overflow() {
         let stats = ErrorStats::default();
         for n in 0..CODES_MAX + 10 {
-            stats.add_made_up(&format!("C{n} happened"));
+            stats.add_custom(&format!("C{n} happened"));
         }
-        stats.add_made_up("C0 again");
+        stats.add_custom("C0 again");
         stats.add("ERR syntax error");
         let count = |code: &str| {
             stats.list().into_iter().find(|(other, _)| other == code).map(|(_, count)| count)

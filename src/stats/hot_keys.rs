@@ -1,7 +1,8 @@
-//! A sample of what commands cost their keys, for HOTKEYS. Each core takes its own; who asks adds them up.
+//! Samples the cost of commands per key, for `HOTKEYS`. Each worker keeps its own sample, and
+//! readers merge them.
 //!
-//! The more commands there are, the fewer of them are looked at, so that it costs next to nothing; each of these stands
-//! for all since the one before. On a quiet server every command is looked at.
+//! The sampling rate falls as the load rises, which keeps the overhead negligible. Each sample is
+//! weighted by the number of commands that it represents. At low load, every command is sampled.
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -13,33 +14,35 @@ use parking_lot::Mutex;
 
 use crate::keyspace::Key;
 
-/// Commands that a core looks at in a millisecond. One takes about as long as a GET.
+/// A worker halves its sampling rate after this many samples in one millisecond. A sample costs
+/// about as much as a `GET`.
 const SAMPLES_MAX: u32 = 32;
-/// With fewer than these, it looks closer in the next.
+/// With fewer samples than this in one millisecond, the sampling rate is raised.
 const SAMPLES_MIN: u32 = 16;
 
-/// Keys that a core remembers. When there are as many, half of them go, which have cost the least.
+/// Maximum number of keys that a worker tracks. At this limit, at least half of the keys are
+/// dropped, cheapest first.
 const KEYS_MAX: usize = 8192;
-/// With as many, only one in four that are met for the first time is remembered, unless most commands are looked at:
-/// most of them are cold, and a hot one is soon met again.
-const KEYS_CROWD: usize = 2048;
+/// Above this many keys, only one new key in four is tracked, unless the sampling rate is high.
+/// Most new keys are cold, and a hot key is soon sampled again.
+const KEYS_SOFT_MAX: usize = 2048;
 
-/// What HOTKEYS START asks for.
+/// The options of `HOTKEYS START`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HotKeyOptions {
     pub by_time: bool,
     pub by_bytes: bool,
-    /// How many keys to name.
+    /// Number of keys to report.
     pub count: usize,
-    /// Only one in so many commands is looked at, even if there was time for more.
+    /// At most one in this many commands is sampled.
     pub ratio: u32,
-    /// For how long; `None`: until somebody ends it.
-    pub millis: Option<u64>,
-    /// Only commands on these, in their order; `None`: on any.
+    /// Length of the session, or `None` to run until it is stopped.
+    pub duration_ms: Option<u64>,
+    /// Sorted slots to which sampling is restricted, or `None` for all slots.
     pub slots: Option<Vec<u16>>,
 }
 
-/// Ticks of a core's clock, and bytes received and sent.
+/// CPU time in ticks of the worker's clock, and network bytes received and sent.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeyCost {
     pub ticks: u64,
@@ -52,38 +55,38 @@ impl KeyCost {
         self.bytes += other.bytes;
     }
 
-    fn times(self, weight: u64) -> KeyCost {
+    fn scaled(self, weight: u64) -> KeyCost {
         KeyCost { ticks: self.ticks * weight, bytes: self.bytes * weight }
     }
 }
 
-/// What was found.
+/// The sampled costs of keys.
 #[derive(Debug, Clone, Default)]
 pub struct HotKeySample {
-    /// By the hashes of their names, which are keyed and tell keys apart.
+    /// Indexed by the keyed hash of the name, whose collisions are negligible.
     keys: HashMap<u64, (Box<[u8]>, KeyCost), BuildHasherDefault<AHasher>>,
-    /// Of the commands that were looked at.
-    pub seen: KeyCost,
-    /// Of all commands that these stand for.
-    pub all: KeyCost,
+    /// Total cost of the sampled commands.
+    pub sampled: KeyCost,
+    /// Estimated total cost of all commands that the samples represent.
+    pub estimated: KeyCost,
 }
 
 impl HotKeySample {
     fn add(&mut self, other: &HotKeySample) {
         for (hash, (name, cost)) in &other.keys {
-            let known = self.keys.entry(*hash);
-            known.or_insert_with(|| (name.clone(), KeyCost::default())).1.add(*cost);
+            let entry = self.keys.entry(*hash);
+            entry.or_insert_with(|| (name.clone(), KeyCost::default())).1.add(*cost);
         }
-        self.seen.add(other.seen);
-        self.all.add(other.all);
+        self.sampled.add(other.sampled);
+        self.estimated.add(other.estimated);
     }
 
-    /// The keys that cost the most by some measure, and how much.
-    pub fn top(&self, count: usize, by: impl Fn(&KeyCost) -> u64) -> Vec<(&[u8], u64)> {
+    /// Returns the `count` most expensive keys by `metric`, with their costs.
+    pub fn top(&self, count: usize, metric: impl Fn(&KeyCost) -> u64) -> Vec<(&[u8], u64)> {
         let mut keys: Vec<(&[u8], u64)> = self
             .keys
             .values()
-            .map(|(name, cost)| (&**name, by(cost)))
+            .map(|(name, cost)| (&**name, metric(cost)))
             .filter(|(_, n)| *n > 0)
             .collect();
         keys.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(b.0)));
@@ -91,11 +94,11 @@ impl HotKeySample {
         keys
     }
 
-    /// Keeps the keys that are among the upper quarter in time or in bytes.
-    fn forget_cold(&mut self) {
+    /// Keeps only the keys in the top quarter by time or by bytes.
+    fn evict_cold(&mut self) {
         let quarter = self.keys.len() / 4;
-        let limit = |of: fn(&KeyCost) -> u64| {
-            let mut costs: Vec<u64> = self.keys.values().map(|(_, cost)| of(cost)).collect();
+        let limit = |metric: fn(&KeyCost) -> u64| {
+            let mut costs: Vec<u64> = self.keys.values().map(|(_, cost)| metric(cost)).collect();
             *costs.select_nth_unstable_by(quarter, |a, b| b.cmp(a)).1
         };
         let (ticks, bytes) = (limit(|cost| cost.ticks), limit(|cost| cost.bytes));
@@ -103,129 +106,131 @@ impl HotKeySample {
     }
 }
 
-/// The one session that there may be, and what the cores have found in it.
+/// The current `HOTKEYS` session and the samples of all workers.
 #[derive(Debug)]
 pub struct HotKeys {
-    /// The number of the session that is on; 0: none.
-    running: AtomicU64,
+    /// ID of the active session, or 0 if there is none.
+    active_session: AtomicU64,
     options: Mutex<Arc<HotKeyOptions>>,
     samples: Box<[Mutex<HotKeySample>]>,
 }
 
 impl HotKeys {
-    pub fn new(cores: usize) -> Self {
+    pub fn new(workers: usize) -> Self {
         let options = HotKeyOptions {
             by_time: false,
             by_bytes: false,
             count: 0,
             ratio: 1,
-            millis: None,
+            duration_ms: None,
             slots: None,
         };
         Self {
-            running: AtomicU64::new(0),
+            active_session: AtomicU64::new(0),
             options: Mutex::new(Arc::new(options)),
-            samples: (0..cores).map(|_| Mutex::default()).collect(),
+            samples: (0..workers).map(|_| Mutex::default()).collect(),
         }
     }
 
-    /// Begins the session of a number, which is like no other's.
-    pub fn begin(&self, number: u64, options: HotKeyOptions) {
+    /// Starts a session. `session` must be unique and not zero.
+    pub fn start(&self, session: u64, options: HotKeyOptions) {
         self.clear();
         *self.options.lock() = Arc::new(options);
-        self.running.store(number, Ordering::Release);
+        self.active_session.store(session, Ordering::Release);
     }
 
-    pub fn end(&self) {
-        self.running.store(0, Ordering::Release);
+    pub fn stop(&self) {
+        self.active_session.store(0, Ordering::Release);
     }
 
     pub fn clear(&self) {
         self.samples.iter().for_each(|sample| *sample.lock() = HotKeySample::default());
     }
 
-    pub fn found(&self) -> HotKeySample {
+    pub fn merged(&self) -> HotKeySample {
         let mut all = HotKeySample::default();
         self.samples.iter().for_each(|sample| all.add(&sample.lock()));
         all
     }
 }
 
-/// How a core chooses the commands that it looks at.
+/// Chooses which commands a worker samples.
 #[derive(Debug, Default)]
 pub struct HotKeySampler {
     session: u64,
     options: Option<Arc<HotKeyOptions>>,
-    /// Commands until the next that is looked at.
-    left: u32,
-    /// One in so many, on average.
+    /// Commands until the next sample.
+    countdown: u32,
+    /// Average number of commands per sample.
     stride: u32,
-    /// Looked at since the stride or the millisecond changed.
+    /// Samples taken since the stride or the millisecond last changed.
     taken: u32,
     millisecond: u64,
 }
 
 impl HotKeySampler {
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.session != 0
     }
 
-    /// Takes note of a session that has begun or ended.
+    /// Picks up the start or end of a session.
     #[inline]
-    pub fn follow(&mut self, keys: &HotKeys) {
-        let running = keys.running.load(Ordering::Relaxed);
-        if running != self.session {
-            self.change(keys, running);
+    pub fn refresh(&mut self, keys: &HotKeys) {
+        let session = keys.active_session.load(Ordering::Relaxed);
+        if session != self.session {
+            self.switch_session(keys, session);
         }
     }
 
     #[cold]
-    fn change(&mut self, keys: &HotKeys, running: u64) {
-        let options = (running != 0).then(|| keys.options.lock().clone());
+    fn switch_session(&mut self, keys: &HotKeys, session: u64) {
+        let options = (session != 0).then(|| keys.options.lock().clone());
         let stride = options.as_ref().map_or(1, |options| options.ratio);
-        *self = Self { session: running, options, left: gap(stride), stride, ..Self::default() };
+        *self = Self { session, options, countdown: random_gap(stride), stride, ..Self::default() };
     }
 
-    /// Whether the next command is one to look at.
+    /// Counts a command and returns `true` if it should be sampled.
     #[inline]
-    pub fn is_due(&mut self) -> bool {
-        self.left -= 1;
-        self.left == 0
+    pub fn should_sample(&mut self) -> bool {
+        self.countdown -= 1;
+        self.countdown == 0
     }
 
-    /// Counts a command that took so much on its keys, if it has any. To be called whenever one was due.
+    /// Records a sampled command and divides its cost among its keys, if any. Must be called
+    /// whenever `should_sample` returned `true`.
     #[cold]
-    pub fn note(
+    pub fn record(
         &mut self,
-        found: &HotKeys,
-        core: usize,
+        hot_keys: &HotKeys,
+        worker: usize,
         now_ms: u64,
         cost: KeyCost,
         keys: &[Key<'_>],
     ) {
-        let weight = self.choose_next(now_ms);
+        let weight = self.schedule_next(now_ms);
         let slots = self.options.as_ref().and_then(|options| options.slots.as_ref());
         let is_in = |slot| slots.is_none_or(|slots| slots.binary_search(&slot).is_ok());
         let is_wanted = keys.first().is_some_and(|key| is_in(key.slot));
-        let mut sample = found.samples[core].lock();
-        if !is_wanted || found.running.load(Ordering::Relaxed) != self.session {
+        let mut sample = hot_keys.samples[worker].lock();
+        if !is_wanted || hot_keys.active_session.load(Ordering::Relaxed) != self.session {
             return;
         }
-        let whole = cost.times(weight);
-        sample.seen.add(cost);
-        sample.all.add(whole);
+        let estimated = cost.scaled(weight);
+        sample.sampled.add(cost);
+        sample.estimated.add(estimated);
         let count = keys.len() as u64;
-        let share = KeyCost { ticks: whole.ticks / count, bytes: whole.bytes / count };
-        let is_crowded = sample.keys.len() >= KEYS_CROWD;
-        let is_choosy = is_crowded && self.stride >= 4 && !self.left.is_multiple_of(4);
+        let share = KeyCost { ticks: estimated.ticks / count, bytes: estimated.bytes / count };
+        let is_over_soft_max = sample.keys.len() >= KEYS_SOFT_MAX;
+        let skips_new_keys =
+            is_over_soft_max && self.stride >= 4 && !self.countdown.is_multiple_of(4);
         for key in keys {
             match sample.keys.get_mut(&key.hash) {
-                Some((_, known)) => known.add(share),
-                None if is_choosy => {}
+                Some((_, entry)) => entry.add(share),
+                None if skips_new_keys => {}
                 None => {
                     if sample.keys.len() >= KEYS_MAX {
-                        sample.forget_cold();
+                        sample.evict_cold();
                     }
                     sample.keys.insert(key.hash, (key.bytes.into(), share));
                 }
@@ -233,14 +238,14 @@ impl HotKeySampler {
         }
     }
 
-    /// Sets which command is the next; answers for how many the present one stands.
-    fn choose_next(&mut self, now_ms: u64) -> u64 {
+    /// Adapts the stride and schedules the next sample. Returns the weight of the current sample.
+    fn schedule_next(&mut self, now_ms: u64) -> u64 {
         let weight = u64::from(self.stride);
         let ratio = self.options.as_ref().map_or(1, |options| options.ratio);
         if now_ms != self.millisecond {
             if self.taken < SAMPLES_MIN {
-                let passed = now_ms.saturating_sub(self.millisecond).min(16) as u32;
-                self.stride = (self.stride >> passed).max(ratio);
+                let elapsed_ms = now_ms.saturating_sub(self.millisecond).min(16) as u32;
+                self.stride = (self.stride >> elapsed_ms).max(ratio);
             }
             (self.millisecond, self.taken) = (now_ms, 0);
         }
@@ -249,13 +254,14 @@ impl HotKeySampler {
             self.stride = self.stride.saturating_mul(2).min(1 << 20).max(ratio);
             self.taken = SAMPLES_MIN;
         }
-        self.left = gap(self.stride);
+        self.countdown = random_gap(self.stride);
         weight
     }
 }
 
-/// How far to go for one command in `stride`: by chance, as clients may send the same row of commands again and again.
-fn gap(stride: u32) -> u32 {
+/// Returns a random gap that averages `stride`. A fixed gap could alias with a repeating command
+/// sequence.
+fn random_gap(stride: u32) -> u32 {
     if stride == 1 { 1 } else { rand::random_range(1..stride.saturating_mul(2)) }
 }
 
@@ -264,56 +270,60 @@ mod tests {
     use super::*;
 
     fn options(ratio: u32, slots: Option<Vec<u16>>) -> HotKeyOptions {
-        HotKeyOptions { by_time: true, by_bytes: true, count: 10, ratio, millis: None, slots }
+        HotKeyOptions { by_time: true, by_bytes: true, count: 10, ratio, duration_ms: None, slots }
     }
 
-    /// Runs commands of one tick and ten bytes, `per_ms` in a millisecond; answers how many were looked at.
+    /// Simulates commands of one tick and ten bytes at `per_ms` per millisecond. Returns the number
+    /// of samples.
     fn run(keys: &HotKeys, sampler: &mut HotKeySampler, commands: u64, per_ms: u64) -> u64 {
-        let mut looked_at = 0;
+        let mut sampled = 0;
         for n in 0..commands {
-            if sampler.is_due() {
-                looked_at += 1;
+            if sampler.should_sample() {
+                sampled += 1;
                 // Every other command is on the same key.
                 let name = if n % 2 == 0 { b"hot".to_vec() } else { n.to_string().into_bytes() };
                 let cost = KeyCost { ticks: 1, bytes: 10 };
                 let key = Key { slot: (n % 2) as u16, ..Key::new(&name) };
-                sampler.note(keys, 0, 1 + n / per_ms, cost, &[key]);
+                sampler.record(keys, 0, 1 + n / per_ms, cost, &[key]);
             }
         }
-        looked_at
+        sampled
     }
 
     #[test]
-    fn on_a_quiet_server_all_is_counted() {
+    fn every_command_is_sampled_at_low_load() {
         let (keys, mut sampler) = (HotKeys::new(1), HotKeySampler::default());
-        sampler.follow(&keys);
-        assert!(!sampler.is_on());
-        keys.begin(1, options(1, Some(vec![0])));
-        sampler.follow(&keys);
-        assert!(sampler.is_on());
+        sampler.refresh(&keys);
+        assert!(!sampler.is_active());
+        keys.start(1, options(1, Some(vec![0])));
+        sampler.refresh(&keys);
+        assert!(sampler.is_active());
         assert_eq!(run(&keys, &mut sampler, 1000, 10), 1000);
-        let found = keys.found();
+        let found = keys.merged();
         assert_eq!(found.top(10, |cost| cost.bytes), [(&b"hot"[..], 5000)]);
-        assert_eq!((found.seen, found.all), (found.all, KeyCost { ticks: 500, bytes: 5000 }));
-        keys.end();
-        sampler.follow(&keys);
-        assert!(!sampler.is_on());
+        assert_eq!(
+            (found.sampled, found.estimated),
+            (found.estimated, KeyCost { ticks: 500, bytes: 5000 })
+        );
+        keys.stop();
+        sampler.refresh(&keys);
+        assert!(!sampler.is_active());
         keys.clear();
-        assert!(keys.found().top(10, |cost| cost.bytes).is_empty());
+        assert!(keys.merged().top(10, |cost| cost.bytes).is_empty());
     }
 
     #[test]
-    fn on_a_busy_one_few_commands_stand_for_all() {
+    fn weighted_samples_estimate_totals_at_high_load() {
         let (keys, mut sampler) = (HotKeys::new(1), HotKeySampler::default());
-        keys.begin(1, options(1, None));
-        sampler.follow(&keys);
-        let looked_at = run(&keys, &mut sampler, 4_000_000, 2000);
-        assert!((20_000..100_000).contains(&looked_at), "{looked_at}");
-        let found = keys.found();
+        keys.start(1, options(1, None));
+        sampler.refresh(&keys);
+        let sampled = run(&keys, &mut sampler, 4_000_000, 2000);
+        assert!((20_000..100_000).contains(&sampled), "{sampled}");
+        let found = keys.merged();
         assert!(found.keys.len() <= KEYS_MAX);
         let (name, bytes) = found.top(1, |cost| cost.bytes)[0];
         assert_eq!(name, b"hot");
         assert!((18_000_000..22_000_000).contains(&bytes), "{bytes}");
-        assert!((38_000_000..42_000_000).contains(&found.all.bytes), "{:?}", found.all);
+        assert!((38_000_000..42_000_000).contains(&found.estimated.bytes), "{:?}", found.estimated);
     }
 }

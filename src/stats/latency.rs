@@ -1,36 +1,36 @@
-//! Events that took long: what LATENCY reports.
+//! The latency monitor, which records slow events for the `LATENCY` command.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 
-/// Samples kept of an event.
+/// Number of samples kept per event.
 const SAMPLES_MAX: usize = 160;
 
-/// The worst of an event within one second.
+/// The highest latency of an event within one second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sample {
+pub struct LatencySample {
     /// Unix seconds.
     pub time: u64,
     pub millis: u64,
 }
 
-/// What is known of an event.
+/// The latency history of one event.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Series {
-    pub samples: VecDeque<Sample>,
-    /// The worst ever.
+pub struct LatencySeries {
+    pub samples: VecDeque<LatencySample>,
+    /// The all-time maximum, in milliseconds.
     pub max: u64,
     pub sum: u64,
     pub count: u64,
 }
 
-/// Events by name.
+/// Latency histories by event name.
 #[derive(Debug, Default)]
-pub struct LatencyEvents(Mutex<BTreeMap<&'static str, Series>>);
+pub struct LatencyEvents(Mutex<BTreeMap<&'static str, LatencySeries>>);
 
 impl LatencyEvents {
-    /// Notes that `event` took `millis`; the caller has compared it with
+    /// Records that `event` took `millis`. The caller has already checked
     /// `latency-monitor-threshold`.
     pub fn add(&self, event: &'static str, millis: u64, time: u64) {
         let mut events = self.0.lock();
@@ -44,23 +44,23 @@ impl LatencyEvents {
                 if series.samples.len() == SAMPLES_MAX {
                     series.samples.pop_front();
                 }
-                series.samples.push_back(Sample { time, millis });
+                series.samples.push_back(LatencySample { time, millis });
             }
         }
     }
 
-    /// All events, by name.
-    pub fn list(&self) -> Vec<(&'static str, Series)> {
+    /// Returns all events, sorted by name.
+    pub fn list(&self) -> Vec<(&'static str, LatencySeries)> {
         self.0.lock().iter().map(|(name, series)| (*name, series.clone())).collect()
     }
 
-    pub fn get(&self, event: &[u8]) -> Option<(&'static str, Series)> {
+    pub fn get(&self, event: &[u8]) -> Option<(&'static str, LatencySeries)> {
         let events = self.0.lock();
         let (name, series) = events.get_key_value(std::str::from_utf8(event).ok()?)?;
         Some((*name, series.clone()))
     }
 
-    /// Forgets one event, or all, and says how many there were.
+    /// Clears one event, or all events if `event` is `None`. Returns the number of events cleared.
     pub fn reset(&self, event: Option<&[u8]>) -> usize {
         let mut events = self.0.lock();
         match event {
@@ -78,12 +78,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_one_sample_and_it_is_the_worst() {
+    fn each_second_keeps_only_its_highest_sample() {
         let events = LatencyEvents::default();
         for (millis, time) in [(5, 1), (9, 1), (3, 1), (4, 2)] {
             events.add("command", millis, time);
         }
-        let (_, series) = events.get(b"command").expect("it was noted");
+        let (_, series) = events.get(b"command").expect("the event was recorded");
         let samples: Vec<_> = series.samples.iter().map(|s| (s.time, s.millis)).collect();
         assert_eq!(samples, [(1, 9), (2, 4)]);
         assert_eq!((series.max, series.sum, series.count), (9, 21, 4));

@@ -1,26 +1,27 @@
-//! Counters: each core writes its own, whoever asks adds them up. And a journal of what stood out.
+//! Statistics, command logs and memory accounting. Each worker writes its own counters, and readers
+//! sum them.
 
 mod accounting;
 mod commandlog;
 mod counter;
+mod diagnostics;
 mod errors;
 mod histogram;
 mod hot_keys;
-mod journal;
 mod latency;
 mod memory;
 mod rates;
 mod slots;
 
-pub use accounting::{Accounting, Overrun, ScratchThread};
-pub use commandlog::{CommandLog, LogEntry, LogKind};
-pub use counter::{CommandCounts, CommandStats, CoreStats, Counter, KeyspaceCounts};
+pub use accounting::{MemoryAccounting, OverLimitTimer, ScratchThread};
+pub use commandlog::{CommandLog, CommandLogEntry, CommandLogKind};
+pub use counter::{CommandCounts, CommandStats, Counter, KeyspaceCounts, WorkerStats};
+pub(crate) use diagnostics::is_secret;
+pub use diagnostics::{CommandCost, Diagnostics};
 pub use errors::ErrorStats;
-pub use histogram::{Distribution, Histogram, Outline};
+pub use histogram::{CoarseHistogram, Distribution, Histogram};
 pub use hot_keys::{HotKeyOptions, HotKeySample, HotKeySampler, HotKeys, KeyCost};
-pub(crate) use journal::is_secret;
-pub use journal::{Cost, Journal};
-pub use latency::{LatencyEvents, Sample, Series};
-pub use memory::{MemoryUse, human, rss};
-pub use rates::{Measure, Rates};
+pub use latency::{LatencyEvents, LatencySample, LatencySeries};
+pub use memory::{MemoryUsage, human_bytes, rss};
+pub use rates::{RateMetric, Rates};
 pub use slots::{SlotCounter, SlotCounters};

@@ -1,14 +1,14 @@
-//! How fast things go: averages over the last samples.
+//! Instantaneous rates, averaged over recent samples.
 
 use parking_lot::Mutex;
 
 const SAMPLES: usize = 16;
 
-/// A quantity that only grows, sampled now and then.
+/// Computes the rate of a monotonic counter from periodic samples.
 #[derive(Debug, Default)]
 struct Meter {
     last: Option<(u64, u64)>,
-    /// Growth per second between samples.
+    /// The rate per second in each sampling interval.
     samples: [u64; SAMPLES],
     next: usize,
 }
@@ -29,49 +29,49 @@ impl Meter {
     }
 }
 
-/// What is measured.
+/// A counter whose rate is tracked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Measure {
+pub enum RateMetric {
     Commands,
     InputBytes,
     OutputBytes,
     Rounds,
-    /// Microseconds of work.
-    Work,
-    /// From primaries, and to replicas.
+    /// Microseconds that the event loops spent working.
+    BusyMicros,
+    /// Bytes received from a primary, and bytes sent to replicas.
     ReplicationInputBytes,
     ReplicationOutputBytes,
 }
 
-/// The meters of `instantaneous_*`.
+/// The rates behind the `instantaneous_*` fields of `INFO`.
 #[derive(Debug, Default)]
 pub struct Rates(Mutex<[Meter; 7]>);
 
 impl Rates {
-    /// Takes a sample of everything; called about ten times a second.
-    pub fn sample(&self, now_us: u64, value_of: impl Fn(Measure) -> u64) {
+    /// Samples all metrics. Called about ten times per second.
+    pub fn sample(&self, now_us: u64, value_of: impl Fn(RateMetric) -> u64) {
         let mut meters = self.0.lock();
-        for measure in [
-            Measure::Commands,
-            Measure::InputBytes,
-            Measure::OutputBytes,
-            Measure::Rounds,
-            Measure::Work,
-            Measure::ReplicationInputBytes,
-            Measure::ReplicationOutputBytes,
+        for metric in [
+            RateMetric::Commands,
+            RateMetric::InputBytes,
+            RateMetric::OutputBytes,
+            RateMetric::Rounds,
+            RateMetric::BusyMicros,
+            RateMetric::ReplicationInputBytes,
+            RateMetric::ReplicationOutputBytes,
         ] {
-            meters[measure as usize].sample(now_us, value_of(measure));
+            meters[metric as usize].sample(now_us, value_of(metric));
         }
     }
 
-    /// CONFIG RESETSTAT: what is measured begins anew.
+    /// Clears all samples, for `CONFIG RESETSTAT`.
     pub fn reset(&self) {
         *self.0.lock() = Default::default();
     }
 
-    /// The average growth per second over the last samples.
-    pub fn per_second(&self, measure: Measure) -> u64 {
-        self.0.lock()[measure as usize].rate()
+    /// Returns the average rate per second over the recent samples.
+    pub fn per_second(&self, metric: RateMetric) -> u64 {
+        self.0.lock()[metric as usize].rate()
     }
 }
 
@@ -80,12 +80,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_steady_stream_has_its_rate() {
+    fn constant_growth_yields_its_rate() {
         let rates = Rates::default();
         for n in 0..=SAMPLES as u64 {
-            rates.sample(n * 100_000, |measure| n * (measure as u64 + 1));
+            rates.sample(n * 100_000, |metric| n * (metric as u64 + 1));
         }
-        assert_eq!(rates.per_second(Measure::Commands), 10);
-        assert_eq!(rates.per_second(Measure::OutputBytes), 30);
+        assert_eq!(rates.per_second(RateMetric::Commands), 10);
+        assert_eq!(rates.per_second(RateMetric::OutputBytes), 30);
     }
 }

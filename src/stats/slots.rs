@@ -1,14 +1,14 @@
-//! What the commands on each slot cost, counted while `cluster-slot-stats-enabled` is set.
+//! Per-slot CPU and network usage, counted while `cluster-slot-stats-enabled` is set.
 
 use std::sync::OnceLock;
 
 use super::counter::Counter;
 use crate::shard::SLOTS;
 
-/// What one core has spent on a slot.
+/// The usage of one slot on one worker.
 #[derive(Debug, Default)]
 pub struct SlotCounter {
-    /// Ticks of the core's clock.
+    /// Execution time in ticks of the worker's clock.
     pub ticks: Counter,
     pub bytes_in: Counter,
     pub bytes_out: Counter,
@@ -22,16 +22,15 @@ impl SlotCounter {
     }
 }
 
-/// The counters of all slots, on one core. They take 384 KiB, and exist from the first command
-/// that is counted.
+/// The counters of all slots on one worker. They take 384 KiB and are allocated on first use.
 #[derive(Debug, Default)]
 pub struct SlotCounters(OnceLock<Box<[SlotCounter]>>);
 
 impl SlotCounters {
-    /// Only called by the core that they belong to.
+    /// Adds the cost of a command. Only the owning worker may call this.
     pub fn add(&self, slot: u16, ticks: u64, bytes_in: u64, bytes_out: u64) {
-        let fresh = || (0..SLOTS).map(|_| SlotCounter::default()).collect();
-        let counter = &self.0.get_or_init(fresh)[usize::from(slot)];
+        let allocate = || (0..SLOTS).map(|_| SlotCounter::default()).collect();
+        let counter = &self.0.get_or_init(allocate)[usize::from(slot)];
         counter.ticks.add(ticks);
         counter.bytes_in.add(bytes_in);
         counter.bytes_out.add(bytes_out);
@@ -41,12 +40,12 @@ impl SlotCounters {
         self.0.get().map(|counters| &counters[usize::from(slot)])
     }
 
-    /// CONFIG RESETSTAT.
+    /// Resets all slots, for `CONFIG RESETSTAT`.
     pub fn reset(&self) {
         self.0.get().into_iter().flatten().for_each(SlotCounter::reset);
     }
 
-    /// The slot came or went.
+    /// Resets one slot after this node has gained or lost it.
     pub fn reset_slot(&self, slot: u16) {
         if let Some(counter) = self.get(slot) {
             counter.reset();
@@ -59,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_reset_alone_or_with_all_others() {
+    fn slots_are_reset_individually_or_together() {
         let counters = SlotCounters::default();
         counters.reset();
         counters.reset_slot(7);
@@ -68,7 +67,7 @@ mod tests {
         counters.add(7, 10, 20, 30);
         counters.add(16383, 4, 5, 6);
         let read = |slot| {
-            let counter = counters.get(slot).expect("they exist now");
+            let counter = counters.get(slot).expect("the counters are allocated");
             (counter.ticks.get(), counter.bytes_in.get(), counter.bytes_out.get())
         };
         assert_eq!((read(7), read(8), read(16383)), ((11, 22, 33), (0, 0, 0), (4, 5, 6)));

@@ -1,12 +1,11 @@
-//! On which CPUs threads run: `server-cpulist` and `bio-cpulist`.
+//! CPU affinity of threads, for `server-cpulist` and `bio-cpulist`.
 
 use std::ops::RangeInclusive;
 
 use rustix::thread::{CpuSet, sched_setaffinity};
 
-/// Keeps the calling thread, and those that it starts from now on, to the CPUs of a list like `0,2`,
-/// `0-3` or `0-7:2`. As in Valkey a list that is not understood, or names no CPU of the machine,
-/// changes nothing.
+/// Pins the calling thread, and the threads that it spawns later, to a CPU list such as `0,2`,
+/// `0-3` or `0-7:2`. As in Valkey, a list that is invalid or names no existing CPU is ignored.
 pub fn pin(list: &str) {
     let Some(ranges) = parse(list) else { return };
     let mut cpus = CpuSet::new();
@@ -18,7 +17,7 @@ pub fn pin(list: &str) {
     }
 }
 
-/// Ranges of CPUs, and how far apart those of a range are.
+/// Parses a CPU list into ranges and their steps.
 fn parse(list: &str) -> Option<Vec<(RangeInclusive<usize>, usize)>> {
     if list.is_empty() {
         return None;
@@ -43,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_name_cpus_ranges_and_steps() {
+    fn parses_cpus_ranges_and_steps() {
         assert_eq!(parse("3"), Some(vec![(3..=3, 1)]));
         assert_eq!(parse("0,2-5,8-15:2"), Some(vec![(0..=0, 1), (2..=5, 1), (8..=15, 2)]));
         for list in ["", "x", "1,x", "1,", "3-1", "0-", "-1", "0-7:0", "0-7:x"] {
@@ -52,10 +51,11 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_keeps_to_its_cpus() {
-        let cpus = || rustix::thread::sched_getaffinity(None).expect("the kernel tells");
+    fn pin_sets_the_thread_affinity() {
+        let cpus = || rustix::thread::sched_getaffinity(None).expect("the affinity is readable");
         let all = cpus();
-        let first = (0..CpuSet::MAX_CPU).find(|&cpu| all.is_set(cpu)).expect("it runs somewhere");
+        let first =
+            (0..CpuSet::MAX_CPU).find(|&cpu| all.is_set(cpu)).expect("at least one CPU is allowed");
         let pinned = std::thread::spawn(move || {
             pin("nonsense");
             let before = cpus().count();

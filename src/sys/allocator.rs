@@ -1,5 +1,5 @@
-//! What the server asks of jemalloc beside memory.
-#![expect(unsafe_code, reason = "jemalloc's control interface has no types")]
+//! Statistics and control operations of jemalloc.
+#![expect(unsafe_code, reason = "jemalloc's control interface is untyped")]
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -9,17 +9,16 @@ use parking_lot::Mutex;
 use tikv_jemalloc_ctl::thread::{self, ThreadLocal};
 use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
 
-/// As INFO and `--version` call it.
+/// The allocator name shown by `INFO` and `--version`.
 pub const NAME: &str = "jemalloc";
 
-/// Bytes handed out, in pages with allocations, in memory, and kept for reuse. What cannot be read
-/// is zero.
+/// Returns the allocated, active, resident and retained bytes. Unavailable values are zero.
 pub fn usage() -> [u64; 4] {
-    // The statistics are a snapshot that this renews.
+    // jemalloc refreshes its cached statistics when the epoch advances.
     let _ = epoch::advance();
     let read = |value: Result<usize, _>| value.unwrap_or(0) as u64;
-    // The allocator reports free blocks in the caches of threads as allocated. 4096: all arenas.
-    let cached = number(b"stats.arenas.4096.tcache_bytes").unwrap_or(0) as u64;
+    // jemalloc reports free blocks in thread caches as allocated. Index 4096 means all arenas.
+    let cached = read_ctl(b"stats.arenas.4096.tcache_bytes").unwrap_or(0) as u64;
     [
         read(stats::allocated::read()).saturating_sub(cached),
         read(stats::active::read()),
@@ -33,13 +32,15 @@ thread_local! {
         const { OnceCell::new() };
 }
 
-/// What this thread has allocated and not freed, or freed for others.
+/// Returns the bytes that this thread has allocated minus the bytes that it has freed.
 #[inline]
 pub fn thread_balance() -> i64 {
     COUNTERS.with(|counters| {
         let counters = counters
             .get_or_init(|| thread::allocatedp::read().ok().zip(thread::deallocatedp::read().ok()));
-        counters.as_ref().map_or(0, |(got, gave)| got.get().wrapping_sub(gave.get()) as i64)
+        counters
+            .as_ref()
+            .map_or(0, |(allocated, freed)| allocated.get().wrapping_sub(freed.get()) as i64)
     })
 }
 
@@ -49,13 +50,13 @@ pub struct ThreadCounters(Arc<Mutex<CounterSource>>);
 
 #[derive(Debug)]
 enum CounterSource {
-    /// The addresses of the counters, in the thread's local storage.
+    /// The addresses of the counters in the thread's local storage.
     Live([usize; 2]),
-    /// Their values when the thread ended.
+    /// The values of the counters when the thread exited.
     Final([u64; 2]),
 }
 
-/// Replaces the addresses by the final values before the thread's storage is freed.
+/// Replaces the addresses with the final values before the thread's storage is freed.
 struct CounterOwner(ThreadCounters);
 
 impl Drop for CounterOwner {
@@ -72,7 +73,7 @@ impl PartialEq for ThreadCounters {
 }
 
 impl ThreadCounters {
-    /// The counters of the calling thread.
+    /// Returns the counters of the calling thread.
     pub fn current() -> Self {
         thread_local! {
             static OWNER: CounterOwner = {
@@ -87,7 +88,7 @@ impl ThreadCounters {
         OWNER.with(|owner| owner.0.clone())
     }
 
-    /// The bytes that the thread has ever allocated, and ever freed.
+    /// Returns the total bytes that the thread has allocated and freed.
     pub fn read(&self) -> [u64; 2] {
         match &*self.0.lock() {
             CounterSource::Final(values) => *values,
@@ -101,34 +102,34 @@ impl ThreadCounters {
     }
 }
 
-/// Gives unused pages back to the system now instead of some time later.
+/// Returns unused pages to the operating system immediately.
 ///
-/// Setting an arena's decay time to zero drops its dirty pages at once; the old time is then set
-/// again.
+/// Setting an arena's decay time to zero purges its dirty pages. The previous decay time is
+/// restored afterwards.
 pub fn purge() {
     let count = arenas::narenas::read().unwrap_or(0);
     for arena in 0..count {
         for kind in ["dirty", "muzzy"] {
             let name = format!("arena.{arena}.{kind}_decay_ms\0");
-            // SAFETY: the name ends with a NUL and these settings are of the type ssize_t.
+            // SAFETY: the name ends with a NUL, and these settings have type `ssize_t`.
             let old = unsafe { raw::read::<isize>(name.as_bytes()) };
-            // An arena that was never used cannot be asked.
+            // The read fails for an arena that was never used.
             let Ok(old) = old else { continue };
             for value in [0, old] {
                 // SAFETY: as above.
                 if let Err(error) = unsafe { raw::write::<isize>(name.as_bytes(), value) } {
-                    tracing::debug!("{name} cannot be set to {value}: {error}");
+                    tracing::debug!("Failed to set {name} to {value}: {error}");
                 }
             }
         }
     }
 }
 
-/// A number of jemalloc's by its name, of whichever width it is.
-pub fn number(name: &[u8]) -> Option<i64> {
+/// Reads an integer `mallctl` value of any width.
+pub fn read_ctl(name: &[u8]) -> Option<i64> {
     let name = [name, b"\0"].concat();
-    // SAFETY: the name ends with a NUL. jemalloc refuses to read a value of another size than that
-    // of the type asked for, and all bit patterns are integers.
+    // SAFETY: the name ends with a NUL. jemalloc rejects a read whose size does not match the
+    // value, and every bit pattern is a valid integer.
     unsafe {
         let wide = raw::read::<usize>(&name).map(|value| value as i64);
         wide.or_else(|_| raw::read::<u32>(&name).map(i64::from))
@@ -137,20 +138,21 @@ pub fn number(name: &[u8]) -> Option<i64> {
     }
 }
 
-/// Has jemalloc do something that takes and gives nothing. `false`: it knows no such thing.
-pub fn act(name: &[u8]) -> bool {
+/// Runs a `mallctl` action that has no input or output. Returns `false` if the action is not
+/// supported or fails.
+pub fn run_ctl(name: &[u8]) -> bool {
     let known: [&[u8]; 2] = [b"thread.tcache.flush", b"thread.idle"];
     let Some(name) = known.into_iter().find(|known| *known == name) else { return false };
     let name = [name, b"\0"].concat();
-    // SAFETY: the name ends with a NUL, and these actions look at no value.
+    // SAFETY: the name ends with a NUL, and these actions do not access the value.
     unsafe { raw::write::<usize>(&name, 0).is_ok() || raw::read::<usize>(&name).is_ok() }
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn purging_leaves_the_decay_times_as_they_were() {
-        // SAFETY: the setting is of the type ssize_t.
+    fn purge_preserves_the_decay_times() {
+        // SAFETY: the setting has type `ssize_t`.
         let read = || unsafe {
             tikv_jemalloc_ctl::raw::read::<isize>(b"arenas.dirty_decay_ms\0").unwrap_or(-2)
         };

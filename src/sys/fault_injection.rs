@@ -1,9 +1,9 @@
 //! Fault injection for tests: makes rare scheduling paths common.
 //!
-//! `DEBUG FAULT-INJECTION <percent>` sets the probability with which each injection point fires.
-//! A point only selects a path that the server may also take under load, such as offloading a
-//! command, suspending a script or giving up on the gate, or it delays the thread. No reply may
-//! change. While the probability is zero, a point costs one relaxed load.
+//! `DEBUG FAULT-INJECTION <percent>` sets the probability with which each injection point fires. A
+//! point either delays the thread or selects a path that the server can also take under load, such
+//! as offloading a command, suspending a script or abandoning an attempt to acquire the barrier. It
+//! must never change a reply. While the probability is zero, a point costs one relaxed load.
 
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub fn set_percent(percent: u8) {
 #[inline]
 pub fn fires() -> bool {
     let percent = PERCENT.load(Relaxed);
-    percent != 0 && draw(percent)
+    percent != 0 && roll(percent)
 }
 
 /// May suspend the thread briefly, as preemption would. Widens the window of a race.
@@ -34,7 +34,7 @@ pub fn maybe_delay() {
 }
 
 #[cold]
-fn draw(percent: u8) -> bool {
+fn roll(percent: u8) -> bool {
     rand::random_range(0..100) < percent
 }
 

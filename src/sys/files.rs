@@ -1,4 +1,4 @@
-//! Temporary files, and files that are replaced as a whole.
+//! Temporary files and atomic file replacement.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -19,40 +19,41 @@ pub fn create_temp_file(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Other errors are ignored, because some file systems do not support locks.
+/// Takes an exclusive `flock`, and fails if another process holds it. Other errors are ignored,
+/// because some file systems do not support locks.
 fn lock(file: &File) -> io::Result<()> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
-        Err(Errno::WOULDBLOCK) => Err(io::Error::other("another server writes to it")),
+        Err(Errno::WOULDBLOCK) => Err(io::Error::other("the file is locked by another server")),
         _ => Ok(()),
     }
 }
 
-/// Writes `content` beside `path`, syncs it and renames it over `path`, so that a reader sees the
-/// old or the new file whole.
+/// Replaces `path` atomically: writes `content` to a temporary file in the same directory, fsyncs
+/// it and renames it.
 pub fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".tmp-{}-{:04x}", std::process::id(), rand::random::<u16>()));
     let temporary = PathBuf::from(name);
-    let written = (|| {
+    let result = (|| {
         let mut file =
             OpenOptions::new().write(true).create_new(true).mode(0o644).open(&temporary)?;
         lock(&file)?;
         file.write_all(content)?;
         file.sync_all()?;
         std::fs::rename(&temporary, path)?;
-        sync_folder(path)
+        sync_parent_dir(path)
     })();
-    if written.is_err() {
+    if result.is_err() {
         // Best effort: the temporary file may not exist at all.
         let _ = std::fs::remove_file(&temporary);
     }
-    written
+    result
 }
 
-/// Has the name of a file survive a power failure.
-pub fn sync_folder(path: &Path) -> io::Result<()> {
+/// Fsyncs the directory that contains `path`, so that the directory entry survives a power failure.
+pub fn sync_parent_dir(path: &Path) -> io::Result<()> {
     match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => File::open(folder)?.sync_all(),
+        Some(dir) if !dir.as_os_str().is_empty() => File::open(dir)?.sync_all(),
         _ => File::open(".")?.sync_all(),
     }
 }

@@ -1,63 +1,67 @@
-//! The global allocator: jemalloc, set to size classes 8 bytes apart.
+//! The global allocator: jemalloc, built with size classes that are 8 bytes apart.
 //!
-//! With such classes a block of 24, 40 or 56 bytes is aligned to 8 only, whereas the binding takes
-//! every block of 16 bytes or more for aligned to 16, as it is with jemalloc's usual classes. So a
-//! request for that alignment is rounded up to a multiple of 16 here; such classes are aligned.
-#![expect(unsafe_code, reason = "implements the allocator's interface")]
+//! With these classes, a block of 24, 40 or 56 bytes is only 8-aligned. The Rust binding assumes
+//! that every block of at least 16 bytes is 16-aligned, as with the default classes. This wrapper
+//! therefore rounds requests with an alignment of 16 up to a multiple of 16 bytes. Those size
+//! classes are suitably aligned.
+#![expect(unsafe_code, reason = "implements GlobalAlloc")]
 
 use std::alloc::{GlobalAlloc, Layout};
 
 use tikv_jemallocator::Jemalloc;
 
-use super::large_calls::large_call;
+use super::large_allocs::track_large_alloc;
 
-/// The alignment that the binding asks jemalloc nothing for.
-const ASSUMED: usize = 16;
+/// The alignment that the binding assumes without requesting it from jemalloc.
+const ASSUMED_ALIGN: usize = 16;
 
-/// See the module.
+/// The global allocator. See the module documentation.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allocator;
 
-/// The size to ask for. Blocks are freed with the size they were asked with, so all calls agree.
+/// Returns the size to request. Deallocation is sized, so every call must pad in the same way.
 #[inline]
-const fn rounded(size: usize, align: usize) -> usize {
-    if align == ASSUMED { size.next_multiple_of(ASSUMED) } else { size }
+const fn padded_size(size: usize, align: usize) -> usize {
+    if align == ASSUMED_ALIGN { size.next_multiple_of(ASSUMED_ALIGN) } else { size }
 }
 
 #[inline]
-fn widened(layout: Layout) -> Layout {
-    let (size, align) = (rounded(layout.size(), layout.align()), layout.align());
-    // SAFETY: the alignment is that of a layout, and rounding a size up to its own alignment is
-    // what every layout allows.
+fn padded_layout(layout: Layout) -> Layout {
+    let (size, align) = (padded_size(layout.size(), layout.align()), layout.align());
+    // SAFETY: the alignment comes from a valid layout, whose size can always be rounded up to its
+    // alignment.
     unsafe { Layout::from_size_align_unchecked(size, align) }
 }
 
-// SAFETY: every call is passed on to jemalloc with a layout at least as large, and always the same
-// one for the same block.
+// SAFETY: every call is forwarded to jemalloc with a layout that is at least as large, and the same
+// block always gets the same layout.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: by the caller; the size has not become 0.
-        large_call(layout.size(), || unsafe { Jemalloc.alloc(widened(layout)) })
+        // SAFETY: the caller guarantees a non-zero size, and padding does not reduce it.
+        track_large_alloc(layout.size(), || unsafe { Jemalloc.alloc(padded_layout(layout)) })
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
-        large_call(layout.size(), || unsafe { Jemalloc.alloc_zeroed(widened(layout)) })
+        track_large_alloc(layout.size(), || unsafe { Jemalloc.alloc_zeroed(padded_layout(layout)) })
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the block came from `alloc` or `realloc` with the same layout, widened alike.
-        unsafe { Jemalloc.dealloc(block, widened(layout)) }
+        // SAFETY: the block came from `alloc` or `realloc` with the same layout, padded in the same
+        // way.
+        unsafe { Jemalloc.dealloc(block, padded_layout(layout)) }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        let new_size = rounded(new_size, layout.align());
-        // SAFETY: as above; the new size was checked by the caller to be a layout's.
-        large_call(new_size, || unsafe { Jemalloc.realloc(block, widened(layout), new_size) })
+        let new_size = padded_size(new_size, layout.align());
+        // SAFETY: as above. The caller guarantees that the new size is valid for a layout.
+        track_large_alloc(new_size, || unsafe {
+            Jemalloc.realloc(block, padded_layout(layout), new_size)
+        })
     }
 }
 
@@ -65,9 +69,10 @@ unsafe impl GlobalAlloc for Allocator {
 mod tests {
     use super::*;
 
-    /// A hash table of 8-byte pairs took 52 bytes, was given 56, and crashed in an aligned load.
+    /// Regression test: a 52-byte hash table got an 8-aligned 56-byte block and crashed in an
+    /// aligned load.
     #[test]
-    fn blocks_are_aligned_as_asked_whatever_their_size() {
+    fn blocks_of_every_size_have_the_requested_alignment() {
         let mut blocks = Vec::new();
         for size in 1..=200 {
             for align in [1, 2, 4, 8, 16, 32, 64] {

@@ -1,8 +1,8 @@
-//! Pages of 2 MB, once there is data for them.
+//! Enables transparent huge pages once the dataset is large enough.
 //!
-//! The allocator always asks for them: lookups at random in many small pages miss the page tables' cache at
-//! every key. An empty server would take three times its memory by them, so the kernel is told to give none
-//! until [`release`].
+//! The allocator always requests 2 MB pages, because random key lookups in small pages cause a TLB
+//! miss each. They would triple the memory of an empty server, so they are disabled for the process
+//! until [`resume`] is called.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,35 +11,36 @@ use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_
 
 use crate::config::Config;
 
-/// Data from which they are worth it: by then the few MB of large pages that are hardly used weigh little.
-pub const WORTH_BYTES: u64 = 32 << 20;
+/// Memory usage at which huge pages are enabled. From here on, a few megabytes of sparsely used
+/// huge pages are a small overhead.
+pub const ENABLE_THRESHOLD_BYTES: u64 = 32 << 20;
 
-/// Whether this process has turned them off for the time being.
-static IS_HELD: AtomicBool = AtomicBool::new(false);
+/// Whether this process has disabled huge pages temporarily.
+static IS_SUSPENDED: AtomicBool = AtomicBool::new(false);
 
-/// Has the kernel give none for now. To be called before the first allocation, which would get some. Who
-/// has started this process without them wants it so, and that stays.
-pub extern "C" fn hold() {
+/// Disables huge pages temporarily. Must be called before the first allocation. If the parent
+/// process has already disabled them, they stay disabled.
+pub extern "C" fn suspend() {
     if !transparent_huge_pages_are_disabled().unwrap_or(true) {
-        IS_HELD.store(disable_transparent_huge_pages(true).is_ok(), Ordering::Relaxed);
+        IS_SUSPENDED.store(disable_transparent_huge_pages(true).is_ok(), Ordering::Relaxed);
     }
 }
 
-/// Has the kernel give them from now on, if [`hold`] has turned them off. What is there already it makes
-/// huge when it finds the time.
-pub fn release() {
-    if IS_HELD.load(Ordering::Relaxed) && IS_HELD.swap(false, Ordering::Relaxed) {
-        // What could be turned off can be turned on.
+/// Enables huge pages again if [`suspend`] disabled them. The kernel converts existing memory in
+/// the background.
+pub fn resume() {
+    if IS_SUSPENDED.load(Ordering::Relaxed) && IS_SUSPENDED.swap(false, Ordering::Relaxed) {
+        // The same call succeeded in `suspend`.
         let _ = disable_transparent_huge_pages(false);
     }
 }
 
-/// `huge-pages no`: never.
-pub fn follow(config: &Config) {
+/// Disables huge pages permanently if `huge-pages` is `no`.
+pub fn apply_config(config: &Config) {
     if !config.huge_pages.get() {
-        IS_HELD.store(false, Ordering::Relaxed);
+        IS_SUSPENDED.store(false, Ordering::Relaxed);
         if let Err(error) = disable_transparent_huge_pages(true) {
-            tracing::warn!("Huge pages cannot be turned off: {error}");
+            tracing::warn!("Failed to disable transparent huge pages: {error}");
         }
     }
 }

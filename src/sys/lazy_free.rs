@@ -1,27 +1,28 @@
-//! The thread that frees what takes long to free.
+//! The lazy-free thread, which drops large values in the background.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, OnceLock};
 
-/// From how many bytes on a buffer is freed by the thread: unmapping it takes longer than a command.
+/// Buffers of at least this size are freed in the background, because unmapping them takes longer
+/// than a command.
 pub const LARGE_BYTES: usize = 1 << 20;
 
-/// The way to the thread for those who only drop something.
+/// The global handle, for code that has no access to the server.
 static THREAD: OnceLock<LazyFree> = OnceLock::new();
 
-/// Frees a buffer, wherever that keeps nobody waiting.
-pub fn discard(bytes: Vec<u8>) {
+/// Frees a buffer: in the background if it is large, otherwise immediately.
+pub fn free_buffer(bytes: Vec<u8>) {
     if bytes.capacity() >= LARGE_BYTES {
-        discard_many(bytes);
+        free_in_background(bytes);
     }
 }
 
-/// Frees what consists of many allocations.
-pub fn discard_many(what: impl Any + Send) {
+/// Drops a value on the lazy-free thread, or immediately if the thread has not been started.
+pub fn free_in_background(value: impl Any + Send) {
     if let Some(thread) = THREAD.get() {
-        thread.free(what, 0, false);
+        thread.free(value, 0, false);
     }
 }
 
@@ -29,91 +30,94 @@ pub fn discard_many(what: impl Any + Send) {
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct PendingFrees {
-    begun: AtomicU64,
+    started: AtomicU64,
     ended: AtomicU64,
 }
 
 /// A point in the sequence of frees. Take it before reading the memory in use.
 #[derive(Debug, Clone, Copy)]
-pub struct FreeMark(u64);
+pub struct FreeSequence(u64);
 
 /// One free in progress. Drop it after the freed memory has been published.
 #[derive(Debug)]
-pub struct Freeing<'a>(&'a PendingFrees);
+pub struct FreeGuard<'a>(&'a PendingFrees);
 
 impl PendingFrees {
     #[inline]
-    pub fn mark(&self) -> FreeMark {
-        FreeMark(self.ended.load(Ordering::SeqCst))
+    pub fn sequence(&self) -> FreeSequence {
+        FreeSequence(self.ended.load(Ordering::SeqCst))
     }
 
-    /// Whether a free was in progress at any time since `mark` was taken.
-    pub fn is_any_since(&self, mark: FreeMark) -> bool {
-        self.begun.load(Ordering::SeqCst) != mark.0
+    /// Returns `true` if a free was in progress at any time since `sequence` was taken.
+    pub fn any_since(&self, sequence: FreeSequence) -> bool {
+        self.started.load(Ordering::SeqCst) != sequence.0
     }
 
-    pub fn begin(&self) -> Freeing<'_> {
-        self.begun.fetch_add(1, Ordering::SeqCst);
-        Freeing(self)
+    pub fn start(&self) -> FreeGuard<'_> {
+        self.started.fetch_add(1, Ordering::SeqCst);
+        FreeGuard(self)
     }
 
-    /// Begins a free only if none was in progress since `mark` was taken.
-    pub fn begin_first(&self, mark: FreeMark) -> Option<Freeing<'_>> {
+    /// Starts a free only if none was in progress since `sequence` was taken.
+    pub fn try_start_exclusive(&self, sequence: FreeSequence) -> Option<FreeGuard<'_>> {
         let order = Ordering::SeqCst;
-        self.begun.compare_exchange(mark.0, mark.0 + 1, order, order).ok().map(|_| Freeing(self))
+        self.started
+            .compare_exchange(sequence.0, sequence.0 + 1, order, order)
+            .ok()
+            .map(|_| FreeGuard(self))
     }
 }
 
-impl Drop for Freeing<'_> {
+impl Drop for FreeGuard<'_> {
     fn drop(&mut self) {
         self.0.ended.fetch_add(1, Ordering::SeqCst);
     }
 }
 
-/// What is to be freed.
-struct Garbage {
-    what: Box<dyn Any + Send>,
-    /// Keys that it consists of.
+/// A value to drop.
+struct FreeJob {
+    value: Box<dyn Any + Send>,
+    /// Number of keys in the value.
     objects: usize,
-    /// Whether statistics tell of them.
-    is_told: bool,
+    /// Whether the keys are added to the count of freed objects.
+    counts_in_stats: bool,
 }
 
-/// Keys that wait to be freed, and that were freed.
+/// Numbers of keys that are queued and that have been freed.
 #[derive(Debug, Default)]
 struct Counts {
     pending: AtomicUsize,
     freed: AtomicUsize,
 }
 
-/// A handle to the lazy-free thread. What it is sent is dropped there.
+/// A handle to the lazy-free thread, which drops the values sent to it.
 #[derive(Debug, Clone)]
 pub struct LazyFree {
-    sender: Sender<Garbage>,
+    sender: Sender<FreeJob>,
     counts: Arc<Counts>,
     frees: Arc<PendingFrees>,
 }
 
 impl LazyFree {
-    /// Starts the thread, on these CPUs; it ends with the process. It calls `publish` at the
-    /// start and whenever it has freed something.
+    /// Starts the thread, pinned to `cpus`. It runs until the process exits, and calls `publish` at
+    /// startup and after each free.
     pub fn start(
         cpus: String,
         frees: Arc<PendingFrees>,
         publish: impl Fn() + Send + 'static,
     ) -> std::io::Result<Self> {
-        let (sender, receiver) = channel::<Garbage>();
+        let (sender, receiver) = channel::<FreeJob>();
         let counts = Arc::new(Counts::default());
         let (done, in_progress) = (counts.clone(), frees.clone());
         std::thread::Builder::new().name("lazy-free".into()).spawn(move || {
             super::affinity::pin(&cpus);
             publish();
-            for Garbage { what, objects, is_told } in receiver {
-                drop(what);
+            for FreeJob { value, objects, counts_in_stats } in receiver {
+                drop(value);
                 publish();
-                // `free` began it.
-                drop(Freeing(&in_progress));
-                if is_told {
+                // Ends the free that `free` started.
+                drop(FreeGuard(&in_progress));
+                if counts_in_stats {
                     done.freed.fetch_add(objects, Ordering::Relaxed);
                 }
                 done.pending.fetch_sub(objects, Ordering::Relaxed);
@@ -124,24 +128,24 @@ impl LazyFree {
         Ok(this)
     }
 
-    /// Frees `what`, which consists of `objects` keys, on the thread. Statistics tell of them if whoever
-    /// removed them has not asked for them to be freed at once.
-    pub fn free(&self, what: impl Any + Send, objects: usize, is_told: bool) {
+    /// Drops `value`, which contains `objects` keys, on the thread. `counts_in_stats` is `false` if
+    /// the client requested a synchronous free.
+    pub fn free(&self, value: impl Any + Send, objects: usize, counts_in_stats: bool) {
         self.counts.pending.fetch_add(objects, Ordering::Relaxed);
-        let freeing = self.frees.begin();
-        match self.sender.send(Garbage { what: Box::new(what), objects, is_told }) {
-            Ok(()) => std::mem::forget(freeing),
-            // The thread is gone only when the process ends; the garbage is freed here then.
+        let guard = self.frees.start();
+        match self.sender.send(FreeJob { value: Box::new(value), objects, counts_in_stats }) {
+            Ok(()) => std::mem::forget(guard),
+            // The thread is gone only during process exit. The value is then dropped here.
             Err(_) => _ = self.counts.pending.fetch_sub(objects, Ordering::Relaxed),
         }
     }
 
-    /// Keys that wait to be freed.
+    /// Returns the number of keys waiting to be freed.
     pub fn pending(&self) -> usize {
         self.counts.pending.load(Ordering::Relaxed)
     }
 
-    /// Keys that were freed since the statistics were reset.
+    /// Returns the number of keys freed since the statistics were reset.
     pub fn freed(&self) -> usize {
         self.counts.freed.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! The few places that speak to the operating system, and threads that are not event loops.
+//! Operating system and allocator interfaces, and the lazy-free thread.
 
 pub mod affinity;
 #[cfg(feature = "jemalloc")]
@@ -6,17 +6,17 @@ pub mod allocator;
 #[cfg(not(feature = "jemalloc"))]
 #[path = "system_allocator.rs"]
 pub mod allocator;
+mod capacity;
 pub mod fault_injection;
 mod files;
 #[cfg(feature = "jemalloc")]
 mod heap;
 pub mod huge_pages;
-pub mod large_calls;
+pub mod large_allocs;
 pub mod lazy_free;
 pub mod limits;
 pub mod process;
 pub mod program_pages;
-mod room;
 mod spill;
 pub mod temporary;
 mod time;
@@ -24,16 +24,16 @@ pub mod title;
 
 #[cfg(not(feature = "jemalloc"))]
 pub use allocator::Allocator;
-pub use files::{create_temp_file, replace_file, sync_folder};
+pub use capacity::CapacityCheck;
+pub use files::{create_temp_file, replace_file, sync_parent_dir};
 #[cfg(feature = "jemalloc")]
 pub use heap::Allocator;
 pub use lazy_free::LazyFree;
-pub use room::RoomCheck;
 pub use spill::{Extent, SpillArea, SpillWriter};
-pub use temporary::Temporary;
-pub use time::{cpu_seconds, steady_ms, thread_cpu_seconds, unix_ms, unix_us};
+pub use temporary::TemporaryMemory;
+pub use time::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_ms, unix_us};
 
-/// What strerror says: the standard library's text without its "(os error N)".
+/// Returns the `strerror` text of an error, without the "(os error N)" suffix.
 pub fn error_text(error: &std::io::Error) -> String {
     let text = error.to_string();
     match text.find(" (os error") {

@@ -25,12 +25,12 @@ pub struct SpillArea {
 }
 
 impl SpillArea {
-    /// The size of the file system, or 0 if it is unknown.
+    /// Returns the size of the file system, or 0 if it is unknown.
     pub fn capacity_bytes(&self) -> u64 {
         rustix::fs::statvfs(&self.dir).map_or(0, |fs| fs.f_blocks.saturating_mul(fs.f_frsize))
     }
 
-    /// Whether the disk is so full that existing spill files must be released.
+    /// Returns `true` if the disk is so full that existing spill files must be released.
     pub fn must_release(&self) -> bool {
         self.free_bytes().is_ok_and(|free| free < self.keep_reserve_bytes)
     }
@@ -40,7 +40,7 @@ impl SpillArea {
         Ok(fs.f_bavail.saturating_mul(fs.f_frsize))
     }
 
-    fn check_room(&self, len: usize) -> io::Result<()> {
+    fn check_free_space(&self, len: usize) -> io::Result<()> {
         let reserve = self.write_reserve_bytes;
         if reserve > 0 && self.free_bytes()?.saturating_sub(len as u64) < reserve {
             let text = format!("the last {reserve} bytes of the disk are reserved for persistence");
@@ -68,10 +68,10 @@ pub struct SpillWriter {
 
 impl SpillWriter {
     pub fn append(&mut self, area: &SpillArea, bytes: &[u8]) -> io::Result<Extent> {
-        area.check_room(bytes.len())?;
+        area.check_free_space(bytes.len())?;
         let size_max = SEGMENT_BYTES_MIN.max(self.live_bytes.load(Ordering::Relaxed) / 8);
-        let has_room = |segment: &Arc<Segment>| segment.len.load(Ordering::Relaxed) < size_max;
-        let segment = match self.current.upgrade().filter(has_room) {
+        let has_space = |segment: &Arc<Segment>| segment.len.load(Ordering::Relaxed) < size_max;
+        let segment = match self.current.upgrade().filter(has_space) {
             Some(segment) => segment,
             None => Arc::new(Segment {
                 file: area.create_file()?,
@@ -101,7 +101,7 @@ impl Extent {
         self.len
     }
 
-    /// At most `len_max` bytes, starting at `from`.
+    /// Returns the sub-extent of at most `len_max` bytes that starts at `from`.
     pub fn slice(&self, from: usize, len_max: usize) -> Self {
         let (offset, len) = (self.offset + from as u64, (self.len - from).min(len_max));
         Self { segment: self.segment.clone(), offset, len }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn extents_share_a_file_that_is_closed_with_the_last_of_them() {
+    fn file_is_closed_when_its_last_extent_is_dropped() {
         let (area, mut writer) = (SpillArea::for_test(0), SpillWriter::default());
         let first = writer.append(&area, b"first").expect("the disk has room");
         let second = writer.append(&area, b"second").expect("the disk has room");

@@ -1,26 +1,26 @@
-//! Builds without jemalloc use the system's allocator, which keeps no statistics that could be read
+//! Stubs for builds without jemalloc. The system allocator has no statistics that can be read
 //! cheaply.
 
 /// The global allocator of the binary.
 pub use std::alloc::System as Allocator;
 
-/// As INFO and `--version` call it.
+/// The allocator name shown by `INFO` and `--version`.
 pub const NAME: &str = "libc";
 
-/// Bytes handed out, in pages with allocations, in memory, and kept for reuse: not known.
+/// Returns zeros: allocated, active, resident and retained bytes are not available.
 pub fn usage() -> [u64; 4] {
     [0; 4]
 }
 
-/// Nothing can be given back from here.
+/// Does nothing: purging is not supported.
 pub fn purge() {}
 
-/// Not counted.
+/// Returns 0: per-thread counters are not available.
 pub fn thread_balance() -> i64 {
     0
 }
 
-/// The allocation counters of one thread: not available.
+/// Placeholder for the allocation counters of a thread.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ThreadCounters;
 
@@ -34,12 +34,12 @@ impl ThreadCounters {
     }
 }
 
-/// There are no numbers to read.
-pub fn number(_name: &[u8]) -> Option<i64> {
+/// Returns `None`: there is no `mallctl` interface.
+pub fn read_ctl(_name: &[u8]) -> Option<i64> {
     None
 }
 
-/// There is nothing that could be asked for.
-pub fn act(_name: &[u8]) -> bool {
+/// Returns `false`: there is no `mallctl` interface.
+pub fn run_ctl(_name: &[u8]) -> bool {
     false
 }

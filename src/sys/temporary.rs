@@ -1,8 +1,9 @@
-//! Memory that is allocated but does not count towards `maxmemory`, because it is about to be freed.
+//! Memory that is allocated but does not count towards `maxmemory`, because it is about to be
+//! freed.
 //!
 //! Each thread records how much of its own balance is temporary, and publishes the difference as
-//! one word (`stats::Accounting`). Other threads therefore never see an allocation without its
-//! exclusion. See `docs/internals/eviction.md`.
+//! one word (`stats::MemoryAccounting`). Other threads therefore never see an allocation without
+//! its exclusion. See `docs/internals/eviction.md`.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -14,7 +15,7 @@ use super::allocator::thread_balance;
 pub enum ThreadRole {
     /// Through the periodic correction against the allocator's statistics.
     Untracked,
-    /// The thread publishes its balance: an event loop, or the lazy-free thread.
+    /// The thread publishes its balance: a worker, or the lazy-free thread.
     Publishing,
     /// Everything that the thread allocates is temporary until its job ends.
     Scratch,
@@ -29,17 +30,18 @@ thread_local! {
 /// The exclusions made on threads that do not publish.
 static EXCLUDED_ELSEWHERE: AtomicI64 = AtomicI64::new(0);
 
-/// How often an untracked thread has released temporary memory. The accounting learns of the
-/// freed buffer only by its next correction.
+/// Number of times that an untracked thread has released temporary memory. The accounting sees the
+/// freed buffer only at its next correction.
 static UNTRACKED_RELEASES: AtomicU64 = AtomicU64::new(0);
 
-/// Excludes a number of bytes from `maxmemory` until it is dropped, on any thread.
+/// A guard that excludes a number of bytes from `maxmemory` until it is dropped, on any thread.
 ///
-/// Store it behind the buffer that it stands for. The buffer needs a limit of its own.
+/// Declare it after the buffer that it covers, so that it is dropped last. The buffer needs its own
+/// size limit.
 #[derive(Debug, Default)]
-pub struct Temporary(AtomicI64);
+pub struct TemporaryMemory(AtomicI64);
 
-impl Temporary {
+impl TemporaryMemory {
     pub fn new(bytes: usize) -> Self {
         let this = Self::default();
         this.add(bytes as i64);
@@ -78,7 +80,7 @@ impl Temporary {
     }
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryMemory {
     #[inline]
     fn drop(&mut self) {
         let bytes = *self.0.get_mut();
@@ -88,7 +90,8 @@ impl Drop for Temporary {
     }
 }
 
-/// Excludes `bytes` more, or fewer if negative. For allocators; other code uses [`Temporary`].
+/// Adds `bytes`, which may be negative, to the excluded memory. For allocators; other code uses
+/// [`TemporaryMemory`].
 #[inline]
 pub fn exclude(bytes: i64) {
     if role() == ThreadRole::Publishing {
@@ -101,7 +104,7 @@ pub fn exclude(bytes: i64) {
     }
 }
 
-/// The balance of the calling thread without its temporary memory.
+/// Returns the balance of the calling thread without its temporary memory.
 #[inline]
 pub fn counted_balance() -> i64 {
     thread_balance() - EXCLUDED.get()

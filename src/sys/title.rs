@@ -1,8 +1,8 @@
-//! The process's title: what `ps` shows, by `proc-title-template`.
+//! Sets the process title that `ps` shows, according to `proc-title-template`.
 //!
-//! The kernel shows the memory in which it put the arguments. A title is written over them, and over
-//! the environment behind them, which was copied elsewhere at the start.
-#![expect(unsafe_code, reason = "moves the environment out of the memory that the title takes")]
+//! The kernel reports the memory in which it placed the arguments. The title overwrites the
+//! arguments and the environment that follows them. The environment is copied elsewhere at startup.
+#![expect(unsafe_code, reason = "moves the environment out of the title area")]
 
 use std::fs::File;
 use std::io;
@@ -12,53 +12,54 @@ use std::sync::{Arc, OnceLock};
 
 use crate::config::Config;
 
-/// Where the kernel looks for the title, and what the program was called as.
-struct Room {
+/// The memory that holds the title, and the original program name.
+struct TitleArea {
     start: u64,
     len: usize,
     program: String,
 }
 
-static ROOM: OnceLock<Room> = OnceLock::new();
+static TITLE_AREA: OnceLock<TitleArea> = OnceLock::new();
 
-/// Makes room for titles. Called once, before there is a second thread.
+/// Moves the environment out of the title area. Must be called once, before a second thread exists.
 pub fn prepare() {
     let program = std::env::args_os().next().unwrap_or_default();
     let Some((start, len)) = arguments_and_environment() else { return };
     for (name, value) in std::env::vars_os() {
-        // SAFETY: no other thread runs yet that could read or change the environment; `main` calls
-        // this before anything else.
+        // SAFETY: `main` calls this first, so no other thread can access the environment yet.
         unsafe { std::env::set_var(name, value) };
     }
     let program = String::from_utf8_lossy(program.as_bytes()).into_owned();
-    // A second call has nothing new to say.
-    let _ = ROOM.set(Room { start, len, program });
+    // A second call would store the same values.
+    let _ = TITLE_AREA.set(TitleArea { start, len, program });
 }
 
-/// Shows a title by the template from now on, and another whenever the template changes.
-pub fn follow(config: &Arc<Config>) {
+/// Sets the title now and whenever the template changes, unless `set-proc-title` is `no`.
+pub fn watch_config(config: &Arc<Config>) {
     if !config.set_proc_title.get() {
         return;
     }
-    show(config);
+    update_title(config);
     config.on_change(&["proc-title-template"], |config| {
-        show(config);
+        update_title(config);
         Ok(())
     });
 }
 
-fn show(config: &Config) {
-    let Some(room) = ROOM.get() else { return };
-    let title = fill(&config.proc_title_template.string(), |name| value_of(config, room, name));
-    if let Err(error) = write(room, title.trim().as_bytes()) {
-        tracing::debug!("The process title cannot be set: {error}");
+fn update_title(config: &Config) {
+    let Some(area) = TITLE_AREA.get() else { return };
+    let title = expand_template(&config.proc_title_template.string(), |name| {
+        template_value(config, area, name)
+    });
+    if let Err(error) = write_title(area, title.trim().as_bytes()) {
+        tracing::debug!("Failed to set the process title: {error}");
     }
 }
 
-fn value_of(config: &Config, room: &Room, name: &str) -> String {
+fn template_value(config: &Config, area: &TitleArea, name: &str) -> String {
     let port = config.client_port();
     match name {
-        "title" => room.program.clone(),
+        "title" => area.program.clone(),
         "listen-addr" if port != 0 => {
             let bind = config.bind.get();
             let address = bind.iter().next().map_or("*", String::as_str);
@@ -75,12 +76,12 @@ fn value_of(config: &Config, room: &Room, name: &str) -> String {
     }
 }
 
-/// The template with `{name}` replaced by values.
-fn fill(template: &str, value: impl Fn(&str) -> String) -> String {
+/// Replaces each `{name}` in the template with its value.
+fn expand_template(template: &str, value: impl Fn(&str) -> String) -> String {
     let mut filled = String::new();
     let mut rest = template;
-    while let Some((before, behind)) = rest.split_once('{') {
-        let (name, after) = behind.split_once('}').unwrap_or((behind, ""));
+    while let Some((before, tail)) = rest.split_once('{') {
+        let (name, after) = tail.split_once('}').unwrap_or((tail, ""));
         filled.push_str(before);
         filled.push_str(&value(name));
         rest = after;
@@ -88,18 +89,18 @@ fn fill(template: &str, value: impl Fn(&str) -> String) -> String {
     filled + rest
 }
 
-/// The zeros behind the title end what the kernel shows.
-fn write(room: &Room, title: &[u8]) -> io::Result<()> {
-    let mut bytes = vec![0; room.len];
-    let shown = title.len().min(room.len - 1);
-    bytes[..shown].copy_from_slice(&title[..shown]);
-    File::options().write(true).open("/proc/self/mem")?.write_all_at(&bytes, room.start)
+/// Writes the title, padded with NUL bytes that terminate it.
+fn write_title(area: &TitleArea, title: &[u8]) -> io::Result<()> {
+    let mut bytes = vec![0; area.len];
+    let len = title.len().min(area.len - 1);
+    bytes[..len].copy_from_slice(&title[..len]);
+    File::options().write(true).open("/proc/self/mem")?.write_all_at(&bytes, area.start)
 }
 
-/// Start and length of the arguments with the environment, if they adjoin.
+/// Returns the address and length of the arguments and the environment, if they are contiguous.
 fn arguments_and_environment() -> Option<(u64, usize)> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name in parentheses may hold anything; behind it come fields 3 and up.
+    // The name in parentheses can contain any character. Field 3 follows it.
     let (_, fields) = stat.rsplit_once(") ")?;
     let mut bounds = fields.split(' ').skip(48 - 3).map_while(|field| field.trim().parse().ok());
     let (arg_start, arg_end): (u64, u64) = (bounds.next()?, bounds.next()?);
@@ -115,15 +116,15 @@ mod tests {
     #[test]
     fn names_in_braces_are_replaced() {
         let value = |name: &str| format!("<{name}>");
-        assert_eq!(fill("A {title} {port}{port} b", value), "A <title> <port><port> b");
-        assert_eq!(fill("plain", value), "plain");
+        assert_eq!(expand_template("A {title} {port}{port} b", value), "A <title> <port><port> b");
+        assert_eq!(expand_template("plain", value), "plain");
     }
 
     #[test]
-    fn the_values_follow_the_configuration() {
+    fn template_values_come_from_the_config() {
         let config = Config::default();
-        let room = Room { start: 0, len: 0, program: "bin/tsubame".to_owned() };
-        let value = |name: &str| value_of(&config, &room, name);
+        let area = TitleArea { start: 0, len: 0, program: "bin/tsubame".to_owned() };
+        let value = |name: &str| template_value(&config, &area, name);
         assert_eq!(value("title"), "bin/tsubame");
         assert_eq!(value("listen-addr"), "*:6379");
         assert_eq!(value("server-mode"), "");
@@ -132,8 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_tells_where_arguments_and_environment_lie() {
-        let (_, len) = arguments_and_environment().expect("Linux tells");
+    fn argument_and_environment_area_is_found() {
+        let (_, len) = arguments_and_environment().expect("/proc/self/stat reports the area");
         let args: usize = std::env::args_os().map(|arg| arg.len() + 1).sum();
         assert!(len >= args);
     }

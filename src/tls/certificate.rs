@@ -1,4 +1,4 @@
-//! What a certificate says of itself, beyond what rustls looks at.
+//! Extracts the certificate fields that rustls does not expose.
 
 use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -10,35 +10,35 @@ use x509_cert::ext::pkix::name::GeneralName;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// A certificate in use, for INFO.
+/// The details of a configured certificate that INFO reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
-    /// Hexadecimal digits.
+pub struct CertInfo {
+    /// The serial number in hexadecimal.
     pub serial: String,
-    /// Seconds since the Unix epoch.
-    pub expires: u64,
+    /// The expiry time in Unix seconds.
+    pub expires_at_s: u64,
 }
 
-impl Identity {
-    /// `None`: the certificate cannot be read.
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let read = Certificate::from_der(certificate).ok()?;
-        let serial = read.tbs_certificate.serial_number.as_bytes();
+impl CertInfo {
+    /// Returns `None` if the certificate cannot be parsed.
+    pub(super) fn from_der(certificate: &CertificateDer<'_>) -> Option<Self> {
+        let parsed = Certificate::from_der(certificate).ok()?;
+        let serial = parsed.tbs_certificate.serial_number.as_bytes();
         let start = serial.iter().take_while(|byte| **byte == 0).count();
         let digits = serial[start..].iter().map(|byte| format!("{byte:02X}")).collect::<String>();
         Some(Self {
             serial: if digits.is_empty() { "0".to_owned() } else { digits },
-            expires: read.tbs_certificate.validity.not_after.to_unix_duration().as_secs(),
+            expires_at_s: parsed.tbs_certificate.validity.not_after.to_unix_duration().as_secs(),
         })
     }
 
-    /// The one of several that ends first.
+    /// Returns the certificate that expires first.
     pub(super) fn first_to_expire(all: &[CertificateDer<'_>]) -> Option<Self> {
-        all.iter().filter_map(Self::of).min_by_key(|identity| identity.expires)
+        all.iter().filter_map(Self::from_der).min_by_key(|info| info.expires_at_s)
     }
 }
 
-/// Whether a moment is within the time that a certificate was made for.
+/// Checks that `now` is within the certificate's validity period.
 pub(super) fn check_validity(
     certificate: &Certificate,
     now: UnixTime,
@@ -53,23 +53,23 @@ pub(super) fn check_validity(
     Ok(())
 }
 
-/// The public key as the certificate has it.
+/// Returns the DER encoding of the certificate's SubjectPublicKeyInfo.
 pub(super) fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    let read = Certificate::from_der(certificate).ok()?;
-    read.tbs_certificate.subject_public_key_info.to_der().ok()
+    let parsed = Certificate::from_der(certificate).ok()?;
+    parsed.tbs_certificate.subject_public_key_info.to_der().ok()
 }
 
-/// The first common name of the certificate's subject, byte for byte.
+/// Returns the raw bytes of the first common name in the certificate's subject.
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    let read = Certificate::from_der(certificate).ok()?;
-    let mut names = read.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
+    let parsed = Certificate::from_der(certificate).ok()?;
+    let mut names = parsed.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
     names.find(|name| name.oid == COMMON_NAME).map(|name| name.value.value().to_vec())
 }
 
-/// The URIs among the certificate's other names.
+/// Returns the URIs among the certificate's subject alternative names.
 pub(super) fn uris(certificate: &CertificateDer<'_>) -> Vec<Vec<u8>> {
-    let Ok(read) = Certificate::from_der(certificate) else { return Vec::new() };
-    let Ok(Some((_, names))) = read.tbs_certificate.get::<SubjectAltName>() else {
+    let Ok(parsed) = Certificate::from_der(certificate) else { return Vec::new() };
+    let Ok(Some((_, names))) = parsed.tbs_certificate.get::<SubjectAltName>() else {
         return Vec::new();
     };
     let uri = |name: GeneralName| match name {
@@ -85,7 +85,7 @@ mod tests {
     use rcgen::{CertificateParams, DnType, KeyPair, SanType, SerialNumber};
 
     #[test]
-    fn names_and_serial_are_read_as_they_were_written() {
+    fn extracts_names_and_serial_number() {
         let mut params = CertificateParams::new(vec!["a.example".to_owned()]).expect("a name");
         params.distinguished_name.push(DnType::CommonName, "bob\0by");
         let uri = "spiffe://a/b".try_into().expect("ASCII");
@@ -93,11 +93,11 @@ mod tests {
         params.serial_number = Some(SerialNumber::from_slice(&[0, 0x0a, 0xbc]));
         params.not_after = rcgen::date_time_ymd(2040, 1, 1);
         let key = KeyPair::generate().expect("a key");
-        let made = params.self_signed(&key).expect("a certificate");
-        assert_eq!(common_name(made.der()).as_deref(), Some(&b"bob\0by"[..]));
-        assert_eq!(uris(made.der()), [b"spiffe://a/b"]);
-        let identity = Identity { serial: "0ABC".to_owned(), expires: 2_208_988_800 };
-        assert_eq!(Identity::of(made.der()), Some(identity));
-        assert_eq!(Identity::of(&CertificateDer::from(vec![48, 3, 1])), None);
+        let generated = params.self_signed(&key).expect("a certificate");
+        assert_eq!(common_name(generated.der()).as_deref(), Some(&b"bob\0by"[..]));
+        assert_eq!(uris(generated.der()), [b"spiffe://a/b"]);
+        let info = CertInfo { serial: "0ABC".to_owned(), expires_at_s: 2_208_988_800 };
+        assert_eq!(CertInfo::from_der(generated.der()), Some(info));
+        assert_eq!(CertInfo::from_der(&CertificateDer::from(vec![48, 3, 1])), None);
     }
 }

@@ -1,16 +1,16 @@
-//! `tls-ciphers` and `tls-ciphersuites`: OpenSSL's words for what rustls has.
+//! Maps the OpenSSL cipher lists in `tls-ciphers` and `tls-ciphersuites` to rustls cipher suites.
 
 use rustls::SupportedCipherSuite;
 use rustls::crypto::ring::cipher_suite as suite;
 
-/// A cipher suite of TLS 1.2 under OpenSSL's name, and the groups of them that it belongs to.
+/// A TLS 1.2 cipher suite with its OpenSSL name and the OpenSSL groups that include it.
 struct Cipher {
     name: &'static str,
     groups: &'static str,
     suite: SupportedCipherSuite,
 }
 
-/// All of them, in the order of OpenSSL's `DEFAULT`.
+/// The supported TLS 1.2 suites, in the order of OpenSSL's `DEFAULT`.
 static CIPHERS: [Cipher; 6] = [
     Cipher {
         name: "ECDHE-ECDSA-AES256-GCM-SHA384",
@@ -44,87 +44,94 @@ static CIPHERS: [Cipher; 6] = [
     },
 ];
 
-/// Groups that all of them belong to.
-const ALL: &str = "ALL DEFAULT HIGH ECDHE EECDH kECDHE kEECDH TLSv1.2";
+/// The groups that include every supported suite.
+const COMMON_GROUPS: &str = "ALL DEFAULT HIGH ECDHE EECDH kECDHE kEECDH TLSv1.2";
 
-fn has(words: &str, word: &str) -> bool {
+fn contains_word(words: &str, word: &str) -> bool {
     words.split_ascii_whitespace().any(|other| other == word)
 }
 
 impl Cipher {
     fn is_in(&self, group: &str) -> bool {
-        self.name == group || has(self.groups, group) || has(ALL, group)
+        self.name == group
+            || contains_word(self.groups, group)
+            || contains_word(COMMON_GROUPS, group)
     }
 }
 
-/// What was chosen, and what of the choice cannot be had.
+/// The selected suites, and the list entries that match no supported suite.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Choice {
+pub(super) struct CipherSelection {
     pub(super) suites: Vec<SupportedCipherSuite>,
-    pub(super) missing: Vec<String>,
+    pub(super) unsupported: Vec<String>,
 }
 
-/// The suites of TLS 1.2 that a list in OpenSSL's language chooses; the empty one stands for all.
-pub(super) fn tls12(list: &str) -> Choice {
+/// Evaluates an OpenSSL cipher list for TLS 1.2. An empty list selects all suites.
+pub(super) fn select_tls12(list: &str) -> CipherSelection {
     let list = if list.is_empty() { "DEFAULT" } else { list };
-    let (mut chosen, mut killed, mut missing) = (Vec::<&Cipher>::new(), Vec::new(), Vec::new());
+    let (mut selected, mut banned, mut unsupported) =
+        (Vec::<&Cipher>::new(), Vec::new(), Vec::new());
     for item in list.split([':', ',', ' ', ';']).filter(|item| !item.is_empty()) {
         let (sign, groups) = match item.as_bytes()[0] {
             sign @ (b'!' | b'-' | b'+') => (sign, &item[1..]),
-            // Its orders, as `@STRENGTH`, do not matter for so few.
+            // Directives such as `@STRENGTH` do not matter for so few suites.
             b'@' => continue,
             _ => (b' ', item),
         };
-        // `A+B` is what both have.
-        let named =
+        // `A+B` is the intersection of two groups.
+        let matching =
             CIPHERS.iter().filter(|cipher| groups.split('+').all(|group| cipher.is_in(group)));
-        let named: Vec<&Cipher> = named.collect();
-        let is_named = |cipher: &&Cipher| named.iter().any(|other| other.name == cipher.name);
+        let matching: Vec<&Cipher> = matching.collect();
+        let is_matching = |cipher: &&Cipher| matching.iter().any(|other| other.name == cipher.name);
         match sign {
             b' ' => {
-                if named.is_empty() {
-                    missing.push(groups.to_owned());
+                if matching.is_empty() {
+                    unsupported.push(groups.to_owned());
                 }
-                for cipher in named {
-                    let is_there = chosen.iter().any(|other| other.name == cipher.name);
-                    if !is_there && !killed.contains(&cipher.name) {
-                        chosen.push(cipher);
+                for cipher in matching {
+                    let is_selected = selected.iter().any(|other| other.name == cipher.name);
+                    if !is_selected && !banned.contains(&cipher.name) {
+                        selected.push(cipher);
                     }
                 }
             }
             b'+' => {
-                let (last, first): (Vec<_>, Vec<_>) = chosen.iter().copied().partition(is_named);
-                chosen = [first, last].concat();
+                let (last, first): (Vec<_>, Vec<_>) =
+                    selected.iter().copied().partition(is_matching);
+                selected = [first, last].concat();
             }
             _ => {
-                chosen.retain(|cipher| !is_named(cipher));
+                selected.retain(|cipher| !is_matching(cipher));
                 if sign == b'!' {
-                    killed.extend(named.iter().map(|cipher| cipher.name));
+                    banned.extend(matching.iter().map(|cipher| cipher.name));
                 }
             }
         }
     }
-    Choice { suites: chosen.iter().map(|cipher| cipher.suite).collect(), missing }
+    CipherSelection { suites: selected.iter().map(|cipher| cipher.suite).collect(), unsupported }
 }
 
-/// The suites of TLS 1.3 of a list of their names; the empty one stands for all.
-pub(super) fn tls13(list: &str) -> Choice {
+/// Selects TLS 1.3 suites by name. An empty list selects all suites.
+pub(super) fn select_tls13(list: &str) -> CipherSelection {
     let all = [
         ("TLS_AES_256_GCM_SHA384", suite::TLS13_AES_256_GCM_SHA384),
         ("TLS_CHACHA20_POLY1305_SHA256", suite::TLS13_CHACHA20_POLY1305_SHA256),
         ("TLS_AES_128_GCM_SHA256", suite::TLS13_AES_128_GCM_SHA256),
     ];
     if list.is_empty() {
-        return Choice { suites: all.map(|(_, suite)| suite).to_vec(), missing: Vec::new() };
+        return CipherSelection {
+            suites: all.map(|(_, suite)| suite).to_vec(),
+            unsupported: Vec::new(),
+        };
     }
-    let mut choice = Choice::default();
+    let mut selection = CipherSelection::default();
     for name in list.split(':').filter(|name| !name.is_empty()) {
         match all.iter().find(|(known, _)| *known == name) {
-            Some((_, suite)) => choice.suites.push(*suite),
-            None => choice.missing.push(name.to_owned()),
+            Some((_, suite)) => selection.suites.push(*suite),
+            None => selection.unsupported.push(name.to_owned()),
         }
     }
-    choice
+    selection
 }
 
 #[cfg(test)]
@@ -132,14 +139,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_read_as_openssl_reads_them() {
-        let check = |list: &str, names: &str, missing: &str| {
-            let choice = tls12(list);
+    fn cipher_lists_are_parsed_like_openssl() {
+        let check = |list: &str, names: &str, unsupported: &str| {
+            let selection = select_tls12(list);
             let name_of = |suite: &SupportedCipherSuite| {
-                CIPHERS.iter().find(|c| c.suite == *suite).expect("one of these").name
+                CIPHERS.iter().find(|c| c.suite == *suite).expect("a known suite").name
             };
-            let found: Vec<&str> = choice.suites.iter().map(name_of).collect();
-            assert_eq!((found.join(" "), choice.missing.join(" ")), (names.into(), missing.into()));
+            let found: Vec<&str> = selection.suites.iter().map(name_of).collect();
+            assert_eq!(
+                (found.join(" "), selection.unsupported.join(" ")),
+                (names.into(), unsupported.into())
+            );
         };
         let all = CIPHERS.each_ref().map(|cipher| cipher.name).join(" ");
         check("", &all, "");
@@ -163,10 +173,10 @@ mod tests {
     }
 
     #[test]
-    fn suites_of_tls_13_are_named_in_full() {
-        let choice = tls13("TLS_AES_128_GCM_SHA256:TLS_AES_128_CCM_SHA256");
-        assert_eq!(choice.suites, [suite::TLS13_AES_128_GCM_SHA256]);
-        assert_eq!(choice.missing, ["TLS_AES_128_CCM_SHA256"]);
-        assert_eq!(tls13("").suites.len(), 3);
+    fn tls13_suites_are_selected_by_full_name() {
+        let selection = select_tls13("TLS_AES_128_GCM_SHA256:TLS_AES_128_CCM_SHA256");
+        assert_eq!(selection.suites, [suite::TLS13_AES_128_GCM_SHA256]);
+        assert_eq!(selection.unsupported, ["TLS_AES_128_CCM_SHA256"]);
+        assert_eq!(select_tls13("").suites.len(), 3);
     }
 }

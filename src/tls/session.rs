@@ -1,8 +1,8 @@
-//! One end of an encrypted connection, without its socket.
+//! A TLS session that is independent of its socket.
 //!
-//! Records are decrypted where a thread has received them, in a buffer that all its connections share, and what
-//! is sent is encrypted into another. So an idle connection keeps no buffer, and a pipeline takes one
-//! receive and one send, as without encryption. rustls does what is cryptography.
+//! Records are decrypted in place in a thread-local receive buffer, and output is encrypted into a
+//! second thread-local buffer. An idle connection therefore holds no buffer, and a pipeline needs
+//! one read and one write, as without TLS. rustls performs the cryptography.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -16,28 +16,28 @@ use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, UnbufferedStatus};
 use rustls::{ClientConfig, Error, ServerConfig};
 
-/// The most that a record takes: 16 KiB, what may be added to it, and its header.
+/// The maximum size of a record: 16 KiB of payload, the encryption overhead, and the header.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 + 256 + 5;
 
-/// What a session takes while it is idle: an empty server's memory in use over 40 connections.
+/// The memory of an idle session, measured on an empty server with 40 connections.
 pub const SESSION_BYTES: usize = 4700;
 
-/// What is received at a time, at the most.
+/// The maximum size of one read.
 pub const RECEIVED_BYTES_MAX: usize = 128 * 1024;
 
-/// What is encrypted before it is sent: four records.
-const SENT_BYTES: usize = 64 * 1024;
+/// The maximum plaintext that is encrypted per send: four records.
+const SEND_CHUNK_BYTES: usize = 64 * 1024;
 
-/// Beyond that, what is kept of a message of the handshake is no honest one. rustls takes no longer ones than
-/// 64 KiB, which may come in several records.
-const KEPT_BYTES_MAX: usize = 80 * 1024;
+/// The limit for a buffered partial message. rustls accepts handshake messages of up to 64 KiB,
+/// which may span several records, so anything larger is malicious.
+const PARTIAL_BYTES_MAX: usize = 80 * 1024;
 
-/// The first byte of whatever speaks TLS.
-const RECORD_KINDS: RangeInclusive<u8> = 20..=24;
+/// The valid first bytes of a TLS record.
+const RECORD_TYPES: RangeInclusive<u8> = 20..=24;
 
-/// A socket that does not block.
-pub trait Wire {
-    fn receive(&self, room: &mut [u8]) -> io::Result<usize>;
+/// A non-blocking socket.
+pub trait Transport {
+    fn receive(&self, buffer: &mut [u8]) -> io::Result<usize>;
     fn send(&self, bytes: &[u8]) -> io::Result<usize>;
 }
 
@@ -46,57 +46,59 @@ enum Side {
     Server(UnbufferedServerConnection),
 }
 
-/// One end of an encrypted connection.
+/// The client or server end of a TLS connection.
 pub struct Session {
     side: Side,
-    /// Received, and not a whole record or message yet.
-    kept: Vec<u8>,
-    /// Encrypted, and not taken by the socket yet, from `sent` on.
+    /// Received bytes that do not form a complete record or message yet.
+    partial: Vec<u8>,
+    /// Ciphertext that the socket has not accepted, starting at `sent`.
     unsent: Vec<u8>,
     sent: usize,
-    /// How much of what is to be written next has been encrypted already.
-    claimed: usize,
-    /// There may be more to receive.
+    /// The number of plaintext bytes of the pending write that have already been encrypted.
+    encrypted_len: usize,
+    /// The socket may have more input.
     has_more: bool,
-    /// The peer sends nothing more.
-    has_ended: bool,
-    /// Something was wrong: rustls panics where it is shown the same records again.
-    is_broken: bool,
+    /// The peer has closed its side.
+    is_eof: bool,
+    /// A TLS error occurred. rustls would panic if it were given the same records again.
+    is_poisoned: bool,
 }
 
 impl fmt::Debug for Session {
-    /// Says nothing of keys.
+    /// Omits all key material.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_greeting = self.is_greeting();
-        f.debug_struct("Session").field("is_greeting", &is_greeting).finish_non_exhaustive()
+        let is_handshake_pending = self.is_handshake_pending();
+        f.debug_struct("Session")
+            .field("is_handshake_pending", &is_handshake_pending)
+            .finish_non_exhaustive()
     }
 }
 
-/// What a thread shares among its sessions.
-struct Room {
+/// The buffers that all sessions of a thread share.
+struct ThreadBuffers {
     received: Box<[u8]>,
     outgoing: Outgoing,
 }
 
 thread_local! {
-    static ROOM: RefCell<Room> = RefCell::new(Room {
-        received: vec![0; KEPT_BYTES_MAX + RECEIVED_BYTES_MAX].into(),
-        outgoing: Outgoing { bytes: vec![0; SENT_BYTES + 4096], len: 0 },
+    static BUFFERS: RefCell<ThreadBuffers> = RefCell::new(ThreadBuffers {
+        received: vec![0; PARTIAL_BYTES_MAX + RECEIVED_BYTES_MAX].into(),
+        outgoing: Outgoing { bytes: vec![0; SEND_CHUNK_BYTES + 4096], len: 0 },
     });
 }
 
-/// Encrypted bytes on their way to the socket.
+/// Ciphertext that is about to be sent.
 struct Outgoing {
     bytes: Vec<u8>,
     len: usize,
 }
 
 impl Outgoing {
-    /// Has `write` write behind what is there, with more room if it asks for that.
+    /// Appends the output of `write`, growing the buffer if its error reports a required size.
     fn add<E>(
         &mut self,
         mut write: impl FnMut(&mut [u8]) -> Result<usize, E>,
-        missing: impl Fn(&E) -> Option<usize>,
+        required_size: impl Fn(&E) -> Option<usize>,
     ) -> Result<(), E> {
         loop {
             match write(&mut self.bytes[self.len..]) {
@@ -104,8 +106,8 @@ impl Outgoing {
                     self.len += len;
                     return Ok(());
                 }
-                Err(error) => match missing(&error) {
-                    Some(room) => self.bytes.resize(self.len + room, 0),
+                Err(error) => match required_size(&error) {
+                    Some(required) => self.bytes.resize(self.len + required, 0),
                     None => return Err(error),
                 },
             }
@@ -113,41 +115,41 @@ impl Outgoing {
     }
 }
 
-/// What is wanted of a session beside looking at its records.
+/// What to do once the session is writable.
 #[derive(Clone, Copy)]
-enum Wish<'a> {
-    Nothing,
+enum Action<'a> {
+    None,
     Send(&'a [u8]),
-    /// Say that nothing more is sent.
-    End,
+    /// Send `close_notify`.
+    Close,
 }
 
-/// Where a session is once a step is done.
+/// The state of a session after one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    /// There may be more to do.
-    Again,
-    /// It waits for the peer.
-    Waits,
-    /// It may send, and has done what was wished.
-    Open,
-    /// The peer says that it sends nothing more.
-    PeerEnded,
+enum StepResult {
+    /// There may be more work to do.
+    Continue,
+    /// The session needs input from the peer.
+    NeedsInput,
+    /// The session is writable and has performed the action.
+    Writable,
+    /// The peer has sent `close_notify`.
+    PeerClosed,
 }
 
 impl Session {
-    /// The end that was called.
+    /// Creates a server session.
     pub fn server(config: Arc<ServerConfig>) -> Result<Self, Error> {
         Ok(Self::new(Side::Server(UnbufferedServerConnection::new(config)?)))
     }
 
-    /// The end that calls, and speaks first.
+    /// Creates a client session and queues its ClientHello.
     pub fn client(config: Arc<ClientConfig>, name: ServerName<'static>) -> Result<Self, Error> {
         let mut this = Self::new(Side::Client(UnbufferedClientConnection::new(config, name)?));
-        ROOM.with_borrow_mut(|room| {
-            room.outgoing.len = 0;
-            this.look_through(&mut [], &mut room.outgoing, &mut |_| {})?;
-            this.unsent = room.outgoing.bytes[..room.outgoing.len].to_vec();
+        BUFFERS.with_borrow_mut(|buffers| {
+            buffers.outgoing.len = 0;
+            this.process_records(&mut [], &mut buffers.outgoing, &mut |_| {})?;
+            this.unsent = buffers.outgoing.bytes[..buffers.outgoing.len].to_vec();
             Ok(this)
         })
     }
@@ -155,32 +157,32 @@ impl Session {
     fn new(side: Side) -> Self {
         Self {
             side,
-            kept: Vec::new(),
+            partial: Vec::new(),
             unsent: Vec::new(),
             sent: 0,
-            claimed: 0,
+            encrypted_len: 0,
             has_more: false,
-            has_ended: false,
-            is_broken: false,
+            is_eof: false,
+            is_poisoned: false,
         }
     }
 
-    /// Whether the ends are yet to agree, or the other is yet to hear of it.
-    pub fn is_greeting(&self) -> bool {
-        self.is_handshaking() || self.claimed == 0 && self.has_unsent()
+    /// Returns `true` until the handshake is complete and its last message has been sent.
+    pub fn is_handshake_pending(&self) -> bool {
+        self.is_handshaking() || self.encrypted_len == 0 && self.has_unsent()
     }
 
-    /// Whether there is something that the socket has not taken.
+    /// Returns `true` if ciphertext is waiting for the socket to become writable.
     pub fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
     }
 
-    /// Whether it is worth while to receive again at once.
+    /// Returns `true` if another receive may return data immediately.
     pub fn has_more(&self) -> bool {
         self.has_more
     }
 
-    /// What the peer has shown of itself, its own certificate first.
+    /// Returns the peer's certificate chain, end entity first.
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         let certificates = match &self.side {
             Side::Client(conn) => conn.peer_certificates(),
@@ -189,62 +191,70 @@ impl Session {
         certificates.unwrap_or_default()
     }
 
-    /// Receives once, or until there is something, and hands it to `take`, `max` bytes at the most, which has to be no
-    /// less than a record. Answers how much that was; 0 at the end. The handshake goes on by this, too.
+    /// Reads and decrypts input, and passes at most `max` bytes of plaintext to `on_data`. `max`
+    /// must exceed [`RECORD_BYTES_MAX`]. Also drives the handshake.
+    ///
+    /// Returns the number of plaintext bytes, 0 at EOF, or `WouldBlock` if no plaintext is
+    /// available yet.
     pub fn receive(
         &mut self,
-        wire: &impl Wire,
+        socket: &impl Transport,
         max: usize,
-        mut take: impl FnMut(&[u8]),
+        mut on_data: impl FnMut(&[u8]),
     ) -> io::Result<usize> {
-        debug_assert!(max > RECORD_BYTES_MAX, "a record has to fit in");
-        self.check()?;
-        if self.claimed == 0 && self.has_unsent() {
-            match self.send_rest(wire) {
+        debug_assert!(max > RECORD_BYTES_MAX, "max must exceed the record size");
+        self.check_not_poisoned()?;
+        if self.encrypted_len == 0 && self.has_unsent() {
+            match self.flush_unsent(socket) {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 _ => {}
             }
         }
-        ROOM.with_borrow_mut(|Room { received, outgoing }| {
-            while !self.has_ended {
-                let kept = self.kept.len();
-                received[..kept].copy_from_slice(&self.kept);
-                // What is decrypted is shorter than what came.
-                let fresh = (max - kept.min(RECORD_BYTES_MAX)).min(received.len() - kept);
-                let len = match wire.receive(&mut received[kept..kept + fresh]) {
+        BUFFERS.with_borrow_mut(|ThreadBuffers { received, outgoing }| {
+            while !self.is_eof {
+                let partial_len = self.partial.len();
+                received[..partial_len].copy_from_slice(&self.partial);
+                // Plaintext is shorter than its ciphertext, so this keeps it within `max`.
+                let read_max =
+                    (max - partial_len.min(RECORD_BYTES_MAX)).min(received.len() - partial_len);
+                let len = match socket.receive(&mut received[partial_len..partial_len + read_max]) {
                     Ok(len) => len,
                     Err(error) => {
                         self.has_more = false;
                         return Err(error);
                     }
                 };
-                self.has_more = len == fresh;
-                // Without a word of farewell the end is the same to us: no request is longer than it says.
-                self.has_ended = len == 0;
+                self.has_more = len == read_max;
+                // EOF without `close_notify` is a normal close. Requests carry their length, so
+                // truncation is harmless.
+                self.is_eof = len == 0;
                 outgoing.len = 0;
-                let mut taken = 0;
-                let looked =
-                    self.look_through(&mut received[..kept + len], outgoing, &mut |part| {
-                        taken += part.len();
-                        take(part);
-                    });
-                if looked.is_err() && !RECORD_KINDS.contains(&received[0]) {
-                    // To who does not speak TLS an alert is garbage.
+                let mut plaintext_len = 0;
+                let processed = self.process_records(
+                    &mut received[..partial_len + len],
+                    outgoing,
+                    &mut |part| {
+                        plaintext_len += part.len();
+                        on_data(part);
+                    },
+                );
+                if processed.is_err() && !RECORD_TYPES.contains(&received[0]) {
+                    // Do not send an alert to a peer that does not speak TLS.
                     outgoing.len = 0;
                 }
-                let sent = self.send_outgoing(wire, outgoing, 0);
+                let sent = self.send_outgoing(socket, outgoing, 0);
                 let read =
-                    looked.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+                    processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
                 sent?;
-                self.kept = received[read..kept + len].to_vec();
-                if self.kept.len() > KEPT_BYTES_MAX {
+                self.partial = received[read..partial_len + len].to_vec();
+                if self.partial.len() > PARTIAL_BYTES_MAX {
                     return Err(io::ErrorKind::InvalidData.into());
                 }
-                if taken > 0 {
-                    self.has_more |= self.has_ended;
-                    return Ok(taken);
+                if plaintext_len > 0 {
+                    self.has_more |= self.is_eof;
+                    return Ok(plaintext_len);
                 }
-                if !self.has_more && !self.has_ended {
+                if !self.has_more && !self.is_eof {
                     return Err(io::ErrorKind::WouldBlock.into());
                 }
             }
@@ -252,92 +262,99 @@ impl Session {
         })
     }
 
-    /// Encrypts and sends some of `bytes`. Answers how much, once the socket has taken all of that; until then whoever
-    /// tries again has to begin with the same bytes.
-    pub fn send(&mut self, wire: &impl Wire, bytes: &[u8]) -> io::Result<usize> {
-        self.check()?;
+    /// Encrypts and sends a prefix of `bytes`. Returns its length once the socket has accepted all
+    /// of the ciphertext. After `WouldBlock`, the caller must retry with the same leading bytes.
+    pub fn send(&mut self, socket: &impl Transport, bytes: &[u8]) -> io::Result<usize> {
+        self.check_not_poisoned()?;
         if self.has_unsent() {
-            self.send_rest(wire)?;
+            self.flush_unsent(socket)?;
         }
-        if self.claimed > 0 {
-            return Ok(std::mem::take(&mut self.claimed).min(bytes.len()));
+        if self.encrypted_len > 0 {
+            return Ok(std::mem::take(&mut self.encrypted_len).min(bytes.len()));
         }
-        let part = &bytes[..bytes.len().min(SENT_BYTES)];
+        let part = &bytes[..bytes.len().min(SEND_CHUNK_BYTES)];
         if part.is_empty() {
             return Ok(0);
         }
-        self.fulfil(wire, Wish::Send(part), part.len())?;
+        self.perform(socket, Action::Send(part), part.len())?;
         if self.has_unsent() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         Ok(part.len())
     }
 
-    /// Says farewell, if the peer can hear it.
-    pub fn end(&mut self, wire: &impl Wire) {
-        if !self.is_broken && !self.is_greeting() && !self.has_unsent() {
-            // It goes whatever comes of that.
-            let _ = self.fulfil(wire, Wish::End, 0);
+    /// Sends `close_notify` if the session is in a state to do so.
+    pub fn close(&mut self, socket: &impl Transport) {
+        if !self.is_poisoned && !self.is_handshake_pending() && !self.has_unsent() {
+            // The connection is closed whether or not this succeeds.
+            let _ = self.perform(socket, Action::Close, 0);
         }
     }
 
-    /// Whoever writes from now on knows nothing of what was tried before.
-    pub fn hand_over(&mut self) {
-        self.claimed = 0;
+    /// Forgets the pending write, so that a new owner of the session can start with different
+    /// bytes.
+    pub fn reset_pending_write(&mut self) {
+        self.encrypted_len = 0;
     }
 
-    fn check(&self) -> io::Result<()> {
-        if self.is_broken { Err(io::ErrorKind::NotConnected.into()) } else { Ok(()) }
+    fn check_not_poisoned(&self) -> io::Result<()> {
+        if self.is_poisoned { Err(io::ErrorKind::NotConnected.into()) } else { Ok(()) }
     }
 
-    fn fulfil(&mut self, wire: &impl Wire, wish: Wish<'_>, claimed: usize) -> io::Result<()> {
-        ROOM.with_borrow_mut(|Room { outgoing, .. }| {
+    fn perform(
+        &mut self,
+        socket: &impl Transport,
+        action: Action<'_>,
+        encrypted_len: usize,
+    ) -> io::Result<()> {
+        BUFFERS.with_borrow_mut(|ThreadBuffers { outgoing, .. }| {
             outgoing.len = 0;
-            let mut kept = std::mem::take(&mut self.kept);
+            let mut partial = std::mem::take(&mut self.partial);
             let result = loop {
-                // What is kept belongs to it: rustls remembers places in there.
-                let (read, step) = self.step(&mut kept, outgoing, &mut |_| {}, wish);
-                kept.drain(..read);
+                // The buffered input must be passed along, because rustls keeps offsets into it.
+                let (read, step) = self.step(&mut partial, outgoing, &mut |_| {}, action);
+                partial.drain(..read);
                 match step {
-                    Ok(Step::Again | Step::PeerEnded) => {}
-                    Ok(Step::Open) => break Ok(()),
-                    Ok(Step::Waits) => break Err(io::ErrorKind::NotConnected.into()),
+                    Ok(StepResult::Continue | StepResult::PeerClosed) => {}
+                    Ok(StepResult::Writable) => break Ok(()),
+                    Ok(StepResult::NeedsInput) => break Err(io::ErrorKind::NotConnected.into()),
                     Err(error) => {
-                        self.is_broken = true;
+                        self.is_poisoned = true;
                         break Err(io::Error::new(io::ErrorKind::InvalidData, error));
                     }
                 }
             };
-            self.kept = kept;
-            result.and_then(|()| self.send_outgoing(wire, outgoing, claimed))
+            self.partial = partial;
+            result.and_then(|()| self.send_outgoing(socket, outgoing, encrypted_len))
         })
     }
 
-    /// Decrypts all whole records. Answers how many bytes those took.
-    fn look_through(
+    /// Decrypts all complete records. Returns the number of input bytes consumed.
+    fn process_records(
         &mut self,
         records: &mut [u8],
         outgoing: &mut Outgoing,
-        take: &mut dyn FnMut(&[u8]),
+        on_data: &mut dyn FnMut(&[u8]),
     ) -> Result<usize, Error> {
         let mut read = 0;
         loop {
-            let (len, step) = self.step(&mut records[read..], outgoing, take, Wish::Nothing);
+            let (len, step) = self.step(&mut records[read..], outgoing, on_data, Action::None);
             read += len;
             match step {
-                Ok(Step::Again)
+                Ok(StepResult::Continue)
                     if read == records.len() && !self.is_handshaking() && !self.wants_write() =>
                 {
                     return Ok(read);
                 }
-                Ok(Step::Again) => {}
-                Ok(Step::PeerEnded) => self.has_ended = true,
-                Ok(Step::Open | Step::Waits) => return Ok(read),
+                Ok(StepResult::Continue) => {}
+                Ok(StepResult::PeerClosed) => self.is_eof = true,
+                Ok(StepResult::Writable | StepResult::NeedsInput) => return Ok(read),
                 Err(error) => {
-                    self.is_broken = true;
-                    // The peer is told why. What is to be sent comes before any record is looked at.
+                    self.is_poisoned = true;
+                    // Encode the alert for the peer. rustls emits pending output before it
+                    // processes any record.
                     while self.wants_write() {
-                        let _ = self.step(&mut records[read..], outgoing, take, Wish::Nothing);
+                        let _ = self.step(&mut records[read..], outgoing, on_data, Action::None);
                     }
                     return Err(error);
                 }
@@ -363,36 +380,41 @@ impl Session {
         &mut self,
         records: &mut [u8],
         outgoing: &mut Outgoing,
-        take: &mut dyn FnMut(&[u8]),
-        wish: Wish<'_>,
-    ) -> (usize, Result<Step, Error>) {
+        on_data: &mut dyn FnMut(&[u8]),
+        action: Action<'_>,
+    ) -> (usize, Result<StepResult, Error>) {
         match &mut self.side {
-            Side::Client(conn) => act(conn.process_tls_records(records), outgoing, take, wish),
-            Side::Server(conn) => act(conn.process_tls_records(records), outgoing, take, wish),
+            Side::Client(conn) => {
+                handle_state(conn.process_tls_records(records), outgoing, on_data, action)
+            }
+            Side::Server(conn) => {
+                handle_state(conn.process_tls_records(records), outgoing, on_data, action)
+            }
         }
     }
 
-    /// Sends what was encrypted, and keeps what the socket does not take.
+    /// Sends the ciphertext, and buffers whatever the socket does not accept.
     fn send_outgoing(
         &mut self,
-        wire: &impl Wire,
+        socket: &impl Transport,
         outgoing: &Outgoing,
-        claimed: usize,
+        encrypted_len: usize,
     ) -> io::Result<()> {
         let bytes = &outgoing.bytes[..outgoing.len];
         if self.has_unsent() {
             self.unsent.extend_from_slice(bytes);
             return Ok(());
         }
-        let sent = send_some(wire, bytes)?;
+        let sent = send_some(socket, bytes)?;
         if sent < bytes.len() {
-            (self.unsent, self.sent, self.claimed) = (bytes[sent..].to_vec(), 0, claimed);
+            (self.unsent, self.sent, self.encrypted_len) =
+                (bytes[sent..].to_vec(), 0, encrypted_len);
         }
         Ok(())
     }
 
-    fn send_rest(&mut self, wire: &impl Wire) -> io::Result<()> {
-        self.sent += send_some(wire, &self.unsent[self.sent..])?;
+    fn flush_unsent(&mut self, socket: &impl Transport) -> io::Result<()> {
+        self.sent += send_some(socket, &self.unsent[self.sent..])?;
         if self.sent < self.unsent.len() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -401,11 +423,11 @@ impl Session {
     }
 }
 
-/// Sends until the socket takes no more; answers how much it took.
-fn send_some(wire: &impl Wire, bytes: &[u8]) -> io::Result<usize> {
+/// Writes until the socket would block. Returns the number of bytes written.
+fn send_some(socket: &impl Transport, bytes: &[u8]) -> io::Result<usize> {
     let mut sent = 0;
     while sent < bytes.len() {
-        match wire.send(&bytes[sent..]) {
+        match socket.send(&bytes[sent..]) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(len) => sent += len,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -416,55 +438,66 @@ fn send_some(wire: &impl Wire, bytes: &[u8]) -> io::Result<usize> {
     Ok(sent)
 }
 
-/// Does what rustls wants done now. Answers how many bytes of the records it needs no more.
-fn act<Data>(
+/// Handles one state of the rustls connection. Returns the number of input bytes to discard, and
+/// the outcome.
+fn handle_state<Data>(
     status: UnbufferedStatus<'_, '_, Data>,
     outgoing: &mut Outgoing,
-    take: &mut dyn FnMut(&[u8]),
-    wish: Wish<'_>,
-) -> (usize, Result<Step, Error>) {
+    on_data: &mut dyn FnMut(&[u8]),
+    action: Action<'_>,
+) -> (usize, Result<StepResult, Error>) {
     let UnbufferedStatus { mut discard, state } = status;
     let step = match state {
         Err(error) => Err(error),
         Ok(ConnectionState::ReadTraffic(mut traffic)) => loop {
             match traffic.next_record() {
-                None => break Ok(Step::Again),
+                None => break Ok(StepResult::Continue),
                 Some(Err(error)) => break Err(error),
                 Some(Ok(record)) => {
                     discard += record.discard;
-                    take(record.payload);
+                    on_data(record.payload);
                 }
             }
         },
         Ok(ConnectionState::EncodeTlsData(mut data)) => {
-            let missing = |error: &EncodeError| match error {
+            let required_size = |error: &EncodeError| match error {
                 EncodeError::InsufficientSize(size) => Some(size.required_size),
                 EncodeError::AlreadyEncoded => None,
             };
-            let encoded = outgoing.add(|room| data.encode(room), missing);
-            encoded.map(|()| Step::Again).map_err(|error| Error::General(error.to_string()))
+            let encoded = outgoing.add(|buffer| data.encode(buffer), required_size);
+            encoded
+                .map(|()| StepResult::Continue)
+                .map_err(|error| Error::General(error.to_string()))
         }
         Ok(ConnectionState::TransmitTlsData(data)) => {
             data.done();
-            Ok(Step::Again)
+            Ok(StepResult::Continue)
         }
         Ok(ConnectionState::WriteTraffic(mut traffic)) => {
-            let missing = |error: &EncryptError| match error {
+            let required_size = |error: &EncryptError| match error {
                 EncryptError::InsufficientSize(size) => Some(size.required_size),
                 EncryptError::EncryptExhausted => None,
             };
-            let written = match wish {
-                Wish::Nothing => Ok(()),
-                Wish::Send(bytes) => outgoing.add(|room| traffic.encrypt(bytes, room), missing),
-                Wish::End => outgoing.add(|room| traffic.queue_close_notify(room), missing),
+            let written = match action {
+                Action::None => Ok(()),
+                Action::Send(bytes) => {
+                    outgoing.add(|buffer| traffic.encrypt(bytes, buffer), required_size)
+                }
+                Action::Close => {
+                    outgoing.add(|buffer| traffic.queue_close_notify(buffer), required_size)
+                }
             };
-            written.map(|()| Step::Open).map_err(|error| Error::General(error.to_string()))
+            written
+                .map(|()| StepResult::Writable)
+                .map_err(|error| Error::General(error.to_string()))
         }
-        Ok(ConnectionState::PeerClosed) => Ok(Step::PeerEnded),
-        // Nobody is allowed to send data this early.
+        Ok(ConnectionState::PeerClosed) => Ok(StepResult::PeerClosed),
+        // Early data (0-RTT) is not enabled.
         Ok(ConnectionState::ReadEarlyData(_)) => Err(Error::HandshakeNotComplete),
-        Ok(ConnectionState::Closed | ConnectionState::BlockedHandshake) => Ok(Step::Waits),
-        Ok(_) => Err(Error::General("a state that is not known".to_owned())),
+        Ok(ConnectionState::Closed | ConnectionState::BlockedHandshake) => {
+            Ok(StepResult::NeedsInput)
+        }
+        Ok(_) => Err(Error::General("unknown connection state".to_owned())),
     };
     (discard, step)
 }
@@ -480,29 +513,29 @@ mod tests {
 
     use super::*;
 
-    /// What one end sends and the other receives: so much at a time, and no more than the pipe holds.
+    /// A one-way in-memory pipe with limited capacity.
     #[derive(Default)]
     struct Pipe {
         bytes: RefCell<VecDeque<u8>>,
-        is_over: Cell<bool>,
+        is_closed: Cell<bool>,
     }
 
     const PIPE_BYTES: usize = 50_000;
 
-    struct End<'a> {
+    struct PipeEnd<'a> {
         from: &'a Pipe,
         to: &'a Pipe,
         step: usize,
     }
 
-    impl Wire for End<'_> {
-        fn receive(&self, room: &mut [u8]) -> io::Result<usize> {
+    impl Transport for PipeEnd<'_> {
+        fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
             let mut bytes = self.from.bytes.borrow_mut();
-            let len = bytes.len().min(room.len()).min(self.step);
-            if len == 0 && !self.from.is_over.get() {
+            let len = bytes.len().min(buffer.len()).min(self.step);
+            if len == 0 && !self.from.is_closed.get() {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
-            bytes.drain(..len).zip(room).for_each(|(byte, place)| *place = byte);
+            bytes.drain(..len).zip(buffer).for_each(|(byte, place)| *place = byte);
             Ok(len)
         }
 
@@ -518,20 +551,21 @@ mod tests {
     }
 
     fn sessions() -> (Session, Session) {
-        let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).expect("a key");
-        let key = made.signing_key.serialize_der().try_into().expect("a key");
+        let generated =
+            rcgen::generate_simple_self_signed(["a.example".to_owned()]).expect("a key");
+        let key = generated.signing_key.serialize_der().try_into().expect("a key");
         let provider = Arc::new(ring::default_provider());
         let server = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
-            .expect("there are some")
+            .expect("default protocol versions")
             .with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key)
-            .expect("they match");
+            .with_single_cert(vec![generated.cert.der().clone()], key)
+            .expect("the key matches the certificate");
         let mut roots = RootCertStore::empty();
-        roots.add(made.cert.der().clone()).expect("it is one");
+        roots.add(generated.cert.der().clone()).expect("a valid certificate");
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("there are some")
+            .expect("default protocol versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
         let name = ServerName::try_from("a.example").expect("a name");
@@ -539,8 +573,12 @@ mod tests {
         (client, Session::server(Arc::new(server)).expect("a session"))
     }
 
-    fn receive(session: &mut Session, wire: &End<'_>, got: &mut Vec<u8>) -> io::Result<usize> {
-        match session.receive(wire, 32 * 1024, |part| got.extend_from_slice(part)) {
+    fn receive(
+        session: &mut Session,
+        socket: &PipeEnd<'_>,
+        got: &mut Vec<u8>,
+    ) -> io::Result<usize> {
+        match session.receive(socket, 32 * 1024, |part| got.extend_from_slice(part)) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
             done => done,
         }
@@ -549,20 +587,20 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// However little the sockets take and give at a time, what was sent arrives, and then the end.
+        /// All data arrives, followed by EOF, however short the reads and writes are.
         #[test]
-        fn bytes_arrive_as_they_were_sent(
+        fn data_round_trips_with_short_reads_and_writes(
             lens in proptest::collection::vec(1usize..200_000, 1..6),
             steps in (1000usize..70_000, 1000usize..70_000),
         ) {
             let (there, back) = (Pipe::default(), Pipe::default());
-            let near = End { from: &back, to: &there, step: steps.0 };
-            let far = End { from: &there, to: &back, step: steps.1 };
+            let near = PipeEnd { from: &back, to: &there, step: steps.0 };
+            let far = PipeEnd { from: &there, to: &back, step: steps.1 };
             let (mut client, mut server) = sessions();
             let (mut got, mut nothing) = (Vec::new(), Vec::new());
-            while client.is_greeting() || server.is_greeting() {
-                receive(&mut client, &near, &mut nothing).expect("all is well");
-                receive(&mut server, &far, &mut got).expect("all is well");
+            while client.is_handshake_pending() || server.is_handshake_pending() {
+                receive(&mut client, &near, &mut nothing).expect("receive succeeds");
+                receive(&mut server, &far, &mut got).expect("receive succeeds");
             }
             let mut sent = Vec::new();
             for len in lens {
@@ -573,35 +611,35 @@ mod tests {
                         Ok(len) => rest = &rest[len..],
                         Err(error) => prop_assert_eq!(error.kind(), io::ErrorKind::WouldBlock),
                     }
-                    receive(&mut server, &far, &mut got).expect("all is well");
+                    receive(&mut server, &far, &mut got).expect("receive succeeds");
                 }
                 sent.extend(bytes);
             }
-            client.end(&near);
-            there.is_over.set(true);
-            while !(server.has_ended && there.bytes.borrow().is_empty()) {
-                receive(&mut server, &far, &mut got).expect("all is well");
+            client.close(&near);
+            there.is_closed.set(true);
+            while !(server.is_eof && there.bytes.borrow().is_empty()) {
+                receive(&mut server, &far, &mut got).expect("receive succeeds");
             }
             prop_assert!(got == sent);
             prop_assert!(nothing.is_empty());
         }
 
-        /// Whatever comes instead of a record, the connection ends, and nothing else does.
+        /// Injected bytes close the connection, without a panic or corrupt plaintext.
         #[test]
-        fn altered_records_end_the_connection(
+        fn corrupt_records_close_the_connection(
             at in 0usize..400,
             bytes in proptest::collection::vec(any::<u8>(), 1..40),
         ) {
             let (there, back) = (Pipe::default(), Pipe::default());
-            let near = End { from: &back, to: &there, step: 60_000 };
-            let far = End { from: &there, to: &back, step: 60_000 };
+            let near = PipeEnd { from: &back, to: &there, step: 60_000 };
+            let far = PipeEnd { from: &there, to: &back, step: 60_000 };
             let (mut client, mut server) = sessions();
             let mut got = Vec::new();
-            while client.is_greeting() || server.is_greeting() {
-                receive(&mut client, &near, &mut got).expect("all is well");
-                receive(&mut server, &far, &mut got).expect("all is well");
+            while client.is_handshake_pending() || server.is_handshake_pending() {
+                receive(&mut client, &near, &mut got).expect("receive succeeds");
+                receive(&mut server, &far, &mut got).expect("receive succeeds");
             }
-            client.send(&near, &[b'x'; 300]).expect("the pipe has room");
+            client.send(&near, &[b'x'; 300]).expect("the pipe has capacity");
             {
                 let mut there = there.bytes.borrow_mut();
                 let at = at.min(there.len());
@@ -609,10 +647,10 @@ mod tests {
                 there.extend(bytes);
                 there.extend(tail);
             }
-            there.is_over.set(true);
+            there.is_closed.set(true);
             let ended = (0..10).find_map(|_| match receive(&mut server, &far, &mut got) {
                 Err(_) => Some(()),
-                Ok(0) if server.has_ended => Some(()),
+                Ok(0) if server.is_eof => Some(()),
                 Ok(_) => None,
             });
             prop_assert!(ended.is_some());

@@ -1,14 +1,15 @@
-//! Blobs: the elements of big sets and hashes, each a single allocation behind a thin pointer.
+//! The elements of large sets and hashes, each stored in one allocation behind a thin pointer.
 //!
 //! ```text
 //! Member   | length: varint | bytes |
-//! Field    | 2 × name length + flag: varint | value length: varint | deadline: 8 B | name | value |
+//! Field    | 2 × name length + flag: varint | value length: varint | expiry: 8 B | name | value |
 //! ```
 //!
-//! The deadline (unix ms, little-endian) is there only if the flag is set. Varints have seven bits
-//! a byte, lowest first. Nothing else is stored: the allocation's size follows from the head.
+//! The expiry time (Unix milliseconds, little-endian) is present only if the flag is set. Varints
+//! store seven bits per byte, least significant first. The allocation size is not stored, because
+//! it can be computed from the header.
 
-#![expect(unsafe_code, reason = "owns allocations whose length is inside of them")]
+#![expect(unsafe_code, reason = "owns allocations that store their own length")]
 
 use std::fmt;
 use std::mem::ManuallyDrop;
@@ -17,8 +18,9 @@ use std::slice;
 
 use super::table::{Pointer, Ref};
 
-/// Six would do for nine thousand years, but HPEXPIREAT takes any time and answers it again.
-const DEADLINE_BYTES: usize = 8;
+/// Six bytes would cover 9,000 years, but `HPEXPIREAT` accepts any time, which must be returned
+/// unchanged.
+const EXPIRY_BYTES: usize = 8;
 
 fn push_varint(out: &mut Vec<u8>, mut value: usize) {
     while value >= 0x80 {
@@ -32,45 +34,49 @@ fn varint_len(value: usize) -> usize {
     ((usize::BITS - (value | 1).leading_zeros()) as usize).div_ceil(7)
 }
 
-/// The varint at `at` and the offset behind it.
+/// Returns the varint at `offset` and the offset that follows it.
 ///
 /// # Safety
-/// A whole varint is at `start + at`.
+/// `start + offset` must point to a complete varint.
 #[inline]
-unsafe fn varint(start: NonNull<u8>, mut at: usize) -> (usize, usize) {
+unsafe fn read_varint(start: NonNull<u8>, mut offset: usize) -> (usize, usize) {
     let (mut value, mut shift) = (0, 0);
     loop {
-        // SAFETY: the varint does not end before a byte without its top bit.
-        let byte = unsafe { *start.as_ptr().add(at) };
-        at += 1;
+        // SAFETY: the varint continues up to the first byte whose top bit is clear.
+        let byte = unsafe { *start.as_ptr().add(offset) };
+        offset += 1;
         value |= usize::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return (value, at);
+            return (value, offset);
         }
         shift += 7;
     }
 }
 
 fn leak(bytes: Vec<u8>) -> NonNull<u8> {
-    debug_assert_eq!(bytes.len(), bytes.capacity(), "sized exactly, so that nothing is copied");
+    debug_assert_eq!(
+        bytes.len(),
+        bytes.capacity(),
+        "the capacity must be exact to avoid a reallocation"
+    );
     let start = NonNull::from(Box::leak(bytes.into_boxed_slice())).cast::<u8>();
     start.as_ptr().expose_provenance();
     start
 }
 
 /// # Safety
-/// `start` comes from `leak` of `len` bytes and is not used any more.
+/// `start` must come from a call to `leak` with `len` bytes, and must not be used afterwards.
 unsafe fn free(start: NonNull<u8>, len: usize) {
-    // SAFETY: by the caller, this is the box that was leaked.
+    // SAFETY: the caller guarantees that this is the leaked box.
     drop(unsafe { Box::from_raw(std::ptr::slice_from_raw_parts_mut(start.as_ptr(), len)) });
 }
 
 /// A member of a set.
 pub struct Member(NonNull<u8>);
 
-// SAFETY: owns its bytes like a `Box<[u8]>`.
+// SAFETY: the value owns its bytes, like a `Box<[u8]>`.
 unsafe impl Send for Member {}
-// SAFETY: a shared member gives out only `&[u8]`.
+// SAFETY: a shared reference only exposes `&[u8]`.
 unsafe impl Sync for Member {}
 
 impl Member {
@@ -83,13 +89,13 @@ impl Member {
 
     #[inline]
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: a member begins with a varint.
-        let (len, at) = unsafe { varint(self.0, 0) };
-        // SAFETY: `len` bytes follow it, borrowed with `self`.
-        unsafe { slice::from_raw_parts(self.0.as_ptr().add(at), len) }
+        // SAFETY: a member starts with a varint.
+        let (len, offset) = unsafe { read_varint(self.0, 0) };
+        // SAFETY: `len` bytes follow the varint, and the slice borrows from `self`.
+        unsafe { slice::from_raw_parts(self.0.as_ptr().add(offset), len) }
     }
 
-    /// Bytes of the allocation.
+    /// Returns the size of the allocation in bytes.
     pub fn heap_bytes(&self) -> usize {
         let len = self.bytes().len();
         varint_len(len) + len
@@ -115,7 +121,7 @@ impl Drop for Member {
     }
 }
 
-// SAFETY: the pointer moves in and out as it is; the bytes are in the allocation and never change.
+// SAFETY: the pointer round-trips unchanged. The bytes are in the allocation and never change.
 unsafe impl Pointer for Member {
     fn into_raw(self) -> NonNull<u8> {
         ManuallyDrop::new(self).0
@@ -131,45 +137,45 @@ unsafe impl Pointer for Member {
     }
 }
 
-/// A field of a hash with its value, and its deadline if it has one.
+/// A hash field with its value and optional expiry time.
 pub struct Field(NonNull<u8>);
 
-// SAFETY: owns its bytes like a `Box<[u8]>`.
+// SAFETY: the value owns its bytes, like a `Box<[u8]>`.
 unsafe impl Send for Field {}
-// SAFETY: a shared field gives out only `&[u8]`.
+// SAFETY: a shared reference only exposes `&[u8]`.
 unsafe impl Sync for Field {}
 
-/// What a field's first bytes say.
-struct FieldHead {
-    has_deadline: bool,
-    /// Where the deadline begins if there is one, else the name.
-    at: usize,
+/// The decoded header of a field.
+struct FieldHeader {
+    has_expiry: bool,
+    /// Offset of the expiry time if there is one, otherwise of the name.
+    lengths_end: usize,
     name_len: usize,
     value_len: usize,
 }
 
-impl FieldHead {
+impl FieldHeader {
     #[inline]
-    fn name_at(&self) -> usize {
-        self.at + if self.has_deadline { DEADLINE_BYTES } else { 0 }
+    fn name_offset(&self) -> usize {
+        self.lengths_end + if self.has_expiry { EXPIRY_BYTES } else { 0 }
     }
 
     #[inline]
-    fn total(&self) -> usize {
-        self.name_at() + self.name_len + self.value_len
+    fn total_len(&self) -> usize {
+        self.name_offset() + self.name_len + self.value_len
     }
 }
 
 impl Field {
-    pub fn new(name: &[u8], value: &[u8], deadline: Option<u64>) -> Self {
-        let first = name.len() << 1 | usize::from(deadline.is_some());
-        let head = varint_len(first) + varint_len(value.len());
-        let stamp = if deadline.is_some() { DEADLINE_BYTES } else { 0 };
-        let mut blob = Vec::with_capacity(head + stamp + name.len() + value.len());
-        push_varint(&mut blob, first);
+    pub fn new(name: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> Self {
+        let tagged_name_len = name.len() << 1 | usize::from(expires_at_ms.is_some());
+        let lengths_len = varint_len(tagged_name_len) + varint_len(value.len());
+        let expiry_len = if expires_at_ms.is_some() { EXPIRY_BYTES } else { 0 };
+        let mut blob = Vec::with_capacity(lengths_len + expiry_len + name.len() + value.len());
+        push_varint(&mut blob, tagged_name_len);
         push_varint(&mut blob, value.len());
-        if let Some(at) = deadline {
-            blob.extend_from_slice(&at.to_le_bytes());
+        if let Some(expiry) = expires_at_ms {
+            blob.extend_from_slice(&expiry.to_le_bytes());
         }
         blob.extend_from_slice(name);
         blob.extend_from_slice(value);
@@ -177,87 +183,97 @@ impl Field {
     }
 
     #[inline]
-    fn head(&self) -> FieldHead {
-        // SAFETY: a field begins with two varints.
-        let (first, at) = unsafe { varint(self.0, 0) };
+    fn header(&self) -> FieldHeader {
+        // SAFETY: a field starts with two varints.
+        let (tagged_name_len, offset) = unsafe { read_varint(self.0, 0) };
         // SAFETY: as above.
-        let (value_len, at) = unsafe { varint(self.0, at) };
-        FieldHead { has_deadline: first & 1 != 0, at, name_len: first >> 1, value_len }
+        let (value_len, offset) = unsafe { read_varint(self.0, offset) };
+        FieldHeader {
+            has_expiry: tagged_name_len & 1 != 0,
+            lengths_end: offset,
+            name_len: tagged_name_len >> 1,
+            value_len,
+        }
     }
 
     #[inline]
-    fn range(&self, at: usize, len: usize) -> &[u8] {
-        // SAFETY: callers take both from the head, so they lie in the blob; borrowed with `self`.
-        unsafe { slice::from_raw_parts(self.0.as_ptr().add(at), len) }
+    fn range(&self, offset: usize, len: usize) -> &[u8] {
+        // SAFETY: callers take the offset and length from the header, so the range is in bounds.
+        // The slice borrows from `self`.
+        unsafe { slice::from_raw_parts(self.0.as_ptr().add(offset), len) }
     }
 
     #[inline]
     pub fn name(&self) -> &[u8] {
-        let head = self.head();
-        self.range(head.name_at(), head.name_len)
+        let header = self.header();
+        self.range(header.name_offset(), header.name_len)
     }
 
     #[inline]
     pub fn value(&self) -> &[u8] {
-        let head = self.head();
-        self.range(head.name_at() + head.name_len, head.value_len)
+        let header = self.header();
+        self.range(header.name_offset() + header.name_len, header.value_len)
     }
 
     #[inline]
-    pub fn deadline(&self) -> Option<u64> {
-        let head = self.head();
-        head.has_deadline.then(|| {
-            let bytes = self.range(head.at, DEADLINE_BYTES);
-            u64::from_le_bytes(bytes.try_into().expect("eight bytes were asked for"))
+    pub fn expires_at_ms(&self) -> Option<u64> {
+        let header = self.header();
+        header.has_expiry.then(|| {
+            let bytes = self.range(header.lengths_end, EXPIRY_BYTES);
+            u64::from_le_bytes(bytes.try_into().expect("the slice is eight bytes long"))
         })
     }
 
-    /// Changes value and deadline, in place if the layout stays the same.
-    pub fn set(&mut self, value: &[u8], deadline: Option<u64>) {
-        let head = self.head();
-        if head.value_len != value.len() || head.has_deadline != deadline.is_some() {
-            *self = Self::new(self.name(), value, deadline);
+    /// Sets the value and the expiry time. Updates in place if the layout does not change.
+    pub fn set(&mut self, value: &[u8], expires_at_ms: Option<u64>) {
+        let header = self.header();
+        if header.value_len != value.len() || header.has_expiry != expires_at_ms.is_some() {
+            *self = Self::new(self.name(), value, expires_at_ms);
             return;
         }
-        // SAFETY: the blob owns these bytes and is borrowed mutably. The head stays as it is.
-        let blob = unsafe { slice::from_raw_parts_mut(self.0.as_ptr(), head.total()) };
-        if let Some(at) = deadline {
-            blob[head.at..head.at + DEADLINE_BYTES].copy_from_slice(&at.to_le_bytes());
+        // SAFETY: the field owns these bytes and is borrowed mutably. The lengths in the header are
+        // not modified.
+        let blob = unsafe { slice::from_raw_parts_mut(self.0.as_ptr(), header.total_len()) };
+        if let Some(expiry) = expires_at_ms {
+            blob[header.lengths_end..header.lengths_end + EXPIRY_BYTES]
+                .copy_from_slice(&expiry.to_le_bytes());
         }
-        blob[head.name_at() + head.name_len..].copy_from_slice(value);
+        blob[header.name_offset() + header.name_len..].copy_from_slice(value);
     }
 
-    pub fn set_deadline(&mut self, deadline: Option<u64>) {
+    pub fn set_expiry(&mut self, expires_at_ms: Option<u64>) {
         let value = self.value().to_vec();
-        self.set(&value, deadline);
+        self.set(&value, expires_at_ms);
     }
 
-    /// Bytes of the allocation.
+    /// Returns the size of the allocation in bytes.
     pub fn heap_bytes(&self) -> usize {
-        self.head().total()
+        self.header().total_len()
     }
 }
 
 impl<'t> Ref<'t, Field> {
-    /// Name and value, for as long as the table is borrowed (unlike what `Deref` gives).
+    /// Returns the name and the value. Unlike access through `Deref`, they borrow from the table
+    /// and can outlive the guard.
     #[inline]
     pub fn pair(&self) -> (&'t [u8], &'t [u8]) {
         let value: *const [u8] = self.value();
-        // SAFETY: in the allocation, which a table that is borrowed for `'t` does not change.
+        // SAFETY: the value is in the allocation, which cannot change while the table is borrowed
+        // for `'t`.
         (self.key(), unsafe { &*value })
     }
 }
 
 impl Clone for Field {
     fn clone(&self) -> Self {
-        Self::new(self.name(), self.value(), self.deadline())
+        Self::new(self.name(), self.value(), self.expires_at_ms())
     }
 }
 
 impl fmt::Debug for Field {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, value) = (self.name().escape_ascii(), self.value().escape_ascii());
-        write!(f, "Field({name}: {value}, {:?})", self.deadline())
+        write!(f, "Field({name}: {value}, {:?})", self.expires_at_ms())
     }
 }
 
@@ -268,7 +284,7 @@ impl Drop for Field {
     }
 }
 
-// SAFETY: the pointer moves in and out as it is; the name is in the allocation and never changes.
+// SAFETY: the pointer round-trips unchanged. The name is in the allocation and never changes.
 unsafe impl Pointer for Field {
     fn into_raw(self) -> NonNull<u8> {
         ManuallyDrop::new(self).0
@@ -283,8 +299,8 @@ unsafe impl Pointer for Field {
         self.name()
     }
 
-    fn deadline(&self) -> Option<u64> {
-        self.deadline()
+    fn expires_at_ms(&self) -> Option<u64> {
+        self.expires_at_ms()
     }
 }
 
@@ -296,7 +312,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_blobs_cost_their_bytes_and_little_more() {
+    fn small_blobs_have_little_overhead() {
         assert_eq!(size_of::<Option<Field>>(), 8);
         assert_eq!(Member::new(&[b'x'; 16]).heap_bytes(), 17);
         assert_eq!(Field::new(&[b'x'; 15], &[b'y'; 8], None).heap_bytes(), 25);
@@ -305,20 +321,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_field_holds_what_it_was_given(
+        fn field_round_trips_name_value_and_expiry(
             name in vec(any::<u8>(), 0..300),
             values in vec((vec(any::<u8>(), 0..300), proptest::option::of(any::<u64>())), 1..5),
         ) {
             let mut field = Field::new(&name, b"first", None);
-            for (value, deadline) in &values {
-                field.set(value, *deadline);
+            for (value, expires_at_ms) in &values {
+                field.set(value, *expires_at_ms);
                 prop_assert_eq!(field.name(), &name[..]);
                 prop_assert_eq!(field.value(), &value[..]);
-                prop_assert_eq!(field.deadline(), *deadline);
+                prop_assert_eq!(field.expires_at_ms(), *expires_at_ms);
                 let copy = field.clone();
-                field.set_deadline(Some(u64::MAX));
-                prop_assert_eq!(field.deadline(), Some(u64::MAX));
-                prop_assert_eq!(copy.deadline(), *deadline);
+                field.set_expiry(Some(u64::MAX));
+                prop_assert_eq!(field.expires_at_ms(), Some(u64::MAX));
+                prop_assert_eq!(copy.expires_at_ms(), *expires_at_ms);
                 prop_assert_eq!(field.value(), &value[..]);
             }
             let member = Member::new(&name);

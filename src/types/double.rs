@@ -1,17 +1,18 @@
-//! Doubles as text, digit for digit as Valkey writes them, and the text it accepts for a score.
+//! Formats and parses doubles exactly as Valkey does.
 //!
-//! Valkey prints a double with Grisu2 (F. Loitsch, "Printing floating-point numbers quickly and accurately
-//! with integers", 2010). It is fast and its digits always read back as the same double, but about one in a
-//! thousand is not the shortest or the closest (`525.082065` comes out as `525.0820649999999`). Clients see
-//! these digits in ZSCORE, and a replica in what is propagated, so this is Grisu2 too, with the
-//! same powers of ten, and not a better algorithm.
+//! Valkey formats a double with Grisu2 (F. Loitsch, "Printing floating-point numbers quickly and
+//! accurately with integers", 2010). The algorithm is fast and always round-trips, but about one
+//! result in a thousand is not the shortest or the closest (`525.082065` becomes
+//! `525.0820649999999`). Clients see these digits in `ZSCORE`, and replicas see them in propagated
+//! commands. This module therefore uses Grisu2 with the same powers of ten, instead of a better
+//! algorithm.
 //!
-//! The 80-bit numbers of INCRBYFLOAT are in [`super::long_double`].
+//! The 80-bit numbers of `INCRBYFLOAT` are in [`super::long_double`].
 
-/// Sign, 17 digits and 7 zeros are 25; the rest is slack.
+/// A sign, 17 digits and 7 zeros take 25 bytes. The rest is slack.
 const TEXT_MAX: usize = 32;
 
-/// A buffer on the stack for one double as text.
+/// A formatted double, stored inline.
 #[derive(Clone)]
 pub struct DoubleText {
     bytes: [u8; TEXT_MAX],
@@ -24,7 +25,7 @@ impl DoubleText {
     }
 
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(self.as_bytes()).expect("digits, signs and letters")
+        std::str::from_utf8(self.as_bytes()).expect("a formatted double is ASCII")
     }
 
     fn push(&mut self, bytes: &[u8]) {
@@ -44,23 +45,24 @@ impl AsRef<[u8]> for DoubleText {
     }
 }
 
-/// The integer that `value` is, if it is one below 2^62 in magnitude; -0 counts as 0.
+/// Returns `value` as an integer if it is integral and at most 2^62 in magnitude. -0 becomes 0.
 pub fn as_integer(value: f64) -> Option<i64> {
     const LIMIT: f64 = (i64::MAX / 2) as f64;
     let int = value as i64;
     ((-LIMIT..=LIMIT).contains(&value) && int as f64 == value).then_some(int)
 }
 
-/// The text of ZSCORE and of a RESP3 double: `3`, `0.1`, `1e+20`, `inf`, `-inf`, `nan`, `-0`.
+/// Formats a double for `ZSCORE` and RESP3: `3`, `0.1`, `1e+20`, `inf`, `-inf`, `nan`, `-0`.
 pub fn format_double(value: f64) -> DoubleText {
-    let Some(int) = as_integer(value).filter(|int| *int != 0) else { return format_digits(value) };
+    let Some(int) = as_integer(value).filter(|int| *int != 0) else { return format_grisu(value) };
     let mut text = DoubleText { bytes: [0; TEXT_MAX], len: 0 };
     text.push(itoa::Buffer::new().format(int).as_bytes());
     text
 }
 
-/// As [`format_double`], but for whole numbers that end in many zeros: `1e+8`. DEBUG DIGEST is made of these.
-pub fn format_digits(value: f64) -> DoubleText {
+/// Like [`format_double`], but integers with many trailing zeros use scientific notation, as in
+/// `1e+8`. `DEBUG DIGEST` uses this format.
+pub fn format_grisu(value: f64) -> DoubleText {
     let mut text = DoubleText { bytes: [0; TEXT_MAX], len: 0 };
     if value.is_nan() {
         text.push(b"nan");
@@ -78,7 +80,8 @@ pub fn format_digits(value: f64) -> DoubleText {
     text
 }
 
-/// Lays out `digits` × 10^`exponent`: plain near the point, scientific elsewhere.
+/// Formats `digits` × 10^`exponent`, in plain notation for moderate exponents and in scientific
+/// notation otherwise.
 fn layout(digits: &[u8], exponent: i32, text: &mut DoubleText) {
     let count = digits.len() as i32;
     let scientific = exponent + count - 1;
@@ -110,8 +113,8 @@ fn layout(digits: &[u8], exponent: i32, text: &mut DoubleText) {
     text.push(itoa::Buffer::new().format(scientific.unsigned_abs()).as_bytes());
 }
 
-/// What C prints with `%.17g`: 17 significant digits without zeros at the end. Valkey shows the scores of
-/// large sorted sets this way in ZSCAN, and nowhere else.
+/// Formats like C's `%.17g`: 17 significant digits without trailing zeros. Valkey uses this format
+/// only in `ZSCAN` of large sorted sets.
 pub fn format_general(value: f64) -> DoubleText {
     const PRECISION: usize = 17;
     if !value.is_finite() || value == 0.0 {
@@ -120,8 +123,8 @@ pub fn format_general(value: f64) -> DoubleText {
     let mut text = DoubleText { bytes: [0; TEXT_MAX], len: 0 };
     // `d.dddddddddddddddde±x`, correctly rounded.
     let scientific = format!("{:.*e}", PRECISION - 1, value.abs());
-    let (digits, exponent) = scientific.split_once('e').expect("the form of LowerExp");
-    let exponent: i32 = exponent.parse().expect("the form of LowerExp");
+    let (digits, exponent) = scientific.split_once('e').expect("LowerExp output has an exponent");
+    let exponent: i32 = exponent.parse().expect("LowerExp output has an exponent");
     let digits = digits.replace('.', "");
     let digits = digits.trim_end_matches('0').as_bytes();
     if value.is_sign_negative() {
@@ -159,9 +162,9 @@ pub fn format_general(value: f64) -> DoubleText {
 
 // --- Grisu2 -------------------------------------------------------------------------------------
 
-/// `fraction` × 2^`exponent`.
+/// The number `fraction` × 2^`exponent`.
 #[derive(Clone, Copy)]
-struct Scaled {
+struct DiyFp {
     fraction: u64,
     exponent: i32,
 }
@@ -170,8 +173,8 @@ const FRACTION_BITS: i32 = 52;
 const HIDDEN_BIT: u64 = 1 << FRACTION_BITS;
 const EXPONENT_BIAS: i32 = 1023 + FRACTION_BITS;
 
-impl Scaled {
-    fn of(value: f64) -> Self {
+impl DiyFp {
+    fn from_f64(value: f64) -> Self {
         let bits = value.to_bits();
         let fraction = bits & (HIDDEN_BIT - 1);
         match (bits >> FRACTION_BITS) as i32 & 0x7FF {
@@ -182,23 +185,24 @@ impl Scaled {
         }
     }
 
-    /// The same number with the top bit of the fraction set.
+    /// Returns the same number with the top bit of the fraction set.
     fn normalized(self) -> Self {
         let shift = self.fraction.leading_zeros();
         Self { fraction: self.fraction << shift, exponent: self.exponent - shift as i32 }
     }
 
-    /// The upper 64 bits of the product, rounded.
-    fn times(self, other: Self) -> Self {
+    /// Returns the product, rounded to its upper 64 bits.
+    fn multiply(self, other: Self) -> Self {
         let product = u128::from(self.fraction) * u128::from(other.fraction) + (1 << 63);
         Self { fraction: (product >> 64) as u64, exponent: self.exponent + other.exponent + 64 }
     }
 
-    /// The bounds of what reads back as this double, both with the exponent of the upper one.
+    /// Returns the bounds of the interval that rounds to this double, both with the exponent of the
+    /// upper bound.
     fn bounds(self) -> (Self, Self) {
         let upper =
             Self { fraction: (self.fraction << 1) + 1, exponent: self.exponent - 1 }.normalized();
-        // Below a power of two the doubles lie twice as close.
+        // The spacing of doubles is halved below a power of two.
         let shift = if self.fraction == HIDDEN_BIT { 2 } else { 1 };
         let exponent = self.exponent - shift;
         let fraction = ((self.fraction << shift) - 1) << (exponent - upper.exponent);
@@ -223,12 +227,13 @@ impl Digits {
         }
     }
 
-    /// Lowers the last digit while that brings it closer to the value. `rest` is the distance to the upper
-    /// bound, `unit` the worth of the digit, `wanted` the distance of the value from the upper bound.
-    fn round(&mut self, delta: u64, mut rest: u64, unit: u64, wanted: u64) {
-        while rest < wanted
+    /// Decrements the last digit while that brings it closer to the exact value. `rest` is the
+    /// distance from the digits to the upper bound, `unit` is the weight of the last digit, and
+    /// `distance` is the distance from the exact value to the upper bound.
+    fn round(&mut self, delta: u64, mut rest: u64, unit: u64, distance: u64) {
+        while rest < distance
             && delta - rest >= unit
-            && (rest + unit < wanted || wanted - rest > rest + unit - wanted)
+            && (rest + unit < distance || distance - rest > rest + unit - distance)
         {
             self.bytes[self.len - 1] -= 1;
             rest += unit;
@@ -236,24 +241,24 @@ impl Digits {
     }
 }
 
-/// Digits of a positive finite value, and the power of ten that the last of them stands for.
+/// Returns the digits of a positive finite value, and the decimal exponent of the last digit.
 fn grisu2(value: f64) -> (Digits, i32) {
-    let exact = Scaled::of(value);
+    let exact = DiyFp::from_f64(value);
     let (lower, upper) = exact.bounds();
-    let (power, decimal_exponent) = power_for(upper.exponent);
-    let middle = exact.normalized().times(power);
-    let mut lower = lower.times(power);
-    let mut upper = upper.times(power);
-    // The products may be off by one unit, so the safe interval is narrower.
+    let (power, decimal_exponent) = cached_power(upper.exponent);
+    let middle = exact.normalized().multiply(power);
+    let mut lower = lower.multiply(power);
+    let mut upper = upper.multiply(power);
+    // The products may be off by one unit, so narrow the interval.
     lower.fraction += 1;
     upper.fraction -= 1;
-    let (digits, zeros) = digits_within(middle, upper, lower);
+    let (digits, zeros) = generate_digits(middle, upper, lower);
     (digits, zeros - decimal_exponent)
 }
 
-fn digits_within(middle: Scaled, upper: Scaled, lower: Scaled) -> (Digits, i32) {
+fn generate_digits(middle: DiyFp, upper: DiyFp, lower: DiyFp) -> (Digits, i32) {
     let mut digits = Digits { bytes: [0; 18], len: 0 };
-    let wanted = upper.fraction - middle.fraction;
+    let distance = upper.fraction - middle.fraction;
     let mut delta = upper.fraction - lower.fraction;
     let point = upper.exponent.unsigned_abs();
     let mask = (1u64 << point) - 1;
@@ -266,7 +271,7 @@ fn digits_within(middle: Scaled, upper: Scaled, lower: Scaled) -> (Digits, i32) 
         whole %= unit;
         let rest = (whole << point) + fraction;
         if rest <= delta {
-            digits.round(delta, rest, unit << point, wanted);
+            digits.round(delta, rest, unit << point, distance);
             return (digits, zeros);
         }
         unit /= 10;
@@ -281,7 +286,7 @@ fn digits_within(middle: Scaled, upper: Scaled, lower: Scaled) -> (Digits, i32) 
         digits.push(fraction >> point);
         fraction &= mask;
         if fraction < delta {
-            digits.round(delta, fraction, 1 << point, wanted.wrapping_mul(scale));
+            digits.round(delta, fraction, 1 << point, distance.wrapping_mul(scale));
             return (digits, zeros);
         }
     }
@@ -290,15 +295,17 @@ fn digits_within(middle: Scaled, upper: Scaled, lower: Scaled) -> (Digits, i32) 
 const FIRST_POWER: i32 = -348;
 const POWER_STEP: i32 = 8;
 
-/// The power of ten that brings a number with this binary exponent to one between -60 and -32, and its
-/// decimal exponent. Two may qualify; the estimate decides, and with it the digits of some doubles.
-fn power_for(exponent: i32) -> (Scaled, i32) {
+/// Returns the power of ten that scales this binary exponent into the range -60 to -32, and its
+/// decimal exponent. Two powers may qualify. The initial estimate chooses between them, which
+/// affects the digits of some doubles.
+fn cached_power(exponent: i32) -> (DiyFp, i32) {
     const LOG10_OF_2: f64 = 0.301_029_995_663_981_14;
-    let estimate = (-f64::from(exponent + POWERS.len() as i32) * LOG10_OF_2) as i32;
+    let estimate = (-f64::from(exponent + CACHED_POWERS.len() as i32) * LOG10_OF_2) as i32;
     let mut index = (estimate - FIRST_POWER) / POWER_STEP;
     loop {
         let decimal = FIRST_POWER + index * POWER_STEP;
-        let power = Scaled { fraction: POWERS[index as usize], exponent: power_exponent(decimal) };
+        let power =
+            DiyFp { fraction: CACHED_POWERS[index as usize], exponent: power_exponent(decimal) };
         let scaled = exponent + power.exponent + 64;
         if scaled < -60 {
             index += 1;
@@ -310,14 +317,15 @@ fn power_for(exponent: i32) -> (Scaled, i32) {
     }
 }
 
-/// Exponent of 10^`decimal` with a fraction of 64 bits: floor(decimal × log2(10)) - 63.
+/// Returns the binary exponent of 10^`decimal` for a 64-bit fraction: floor(decimal × log2(10)) -
+/// 63.
 const fn power_exponent(decimal: i32) -> i32 {
     ((decimal * 217_706) >> 16) - 63
 }
 
-/// The upper 64 bits, rounded, of 10^-348, 10^-340 … 10^340.
+/// The rounded upper 64 bits of 10^-348, 10^-340 … 10^340.
 #[rustfmt::skip]
-static POWERS: [u64; 87] = [
+static CACHED_POWERS: [u64; 87] = [
     0xFA8F_D5A0_081C_0288, 0xBAAE_E17F_A23E_BF76, 0x8B16_FB20_3055_AC76, 0xCF42_894A_5DCE_35EA,
     0x9A6B_B0AA_5565_3B2D, 0xE61A_CF03_3D1A_45DF, 0xAB70_FE17_C79A_C6CA, 0xFF77_B1FC_BEBC_DC4F,
     0xBE56_91EF_416B_D60C, 0x8DD0_1FAD_907F_FC3C, 0xD351_5C28_3155_9A83, 0x9D71_AC8F_ADA6_C9B5,
@@ -344,14 +352,15 @@ static POWERS: [u64; 87] = [
 
 // --- parsing ------------------------------------------------------------------------------------
 
-/// Parses a score, an increment or a weight: decimal or scientific, `inf` and `infinity` in any case, no
-/// spaces, no hexadecimal, no NaN. What overflows, or underflows to zero, is refused as well.
+/// Parses a score, an increment or a weight. Accepts decimal and scientific notation, and `inf` or
+/// `infinity` in any case. Rejects spaces, hexadecimal, NaN, and values that overflow or underflow
+/// to zero.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let value = parse_unchecked(text)?;
-    let letter = |byte: &u8| byte.eq_ignore_ascii_case(&b'i');
+    let is_inf_letter = |byte: &u8| byte.eq_ignore_ascii_case(&b'i');
     let digits_before_exponent =
         || text.iter().take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
-    if value.is_infinite() && !text.iter().any(letter) {
+    if value.is_infinite() && !text.iter().any(is_inf_letter) {
         return None;
     }
     if value == 0.0 && digits_before_exponent().any(|byte| (b'1'..=b'9').contains(byte)) {
@@ -360,8 +369,9 @@ pub fn parse_double(text: &[u8]) -> Option<f64> {
     Some(value)
 }
 
-/// Parses the bound of a score range (after its `(`). Valkey is laxer here than with a score: nothing at all
-/// is zero, the text ends at a NUL, and a number out of range is infinite or zero.
+/// Parses the bound of a score range, after any `(`. Valkey is more lenient here than for a score:
+/// an empty string is zero, the text ends at a NUL, and an out-of-range number becomes infinity or
+/// zero.
 pub fn parse_bound(text: &[u8]) -> Option<f64> {
     let end = memchr::memchr(0, text).unwrap_or(text.len());
     if end == 0 { Some(0.0) } else { parse_unchecked(&text[..end]) }
@@ -378,30 +388,31 @@ mod tests {
 
     #[test]
     fn powers_are_the_rounded_powers_of_ten() {
-        // Multiplying by 10^8 in 128 bits must give the next entry, up to the rounding of both.
-        for (index, pair) in POWERS.windows(2).enumerate() {
+        // Multiplying by 10^8 in 128 bits must give the next entry, within the rounding error of
+        // both.
+        for (index, pair) in CACHED_POWERS.windows(2).enumerate() {
             let decimal = FIRST_POWER + index as i32 * POWER_STEP;
             let shift = power_exponent(decimal + POWER_STEP) - power_exponent(decimal);
             let next = (u128::from(pair[0]) * 100_000_000) >> shift;
             assert!(next.abs_diff(u128::from(pair[1])) <= 2, "10^{decimal}");
         }
-        let ten_to_the_4 = POWERS[44];
+        let ten_to_the_4 = CACHED_POWERS[44];
         assert_eq!(ten_to_the_4, 10_000 << 50);
     }
 
     #[test]
-    fn whole_numbers_are_short_among_digits_alone() {
+    fn only_format_grisu_shortens_large_integers() {
         for (value, digits) in [(1e7, "10000000"), (1e8, "1e+8"), (-12e8, "-1.2e+9"), (-0.0, "-0")]
         {
-            assert_eq!(format_digits(value).as_bytes(), digits.as_bytes());
+            assert_eq!(format_grisu(value).as_bytes(), digits.as_bytes());
             let plain = if value == 0.0 { "-0".to_owned() } else { format!("{value}") };
             assert_eq!(format_double(value).as_bytes(), plain.as_bytes());
         }
     }
 
-    /// Replies of Valkey 9.1 to ZSCORE.
+    /// The expected strings are `ZSCORE` replies from Valkey 9.1.
     #[test]
-    fn digits_are_those_of_valkey() {
+    fn format_double_matches_valkey() {
         for (value, text) in [
             (0.0, "0"),
             (-0.0, "-0"),
@@ -484,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn general_texts_are_those_of_c() {
+    fn format_general_matches_printf() {
         for (value, text) in [
             (1.0, "1"),
             (-2.5, "-2.5"),
@@ -504,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn every_text_reads_back_as_the_same_double() {
+    fn formatted_doubles_round_trip() {
         let mut state = 0x9E37_79B9_7F4A_7C15u64;
         for _ in 0..200_000 {
             state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -517,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn scores_are_parsed_as_valkey_does() {
+    fn score_parsing_matches_valkey() {
         for (text, value) in [
             ("1", Some(1.0)),
             ("+1", Some(1.0)),

@@ -1,15 +1,16 @@
-//! Hash: the representation of a HASH value.
+//! The hash type.
 //!
-//! A few short fields: a listpack of names and values by turns. Otherwise, and as soon as a field
-//! gets a deadline, a bucket table of [`Field`] blobs, as in Valkey 9 (whose listpacks know no
-//! deadlines either). A hash never goes back. Knows nothing of keys, clients or RESP.
+//! A hash with a few short fields is a listpack of alternating names and values. A larger hash, or
+//! one in which a field gets an expiry time, is a hash table of [`Field`] blobs. This matches
+//! Valkey 9, whose listpacks also have no expiry times. A hash never converts back. This module
+//! does not depend on keys, clients or RESP.
 //!
-//! A field whose deadline has passed is invisible to all that take `now_ms`, but still there, and
-//! counted by [`Hash::len`], until a sweep or a write to it: that is what Valkey shows, too.
+//! An expired field is hidden from all methods that take `now_ms`. As in Valkey, it remains stored
+//! and is counted by [`Hash::len`] until it is swept or overwritten.
 //!
 //! # Invariants
-//! - No name is there twice.
-//! - `volatile` of [`Fields`] is the number of fields with a deadline.
+//! - Field names are unique.
+//! - `volatile_count` of [`FieldTable`] is the number of fields with an expiry time.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -18,16 +19,18 @@ use rand::seq::{IndexedRandom, index};
 use rand::{Rng, RngCore};
 
 use super::blob::{Field, Member};
-use super::journal::{Journal, Watch};
 use super::listpack::{self, Listpack, Value};
-use super::showing::{ByHash, Part, Show, Viewer, are_large};
-use super::table::{self, Ref, Sweep, Table, hash_bytes};
+use super::snapshot::{
+    IncrementalSnapshot, SnapshotPart, SnapshotSink, TableSnapshot, is_large_collection,
+};
+use super::table::{self, Ref, SweepProgress, Table, hash_bytes};
+use super::undo_log::{ChangeObserver, UndoLog};
 
-/// Up to what size a hash stays a listpack: `hash-max-listpack-*` of the configuration.
+/// The limits up to which a hash stays a listpack (`hash-max-listpack-*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HashLimits {
     pub listpack_entries: usize,
-    /// Bytes of a name or value in a listpack.
+    /// Maximum length of a name or value in bytes.
     pub listpack_value: usize,
 }
 
@@ -37,7 +40,7 @@ impl Default for HashLimits {
     }
 }
 
-/// What becomes of a field's deadline when its value is set.
+/// What happens to the expiry time of a field when its value is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ttl {
     Clear,
@@ -45,16 +48,16 @@ pub enum Ttl {
     At(u64),
 }
 
-/// What setting a field came upon.
+/// The result of setting a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stored {
+pub enum SetOutcome {
     New,
-    /// New in place of a field that had expired.
-    OverExpired,
+    /// The field is new, and replaced an expired field of the same name.
+    ReplacedExpired,
     Updated,
 }
 
-impl Stored {
+impl SetOutcome {
     pub fn is_new(self) -> bool {
         self != Self::Updated
     }
@@ -63,110 +66,114 @@ impl Stored {
 #[derive(Debug, Clone)]
 pub enum Hash {
     Listpack(Listpack),
-    Table(Box<Fields>),
+    Table(Box<FieldTable>),
 }
 
 const _: () = assert!(size_of::<Hash>() <= 16);
 
-/// The fields of a big hash.
+/// The fields of a large hash.
 #[derive(Debug, Clone, Default)]
-pub struct Fields {
+pub struct FieldTable {
     table: Table<Field>,
-    volatile: usize,
-    journal: Journal<Undo, ByHash>,
+    volatile_count: usize,
+    undo_log: UndoLog<UndoRecord, TableSnapshot>,
 }
 
-/// What undoes a change of a big hash.
+/// The information needed to revert one change to a large hash.
 #[derive(Debug)]
-enum Undo {
-    /// A field of this name was added.
+enum UndoRecord {
+    /// A field with this name was added.
     Added(Member),
-    /// This field was changed or taken out.
-    Was(Field),
+    /// The previous state of a field that was modified or removed.
+    Previous(Field),
 }
 
-impl Watch<Undo> for ByHash {
-    fn watch(&mut self, undo: &Undo) {
-        match undo {
-            Undo::Added(name) => _ = self.meets(hash_bytes(name.bytes())),
-            Undo::Was(field) if self.meets(hash_bytes(field.name())) => {
-                self.viewer.see(part_of(field));
+impl ChangeObserver<UndoRecord> for TableSnapshot {
+    fn on_change(&mut self, record: &UndoRecord) {
+        match record {
+            UndoRecord::Added(name) => _ = self.before_change(hash_bytes(name.bytes())),
+            UndoRecord::Previous(field) if self.before_change(hash_bytes(field.name())) => {
+                self.sink.write_part(snapshot_part(field));
             }
-            Undo::Was(_) => {}
+            UndoRecord::Previous(_) => {}
         }
     }
 }
 
-fn part_of(field: &Field) -> Part<'_> {
-    Part::Field { name: field.name(), value: field.value(), deadline: field.deadline() }
+fn snapshot_part(field: &Field) -> SnapshotPart<'_> {
+    SnapshotPart::Field {
+        name: field.name(),
+        value: field.value(),
+        expires_at_ms: field.expires_at_ms(),
+    }
 }
 
-impl Fields {
+impl FieldTable {
     pub fn table(&self) -> &Table<Field> {
         &self.table
     }
 
     fn insert(&mut self, hash: u64, field: Field) {
-        self.volatile += usize::from(field.deadline().is_some());
+        self.volatile_count += usize::from(field.expires_at_ms().is_some());
         self.table.insert_unique(hash, field);
     }
 
-    /// The entry of a name, expired or not.
+    /// Returns the field with this name, even if it has expired.
     fn find(&self, name: &[u8]) -> Option<Ref<'_, Field>> {
         self.table.find(hash_bytes(name), name)
     }
 
-    /// Takes out a field that is there.
+    /// Removes a field, even if it has expired.
     fn remove(&mut self, name: &[u8]) {
         if let Some(field) = self.table.remove(hash_bytes(name), name) {
-            self.volatile -= usize::from(field.deadline().is_some());
-            self.journal.note(|| Undo::Was(field));
+            self.volatile_count -= usize::from(field.expires_at_ms().is_some());
+            self.undo_log.record(|| UndoRecord::Previous(field));
         }
     }
 
-    /// Sets value and deadline as `ttl` says; a missing field is made.
-    fn set(&mut self, name: &[u8], value: &[u8], ttl: Ttl, now_ms: u64) -> Stored {
+    /// Sets the value and applies `ttl`. Creates the field if it does not exist.
+    fn set(&mut self, name: &[u8], value: &[u8], ttl: Ttl, now_ms: u64) -> SetOutcome {
         let hash = hash_bytes(name);
         let Some(mut field) = self.table.find_mut(hash, name) else {
-            let deadline = if let Ttl::At(at) = ttl { Some(at) } else { None };
-            self.journal.note(|| Undo::Added(Member::new(name)));
-            self.insert(hash, Field::new(name, value, deadline));
-            return Stored::New;
+            let expiry = if let Ttl::At(at) = ttl { Some(at) } else { None };
+            self.undo_log.record(|| UndoRecord::Added(Member::new(name)));
+            self.insert(hash, Field::new(name, value, expiry));
+            return SetOutcome::New;
         };
-        let old = field.deadline();
+        let old = field.expires_at_ms();
         let expired = old.is_some_and(|at| at <= now_ms);
-        let deadline = match ttl {
+        let expiry = match ttl {
             Ttl::At(at) => Some(at),
             Ttl::Keep if !expired => old,
             Ttl::Keep | Ttl::Clear => None,
         };
-        if self.journal.is_on() {
-            let new = Field::new(name, value, deadline);
-            self.journal.note(|| Undo::Was(field.replace(new)));
+        if self.undo_log.is_active() {
+            let new = Field::new(name, value, expiry);
+            self.undo_log.record(|| UndoRecord::Previous(field.replace(new)));
         } else {
-            field.set(value, deadline);
+            field.set(value, expiry);
         }
         drop(field);
-        self.note_change(hash, old, deadline);
-        if expired { Stored::OverExpired } else { Stored::Updated }
+        self.record_expiry_change(hash, old, expiry);
+        if expired { SetOutcome::ReplacedExpired } else { SetOutcome::Updated }
     }
 
-    fn note_change(&mut self, hash: u64, old: Option<u64>, new: Option<u64>) {
-        self.volatile += usize::from(new.is_some());
-        self.volatile -= usize::from(old.is_some());
+    fn record_expiry_change(&mut self, hash: u64, old: Option<u64>, new: Option<u64>) {
+        self.volatile_count += usize::from(new.is_some());
+        self.volatile_count -= usize::from(old.is_some());
         if let Some(at) = new {
-            self.table.note_deadline(hash, at);
+            self.table.record_expiry(hash, at);
         }
     }
 
-    fn undo(&mut self) {
-        for undo in self.journal.end() {
-            match undo {
-                Undo::Added(name) => self.remove(name.bytes()),
-                Undo::Was(field) => {
-                    self.volatile += usize::from(field.deadline().is_some());
+    fn rollback(&mut self) {
+        for record in self.undo_log.take_records() {
+            match record {
+                UndoRecord::Added(name) => self.remove(name.bytes()),
+                UndoRecord::Previous(field) => {
+                    self.volatile_count += usize::from(field.expires_at_ms().is_some());
                     if let Some(newer) = self.table.replace(hash_bytes(field.name()), field) {
-                        self.volatile -= usize::from(newer.deadline().is_some());
+                        self.volatile_count -= usize::from(newer.expires_at_ms().is_some());
                     }
                 }
             }
@@ -174,8 +181,8 @@ impl Fields {
     }
 }
 
-fn is_live(deadline: Option<u64>, now_ms: u64) -> bool {
-    deadline.is_none_or(|at| at > now_ms)
+fn is_live(expiry: Option<u64>, now_ms: u64) -> bool {
+    expiry.is_none_or(|at| at > now_ms)
 }
 
 impl Default for Hash {
@@ -185,7 +192,8 @@ impl Default for Hash {
 }
 
 impl Hash {
-    /// Fetches what lies `depth` pointers behind the hash into the cache, on the way to a field; whether there is more.
+    /// Prefetches the data that is `depth` pointers away from the hash, on the path to `field`.
+    /// Returns `true` if there is a further level.
     #[inline]
     pub fn prefetch(&self, depth: u32, field: Option<&[u8]>) -> bool {
         match self {
@@ -194,16 +202,16 @@ impl Hash {
                 table::prefetch_all(&**fields);
                 true
             }
-            Self::Table(fields) => fields.table.prefetch_way(depth - 1, field),
+            Self::Table(fields) => fields.table.prefetch_stage(depth - 1, field),
         }
     }
 
-    /// An empty hash.
+    /// Creates an empty hash.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The number of fields, those included that have expired but are still there.
+    /// Returns the number of fields, including expired ones that have not been removed yet.
     pub fn len(&self) -> usize {
         match self {
             Self::Listpack(pack) => pack.len() / 2,
@@ -215,7 +223,7 @@ impl Hash {
         self.len() == 0
     }
 
-    /// As OBJECT ENCODING calls the representation.
+    /// Returns the name that `OBJECT ENCODING` reports.
     pub fn encoding(&self) -> &'static str {
         match self {
             Self::Listpack(_) => "listpack",
@@ -223,20 +231,21 @@ impl Hash {
         }
     }
 
-    /// The number of fields with a deadline, passed or not.
+    /// Returns the number of fields with an expiry time, including expired ones.
     pub fn volatile_len(&self) -> usize {
-        if let Self::Table(fields) = self { fields.volatile } else { 0 }
+        if let Self::Table(fields) = self { fields.volatile_count } else { 0 }
     }
 
-    /// A time before which no field expires (it may be early), or `None` when none ever does.
-    pub fn min_deadline(&self) -> Option<u64> {
+    /// Returns a lower bound for the expiry times of the fields, or `None` if no field expires.
+    pub fn min_expiry_ms(&self) -> Option<u64> {
         match self {
-            Self::Table(fields) if fields.volatile > 0 => fields.table.min_deadline(),
+            Self::Table(fields) if fields.volatile_count > 0 => fields.table.min_expiry_ms(),
             _ => None,
         }
     }
 
-    /// Bytes taken from the allocator; of a big hash estimated by `samples` fields (0: all).
+    /// Returns the heap usage in bytes. For a large hash, it is estimated from `samples` fields (0
+    /// for all).
     pub fn heap_bytes(&self, samples: usize) -> usize {
         match self {
             Self::Listpack(pack) => pack.heap_bytes(),
@@ -246,34 +255,35 @@ impl Hash {
                 let sum: usize =
                     table.iter().take(count).map(|f| super::size_class(f.heap_bytes())).sum();
                 let blobs = (sum * table.len()).checked_div(count).unwrap_or(0);
-                size_of::<Fields>() + table.allocated_bytes() + blobs
+                size_of::<FieldTable>() + table.allocated_bytes() + blobs
             }
         }
     }
 
-    /// How many separate allocations freeing it takes, roughly.
+    /// Returns the approximate number of allocations that dropping the hash frees.
     pub fn free_effort(&self) -> usize {
         if let Self::Table(fields) = self { fields.table.len() } else { 1 }
     }
 
-    /// Chooses the representation before `count` fields are set whose longest name or value has
-    /// `longest` bytes. Only a hint, but one that shows: Valkey does so for all of one HSET.
-    pub fn prepare(&mut self, count: usize, longest: usize, limits: &HashLimits) {
+    /// Converts to a table up front if `count` fields, whose longest name or value has `longest`
+    /// bytes, exceed the limits. This is only a hint, but it is visible in the encoding: Valkey
+    /// does the same for the arguments of one `HSET`.
+    pub fn convert_for_size_hint(&mut self, count: usize, longest: usize, limits: &HashLimits) {
         if count > limits.listpack_entries || longest > limits.listpack_value {
-            self.make_table();
+            self.convert_to_table();
         }
     }
 
-    /// Makes room for so many fields, if this is a table that never had any.
+    /// Reserves capacity for `count` fields. Only affects a table that has not allocated yet.
     pub fn reserve(&mut self, count: usize) {
         if let Self::Table(fields) = self {
             fields.table.reserve(count);
         }
     }
 
-    fn make_table(&mut self) -> &mut Fields {
+    fn convert_to_table(&mut self) -> &mut FieldTable {
         if let Self::Listpack(pack) = self {
-            let mut fields = Box::<Fields>::default();
+            let mut fields = Box::<FieldTable>::default();
             let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
             for (name, value) in pack.pairs() {
                 let name = name.bytes(&mut name_digits);
@@ -284,15 +294,15 @@ impl Hash {
         }
         match self {
             Self::Table(fields) => fields,
-            Self::Listpack(_) => unreachable!("just replaced"),
+            Self::Listpack(_) => unreachable!("converted above"),
         }
     }
 
     pub fn get(&self, name: &[u8], now_ms: u64) -> Option<Value<'_>> {
-        self.get_with_deadline(name, now_ms).map(|(value, _)| value)
+        self.get_with_expiry(name, now_ms).map(|(value, _)| value)
     }
 
-    pub fn get_with_deadline(&self, name: &[u8], now_ms: u64) -> Option<(Value<'_>, Option<u64>)> {
+    pub fn get_with_expiry(&self, name: &[u8], now_ms: u64) -> Option<(Value<'_>, Option<u64>)> {
         match self {
             Self::Listpack(pack) => {
                 let at = pack.next(pack.find(name, 1)?)?;
@@ -300,8 +310,8 @@ impl Hash {
             }
             Self::Table(fields) => {
                 let field = fields.find(name)?;
-                let deadline = field.deadline();
-                is_live(deadline, now_ms).then(|| (Value::Str(field.pair().1), deadline))
+                let expiry = field.expires_at_ms();
+                is_live(expiry, now_ms).then(|| (Value::Str(field.pair().1), expiry))
             }
         }
     }
@@ -310,12 +320,12 @@ impl Hash {
         match self {
             Self::Listpack(pack) => pack.find(name, 1).is_some(),
             Self::Table(fields) => {
-                fields.find(name).is_some_and(|field| is_live(field.deadline(), now_ms))
+                fields.find(name).is_some_and(|field| is_live(field.expires_at_ms(), now_ms))
             }
         }
     }
 
-    /// Sets a field, making it if it is not there.
+    /// Sets a field, creating it if it does not exist.
     pub fn set(
         &mut self,
         name: &[u8],
@@ -323,34 +333,35 @@ impl Hash {
         ttl: Ttl,
         limits: &HashLimits,
         now_ms: u64,
-    ) -> Stored {
+    ) -> SetOutcome {
         let Self::Listpack(pack) = self else {
-            return self.make_table().set(name, value, ttl, now_ms);
+            return self.convert_to_table().set(name, value, ttl, now_ms);
         };
-        let grown = pack.bytes().saturating_add(name.len()).saturating_add(value.len());
+        let new_bytes = pack.bytes().saturating_add(name.len()).saturating_add(value.len());
         if matches!(ttl, Ttl::At(_))
             || name.len().max(value.len()) > limits.listpack_value
-            || grown >= listpack::BYTES_MAX
+            || new_bytes >= listpack::BYTES_MAX
         {
-            return self.make_table().set(name, value, ttl, now_ms);
+            return self.convert_to_table().set(name, value, ttl, now_ms);
         }
         match pack.find(name, 1) {
             Some(at) => {
                 let at = pack.next(at).expect("a value follows each name");
                 pack.replace(at, value);
-                Stored::Updated
+                SetOutcome::Updated
             }
             None => {
                 pack.insert_pair(pack.end(), name, Value::Str(value));
                 if pack.len() / 2 > limits.listpack_entries {
-                    self.make_table();
+                    self.convert_to_table();
                 }
-                Stored::New
+                SetOutcome::New
             }
         }
     }
 
-    /// Takes a field out; false if it was not there (an expired one is left to the sweep).
+    /// Removes a field. Returns `false` if it does not exist or has expired. An expired field is
+    /// left for the sweep.
     pub fn remove(&mut self, name: &[u8], now_ms: u64) -> bool {
         match self {
             Self::Listpack(pack) => match pack.find(name, 1) {
@@ -358,7 +369,7 @@ impl Hash {
                 None => false,
             },
             Self::Table(fields) => {
-                let live = fields.find(name).is_some_and(|f| is_live(f.deadline(), now_ms));
+                let live = fields.find(name).is_some_and(|f| is_live(f.expires_at_ms(), now_ms));
                 if live {
                     fields.remove(name);
                 }
@@ -367,41 +378,42 @@ impl Hash {
         }
     }
 
-    /// Sets or clears the deadline of a field; `None` if it is not there, else what it was before.
-    pub fn set_deadline(
+    /// Sets or clears the expiry time of a field. Returns the previous expiry time, or `None` if
+    /// the field does not exist.
+    pub fn set_expiry(
         &mut self,
         name: &[u8],
-        deadline: Option<u64>,
+        expiry: Option<u64>,
         now_ms: u64,
     ) -> Option<Option<u64>> {
         if matches!(self, Self::Listpack(_)) {
-            if !self.contains(name, now_ms) || deadline.is_none() {
+            if !self.contains(name, now_ms) || expiry.is_none() {
                 return self.contains(name, now_ms).then_some(None);
             }
-            self.make_table();
+            self.convert_to_table();
         }
         let Self::Table(fields) = self else { return None };
         let hash = hash_bytes(name);
         let mut field = fields.table.find_mut(hash, name)?;
-        let old = field.deadline();
+        let old = field.expires_at_ms();
         if !is_live(old, now_ms) {
             return None;
         }
-        fields.journal.note(|| Undo::Was(field.clone()));
-        field.set_deadline(deadline);
+        fields.undo_log.record(|| UndoRecord::Previous(field.clone()));
+        field.set_expiry(expiry);
         drop(field);
-        fields.note_change(hash, old, deadline);
+        fields.record_expiry_change(hash, old, expiry);
         Some(old)
     }
 
-    /// Names and values of the live fields.
+    /// Returns the names and values of the unexpired fields.
     pub fn iter(&self, now_ms: u64) -> impl Iterator<Item = (Value<'_>, Value<'_>)> {
         self.iter_all()
-            .filter(move |(_, _, deadline)| is_live(*deadline, now_ms))
+            .filter(move |(_, _, expiry)| is_live(*expiry, now_ms))
             .map(|(name, value, _)| (name, value))
     }
 
-    /// Names, values and deadlines of all fields, expired ones included.
+    /// Returns the names, values and expiry times of all fields, including expired ones.
     pub fn iter_all(&self) -> Iter<'_> {
         match self {
             Self::Listpack(pack) => Iter::Listpack(pack.pairs()),
@@ -409,8 +421,9 @@ impl Hash {
         }
     }
 
-    /// Calls `visit` with about `count` live fields and returns where to go on; starts with cursor
-    /// 0 and ends by returning 0. A field that is there throughout is visited at least once.
+    /// Calls `visit` with about `count` unexpired fields and returns the next cursor. A scan starts
+    /// with cursor 0 and is complete when 0 is returned. A field that is present throughout is
+    /// visited at least once.
     pub fn scan(
         &self,
         mut cursor: u64,
@@ -419,15 +432,15 @@ impl Hash {
         mut visit: impl FnMut(Value<'_>, Value<'_>),
     ) -> u64 {
         let Self::Table(fields) = self else {
-            // Compact hashes are visited at once, so that no change can come between.
+            // A listpack is visited in one call, so it cannot change during the scan.
             self.iter(now_ms).for_each(|(name, value)| visit(name, value));
             return 0;
         };
         let mut seen = 0;
-        // Most buckets have fields; the bound is for a table of which hardly any are left.
+        // Most buckets have fields. The bound limits the work in a nearly empty table.
         for _ in 0..count.saturating_mul(10) {
             cursor = fields.table.scan_page(cursor, |field| {
-                if is_live(field.deadline(), now_ms) {
+                if is_live(field.expires_at_ms(), now_ms) {
                     seen += 1;
                     visit(Value::Str(field.name()), Value::Str(field.value()));
                 }
@@ -439,7 +452,7 @@ impl Hash {
         cursor
     }
 
-    /// A live field, each with the same probability.
+    /// Returns a uniformly random unexpired field.
     pub fn random<R: RngCore + ?Sized>(
         &self,
         now_ms: u64,
@@ -452,11 +465,12 @@ impl Hash {
                 Some((pack.at(at), pack.at(pack.next(at)?)))
             }
             Self::Table(fields) => {
-                // Throw again if it has expired; a few misses mean that many have, so look at all.
+                // Retry if the field has expired. Repeated misses mean that most have expired, so
+                // fall back to a full scan.
                 for _ in 0..32 {
                     let field = fields.table.random(rng)?;
-                    if is_live(field.deadline(), now_ms) {
-                        return Some(values_of(&field));
+                    if is_live(field.expires_at_ms(), now_ms) {
+                        return Some(name_and_value(&field));
                     }
                 }
                 let live: Vec<_> = self.iter(now_ms).collect();
@@ -465,23 +479,25 @@ impl Hash {
         }
     }
 
-    /// `count` different live fields, or all if there are fewer; each selection is equally probable.
+    /// Returns a uniformly random sample of `count` distinct unexpired fields, or all of them if
+    /// there are fewer.
     pub fn sample<R: RngCore + ?Sized>(
         &self,
         count: usize,
         now_ms: u64,
         rng: &mut R,
     ) -> Vec<(Value<'_>, Value<'_>)> {
-        // A few of many: throw until there are enough. Otherwise choose from a list of all.
+        // For a small sample, draw random fields until there are enough. Otherwise choose from a
+        // list of all fields.
         if let Self::Table(fields) = self
-            && count <= (fields.table.len() - fields.volatile) / 3
+            && count <= (fields.table.len() - fields.volatile_count) / 3
         {
             let mut chosen = HashSet::with_capacity(count);
             let mut pairs = Vec::with_capacity(count);
             while pairs.len() < count {
                 let Some(field) = fields.table.random(rng) else { break };
-                if is_live(field.deadline(), now_ms) && chosen.insert(field.raw()) {
-                    pairs.push(values_of(&field));
+                if is_live(field.expires_at_ms(), now_ms) && chosen.insert(field.raw()) {
+                    pairs.push(name_and_value(&field));
                 }
             }
             return pairs;
@@ -493,93 +509,95 @@ impl Hash {
         index::sample(rng, all.len(), count).iter().map(|at| all[at]).collect()
     }
 
-    /// Takes out the fields that have expired at `now_ms`, as [`Table::sweep_expired`] does.
+    /// Removes the fields that have expired at `now_ms`. See [`Table::sweep_expired`].
     pub fn sweep_expired(
         &mut self,
         now_ms: u64,
         budget: usize,
         cursor: u64,
         mut expired: impl FnMut(Field),
-    ) -> Sweep {
-        let Self::Table(fields) = self else { return Sweep::default() };
-        if fields.volatile == 0 {
-            return Sweep::default();
+    ) -> SweepProgress {
+        let Self::Table(fields) = self else { return SweepProgress::default() };
+        if fields.volatile_count == 0 {
+            return SweepProgress::default();
         }
-        let journal = &mut fields.journal;
+        let undo_log = &mut fields.undo_log;
         let sweep = fields.table.sweep_expired(now_ms, budget, cursor, |field| {
-            journal.note(|| Undo::Was(field.clone()));
+            undo_log.record(|| UndoRecord::Previous(field.clone()));
             expired(field);
         });
-        fields.volatile -= sweep.removed;
+        fields.volatile_count -= sweep.removed;
         sweep
     }
 
-    // --- taking changes back --------------------------------------------------------------------
+    // --- rollback -------------------------------------------------------------------------------
 
-    /// Begins to keep what undoes each change, if the hash is large; `false` for a small one, of which
-    /// the caller keeps a copy. While it records, this changes nothing and answers true.
-    pub fn record(&mut self) -> bool {
+    /// Starts recording undo information. Returns `false` for a small hash, which the caller must
+    /// copy instead. If the hash is already recording, does nothing and returns `true`.
+    pub fn start_recording(&mut self) -> bool {
         let Self::Table(fields) = self else { return false };
-        fields.journal.begin();
+        fields.undo_log.start_recording();
         true
     }
 
-    /// Whether changes are being recorded.
+    /// Returns `true` if changes are being recorded.
     pub fn is_recording(&self) -> bool {
-        matches!(self, Self::Table(fields) if fields.journal.is_recording())
+        matches!(self, Self::Table(fields) if fields.undo_log.is_recording())
     }
 
-    /// Keeps the changes: forgets how to undo them.
-    pub fn keep(&mut self) {
+    /// Keeps the changes and discards the undo log.
+    pub fn commit(&mut self) {
         if let Self::Table(fields) = self {
-            fields.journal.forget();
+            fields.undo_log.commit();
         }
     }
 
-    /// Takes back every change since [`Hash::record`].
-    pub fn undo(&mut self) {
+    /// Reverts all changes since [`Hash::start_recording`].
+    pub fn rollback(&mut self) {
         if let Self::Table(fields) = self {
-            fields.undo();
+            fields.rollback();
         }
     }
 }
 
-impl Show for Hash {
+impl IncrementalSnapshot for Hash {
     fn is_large(&self) -> bool {
         let Self::Table(fields) = self else { return false };
-        are_large(self.len(), fields.table.iter().map(|field| field.heap_bytes()))
+        is_large_collection(self.len(), fields.table.iter().map(|field| field.heap_bytes()))
     }
 
-    fn show_to(&mut self, viewer: Arc<dyn Viewer>) {
+    fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
         if let Self::Table(fields) = self {
-            fields.journal.show(ByHash::new(viewer));
+            fields.undo_log.start_snapshot(TableSnapshot::new(sink));
         }
     }
 
-    fn viewer(&self) -> Option<&Arc<dyn Viewer>> {
+    fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
         let Self::Table(fields) = self else { return None };
-        fields.journal.showing().map(|showing| &showing.viewer)
+        fields.undo_log.snapshot().map(|snapshot| &snapshot.sink)
     }
 
-    fn show_on(&mut self, count: usize) -> bool {
+    fn snapshot_step(&mut self, count: usize) -> bool {
         let Self::Table(fields) = self else { return true };
-        let Fields { table, journal, .. } = &mut **fields;
-        journal.showing_mut().is_none_or(|showing| showing.go_on(table, count.div_ceil(8), part_of))
+        let FieldTable { table, undo_log, .. } = &mut **fields;
+        undo_log
+            .snapshot_mut()
+            .is_none_or(|snapshot| snapshot.step(table, count.div_ceil(8), snapshot_part))
     }
 
-    fn end_showing(&mut self) {
+    fn end_snapshot(&mut self) {
         if let Self::Table(fields) = self {
-            fields.journal.end_showing();
+            fields.undo_log.end_snapshot();
         }
     }
 }
 
-fn values_of<'t>(field: &Ref<'t, Field>) -> (Value<'t>, Value<'t>) {
+fn name_and_value<'t>(field: &Ref<'t, Field>) -> (Value<'t>, Value<'t>) {
     let (name, value) = field.pair();
     (Value::Str(name), Value::Str(value))
 }
 
-/// Iterator over the fields of a hash, expired ones included, with their deadlines.
+/// An iterator over the fields of a hash and their expiry times, including expired fields.
 pub enum Iter<'a> {
     Listpack(listpack::Pairs<'a>),
     Table(table::Iter<'a, Field>),
@@ -593,8 +611,8 @@ impl<'a> Iterator for Iter<'a> {
         match self {
             Self::Listpack(pairs) => pairs.next().map(|(name, value)| (name, value, None)),
             Self::Table(fields) => fields.next().map(|field| {
-                let (name, value) = values_of(&field);
-                (name, value, field.deadline())
+                let (name, value) = name_and_value(&field);
+                (name, value, field.expires_at_ms())
             }),
         }
     }
@@ -613,7 +631,7 @@ mod tests {
 
     const NOW: u64 = 1000;
 
-    fn filled(count: usize) -> Hash {
+    fn hash_with(count: usize) -> Hash {
         let mut hash = Hash::new();
         for n in 0..count {
             let (name, value) = (format!("field:{n}"), n.to_string());
@@ -623,69 +641,72 @@ mod tests {
     }
 
     #[test]
-    fn encodings_change_where_those_of_valkey_do() {
-        assert_eq!(filled(512).encoding(), "listpack");
-        assert_eq!(filled(513).encoding(), "hashtable");
+    fn encoding_thresholds_match_valkey() {
+        assert_eq!(hash_with(512).encoding(), "listpack");
+        assert_eq!(hash_with(513).encoding(), "hashtable");
         let limits = HashLimits::default();
         for (len, expected) in [(64, "listpack"), (65, "hashtable")] {
-            let mut hash = filled(2);
+            let mut hash = hash_with(2);
             hash.set(b"a", &vec![b'x'; len], Ttl::Clear, &limits, NOW);
             assert_eq!(hash.encoding(), expected);
-            let mut hash = filled(2);
+            let mut hash = hash_with(2);
             hash.set(&vec![b'x'; len], b"a", Ttl::Clear, &limits, NOW);
             assert_eq!(hash.encoding(), expected);
         }
-        let mut hash = filled(2);
-        assert_eq!(hash.set_deadline(b"field:1", None, NOW), Some(None));
-        assert_eq!(hash.set_deadline(b"none", Some(2000), NOW), None);
+        let mut hash = hash_with(2);
+        assert_eq!(hash.set_expiry(b"field:1", None, NOW), Some(None));
+        assert_eq!(hash.set_expiry(b"none", Some(2000), NOW), None);
         assert_eq!(hash.encoding(), "listpack");
-        assert_eq!(hash.set_deadline(b"field:1", Some(2000), NOW), Some(None));
+        assert_eq!(hash.set_expiry(b"field:1", Some(2000), NOW), Some(None));
         assert_eq!(hash.encoding(), "hashtable");
-        assert_eq!(hash.set_deadline(b"field:1", None, NOW), Some(Some(2000)));
+        assert_eq!(hash.set_expiry(b"field:1", None, NOW), Some(Some(2000)));
         assert_eq!(hash.encoding(), "hashtable");
     }
 
     #[test]
-    fn an_expired_field_is_invisible_until_it_is_swept() {
-        let (mut hash, limits) = (filled(10), HashLimits::default());
+    fn expired_field_is_hidden_until_swept() {
+        let (mut hash, limits) = (hash_with(10), HashLimits::default());
         for n in 0..8 {
-            hash.set_deadline(format!("field:{n}").as_bytes(), Some(NOW + 10 + n), NOW);
+            hash.set_expiry(format!("field:{n}").as_bytes(), Some(NOW + 10 + n), NOW);
         }
-        assert_eq!((hash.volatile_len(), hash.min_deadline()), (8, Some(NOW + 10)));
+        assert_eq!((hash.volatile_len(), hash.min_expiry_ms()), (8, Some(NOW + 10)));
         let later = NOW + 13;
         assert!(!hash.contains(b"field:3", later));
         assert_eq!(hash.get(b"field:0", later), None);
         assert_eq!(hash.get(b"field:4", later), Some(Value::Str(b"4")));
         assert_eq!((hash.len(), hash.iter(later).count()), (10, 6));
         assert!(!hash.remove(b"field:0", later));
-        assert_eq!(hash.set_deadline(b"field:0", None, later), None);
-        assert_eq!(hash.set(b"field:1", b"x", Ttl::Keep, &limits, later), Stored::OverExpired);
-        assert_eq!(hash.get_with_deadline(b"field:1", later), Some((Value::Str(b"x"), None)));
-        assert_eq!(hash.set(b"field:5", b"x", Ttl::Keep, &limits, later), Stored::Updated);
+        assert_eq!(hash.set_expiry(b"field:0", None, later), None);
+        assert_eq!(
+            hash.set(b"field:1", b"x", Ttl::Keep, &limits, later),
+            SetOutcome::ReplacedExpired
+        );
+        assert_eq!(hash.get_with_expiry(b"field:1", later), Some((Value::Str(b"x"), None)));
+        assert_eq!(hash.set(b"field:5", b"x", Ttl::Keep, &limits, later), SetOutcome::Updated);
         let kept = Some((Value::Str(b"x".as_slice()), Some(NOW + 15)));
-        assert_eq!(hash.get_with_deadline(b"field:5", later), kept);
+        assert_eq!(hash.get_with_expiry(b"field:5", later), kept);
         let mut rng = StdRng::seed_from_u64(1);
         for _ in 0..100 {
             let (name, _) = hash.random(later, &mut rng).unwrap();
             assert!(hash.contains(&name.to_vec(), later));
             assert_eq!(hash.sample(20, later, &mut rng).len(), 7);
         }
-        let mut gone = Vec::new();
-        let sweep = hash.sweep_expired(later, 100, 0, |field| gone.push(field.name().to_vec()));
-        gone.sort();
-        assert_eq!(gone, [b"field:0", b"field:2", b"field:3"]);
+        let mut removed = Vec::new();
+        let sweep = hash.sweep_expired(later, 100, 0, |field| removed.push(field.name().to_vec()));
+        removed.sort();
+        assert_eq!(removed, [b"field:0", b"field:2", b"field:3"]);
         assert_eq!((sweep.cursor, sweep.removed), (0, 3));
         assert_eq!((hash.len(), hash.volatile_len()), (7, 4));
-        assert_eq!(hash.min_deadline(), Some(NOW + 14));
+        assert_eq!(hash.min_expiry_ms(), Some(NOW + 14));
         assert_eq!(hash.random(u64::MAX, &mut rng).map(|_| ()), Some(()));
     }
 
     #[test]
-    fn samples_are_different_fields_and_fair() {
+    fn samples_are_distinct_and_uniform() {
         let seed = rand::random();
         let mut rng = StdRng::seed_from_u64(seed);
         for len in [20, 1000] {
-            let hash = filled(len);
+            let hash = hash_with(len);
             let mut drawn = BTreeMap::new();
             for _ in 0..len * 20 {
                 let (name, value) = hash.random(NOW, &mut rng).unwrap();
@@ -704,22 +725,22 @@ mod tests {
     }
 
     #[test]
-    fn a_big_hash_costs_little_over_its_bytes() {
+    fn large_hash_has_low_memory_overhead() {
         let (mut hash, limits) = (Hash::new(), HashLimits::default());
         for n in 0..100_000 {
             let (name, value) = (format!("field:{n:09}"), format!("{n:08}"));
             hash.set(name.as_bytes(), value.as_bytes(), Ttl::Clear, &limits, NOW);
         }
-        let each = hash.heap_bytes(0) as f64 / 100_000.0;
-        assert!(each < 44.0, "{each} bytes for 23");
+        let bytes_per_field = hash.heap_bytes(0) as f64 / 100_000.0;
+        assert!(bytes_per_field < 44.0, "{bytes_per_field} bytes per field with 23 bytes of data");
     }
 
     #[derive(Debug, Clone)]
     enum Op {
         Set(String, String, Option<u64>),
-        Keep(String, String),
+        SetKeepTtl(String, String),
         Remove(String),
-        Deadline(String, Option<u64>),
+        SetExpiry(String, Option<u64>),
         Sweep,
     }
 
@@ -729,15 +750,14 @@ mod tests {
         let at = || proptest::option::of(1u64..100);
         prop_oneof![
             4 => (name(), value(), at()).prop_map(|(n, v, at)| Op::Set(n, v, at)),
-            2 => (name(), value()).prop_map(|(n, v)| Op::Keep(n, v)),
+            2 => (name(), value()).prop_map(|(n, v)| Op::SetKeepTtl(n, v)),
             2 => name().prop_map(Op::Remove),
-            2 => (name(), at()).prop_map(|(n, at)| Op::Deadline(n, at)),
+            2 => (name(), at()).prop_map(|(n, at)| Op::SetExpiry(n, at)),
             1 => Just(Op::Sweep),
         ]
     }
 
-    /// All that can be seen of a hash.
-    /// Name, value and deadline of a field.
+    /// The name, value and expiry time of a field.
     type Content = (Vec<u8>, Vec<u8>, Option<u64>);
 
     fn contents(hash: &Hash) -> (BTreeSet<Content>, usize, usize) {
@@ -745,18 +765,21 @@ mod tests {
         (fields.collect(), hash.len(), hash.volatile_len())
     }
 
-    /// What goes when the hash is swept. A copy would not do: it has new marks of when to look.
+    /// Sweeps the hash itself and returns the removed names. Sweeping a clone would not test the
+    /// stored expiry bounds, because cloning recomputes them.
     fn sweep(hash: &mut Hash, now_ms: u64) -> BTreeSet<Vec<u8>> {
-        let mut gone = BTreeSet::new();
-        hash.sweep_expired(now_ms, usize::MAX, 0, |field| _ = gone.insert(field.name().to_vec()));
-        gone
+        let mut removed = BTreeSet::new();
+        hash.sweep_expired(now_ms, usize::MAX, 0, |field| {
+            _ = removed.insert(field.name().to_vec())
+        });
+        removed
     }
 
     proptest! {
-        /// While it records, and when that is kept, a hash is like one that does not; taken back, it is as it
-        /// was.
+        /// Recording and committing do not change the behavior of a hash. A rollback restores its
+        /// previous contents.
         #[test]
-        fn changes_are_kept_or_taken_back(before in vec(op(), 0..60), after in vec(op(), 0..60)) {
+        fn commit_keeps_and_rollback_reverts_changes(before in vec(op(), 0..60), after in vec(op(), 0..60)) {
             let limits = HashLimits { listpack_entries: 0, listpack_value: 64 };
             let apply = |hash: &mut Hash, ops: &[Op], start: u64| {
                 for (op, now) in ops.iter().zip(start..) {
@@ -765,12 +788,12 @@ mod tests {
                             let ttl = after.map_or(Ttl::Clear, |after| Ttl::At(now + after));
                             hash.set(name.as_bytes(), value.as_bytes(), ttl, &limits, now);
                         }
-                        Op::Keep(name, value) => {
+                        Op::SetKeepTtl(name, value) => {
                             hash.set(name.as_bytes(), value.as_bytes(), Ttl::Keep, &limits, now);
                         }
                         Op::Remove(name) => _ = hash.remove(name.as_bytes(), now),
-                        Op::Deadline(name, after) => {
-                            hash.set_deadline(name.as_bytes(), after.map(|after| now + after), now);
+                        Op::SetExpiry(name, after) => {
+                            hash.set_expiry(name.as_bytes(), after.map(|after| now + after), now);
                         }
                         Op::Sweep => _ = hash.sweep_expired(now, usize::MAX, 0, drop),
                     }
@@ -780,28 +803,28 @@ mod tests {
             hash.set(b"first", b"", Ttl::Clear, &limits, NOW);
             apply(&mut hash, &before, NOW);
             let (mut old, mut plain) = (hash.clone(), hash.clone());
-            prop_assert!(hash.record() && hash.is_recording() && !hash.clone().is_recording());
+            prop_assert!(hash.start_recording() && hash.is_recording() && !hash.clone().is_recording());
             apply(&mut hash, &after, NOW + 60);
-            prop_assert!(hash.record());
-            hash.undo();
+            prop_assert!(hash.start_recording());
+            hash.rollback();
             prop_assert!(!hash.is_recording());
             prop_assert_eq!(contents(&hash), contents(&old));
             for now in (NOW..NOW + 200).step_by(20) {
                 prop_assert_eq!(sweep(&mut hash, now), sweep(&mut old, now));
-                prop_assert_eq!(hash.min_deadline().is_some(), hash.volatile_len() > 0);
+                prop_assert_eq!(hash.min_expiry_ms().is_some(), hash.volatile_len() > 0);
             }
             let mut hash = plain.clone();
-            hash.record();
+            hash.start_recording();
             apply(&mut hash, &after, NOW + 60);
             apply(&mut plain, &after, NOW + 60);
-            hash.keep();
+            hash.commit();
             prop_assert!(!hash.is_recording());
             prop_assert_eq!(contents(&hash), contents(&plain));
         }
 
-        /// Time goes on by one at each step. The model forgets fields as they expire.
+        /// Time advances by 1 ms per operation. The model drops fields as they expire.
         #[test]
-        fn agrees_with_a_map(ops in vec(op(), 0..120), listpack_entries in 0usize..20) {
+        fn hash_matches_a_map_model(ops in vec(op(), 0..120), listpack_entries in 0usize..20) {
             let limits = HashLimits { listpack_entries, listpack_value: 64 };
             let mut hash = Hash::new();
             let mut model: BTreeMap<String, (String, Option<u64>)> = BTreeMap::new();
@@ -815,7 +838,7 @@ mod tests {
                             hash.set(name.as_bytes(), value.as_bytes(), ttl, &limits, now);
                         prop_assert_eq!(stored.is_new(), model.insert(name, (value, at)).is_none());
                     }
-                    Op::Keep(name, value) => {
+                    Op::SetKeepTtl(name, value) => {
                         let at = model.get(&name).and_then(|(_, at)| *at);
                         let stored =
                             hash.set(name.as_bytes(), value.as_bytes(), Ttl::Keep, &limits, now);
@@ -825,10 +848,10 @@ mod tests {
                         let removed = hash.remove(name.as_bytes(), now);
                         prop_assert_eq!(removed, model.remove(&name).is_some());
                     }
-                    Op::Deadline(name, after) => {
+                    Op::SetExpiry(name, after) => {
                         let at = after.map(|after| now + after);
                         let old = model.get_mut(&name).map(|e| std::mem::replace(&mut e.1, at));
-                        prop_assert_eq!(hash.set_deadline(name.as_bytes(), at, now), old);
+                        prop_assert_eq!(hash.set_expiry(name.as_bytes(), at, now), old);
                     }
                     Op::Sweep => {
                         hash.sweep_expired(now, usize::MAX, 0, drop);
@@ -841,7 +864,7 @@ mod tests {
                     hash.iter(now).map(|(n, v)| (n.to_vec(), v.to_vec())).collect();
                 prop_assert_eq!(live.len(), model.len());
                 for (name, (value, at)) in &model {
-                    let got = hash.get_with_deadline(name.as_bytes(), now);
+                    let got = hash.get_with_expiry(name.as_bytes(), now);
                     let got = got.map(|(value, at)| (value.to_vec(), at));
                     prop_assert_eq!(got, Some((value.clone().into_bytes(), *at)));
                 }

@@ -1,8 +1,8 @@
-//! Intset: a small set of integers as a sorted array in one buffer.
+//! The intset: a small set of integers, stored as a sorted array in one buffer.
 //!
-//! The representation of a SET whose members are all integers and few. Byte for byte the format of
-//! Redis and Valkey, because RDB files and DUMP payloads carry it as it is. A member is found by binary
-//! search; an insertion or removal moves what is behind it.
+//! This is the encoding of a set with few members that are all integers. The format is
+//! byte-compatible with Redis and Valkey, because RDB files and `DUMP` payloads contain it
+//! unchanged. Lookups use binary search. An insertion or removal shifts the following values.
 //!
 //! ```text
 //! ┌────────────────────────┬───────────────┬─────────┬───┐
@@ -11,8 +11,8 @@
 //! ```
 //!
 //! # Invariants
-//! - Values ascend strictly, each of `width` bytes.
-//! - `width` never shrinks: as with the peers, a removal does not undo the widening.
+//! - Values are strictly ascending, and each takes `width` bytes.
+//! - `width` never shrinks. As in Redis and Valkey, a removal does not undo an upgrade.
 
 use super::table::prefetch_line;
 use super::thin::{Format, Thin};
@@ -24,7 +24,7 @@ struct Header;
 impl Format for Header {
     const HEADER: usize = HEADER;
 
-    fn total(header: &[u8]) -> usize {
+    fn total_len(header: &[u8]) -> usize {
         HEADER + u32_at(header, 0) as usize * u32_at(header, 4) as usize
     }
 }
@@ -43,12 +43,12 @@ fn width_of(value: i64) -> usize {
     }
 }
 
-/// Why bytes from outside are not an intset.
+/// Error for untrusted bytes that are not a valid intset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed intset")]
 pub struct IntsetError;
 
-/// See the module documentation. One word wide; an `Option` of it too.
+/// A sorted set of integers. Both `Intset` and `Option<Intset>` are one word.
 #[derive(Clone)]
 pub struct Intset {
     bytes: Thin<Header>,
@@ -81,12 +81,12 @@ impl Intset {
         Self { bytes: Thin::new(&[2, 0, 0, 0, 0, 0, 0, 0]) }
     }
 
-    /// Takes over bytes from outside after checking all of them.
+    /// Validates and copies untrusted bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, IntsetError> {
         if bytes.len() < HEADER || !matches!(u32_at(bytes, 0), 2 | 4 | 8) {
             return Err(IntsetError);
         }
-        if Header::total(bytes) != bytes.len() {
+        if Header::total_len(bytes) != bytes.len() {
             return Err(IntsetError);
         }
         let set = Self { bytes: Thin::new(bytes) };
@@ -97,13 +97,13 @@ impl Intset {
         self.bytes.as_slice()
     }
 
-    /// Fetches the header into the cache.
+    /// Prefetches the header.
     #[inline]
     pub(super) fn prefetch(&self) {
         prefetch_line(self.bytes.address());
     }
 
-    /// Bytes taken from the allocator.
+    /// Returns the size of the allocation in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.heap_bytes()
     }
@@ -120,7 +120,7 @@ impl Intset {
         self.len() == 0
     }
 
-    /// The value at `index` in ascending order.
+    /// Returns the value at `index` in ascending order.
     pub fn get(&self, index: usize) -> Option<i64> {
         (index < self.len()).then(|| self.at(index))
     }
@@ -131,7 +131,7 @@ impl Intset {
         match *value {
             [a, b] => i64::from(i16::from_le_bytes([a, b])),
             [a, b, c, d] => i64::from(i32::from_le_bytes([a, b, c, d])),
-            _ => i64::from_le_bytes(value.try_into().expect("the third width is 8")),
+            _ => i64::from_le_bytes(value.try_into().expect("the width is 2, 4 or 8")),
         }
     }
 
@@ -147,7 +147,7 @@ impl Intset {
         (0..self.len()).map(|index| self.at(index))
     }
 
-    /// Where `value` is, or where it would be inserted.
+    /// Returns `Ok` with the index of `value`, or `Err` with its insertion point.
     fn search(&self, value: i64) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -165,7 +165,7 @@ impl Intset {
         width_of(value) <= self.width() && self.search(value).is_ok()
     }
 
-    /// Adds `value`; false if it was there.
+    /// Adds `value`. Returns `false` if it was already present.
     pub fn insert(&mut self, value: i64) -> bool {
         let width = width_of(value);
         if width > self.width() {
@@ -181,7 +181,7 @@ impl Intset {
         true
     }
 
-    /// Removes `value`; false if it was not there.
+    /// Removes `value`. Returns `false` if it was not present.
     pub fn remove(&mut self, value: i64) -> bool {
         match self.search(value) {
             Ok(index) => {
@@ -195,7 +195,7 @@ impl Intset {
     }
 
     fn resize(&mut self, width: usize, len: usize) {
-        let len = u32::try_from(len).expect("an intset is small");
+        let len = u32::try_from(len).expect("the length of an intset fits in u32");
         let mut header = [0; HEADER];
         header[..4].copy_from_slice(&(width as u32).to_le_bytes());
         header[4..].copy_from_slice(&len.to_le_bytes());
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_width_has_the_bytes_of_valkey() {
+    fn bytes_match_valkey_at_every_width() {
         let mut set: Intset = [1, 2, 300, -5].into_iter().collect();
         assert_eq!(
             set.as_bytes(),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_keeps_the_width() {
+    fn removal_keeps_the_width() {
         let mut set: Intset = [1, i64::MAX].into_iter().collect();
         assert!(set.remove(i64::MAX));
         assert_eq!(set.as_bytes(), b"\x08\0\0\0\x01\0\0\0\x01\0\0\0\0\0\0\0");
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_bytes_are_refused() {
+    fn corrupt_bytes_are_rejected() {
         for bytes in [
             &b""[..],
             b"\x02\0\0\0\0\0\0",
@@ -272,9 +272,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the widths, an intset holds what an ordered set would hold.
         #[test]
-        fn agrees_with_an_ordered_set(
+        fn intset_matches_a_btree_set(
             ops in proptest::collection::vec((any::<bool>(), value()), 0..200),
         ) {
             let (mut set, mut model) = (Intset::new(), BTreeSet::new());
@@ -288,7 +287,7 @@ mod tests {
                 prop_assert!(set.iter().eq(model.iter().copied()));
                 prop_assert_eq!(set.max(), model.last().copied());
             }
-            let copy = Intset::from_bytes(set.as_bytes()).expect("it is its own bytes");
+            let copy = Intset::from_bytes(set.as_bytes()).expect("an intset accepts its own bytes");
             prop_assert!(copy.iter().eq(model.iter().copied()));
         }
     }

@@ -1,11 +1,11 @@
-//! The limits of all types together, for who makes values of any type.
+//! The encoding limits of all types, for code that creates values of any type.
 
 use super::hash::HashLimits;
 use super::list::NodeLimit;
 use super::set::SetLimits;
 use super::zset;
 
-/// Up to what sizes values keep their compact representations.
+/// The sizes up to which values keep their compact encodings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     pub list: NodeLimit,

@@ -1,10 +1,11 @@
-//! List: the value of a LIST key.
+//! The list type.
 //!
-//! While small it is one listpack (`listpack` to OBJECT ENCODING), beyond `list-max-listpack-size` a
-//! deque of them (`quicklist`). Push and pop at an end are O(1), an index is O(nodes). The change of
-//! representation follows Valkey: growing looks at what is about to be added, shrinking waits until half
-//! of the limit, so a list around the limit does not flip with each command.
-//! Knows nothing of keys, clients or RESP.
+//! A small list is one listpack. Beyond `list-max-listpack-size` it becomes a quicklist, a deque of
+//! listpacks. Push and pop are O(1), and indexing is O(nodes).
+//!
+//! Conversions follow Valkey. A growing list converts based on what is about to be added. A
+//! shrinking list converts back only at half the limit, so that a list near the limit does not
+//! convert with every command. This module does not depend on keys, clients or RESP.
 
 use std::iter;
 use std::sync::Arc;
@@ -12,10 +13,10 @@ use std::sync::Arc;
 use super::listpack::{self, Listpack, Needle, Value};
 use super::quicklist::Quicklist;
 pub use super::quicklist::{NodeLimit, NodeRef, set_packed_threshold};
-use super::showing::{Show, Viewer, are_large};
+use super::snapshot::{IncrementalSnapshot, SnapshotSink, is_large_collection};
 use super::table::prefetch_all;
 
-/// Which end of a list.
+/// One end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Head,
@@ -25,10 +26,10 @@ pub enum End {
 #[derive(Clone)]
 enum Repr {
     Packed(Listpack),
-    Nodes(Box<Quicklist>),
+    Quicklist(Box<Quicklist>),
 }
 
-/// See the module documentation. An empty one means that the key is to be deleted.
+/// A list value. The caller must delete the key when the list becomes empty.
 pub struct List {
     repr: Repr,
 }
@@ -36,7 +37,7 @@ pub struct List {
 impl Clone for List {
     fn clone(&self) -> Self {
         let mut copy = Self { repr: self.repr.clone() };
-        copy.keep(); // The copy does not record, so what was put off for that is due.
+        copy.commit(); // The clone is not recording, so apply any deferred conversion.
         copy
     }
 }
@@ -54,30 +55,31 @@ impl std::fmt::Debug for List {
 }
 
 impl List {
-    /// Fetches what lies `depth` pointers behind the list into the cache; whether there is more.
+    /// Prefetches the data that is `depth` pointers away from the list. Returns `true` if there is
+    /// a further level.
     #[inline]
     pub fn prefetch(&self, depth: u32) -> bool {
         match &self.repr {
             Repr::Packed(pack) => pack.prefetch(),
-            Repr::Nodes(nodes) if depth == 0 => prefetch_all(&**nodes),
-            Repr::Nodes(nodes) => nodes.prefetch(depth - 1),
+            Repr::Quicklist(nodes) if depth == 0 => prefetch_all(&**nodes),
+            Repr::Quicklist(nodes) => nodes.prefetch(depth - 1),
         }
-        matches!(self.repr, Repr::Nodes(_)) && depth < 2
+        matches!(self.repr, Repr::Quicklist(_)) && depth < 2
     }
 
     pub fn new() -> Self {
         Self { repr: Repr::Packed(Listpack::new()) }
     }
 
-    /// A list of nodes as RDB has them; [`List::settle`] then chooses the representation.
-    pub fn from_nodes(limit: NodeLimit) -> ListLoader {
+    /// Returns a loader that builds a list from RDB nodes and then chooses the encoding.
+    pub fn loader(limit: NodeLimit) -> ListLoader {
         ListLoader { nodes: Quicklist::new(limit) }
     }
 
     pub fn len(&self) -> usize {
         match &self.repr {
             Repr::Packed(entries) => entries.len(),
-            Repr::Nodes(nodes) => nodes.len(),
+            Repr::Quicklist(nodes) => nodes.len(),
         }
     }
 
@@ -85,15 +87,15 @@ impl List {
         self.len() == 0
     }
 
-    /// What OBJECT ENCODING says.
+    /// Returns the name that `OBJECT ENCODING` reports.
     pub fn encoding(&self) -> &'static str {
         match &self.repr {
-            Repr::Nodes(nodes) if !nodes.passes_for_packed() => "quicklist",
-            Repr::Packed(_) | Repr::Nodes(_) => "listpack",
+            Repr::Quicklist(nodes) if !nodes.is_logically_listpack() => "quicklist",
+            Repr::Packed(_) | Repr::Quicklist(_) => "listpack",
         }
     }
 
-    /// The nodes, a small list being one: what RDB writes.
+    /// Returns the nodes as they are written to RDB. A small list is a single node.
     pub fn nodes(&self) -> impl Iterator<Item = NodeRef<'_>> {
         (0..self.node_count()).map(|index| self.node(index))
     }
@@ -101,35 +103,36 @@ impl List {
     pub fn node_count(&self) -> usize {
         match &self.repr {
             Repr::Packed(_) => 1,
-            Repr::Nodes(nodes) => nodes.node_count(),
+            Repr::Quicklist(nodes) => nodes.node_count(),
         }
     }
 
-    /// The `list-max-listpack-size` that its nodes keep to; a small list has none yet.
+    /// Returns the `list-max-listpack-size` that applies to the nodes, or `None` for a small list.
     pub fn node_limit(&self) -> Option<i32> {
         match &self.repr {
             Repr::Packed(_) => None,
-            Repr::Nodes(nodes) => Some(nodes.limit().size()),
+            Repr::Quicklist(nodes) => Some(nodes.limit().size()),
         }
     }
 
     fn node(&self, index: usize) -> NodeRef<'_> {
         match &self.repr {
             Repr::Packed(entries) => NodeRef::Packed(entries),
-            Repr::Nodes(nodes) => nodes.node(index),
+            Repr::Quicklist(nodes) => nodes.node(index),
         }
     }
 
-    /// Heap bytes, estimated from the first `samples` nodes (exact if 0).
+    /// Returns the heap usage in bytes, estimated from the first `samples` nodes (0 for all).
     pub fn heap_bytes(&self, samples: usize) -> usize {
         match &self.repr {
             Repr::Packed(entries) => entries.heap_bytes(),
-            Repr::Nodes(nodes) => size_of::<Quicklist>() + nodes.heap_bytes(samples),
+            Repr::Quicklist(nodes) => size_of::<Quicklist>() + nodes.heap_bytes(samples),
         }
     }
 
-    /// From a possibly negative index to one in the list.
-    fn resolve(&self, index: i64) -> Option<usize> {
+    /// Converts a possibly negative index to an offset from the head. Returns `None` if it is out
+    /// of range.
+    fn resolve_index(&self, index: i64) -> Option<usize> {
         let len = self.len();
         let index = if index < 0 {
             len.checked_sub(usize::try_from(index.unsigned_abs()).ok()?)?
@@ -141,11 +144,11 @@ impl List {
 
     // --- reading --------------------------------------------------------------------------------
 
-    /// The entry at `index`; negative counts from the tail.
+    /// Returns the entry at `index`. A negative index counts from the tail.
     pub fn get(&self, index: i64) -> Option<Value<'_>> {
         match &self.repr {
             Repr::Packed(entries) => entries.get(index as isize),
-            Repr::Nodes(nodes) => self.resolve(index).map(|index| nodes.get(index)),
+            Repr::Quicklist(nodes) => self.resolve_index(index).map(|index| nodes.get(index)),
         }
     }
 
@@ -157,29 +160,29 @@ impl List {
     }
 
     pub fn iter(&self) -> Iter<'_> {
-        Iter { list: self, node: 0, entries: self.entries_of(0), forward: true }
+        Iter { list: self, node: 0, entries: self.node_entries(0), forward: true }
     }
 
-    /// From entry `index`, which must be in the list, to the tail.
+    /// Iterates from `index` to the tail. The index must be in range.
     pub fn iter_from(&self, index: usize) -> Iter<'_> {
         self.iter_at(index, true)
     }
 
-    /// From entry `index`, which must be in the list, back to the head.
-    pub fn iter_back_from(&self, index: usize) -> Iter<'_> {
+    /// Iterates from `index` back to the head. The index must be in range.
+    pub fn iter_rev_from(&self, index: usize) -> Iter<'_> {
         self.iter_at(index, false)
     }
 
     fn iter_at(&self, index: usize, forward: bool) -> Iter<'_> {
         let (node, offset) = match &self.repr {
             Repr::Packed(_) => (0, index),
-            Repr::Nodes(nodes) => nodes.locate(index),
+            Repr::Quicklist(nodes) => nodes.locate(index),
         };
         let entries = match self.node(node) {
-            NodeRef::Plain(value) => Entries::Plain(Some(value)),
+            NodeRef::Plain(value) => NodeEntries::Plain(Some(value)),
             NodeRef::Packed(entries) => {
-                let pos = entries.seek(offset as isize).expect("the index is in the list");
-                Entries::Packed(if forward {
+                let pos = entries.seek(offset as isize).expect("the index is in range");
+                NodeEntries::Packed(if forward {
                     entries.iter_from(pos)
                 } else {
                     entries
@@ -191,18 +194,21 @@ impl List {
         Iter { list: self, node, entries, forward }
     }
 
-    fn entries_of(&self, node: usize) -> Entries<'_> {
+    fn node_entries(&self, node: usize) -> NodeEntries<'_> {
         if node >= self.node_count() {
-            return Entries::Plain(None);
+            return NodeEntries::Plain(None);
         }
         match self.node(node) {
-            NodeRef::Packed(entries) => Entries::Packed(entries.iter()),
-            NodeRef::Plain(value) => Entries::Plain(Some(value)),
+            NodeRef::Packed(entries) => NodeEntries::Packed(entries.iter()),
+            NodeRef::Plain(value) => NodeEntries::Plain(Some(value)),
         }
     }
 
-    /// Indexes of entries equal to `value` as LPOS wants them: from the `rank`-th match on (1 is the first;
-    /// negative ranks look from the tail), at most `count` (0 for all) among `maxlen` entries (0 for all).
+    /// Returns the indexes of entries equal to `value`, for `LPOS`.
+    ///
+    /// Starts at match number `rank`, where 1 is the first and a negative rank searches from the
+    /// tail. Returns at most `count` matches and compares at most `maxlen` entries. For both, 0
+    /// means no limit.
     pub fn positions(&self, value: &[u8], rank: i64, count: usize, maxlen: usize) -> Vec<usize> {
         let len = self.len();
         if len == 0 {
@@ -211,7 +217,7 @@ impl List {
         let backward = rank < 0;
         let skip = rank.unsigned_abs().saturating_sub(1) as usize;
         let needle = Needle::new(value);
-        let entries = if backward { self.iter_back_from(len - 1) } else { self.iter() };
+        let entries = if backward { self.iter_rev_from(len - 1) } else { self.iter() };
         let all_if_zero = |limit| if limit == 0 { usize::MAX } else { limit };
         entries
             .take(all_if_zero(maxlen))
@@ -223,9 +229,9 @@ impl List {
             .collect()
     }
 
-    // --- changing -------------------------------------------------------------------------------
+    // --- modification ---------------------------------------------------------------------------
 
-    /// Pushes the values one by one, so that at the head the last one comes to be the first entry.
+    /// Pushes the values one by one. At the head, the last value therefore becomes the first entry.
     pub fn push<'v, I>(&mut self, end: End, values: I, limit: NodeLimit)
     where
         I: IntoIterator<Item = &'v [u8]>,
@@ -234,22 +240,23 @@ impl List {
         let values = values.into_iter();
         let (bytes, count) =
             values.clone().fold((0, 0), |(bytes, count), value| (bytes + value.len(), count + 1));
-        self.prepare_growth(bytes, count, limit);
-        if let Repr::Nodes(nodes) = &mut self.repr {
-            nodes.note_push(if end == End::Head { 0 } else { nodes.len() }, count);
+        self.convert_if_growing(bytes, count, limit);
+        if let Repr::Quicklist(nodes) = &mut self.repr {
+            nodes.record_push(if end == End::Head { 0 } else { nodes.len() }, count);
         }
         for value in values {
             match (&mut self.repr, end) {
                 (Repr::Packed(entries), End::Head) => entries.push_front(value),
                 (Repr::Packed(entries), End::Tail) => entries.push_back(value),
-                (Repr::Nodes(nodes), End::Head) => nodes.push_front(value),
-                (Repr::Nodes(nodes), End::Tail) => nodes.push_back(value),
+                (Repr::Quicklist(nodes), End::Head) => nodes.push_front(value),
+                (Repr::Quicklist(nodes), End::Tail) => nodes.push_back(value),
             }
         }
     }
 
-    /// Removes the entry at an end, after it was read with [`List::peek`]; false if there is none.
-    pub fn drop_end(&mut self, end: End, limit: NodeLimit) -> bool {
+    /// Removes the entry at one end without returning it, for use after [`List::peek`]. Returns
+    /// `false` if the list is empty.
+    pub fn remove_end(&mut self, end: End, limit: NodeLimit) -> bool {
         let len = self.len();
         if len > 0 {
             self.remove_range(if end == End::Head { 0 } else { len - 1 }, 1, limit);
@@ -259,39 +266,41 @@ impl List {
 
     pub fn pop(&mut self, end: End, limit: NodeLimit) -> Option<Vec<u8>> {
         let value = self.peek(end)?.to_vec();
-        self.drop_end(end, limit);
+        self.remove_end(end, limit);
         Some(value)
     }
 
-    /// Moves an entry from one end to the other (or to the same), and returns it. Not the same as popping and
-    /// pushing: the list is not taken for a shrinking one in between.
+    /// Moves an entry from one end to the other or the same end, and returns it. Unlike a pop
+    /// followed by a push, this does not convert the list to a listpack in between.
     pub fn rotate(&mut self, from: End, to: End, limit: NodeLimit) -> Option<Vec<u8>> {
         let value = self.peek(from)?.to_vec();
-        self.cut(if from == End::Head { 0 } else { self.len() - 1 }, 1);
+        self.remove_without_converting(if from == End::Head { 0 } else { self.len() - 1 }, 1);
         self.push(to, [&value[..]], limit);
-        self.shrink(limit);
+        self.convert_if_shrunk(limit);
         Some(value)
     }
 
-    /// Replaces the entry at `index` (negative from the tail); false if it is out of range.
+    /// Replaces the entry at `index`, which counts from the tail if negative. Returns `false` if it
+    /// is out of range.
     pub fn set(&mut self, index: i64, value: &[u8], limit: NodeLimit) -> bool {
-        self.prepare_growth(value.len(), 1, limit);
-        let Some(index) = self.resolve(index) else { return false };
+        self.convert_if_growing(value.len(), 1, limit);
+        let Some(index) = self.resolve_index(index) else { return false };
         match &mut self.repr {
             Repr::Packed(entries) => {
-                let pos = entries.seek(index as isize).expect("the index is in the list");
+                let pos = entries.seek(index as isize).expect("the index is in range");
                 entries.replace(pos, value);
             }
-            Repr::Nodes(nodes) => nodes.replace(index, value),
+            Repr::Quicklist(nodes) => nodes.replace(index, value),
         }
-        self.shrink(limit);
+        self.convert_if_shrunk(limit);
         true
     }
 
-    /// Inserts beside the first entry equal to `pivot`, before it or after it; false if there is none.
+    /// Inserts before or after the first entry equal to `pivot`. Returns `false` if there is no
+    /// such entry.
     pub fn insert(&mut self, pivot: &[u8], value: &[u8], after: bool, limit: NodeLimit) -> bool {
-        // Before the search, as with the peers: it may convert the list for nothing.
-        self.prepare_growth(value.len(), 1, limit);
+        // As in Redis and Valkey, convert before the search, even if the pivot is then not found.
+        self.convert_if_growing(value.len(), 1, limit);
         match &mut self.repr {
             Repr::Packed(entries) => {
                 let Some(pos) = entries.find(pivot, 0) else { return false };
@@ -301,7 +310,7 @@ impl List {
                     entries.insert_before(pos, value);
                 }
             }
-            Repr::Nodes(nodes) => {
+            Repr::Quicklist(nodes) => {
                 let needle = Needle::new(pivot);
                 let found = nodes.nodes().enumerate().find_map(|(at, node)| {
                     let offset = match node {
@@ -319,148 +328,150 @@ impl List {
         true
     }
 
-    /// Removes at most `max` entries equal to `value`, beginning at an end; returns how many.
+    /// Removes at most `max` entries equal to `value`, starting from the given end. Returns the
+    /// number removed.
     pub fn remove(&mut self, value: &[u8], max: usize, from: End, limit: NodeLimit) -> usize {
         let from_tail = from == End::Tail;
         let removed = match &mut self.repr {
             Repr::Packed(entries) => entries.remove_matching(&Needle::new(value), max, from_tail),
-            Repr::Nodes(nodes) => nodes.remove_value(value, max, from_tail),
+            Repr::Quicklist(nodes) => nodes.remove_value(value, max, from_tail),
         };
         if removed > 0 {
-            self.shrink(limit);
+            self.convert_if_shrunk(limit);
         }
         removed
     }
 
-    /// Removes `len` entries from `start` on; a range that leaves the list is cut.
+    /// Removes `len` entries starting at `start`. The range is clamped to the list.
     pub fn remove_range(&mut self, start: usize, len: usize, limit: NodeLimit) {
-        self.cut(start, len);
-        self.shrink(limit);
+        self.remove_without_converting(start, len);
+        self.convert_if_shrunk(limit);
     }
 
-    fn cut(&mut self, start: usize, len: usize) {
+    fn remove_without_converting(&mut self, start: usize, len: usize) {
         let start = start.min(self.len());
         let len = len.min(self.len() - start);
         match &mut self.repr {
             Repr::Packed(entries) => {
                 entries.remove_range(start as isize, len);
             }
-            Repr::Nodes(nodes) => nodes.remove_range(start, len),
+            Repr::Quicklist(nodes) => nodes.remove_range(start, len),
         }
     }
 
-    /// Keeps `len` entries from `start` on.
+    /// Keeps only the `len` entries starting at `start`.
     pub fn trim(&mut self, start: usize, len: usize, limit: NodeLimit) {
         let end = start.saturating_add(len).min(self.len());
         self.remove_range(end, usize::MAX, limit);
         self.remove_range(0, start, limit);
     }
 
-    /// Becomes a quicklist if `count` more entries of `bytes` bytes together would exceed the limit.
-    fn prepare_growth(&mut self, bytes: usize, count: usize, limit: NodeLimit) {
+    /// Converts to a quicklist if adding `count` entries with a total of `bytes` bytes would exceed
+    /// the limit.
+    fn convert_if_growing(&mut self, bytes: usize, count: usize, limit: NodeLimit) {
         match &mut self.repr {
             Repr::Packed(entries)
-                if limit.exceeded(entries.bytes() + bytes, entries.len() + count) =>
+                if limit.is_exceeded(entries.bytes() + bytes, entries.len() + count) =>
             {
                 let mut nodes = Box::new(Quicklist::new(limit));
                 nodes.append_listpack(std::mem::take(entries));
-                self.repr = Repr::Nodes(nodes);
+                self.repr = Repr::Quicklist(nodes);
             }
-            Repr::Nodes(nodes) if nodes.passes_for_packed() => {
-                nodes.outgrow_packed(bytes, count, limit);
+            Repr::Quicklist(nodes) if nodes.is_logically_listpack() => {
+                nodes.grow_logical_listpack(bytes, count, limit);
             }
-            Repr::Packed(_) | Repr::Nodes(_) => {}
+            Repr::Packed(_) | Repr::Quicklist(_) => {}
         }
     }
 
-    /// Becomes a listpack again if one node remains, of half the limit.
-    fn shrink(&mut self, limit: NodeLimit) {
+    /// Converts back to a listpack if a single node within half the limit remains.
+    fn convert_if_shrunk(&mut self, limit: NodeLimit) {
         self.pack_if(|bytes, count| limit.fits(bytes, count, true));
     }
 
-    /// Takes the representation that suits the present size; for a list just built.
-    pub fn settle(&mut self, limit: NodeLimit) {
-        self.prepare_growth(0, 0, limit);
+    /// Chooses the encoding that suits the current size of a newly built list.
+    pub fn choose_encoding(&mut self, limit: NodeLimit) {
+        self.convert_if_growing(0, 0, limit);
         self.pack_if(|bytes, count| limit.fits(bytes, count, false));
     }
 
     fn pack_if(&mut self, accepts: impl Fn(usize, usize) -> bool) {
-        if let Repr::Nodes(nodes) = &mut self.repr
+        if let Repr::Quicklist(nodes) = &mut self.repr
             && let Some(entries) = nodes.take_single_listpack(accepts)
         {
             self.repr = Repr::Packed(entries);
         }
     }
 
-    // --- taking changes back --------------------------------------------------------------------
+    // --- rollback -------------------------------------------------------------------------------
 
-    /// Begins to keep what undoes each change, if the list is large; `false` for a small one, of which
-    /// the caller keeps a copy. While it records, this changes nothing and answers true.
-    pub fn record(&mut self) -> bool {
-        let Repr::Nodes(nodes) = &mut self.repr else { return false };
-        nodes.record();
+    /// Starts recording undo information. Returns `false` for a small list, which the caller must
+    /// copy instead. If the list is already recording, does nothing and returns `true`.
+    pub fn start_recording(&mut self) -> bool {
+        let Repr::Quicklist(nodes) = &mut self.repr else { return false };
+        nodes.start_recording();
         true
     }
 
-    /// Whether changes are being recorded.
+    /// Returns `true` if changes are being recorded.
     pub fn is_recording(&self) -> bool {
-        matches!(&self.repr, Repr::Nodes(nodes) if nodes.is_recording())
+        matches!(&self.repr, Repr::Quicklist(nodes) if nodes.is_recording())
     }
 
-    /// Keeps the changes: forgets how to undo them.
-    pub fn keep(&mut self) {
-        if let Repr::Nodes(nodes) = &mut self.repr
-            && let Some(entries) = nodes.keep()
+    /// Keeps the changes and discards the undo log.
+    pub fn commit(&mut self) {
+        if let Repr::Quicklist(nodes) = &mut self.repr
+            && let Some(entries) = nodes.commit()
         {
             self.repr = Repr::Packed(entries);
         }
     }
 
-    /// Takes back every change since [`List::record`].
-    pub fn undo(&mut self) {
-        if let Repr::Nodes(nodes) = &mut self.repr {
-            nodes.undo();
+    /// Reverts all changes since [`List::start_recording`].
+    pub fn rollback(&mut self) {
+        if let Repr::Quicklist(nodes) = &mut self.repr {
+            nodes.rollback();
         }
     }
 
     #[cfg(test)]
     fn check_invariants(&self) {
-        if let Repr::Nodes(nodes) = &self.repr {
+        if let Repr::Quicklist(nodes) = &self.repr {
             nodes.check_invariants();
         }
     }
 }
 
-impl Show for List {
+impl IncrementalSnapshot for List {
     fn is_large(&self) -> bool {
-        let Repr::Nodes(nodes) = &self.repr else { return false };
+        let Repr::Quicklist(nodes) = &self.repr else { return false };
         let lengths = nodes.nodes().map(|node| match node {
             NodeRef::Packed(entries) => entries.bytes(),
             NodeRef::Plain(entry) => entry.len(),
         });
-        are_large(nodes.node_count(), lengths)
+        is_large_collection(nodes.node_count(), lengths)
     }
 
-    fn show_to(&mut self, viewer: Arc<dyn Viewer>) {
-        if let Repr::Nodes(nodes) = &mut self.repr {
-            nodes.show_to(viewer);
+    fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
+        if let Repr::Quicklist(nodes) = &mut self.repr {
+            nodes.start_snapshot(sink);
         }
     }
 
-    fn viewer(&self) -> Option<&Arc<dyn Viewer>> {
-        let Repr::Nodes(nodes) = &self.repr else { return None };
-        nodes.viewer()
+    fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
+        let Repr::Quicklist(nodes) = &self.repr else { return None };
+        nodes.snapshot_sink()
     }
 
-    fn show_on(&mut self, count: usize) -> bool {
-        let Repr::Nodes(nodes) = &mut self.repr else { return true };
-        // A node has many elements.
-        nodes.show_on(count.div_ceil(64))
+    fn snapshot_step(&mut self, count: usize) -> bool {
+        let Repr::Quicklist(nodes) = &mut self.repr else { return true };
+        // Scale the budget down, because a node holds many elements.
+        nodes.snapshot_step(count.div_ceil(64))
     }
 
-    fn end_showing(&mut self) {
-        if let Repr::Nodes(nodes) = &mut self.repr
-            && let Some(entries) = nodes.end_showing()
+    fn end_snapshot(&mut self) {
+        if let Repr::Quicklist(nodes) = &mut self.repr
+            && let Some(entries) = nodes.end_snapshot()
         {
             self.repr = Repr::Packed(entries);
         }
@@ -473,28 +484,28 @@ pub struct ListLoader {
 }
 
 impl ListLoader {
-    pub fn listpack(&mut self, entries: Listpack) {
+    pub fn append_listpack(&mut self, entries: Listpack) {
         self.nodes.append_listpack(entries);
     }
 
-    pub fn plain(&mut self, value: &[u8]) {
+    pub fn append_plain(&mut self, value: &[u8]) {
         self.nodes.append_plain(value);
     }
 
     pub fn finish(self, limit: NodeLimit) -> List {
-        let mut list = List { repr: Repr::Nodes(Box::new(self.nodes)) };
-        list.settle(limit);
+        let mut list = List { repr: Repr::Quicklist(Box::new(self.nodes)) };
+        list.choose_encoding(limit);
         list
     }
 }
 
 #[derive(Clone)]
-enum Entries<'a> {
+enum NodeEntries<'a> {
     Packed(listpack::Iter<'a>),
     Plain(Option<&'a [u8]>),
 }
 
-impl<'a> Entries<'a> {
+impl<'a> NodeEntries<'a> {
     fn step(&mut self, forward: bool) -> Option<Value<'a>> {
         match self {
             Self::Packed(entries) if forward => entries.next(),
@@ -504,12 +515,12 @@ impl<'a> Entries<'a> {
     }
 }
 
-/// Entries of a list in one direction.
+/// An iterator over the entries of a list, in either direction.
 #[derive(Clone)]
 pub struct Iter<'a> {
     list: &'a List,
     node: usize,
-    entries: Entries<'a>,
+    entries: NodeEntries<'a>,
     forward: bool,
 }
 
@@ -521,14 +532,14 @@ impl<'a> Iterator for Iter<'a> {
             if let Some(value) = self.entries.step(self.forward) {
                 return Some(value);
             }
-            // Backwards the index wraps around and is no node's.
+            // Going backwards from node 0, the index wraps around and is out of range.
             let next =
                 if self.forward { self.node.saturating_add(1) } else { self.node.wrapping_sub(1) };
             if next >= self.list.node_count() {
                 return None;
             }
             self.node = next;
-            self.entries = self.list.entries_of(next);
+            self.entries = self.list.node_entries(next);
         }
     }
 }
@@ -559,29 +570,29 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_two_words() {
+    fn list_is_two_words() {
         assert_eq!(size_of::<List>(), 16);
     }
 
     #[test]
-    fn growing_converts_beyond_the_limit_and_shrinking_at_half_of_it() {
+    fn converts_above_the_limit_and_back_at_half_of_it() {
         let limit = NodeLimit::new(4);
         let mut list = list_of(&["a", "b", "c", "d"], limit);
         assert_eq!(list.encoding(), "listpack");
         list.push(End::Tail, [&b"e"[..]], limit);
         assert_eq!(list.encoding(), "quicklist");
         for (len, encoding) in [(4, "quicklist"), (3, "quicklist"), (2, "listpack")] {
-            assert!(list.drop_end(End::Tail, limit));
+            assert!(list.remove_end(End::Tail, limit));
             assert_eq!((list.len(), list.encoding()), (len, encoding));
         }
-        // All the arguments of one command count before the first of them is pushed.
-        let mut sudden = List::new();
-        sudden.push(End::Tail, ["1", "2", "3", "4", "5"].map(str::as_bytes), limit);
-        assert_eq!(sudden.encoding(), "quicklist");
+        // All arguments of a command count towards the limit before the first one is pushed.
+        let mut bulk = List::new();
+        bulk.push(End::Tail, ["1", "2", "3", "4", "5"].map(str::as_bytes), limit);
+        assert_eq!(bulk.encoding(), "quicklist");
     }
 
     #[test]
-    fn a_rotation_does_not_count_as_shrinking() {
+    fn rotation_does_not_count_as_shrinking() {
         let limit = NodeLimit::new(4);
         let mut list = list_of(&["a", "b", "c", "d", "e"], limit);
         list.remove_range(3, 2, limit);
@@ -593,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_insertion_may_still_convert() {
+    fn failed_insert_may_still_convert() {
         let limit = NodeLimit::new(2);
         let mut list = list_of(&["a", "b"], limit);
         assert!(!list.insert(b"no such", b"x", true, limit));
@@ -740,9 +751,9 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(512))]
 
-        /// Whatever the node limit, a list holds what a plain deque would hold.
+        /// A list holds the same entries as a plain deque, for any node limit.
         #[test]
-        fn agrees_with_a_deque(limit in limit(), ops in proptest::collection::vec(op(), 0..80)) {
+        fn list_matches_a_deque(limit in limit(), ops in proptest::collection::vec(op(), 0..80)) {
             let (mut list, mut model) = (List::new(), VecDeque::new());
             for op in ops {
                 op.apply(&mut list, &mut model, limit);
@@ -756,7 +767,7 @@ mod tests {
                 prop_assert_eq!(read.as_ref(), Some(value));
                 let from: Vec<_> = list.iter_from(index).map(Value::to_vec).collect();
                 prop_assert!(from.iter().eq(model.range(index..)));
-                let back: Vec<_> = list.iter_back_from(index).map(Value::to_vec).collect();
+                let back: Vec<_> = list.iter_rev_from(index).map(Value::to_vec).collect();
                 prop_assert!(back.iter().eq(model.range(..=index).rev()));
                 let positions = list.positions(value, 1, 0, 0);
                 prop_assert!(positions.iter().all(|&at| model[at] == *value));
@@ -765,10 +776,10 @@ mod tests {
             prop_assert_eq!(list.get(model.len() as i64), None);
         }
 
-        /// While it records, and when that is kept, a list is like one that does not; taken back, it is as it
-        /// was, and goes on like that. The limit may have changed since the list was made.
+        /// Recording and committing do not change the behavior of a list. A rollback restores it,
+        /// and it remains usable. The limit may have changed since the list was created.
         #[test]
-        fn changes_are_kept_or_taken_back(
+        fn commit_keeps_and_rollback_reverts_changes(
             limits in (limit(), limit()),
             start in proptest::collection::vec(value(), 1..60),
             before in proptest::collection::vec(op(), 0..10),
@@ -778,25 +789,25 @@ mod tests {
             Op::Push(true, start).apply(&mut list, &mut model, limits.0);
             before.into_iter().for_each(|op| op.apply(&mut list, &mut model, limits.0));
             let (old, mut plain) = (list.clone(), list.clone());
-            prop_assume!(list.record());
+            prop_assume!(list.start_recording());
             for round in 0..2 {
                 let mut model = model.clone();
                 for op in &after {
                     op.clone().apply(&mut list, &mut model.clone(), limits.1);
                     op.clone().apply(&mut plain, &mut model, limits.1);
-                    prop_assert!(list.is_recording() && list.record());
+                    prop_assert!(list.is_recording() && list.start_recording());
                     check_same(&list, &plain);
                     check_same(&list.clone(), &plain);
                 }
                 if round == 0 {
-                    list.undo();
+                    list.rollback();
                     prop_assert!(!list.is_recording());
                     check_same(&list, &old);
-                    list.record();
+                    list.start_recording();
                     plain = old.clone();
                 }
             }
-            list.keep();
+            list.commit();
             prop_assert!(!list.is_recording());
             check_same(&list, &plain);
             prop_assert_eq!(list.encoding() == "listpack", matches!(list.repr, Repr::Packed(_)));

@@ -1,9 +1,9 @@
-//! Listpack: a sequence of strings and integers packed in one buffer.
+//! The listpack: a sequence of strings and integers packed into one buffer.
 //!
-//! The representation of small lists, hashes, sets and sorted sets, and of the nodes of big lists.
-//! Byte for byte the format of Redis and Valkey, because RDB files and DUMP payloads carry it
-//! as it is. Ends are found in O(1), everything else is a walk; a change moves the bytes behind it.
-//! Knows nothing of what the entries mean.
+//! This is the encoding of small lists, hashes, sets and sorted sets, and of the nodes of large
+//! lists. The format is byte-compatible with Redis and Valkey, because RDB files and `DUMP`
+//! payloads contain it unchanged. Access to either end is O(1), and everything else is a linear
+//! scan. A change shifts the following bytes. This module does not interpret the entries.
 //!
 //! ```text
 //! ┌────────────┬──────────┬─────────┬───┬─────────┬──────┐
@@ -20,12 +20,13 @@
 //! backlen = 1 to 5 bytes of 7 bits, highest first; every byte but the first has its top bit set
 //! ```
 //!
-//! `count` 65535 means "count them": a listpack that long has forgotten its length.
+//! A `count` of 65535 means that the length is unknown and the entries must be counted.
 //!
 //! # Invariants
-//! - The buffer is a well-formed listpack. [`Listpack::from_bytes`] checks what comes from outside.
-//! - A string that is the canonical decimal form of an `i64` is stored as the integer, so equal
-//!   strings have equal encodings (only bytes from outside may break this; readers do not rely on it).
+//! - The buffer is a well-formed listpack. [`Listpack::from_bytes`] validates untrusted input.
+//! - A string that is the canonical decimal form of an `i64` is stored as an integer, so equal
+//!   strings have equal encodings. Only external data can violate this, and readers do not rely on
+//!   it.
 
 mod builder;
 mod encoding;
@@ -47,31 +48,32 @@ use super::table::prefetch_line;
 use super::thin::{Format, Thin};
 
 const HEADER: usize = 6;
-/// The length of one without entries.
+/// Size of an empty listpack.
 pub(super) const EMPTY_BYTES: usize = HEADER + 1;
 const END: u8 = 0xFF;
-/// The count that stands for "more than fits".
+/// The stored count of a listpack with too many entries for 16 bits.
 const COUNT_UNKNOWN: u16 = u16::MAX;
-/// Where Redis stops adding to one listpack; a caller converts to another representation before.
+/// The size at which Redis stops growing a listpack. Callers must convert to another encoding
+/// before reaching it.
 pub const BYTES_MAX: usize = 1 << 30;
 
-/// From this size on, in bytes, a change at the head moves the header and leaves the rest alone.
-const FRONT_MOVES_FROM: usize = 256;
+/// From this size on, a change at the head moves the header instead of the remaining entries.
+const FRONT_GAP_BYTES_MIN: usize = 256;
 
-/// So much is fetched ahead of a search; from there on the processor sees where it goes.
-const SEARCH_AHEAD_BYTES: usize = 1024;
+/// Number of bytes to prefetch for a search. The hardware prefetcher takes over from there.
+const SEARCH_PREFETCH_BYTES: usize = 1024;
 
 struct Header;
 
 impl Format for Header {
     const HEADER: usize = 4;
 
-    fn total(header: &[u8]) -> usize {
+    fn total_len(header: &[u8]) -> usize {
         u32_at(header, 0) as usize
     }
 }
 
-/// See the module documentation. One word wide; an `Option` of it too.
+/// An owned listpack. Both `Listpack` and `Option<Listpack>` are one word.
 #[derive(Clone)]
 pub struct Listpack {
     bytes: Thin<Header>,
@@ -105,14 +107,14 @@ impl<V: AsRef<[u8]>> FromIterator<V> for Listpack {
     }
 }
 
-/// Positions are byte offsets of entries. They are valid until the listpack changes, and a position that
-/// is no entry's start gives nonsense or a panic, never undefined behaviour.
+/// A position is the byte offset of an entry, and is valid until the listpack changes. An invalid
+/// position causes a wrong result or a panic, but never undefined behavior.
 impl Listpack {
     pub fn new() -> Self {
         Self { bytes: Thin::new(&[7, 0, 0, 0, 0, 0, END]) }
     }
 
-    /// Takes over bytes from outside after checking all of them.
+    /// Validates and copies untrusted bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ListpackError> {
         Ok(validate(bytes)?.unwrap_or_else(|| Self { bytes: Thin::new(bytes) }))
     }
@@ -121,55 +123,57 @@ impl Listpack {
         self.bytes.as_slice()
     }
 
-    /// Length of the whole buffer, which the size limits of the directives are compared with.
+    /// Returns the encoded length in bytes. The configured size limits apply to this length.
     pub fn bytes(&self) -> usize {
         self.as_bytes().len()
     }
 
-    /// Bytes taken from the allocator.
+    /// Returns the size of the allocation in bytes.
     pub fn heap_bytes(&self) -> usize {
         self.bytes.heap_bytes()
     }
 
-    /// Gives back the room that changes at the head left before it.
-    pub fn release_front(&mut self) {
+    /// Frees the gap that changes at the head have left before the header.
+    pub fn release_front_gap(&mut self) {
         self.bytes.close_gap();
     }
 
-    /// Fetches the first entries into the cache.
+    /// Prefetches the first entries.
     #[inline]
     pub(super) fn prefetch(&self) {
         prefetch_line(self.bytes.address());
         prefetch_line(self.bytes.address().wrapping_add(64));
     }
 
-    /// The same, and at the next `depth` the entries behind them if one is to be searched for; whether there is more.
+    /// Prefetches the first entries at depth 0, and the following ones at depth 1. Returns `true`
+    /// if a further level is needed, which is the case at depth 0 if there is a `value` to search
+    /// for.
     #[inline]
     pub(super) fn prefetch_search(&self, depth: u32, value: Option<&[u8]>) -> bool {
         if depth == 0 {
             self.prefetch();
             return value.is_some();
         }
-        let lines = (128..self.bytes().min(SEARCH_AHEAD_BYTES)).step_by(64);
+        let lines = (128..self.bytes().min(SEARCH_PREFETCH_BYTES)).step_by(64);
         lines.for_each(|at| prefetch_line(self.bytes.address().wrapping_add(at)));
         self.prefetch_end();
         false
     }
 
-    /// Fetches the header, with the first entry behind it and the room for a new one before it.
+    /// Prefetches the header, the first entry after it, and the gap for a new entry before it.
     #[inline]
     pub(super) fn prefetch_head(&self) {
         prefetch_line(self.bytes.address().wrapping_sub(32));
         prefetch_line(self.bytes.address().wrapping_add(32));
     }
 
-    /// Fetches the end, where appending writes; the beginning is there by now.
+    /// Prefetches the append position. This reads the header, which should already be cached.
     #[inline]
     fn prefetch_end(&self) {
         prefetch_line(self.bytes.address().wrapping_add(self.end()));
     }
 
-    /// Number of entries: O(1) up to 65534, a walk beyond.
+    /// Returns the number of entries. This is O(1) up to 65534 entries and O(n) beyond.
     pub fn len(&self) -> usize {
         match self.stored_count() {
             COUNT_UNKNOWN => count_entries(self.as_bytes()),
@@ -186,7 +190,7 @@ impl Listpack {
         u16::from_le_bytes([bytes[4], bytes[5]])
     }
 
-    /// Offset of the end mark, where appending inserts.
+    /// Returns the offset of the terminator, which is the position for appending.
     pub fn end(&self) -> usize {
         self.bytes() - 1
     }
@@ -201,19 +205,20 @@ impl Listpack {
         self.prev(self.end())
     }
 
-    /// The entry after the one at `pos`.
+    /// Returns the position of the entry after the one at `pos`.
     pub fn next(&self, pos: usize) -> Option<usize> {
         let bytes = self.as_bytes();
         let next = pos + entry_size(bytes, pos);
         (bytes[next] != END).then_some(next)
     }
 
-    /// The entry before `pos`, which may also be the position behind the last entry.
+    /// Returns the position of the entry before `pos`, which may be the end position.
     pub fn prev(&self, pos: usize) -> Option<usize> {
         (pos > HEADER).then(|| entry_before(self.as_bytes(), pos))
     }
 
-    /// Position of entry `index`; negative counts from the tail, -1 being the last.
+    /// Returns the position of entry `index`. A negative index counts from the tail, where -1 is
+    /// the last entry.
     pub fn seek(&self, index: isize) -> Option<usize> {
         let count = self.stored_count();
         if count == COUNT_UNKNOWN {
@@ -246,12 +251,12 @@ impl Listpack {
 
     // --- reading --------------------------------------------------------------------------------
 
-    /// The entry at a position.
+    /// Returns the entry at a position.
     pub fn at(&self, pos: usize) -> Value<'_> {
         decode(self.as_bytes(), pos).0
     }
 
-    /// The entry by index; negative counts from the tail.
+    /// Returns the entry at `index`. A negative index counts from the tail.
     pub fn get(&self, index: isize) -> Option<Value<'_>> {
         self.seek(index).map(|pos| self.at(pos))
     }
@@ -260,23 +265,24 @@ impl Listpack {
         Iter { bytes: self.as_bytes(), front: HEADER, back: self.end() }
     }
 
-    /// From the entry at `pos` to the end.
+    /// Iterates from the entry at `pos` to the end.
     pub fn iter_from(&self, pos: usize) -> Iter<'_> {
         Iter { bytes: self.as_bytes(), front: pos, back: self.end() }
     }
 
-    /// All the entries before `pos`; reversed, the way back from it.
+    /// Iterates over the entries before `pos`. Reverse it to go backwards from `pos`.
     pub fn iter_until(&self, pos: usize) -> Iter<'_> {
         Iter { bytes: self.as_bytes(), front: HEADER, back: pos }
     }
 
-    /// Entries two by two: field and value, member and score. An odd last entry is not shown.
+    /// Iterates over pairs of entries, such as field and value. A trailing unpaired entry is
+    /// ignored.
     pub fn pairs(&self) -> Pairs<'_> {
         Pairs { iter: self.iter() }
     }
 
-    /// Position of the first entry equal to `value`, looking at one entry in `skip + 1`:
-    /// 0 looks at all, 1 at the fields of pairs.
+    /// Returns the position of the first entry equal to `value`, skipping `skip` entries after each
+    /// comparison. 0 compares all entries, and 1 compares only the first of each pair.
     #[inline]
     pub fn find(&self, value: &[u8], skip: usize) -> Option<usize> {
         let needle = Needle::new(value);
@@ -284,13 +290,15 @@ impl Listpack {
         let mut pos = HEADER;
         loop {
             let head = bytes[pos];
-            // Short strings are most of what there is, and told apart without being decoded.
+            // Short strings are the most common entries, so compare them without decoding.
             let next = match head {
                 0x80..=0xBF => {
                     let next = pos + 2 + usize::from(head & 0x3F);
-                    // The header has six bytes, and an entry two at least.
-                    let end = bytes[..next].last_chunk().expect("eight bytes");
-                    if needle.ends_as(*end) && bytes[pos + 1..next - 1] == *value {
+                    // The header has six bytes, and an entry has at least two.
+                    let end = bytes[..next]
+                        .last_chunk()
+                        .expect("at least eight bytes precede the next entry");
+                    if needle.matches_suffix(*end) && bytes[pos + 1..next - 1] == *value {
                         return Some(pos);
                     }
                     next
@@ -314,7 +322,7 @@ impl Listpack {
         }
     }
 
-    // --- changing -------------------------------------------------------------------------------
+    // --- modification ---------------------------------------------------------------------------
 
     pub fn push_back(&mut self, value: &[u8]) {
         let end = self.end();
@@ -325,37 +333,37 @@ impl Listpack {
         self.splice(HEADER..HEADER, 0, &[Encoded::new(value)]);
     }
 
-    /// Inserts before the entry at `pos` (or behind the last one) and returns the new entry's position.
+    /// Inserts before `pos`, which may be the end position. Returns the position of the new entry.
     pub fn insert_before(&mut self, pos: usize, value: &[u8]) -> usize {
         self.splice(pos..pos, 0, &[Encoded::new(value)]);
         pos
     }
 
-    /// Inserts two entries before the one at `pos` (or behind the last one): a field and its value, a member and
-    /// its score.
+    /// Inserts two entries, such as a field and its value, before `pos`, which may be the end
+    /// position.
     pub fn insert_pair(&mut self, pos: usize, name: &[u8], value: Value<'_>) {
         self.splice(pos..pos, 0, &[Encoded::new(name), value.into()]);
     }
 
-    /// Inserts behind the entry at `pos` and returns the new entry's position.
+    /// Inserts after the entry at `pos` and returns the position of the new entry.
     pub fn insert_after(&mut self, pos: usize, value: &[u8]) -> usize {
         let next = pos + entry_size(self.as_bytes(), pos);
         self.insert_before(next, value)
     }
 
-    /// Replaces the entry at `pos`, which keeps its position.
+    /// Replaces the entry at `pos`. The position remains valid.
     pub fn replace(&mut self, pos: usize, value: &[u8]) {
         let old = pos..pos + entry_size(self.as_bytes(), pos);
         self.splice(old, 1, &[Encoded::new(value)]);
     }
 
-    /// Removes the entry at `pos`; the position then is the following entry's, if there is one.
+    /// Removes the entry at `pos`. Returns the position of the following entry, if any.
     pub fn remove(&mut self, pos: usize) -> Option<usize> {
         self.remove_at(pos, 1);
         (self.as_bytes()[pos] != END).then_some(pos)
     }
 
-    /// Removes up to `count` entries from position `pos` on; returns how many.
+    /// Removes up to `count` entries starting at position `pos`. Returns the number removed.
     pub fn remove_at(&mut self, pos: usize, count: usize) -> usize {
         let bytes = self.as_bytes();
         let (mut end, mut removed) = (pos, 0);
@@ -363,11 +371,12 @@ impl Listpack {
             end += entry_size(bytes, end);
             removed += 1;
         }
-        self.cut(pos..end, removed);
+        self.remove_bytes(pos..end, removed);
         removed
     }
 
-    /// Removes up to `count` entries from entry `index` on (negative from the tail); returns how many.
+    /// Removes up to `count` entries starting at `index`, which counts from the tail if negative.
+    /// Returns the number removed.
     pub fn remove_range(&mut self, index: isize, count: usize) -> usize {
         match self.seek(index) {
             Some(pos) if count > 0 => self.remove_at(pos, count),
@@ -375,7 +384,8 @@ impl Listpack {
         }
     }
 
-    /// Removes at most `max` entries that match, looking from the head or from the tail; returns how many.
+    /// Removes at most `max` matching entries, searching from the head or the tail. Returns the
+    /// number removed.
     pub fn remove_matching(&mut self, needle: &Needle<'_>, max: usize, from_tail: bool) -> usize {
         let mut removed = 0;
         let mut at = if from_tail { self.last() } else { self.first() };
@@ -401,13 +411,13 @@ impl Listpack {
     /// Appends all the entries of `other`.
     pub fn concat(&mut self, other: &Listpack) {
         let (at, tail) = (self.end(), &other.as_bytes()[HEADER..other.end()]);
-        self.make_room(at..at, tail.len());
-        self.fill(at, tail);
-        self.change_count(other.len() as isize);
+        self.resize_range(at..at, tail.len());
+        self.write_bytes(at, tail);
+        self.adjust_count(other.len() as isize);
     }
 
-    /// Keeps the first `index` entries and returns the others.
-    pub fn split(&mut self, index: usize) -> Listpack {
+    /// Keeps the first `index` entries and returns the rest.
+    pub fn split_off(&mut self, index: usize) -> Listpack {
         let Some(pos) = isize::try_from(index).ok().and_then(|index| self.seek(index)) else {
             return Listpack::new();
         };
@@ -415,40 +425,41 @@ impl Listpack {
         let mut rest = Builder::new();
         rest.bytes.extend_from_slice(&self.as_bytes()[pos..self.end()]);
         rest.count = count - index;
-        self.cut(pos..self.end(), count - index);
+        self.remove_bytes(pos..self.end(), count - index);
         rest.finish()
     }
 
-    /// Replaces the bytes `old`, which hold `old_count` entries, by others.
+    /// Replaces the byte range `old`, which holds `old_count` entries, with `entries`.
     fn splice(&mut self, old: Range<usize>, old_count: usize, entries: &[Encoded<'_>]) {
         let at = old.start - Header::HEADER;
         let size = entries.iter().map(Encoded::size).sum();
         if size != old.len() {
-            self.make_room(old, size);
+            self.resize_range(old, size);
         }
-        let mut room = &mut self.bytes.body_mut()[at..at + size];
+        let mut buffer = &mut self.bytes.body_mut()[at..at + size];
         for entry in entries {
-            room = entry.write(room);
+            buffer = entry.write(buffer);
         }
         if entries.len() != old_count {
-            self.change_count(entries.len() as isize - old_count as isize);
+            self.adjust_count(entries.len() as isize - old_count as isize);
         }
     }
 
-    fn cut(&mut self, range: Range<usize>, count: usize) {
-        self.make_room(range, 0);
-        self.change_count(-(count as isize));
+    fn remove_bytes(&mut self, range: Range<usize>, count: usize) {
+        self.resize_range(range, 0);
+        self.adjust_count(-(count as isize));
     }
 
-    /// Makes the bytes `old` be `len` bytes long by moving what follows; their content is undefined.
-    fn make_room(&mut self, old: Range<usize>, len: usize) {
+    /// Resizes the byte range `old` to `len` bytes by shifting the following bytes. The content of
+    /// the range is then unspecified.
+    fn resize_range(&mut self, old: Range<usize>, len: usize) {
         let total = self.bytes();
         let new_total = total - old.len() + len;
-        assert!(new_total <= u32::MAX as usize, "a listpack ends at 4 GiB");
+        assert!(new_total <= u32::MAX as usize, "a listpack must be smaller than 4 GiB");
         let header = (new_total as u32).to_le_bytes();
         let base = Header::HEADER;
-        // At the head of a long listpack it is the header that moves.
-        if old.start == HEADER && total >= FRONT_MOVES_FROM {
+        // At the head of a long listpack, move the header instead.
+        if old.start == HEADER && total >= FRONT_GAP_BYTES_MIN {
             if len > old.len() && self.bytes.can_grow_front(len - old.len()) {
                 return self.bytes.grow_front(HEADER, &header);
             }
@@ -470,23 +481,23 @@ impl Listpack {
         }
     }
 
-    fn fill(&mut self, at: usize, bytes: &[u8]) {
+    fn write_bytes(&mut self, at: usize, bytes: &[u8]) {
         let at = at - Header::HEADER;
         self.bytes.body_mut()[at..at + bytes.len()].copy_from_slice(bytes);
     }
 
-    fn change_count(&mut self, change: isize) {
+    fn adjust_count(&mut self, delta: isize) {
         match self.stored_count() {
-            // Only a walk could tell; it is done when the count may fit again.
-            COUNT_UNKNOWN if change >= 0 => {}
+            // Counting takes a full scan, so only recount when the count may fit again.
+            COUNT_UNKNOWN if delta >= 0 => {}
             COUNT_UNKNOWN => self.set_count(count_entries(self.as_bytes())),
-            count => self.set_count(usize::from(count).saturating_add_signed(change)),
+            count => self.set_count(usize::from(count).saturating_add_signed(delta)),
         }
     }
 
     fn set_count(&mut self, count: usize) {
         let count = u16::try_from(count).unwrap_or(COUNT_UNKNOWN);
-        self.fill(4, &count.to_le_bytes());
+        self.write_bytes(4, &count.to_le_bytes());
     }
 }
 

@@ -1,22 +1,24 @@
-//! The 80-bit numbers of INCRBYFLOAT and HINCRBYFLOAT.
+//! Software 80-bit floating point, for `INCRBYFLOAT` and `HINCRBYFLOAT`.
 //!
-//! Valkey adds these in C's `long double`, which on x86-64 is the extended format of the x87: 64 bits of
-//! fraction, exponents to ±16383. The result is printed with 17 digits after the point, so the format shows
-//! (5000 + 0.1 is `5000.10000000000000009`), and neither doubles nor exact decimals would give the same
-//! text. This is that format in integers: correctly rounded parsing, addition and printing,
-//! equal to the peers on x86-64 for every input. (Peers on machines with other long doubles differ from
-//! those on x86-64 in the same way as they would differ from us.)
+//! Valkey computes these commands in C's `long double`. On x86-64 that is the x87 extended format,
+//! with a 64-bit significand and exponents up to ±16383. The result is printed with 17 decimal
+//! places, so the format is visible to clients: 5000 + 0.1 is `5000.10000000000000009`. Neither
+//! doubles nor exact decimals would produce the same text.
+//!
+//! This module implements correctly rounded parsing, addition and formatting with integers, and
+//! matches Redis and Valkey on x86-64 for every input. On platforms with a different `long double`,
+//! their results differ from both.
 
 use std::cmp::Ordering;
 
 use smallvec::SmallVec;
 
-/// Texts of this length or longer are refused, as the peers' buffer would.
+/// Input of this length or longer is rejected, to match the buffer size in Redis and Valkey.
 const TEXT_BYTES_MAX: usize = 5 * 1024;
-/// Exponent of the lowest bit of the largest and of the smallest number.
+/// Exponents of the least significant bit of the largest and the smallest number.
 const EXPONENT_MAX: i32 = 16383 - 63;
 const EXPONENT_MIN: i32 = -16382 - 63;
-/// Digits after the point when printed.
+/// Number of decimal places in formatted output.
 const DECIMALS: u32 = 17;
 
 /// An extended-precision number that is not NaN.
@@ -29,7 +31,8 @@ pub struct LongDouble {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Magnitude {
     Infinite,
-    /// `fraction` × 2^`exponent`; the top bit of the fraction is set unless the exponent is the least one.
+    /// `fraction` × 2^`exponent`. The top bit of the fraction is set unless the exponent is the
+    /// minimum.
     Finite {
         fraction: u64,
         exponent: i32,
@@ -37,8 +40,8 @@ enum Magnitude {
 }
 
 impl LongDouble {
-    /// Parses all that C's `strtold` takes except leading spaces and NaN: decimal, hexadecimal, `inf`. What
-    /// overflows or underflows to zero is refused, as with the peers.
+    /// Parses what C's `strtold` accepts (decimal, hexadecimal, `inf`), except for leading spaces
+    /// and NaN. As in Redis and Valkey, values that overflow or underflow to zero are rejected.
     pub fn parse(text: &[u8]) -> Option<Self> {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
@@ -52,20 +55,20 @@ impl LongDouble {
             return Some(Self { negative, magnitude: Magnitude::Infinite });
         }
         let exact = match digits {
-            [b'0', b'x' | b'X', rest @ ..] => Exact::parse(rest, 16)?,
-            _ => Exact::parse(digits, 10)?,
+            [b'0', b'x' | b'X', rest @ ..] => ParsedNumber::parse(rest, 16)?,
+            _ => ParsedNumber::parse(digits, 10)?,
         };
         let magnitude = exact.round()?;
         Some(Self { negative, magnitude })
     }
 
-    /// For values kept as integers.
+    /// Converts an integer exactly.
     pub fn from_int(int: i64) -> Self {
         let magnitude = normalize(u128::from(int.unsigned_abs()), 0, false);
         Self { negative: int < 0, magnitude }
     }
 
-    /// For replies that print a double this way. NaN is taken for infinity.
+    /// Converts a double, for replies that use this formatting. NaN becomes infinity.
     pub fn from_f64(value: f64) -> Self {
         let negative = value.is_sign_negative();
         if !value.is_finite() {
@@ -80,12 +83,13 @@ impl LongDouble {
         Self { negative, magnitude: normalize(u128::from(fraction), exponent, false) }
     }
 
-    /// The nearest double, or nearly so: the fraction is rounded before it is scaled.
+    /// Converts to a double. The result may not be the nearest one, because the fraction is rounded
+    /// before it is scaled.
     pub fn to_f64(self) -> f64 {
         let magnitude = match self.magnitude {
             Magnitude::Infinite => f64::INFINITY,
             Magnitude::Finite { fraction, exponent } => {
-                // In two steps, as 2^exponent alone may be beyond the range of a double.
+                // Scale in two steps, because 2^exponent alone may be out of range for a double.
                 let half = exponent / 2;
                 fraction as f64 * 2f64.powi(half) * 2f64.powi(exponent - half)
             }
@@ -93,7 +97,7 @@ impl LongDouble {
         if self.negative { -magnitude } else { magnitude }
     }
 
-    /// The largest number that is finite.
+    /// The largest finite number.
     pub const MAX: Self = Self {
         negative: false,
         magnitude: Magnitude::Finite { fraction: u64::MAX, exponent: EXPONENT_MAX },
@@ -103,7 +107,7 @@ impl LongDouble {
         Self { negative: !self.negative, ..self }
     }
 
-    /// Which of two is larger; zeros are equal whatever their signs.
+    /// Compares two numbers. Positive and negative zero are equal.
     pub fn compare(self, other: Self) -> Ordering {
         let size = |number: Self| match number.magnitude {
             Magnitude::Infinite => (i32::MAX, u64::MAX),
@@ -111,14 +115,14 @@ impl LongDouble {
         };
         let zero = size(Self::from_int(0));
         let sign = |number: Self| match size(number) {
-            of_zero if of_zero == zero => 0,
+            key if key == zero => 0,
             _ if number.negative => -1,
             _ => 1,
         };
         match (sign(self), sign(other)) {
             (1, 1) => size(self).cmp(&size(other)),
             (-1, -1) => size(other).cmp(&size(self)),
-            (mine, others) => mine.cmp(&others),
+            (self_sign, other_sign) => self_sign.cmp(&other_sign),
         }
     }
 
@@ -126,7 +130,7 @@ impl LongDouble {
         self.magnitude == Magnitude::Infinite
     }
 
-    /// The sum, or `None` for NaN (infinities of different signs).
+    /// Returns the sum, or `None` if it would be NaN (infinities of opposite signs).
     pub fn checked_add(self, other: Self) -> Option<Self> {
         let (
             Magnitude::Finite { fraction: a, exponent: a_exp },
@@ -139,8 +143,8 @@ impl LongDouble {
                 _ => Some(other),
             };
         };
-        // The one with the larger exponent first. Both get 60 more bits below; what would be shifted out
-        // even of those only says whether the result is exact.
+        // Order the operands by exponent and give both 60 guard bits. Bits that are shifted out
+        // beyond those only mark the result as inexact.
         let ((high, high_exp, high_negative), (low, low_exp, low_negative)) = if a_exp >= b_exp {
             ((a, a_exp, self.negative), (b, b_exp, other.negative))
         } else {
@@ -158,17 +162,17 @@ impl LongDouble {
             (high_negative, high + shifted, lost)
         } else {
             match high.cmp(&shifted) {
-                // Zero minus itself is +0 in the rounding mode of C.
+                // x - x is +0 in the default rounding mode of C.
                 Ordering::Equal if !lost => (false, 0, false),
                 Ordering::Less => (low_negative, shifted - high, lost),
-                // The lost bits make the difference a little smaller.
+                // The lost bits make the difference slightly smaller.
                 _ => (high_negative, high - shifted - u128::from(lost), lost),
             }
         };
         Some(Self { negative, magnitude: normalize(sum, exponent, inexact) })
     }
 
-    /// The decimal form with at most 17 digits after the point and no zeros at their end.
+    /// Formats the number with at most 17 decimal places and no trailing zeros.
     pub fn to_text(self) -> String {
         let sign = if self.negative { "-" } else { "" };
         let (fraction, exponent) = match self.magnitude {
@@ -176,7 +180,7 @@ impl LongDouble {
             Magnitude::Finite { fraction, exponent } => (fraction, exponent),
         };
         let text = if exponent >= 0 {
-            format!("{sign}{}", Big::from(u128::from(fraction)).shifted_left(exponent as u32))
+            format!("{sign}{}", BigUint::from(u128::from(fraction)).shifted_left(exponent as u32))
         } else {
             let scale = 10u128.pow(DECIMALS);
             let scaled = round_shift(u128::from(fraction) * scale, exponent.unsigned_abs(), false);
@@ -188,26 +192,27 @@ impl LongDouble {
     }
 }
 
-/// `value` / 2^`shift`, rounded to the nearest and to even in the middle; `inexact` says that a little more
-/// than `value` is meant.
+/// Returns `value` / 2^`shift`, rounded to nearest with ties to even. `inexact` means that the true
+/// value is slightly greater than `value`.
 fn round_shift(value: u128, shift: u32, inexact: bool) -> u128 {
     if shift == 0 {
         return value;
     }
     if shift > 127 {
-        // Callers keep the value below 2^127, so this is less than a half.
+        // Callers keep the value below 2^127, so the quotient is less than one half.
         return 0;
     }
     let (quotient, rest) = (value >> shift, value & ((1 << shift) - 1));
-    let up = match rest.cmp(&(1 << (shift - 1))) {
+    let rounds_up = match rest.cmp(&(1 << (shift - 1))) {
         Ordering::Less => false,
         Ordering::Equal => inexact || quotient & 1 == 1,
         Ordering::Greater => true,
     };
-    quotient + u128::from(up)
+    quotient + u128::from(rounds_up)
 }
 
-/// Rounds `value` × 2^`exponent` (a little more if `inexact`) to the format.
+/// Rounds `value` × 2^`exponent` to the 80-bit format. `inexact` means that the true value is
+/// slightly greater.
 fn normalize(value: u128, exponent: i32, inexact: bool) -> Magnitude {
     if value == 0 {
         return Magnitude::Finite { fraction: 0, exponent: EXPONENT_MIN };
@@ -230,34 +235,35 @@ fn normalize(value: u128, exponent: i32, inexact: bool) -> Magnitude {
     Magnitude::Finite { fraction: fraction as u64, exponent: exponent_out }
 }
 
-/// A number as it was written: `digits` × `base`^`scale` with base 10, or × 2^`scale` with base 16.
-struct Exact {
-    digits: Big,
+/// An exact parsed number: `digits` × 10^`scale` for base 10, or `digits` × 2^`scale` for base 16.
+struct ParsedNumber {
+    digits: BigUint,
     base: u32,
     scale: i64,
-    /// Number of digits without leading zeros.
+    /// Number of digits, excluding leading zeros.
     count: i64,
 }
 
-impl Exact {
+impl ParsedNumber {
     fn parse(text: &[u8], base: u32) -> Option<Self> {
-        let mut digits = Big::from(0);
-        let (mut count, mut after_point, mut any, mut point) = (0i64, 0i64, false, false);
+        let mut digits = BigUint::from(0);
+        let (mut count, mut after_point, mut has_digits, mut has_point) =
+            (0i64, 0i64, false, false);
         let mut at = 0;
         while let Some(&byte) = text.get(at) {
             match char::from(byte).to_digit(base) {
                 Some(digit) => {
-                    any = true;
+                    has_digits = true;
                     count += i64::from(count > 0 || digit != 0);
-                    after_point += i64::from(point);
+                    after_point += i64::from(has_point);
                     digits.multiply_add(base, digit);
                 }
-                None if byte == b'.' && !point => point = true,
+                None if byte == b'.' && !has_point => has_point = true,
                 None => break,
             }
             at += 1;
         }
-        if !any {
+        if !has_digits {
             return None;
         }
         let marker = if base == 16 { b'p' } else { b'e' };
@@ -270,7 +276,7 @@ impl Exact {
         Some(Self { digits, base, scale: exponent - after_point * unit, count })
     }
 
-    /// The nearest number of the format; `None` if it is too large or so small that it becomes zero.
+    /// Rounds to the nearest 80-bit number. Returns `None` on overflow, or on underflow to zero.
     fn round(self) -> Option<Magnitude> {
         if self.count == 0 {
             return Some(normalize(0, 0, false));
@@ -278,26 +284,28 @@ impl Exact {
         let (digits, exponent, inexact) = if self.base == 16 {
             (self.digits, self.scale, false)
         } else {
-            // Beyond these no digits can bring it back into range, and the loops below stay short.
+            // Beyond these limits the number is certainly out of range. Rejecting it early keeps
+            // the loops below short.
             let leading = self.count + self.scale;
             if !(-4960..=4940).contains(&leading) {
                 return None;
             }
             self.scale_decimal()
         };
-        let (top, dropped, more) = digits.top_128();
+        let (top, dropped, has_dropped_bits) = digits.top_128();
         let exponent = i32::try_from(exponent + i64::from(dropped)).ok()?;
         if !(-40_000..=40_000).contains(&exponent) {
             return None;
         }
-        match normalize(top, exponent, inexact || more) {
+        match normalize(top, exponent, inexact || has_dropped_bits) {
             Magnitude::Finite { fraction: 0, .. } | Magnitude::Infinite => None,
             magnitude => Some(magnitude),
         }
     }
 
-    /// As a big integer × 2^n with at least 66 bits, and whether a remainder was dropped.
-    fn scale_decimal(self) -> (Big, i64, bool) {
+    /// Converts to an integer × 2^n that is exact or has at least 66 bits. Returns the integer, n,
+    /// and whether a remainder was dropped.
+    fn scale_decimal(self) -> (BigUint, i64, bool) {
         const CHUNK: u32 = 1_000_000_000;
         let mut digits = self.digits;
         if self.scale >= 0 {
@@ -307,20 +315,20 @@ impl Exact {
             digits.multiply_add(10u32.pow((self.scale % 9) as u32), 0);
             return (digits, 0, false);
         }
-        // log2(10) < 3.33; enough bits that 66 remain after the division.
+        // Shift by enough bits that 66 remain after the division (log2(10) < 3.33).
         let divisions = self.scale.unsigned_abs();
-        let up = 70 + (divisions * 333).div_ceil(100) as u32;
-        digits = digits.shifted_left(up);
+        let shift = 70 + (divisions * 333).div_ceil(100) as u32;
+        digits = digits.shifted_left(shift);
         let mut inexact = false;
         for _ in 0..divisions / 9 {
             inexact |= digits.divide(CHUNK) != 0;
         }
         inexact |= digits.divide(10u32.pow((divisions % 9) as u32)) != 0;
-        (digits, -i64::from(up), inexact)
+        (digits, -i64::from(shift), inexact)
     }
 }
 
-/// The digits after the `e`; a number too large for its type is a very large number.
+/// Parses the exponent after the `e` or `p`. Its magnitude saturates at 10^9.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -336,13 +344,14 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
     Some(if negative { -magnitude } else { magnitude })
 }
 
-/// A natural number of any size, 32 bits at a time, lowest first, no zeros at the top.
+/// An arbitrary-precision unsigned integer in 32-bit limbs, least significant first, without
+/// leading zero limbs.
 #[derive(Debug, Clone)]
-struct Big {
+struct BigUint {
     limbs: SmallVec<[u32; 16]>,
 }
 
-impl From<u128> for Big {
+impl From<u128> for BigUint {
     fn from(value: u128) -> Self {
         let mut big = Self { limbs: (0..4).map(|i| (value >> (32 * i)) as u32).collect() };
         big.trim();
@@ -350,7 +359,7 @@ impl From<u128> for Big {
     }
 }
 
-impl Big {
+impl BigUint {
     fn trim(&mut self) {
         while self.limbs.last() == Some(&0) {
             self.limbs.pop();
@@ -396,8 +405,9 @@ impl Big {
         shifted
     }
 
-    /// The upper bits, at least 97 if there are as many, at most 127; how many were dropped below them, and
-    /// whether one of those was set.
+    /// Returns the top limbs as an integer of at most 127 bits, the number of low bits that were
+    /// dropped, and whether any of those was set. At least 96 bits are kept if the number has that
+    /// many.
     fn top_128(&self) -> (u128, u32, bool) {
         let keep = if self.limbs.last().is_some_and(|top| top >> 31 == 1) { 3 } else { 4 };
         let dropped = self.limbs.len().saturating_sub(keep);
@@ -407,7 +417,7 @@ impl Big {
     }
 }
 
-impl std::fmt::Display for Big {
+impl std::fmt::Display for BigUint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut rest = self.clone();
         let mut chunks: SmallVec<[u32; 16]> = SmallVec::new();
@@ -433,9 +443,10 @@ mod tests {
         a.checked_add(b).map(LongDouble::to_text)
     }
 
-    /// Replies of Valkey 9.1 on x86-64: SET k first, then INCRBYFLOAT k second.
+    /// The expected strings are replies of Valkey 9.1 on x86-64 to `SET k first` followed by
+    /// `INCRBYFLOAT k second`.
     #[test]
-    fn sums_have_the_digits_of_valkey() {
+    fn sums_match_valkey() {
         for (first, second, text) in [
             ("10.50", "0.1", "10.6"),
             ("5.0e3", "2.0e2", "5200"),
@@ -529,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_are_no_numbers_are_refused() {
+    fn invalid_numbers_are_rejected() {
         for text in [
             "",
             "+",
@@ -565,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn infinities_add_up_unless_they_differ() {
+    fn opposite_infinities_have_no_sum() {
         assert_eq!(sum("inf", "1").as_deref(), Some("inf"));
         assert_eq!(sum("1", "-Infinity").as_deref(), Some("-inf"));
         assert_eq!(sum("+inf", "-inf"), None);

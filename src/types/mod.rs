@@ -1,26 +1,26 @@
-//! Data structures: what the values of keys are made of. They know no keys, no clients and no RESP.
+//! The data structures that implement values. This module does not depend on keys, clients or RESP.
 
 pub mod bitfield;
 pub mod bits;
 pub mod blob;
+mod deque_snapshot;
 pub mod double;
 pub mod geo;
 pub mod hash;
 pub mod hll;
 pub mod intset;
-mod journal;
 mod limits;
 pub mod list;
 pub mod listpack;
 pub mod long_double;
 mod quicklist;
-mod remains;
 pub mod set;
 mod shared_bytes;
-pub mod showing;
+pub mod snapshot;
 pub mod stream;
 pub mod table;
 mod thin;
+mod undo_log;
 pub mod zset;
 
 pub use limits::Limits;

@@ -1,14 +1,15 @@
-//! Quicklist: a long list as a deque of listpacks.
+//! The quicklist: a large list, stored as a deque of listpacks.
 //!
-//! The second representation of a LIST value, see [`super::list`]. Each node packs entries up to the limit
-//! of `list-max-listpack-size`; an entry too large to be packed is a *plain* node of its own. Push and pop
-//! at an end are O(1) plus a move inside one node; an index is found by adding up the nodes' counts,
-//! which lie side by side in the deque (16 bytes a node), so a thousand nodes are a few microseconds.
-//! Nodes split and merge by the rules of Valkey, so DEBUG and RDB show the same shapes.
+//! This is the large encoding of [`super::list`]. Each node packs entries up to
+//! `list-max-listpack-size`. An entry that is too large to pack gets its own *plain* node. Push and
+//! pop are O(1), plus a move within one node. Indexing adds up the counts of the nodes, which are
+//! contiguous in the deque at 16 bytes per node, so a thousand nodes take a few microseconds. Nodes
+//! split and merge by Valkey's rules, so `DEBUG` and RDB show the same layout.
 //!
 //! # Invariants
-//! - No node is empty, so an empty `nodes` means that the key is to be deleted.
-//! - `count` is the sum of `Node::len` over all nodes, and a packed node's `count` is its listpack's.
+//! - No node is empty. If `nodes` is empty, the caller must delete the key.
+//! - `count` is the sum of `Node::len` over all nodes, and the `count` of a packed node is the
+//!   length of its listpack.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -18,31 +19,33 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use smallvec::{SmallVec, smallvec};
 
-use super::journal::{Journal, Watch};
+use super::deque_snapshot::{DequeSnapshot, SnapshotNode};
 use super::listpack::{self, Listpack, Needle, Value};
-use super::remains::{Remains, Remnant};
-use super::showing::{Part, Viewer};
+use super::snapshot::{SnapshotPart, SnapshotSink};
 use super::table::prefetch_line;
 use super::thin::{Format, Thin};
+use super::undo_log::{ChangeObserver, UndoLog};
 
-/// Sizes that `list-max-listpack-size` -1 to -5 stand for.
+/// The byte limits for `list-max-listpack-size` values -1 to -5.
 const SIZE_LEVELS: [usize; 5] = [4096, 8192, 16384, 32768, 65536];
-/// A node limited by its number of entries must still stay below this size.
+/// The byte limit for a node that is otherwise limited by its number of entries.
 const SIZE_SAFETY_LIMIT: usize = 8192;
-/// What an entry is assumed to add to its own length; an overestimate mostly.
+/// The assumed encoding overhead of an entry in bytes. It is usually an overestimate.
 const ENTRY_OVERHEAD: usize = 8;
-/// Header and end mark, of which a merge saves one.
+/// Size of the listpack header and terminator, which a merge saves once.
 const LISTPACK_OVERHEAD: usize = 7;
 
-/// The entry size from which `DEBUG QUICKLIST-PACKED-THRESHOLD` wants plain nodes; 0 means by the limit.
+/// The entry size from which plain nodes are used, set by `DEBUG QUICKLIST-PACKED-THRESHOLD`. 0
+/// means that the node limit decides.
 static PACKED_THRESHOLD: AtomicUsize = AtomicUsize::new(0);
 
-/// For tests of other people that want plain nodes without large entries.
+/// Sets the plain node threshold. External test suites use it to get plain nodes without large
+/// entries.
 pub fn set_packed_threshold(bytes: usize) {
     PACKED_THRESHOLD.store(bytes, Ordering::Relaxed);
 }
 
-/// The value of `list-max-listpack-size`: entries if positive, a size level if negative.
+/// The value of `list-max-listpack-size`: an entry count if positive, a size level if negative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeLimit(i32);
 
@@ -56,12 +59,14 @@ impl NodeLimit {
         self.0
     }
 
-    /// A quicklist keeps the limit it was made with, in the narrower range of the peers.
-    fn of_nodes(self) -> Self {
+    /// Clamps the limit to the range that a Redis or Valkey quicklist can store. A quicklist keeps
+    /// the limit that it was created with.
+    fn clamp_for_quicklist(self) -> Self {
         Self(self.0.clamp(-5, 0x7FFF))
     }
 
-    /// Bytes and entries a node may have; the one that does not apply is `usize::MAX`.
+    /// Returns the maximum bytes and entries of a node. The limit that does not apply is
+    /// `usize::MAX`.
     fn bounds(self) -> (usize, usize) {
         match self.0 {
             0 => (usize::MAX, 1),
@@ -70,8 +75,8 @@ impl NodeLimit {
         }
     }
 
-    /// Whether a node of this size is beyond the limit.
-    pub(super) fn exceeded(self, bytes: usize, count: usize) -> bool {
+    /// Returns `true` if a node of this size exceeds the limit.
+    pub(super) fn is_exceeded(self, bytes: usize, count: usize) -> bool {
         let (bytes_max, count_max) = self.bounds();
         if bytes_max != usize::MAX {
             bytes > bytes_max
@@ -80,7 +85,8 @@ impl NodeLimit {
         }
     }
 
-    /// Whether a shrinking list is small enough, with some distance, to be one listpack again.
+    /// Returns `true` if a list of this size can be a single listpack. `half` halves the limit, as
+    /// hysteresis for a shrinking list.
     pub(super) fn fits(self, bytes: usize, count: usize, half: bool) -> bool {
         let (bytes_max, count_max) = self.bounds();
         let divisor = if half { 2 } else { 1 };
@@ -96,22 +102,24 @@ impl NodeLimit {
     }
 }
 
-/// The length before the bytes of a plain node.
+/// The format of a plain node: an 8-byte length, followed by the bytes.
 struct PlainHeader;
 
 impl Format for PlainHeader {
     const HEADER: usize = 8;
 
-    fn total(header: &[u8]) -> usize {
-        let len = u64::from_le_bytes(header[..8].try_into().expect("eight bytes"));
+    fn total_len(header: &[u8]) -> usize {
+        let len =
+            u64::from_le_bytes(header[..8].try_into().expect("the header is eight bytes long"));
         8 + len as usize
     }
 }
 
-/// Entries stored together. Compressed nodes (`list-compress-depth`) would be a third variant.
+/// A node of the list. Compressed nodes (`list-compress-depth`) would be a third variant.
 #[derive(Clone)]
 enum Node {
-    /// The count is kept here too: an index walks over nodes without touching their listpacks.
+    /// The count is duplicated here, so that indexing can skip nodes without reading their
+    /// listpacks.
     Packed {
         count: u32,
         entries: Listpack,
@@ -135,7 +143,7 @@ impl Plain {
     }
 }
 
-/// A node as RDB sees it.
+/// A borrowed node, as written to RDB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeRef<'a> {
     Packed(&'a Listpack),
@@ -148,7 +156,7 @@ impl Node {
         Self::Packed { count, entries }
     }
 
-    fn with(value: &[u8], limit: NodeLimit) -> Self {
+    fn from_value(value: &[u8], limit: NodeLimit) -> Self {
         if limit.is_large(value.len()) {
             Self::Plain(Plain::new(value))
         } else {
@@ -174,24 +182,30 @@ impl Node {
 
     fn value(&self, offset: usize) -> Value<'_> {
         match self {
-            Self::Packed { entries, .. } => entries.get(offset as isize).expect("offset in node"),
+            Self::Packed { entries, .. } => {
+                entries.get(offset as isize).expect("the offset is within the node")
+            }
             Self::Plain(plain) => Value::Str(plain.value()),
         }
     }
 
-    fn has(&self, needle: &Needle<'_>) -> bool {
+    fn contains(&self, needle: &Needle<'_>) -> bool {
         match self {
             Self::Packed { entries, .. } => entries.iter().any(|entry| needle.matches(entry)),
             Self::Plain(plain) => needle.matches(Value::Str(plain.value())),
         }
     }
 
-    /// The listpack, if an entry as long as `value` may join it.
-    fn room_for(&mut self, value: &[u8], limit: NodeLimit) -> Option<(&mut u32, &mut Listpack)> {
+    /// Returns the count and the listpack of this node if `value` fits into it.
+    fn listpack_with_space(
+        &mut self,
+        value: &[u8],
+        limit: NodeLimit,
+    ) -> Option<(&mut u32, &mut Listpack)> {
         match self {
             Self::Packed { count, entries } if !limit.is_large(value.len()) => {
                 let bytes = entries.bytes() + value.len() + ENTRY_OVERHEAD;
-                (!limit.exceeded(bytes, *count as usize + 1)).then_some((count, entries))
+                (!limit.is_exceeded(bytes, *count as usize + 1)).then_some((count, entries))
             }
             _ => None,
         }
@@ -205,39 +219,40 @@ impl Node {
     }
 }
 
-/// What undoes a change, to the same nodes as before: when a list becomes a listpack depends on them.
-enum Undo {
-    /// `len` entries from `at` on were pushed.
+/// The information needed to revert one change. Node boundaries are restored too, because they
+/// determine when the list converts to a listpack.
+enum UndoRecord {
+    /// `len` entries were pushed, starting at index `at`.
     Pushed { at: usize, len: usize },
-    /// In a node, `len` entries from `offset` on took the place of those in `old`.
-    Entries { node: usize, offset: usize, len: usize, old: Listpack },
-    /// The nodes `at` took the place of those in `old`.
-    Nodes { at: Range<usize>, old: SmallVec<[Node; 1]> },
-    /// The same entries were in these nodes, with this limit.
-    Shape(VecDeque<Node>, NodeLimit),
+    /// Within a node, `len` entries starting at `offset` replaced those in `old`.
+    EntriesReplaced { node: usize, offset: usize, len: usize, old: Listpack },
+    /// The nodes in `at` replaced those in `old`.
+    NodesReplaced { at: Range<usize>, old: SmallVec<[Node; 1]> },
+    /// The entries were repacked. Holds the previous nodes and limit.
+    Repacked(VecDeque<Node>, NodeLimit),
 }
 
-/// Who is shown the list as it was, and what is left of that.
-struct Showing {
-    viewer: Arc<dyn Viewer>,
-    remains: Remains<Node>,
+/// The sink and the progress of an incremental snapshot.
+struct ListSnapshot {
+    sink: Arc<dyn SnapshotSink>,
+    nodes_snapshot: DequeSnapshot<Node>,
 }
 
-/// Notes say less than it needs: see [`Quicklist::save`].
-impl Watch<Undo> for Showing {
-    fn watch(&mut self, _: &Undo) {}
+/// Undo records carry too little information. See [`Quicklist::save_for_snapshot`].
+impl ChangeObserver<UndoRecord> for ListSnapshot {
+    fn on_change(&mut self, _: &UndoRecord) {}
 }
 
-/// See the module documentation.
+/// A deque of listpacks. See the module documentation.
 #[derive(Clone)]
 pub(super) struct Quicklist {
     nodes: VecDeque<Node>,
     count: usize,
     limit: NodeLimit,
-    /// Only while it records or is shown: the list would be a listpack by now, passes for one, and becomes one when
-    /// that ends.
-    passes_for_packed: bool,
-    journal: Journal<Undo, Showing>,
+    /// Set if the conversion to a listpack is deferred until recording or a snapshot ends.
+    /// Meanwhile, the list reports and behaves as a listpack.
+    is_logically_listpack: bool,
+    undo_log: UndoLog<UndoRecord, ListSnapshot>,
 }
 
 impl Quicklist {
@@ -245,9 +260,9 @@ impl Quicklist {
         Self {
             nodes: VecDeque::new(),
             count: 0,
-            limit: limit.of_nodes(),
-            passes_for_packed: false,
-            journal: Journal::default(),
+            limit: limit.clamp_for_quicklist(),
+            is_logically_listpack: false,
+            undo_log: UndoLog::default(),
         }
     }
 
@@ -259,8 +274,7 @@ impl Quicklist {
         self.count
     }
 
-    /// Fetches what lies `depth` pointers behind the structure into the cache: its nodes, then what
-    /// lies at the head of the first and the last.
+    /// Prefetches the first and last node at depth 0, and the start of their data at depth 1.
     #[inline]
     pub(super) fn prefetch(&self, depth: u32) {
         for node in [self.nodes.front(), self.nodes.back()].into_iter().flatten() {
@@ -296,7 +310,8 @@ impl Quicklist {
         self.nodes.push_back(Node::Plain(Plain::new(value)));
     }
 
-    /// The listpack, if it is all there is and `accepts` it. While it records or is shown, it stays here.
+    /// Takes the listpack if it is the only node and `accepts(bytes, count)` holds. While the undo
+    /// log is active, defers the conversion and returns `None`.
     pub(super) fn take_single_listpack(
         &mut self,
         accepts: impl Fn(usize, usize) -> bool,
@@ -306,8 +321,8 @@ impl Quicklist {
                 if self.nodes.len() == 1 && accepts(entries.bytes(), self.count) => {}
             _ => return None,
         }
-        if self.journal.is_on() {
-            self.passes_for_packed = true;
+        if self.undo_log.is_active() {
+            self.is_logically_listpack = true;
             return None;
         }
         self.count = 0;
@@ -317,7 +332,7 @@ impl Quicklist {
         }
     }
 
-    /// The node that holds entry `index`, and the entry's offset in it.
+    /// Returns the node that holds entry `index`, and the offset of the entry in it.
     pub(super) fn locate(&self, index: usize) -> (usize, usize) {
         debug_assert!(index < self.count);
         if index < self.count / 2 {
@@ -345,32 +360,33 @@ impl Quicklist {
         self.nodes[node].value(offset)
     }
 
-    // --- taking changes back --------------------------------------------------------------------
+    // --- rollback -------------------------------------------------------------------------------
 
-    pub(super) fn record(&mut self) {
-        self.journal.begin();
+    pub(super) fn start_recording(&mut self) {
+        self.undo_log.start_recording();
     }
 
     pub(super) fn is_recording(&self) -> bool {
-        self.journal.is_recording()
+        self.undo_log.is_recording()
     }
 
-    pub(super) fn passes_for_packed(&self) -> bool {
-        self.passes_for_packed
+    pub(super) fn is_logically_listpack(&self) -> bool {
+        self.is_logically_listpack
     }
 
-    /// Ends the recording. The listpack, if there is one, is what the list is to be from now on.
-    pub(super) fn keep(&mut self) -> Option<Listpack> {
-        self.journal.forget();
-        self.settle()
+    /// Ends recording. Returns the listpack that the list must convert to, if a conversion was
+    /// deferred.
+    pub(super) fn commit(&mut self) -> Option<Listpack> {
+        self.undo_log.commit();
+        self.deferred_listpack()
     }
 
-    /// The listpack that the list is to be once nobody watches it any more.
-    fn settle(&self) -> Option<Listpack> {
-        (self.passes_for_packed && !self.journal.is_on()).then(|| self.to_listpack())
+    /// Returns the listpack of a deferred conversion, once the undo log is no longer active.
+    fn deferred_listpack(&self) -> Option<Listpack> {
+        (self.is_logically_listpack && !self.undo_log.is_active()).then(|| self.to_listpack())
     }
 
-    /// All entries of a short list.
+    /// Copies all entries of a short list into one listpack.
     fn to_listpack(&self) -> Listpack {
         let mut entries = listpack::Builder::new();
         for node in self.nodes() {
@@ -382,211 +398,230 @@ impl Quicklist {
         entries.finish()
     }
 
-    /// Before entries are added to a list that passes for a listpack: if that would grow beyond the limit,
-    /// the list becomes what it would become.
+    /// Must be called before adding entries to a list that is logically a listpack. If that
+    /// listpack would exceed the limit, repacks the list into the quicklist that it would convert
+    /// to.
     #[cold]
-    pub(super) fn outgrow_packed(&mut self, bytes: usize, count: usize, limit: NodeLimit) {
+    pub(super) fn grow_logical_listpack(&mut self, bytes: usize, count: usize, limit: NodeLimit) {
         let entries = self.nodes().map(|node| match node {
             NodeRef::Packed(entries) => entries.bytes() - LISTPACK_OVERHEAD,
             NodeRef::Plain(entry) => listpack::encoded_size(entry),
         });
         let bytes = LISTPACK_OVERHEAD + entries.sum::<usize>() + bytes;
-        if limit.exceeded(bytes, self.count + count) {
-            self.passes_for_packed = false;
+        if limit.is_exceeded(bytes, self.count + count) {
+            self.is_logically_listpack = false;
             let old = self.nodes.len();
-            self.save(0..old);
+            self.save_for_snapshot(0..old);
             let entries = self.to_listpack();
             let nodes = mem::take(&mut self.nodes);
-            let limit = mem::replace(&mut self.limit, limit.of_nodes());
-            self.journal.note(|| Undo::Shape(nodes, limit));
+            let limit = mem::replace(&mut self.limit, limit.clamp_for_quicklist());
+            self.undo_log.record(|| UndoRecord::Repacked(nodes, limit));
             self.count = 0;
             self.append_listpack(entries);
-            self.note_resize(0, old, self.nodes.len());
+            self.record_replacement(0, old, self.nodes.len());
         }
     }
 
-    /// Takes back every change since [`Quicklist::record`].
-    pub(super) fn undo(&mut self) {
-        self.passes_for_packed = false;
-        for undo in self.journal.end() {
-            match undo {
-                Undo::Pushed { at, len } => self.remove_range(at, len),
-                Undo::Entries { node, offset, len, old } => {
-                    self.save(node..node + 1);
+    /// Reverts all changes since [`Quicklist::start_recording`].
+    pub(super) fn rollback(&mut self) {
+        self.is_logically_listpack = false;
+        for record in self.undo_log.take_records() {
+            match record {
+                UndoRecord::Pushed { at, len } => self.remove_range(at, len),
+                UndoRecord::EntriesReplaced { node, offset, len, old } => {
+                    self.save_for_snapshot(node..node + 1);
                     if let Node::Packed { count, entries } = &mut self.nodes[node] {
-                        let mut behind = entries.split(offset);
-                        behind.remove_range(0, len);
+                        let mut after_range = entries.split_off(offset);
+                        after_range.remove_range(0, len);
                         entries.concat(&old);
-                        entries.concat(&behind);
+                        entries.concat(&after_range);
                         *count = *count + old.len() as u32 - len as u32;
                         self.count = self.count + old.len() - len;
                     }
                 }
-                Undo::Nodes { at, old } => {
+                UndoRecord::NodesReplaced { at, old } => {
                     let index = at.start;
-                    self.save(at.clone());
-                    self.note_resize(index, at.len(), old.len());
+                    self.save_for_snapshot(at.clone());
+                    self.record_replacement(index, at.len(), old.len());
                     self.count -= self.nodes.drain(at).map(|node| node.len()).sum::<usize>();
                     for node in old.into_iter().rev() {
                         self.count += node.len();
                         self.nodes.insert(index, node);
                     }
                 }
-                Undo::Shape(nodes, limit) => {
-                    self.save(0..self.nodes.len());
-                    self.note_resize(0, self.nodes.len(), nodes.len());
+                UndoRecord::Repacked(nodes, limit) => {
+                    self.save_for_snapshot(0..self.nodes.len());
+                    self.record_replacement(0, self.nodes.len(), nodes.len());
                     (self.nodes, self.limit) = (nodes, limit);
                 }
             }
         }
     }
 
-    /// Before `len` entries are pushed that will be those from `at` on.
+    /// Must be called before pushing `len` entries that will start at index `at`.
     #[inline]
-    pub(super) fn note_push(&mut self, at: usize, len: usize) {
-        if self.journal.is_on() {
+    pub(super) fn record_push(&mut self, at: usize, len: usize) {
+        if self.undo_log.is_active() {
             let end = if at == 0 { 1 } else { self.nodes.len() };
-            self.save(end.saturating_sub(1)..end.min(self.nodes.len()));
-            self.journal.note(|| Undo::Pushed { at, len });
+            self.save_for_snapshot(end.saturating_sub(1)..end.min(self.nodes.len()));
+            self.undo_log.record(|| UndoRecord::Pushed { at, len });
         }
     }
 
-    // --- showing --------------------------------------------------------------------------------
+    // --- incremental snapshot -------------------------------------------------------------------
 
-    pub(super) fn show_to(&mut self, viewer: Arc<dyn Viewer>) {
-        self.journal.show(Showing { viewer, remains: Remains::new(self.nodes.len()) });
+    pub(super) fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
+        self.undo_log.start_snapshot(ListSnapshot {
+            sink,
+            nodes_snapshot: DequeSnapshot::new(self.nodes.len()),
+        });
     }
 
-    pub(super) fn viewer(&self) -> Option<&Arc<dyn Viewer>> {
-        self.journal.showing().map(|showing| &showing.viewer)
+    pub(super) fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
+        self.undo_log.snapshot().map(|snapshot| &snapshot.sink)
     }
 
-    /// Shows some nodes more. `true`: that was all.
-    pub(super) fn show_on(&mut self, count: usize) -> bool {
-        let Some(Showing { viewer, remains }) = self.journal.showing_mut() else { return true };
+    /// Copies up to `count` more nodes. Returns `true` if the snapshot is complete.
+    pub(super) fn snapshot_step(&mut self, count: usize) -> bool {
+        let Some(ListSnapshot { sink, nodes_snapshot }) = self.undo_log.snapshot_mut() else {
+            return true;
+        };
         (0..count).any(|_| {
-            match remains.next(&self.nodes) {
-                Some(Remnant::Here(node)) => viewer.see(Part::ListNode(node.as_ref())),
-                Some(Remnant::Saved(node)) => viewer.see(Part::ListNode(node.as_ref())),
+            match nodes_snapshot.next(&self.nodes) {
+                Some(SnapshotNode::Live(node)) => {
+                    sink.write_part(SnapshotPart::ListNode(node.as_ref()))
+                }
+                Some(SnapshotNode::Saved(node)) => {
+                    sink.write_part(SnapshotPart::ListNode(node.as_ref()))
+                }
                 None => return true,
             }
             false
         })
     }
 
-    /// The listpack, if there is one, is what the list is to be from now on.
-    pub(super) fn end_showing(&mut self) -> Option<Listpack> {
-        self.journal.end_showing();
-        self.settle()
+    /// Ends the snapshot. Returns the listpack that the list must convert to, if a conversion was
+    /// deferred.
+    pub(super) fn end_snapshot(&mut self) -> Option<Listpack> {
+        self.undo_log.end_snapshot();
+        self.deferred_listpack()
     }
 
-    /// Before nodes change in place: keeps them as they are for who has yet to see them.
+    /// Saves the nodes in `range` if a snapshot still needs them. Must be called before they are
+    /// modified in place.
     #[inline]
-    fn save(&mut self, range: Range<usize>) {
-        if let Some(showing) = self.journal.showing_mut() {
-            showing.remains.save(&self.nodes, range);
+    fn save_for_snapshot(&mut self, range: Range<usize>) {
+        if let Some(snapshot) = self.undo_log.snapshot_mut() {
+            snapshot.nodes_snapshot.save(&self.nodes, range);
         }
     }
 
-    /// In the place of `old` nodes from `at` on, which were saved, come `new`.
+    /// Informs the snapshot that `old` saved nodes starting at `at` are replaced by `new` nodes.
     #[inline]
-    fn note_resize(&mut self, at: usize, old: usize, new: usize) {
-        if let Some(showing) = self.journal.showing_mut() {
-            showing.remains.resize(at, old, new);
+    fn record_replacement(&mut self, at: usize, old: usize, new: usize) {
+        if let Some(snapshot) = self.undo_log.snapshot_mut() {
+            snapshot.nodes_snapshot.record_replacement(at, old, new);
         }
     }
 
-    /// Nodes were taken out from `at` on.
-    fn note_removal(&mut self, at: usize, gone: SmallVec<[Node; 1]>) {
-        let is_recording = self.journal.is_recording();
-        if let Some(showing) = self.journal.showing_mut() {
+    /// Passes nodes that were removed at index `at` to the snapshot and the undo log.
+    fn record_removal(&mut self, at: usize, removed_nodes: SmallVec<[Node; 1]>) {
+        let is_recording = self.undo_log.is_recording();
+        if let Some(snapshot) = self.undo_log.snapshot_mut() {
             if !is_recording {
-                return showing.remains.take(at, gone.into_iter());
+                return snapshot.nodes_snapshot.record_removal(at, removed_nodes.into_iter());
             }
-            showing.remains.take(at, gone.clone().into_iter());
+            snapshot.nodes_snapshot.record_removal(at, removed_nodes.clone().into_iter());
         }
-        self.journal.note(|| Undo::Nodes { at: at..at, old: gone });
+        self.undo_log.record(|| UndoRecord::NodesReplaced { at: at..at, old: removed_nodes });
     }
 
-    // --- changes as a whole ---------------------------------------------------------------------
+    // --- structural changes ---------------------------------------------------------------------
 
-    /// Makes a change that may split the node and merge those around it.
+    /// Applies a change that may split `node` and merge its neighbors, and records it for rollback
+    /// and snapshots.
     fn reshape(&mut self, node: usize, change: impl FnOnce(&mut Self)) {
-        if !self.journal.is_on() {
+        if !self.undo_log.is_active() {
             return change(self);
         }
         let (start, end) = (node.saturating_sub(2), self.nodes.len().min(node + 3));
-        self.save(start..end);
+        self.save_for_snapshot(start..end);
         let old = self.nodes.range(start..end).cloned().collect();
-        let behind = self.nodes.len() - end;
+        let after_range = self.nodes.len() - end;
         change(self);
-        let at = start..self.nodes.len() - behind;
-        self.note_resize(start, end - start, at.len());
-        self.journal.note(|| Undo::Nodes { at, old });
+        let at = start..self.nodes.len() - after_range;
+        self.record_replacement(start, end - start, at.len());
+        self.undo_log.record(|| UndoRecord::NodesReplaced { at, old });
     }
 
     // --- ends -----------------------------------------------------------------------------------
 
     pub(super) fn push_front(&mut self, value: &[u8]) {
         self.count += 1;
-        match self.nodes.front_mut().and_then(|node| node.room_for(value, self.limit)) {
+        match self.nodes.front_mut().and_then(|node| node.listpack_with_space(value, self.limit)) {
             Some((count, entries)) => {
                 entries.push_front(value);
                 *count += 1;
             }
             None => {
-                // The old head changes at its head no more.
+                // The old head node will not grow at its front any more.
                 if let Some(Node::Packed { entries, .. }) = self.nodes.front_mut() {
-                    entries.release_front();
+                    entries.release_front_gap();
                 }
-                self.nodes.push_front(Node::with(value, self.limit));
-                self.note_resize(0, 0, 1);
+                self.nodes.push_front(Node::from_value(value, self.limit));
+                self.record_replacement(0, 0, 1);
             }
         }
     }
 
     pub(super) fn push_back(&mut self, value: &[u8]) {
         self.count += 1;
-        match self.nodes.back_mut().and_then(|node| node.room_for(value, self.limit)) {
+        match self.nodes.back_mut().and_then(|node| node.listpack_with_space(value, self.limit)) {
             Some((count, entries)) => {
                 entries.push_back(value);
                 *count += 1;
             }
             None => {
-                self.nodes.push_back(Node::with(value, self.limit));
-                self.note_resize(self.nodes.len() - 1, 0, 1);
+                self.nodes.push_back(Node::from_value(value, self.limit));
+                self.record_replacement(self.nodes.len() - 1, 0, 1);
             }
         }
     }
 
-    // --- in the middle --------------------------------------------------------------------------
+    // --- insertion and replacement --------------------------------------------------------------
 
-    /// Inserts beside the entry at `offset` of `node`, behind it if `after`.
+    /// Inserts before or after the entry at `offset` of `node`.
     pub(super) fn insert(&mut self, node: usize, offset: usize, value: &[u8], after: bool) {
         let at = offset + usize::from(after);
-        self.save(node..node + 1);
-        let Some((count, entries)) = self.nodes[node].room_for(value, self.limit) else {
-            return self.reshape(node, |list| list.insert_beside(node, offset, value, after));
+        self.save_for_snapshot(node..node + 1);
+        let Some((count, entries)) = self.nodes[node].listpack_with_space(value, self.limit) else {
+            return self
+                .reshape(node, |list| list.insert_into_full_node(node, offset, value, after));
         };
         insert_at(entries, at, value);
         *count += 1;
         self.count += 1;
-        self.journal.note(|| Undo::Entries { node, offset: at, len: 1, old: Listpack::new() });
+        self.undo_log.record(|| UndoRecord::EntriesReplaced {
+            node,
+            offset: at,
+            len: 1,
+            old: Listpack::new(),
+        });
     }
 
-    /// As [`Quicklist::insert`], if the node has no room.
-    fn insert_beside(&mut self, node: usize, offset: usize, value: &[u8], after: bool) {
+    /// Implements [`Quicklist::insert`] for a node that cannot fit the value.
+    fn insert_into_full_node(&mut self, node: usize, offset: usize, value: &[u8], after: bool) {
         self.count += 1;
         let limit = self.limit;
         let at = offset + usize::from(after);
         let at_edge = at == 0 || at == self.nodes[node].len();
         let new_index = node + usize::from(after);
         if at_edge {
-            let neighbour = if after { Some(node + 1) } else { node.checked_sub(1) };
-            let room = neighbour
+            let neighbor = if after { Some(node + 1) } else { node.checked_sub(1) };
+            let space = neighbor
                 .and_then(|index| self.nodes.get_mut(index))
-                .and_then(|neighbour| neighbour.room_for(value, limit));
-            match room {
+                .and_then(|neighbor| neighbor.listpack_with_space(value, limit));
+            match space {
                 Some((count, entries)) => {
                     if after {
                         entries.push_front(value);
@@ -595,17 +630,18 @@ impl Quicklist {
                     }
                     *count += 1;
                 }
-                None => self.nodes.insert(new_index, Node::with(value, limit)),
+                None => self.nodes.insert(new_index, Node::from_value(value, limit)),
             }
             return;
         }
         self.split(node, at);
         if limit.is_large(value.len()) {
-            self.nodes.insert(node + 1, Node::with(value, limit));
+            self.nodes.insert(node + 1, Node::from_value(value, limit));
             return;
         }
-        // The new entry goes to the part without the pivot; the part with it is the centre of merging.
-        let (target, centre) = if after { (node + 1, node) } else { (node, node + 1) };
+        // The new entry goes into the half without the pivot. Merging is centered on the half with
+        // the pivot.
+        let (target, center) = if after { (node + 1, node) } else { (node, node + 1) };
         if let Node::Packed { count, entries } = &mut self.nodes[target] {
             if after {
                 entries.push_front(value);
@@ -614,26 +650,34 @@ impl Quicklist {
             }
             *count += 1;
         }
-        self.merge_around(centre);
+        self.merge_around(center);
     }
 
     pub(super) fn replace(&mut self, index: usize, value: &[u8]) {
         let (node, offset) = self.locate(index);
         let large = self.limit.is_large(value.len());
-        self.save(node..node + 1);
+        self.save_for_snapshot(node..node + 1);
         match &mut self.nodes[node] {
             Node::Packed { entries, .. } if !large => {
-                let old = || part(entries, offset, 1);
-                self.journal.note(|| Undo::Entries { node, offset, len: 1, old: old() });
-                let pos = entries.seek(offset as isize).expect("offset in node");
+                let old = || copy_range(entries, offset, 1);
+                self.undo_log.record(|| UndoRecord::EntriesReplaced {
+                    node,
+                    offset,
+                    len: 1,
+                    old: old(),
+                });
+                let pos = entries.seek(offset as isize).expect("the offset is within the node");
                 entries.replace(pos, value);
             }
             Node::Plain(plain) if large => {
                 let old = Node::Plain(mem::replace(plain, Plain::new(value)));
-                self.journal.note(|| Undo::Nodes { at: node..node + 1, old: smallvec![old] });
+                self.undo_log.record(|| UndoRecord::NodesReplaced {
+                    at: node..node + 1,
+                    old: smallvec![old],
+                });
             }
             Node::Plain(_) => self.reshape(node, |list| {
-                list.insert_beside(node, 0, value, true);
+                list.insert_into_full_node(node, 0, value, true);
                 list.nodes.remove(node);
                 list.count -= 1;
             }),
@@ -641,40 +685,42 @@ impl Quicklist {
                 if offset + 1 < list.nodes[node].len() {
                     list.split(node, offset + 1);
                 }
-                list.nodes.insert(node + 1, Node::with(value, list.limit));
-                let gone = list.remove_in_node(node, offset, 1);
+                list.nodes.insert(node + 1, Node::from_value(value, list.limit));
+                let removed_nodes = list.remove_in_node(node, offset, 1);
                 list.count += 1;
-                if gone == 0 {
+                if removed_nodes == 0 {
                     list.merge_around(node + 1);
                 }
             }),
         }
     }
 
-    /// Cuts a packed node before entry `at`, which is neither its first nor behind its last.
+    /// Splits a packed node before entry `at`. Both halves must be non-empty.
     fn split(&mut self, node: usize, at: usize) {
         if let Node::Packed { count, entries } = &mut self.nodes[node] {
-            let rest = entries.split(at);
+            let rest = entries.split_off(at);
             let rest_count = *count - at as u32;
             *count = at as u32;
             self.nodes.insert(node + 1, Node::Packed { count: rest_count, entries: rest });
         }
     }
 
-    /// Merges the two nodes before `centre`, the two behind it, then `centre` with its neighbours.
-    fn merge_around(&mut self, centre: usize) {
-        let mut centre = centre;
-        if centre >= 2 && self.merge(centre - 2) {
-            centre -= 1;
+    /// Tries to merge the two nodes before `center`, then the two after it, then `center` with its
+    /// neighbors.
+    fn merge_around(&mut self, center: usize) {
+        let mut center = center;
+        if center >= 2 && self.merge(center - 2) {
+            center -= 1;
         }
-        self.merge(centre + 1);
-        if centre >= 1 && self.merge(centre - 1) {
-            centre -= 1;
+        self.merge(center + 1);
+        if center >= 1 && self.merge(center - 1) {
+            center -= 1;
         }
-        self.merge(centre);
+        self.merge(center);
     }
 
-    /// Merges a node with the next if the result stays within the limit.
+    /// Merges a node with the next one if the result is within the limit. Returns `true` if it
+    /// merged.
     fn merge(&mut self, left: usize) -> bool {
         let (
             Some(Node::Packed { count: a, entries: a_entries }),
@@ -684,24 +730,25 @@ impl Quicklist {
             return false;
         };
         let bytes = a_entries.bytes() + b_entries.bytes() - LISTPACK_OVERHEAD;
-        if self.limit.exceeded(bytes, (a + b) as usize) {
+        if self.limit.is_exceeded(bytes, (a + b) as usize) {
             return false;
         }
         let right = self.nodes.remove(left + 1);
         if let (
-            Some(Node::Packed { count: more, entries: tail }),
+            Some(Node::Packed { count: right_count, entries: tail }),
             Node::Packed { count, entries },
         ) = (right, &mut self.nodes[left])
         {
             entries.concat(&tail);
-            *count += more;
+            *count += right_count;
         }
         true
     }
 
-    // --- removing -------------------------------------------------------------------------------
+    // --- removal --------------------------------------------------------------------------------
 
-    /// Removes up to `len` entries of one node, and the node with its last; returns how many nodes went.
+    /// Removes up to `len` entries from one node, and the node itself if it becomes empty. Returns
+    /// the number of removed nodes.
     fn remove_in_node(&mut self, node: usize, offset: usize, len: usize) -> usize {
         let in_node = self.nodes[node].len();
         if offset == 0 && len >= in_node {
@@ -717,43 +764,49 @@ impl Quicklist {
         0
     }
 
-    /// Removes `len` entries from `start` on; both lie within the list.
+    /// Removes `len` entries starting at `start`. The range must be within the list.
     pub(super) fn remove_range(&mut self, start: usize, len: usize) {
         if len == 0 {
             return;
         }
         let (mut node, mut offset) = self.locate(start);
-        let mut left = len;
-        // Whole nodes go at once: one shift of the deque instead of one per node.
-        while left > 0 {
-            let whole = if offset == 0 { self.whole_nodes(node, left) } else { (0, 0) };
+        let mut remaining = len;
+        // Remove whole nodes together, to shift the deque only once.
+        while remaining > 0 {
+            let whole = if offset == 0 { self.whole_nodes(node, remaining) } else { (0, 0) };
             if whole.0 > 0 {
-                let gone = self.nodes.drain(node..node + whole.0);
-                if self.journal.is_on() {
-                    let gone = gone.collect();
-                    self.note_removal(node, gone);
+                let removed_nodes = self.nodes.drain(node..node + whole.0);
+                if self.undo_log.is_active() {
+                    let removed_nodes = removed_nodes.collect();
+                    self.record_removal(node, removed_nodes);
                 } else {
-                    drop(gone);
+                    drop(removed_nodes);
                 }
                 self.count -= whole.1;
-                left -= whole.1;
+                remaining -= whole.1;
                 continue;
             }
-            let here = left.min(self.nodes[node].len() - offset);
-            self.save(node..node + 1);
+            let in_node = remaining.min(self.nodes[node].len() - offset);
+            self.save_for_snapshot(node..node + 1);
             if let Node::Packed { entries, .. } = &self.nodes[node] {
-                let old = || part(entries, offset, here);
-                self.journal.note(|| Undo::Entries { node, offset, len: 0, old: old() });
+                let old = || copy_range(entries, offset, in_node);
+                self.undo_log.record(|| UndoRecord::EntriesReplaced {
+                    node,
+                    offset,
+                    len: 0,
+                    old: old(),
+                });
             }
-            let gone = self.remove_in_node(node, offset, here);
-            left -= here;
-            node += 1 - gone;
+            let removed_nodes = self.remove_in_node(node, offset, in_node);
+            remaining -= in_node;
+            node += 1 - removed_nodes;
             offset = 0;
         }
-        self.release_spare();
+        self.shrink_deque();
     }
 
-    /// How many nodes from `node` on lie wholly in the next `len` entries, and how many entries they have.
+    /// Returns the number of nodes, starting at `node`, that lie entirely within the next `len`
+    /// entries, and their total number of entries.
     fn whole_nodes(&self, node: usize, len: usize) -> (usize, usize) {
         let (mut nodes, mut entries) = (0, 0);
         for next in self.nodes.range(node..) {
@@ -766,41 +819,47 @@ impl Quicklist {
         (nodes, entries)
     }
 
-    /// Removes entries equal to `value`, at most `max`, from the head or from the tail on.
+    /// Removes at most `max` entries equal to `value`, from the head or the tail. Returns the
+    /// number removed.
     pub(super) fn remove_value(&mut self, value: &[u8], max: usize, from_tail: bool) -> usize {
         let needle = Needle::new(value);
         let mut removed = 0;
         let mut node = if from_tail { self.nodes.len().wrapping_sub(1) } else { 0 };
         while removed < max && node < self.nodes.len() {
-            if self.journal.is_on() && self.nodes[node].has(&needle) {
-                self.save(node..node + 1);
+            if self.undo_log.is_active() && self.nodes[node].contains(&needle) {
+                self.save_for_snapshot(node..node + 1);
             }
-            let here = match &mut self.nodes[node] {
+            let in_node = match &mut self.nodes[node] {
                 Node::Packed { count, entries } => {
                     let max = max - removed;
-                    if self.journal.is_on()
+                    if self.undo_log.is_active()
                         && let Some((span, found)) = find_span(entries, &needle, max, from_tail)
                     {
                         let (offset, len) = (span.start, span.len() - found);
-                        let old = part(entries, offset, span.len());
-                        self.journal.note(|| Undo::Entries { node, offset, len, old });
+                        let old = copy_range(entries, offset, span.len());
+                        self.undo_log.record(|| UndoRecord::EntriesReplaced {
+                            node,
+                            offset,
+                            len,
+                            old,
+                        });
                     }
-                    let here = entries.remove_matching(&needle, max, from_tail);
-                    *count -= here as u32;
-                    here
+                    let in_node = entries.remove_matching(&needle, max, from_tail);
+                    *count -= in_node as u32;
+                    in_node
                 }
                 Node::Plain(plain) => usize::from(plain.value() == value),
             };
-            removed += here;
-            self.count -= here;
+            removed += in_node;
+            self.count -= in_node;
             let empty = match &self.nodes[node] {
                 Node::Packed { count, .. } => *count == 0,
-                Node::Plain(_) => here == 1,
+                Node::Plain(_) => in_node == 1,
             };
             if empty {
-                let gone = self.nodes.remove(node);
-                if self.journal.is_on() {
-                    self.note_removal(node, gone.into_iter().collect());
+                let removed_nodes = self.nodes.remove(node);
+                if self.undo_log.is_active() {
+                    self.record_removal(node, removed_nodes.into_iter().collect());
                 }
             }
             node = match (from_tail, empty) {
@@ -809,18 +868,18 @@ impl Quicklist {
                 (false, false) => node + 1,
             };
         }
-        self.release_spare();
+        self.shrink_deque();
         removed
     }
 
-    /// A queue that was long once does not keep its deque for ever.
-    fn release_spare(&mut self) {
+    /// Releases excess capacity of the deque after a long list has shrunk.
+    fn shrink_deque(&mut self) {
         if self.nodes.capacity() > 64 && self.nodes.len() < self.nodes.capacity() / 4 {
             self.nodes.shrink_to(self.nodes.len() * 2);
         }
     }
 
-    /// Heap bytes, from the first `samples` nodes (all if 0).
+    /// Returns the heap usage in bytes, estimated from the first `samples` nodes (0 for all).
     pub(super) fn heap_bytes(&self, samples: usize) -> usize {
         let deque = self.nodes.capacity() * size_of::<Node>();
         let sampled = if samples == 0 { self.nodes.len() } else { samples.min(self.nodes.len()) };
@@ -840,15 +899,16 @@ impl Quicklist {
     }
 }
 
-/// A copy of `len` entries from `offset` on.
-fn part(entries: &Listpack, offset: usize, len: usize) -> Listpack {
+/// Returns a copy of `len` entries starting at `offset`.
+fn copy_range(entries: &Listpack, offset: usize, len: usize) -> Listpack {
     let mut part = listpack::Builder::new();
-    let start = entries.seek(offset as isize).expect("offset in node");
+    let start = entries.seek(offset as isize).expect("the offset is within the node");
     entries.iter_from(start).take(len).for_each(|entry| part.push_value(entry));
     part.finish()
 }
 
-/// From the first to the last entry that [`Listpack::remove_matching`] would remove, and how many.
+/// Returns the range from the first to the last entry that [`Listpack::remove_matching`] would
+/// remove, and the number of those entries.
 fn find_span(
     entries: &Listpack,
     needle: &Needle<'_>,
@@ -857,9 +917,9 @@ fn find_span(
 ) -> Option<(Range<usize>, usize)> {
     let matching = entries.iter().enumerate().filter(|&(_, entry)| needle.matches(entry));
     let mut offsets: Vec<_> = matching.map(|(offset, _)| offset).collect();
-    let spare = offsets.len().saturating_sub(max);
+    let excess = offsets.len().saturating_sub(max);
     if from_tail {
-        offsets.drain(..spare);
+        offsets.drain(..excess);
     } else {
         offsets.truncate(max);
     }
@@ -880,7 +940,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_two_words() {
+    fn node_is_two_words() {
         assert_eq!(size_of::<Node>(), 16);
     }
 
@@ -893,12 +953,12 @@ mod tests {
         check(-2, (8192, usize::MAX));
         check(-5, (65536, usize::MAX));
         check(-6, (65536, usize::MAX));
-        assert!(NodeLimit::new(128).exceeded(8193, 1), "the safety limit");
-        assert!(!NodeLimit::new(-5).exceeded(65536, 1));
+        assert!(NodeLimit::new(128).is_exceeded(8193, 1), "the safety limit");
+        assert!(!NodeLimit::new(-5).is_exceeded(65536, 1));
     }
 
-    /// Entry counts of the nodes, a plain node being 0.
-    fn shape(list: &Quicklist) -> Vec<usize> {
+    /// Returns the entry count of each node, with 0 for a plain node.
+    fn node_counts(list: &Quicklist) -> Vec<usize> {
         list.check_invariants();
         list.nodes()
             .map(|node| match node {
@@ -908,52 +968,52 @@ mod tests {
             .collect()
     }
 
-    fn filled(limit: i64, entries: usize) -> Quicklist {
+    fn quicklist_with(limit: i64, entries: usize) -> Quicklist {
         let mut list = Quicklist::new(NodeLimit::new(limit));
         (0..entries).for_each(|i| list.push_back(i.to_string().as_bytes()));
         list
     }
 
     #[test]
-    fn pushing_fills_a_node_before_the_next_begins() {
-        let mut list = filled(3, 7);
-        assert_eq!(shape(&list), [3, 3, 1]);
+    fn push_fills_a_node_before_starting_the_next() {
+        let mut list = quicklist_with(3, 7);
+        assert_eq!(node_counts(&list), [3, 3, 1]);
         list.push_front(b"x");
-        assert_eq!(shape(&list), [1, 3, 3, 1]);
+        assert_eq!(node_counts(&list), [1, 3, 3, 1]);
     }
 
     #[test]
-    fn an_insertion_into_a_full_node_splits_it_and_merges_what_fits() {
-        let mut list = filled(4, 12);
+    fn insert_into_a_full_node_splits_and_merges() {
+        let mut list = quicklist_with(4, 12);
         list.insert(1, 1, b"x", true);
-        assert_eq!(shape(&list), [4, 2, 3, 4]);
+        assert_eq!(node_counts(&list), [4, 2, 3, 4]);
         list.insert(1, 1, b"y", true);
-        assert_eq!(shape(&list), [4, 3, 3, 4]);
+        assert_eq!(node_counts(&list), [4, 3, 3, 4]);
         list.insert(0, 0, b"z", true);
-        assert_eq!(shape(&list), [1, 4, 3, 3, 4]);
+        assert_eq!(node_counts(&list), [1, 4, 3, 3, 4]);
     }
 
     #[test]
-    fn an_insertion_at_the_edge_of_a_full_node_uses_the_neighbour() {
-        let mut list = filled(3, 7);
+    fn insert_at_the_edge_of_a_full_node_uses_the_neighbor() {
+        let mut list = quicklist_with(3, 7);
         list.insert(1, 2, b"x", true);
-        assert_eq!(shape(&list), [3, 3, 2]);
+        assert_eq!(node_counts(&list), [3, 3, 2]);
         list.insert(0, 2, b"y", true);
-        assert_eq!(shape(&list), [3, 1, 3, 2]);
+        assert_eq!(node_counts(&list), [3, 1, 3, 2]);
     }
 
     #[test]
-    fn a_large_entry_has_a_plain_node() {
+    fn large_entry_gets_a_plain_node() {
         let large = vec![b'x'; 5000];
-        let mut list = filled(-1, 4);
+        let mut list = quicklist_with(-1, 4);
         list.insert(0, 1, &large, false);
-        assert_eq!(shape(&list), [1, 0, 3]);
+        assert_eq!(node_counts(&list), [1, 0, 3]);
         list.push_back(&large);
         list.push_back(b"tail");
-        assert_eq!(shape(&list), [1, 0, 3, 0, 1]);
+        assert_eq!(node_counts(&list), [1, 0, 3, 0, 1]);
         list.replace(1, b"small");
-        assert_eq!(shape(&list), [1, 4, 0, 1]);
+        assert_eq!(node_counts(&list), [1, 4, 0, 1]);
         list.replace(2, &large);
-        assert_eq!(shape(&list), [2, 0, 2, 0, 1]);
+        assert_eq!(node_counts(&list), [2, 0, 2, 0, 1]);
     }
 }

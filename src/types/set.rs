@@ -1,13 +1,13 @@
-//! Set: the representation of a SET value.
+//! The set type.
 //!
-//! Integers only: a sorted array ([`Intset`]). A few short strings: a listpack. Otherwise a bucket
-//! table of [`Member`] blobs. A set moves on to the next representation when it outgrows one and
-//! never goes back, as in Valkey, whose names for them [`Set::encoding`] tells.
-//! Knows nothing of keys, clients or RESP.
+//! A set of only integers is a sorted array ([`Intset`]). A set of a few short strings is a
+//! listpack. Any other set is a hash table of [`Member`] blobs. As in Valkey, a set converts to the
+//! next encoding when it outgrows one, and does not convert back when it shrinks. This module does
+//! not depend on keys, clients or RESP.
 //!
 //! # Invariants
-//! - No member is there twice. In an intset are exactly the strings that are canonical integers.
-//! - Limits apply to what is added: a set that is beyond new, lower limits stays as it is.
+//! - Members are unique. An intset only represents strings that are canonical integers.
+//! - Limits are checked on insertion. Lowering a limit does not convert an existing set.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,17 +17,19 @@ use rand::{Rng, RngCore};
 
 use super::blob::Member;
 use super::intset::Intset;
-use super::journal::{Journal, Watch};
 use super::listpack::{self, Listpack, Value, canonical_int};
-use super::showing::{ByHash, Part, Show, Viewer, are_large};
+use super::snapshot::{
+    IncrementalSnapshot, SnapshotPart, SnapshotSink, TableSnapshot, is_large_collection,
+};
 use super::table::{self, Table, hash_bytes};
+use super::undo_log::{ChangeObserver, UndoLog};
 
-/// Up to what size a set keeps its compact representations: `set-max-*` of the configuration.
+/// The limits up to which a set keeps a compact encoding (`set-max-*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SetLimits {
     pub intset_entries: usize,
     pub listpack_entries: usize,
-    /// Bytes of a member in a listpack.
+    /// Maximum length of a listpack member in bytes.
     pub listpack_value: usize,
 }
 
@@ -41,62 +43,64 @@ impl Default for SetLimits {
 pub enum Set {
     Intset(Intset),
     Listpack(Listpack),
-    Table(Box<Members>),
+    Table(Box<MemberTable>),
 }
 
-/// The members of a big set.
+/// The members of a large set.
 #[derive(Debug, Clone, Default)]
-pub struct Members {
+pub struct MemberTable {
     table: Table<Member>,
-    journal: Journal<Undo, ByHash>,
+    undo_log: UndoLog<UndoRecord, TableSnapshot>,
 }
 
-/// What undoes a change of a big set.
+/// The information needed to revert one change to a large set.
 #[derive(Debug)]
-enum Undo {
+enum UndoRecord {
     Added(Member),
     Removed(Member),
 }
 
-impl Watch<Undo> for ByHash {
-    fn watch(&mut self, undo: &Undo) {
-        let (Undo::Added(member) | Undo::Removed(member)) = undo;
-        if self.meets(hash_bytes(member.bytes())) && matches!(undo, Undo::Removed(_)) {
-            self.viewer.see(Part::Member(member.bytes()));
+impl ChangeObserver<UndoRecord> for TableSnapshot {
+    fn on_change(&mut self, record: &UndoRecord) {
+        let (UndoRecord::Added(member) | UndoRecord::Removed(member)) = record;
+        if self.before_change(hash_bytes(member.bytes()))
+            && matches!(record, UndoRecord::Removed(_))
+        {
+            self.sink.write_part(SnapshotPart::Member(member.bytes()));
         }
     }
 }
 
-impl Members {
-    /// Adds a member; false if it was there.
+impl MemberTable {
+    /// Adds a member. Returns `false` if it was already present.
     #[inline]
     fn add(&mut self, member: &[u8]) -> bool {
         let hash = hash_bytes(member);
         let absent = !self.table.contains(hash, member);
         if absent {
-            self.journal.note(|| Undo::Added(Member::new(member)));
+            self.undo_log.record(|| UndoRecord::Added(Member::new(member)));
             self.table.insert_unique(hash, Member::new(member));
         }
         absent
     }
 
-    /// Takes a member out; false if it was not there.
+    /// Removes a member. Returns `false` if it was not present.
     fn remove(&mut self, member: &[u8]) -> bool {
         let removed = self.table.remove(hash_bytes(member), member);
         let present = removed.is_some();
         if let Some(member) = removed {
-            self.journal.note(|| Undo::Removed(member));
+            self.undo_log.record(|| UndoRecord::Removed(member));
         }
         present
     }
 
-    fn undo(&mut self) {
-        for undo in self.journal.end() {
-            match undo {
-                Undo::Added(member) => {
+    fn rollback(&mut self) {
+        for record in self.undo_log.take_records() {
+            match record {
+                UndoRecord::Added(member) => {
                     self.remove(member.bytes());
                 }
-                Undo::Removed(member) => {
+                UndoRecord::Removed(member) => {
                     self.table.insert_unique(hash_bytes(member.bytes()), member);
                 }
             }
@@ -113,7 +117,7 @@ impl Default for Set {
 }
 
 impl Set {
-    /// An empty set.
+    /// Creates an empty set.
     pub fn new() -> Self {
         Self::default()
     }
@@ -130,7 +134,8 @@ impl Set {
         self.len() == 0
     }
 
-    /// Fetches what lies `depth` pointers behind the set into the cache, on the way to a member; whether there is more.
+    /// Prefetches the data that is `depth` pointers away from the set, on the path to `member`.
+    /// Returns `true` if there is a further level.
     #[inline]
     pub fn prefetch(&self, depth: u32, member: Option<&[u8]>) -> bool {
         match self {
@@ -143,11 +148,11 @@ impl Set {
                 table::prefetch_all(&**members);
                 true
             }
-            Self::Table(members) => members.table.prefetch_way(depth - 1, member),
+            Self::Table(members) => members.table.prefetch_stage(depth - 1, member),
         }
     }
 
-    /// As OBJECT ENCODING calls the representation.
+    /// Returns the name that `OBJECT ENCODING` reports.
     pub fn encoding(&self) -> &'static str {
         match self {
             Self::Intset(_) => "intset",
@@ -156,7 +161,8 @@ impl Set {
         }
     }
 
-    /// Bytes taken from the allocator; of a big set estimated by `samples` members (0: all).
+    /// Returns the heap usage in bytes. For a large set, it is estimated from `samples` members (0
+    /// for all).
     pub fn heap_bytes(&self, samples: usize) -> usize {
         match self {
             Self::Intset(ints) => ints.heap_bytes(),
@@ -167,20 +173,21 @@ impl Set {
                 let sum: usize =
                     table.iter().take(count).map(|m| super::size_class(m.heap_bytes())).sum();
                 let blobs = (sum * table.len()).checked_div(count).unwrap_or(0);
-                size_of::<Members>() + table.allocated_bytes() + blobs
+                size_of::<MemberTable>() + table.allocated_bytes() + blobs
             }
         }
     }
 
-    /// How many separate allocations freeing it takes, roughly.
+    /// Returns the approximate number of allocations that dropping the set frees.
     pub fn free_effort(&self) -> usize {
         if let Self::Table(members) = self { members.table.len() } else { 1 }
     }
 
-    /// Chooses a representation in which `count` members, of which `first` is one, are to be added.
-    /// Only a hint, but one that shows: Valkey does so for all members of one SADD.
-    pub fn prepare(&mut self, first: &[u8], count: usize, limits: &SetLimits) {
-        if self.is_empty() && !self.is_watched() {
+    /// Chooses the encoding before adding `count` members, starting with `first`. This is only a
+    /// hint, but it is visible in the encoding: Valkey does the same for the arguments of one
+    /// `SADD`.
+    pub fn convert_for_size_hint(&mut self, first: &[u8], count: usize, limits: &SetLimits) {
+        if self.is_empty() && !self.is_undo_log_active() {
             *self = match canonical_int(first) {
                 Some(_) if count <= limits.intset_entries => Self::default(),
                 _ if count <= limits.listpack_entries => Self::Listpack(Listpack::new()),
@@ -193,24 +200,24 @@ impl Set {
             Self::Table(_) => return,
         };
         if count > limit {
-            self.make_table();
+            self.convert_to_table();
         }
     }
 
-    /// Makes room for so many members, if this is a table that never had any.
+    /// Reserves capacity for `count` members. Only affects a table that has not allocated yet.
     pub fn reserve(&mut self, count: usize) {
         if let Self::Table(members) = self {
             members.table.reserve(count);
         }
     }
 
-    /// Adds a member; false if it was there.
+    /// Adds a member. Returns `false` if it was already present.
     pub fn add(&mut self, member: &[u8], limits: &SetLimits) -> bool {
         match self {
             Self::Intset(_) => match canonical_int(member) {
                 Some(int) => self.add_int(int, limits),
                 None => {
-                    self.leave_intset(member, limits);
+                    self.convert_from_intset(member, limits);
                     self.add(member, limits)
                 }
             },
@@ -225,19 +232,22 @@ impl Set {
         }
     }
 
-    /// Adds a member that a set in a listpack does not have.
+    /// Adds a member that is known to be absent from a listpack set, converting to a table if
+    /// necessary.
     fn add_packed(&mut self, member: &[u8], limits: &SetLimits) {
         match self {
-            Self::Listpack(pack) if fits(pack.len(), pack.bytes(), member.len(), limits) => {
+            Self::Listpack(pack)
+                if fits_listpack(pack.len(), pack.bytes(), member.len(), limits) =>
+            {
                 pack.push_back(member);
             }
             _ => {
-                self.make_table().add(member);
+                self.convert_to_table().add(member);
             }
         }
     }
 
-    /// Adds a member of another set that is known not to be in this one.
+    /// Adds a member of another set that is known to be absent from this one.
     pub fn add_distinct(&mut self, member: Value<'_>, limits: &SetLimits) {
         if matches!(self, Self::Listpack(_)) {
             self.add_packed(member.bytes(&mut itoa::Buffer::new()), limits);
@@ -246,7 +256,7 @@ impl Set {
         }
     }
 
-    /// Adds a member of another set; false if it was there.
+    /// Adds a member of another set. Returns `false` if it was already present.
     pub fn add_value(&mut self, member: Value<'_>, limits: &SetLimits) -> bool {
         match member {
             Value::Int(int) if matches!(self, Self::Intset(_)) => self.add_int(int, limits),
@@ -260,30 +270,30 @@ impl Set {
         };
         let added = ints.insert(int);
         if added && ints.len() > limits.intset_entries {
-            self.make_table();
+            self.convert_to_table();
         }
         added
     }
 
-    /// Makes room for a member that is no integer.
-    fn leave_intset(&mut self, member: &[u8], limits: &SetLimits) {
+    /// Converts an intset to an encoding that can hold the non-integer `member`.
+    fn convert_from_intset(&mut self, member: &[u8], limits: &SetLimits) {
         let Self::Intset(ints) = self else { return };
         let digits = |int: Option<i64>| int.map_or(0, |int| Value::Int(int).len());
         let longest = digits(ints.min()).max(digits(ints.max())).max(member.len());
-        if fits(ints.len(), 0, longest, limits) {
+        if fits_listpack(ints.len(), 0, longest, limits) {
             let mut pack = listpack::Builder::new();
             ints.iter().for_each(|int| pack.push_int(int));
             *self = Self::Listpack(pack.finish());
         } else {
-            self.make_table();
+            self.convert_to_table();
         }
     }
 
-    /// Goes back to the integers' representation if it fits, in a set just built (so not in one that
-    /// records). Valkey does this, alone of all commands, to what SINTERSTORE leaves.
-    pub fn settle(&mut self, limits: &SetLimits) {
-        let is_done = matches!(self, Self::Intset(_)) || self.is_watched();
-        if is_done || self.len() > limits.intset_entries {
+    /// Converts a newly built set to an intset if it fits. Does nothing while the undo log is
+    /// active. Valkey does this only for the result of `SINTERSTORE`.
+    pub fn try_convert_to_intset(&mut self, limits: &SetLimits) {
+        let is_fixed = matches!(self, Self::Intset(_)) || self.is_undo_log_active();
+        if is_fixed || self.len() > limits.intset_entries {
             return;
         }
         let int = |member: Value<'_>| match member {
@@ -295,9 +305,9 @@ impl Set {
         }
     }
 
-    fn make_table(&mut self) -> &mut Members {
+    fn convert_to_table(&mut self) -> &mut MemberTable {
         if !matches!(self, Self::Table(_)) {
-            let mut members = Box::<Members>::default();
+            let mut members = Box::<MemberTable>::default();
             let mut digits = itoa::Buffer::new();
             for member in self.iter() {
                 let bytes = member.bytes(&mut digits);
@@ -307,11 +317,11 @@ impl Set {
         }
         match self {
             Self::Table(members) => members,
-            _ => unreachable!("just made one"),
+            _ => unreachable!("converted above"),
         }
     }
 
-    /// Takes a member out; false if it was not there.
+    /// Removes a member. Returns `false` if it was not present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match self {
             Self::Intset(ints) => canonical_int(member).is_some_and(|int| ints.remove(int)),
@@ -334,7 +344,7 @@ impl Set {
         }
     }
 
-    /// Whether a member of another set is in this one.
+    /// Returns `true` if this set contains a member of another set.
     pub fn contains_value(&self, member: Value<'_>) -> bool {
         match (self, member) {
             (Self::Intset(ints), Value::Int(int)) => ints.contains(int),
@@ -350,16 +360,17 @@ impl Set {
         }
     }
 
-    /// Calls `visit` with about `count` members and returns where to go on; starts with cursor 0
-    /// and ends by returning 0. A member that is there throughout is visited at least once.
+    /// Calls `visit` with about `count` members and returns the next cursor. A scan starts with
+    /// cursor 0 and is complete when 0 is returned. A member that is present throughout is visited
+    /// at least once.
     pub fn scan(&self, mut cursor: u64, count: usize, mut visit: impl FnMut(Value<'_>)) -> u64 {
         let Self::Table(members) = self else {
-            // Compact sets are visited at once, so that no change can come between.
+            // A compact set is visited in one call, so it cannot change during the scan.
             self.iter().for_each(visit);
             return 0;
         };
         let mut seen = 0;
-        // Most buckets have members; the bound is for a table of which hardly any are left.
+        // Most buckets have members. The bound limits the work in a nearly empty table.
         for _ in 0..count.saturating_mul(10) {
             cursor = members.table.scan_page(cursor, |member| {
                 seen += 1;
@@ -372,7 +383,7 @@ impl Set {
         cursor
     }
 
-    /// A member, each with the same probability.
+    /// Returns a uniformly random member.
     pub fn random<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<Value<'_>> {
         if self.is_empty() {
             return None;
@@ -386,14 +397,15 @@ impl Set {
         }
     }
 
-    /// Takes out a member, each with the same probability.
+    /// Removes and returns a uniformly random member.
     pub fn pop<R: RngCore + ?Sized>(&mut self, rng: &mut R) -> Option<Vec<u8>> {
         let member = self.random(rng)?.to_vec();
         self.remove(&member);
         Some(member)
     }
 
-    /// `count` different members, or all if there are fewer; each selection is equally probable.
+    /// Returns a uniformly random sample of `count` distinct members, or all of them if there are
+    /// fewer.
     pub fn sample<R: RngCore + ?Sized>(&self, count: usize, rng: &mut R) -> Vec<Value<'_>> {
         let len = self.len();
         if count >= len {
@@ -404,7 +416,8 @@ impl Set {
                 .iter()
                 .filter_map(|i| ints.get(i).map(Value::Int))
                 .collect(),
-            // A few of many: throw until there are enough. Otherwise choose from a list of all.
+            // For a small sample, draw random members until there are enough. Otherwise choose from
+            // a list of all members.
             Self::Table(members) if count * 3 <= len => {
                 let table = &members.table;
                 let mut chosen = HashSet::with_capacity(count);
@@ -424,82 +437,82 @@ impl Set {
         }
     }
 
-    // --- taking changes back --------------------------------------------------------------------
+    // --- rollback -------------------------------------------------------------------------------
 
-    /// Begins to keep what undoes each change, if the set is large; `false` for a small one, of which
-    /// the caller keeps a copy. While it records, this changes nothing and answers true.
-    pub fn record(&mut self) -> bool {
+    /// Starts recording undo information. Returns `false` for a small set, which the caller must
+    /// copy instead. If the set is already recording, does nothing and returns `true`.
+    pub fn start_recording(&mut self) -> bool {
         let Self::Table(members) = self else { return false };
-        members.journal.begin();
+        members.undo_log.start_recording();
         true
     }
 
-    /// Whether changes are being recorded.
+    /// Returns `true` if changes are being recorded.
     pub fn is_recording(&self) -> bool {
-        matches!(self, Self::Table(members) if members.journal.is_recording())
+        matches!(self, Self::Table(members) if members.undo_log.is_recording())
     }
 
-    /// Whether somebody relies on the representation.
-    fn is_watched(&self) -> bool {
-        matches!(self, Self::Table(members) if members.journal.is_on())
+    /// Returns `true` while recording or during a snapshot, when the encoding must not change.
+    fn is_undo_log_active(&self) -> bool {
+        matches!(self, Self::Table(members) if members.undo_log.is_active())
     }
 
-    /// Keeps the changes: forgets how to undo them.
-    pub fn keep(&mut self) {
+    /// Keeps the changes and discards the undo log.
+    pub fn commit(&mut self) {
         if let Self::Table(members) = self {
-            members.journal.forget();
+            members.undo_log.commit();
         }
     }
 
-    /// Takes back every change since [`Set::record`].
-    pub fn undo(&mut self) {
+    /// Reverts all changes since [`Set::start_recording`].
+    pub fn rollback(&mut self) {
         if let Self::Table(members) = self {
-            members.undo();
+            members.rollback();
         }
     }
 }
 
-impl Show for Set {
+impl IncrementalSnapshot for Set {
     fn is_large(&self) -> bool {
         let Self::Table(members) = self else { return false };
-        are_large(self.len(), members.table.iter().map(|member| member.heap_bytes()))
+        is_large_collection(self.len(), members.table.iter().map(|member| member.heap_bytes()))
     }
 
-    fn show_to(&mut self, viewer: Arc<dyn Viewer>) {
+    fn start_snapshot(&mut self, sink: Arc<dyn SnapshotSink>) {
         if let Self::Table(members) = self {
-            members.journal.show(ByHash::new(viewer));
+            members.undo_log.start_snapshot(TableSnapshot::new(sink));
         }
     }
 
-    fn viewer(&self) -> Option<&Arc<dyn Viewer>> {
+    fn snapshot_sink(&self) -> Option<&Arc<dyn SnapshotSink>> {
         let Self::Table(members) = self else { return None };
-        members.journal.showing().map(|showing| &showing.viewer)
+        members.undo_log.snapshot().map(|snapshot| &snapshot.sink)
     }
 
-    fn show_on(&mut self, count: usize) -> bool {
+    fn snapshot_step(&mut self, count: usize) -> bool {
         let Self::Table(members) = self else { return true };
-        let Members { table, journal } = &mut **members;
-        journal.showing_mut().is_none_or(|showing| {
-            showing.go_on(table, count.div_ceil(8), |member| Part::Member(member.bytes()))
+        let MemberTable { table, undo_log } = &mut **members;
+        undo_log.snapshot_mut().is_none_or(|snapshot| {
+            snapshot.step(table, count.div_ceil(8), |member| SnapshotPart::Member(member.bytes()))
         })
     }
 
-    fn end_showing(&mut self) {
+    fn end_snapshot(&mut self) {
         if let Self::Table(members) = self {
-            members.journal.end_showing();
+            members.undo_log.end_snapshot();
         }
     }
 }
 
-/// Whether a listpack of `len` entries and `bytes` bytes may get another one.
-fn fits(len: usize, bytes: usize, member_len: usize, limits: &SetLimits) -> bool {
+/// Returns `true` if a listpack of `len` entries and `bytes` bytes can take another member.
+fn fits_listpack(len: usize, bytes: usize, member_len: usize, limits: &SetLimits) -> bool {
     len < limits.listpack_entries
         && member_len <= limits.listpack_value
         && bytes.saturating_add(member_len) < listpack::BYTES_MAX
 }
 
 impl<V: AsRef<[u8]>> FromIterator<V> for Set {
-    /// With the default limits.
+    /// Uses the default limits.
     fn from_iter<I: IntoIterator<Item = V>>(members: I) -> Self {
         let mut set = Self::new();
         for member in members {
@@ -518,7 +531,7 @@ impl<'a> IntoIterator for &'a Set {
     }
 }
 
-/// Iterator over the members of a set; integers come as such from the compact representations.
+/// An iterator over the members of a set. The compact encodings yield integers as `Value::Int`.
 pub enum Iter<'a> {
     Intset(&'a Intset, usize),
     Listpack(listpack::Iter<'a>),
@@ -560,12 +573,12 @@ mod tests {
         range.map(|n| n.to_string()).collect()
     }
 
-    /// One SADD: all `added` at once to what `before` made.
+    /// Adds `before` and then `added`, each as one `SADD`, and checks the resulting encoding.
     fn check_encoding(before: &[String], added: &[String], expected: &str) {
         let (mut set, limits) = (Set::new(), SetLimits::default());
         for group in [before, added] {
             if let Some(first) = group.first() {
-                set.prepare(first.as_bytes(), group.len(), &limits);
+                set.convert_for_size_hint(first.as_bytes(), group.len(), &limits);
             }
             group.iter().for_each(|m| assert!(set.add(m.as_bytes(), &limits)));
         }
@@ -576,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn encodings_change_where_those_of_valkey_do() {
+    fn encoding_thresholds_match_valkey() {
         let text = |s: &str| vec![s.to_owned()];
         check_encoding(&[], &numbers(0..512), "intset");
         check_encoding(&[], &numbers(0..513), "hashtable");
@@ -594,7 +607,7 @@ mod tests {
     }
 
     #[test]
-    fn only_settling_goes_back_to_integers() {
+    fn conversion_back_to_intset_is_explicit() {
         let limits = SetLimits::default();
         for (mut members, expected) in [(numbers(0..512), "intset"), (numbers(0..513), "hashtable")]
         {
@@ -602,13 +615,13 @@ mod tests {
             let mut set: Set = members.iter().collect();
             assert!(set.remove(b"a"));
             assert_eq!(set.encoding(), "hashtable");
-            set.settle(&limits);
+            set.try_convert_to_intset(&limits);
             assert_eq!((set.encoding(), set.len()), (expected, members.len() - 1));
         }
     }
 
     #[test]
-    fn every_encoding_samples_and_pops_fairly() {
+    fn sampling_is_uniform_in_every_encoding() {
         let seed = rand::random();
         let mut rng = StdRng::seed_from_u64(seed);
         let words = |n| numbers(0..n).into_iter().map(|n| format!("w{n}")).collect::<Set>();
@@ -616,9 +629,9 @@ mod tests {
             let len = set.len();
             for count in [0, 1, 10, len - 1, len, len + 5] {
                 let sample = set.sample(count, &mut rng);
-                let different: BTreeSet<_> = sample.iter().map(|v| v.to_vec()).collect();
-                assert_eq!((sample.len(), different.len()), (count.min(len), count.min(len)));
-                assert!(different.iter().all(|member| set.contains(member)));
+                let distinct: BTreeSet<_> = sample.iter().map(|v| v.to_vec()).collect();
+                assert_eq!((sample.len(), distinct.len()), (count.min(len), count.min(len)));
+                assert!(distinct.iter().all(|member| set.contains(member)));
             }
             let mut drawn = std::collections::HashMap::new();
             for _ in 0..len * 50 {
@@ -630,11 +643,11 @@ mod tests {
             let expected = 50.0 * (1.0 + (len / 10) as f64);
             let spread = 6.0 * expected.sqrt();
             for (member, times) in &drawn {
-                let off = (f64::from(*times) - expected).abs();
-                assert!(off < spread, "seed {seed}, {}: {member:?} {times}", set.encoding());
+                let deviation = (f64::from(*times) - expected).abs();
+                assert!(deviation < spread, "seed {seed}, {}: {member:?} {times}", set.encoding());
             }
-            let (mut left, mut popped) = (set.clone(), BTreeSet::new());
-            while let Some(member) = left.pop(&mut rng) {
+            let (mut remaining, mut popped) = (set.clone(), BTreeSet::new());
+            while let Some(member) = remaining.pop(&mut rng) {
                 assert!(popped.insert(member));
             }
             assert_eq!(popped, members(&set));
@@ -642,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_goes_by_pieces_through_a_big_set() {
+    fn scan_of_a_large_set_is_incremental() {
         let big: Set = numbers(0..10_000).into_iter().collect();
         let (mut cursor, mut seen, mut calls) = (0, BTreeSet::new(), 0);
         loop {
@@ -662,18 +675,18 @@ mod tests {
     }
 
     #[test]
-    fn a_big_set_costs_little_over_its_bytes() {
+    fn large_set_has_low_memory_overhead() {
         let set: Set = (0..100_000).map(|n| format!("member:{n:09}")).collect();
-        let each = set.heap_bytes(0) as f64 / 100_000.0;
-        assert!(each < 44.0, "{each} bytes for 16");
+        let bytes_per_member = set.heap_bytes(0) as f64 / 100_000.0;
+        assert!(bytes_per_member < 44.0, "{bytes_per_member} bytes per 16-byte member");
         let estimate = set.heap_bytes(5) as f64 / 100_000.0;
-        assert!((each - estimate).abs() < 1.0);
+        assert!((bytes_per_member - estimate).abs() < 1.0);
     }
 
     proptest! {
-        /// Whatever the limits, a set holds what a plain set would hold.
+        /// A set holds the same members as a plain set, for any limits.
         #[test]
-        fn agrees_with_a_set(
+        fn set_matches_a_btree_set(
             ops in vec((any::<bool>(), prop_oneof!["[a-c]{0,3}", "-?[0-9]{1,3}", "x{60,70}"]), 0..200),
             intset_entries in 0usize..40,
             listpack_entries in 0usize..40,
@@ -697,10 +710,10 @@ mod tests {
             prop_assert_eq!(members(&copy), model);
         }
 
-        /// While it records, and when that is kept, a set holds what a plain set would; taken back, it is as
-        /// it was.
+        /// A set matches the model while recording and after a commit. A rollback restores its
+        /// previous contents.
         #[test]
-        fn changes_are_kept_or_taken_back(
+        fn commit_keeps_and_rollback_reverts_changes(
             start in vec("[a-c]{0,3}", 2..60),
             ops in vec((0..4, prop_oneof!["[a-c]{0,3}", "-?[0-9]{1,3}", "x{60,70}"]), 0..100),
             seed in any::<u64>(),
@@ -709,32 +722,32 @@ mod tests {
             let limits = SetLimits { intset_entries: 9, listpack_entries: 1, listpack_value: 64 };
             let mut set = Set::new();
             start.iter().for_each(|member| _ = set.add(member.as_bytes(), &limits));
-            prop_assume!(set.record());
+            prop_assume!(set.start_recording());
             let old = members(&set);
-            for undone in [true, false] {
-                prop_assert!(set.record() && set.is_recording() && !set.clone().is_recording());
+            for should_roll_back in [true, false] {
+                prop_assert!(set.start_recording() && set.is_recording() && !set.clone().is_recording());
                 let mut model = old.clone();
-                for (what, member) in &ops {
+                for (kind, member) in &ops {
                     let member = member.as_bytes();
-                    match what {
+                    match kind {
                         0 => prop_assert_eq!(set.remove(member), model.remove(member)),
                         1 => {
                             let popped = set.pop(&mut rng);
                             prop_assert!(popped.is_none_or(|member| model.remove(&member)));
                         }
                         _ => {
-                            set.prepare(member, 1, &limits);
+                            set.convert_for_size_hint(member, 1, &limits);
                             prop_assert_eq!(set.add(member, &limits), model.insert(member.to_vec()));
                         }
                     }
                 }
-                set.settle(&limits);
+                set.try_convert_to_intset(&limits);
                 prop_assert_eq!(members(&set), model);
-                if undone {
-                    set.undo();
+                if should_roll_back {
+                    set.rollback();
                     prop_assert_eq!((members(&set), set.len()), (old.clone(), old.len()));
                 } else {
-                    set.keep();
+                    set.commit();
                 }
                 prop_assert!(!set.is_recording());
                 prop_assert_eq!(set.encoding(), "hashtable");

@@ -1,23 +1,26 @@
-//! `Thin`: an owned byte buffer behind one 8-byte word.
+//! An owned byte buffer whose handle is a single 8-byte word.
 //!
-//! A packed value (listpack, intset) begins with a header that says how long it is, so a stored length
-//! would say it twice, and the capacity follows from the length by [`size_class`]. What remains is the
-//! pointer: that is why an object header can embed these types at the price of a word.
+//! A packed value (listpack, intset) starts with a header that holds its length, and the capacity
+//! is derived from the length by [`size_class`]. The handle is therefore only a pointer, and an
+//! object can embed these types in one word.
 //!
-//! A buffer may have a *gap* before its first byte, whose length lies in the pointer's upper 16 bits.
-//! With it a queue grows and shrinks at its head without moving what lies behind:
+//! A buffer may have a *gap* before its first byte. The length of the gap is stored in the upper 16
+//! bits of the pointer. The gap lets a queue grow and shrink at its head without moving the other
+//! bytes:
 //!
 //! ```text
 //! allocation: │ gap │ header … total bytes │ slack up to the size class │
 //! ```
 //!
-//! Knows nothing of what the bytes mean, beyond [`Format::total`].
+//! This module does not interpret the bytes, except through [`Format::total_len`].
 //!
 //! # Invariants
-//! - The first `Format::HEADER` bytes are always present and `Format::total` of them is the number of
-//!   initialised bytes. They change only through [`Thin::resize`], `grow_front` and `shrink_front`.
-//! - The allocation is `size_class(gap + total)` bytes, aligned to 8, and the gap is initialised too.
-#![expect(unsafe_code, reason = "owns a raw allocation whose length lies inside of it")]
+//! - The first `Format::HEADER` bytes are always present, and `Format::total_len` of them is the
+//!   number of initialized bytes. They change only through [`Thin::resize`], `grow_front` and
+//!   `shrink_front`.
+//! - The allocation is `size_class(gap + total)` bytes long and aligned to 8. The gap is also
+//!   initialized.
+#![expect(unsafe_code, reason = "owns a raw allocation that stores its own length")]
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::marker::PhantomData;
@@ -25,18 +28,20 @@ use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 use std::slice;
 
-/// Where a packed format keeps its length.
+/// Describes how a packed format stores its length.
 pub(crate) trait Format {
-    /// Leading bytes from which [`Format::total`] reads.
+    /// Number of leading bytes that [`Format::total_len`] reads.
     const HEADER: usize;
 
-    /// The whole length in bytes, header included, that `header` (`HEADER` bytes) announces.
-    /// A pure function: the buffer is freed with what it returns.
-    fn total(header: &[u8]) -> usize;
+    /// Returns the total length in bytes, including the header, that is encoded in `header`
+    /// (`HEADER` bytes). This must be a pure function, because the result is used to free the
+    /// buffer.
+    fn total_len(header: &[u8]) -> usize;
 }
 
-/// The size the allocator really uses for `len` bytes: steps of 16 to 128, then four per doubling, as
-/// jemalloc's classes are. Rounding here costs nothing that the allocator would not take anyway.
+/// Returns the size that the allocator uses for `len` bytes. The classes follow jemalloc's: steps
+/// of 16 up to 128, then four per doubling. Rounding up here wastes nothing, because the allocator
+/// would round anyway.
 pub const fn size_class(len: usize) -> usize {
     match len {
         0..=8 => 8,
@@ -48,19 +53,20 @@ pub const fn size_class(len: usize) -> usize {
     }
 }
 
-/// Allocations up to this size never grow in place, so that taking another is all that `realloc` could do, after it
-/// has looked up what the old one is: three times as many instructions.
+/// Allocations up to this size never grow in place. `realloc` would also allocate and copy, but it
+/// first looks up the old allocation, which takes three times as many instructions.
 const SMALL_MAX: usize = 8192;
 
+/// A byte buffer in format `F`. See the module documentation.
 pub(crate) struct Thin<F: Format> {
-    /// The address of the first byte; the gap in bits 48 to 63.
+    /// The address of the first byte, with the length of the gap in bits 48 to 63.
     word: NonNull<u8>,
     format: PhantomData<F>,
 }
 
 // SAFETY: `Thin` owns its bytes exclusively, like a `Vec<u8>`; the pointer is never shared.
 unsafe impl<F: Format> Send for Thin<F> {}
-// SAFETY: a shared `Thin` gives out only `&[u8]`.
+// SAFETY: a shared `Thin` only exposes `&[u8]`.
 unsafe impl<F: Format> Sync for Thin<F> {}
 
 const GAP_SHIFT: u32 = 48;
@@ -68,28 +74,32 @@ const ADDRESS_MASK: usize = (1 << GAP_SHIFT) - 1;
 const GAP_MAX: usize = u16::MAX as usize;
 
 fn layout(bytes: usize) -> Layout {
-    Layout::from_size_align(size_class(bytes), 8).expect("a packed value is far below isize::MAX")
+    Layout::from_size_align(size_class(bytes), 8)
+        .expect("a packed value is far smaller than isize::MAX")
 }
 
 impl<F: Format> Thin<F> {
-    /// Copies `bytes`, whose header must announce exactly their length.
+    /// Copies `bytes`. Panics if the length in their header is not their actual length.
     pub(crate) fn new(bytes: &[u8]) -> Self {
-        assert!(bytes.len() >= F::HEADER && F::total(bytes) == bytes.len(), "header and length");
+        assert!(
+            bytes.len() >= F::HEADER && F::total_len(bytes) == bytes.len(),
+            "header does not match the length"
+        );
         let layout = layout(bytes.len());
         // SAFETY: a size class is never zero.
         let raw = unsafe { alloc(layout) };
         let Some(start) = NonNull::new(raw) else { handle_alloc_error(layout) };
-        // SAFETY: `start` is fresh, and `size_class` is at least the length copied.
+        // SAFETY: `start` is newly allocated, and its size class is at least the copied length.
         unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), start.as_ptr(), bytes.len()) };
-        Self::at(start, 0)
+        Self::from_base(start, 0)
     }
 
-    /// A buffer whose allocation begins at `base` and whose bytes begin `gap` later.
-    fn at(base: NonNull<u8>, gap: usize) -> Self {
-        assert!(base.addr().get() & !ADDRESS_MASK == 0, "heap addresses have 48 bits");
+    /// Creates a buffer whose allocation starts at `base` and whose bytes start `gap` bytes later.
+    fn from_base(base: NonNull<u8>, gap: usize) -> Self {
+        assert!(base.addr().get() & !ADDRESS_MASK == 0, "heap addresses must fit in 48 bits");
         debug_assert!(gap <= GAP_MAX);
         let word = base.as_ptr().map_addr(|base| (base + gap) | gap << GAP_SHIFT);
-        Self { word: NonNull::new(word).expect("the address is not zero"), format: PhantomData }
+        Self { word: NonNull::new(word).expect("the address is not null"), format: PhantomData }
     }
 
     #[inline]
@@ -108,50 +118,54 @@ impl<F: Format> Thin<F> {
     }
 
     #[inline]
-    fn total(&self) -> usize {
-        // SAFETY: the header is always initialised (first invariant).
-        F::total(unsafe { slice::from_raw_parts(self.start(), F::HEADER) })
+    fn total_len(&self) -> usize {
+        // SAFETY: the header is always initialized (first invariant).
+        F::total_len(unsafe { slice::from_raw_parts(self.start(), F::HEADER) })
     }
 
     #[inline]
     pub(crate) fn as_slice(&self) -> &[u8] {
-        // SAFETY: `total` bytes are initialised (first invariant), and borrowed with `self`.
-        unsafe { slice::from_raw_parts(self.start(), self.total()) }
+        // SAFETY: `total_len` bytes are initialized (first invariant), and the slice borrows from
+        // `self`.
+        unsafe { slice::from_raw_parts(self.start(), self.total_len()) }
     }
 
-    /// The address of the first byte, to be fetched into the cache.
+    /// Returns the address of the first byte, for prefetching.
     #[inline]
     pub(crate) fn address(&self) -> *const u8 {
         self.start()
     }
 
-    /// The bytes after the header; the header itself changes by [`Thin::resize`] alone.
+    /// Returns the bytes after the header. The header can only be changed by resizing the buffer.
     pub(crate) fn body_mut(&mut self) -> &mut [u8] {
-        let len = self.total() - F::HEADER;
-        // SAFETY: inside the initialised `total` bytes, borrowed mutably with `self`.
+        let len = self.total_len() - F::HEADER;
+        // SAFETY: the range is within the initialized bytes, and the slice borrows mutably from
+        // `self`.
         unsafe { slice::from_raw_parts_mut(self.start().add(F::HEADER), len) }
     }
 
-    /// Takes the length that the new `header` announces: cuts the end, or adds zeroes to it.
+    /// Replaces the header and resizes to the length that it encodes, by truncating or appending
+    /// zeros.
     pub(crate) fn resize(&mut self, header: &[u8]) {
-        assert_eq!(header.len(), F::HEADER, "a header of this format");
-        let (old, new) = (self.total(), F::total(header));
-        assert!(new >= F::HEADER, "the header is part of the length");
+        assert_eq!(header.len(), F::HEADER, "wrong header size for this format");
+        let (old, new) = (self.total_len(), F::total_len(header));
+        assert!(new >= F::HEADER, "the length must include the header");
         let gap = self.gap();
-        let taken_anew = size_class(gap + new) > size_class(gap + old) && gap > new / 2;
-        if taken_anew || gap > new {
+        let should_compact = size_class(gap + new) > size_class(gap + old) && gap > new / 2;
+        if should_compact || gap > new {
             self.close_gap();
         }
         self.reallocate(old, new);
         if new > old {
-            // SAFETY: `old..new` lies in the allocation of `size_class(gap + new)` bytes.
+            // SAFETY: `old..new` is within the allocation of `size_class(gap + new)` bytes.
             unsafe { ptr::write_bytes(self.start().add(old), 0, new - old) };
         }
-        // SAFETY: the header lies in the allocation; from here on `total` is `new`, all initialised.
+        // SAFETY: the header is within the allocation. Afterwards `total_len` is `new`, and all of
+        // these bytes are initialized.
         unsafe { ptr::copy_nonoverlapping(header.as_ptr(), self.start(), F::HEADER) };
     }
 
-    /// Makes the allocation that of `new` bytes after the gap; it was that of `old`.
+    /// Resizes the allocation from `old` to `new` bytes, not counting the gap.
     fn reallocate(&mut self, old: usize, new: usize) {
         let gap = self.gap();
         let (old_layout, new_layout) = (layout(gap + old), layout(gap + new));
@@ -163,113 +177,124 @@ impl<F: Format> Thin<F> {
             // SAFETY: a size class is never zero.
             unsafe { alloc(new_layout) }
         } else {
-            // SAFETY: allocated with `old_layout` (second invariant); the new size is not zero.
+            // SAFETY: the buffer was allocated with `old_layout` (second invariant), and the new
+            // size is not zero.
             unsafe { realloc(self.base(), old_layout, new_layout.size()) }
         };
         let Some(base) = NonNull::new(raw) else { handle_alloc_error(new_layout) };
         if is_small {
-            // SAFETY: both allocations have at least the gap and the shorter of the two lengths.
+            // SAFETY: both allocations hold at least the gap plus the shorter of the two lengths.
             unsafe { ptr::copy_nonoverlapping(self.base(), raw, gap + old.min(new)) };
-            // SAFETY: allocated with this layout (second invariant), and replaced below.
+            // SAFETY: the buffer was allocated with this layout (second invariant), and is replaced
+            // below.
             unsafe { dealloc(self.base(), old_layout) };
         }
-        self.word = Self::word_of(base, gap);
+        self.word = Self::pack_word(base, gap);
     }
 
-    fn word_of(base: NonNull<u8>, gap: usize) -> NonNull<u8> {
-        ManuallyDrop::new(Self::at(base, gap)).word
+    fn pack_word(base: NonNull<u8>, gap: usize) -> NonNull<u8> {
+        ManuallyDrop::new(Self::from_base(base, gap)).word
     }
 
-    /// Inserts bytes of undefined content behind the first `prefix`, by moving these and not what
-    /// lies behind them. `header` announces the new length.
+    /// Inserts bytes with unspecified content after the first `prefix` bytes. Moves the prefix
+    /// instead of the rest of the buffer. `header` encodes the new length.
     pub(crate) fn grow_front(&mut self, prefix: usize, header: &[u8]) {
-        let (old, new) = (self.total(), F::total(header));
-        assert!(F::HEADER <= prefix && prefix <= old && old <= new, "grows behind its prefix");
+        let (old, new) = (self.total_len(), F::total_len(header));
+        assert!(
+            F::HEADER <= prefix && prefix <= old && old <= new,
+            "the buffer must grow after its prefix"
+        );
         let added = new - old;
         if self.gap() < added {
             self.open_gap(added);
         }
         let (start, gap) = (self.start(), self.gap() - added);
-        // SAFETY: the gap is `added` or longer, so the destination lies in the allocation.
+        // SAFETY: the gap is at least `added` bytes long, so the destination is within the
+        // allocation.
         unsafe { ptr::copy(start, start.sub(added), prefix) };
-        // SAFETY: as above; the header is the first part of what was moved.
+        // SAFETY: as above; the header is at the start of the moved prefix.
         unsafe { ptr::copy_nonoverlapping(header.as_ptr(), start.sub(added), F::HEADER) };
-        let base = NonNull::new(self.base()).expect("an allocation is not at zero");
-        self.word = Self::word_of(base, gap);
+        let base = NonNull::new(self.base()).expect("an allocation is not null");
+        self.word = Self::pack_word(base, gap);
     }
 
-    /// Removes the bytes behind the first `prefix` that the shorter length of `header` lets go, by
-    /// moving the prefix and not what lies behind.
+    /// Removes bytes after the first `prefix` bytes, down to the length that `header` encodes.
+    /// Moves the prefix instead of the rest of the buffer.
     pub(crate) fn shrink_front(&mut self, prefix: usize, header: &[u8]) {
-        let (old, new) = (self.total(), F::total(header));
-        assert!(F::HEADER <= prefix && prefix <= new && new <= old, "shrinks behind its prefix");
-        let gone = old - new;
-        if self.gap() + gone > GAP_MAX {
+        let (old, new) = (self.total_len(), F::total_len(header));
+        assert!(
+            F::HEADER <= prefix && prefix <= new && new <= old,
+            "the buffer must shrink after its prefix"
+        );
+        let removed = old - new;
+        if self.gap() + removed > GAP_MAX {
             self.close_gap();
         }
-        let (start, gap) = (self.start(), self.gap() + gone);
-        assert!(gap <= GAP_MAX, "the caller takes the other way for large cuts");
-        // SAFETY: `prefix <= new`, so the destination ends inside of the `old` bytes.
-        unsafe { ptr::copy(start, start.add(gone), prefix) };
-        // SAFETY: as above; the header is the first part of what was moved.
-        unsafe { ptr::copy_nonoverlapping(header.as_ptr(), start.add(gone), F::HEADER) };
-        let base = NonNull::new(self.base()).expect("an allocation is not at zero");
-        self.word = Self::word_of(base, gap);
+        let (start, gap) = (self.start(), self.gap() + removed);
+        assert!(gap <= GAP_MAX, "the caller must check can_shrink_front");
+        // SAFETY: `prefix <= new`, so the destination ends within the `old` bytes.
+        unsafe { ptr::copy(start, start.add(removed), prefix) };
+        // SAFETY: as above; the header is at the start of the moved prefix.
+        unsafe { ptr::copy_nonoverlapping(header.as_ptr(), start.add(removed), F::HEADER) };
+        let base = NonNull::new(self.base()).expect("an allocation is not null");
+        self.word = Self::pack_word(base, gap);
         if gap > new {
             self.close_gap();
         }
     }
 
-    /// Whether `shrink_front` can let go of so many bytes.
-    pub(crate) fn can_shrink_front(&self, gone: usize) -> bool {
-        gone <= GAP_MAX
+    /// Returns `true` if `shrink_front` can remove this many bytes.
+    pub(crate) fn can_shrink_front(&self, removed: usize) -> bool {
+        removed <= GAP_MAX
     }
 
-    /// Makes a gap for `added` bytes and some more to come, all that the size class gives.
+    /// Reallocates with a gap of `added` bytes plus headroom, filling the size class.
     fn open_gap(&mut self, added: usize) {
-        let (old_gap, total) = (self.gap(), self.total());
-        let room = size_class(added + total + (total / 8).min(GAP_MAX / 2));
-        let gap = (room - total).min(GAP_MAX);
-        assert!(gap >= added, "the caller takes the other way for large insertions");
+        let (old_gap, total) = (self.gap(), self.total_len());
+        let capacity = size_class(added + total + (total / 8).min(GAP_MAX / 2));
+        let gap = (capacity - total).min(GAP_MAX);
+        assert!(gap >= added, "the caller must check can_grow_front");
         let new_layout = layout(gap + total);
         // SAFETY: a size class is never zero.
         let raw = unsafe { alloc(new_layout) };
         let Some(base) = NonNull::new(raw) else { handle_alloc_error(new_layout) };
-        // SAFETY: the fresh allocation begins with the gap.
+        // SAFETY: the new allocation starts with the gap.
         unsafe { ptr::write_bytes(raw, 0, gap) };
-        // SAFETY: the fresh allocation has room for the gap and the bytes behind it.
+        // SAFETY: the new allocation is large enough for the gap and the bytes after it.
         unsafe { ptr::copy_nonoverlapping(self.start(), base.as_ptr().add(gap), total) };
-        // SAFETY: allocated with this layout (second invariant), and replaced below.
+        // SAFETY: the buffer was allocated with this layout (second invariant), and is replaced
+        // below.
         unsafe { dealloc(self.base(), layout(old_gap + total)) };
-        self.word = Self::word_of(base, gap);
+        self.word = Self::pack_word(base, gap);
     }
 
-    /// Whether `grow_front` can add so many bytes.
+    /// Returns `true` if `grow_front` can add this many bytes.
     pub(crate) fn can_grow_front(&self, added: usize) -> bool {
         added <= GAP_MAX / 2
     }
 
-    /// Moves the bytes to the start of the allocation and gives back what is left over.
+    /// Moves the bytes to the start of the allocation and releases the excess capacity.
     pub(crate) fn close_gap(&mut self) {
-        let (gap, total) = (self.gap(), self.total());
+        let (gap, total) = (self.gap(), self.total_len());
         if gap == 0 {
             return;
         }
-        // SAFETY: both ranges lie in the allocation of `size_class(gap + total)` bytes.
+        // SAFETY: both ranges are within the allocation of `size_class(gap + total)` bytes.
         unsafe { ptr::copy(self.start(), self.base(), total) };
         let old_layout = layout(gap + total);
         let mut base = self.base();
         if old_layout.size() != layout(total).size() {
-            // SAFETY: allocated with `old_layout` (second invariant); the new size is not zero.
+            // SAFETY: the buffer was allocated with `old_layout` (second invariant), and the new
+            // size is not zero.
             base = unsafe { realloc(base, old_layout, layout(total).size()) };
         }
         let Some(base) = NonNull::new(base) else { handle_alloc_error(layout(total)) };
-        self.word = Self::word_of(base, 0);
+        self.word = Self::pack_word(base, 0);
     }
 
-    /// Bytes taken from the allocator.
+    /// Returns the size of the allocation in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        size_class(self.gap() + self.total())
+        size_class(self.gap() + self.total_len())
     }
 }
 
@@ -281,8 +306,9 @@ impl<F: Format> Clone for Thin<F> {
 
 impl<F: Format> Drop for Thin<F> {
     fn drop(&mut self) {
-        // SAFETY: allocated with this layout (second invariant), and never used again.
-        unsafe { dealloc(self.base(), layout(self.gap() + self.total())) };
+        // SAFETY: the buffer was allocated with this layout (second invariant), and is not used
+        // again.
+        unsafe { dealloc(self.base(), layout(self.gap() + self.total_len())) };
     }
 }
 
@@ -290,18 +316,18 @@ impl<F: Format> Drop for Thin<F> {
 mod tests {
     use super::*;
 
-    /// A one-byte length, then the rest.
+    /// A format with a one-byte length header.
     struct Short;
 
     impl Format for Short {
         const HEADER: usize = 1;
-        fn total(header: &[u8]) -> usize {
+        fn total_len(header: &[u8]) -> usize {
             usize::from(header[0])
         }
     }
 
     #[test]
-    fn size_classes_are_those_of_the_allocator() {
+    fn size_classes_match_the_allocator() {
         for (len, class) in [
             (1, 8),
             (8, 8),
@@ -323,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_is_one_word_and_so_is_an_optional_one() {
+    fn thin_and_optional_thin_are_one_word() {
         assert_eq!(size_of::<Thin<Short>>(), 8);
         assert_eq!(size_of::<Option<Thin<Short>>>(), 8);
     }
@@ -343,18 +369,18 @@ mod tests {
         assert_eq!(thin.clone().as_slice(), thin.as_slice());
     }
 
-    /// Two bytes of length, then the rest.
+    /// A format with a two-byte length header.
     struct Long;
 
     impl Format for Long {
         const HEADER: usize = 2;
-        fn total(header: &[u8]) -> usize {
+        fn total_len(header: &[u8]) -> usize {
             usize::from(u16::from_le_bytes([header[0], header[1]]))
         }
     }
 
     #[test]
-    fn a_buffer_that_changes_at_its_head_holds_what_a_deque_would_hold() {
+    fn changes_at_both_ends_match_a_deque() {
         use rand::{Rng, SeedableRng};
         let seed = rand::rng().random();
         eprintln!("seed {seed}");
@@ -401,11 +427,11 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_does_not_outlive_the_bytes_behind_it() {
+    fn gap_is_released_when_the_buffer_shrinks() {
         let mut thin = Thin::<Long>::new(&[2, 0]);
         thin.grow_front(2, &8000u16.to_le_bytes());
         thin.shrink_front(2, &4100u16.to_le_bytes());
-        assert!(thin.gap() > 3000, "the head left a gap");
+        assert!(thin.gap() > 3000, "shrinking at the head should leave a gap");
         for total in (2..4100u16).rev() {
             thin.resize(&total.to_le_bytes());
             assert!(thin.heap_bytes() <= size_class(2 * usize::from(total)), "{total} bytes");
@@ -413,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn pushing_at_the_head_seldom_moves_the_rest() {
+    fn pushing_at_the_head_rarely_copies_the_buffer() {
         let mut thin = Thin::<Long>::new(&[2, 0]);
         let mut moves = 0;
         for len in 1..=8000u16 {
@@ -424,8 +450,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "header and length")]
-    fn a_header_that_lies_is_refused() {
+    #[should_panic(expected = "header does not match the length")]
+    fn mismatched_header_panics() {
         Thin::<Short>::new(&[4, 0]);
     }
 }

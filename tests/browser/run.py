@@ -4,7 +4,7 @@
 usage: run.py --server BINARY [--browser CHROMIUM] [--only NAME] [--page DIR] [--screenshots DIR]
 
 Requires the `playwright` package, but not its bundled browsers. With --page, the page's files are served from
-a directory (src/admin/page), so the server need not be rebuilt after each change. With --screenshots, the
+a directory (src/admin/dashboard), so the server need not be rebuilt after each change. With --screenshots, the
 README screenshots are taken instead of running the tests. They look best with the Inter font installed.
 """
 
@@ -419,14 +419,14 @@ class Tests:
                 page.get_by_role("link", name="Cluster", exact=True).click()
                 subprocess.run(["kill", "-9", pid], check=True)
                 expect(strip).to_have_attribute("aria-label", re.compile(f"shard 1, 127.0.0.1:{successor}, has 5461"))
-                for told in ["has failed", "This node is a primary now", "5461 slots went from", "The cluster serves all"]:
+                for told in ["was marked as failed", "This node was promoted to primary", "5461 slots moved from", "The cluster serves all"]:
                     expect(page.get_by_text(told).first).to_be_visible()
                 redis, other = Redis(successor), Redis(port + 1)("CLUSTER", "MYID")
                 redis("CLUSTER", "SETSLOT", 7, "MIGRATING", other)
                 expect(page.get_by_text(f"1 slot to 127.0.0.1:{port + 1}: 7")).to_be_visible()
                 redis("CLUSTER", "SETSLOT", 7, "STABLE")
                 redis("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 99, "NODE", other)
-                expect(page.get_by_text(f"100 slots went from this node to 127.0.0.1:{port + 1}")).to_be_visible()
+                expect(page.get_by_text(f"100 slots moved from this node to 127.0.0.1:{port + 1}")).to_be_visible()
 
     def run(self, only):
         names = [name for name in dir(self) if name.startswith("test_") and only in name]

@@ -5,10 +5,10 @@ use std::net::TcpStream;
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
+use crate::compat_regressions::assert_replies;
 use crate::limits::is_closed;
-use crate::replication::{OPTIONS, follow, info, wait_for};
-use crate::suite_faults::play;
-use crate::support::{Client, PATIENCE, Reply, Server, encode, wait_until};
+use crate::replication::{OPTIONS, info, replicaof, wait_for};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, wait_until};
 
 /// More than the snapshot queue, the transfer window and the socket buffers hold together.
 const DATA_MB: usize = 40;
@@ -35,7 +35,7 @@ fn start_with_data(options: &[&str]) -> Server {
     server
 }
 
-/// Adds about this much to the replication stream without growing the data.
+/// Adds about `megabytes` MB to the replication stream without growing the data set.
 fn write_megabytes(client: &mut Client, megabytes: usize) {
     let value = "v".repeat(1_000_000);
     for _ in 0..megabytes {
@@ -43,17 +43,19 @@ fn write_megabytes(client: &mut Client, megabytes: usize) {
     }
 }
 
-fn number(client: &mut Client, field: &str) -> u64 {
+fn info_number(client: &mut Client, field: &str) -> u64 {
     info(client, field).parse().expect("a number")
 }
 
 fn limit_file_size(server: &Server, bytes: Option<u64>) {
     let limit = Rlimit { current: bytes, maximum: None };
-    prlimit(Pid::from_raw(server.pid() as i32), Resource::Fsize, limit).expect("it is our child");
+    prlimit(Pid::from_raw(server.pid() as i32), Resource::Fsize, limit)
+        .expect("the server should be running");
 }
 
 fn has_spill_file(server: &Server) -> bool {
-    let files = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).expect("it is our child");
+    let files = std::fs::read_dir(format!("/proc/{}/fd", server.pid()))
+        .expect("the server should be running");
     let mut targets = files.flatten().filter_map(|file| std::fs::read_link(file.path()).ok());
     targets.any(|target| target.to_string_lossy().contains(".spool"))
 }
@@ -64,15 +66,16 @@ struct FakeReplica(BufReader<TcpStream>);
 impl FakeReplica {
     /// Sends a handshake that ends in a sync request, without waiting for the last reply.
     fn connect(primary: &Server, handshake: &[&[&str]]) -> Self {
-        let socket = TcpStream::connect(("127.0.0.1", primary.port)).expect("it listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a valid timeout");
+        let socket = TcpStream::connect(("127.0.0.1", primary.port))
+            .expect("the server should accept the connection");
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("a valid timeout");
         let mut replica = Self(BufReader::new(socket));
         for command in handshake {
             let mut request = Vec::new();
             encode(&mut request, command);
-            replica.0.get_mut().write_all(&request).expect("it is connected");
+            replica.0.get_mut().write_all(&request).expect("the request should be sent");
             if command[0] == "REPLCONF" {
-                assert_eq!(replica.line(), "+OK");
+                assert_eq!(replica.read_line(), "+OK");
             }
         }
         replica
@@ -81,19 +84,19 @@ impl FakeReplica {
     /// Requests a diskless sync and stops reading after the snapshot point.
     fn stalled(primary: &Server) -> Self {
         let mut replica = Self::connect(primary, PSYNC);
-        assert!(replica.line().starts_with("+FULLRESYNC"));
+        assert!(replica.read_line().starts_with("+FULLRESYNC"));
         replica
     }
 
-    /// The next line that is not a keepalive.
-    fn line(&mut self) -> String {
+    /// Returns the next line that is not a keepalive.
+    fn read_line(&mut self) -> String {
         let mut lines = (&mut self.0).lines().map(|line| line.expect("a line"));
         lines.find(|line| !line.is_empty()).expect("the primary has not closed the link")
     }
 
     /// Reads a diskless snapshot up to its end mark.
-    fn snapshot(&mut self) -> Vec<u8> {
-        let head = self.line();
+    fn read_snapshot(&mut self) -> Vec<u8> {
+        let head = self.read_line();
         let mark = head.strip_prefix("$EOF:").expect("a diskless snapshot").as_bytes();
         let (mut bytes, mut part) = (Vec::new(), vec![0; 1 << 20]);
         while !bytes.ends_with(mark) {
@@ -110,19 +113,19 @@ impl FakeReplica {
 fn a_diskless_sync_needs_no_disk() {
     let (primary, replica) = (start_with_data(&[]), start(&[]));
     limit_file_size(&primary, Some(100_000));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
     assert_eq!(replica.client().call(&["DBSIZE"]), Reply::Int(4 * DATA_MB as i64));
-    assert_eq!(number(&mut primary.client(), "sync_full"), 1);
+    assert_eq!(info_number(&mut primary.client(), "sync_full"), 1);
 }
 
 #[test]
 fn a_disk_based_sync_spills_its_snapshot() {
     let primary = start_with_data(&[NO_DISK, &["--repl-diskless-sync", "no"]].concat());
     let mut replica = FakeReplica::stalled(&primary);
-    let len: usize = replica.line()[1..].parse().expect("the length comes first");
+    let len: usize = replica.read_line()[1..].parse().expect("the length comes first");
     assert!(has_spill_file(&primary));
-    assert!(number(&mut primary.client(), "mem_not_counted_for_evict") < 8 << 20);
+    assert!(info_number(&mut primary.client(), "mem_not_counted_for_evict") < 8 << 20);
     let mut snapshot = vec![0; len];
     replica.0.read_exact(&mut snapshot).expect("the whole snapshot follows");
     assert!(len > DATA_MB * 1_000_000 && snapshot[len - 9] == 0xFF);
@@ -133,12 +136,12 @@ fn a_disk_based_sync_spills_its_snapshot() {
 fn a_stalled_replica_does_not_delay_a_save_and_still_gets_its_snapshot() {
     let mut primary = start_with_data(&[]);
     let mut replica = FakeReplica::stalled(&primary);
-    play(&mut primary.client(), &[("DEL key:0 key:1", ":2"), ("SAVE", "+OK")]);
+    assert_replies(&mut primary.client(), &[("DEL key:0 key:1", ":2"), ("SAVE", "+OK")]);
     assert!(has_spill_file(&primary));
 
-    let snapshot = replica.snapshot();
+    let snapshot = replica.read_snapshot();
     primary.kill();
-    std::fs::write(primary.folder().join("dump.rdb"), snapshot).expect("the folder exists");
+    std::fs::write(primary.dir().join("dump.rdb"), snapshot).expect("the directory should exist");
     primary.start_again(&["--rdbchecksum", "no"]);
     assert_eq!(primary.client().call(&["DBSIZE"]), Reply::Int(4 * DATA_MB as i64));
 }
@@ -148,7 +151,7 @@ fn a_stalled_replica_does_not_block_one_that_shares_its_snapshot() {
     let shared = &["--repl-diskless-sync-delay", "3600", "--repl-diskless-sync-max-replicas", "2"];
     let primary = start_with_data(shared);
     let _stalled = FakeReplica::connect(&primary, PSYNC);
-    assert!(FakeReplica::stalled(&primary).snapshot().len() > DATA_MB * 1_000_000);
+    assert!(FakeReplica::stalled(&primary).read_snapshot().len() > DATA_MB * 1_000_000);
     assert!(has_spill_file(&primary));
 }
 
@@ -157,13 +160,13 @@ fn without_disk_space_repl_timeout_ends_a_stalled_sync_despite_keepalives() {
     let primary = start_with_data(NO_DISK);
     let client = &mut primary.client();
     let mut replica = FakeReplica::stalled(&primary);
-    play(client, &[("BGREWRITEAOF", "+Background append only file rewriting scheduled")]);
-    play(client, &[("CONFIG SET repl-timeout 1", "+OK")]);
+    assert_replies(client, &[("BGREWRITEAOF", "+Background append only file rewriting scheduled")]);
+    assert_replies(client, &[("CONFIG SET repl-timeout 1", "+OK")]);
     wait_until("the replica is disconnected", || {
         // The write fails once the primary has closed the link.
         let _ = replica.0.get_mut().write_all(b"\n");
         assert!(!has_spill_file(&primary));
-        number(client, "connected_slaves") == 0
+        info_number(client, "connected_slaves") == 0
     });
     wait_until("the rewrite has run", || info(client, "aof_last_rewrite_time_sec") != "-1");
     assert_eq!(info(client, "aof_last_bgrewrite_status"), "ok");
@@ -173,9 +176,9 @@ fn without_disk_space_repl_timeout_ends_a_stalled_sync_despite_keepalives() {
 fn without_disk_space_a_stalled_sync_does_not_delay_the_final_save() {
     let mut primary = start_with_data(NO_DISK);
     let _replica = FakeReplica::stalled(&primary);
-    primary.client().send(&["SHUTDOWN", "SAVE"]).expect("it is connected");
-    wait_until("the server stops", || primary.has_ended());
-    assert!(primary.folder().join("dump.rdb").exists());
+    primary.client().send(&["SHUTDOWN", "SAVE"]).expect("the request should be sent");
+    wait_until("the server stops", || primary.has_exited());
+    assert!(primary.dir().join("dump.rdb").exists());
 }
 
 #[test]
@@ -187,12 +190,12 @@ fn the_output_buffer_limit_applies_before_a_replica_is_online() {
     for (primary, handshake) in cases {
         let client = &mut primary.client();
         let mut replica = FakeReplica::connect(&primary, handshake);
-        assert!(replica.line().starts_with("+FULLRESYNC"));
+        assert!(replica.read_line().starts_with("+FULLRESYNC"));
         write_megabytes(client, 6);
-        wait_until("the replica is disconnected", || number(client, "connected_slaves") == 0);
-        assert_eq!(number(client, "client_output_buffer_limit_disconnections"), 1);
+        wait_until("the replica is disconnected", || info_number(client, "connected_slaves") == 0);
+        assert_eq!(info_number(client, "client_output_buffer_limit_disconnections"), 1);
         wait_until("its buffers are freed", || {
-            number(client, "mem_not_counted_for_evict") < 2 << 20
+            info_number(client, "mem_not_counted_for_evict") < 2 << 20
         });
     }
 }
@@ -203,10 +206,12 @@ fn a_client_that_wants_only_a_snapshot_retains_no_log() {
     let client = &mut primary.client();
     let handshake: &[&[&str]] = &[PSYNC[0], &["REPLCONF", "rdb-only", "1"], &["SYNC"]];
     let mut tool = FakeReplica::connect(&primary, handshake);
-    tool.snapshot();
+    tool.read_snapshot();
     write_megabytes(client, 6);
-    wait_until("the log is trimmed", || number(client, "mem_total_replication_buffers") < 3 << 20);
-    assert_eq!(number(client, "connected_slaves"), 1);
+    wait_until("the log is trimmed", || {
+        info_number(client, "mem_total_replication_buffers") < 3 << 20
+    });
+    assert_eq!(info_number(client, "connected_slaves"), 1);
 }
 
 #[test]
@@ -216,19 +221,19 @@ fn the_buffers_of_a_stalled_sync_evict_no_keys() {
     // Short values are copied into the snapshot's buffers; long ones are shared.
     let fill = "for n = 1, 8000 do redis.call('SETRANGE', n, 4999, 'x') end";
     client.call(&["EVAL", fill, "0"]);
-    let maxmemory = number(client, "used_memory") + (10 << 20);
-    play(client, &[(&format!("CONFIG SET maxmemory {maxmemory}"), "+OK")]);
+    let maxmemory = info_number(client, "used_memory") + (10 << 20);
+    assert_replies(client, &[(&format!("CONFIG SET maxmemory {maxmemory}"), "+OK")]);
     let _replica = FakeReplica::stalled(&primary);
-    wait_until("the buffers fill", || number(client, "used_memory") > maxmemory + (4 << 20));
-    play(client, &[("SET a 1", "+OK")]);
-    assert_eq!(number(client, "evicted_keys"), 0);
+    wait_until("the buffers fill", || info_number(client, "used_memory") > maxmemory + (4 << 20));
+    assert_replies(client, &[("SET a 1", "+OK")]);
+    assert_eq!(info_number(client, "evicted_keys"), 0);
 }
 
 #[test]
 fn bgsave_does_not_wait_for_a_stalled_sync() {
     let primary = start_with_data(NO_DISK);
     let _replica = FakeReplica::stalled(&primary);
-    play(&mut primary.client(), &[("BGSAVE", "+Background saving scheduled")]);
+    assert_replies(&mut primary.client(), &[("BGSAVE", "+Background saving scheduled")]);
 }
 
 #[test]
@@ -239,19 +244,19 @@ fn spill_files_are_released_when_the_disk_fills_and_the_aof_continues() {
     let _replica = FakeReplica::stalled(&primary);
     write_megabytes(client, 45);
     wait_until("the log is spilled", || has_spill_file(&primary));
-    play(client, &[("CONFIG SET spill-disk-reserve 1000000gb", "+OK")]);
+    assert_replies(client, &[("CONFIG SET spill-disk-reserve 1000000gb", "+OK")]);
     wait_until("the spill files are closed", || !has_spill_file(&primary));
-    play(client, &[("SET last 1", "+OK")]);
+    assert_replies(client, &[("SET last 1", "+OK")]);
     primary.kill();
     primary.start_again(options);
-    play(&mut primary.client(), &[("GET last", "\"1\"")]);
+    assert_replies(&mut primary.client(), &[("GET last", "\"1\"")]);
 }
 
 /// Checks that the replica stops reading while `hold` is in effect, and catches up after `release`.
 fn check_backpressure(replica: &Server, hold: impl FnOnce(), release: impl FnOnce()) {
     let primary = start(&["--repl-ping-replica-period", "3600"]);
     let (writer, client) = (&mut primary.client(), &mut replica.client());
-    follow(replica, &primary);
+    replicaof(replica, &primary);
     wait_for(replica, &primary);
     wait_until("no rewrite runs", || {
         ["aof_rewrite_in_progress", "aof_rewrite_scheduled"]
@@ -260,13 +265,15 @@ fn check_backpressure(replica: &Server, hold: impl FnOnce(), release: impl FnOnc
     });
     hold();
     write_megabytes(writer, 30);
-    wait_until("the replica reads ahead", || number(client, "slave_read_repl_offset") >= 2 << 20);
+    wait_until("the replica reads ahead", || {
+        info_number(client, "slave_read_repl_offset") >= 2 << 20
+    });
     // The timeout gives a replica without backpressure time to read everything.
-    play(writer, &[("WAIT 1 1000", ":0")]);
-    assert!(number(client, "slave_read_repl_offset") < 20_000_000);
+    assert_replies(writer, &[("WAIT 1 1000", ":0")]);
+    assert!(info_number(client, "slave_read_repl_offset") < 20_000_000);
     release();
     wait_for(replica, &primary);
-    assert_eq!([number(writer, "sync_full"), number(writer, "sync_partial_ok")], [1, 0]);
+    assert_eq!([info_number(writer, "sync_full"), info_number(writer, "sync_partial_ok")], [1, 0]);
 }
 
 #[test]
@@ -275,7 +282,7 @@ fn a_replica_that_cannot_write_its_aof_applies_backpressure() {
     let hold = || limit_file_size(&replica, Some(100_000));
     check_backpressure(&replica, hold, || limit_file_size(&replica, None));
     let client = &mut replica.client();
-    wait_until("the AOF has everything", || number(client, "aof_current_size") > 30_000_000);
+    wait_until("the AOF has everything", || info_number(client, "aof_current_size") > 30_000_000);
 }
 
 #[test]
@@ -283,13 +290,13 @@ fn a_replica_that_cannot_write_its_aof_does_not_count_as_healthy() {
     let primary = start(&["--min-replicas-max-lag", "1"]);
     let replica = start(&["--appendonly", "yes", "--replica-serve-stale-data", "no"]);
     let (writer, client) = (&mut primary.client(), &mut replica.client());
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
     limit_file_size(&replica, Some(100_000));
     write_megabytes(writer, 1);
     wait_until("it is blocked", || info(client, "replica_promotion_blocker") == "aof_error");
     assert!(client.call(&["GET", "a"]).to_string().starts_with("-MASTERDOWN"));
-    play(writer, &[("CONFIG SET min-replicas-to-write 1", "+OK")]);
+    assert_replies(writer, &[("CONFIG SET min-replicas-to-write 1", "+OK")]);
     let mut set = || writer.call(&["SET", "a", "1"]).to_string();
     wait_until("writes are refused", || set().starts_with("-NOREPLICAS"));
     limit_file_size(&replica, None);
@@ -299,7 +306,7 @@ fn a_replica_that_cannot_write_its_aof_does_not_count_as_healthy() {
 #[test]
 fn a_paused_replica_applies_backpressure() {
     let replica = start(&[]);
-    let run = |line: &str| play(&mut replica.client(), &[(line, "+OK")]);
+    let run = |line: &str| assert_replies(&mut replica.client(), &[(line, "+OK")]);
     check_backpressure(&replica, || run("CLIENT PAUSE 3600000 WRITE"), || run("CLIENT UNPAUSE"));
 }
 
@@ -310,7 +317,7 @@ fn turning_off_a_failing_aof_ends_the_failure() {
     limit_file_size(&server, Some(100_000));
     write_megabytes(client, 1);
     wait_until("the AOF fails", || info(client, "aof_last_write_status") == "err");
-    play(client, &[("CONFIG SET appendonly no", "+OK")]);
+    assert_replies(client, &[("CONFIG SET appendonly no", "+OK")]);
     wait_until("writes are accepted", || client.call(&["SET", "a", "1"]).to_string() == "+OK");
 }
 
@@ -322,10 +329,10 @@ fn published_messages_do_not_pile_up_behind_a_failing_aof() {
     limit_file_size(&primary, Some(100_000));
     let message = "m".repeat(1_000_000);
     wait_until("messages are no longer logged", || {
-        let before = number(client, "master_repl_offset");
+        let before = info_number(client, "master_repl_offset");
         client.call(&["PUBLISH", "channel", &message]);
         assert!(before < 200_000_000, "the AOF queue keeps growing");
-        before > 0 && number(client, "master_repl_offset") < before + 1_000_000
+        before > 0 && info_number(client, "master_repl_offset") < before + 1_000_000
     });
     assert_eq!(info(client, "aof_last_write_status"), "err");
 }
@@ -334,15 +341,15 @@ fn published_messages_do_not_pile_up_behind_a_failing_aof() {
 fn queued_commands_count_towards_the_query_buffer_limit() {
     let server = start(&["--client-query-buffer-limit", "1mb"]);
     let mut client = server.client();
-    play(&mut client, &[("MULTI", "+OK")]);
+    assert_replies(&mut client, &[("MULTI", "+OK")]);
     // Valkey counts 21 bytes for each of these.
-    client.send_raw(&b"INCR k\r\n".repeat(20_000)).expect("the server reads");
+    client.send_raw(&b"INCR k\r\n".repeat(20_000)).expect("the request should be sent");
     (0..20_000).for_each(|_| assert_eq!(client.read().expect("a reply").to_string(), "+QUEUED"));
     let value = "v".repeat(100_000);
     let is_disconnected =
         (0..20).any(|_| client.send(&["SET", "key", &value]).is_err() || is_closed(&client.read()));
     assert!(is_disconnected);
-    assert_eq!(number(&mut server.client(), "client_query_buffer_limit_disconnections"), 1);
+    assert_eq!(info_number(&mut server.client(), "client_query_buffer_limit_disconnections"), 1);
 }
 
 #[test]
@@ -351,15 +358,15 @@ fn hash_field_ttls_select_a_format_that_can_hold_them() {
     let client = &mut primary.client();
     let magic = |extra: &[&str]| {
         let handshake: &[&[&str]] = &[&[PSYNC[0], extra].concat(), &["SYNC"]];
-        let snapshot = FakeReplica::connect(&primary, handshake).snapshot();
+        let snapshot = FakeReplica::connect(&primary, handshake).read_snapshot();
         String::from_utf8_lossy(&snapshot[..9]).into_owned()
     };
     let (redis, tool) = (&[][..], &["rdb-only", "1"][..]);
-    play(client, &[("HSET h f v g w", ":2"), ("HEXPIRE h 1000 FIELDS 1 f", "[:1]")]);
+    assert_replies(client, &[("HSET h f v g w", ":2"), ("HEXPIRE h 1000 FIELDS 1 f", "[:1]")]);
     assert_eq!([magic(redis), magic(tool)], ["REDIS0012", "VALKEY080"]);
-    play(client, &[("CONFIG SET rdb-format redis12", "+OK")]);
+    assert_replies(client, &[("CONFIG SET rdb-format redis12", "+OK")]);
     assert_eq!([magic(redis), magic(tool)], ["REDIS0012", "REDIS0012"]);
-    play(client, &[("HDEL h f", ":1")]);
+    assert_replies(client, &[("HDEL h f", ":1")]);
     assert_eq!([magic(redis), magic(tool)], ["REDIS0010", "REDIS0011"]);
 }
 
@@ -367,27 +374,30 @@ fn hash_field_ttls_select_a_format_that_can_hold_them() {
 fn increments_of_expiring_fields_reach_redis_7_without_hsetex() {
     let primary = start(&[]);
     let client = &mut primary.client();
-    play(client, &[("HSET h f 1", ":1"), ("HEXPIREAT h 4000000000 FIELDS 1 f", "[:1]")]);
+    assert_replies(client, &[("HSET h f 1", ":1"), ("HEXPIREAT h 4000000000 FIELDS 1 f", "[:1]")]);
     let handshake: &[&[&str]] = &[&["REPLCONF", "listening-port", "1"], PSYNC[0], PSYNC[1]];
     let mut replica = FakeReplica::connect(&primary, handshake);
-    assert!(replica.line().starts_with("+FULLRESYNC"));
-    replica.snapshot();
-    replica.0.get_mut().write_all(b"REPLCONF ACK 0\r\n").expect("it is connected");
-    play(client, &[("HINCRBY h f 1", ":2"), ("SET end 1", "+OK")]);
-    let lines = std::iter::repeat_with(|| replica.line()).take_while(|line| line != "end");
-    let words = lines.filter(|line| !line.starts_with(['*', '$'])).collect::<Vec<_>>().join(" ");
-    assert!(words.contains("HSET h f 2 HPEXPIREAT h 4000000000000 FIELDS 1 f EXEC"), "{words}");
+    assert!(replica.read_line().starts_with("+FULLRESYNC"));
+    replica.read_snapshot();
+    replica.0.get_mut().write_all(b"REPLCONF ACK 0\r\n").expect("the request should be sent");
+    assert_replies(client, &[("HINCRBY h f 1", ":2"), ("SET end 1", "+OK")]);
+    let lines = std::iter::repeat_with(|| replica.read_line()).take_while(|line| line != "end");
+    let args = lines.filter(|line| !line.starts_with(['*', '$'])).collect::<Vec<_>>().join(" ");
+    assert!(args.contains("HSET h f 2 HPEXPIREAT h 4000000000000 FIELDS 1 f EXEC"), "{args}");
 }
 
 #[test]
 fn a_primary_backs_off_from_a_snapshot_that_it_cannot_produce() {
     let primary = start(&[]);
-    play(&mut primary.client(), &[("HSET h f v", ":1"), ("HEXPIRE h 1000 FIELDS 1 f", "[:1]")]);
+    assert_replies(
+        &mut primary.client(),
+        &[("HSET h f v", ":1"), ("HEXPIRE h 1000 FIELDS 1 f", "[:1]")],
+    );
     let valkey_8: &[&[&str]] = &[&["REPLCONF", "version", "8.1.0"], PSYNC[0], PSYNC[1]];
     // A delay appears in the log only if the retry arrives before it has passed.
     wait_until("a retry is delayed", || {
-        let reply = FakeReplica::connect(&primary, valkey_8).line();
-        assert!(reply.starts_with("-ERR") && reply.contains("fields of hashes"), "{reply}");
+        let reply = FakeReplica::connect(&primary, valkey_8).read_line();
+        assert!(reply.starts_with("-ERR") && reply.contains("hash field expiration"), "{reply}");
         primary.log().contains("by 2 s after repeated failures")
     });
 }
@@ -395,7 +405,7 @@ fn a_primary_backs_off_from_a_snapshot_that_it_cannot_produce() {
 #[test]
 fn a_replica_backs_off_after_failed_syncs() {
     let (primary, replica) = (start(&[]), start(&["--databases", "1"]));
-    play(&mut primary.client(), &[("SELECT 1", "+OK"), ("SET a 1", "+OK")]);
-    follow(&replica, &primary);
+    assert_replies(&mut primary.client(), &[("SELECT 1", "+OK"), ("SET a 1", "+OK")]);
+    replicaof(&replica, &primary);
     wait_until("the delay doubles", || replica.log().contains("Retrying the failed sync in 2 s"));
 }

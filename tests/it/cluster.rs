@@ -1,5 +1,5 @@
-//! Nodes of a cluster as real processes: they find each other, agree, redirect clients, and shrug off
-//! garbage; with a Valkey node among them where `TSUBAME_REFERENCE` names one.
+//! Tests of cluster nodes as real processes: discovery, convergence, redirection and malformed bus
+//! input. If `TSUBAME_REFERENCE` is set, one test includes a Valkey node.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,184 +9,190 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{PATIENCE, Reply, Server};
+use crate::support::{Reply, Server, TEST_TIMEOUT};
 
-/// Nobody is held for failed because the machine has much else to do.
+/// The node timeout is long, so that an overloaded machine causes no false failure detection.
 const OPTIONS: &[&str] = &["--cluster-enabled", "yes", "--cluster-node-timeout", "15000"];
 
-pub(crate) fn node() -> Server {
+pub(crate) fn start_cluster_node() -> Server {
     Server::start(OPTIONS)
 }
 
-/// Calls with words that a blank separates, and shows the reply.
-pub(crate) fn call(server: &Server, line: &str) -> String {
-    let words: Vec<&str> = line.split(' ').collect();
-    server.client().call(&words).to_string()
+/// Sends a space-separated command on a new connection and returns the formatted reply.
+pub(crate) fn call_node(server: &Server, line: &str) -> String {
+    let args: Vec<&str> = line.split(' ').collect();
+    server.client().call(&args).to_string()
 }
 
-pub(crate) fn text(server: &Server, line: &str) -> String {
-    let words: Vec<&str> = line.split(' ').collect();
-    match server.client().call(&words) {
+pub(crate) fn node_text(server: &Server, line: &str) -> String {
+    let args: Vec<&str> = line.split(' ').collect();
+    match server.client().call(&args) {
         Reply::Bulk(text) | Reply::Verbatim(text) => {
-            String::from_utf8(text).expect("cluster texts are plain")
+            String::from_utf8(text).expect("the reply should be UTF-8")
         }
         other => panic!("{line}: {other}"),
     }
 }
 
 #[track_caller]
-pub(crate) fn wait_for(what: &str, nodes: &[&Server], done: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !done() {
+pub(crate) fn wait_for_cluster(description: &str, nodes: &[&Server], is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !is_done() {
         if Instant::now() > deadline {
             for node in nodes {
-                eprintln!("{}\n{}", text(node, "CLUSTER NODES"), node.log());
+                eprintln!("{}\n{}", node_text(node, "CLUSTER NODES"), node.log());
             }
-            panic!("{what}: not within {PATIENCE:?}");
+            panic!("timed out after {TEST_TIMEOUT:?} waiting until {description}");
         }
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Id and slots of every node, as one node sees them.
-fn view(server: &Server) -> Vec<String> {
-    let text = text(server, "CLUSTER NODES");
+/// Returns the ID and the slots of every node, as `server` sees them.
+fn slot_view(server: &Server) -> Vec<String> {
+    let text = node_text(server, "CLUSTER NODES");
     let mut view: Vec<String> = (text.lines())
         .map(|line| {
-            let words: Vec<&str> = line.split(' ').collect();
-            format!("{} {}", words[0], words[8..].join(" "))
+            let args: Vec<&str> = line.split(' ').collect();
+            format!("{} {}", args[0], args[8..].join(" "))
         })
         .collect();
     view.sort();
     view
 }
 
-/// Makes a cluster of the nodes, the slots spread evenly in their order.
-pub(crate) fn form(nodes: &[&Server]) {
+/// Forms a cluster from `nodes` and distributes the slots evenly, in order.
+pub(crate) fn form_cluster(nodes: &[&Server]) {
     for node in &nodes[1..] {
-        assert_eq!(call(nodes[0], &format!("CLUSTER MEET 127.0.0.1 {}", node.port)), "+OK");
+        assert_eq!(call_node(nodes[0], &format!("CLUSTER MEET 127.0.0.1 {}", node.port)), "+OK");
     }
-    wait_for("all know all", nodes, || nodes.iter().all(|node| view(node).len() == nodes.len()));
+    wait_for_cluster("all nodes know each other", nodes, || {
+        nodes.iter().all(|node| slot_view(node).len() == nodes.len())
+    });
     for (index, node) in nodes.iter().enumerate() {
         let first = 16384 * index / nodes.len();
         let last = 16384 * (index + 1) / nodes.len() - 1;
-        assert_eq!(call(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}")), "+OK");
+        assert_eq!(call_node(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}")), "+OK");
     }
-    wait_for("the cluster is up", nodes, || {
-        let up = |node: &&Server| text(node, "CLUSTER INFO").contains("cluster_state:ok\r\n");
-        nodes.iter().all(up) && nodes.windows(2).all(|pair| view(pair[0]) == view(pair[1]))
+    wait_for_cluster("the cluster is up", nodes, || {
+        let up = |node: &&Server| node_text(node, "CLUSTER INFO").contains("cluster_state:ok\r\n");
+        nodes.iter().all(up)
+            && nodes.windows(2).all(|pair| slot_view(pair[0]) == slot_view(pair[1]))
     });
 }
 
-/// The slot of `foo` is 12182: the third of three nodes has it, the last of two.
+/// `foo` is in slot 12182, which belongs to the last node in a cluster of two or three.
 #[test]
-fn three_nodes_agree_and_send_clients_to_each_other() {
-    let nodes = [node(), node(), node()];
+fn three_nodes_converge_and_redirect_clients() {
+    let nodes = [start_cluster_node(), start_cluster_node(), start_cluster_node()];
     let [first, second, third] = &nodes;
-    form(&[first, second, third]);
+    form_cluster(&[first, second, third]);
     let moved = format!("-MOVED 12182 127.0.0.1:{}", third.port);
-    assert_eq!(call(first, "SET foo bar"), moved);
-    assert_eq!(call(second, "GET foo"), moved);
-    assert_eq!(call(third, "SET foo bar"), "+OK");
-    assert_eq!(call(third, "GET foo"), "\"bar\"");
-    assert_eq!(call(first, "MGET a b"), r"-CROSSSLOT Keys in request don't hash to the same slot");
+    assert_eq!(call_node(first, "SET foo bar"), moved);
+    assert_eq!(call_node(second, "GET foo"), moved);
+    assert_eq!(call_node(third, "SET foo bar"), "+OK");
+    assert_eq!(call_node(third, "GET foo"), "\"bar\"");
+    assert_eq!(
+        call_node(first, "MGET a b"),
+        r"-CROSSSLOT Keys in request don't hash to the same slot"
+    );
 
-    // A transaction is refused where its slot is not, and drops what was queued.
+    // A redirected command aborts the transaction in which it was queued.
     let mut client = first.client();
     assert_eq!(client.call(&["MULTI"]).to_string(), "+OK");
     assert_eq!(client.call(&["SET", "foo", "1"]).to_string(), moved);
     assert!(client.call(&["EXEC"]).to_string().starts_with("-EXECABORT"));
 
-    // What the links take is told.
-    let page = text(first, "INFO memory");
+    // INFO reports the memory of the links.
+    let page = node_text(first, "INFO memory");
     let links = page.lines().find_map(|line| line.strip_prefix("mem_cluster_links:"));
     assert!(
         links.is_some_and(|bytes| bytes.parse().is_ok_and(|bytes: u64| bytes > 0)),
         "{links:?}"
     );
 
-    // A message that is published on one node is heard on another.
-    let mut listener = third.client();
-    listener.call(&["SUBSCRIBE", "news"]);
-    call(first, "PUBLISH news hello");
+    // A message published on one node reaches subscribers on another.
+    let mut subscriber = third.client();
+    subscriber.call(&["SUBSCRIBE", "news"]);
+    call_node(first, "PUBLISH news hello");
     assert_eq!(
-        listener.read().expect("a message").to_string(),
+        subscriber.read().expect("a message").to_string(),
         "[\"message\", \"news\", \"hello\"]"
     );
 }
 
-/// Two of its messages fill what the kernel takes, and the queue behind that.
+/// Two of the messages fill the kernel's socket buffer and the send queue of the link.
 #[test]
-fn a_node_that_takes_no_messages_holds_publishers_up_for_a_while_only() {
-    let nodes = [node(), node()];
+fn stalled_node_delays_publishers_only_temporarily() {
+    let nodes = [start_cluster_node(), start_cluster_node()];
     let [first, second] = &nodes;
-    form(&[first, second]);
-    assert_eq!(call(first, "CONFIG SET cluster-node-timeout 2000"), "+OK");
-    let pid = Pid::from_raw(second.pid() as i32).expect("a process");
-    kill_process(pid, Signal::STOP).expect("ours");
+    form_cluster(&[first, second]);
+    assert_eq!(call_node(first, "CONFIG SET cluster-node-timeout 2000"), "+OK");
+    let pid = Pid::from_raw(second.pid() as i32).expect("a valid pid");
+    kill_process(pid, Signal::STOP).expect("the signal should be delivered");
     let mut client = first.client();
-    let (message, began) = ("x".repeat(8 << 20), Instant::now());
+    let (message, started) = ("x".repeat(8 << 20), Instant::now());
     for _ in 0..40 {
         assert_eq!(client.call(&["PUBLISH", "news", &message]).to_string(), ":0");
     }
-    // If each were held up for a node timeout, it would take longer.
-    assert!(began.elapsed() < PATIENCE, "{:?}", began.elapsed());
-    kill_process(pid, Signal::CONT).expect("ours");
-    let told = text(first, "CLUSTER INFO");
+    // It would take longer if every PUBLISH were delayed by a node timeout.
+    assert!(started.elapsed() < TEST_TIMEOUT, "{:?}", started.elapsed());
+    kill_process(pid, Signal::CONT).expect("the signal should be delivered");
+    let info = node_text(first, "CLUSTER INFO");
     let dropped =
-        told.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_publish_dropped:"));
-    assert!(dropped.is_some_and(|count| count != "0"), "{told}");
-    let mut listener = second.client();
-    listener.call(&["SUBSCRIBE", "news"]);
-    let is_heard = AtomicBool::new(false);
+        info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_publish_dropped:"));
+    assert!(dropped.is_some_and(|count| count != "0"), "{info}");
+    let mut subscriber = second.client();
+    subscriber.call(&["SUBSCRIBE", "news"]);
+    let is_received = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            while !is_heard.load(Ordering::Relaxed) {
-                call(first, "PUBLISH news again");
+            while !is_received.load(Ordering::Relaxed) {
+                call_node(first, "PUBLISH news again");
             }
         });
-        while !listener.read().expect("a message").to_string().ends_with("\"again\"]") {}
-        is_heard.store(true, Ordering::Relaxed);
+        while !subscriber.read().expect("a message").to_string().ends_with("\"again\"]") {}
+        is_received.store(true, Ordering::Relaxed);
     });
 }
 
-const UNKNOWN: &str = r"-ERR unknown command 'NOSUCH', with args beginning with: ";
+const UNKNOWN_COMMAND_ERROR: &str = r"-ERR unknown command 'NOSUCH', with args beginning with: ";
 
 #[test]
-fn a_slot_on_its_way_is_served_key_by_key() {
-    let nodes = [node(), node()];
+fn migrating_slot_is_routed_per_key() {
+    let nodes = [start_cluster_node(), start_cluster_node()];
     let [other, owner] = &nodes;
-    form(&[other, owner]);
-    let (owner_id, other_id) = (text(owner, "CLUSTER MYID"), text(other, "CLUSTER MYID"));
-    assert_eq!(call(owner, "SET foo bar"), "+OK");
-    assert_eq!(call(other, &format!("CLUSTER SETSLOT 12182 IMPORTING {owner_id}")), "+OK");
-    assert_eq!(call(owner, &format!("CLUSTER SETSLOT 12182 MIGRATING {other_id}")), "+OK");
+    form_cluster(&[other, owner]);
+    let (owner_id, other_id) = (node_text(owner, "CLUSTER MYID"), node_text(other, "CLUSTER MYID"));
+    assert_eq!(call_node(owner, "SET foo bar"), "+OK");
+    assert_eq!(call_node(other, &format!("CLUSTER SETSLOT 12182 IMPORTING {owner_id}")), "+OK");
+    assert_eq!(call_node(owner, &format!("CLUSTER SETSLOT 12182 MIGRATING {other_id}")), "+OK");
 
-    assert_eq!(call(owner, "GET foo"), "\"bar\"");
-    assert_eq!(call(owner, "GET {foo}x"), format!("-ASK 12182 127.0.0.1:{}", other.port));
+    assert_eq!(call_node(owner, "GET foo"), "\"bar\"");
+    assert_eq!(call_node(owner, "GET {foo}x"), format!("-ASK 12182 127.0.0.1:{}", other.port));
     assert_eq!(
-        call(owner, "MGET foo {foo}x"),
+        call_node(owner, "MGET foo {foo}x"),
         "-TRYAGAIN Multiple keys request during rehashing of slot"
     );
-    assert_eq!(call(other, "GET {foo}x"), format!("-MOVED 12182 127.0.0.1:{}", owner.port));
-    // What is in another database may have been moved or not.
+    assert_eq!(call_node(other, "GET {foo}x"), format!("-MOVED 12182 127.0.0.1:{}", owner.port));
+    // A key in another database may or may not have been migrated.
     for line in ["MOVE foo 1", "COPY foo foo DB 1", "COPY foo {foo}x REPLACE DB 1"] {
         for node in [owner, other] {
-            assert!(call(node, line).starts_with("-TRYAGAIN"), "{line}");
+            assert!(call_node(node, line).starts_with("-TRYAGAIN"), "{line}");
         }
     }
-    assert_eq!(call(owner, "COPY foo foo DB"), "-ERR syntax error");
+    assert_eq!(call_node(owner, "COPY foo foo DB"), "-ERR syntax error");
     let mut client = other.client();
     assert_eq!(client.call(&["ASKING"]).to_string(), "+OK");
     assert_eq!(client.call(&["SET", "{foo}x", "1"]).to_string(), "+OK");
     let again = client.call(&["GET", "{foo}x"]).to_string();
-    assert!(again.starts_with("-MOVED"), "ASKING holds for one command: {again}");
+    assert!(again.starts_with("-MOVED"), "ASKING applies to one command only: {again}");
     let moved = format!("-MOVED 12182 127.0.0.1:{}", owner.port);
     let aborted = "-EXECABORT Transaction discarded because of previous errors.";
     for (line, replies) in [
         ("ASKING, ASKING, GET {foo}x, GET {foo}x", ["+OK", "+OK", "\"1\"", &moved].as_slice()),
         ("ASKING, PING, GET {foo}x", &["+OK", "+PONG", &moved]),
-        ("ASKING, NOSUCH, GET {foo}x", &["+OK", UNKNOWN, &moved]),
+        ("ASKING, NOSUCH, GET {foo}x", &["+OK", UNKNOWN_COMMAND_ERROR, &moved]),
         (
             "ASKING, MULTI, GET {foo}x, PING, GET {foo}x, EXEC, GET {foo}x",
             &["+OK", "+OK", "+QUEUED", "+QUEUED", "+QUEUED", "[\"1\", +PONG, \"1\"]", &moved],
@@ -198,60 +204,62 @@ fn a_slot_on_its_way_is_served_key_by_key() {
         ),
     ] {
         for (command, reply) in line.split(", ").zip(replies) {
-            let words: Vec<_> = command.split(' ').collect();
-            assert_eq!(client.call(&words).to_string(), *reply, "{command} of {line}");
+            let args: Vec<_> = command.split(' ').collect();
+            assert_eq!(client.call(&args).to_string(), *reply, "{command} of {line}");
         }
     }
 
-    let give = format!("CLUSTER SETSLOT 12182 NODE {other_id}");
-    assert!(call(owner, &give).starts_with(r"-ERR Can't assign hashslot 12182"));
-    assert_eq!(call(owner, "CLUSTER GETKEYSINSLOT 12182 10"), "[\"foo\"]");
-    let mut waiting = owner.client();
-    waiting.send(&["BLPOP", "{foo}list", "0"]).expect("sent");
-    // The wait was asked on, since the list is not here.
-    assert!(waiting.read().expect("a reply").to_string().starts_with("-ASK 12182"));
-    assert_eq!(call(owner, "DEL foo"), ":1");
-    assert_eq!(call(other, &give), "+OK");
-    assert_eq!(call(owner, &give), "+OK");
-    assert_eq!(call(owner, "GET foo"), format!("-MOVED 12182 127.0.0.1:{}", other.port));
-    assert_eq!(call(other, "GET {foo}x"), "\"1\"");
-    wait_for("both see the slot move", &[owner, other], || view(owner) == view(other));
+    let assign_slot = format!("CLUSTER SETSLOT 12182 NODE {other_id}");
+    assert!(call_node(owner, &assign_slot).starts_with(r"-ERR Can't assign hashslot 12182"));
+    assert_eq!(call_node(owner, "CLUSTER GETKEYSINSLOT 12182 10"), "[\"foo\"]");
+    let mut blocked = owner.client();
+    blocked.send(&["BLPOP", "{foo}list", "0"]).expect("the request should be sent");
+    // The list does not exist here, so the client gets an ASK redirection instead of blocking.
+    assert!(blocked.read().expect("a reply").to_string().starts_with("-ASK 12182"));
+    assert_eq!(call_node(owner, "DEL foo"), ":1");
+    assert_eq!(call_node(other, &assign_slot), "+OK");
+    assert_eq!(call_node(owner, &assign_slot), "+OK");
+    assert_eq!(call_node(owner, "GET foo"), format!("-MOVED 12182 127.0.0.1:{}", other.port));
+    assert_eq!(call_node(other, "GET {foo}x"), "\"1\"");
+    wait_for_cluster("both see the slot move", &[owner, other], || {
+        slot_view(owner) == slot_view(other)
+    });
 }
 
 #[test]
-fn a_client_that_waits_for_a_key_is_sent_after_its_slot() {
-    let nodes = [node(), node()];
+fn blocked_client_is_redirected_when_its_slot_moves() {
+    let nodes = [start_cluster_node(), start_cluster_node()];
     let [other, owner] = &nodes;
-    form(&[other, owner]);
-    let mut waiting = owner.client();
-    waiting.send(&["BLPOP", "foo", "0"]).expect("sent");
-    wait_for("it waits", &nodes.each_ref(), || {
-        text(owner, "INFO clients").contains("blocked_clients:1\r\n")
+    form_cluster(&[other, owner]);
+    let mut blocked = owner.client();
+    blocked.send(&["BLPOP", "foo", "0"]).expect("the request should be sent");
+    wait_for_cluster("the client is blocked", &nodes.each_ref(), || {
+        node_text(owner, "INFO clients").contains("blocked_clients:1\r\n")
     });
-    let other_id = text(other, "CLUSTER MYID");
-    assert_eq!(call(owner, &format!("CLUSTER SETSLOT 12182 NODE {other_id}")), "+OK");
+    let other_id = node_text(other, "CLUSTER MYID");
+    assert_eq!(call_node(owner, &format!("CLUSTER SETSLOT 12182 NODE {other_id}")), "+OK");
     assert_eq!(
-        waiting.read().expect("a reply").to_string(),
+        blocked.read().expect("a reply").to_string(),
         format!("-MOVED 12182 127.0.0.1:{}", other.port)
     );
 }
 
 #[test]
-fn garbage_on_the_bus_closes_its_connection_and_disturbs_nobody() {
-    let mut node = node();
-    assert_eq!(call(&node, "CLUSTER ADDSLOTSRANGE 0 16383"), "+OK");
+fn garbage_on_the_bus_closes_only_that_link() {
+    let mut node = start_cluster_node();
+    assert_eq!(call_node(&node, "CLUSTER ADDSLOTSRANGE 0 16383"), "+OK");
     let bus = ("127.0.0.1", node.port + 10_000);
-    let mut endless = b"RCmb".to_vec();
-    endless.extend_from_slice(&u32::MAX.to_be_bytes());
-    endless.extend_from_slice(&[0, 1, 0, 0, 0, 0, 0, 0]);
-    let mut stranger = b"RCmb".to_vec();
-    stranger.extend_from_slice(&2256u32.to_be_bytes());
-    stranger.extend_from_slice(&[0, 1, 0, 0, 0, 2, 0, 0]);
-    stranger.resize(2256, b'?');
-    for garbage in [b"GET / HTTP/1.1\r\n\r\n".to_vec(), vec![0; 5000], endless, stranger] {
-        let mut link = TcpStream::connect(bus).expect("the bus listens");
-        link.set_read_timeout(Some(PATIENCE)).expect("a timeout above zero");
-        // The node may have closed the link before all is sent.
+    let mut oversized = b"RCmb".to_vec();
+    oversized.extend_from_slice(&u32::MAX.to_be_bytes());
+    oversized.extend_from_slice(&[0, 1, 0, 0, 0, 0, 0, 0]);
+    let mut malformed = b"RCmb".to_vec();
+    malformed.extend_from_slice(&2256u32.to_be_bytes());
+    malformed.extend_from_slice(&[0, 1, 0, 0, 0, 2, 0, 0]);
+    malformed.resize(2256, b'?');
+    for garbage in [b"GET / HTTP/1.1\r\n\r\n".to_vec(), vec![0; 5000], oversized, malformed] {
+        let mut link = TcpStream::connect(bus).expect("the server should accept the connection");
+        link.set_read_timeout(Some(TEST_TIMEOUT)).expect("a timeout above zero");
+        // The node may close the link before everything is sent.
         let _ = link.write_all(&garbage);
         let mut rest = Vec::new();
         let closed = link.read_to_end(&mut rest);
@@ -259,54 +267,58 @@ fn garbage_on_the_bus_closes_its_connection_and_disturbs_nobody() {
         assert!(closed.as_ref().map_or_else(reset, |_| true), "the link stays open: {closed:?}");
         assert!(rest.is_empty(), "garbage was answered");
     }
-    wait_for("the node is up", &[&node], || {
-        text(&node, "CLUSTER INFO").contains("cluster_state:ok")
+    wait_for_cluster("the node is up", &[&node], || {
+        node_text(&node, "CLUSTER INFO").contains("cluster_state:ok")
     });
-    assert_eq!(call(&node, "CLUSTER INFO").matches("cluster_known_nodes:1").count(), 1);
-    assert!(!node.has_ended());
-    assert!(node.log().contains("Cluster bus"), "it is logged: {}", node.log());
+    assert_eq!(call_node(&node, "CLUSTER INFO").matches("cluster_known_nodes:1").count(), 1);
+    assert!(!node.has_exited());
+    assert!(node.log().contains("Cluster bus"), "the error should be logged: {}", node.log());
 }
 
 #[test]
-fn a_node_keeps_the_cluster_in_its_file() {
-    let nodes = [node(), node()];
+fn cluster_state_is_saved_to_nodes_conf() {
+    let nodes = [start_cluster_node(), start_cluster_node()];
     let [first, second] = &nodes;
-    form(&[first, second]);
-    assert_eq!(call(first, "CLUSTER SAVECONFIG"), "+OK");
-    let saved = text(first, "CLUSTER MYID");
-    let conf = first.folder().join("nodes.conf");
-    let content = std::fs::read_to_string(&conf).expect("it was saved");
+    form_cluster(&[first, second]);
+    assert_eq!(call_node(first, "CLUSTER SAVECONFIG"), "+OK");
+    let saved = node_text(first, "CLUSTER MYID");
+    let conf = first.dir().join("nodes.conf");
+    let content = std::fs::read_to_string(&conf).expect("the file should exist");
     assert!(content.contains(&format!("{saved} 127.0.0.1:{}@", first.port)), "{content}");
     assert!(content.contains("myself,master - 0 0 "), "{content}");
     assert!(content.ends_with(" lastVoteEpoch 0\n"), "{content}");
 }
 
 #[test]
-fn a_valkey_node_and_ours_are_one_cluster() {
+fn valkey_and_tsubame_nodes_form_one_cluster() {
     let Some(valkey) = std::env::var_os("TSUBAME_REFERENCE") else {
-        println!("skipped: TSUBAME_REFERENCE names no valkey-server");
+        println!("skipped: TSUBAME_REFERENCE is not set to a valkey-server");
         return;
     };
-    let ours = node();
+    let ours = start_cluster_node();
     let theirs = Server::start_binary(Path::new(&valkey), OPTIONS);
-    form(&[&ours, &theirs]);
-    assert_eq!(call(&ours, "GET foo"), format!("-MOVED 12182 127.0.0.1:{}", theirs.port));
-    assert_eq!(call(&theirs, "GET b"), format!("-MOVED 3300 127.0.0.1:{}", ours.port));
+    form_cluster(&[&ours, &theirs]);
+    assert_eq!(call_node(&ours, "GET foo"), format!("-MOVED 12182 127.0.0.1:{}", theirs.port));
+    assert_eq!(call_node(&theirs, "GET b"), format!("-MOVED 3300 127.0.0.1:{}", ours.port));
     for (from, to) in [(&ours, &theirs), (&theirs, &ours)] {
-        let mut listener = to.client();
-        listener.call(&["SUBSCRIBE", "news"]);
-        call(from, "PUBLISH news hello");
-        let heard = listener.read().expect("a message").to_string();
-        assert_eq!(heard, "[\"message\", \"news\", \"hello\"]");
+        let mut subscriber = to.client();
+        subscriber.call(&["SUBSCRIBE", "news"]);
+        call_node(from, "PUBLISH news hello");
+        let message = subscriber.read().expect("a message").to_string();
+        assert_eq!(message, "[\"message\", \"news\", \"hello\"]");
     }
-    // What one is told to forget the other hears of.
-    let stranger = node();
-    assert_eq!(call(&ours, &format!("CLUSTER MEET 127.0.0.1 {}", stranger.port)), "+OK");
-    let nodes = [&ours, &theirs, &stranger];
-    wait_for("three nodes", &nodes, || nodes.iter().all(|node| view(node).len() == 3));
+    // CLUSTER FORGET on one node propagates to the other.
+    let third = start_cluster_node();
+    assert_eq!(call_node(&ours, &format!("CLUSTER MEET 127.0.0.1 {}", third.port)), "+OK");
+    let nodes = [&ours, &theirs, &third];
+    wait_for_cluster("all three nodes know each other", &nodes, || {
+        nodes.iter().all(|node| slot_view(node).len() == 3)
+    });
     let nodes = [&ours, &theirs];
-    let id = text(&stranger, "CLUSTER MYID");
-    drop(stranger);
-    assert_eq!(call(&theirs, &format!("CLUSTER FORGET {id}")), "+OK");
-    wait_for("forgotten by both", &nodes, || nodes.iter().all(|node| view(node).len() == 2));
+    let id = node_text(&third, "CLUSTER MYID");
+    drop(third);
+    assert_eq!(call_node(&theirs, &format!("CLUSTER FORGET {id}")), "+OK");
+    wait_for_cluster("both nodes forget the third", &nodes, || {
+        nodes.iter().all(|node| slot_view(node).len() == 2)
+    });
 }

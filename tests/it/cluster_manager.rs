@@ -1,49 +1,50 @@
-//! `redis-cli --cluster` as operators use it: what it does to a cluster without keys on the way.
+//! Tests `redis-cli --cluster` against a cluster that has no keys.
 //!
-//! Skipped, saying so, where there is no redis-cli (`TSUBAME_REDIS_CLI` names one that is not in the
-//! path).
+//! The test is skipped with a message if redis-cli is not installed. Set `TSUBAME_REDIS_CLI` to use
+//! one that is not in `PATH`.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use crate::cluster::{call, node, text, wait_for};
+use crate::cluster::{call_node, node_text, start_cluster_node, wait_for_cluster};
 use crate::support::Server;
 
-/// The tool; `None` where it is not installed.
-struct Manager {
+/// Runs `redis-cli --cluster`.
+struct ClusterManager {
     program: std::ffi::OsString,
 }
 
-impl Manager {
-    fn find() -> Option<Manager> {
+impl ClusterManager {
+    fn find() -> Option<ClusterManager> {
         let program = std::env::var_os("TSUBAME_REDIS_CLI").unwrap_or_else(|| "redis-cli".into());
         let found = Command::new(&program).arg("--version").stdout(Stdio::null()).status();
         if found.is_err() {
             println!("skipped: redis-cli is not installed");
         }
-        found.ok().map(|_| Manager { program })
+        found.ok().map(|_| ClusterManager { program })
     }
 
-    /// Runs `redis-cli --cluster …`, which has to succeed, and answers what it printed.
+    /// Runs `redis-cli --cluster` with the given arguments and returns its output. Panics if it
+    /// fails.
     #[track_caller]
-    fn run(&self, words: &[&str]) -> String {
+    fn run(&self, args: &[&str]) -> String {
         let mut child = Command::new(&self.program)
             .arg("--cluster")
-            .args(words)
+            .args(args)
             .arg("--cluster-yes")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("it was found");
-        // Some questions it asks whatever the options.
-        let mut input = child.stdin.take().expect("it is piped");
+            .expect("redis-cli should start");
+        // Some prompts appear despite --cluster-yes.
+        let mut input = child.stdin.take().expect("the stream should be piped");
         let _ = input.write_all(b"yes\nyes\n");
         drop(input);
-        let output = child.wait_with_output().expect("it ends");
+        let output = child.wait_with_output().expect("redis-cli should exit");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{words:?}: {text}\n{errors}");
+        assert!(output.status.success(), "{args:?}: {text}\n{errors}");
         text
     }
 }
@@ -52,71 +53,71 @@ fn address(server: &Server) -> String {
     format!("127.0.0.1:{}", server.port)
 }
 
-/// What the nodes know of each other comes to be the same, as the tool expects.
-fn settled(nodes: &[&Server]) {
+/// Waits until all nodes agree on epochs and slot ownership, as redis-cli requires.
+fn wait_for_convergence(nodes: &[&Server]) {
     let owners = |node: &&Server| {
-        let mut lines: Vec<String> = (text(node, "CLUSTER NODES").lines())
+        let mut lines: Vec<String> = (node_text(node, "CLUSTER NODES").lines())
             .map(|line| {
-                let words: Vec<&str> = line.split(' ').collect();
-                format!("{} {} {}", words[0], words[6], words[8..].join(" "))
+                let args: Vec<&str> = line.split(' ').collect();
+                format!("{} {} {}", args[0], args[6], args[8..].join(" "))
             })
             .collect();
         lines.sort();
         lines
     };
-    wait_for("all nodes agree", nodes, || {
+    wait_for_cluster("all nodes agree", nodes, || {
         let first = owners(&nodes[0]);
         first.len() == nodes.len() && nodes.iter().all(|node| owners(node) == first)
     });
 }
 
 #[test]
-fn a_cluster_is_made_grown_mended_and_shrunk() {
-    let Some(manager) = Manager::find() else { return };
-    let nodes = [node(), node(), node()];
+fn redis_cli_creates_fixes_grows_and_shrinks_a_cluster() {
+    let Some(manager) = ClusterManager::find() else { return };
+    let nodes = [start_cluster_node(), start_cluster_node(), start_cluster_node()];
     let [first, second, third] = &nodes;
-    let made = manager.run(&["create", &address(first), &address(second), &address(third)]);
-    assert!(made.contains("[OK] All 16384 slots covered."), "{made}");
-    settled(&[first, second, third]);
-    let at = address(first);
-    let checked = manager.run(&["check", &at]);
+    let created = manager.run(&["create", &address(first), &address(second), &address(third)]);
+    assert!(created.contains("[OK] All 16384 slots covered."), "{created}");
+    wait_for_convergence(&[first, second, third]);
+    let entry_point = address(first);
+    let checked = manager.run(&["check", &entry_point]);
     assert!(checked.contains("[OK] All nodes agree about slots configuration."), "{checked}");
-    let info = manager.run(&["info", &at]);
+    let info = manager.run(&["info", &entry_point]);
     assert!(info.contains("[OK] 0 keys in 3 masters."), "{info}");
-    assert_eq!(manager.run(&["call", &at, "PING"]).matches("PONG").count(), 3);
+    assert_eq!(manager.run(&["call", &entry_point, "PING"]).matches("PONG").count(), 3);
 
-    // An import and a migration that were left open are closed.
-    let ids: Vec<String> = nodes.iter().map(|node| text(node, "CLUSTER MYID")).collect();
-    assert_eq!(call(first, &format!("CLUSTER SETSLOT 5 MIGRATING {}", ids[1])), "+OK");
-    assert_eq!(call(second, &format!("CLUSTER SETSLOT 5 IMPORTING {}", ids[0])), "+OK");
-    assert_eq!(call(third, &format!("CLUSTER SETSLOT 7 IMPORTING {}", ids[0])), "+OK");
-    let fixed = manager.run(&["fix", &at]);
+    // `fix` closes slots that were left in the importing or migrating state.
+    let ids: Vec<String> = nodes.iter().map(|node| node_text(node, "CLUSTER MYID")).collect();
+    assert_eq!(call_node(first, &format!("CLUSTER SETSLOT 5 MIGRATING {}", ids[1])), "+OK");
+    assert_eq!(call_node(second, &format!("CLUSTER SETSLOT 5 IMPORTING {}", ids[0])), "+OK");
+    assert_eq!(call_node(third, &format!("CLUSTER SETSLOT 7 IMPORTING {}", ids[0])), "+OK");
+    let fixed = manager.run(&["fix", &entry_point]);
     assert!(fixed.contains("[OK] All 16384 slots covered."), "{fixed}");
-    settled(&[first, second, third]);
-    assert!(!manager.run(&["check", &at]).contains("[WARNING]"));
-    // Slots that nobody serves are given to somebody.
-    assert_eq!(call(first, "CLUSTER DELSLOTS 0 1 2"), "+OK");
-    assert_eq!(call(second, "CLUSTER DELSLOTS 0 1 2"), "+OK");
-    assert_eq!(call(third, "CLUSTER DELSLOTS 0 1 2"), "+OK");
-    let fixed = manager.run(&["fix", &at]);
+    wait_for_convergence(&[first, second, third]);
+    assert!(!manager.run(&["check", &entry_point]).contains("[WARNING]"));
+    // `fix` assigns uncovered slots to a node.
+    assert_eq!(call_node(first, "CLUSTER DELSLOTS 0 1 2"), "+OK");
+    assert_eq!(call_node(second, "CLUSTER DELSLOTS 0 1 2"), "+OK");
+    assert_eq!(call_node(third, "CLUSTER DELSLOTS 0 1 2"), "+OK");
+    let fixed = manager.run(&["fix", &entry_point]);
     assert!(fixed.contains("Covering slot 2 with"), "{fixed}");
-    settled(&[first, second, third]);
-    assert!(manager.run(&["check", &at]).contains("[OK] All 16384 slots covered."));
+    wait_for_convergence(&[first, second, third]);
+    assert!(manager.run(&["check", &entry_point]).contains("[OK] All 16384 slots covered."));
 
-    let fourth = node();
-    let added = manager.run(&["add-node", &address(&fourth), &at]);
+    let fourth = start_cluster_node();
+    let added = manager.run(&["add-node", &address(&fourth), &entry_point]);
     assert!(added.contains("[OK] New node added correctly."), "{added}");
     let all = [first, second, third, &fourth];
-    settled(&all);
-    let (from, to) = (ids[1].as_str(), text(&fourth, "CLUSTER MYID"));
+    wait_for_convergence(&all);
+    let (from, to) = (ids[1].as_str(), node_text(&fourth, "CLUSTER MYID"));
     let reshard = |from: &str, to: &str| {
         let options = ["--cluster-from", from, "--cluster-to", to, "--cluster-slots", "20"];
-        manager.run(&[&["reshard", &at][..], &options].concat());
+        manager.run(&[&["reshard", &entry_point][..], &options].concat());
     };
     reshard(from, &to);
-    settled(&all);
+    wait_for_convergence(&all);
     let slots_of_fourth = |node: &Server| {
-        let nodes = text(node, "CLUSTER NODES");
+        let nodes = node_text(node, "CLUSTER NODES");
         let line = nodes.lines().find(|line| line.starts_with(&to)).unwrap_or_default();
         line.split(' ').skip(8).map(str::to_owned).collect::<Vec<_>>()
     };
@@ -130,11 +131,11 @@ fn a_cluster_is_made_grown_mended_and_shrunk() {
         assert_eq!(ranges.iter().map(count).sum::<u16>(), 20, "{ranges:?}");
     }
     reshard(&to, from);
-    settled(&all);
+    wait_for_convergence(&all);
     assert!(slots_of_fourth(first).is_empty());
-    manager.run(&["del-node", &at, &to]);
-    wait_for("the others forget it", &[first, second, third], || {
-        [first, second, third].iter().all(|node| !text(node, "CLUSTER NODES").contains(&to))
+    manager.run(&["del-node", &entry_point, &to]);
+    wait_for_cluster("the other nodes forget the removed node", &[first, second, third], || {
+        [first, second, third].iter().all(|node| !node_text(node, "CLUSTER NODES").contains(&to))
     });
-    assert!(manager.run(&["check", &at]).contains("[OK] All 16384 slots covered."));
+    assert!(manager.run(&["check", &entry_point]).contains("[OK] All 16384 slots covered."));
 }

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{call, form};
+use crate::cluster::{call_node, form_cluster};
+use crate::resharding::reference;
 use crate::slot_migration::{
-    OPTIONS, add, await_state, keys_in_slot, last_migration, migrate, pair, rewrite_aof, run,
+    OPTIONS, add, await_state, keys_in_slot, last_migration, migrate, rewrite_aof, run,
+    start_two_nodes,
 };
-use crate::slot_moves::reference;
 use crate::support::{Client, Reply, Server};
 
 /// Element counts of a value that is encoded at once and of one that is encoded in parts.
@@ -194,7 +195,7 @@ fn a_rewrite_as_commands_preserves_every_key() {
 
 #[test]
 fn a_slot_migration_preserves_every_key() {
-    let [source, target] = &pair();
+    let [source, target] = &start_two_nodes();
     add_common_keys(&mut source.client());
     add_redis_keys(&mut source.client());
     let before = describe(source, &[]);
@@ -213,18 +214,18 @@ fn a_delivery_after_xnack_fatal_survives_a_restart() {
     let pending = "[:1, \"1-1\", \"1-1\", [[\"bob\", \"1\"]]]";
     run_all(&mut server.client(), "key", &lines);
     server.restart(AOF_OPTIONS);
-    assert_eq!(call(&server, "XPENDING key g"), pending);
+    assert_eq!(call_node(&server, "XPENDING key g"), pending);
     run_all(&mut server.client(), "key", &lines);
     rewrite_aof(&server);
     server.restart(AOF_OPTIONS);
-    assert_eq!(call(&server, "XPENDING key g"), pending);
+    assert_eq!(call_node(&server, "XPENDING key g"), pending);
 }
 
 #[test]
 fn a_slot_moves_to_valkey_only_without_idmp_state() {
     let Some(valkey) = reference() else { return };
     let (source, target) = (&Server::start(OPTIONS), &Server::start_binary(&valkey, OPTIONS));
-    form(&[source, target]);
+    form_cluster(&[source, target]);
     let client = &mut source.client();
     add_common_keys(client);
     // An idempotent ID that has expired is no obstacle.

@@ -14,7 +14,7 @@ pub(crate) fn call(client: &mut Client, line: &str) -> String {
 
 pub(crate) fn info(client: &mut Client, name: &str) -> u64 {
     let Reply::Bulk(page) = client.call(&["INFO", "memory", "stats", "persistence"]) else {
-        panic!("not a text")
+        panic!("expected a bulk string")
     };
     let page = String::from_utf8_lossy(&page);
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -28,23 +28,23 @@ pub(crate) fn pipeline<A: AsRef<[u8]>>(
     let (commands, mut replies): (Vec<_>, Vec<_>) = (commands.into_iter().collect(), Vec::new());
     for batch in commands.chunks(100) {
         let mut request = Vec::new();
-        batch.iter().for_each(|words| encode(&mut request, words));
-        client.send_raw(&request).expect("the server takes the requests");
+        batch.iter().for_each(|args| encode(&mut request, args));
+        client.send_raw(&request).expect("the request should be sent");
         replies.extend(batch.iter().map(|_| client.read().expect("the server replies")));
     }
     replies
 }
 
-fn start(threads: &str, policy: &str, more: &[&str]) -> Server {
+fn start(threads: &str, policy: &str, extra: &[&str]) -> Server {
     let options = ["--threads", threads, "--maxmemory-policy", policy];
-    Server::start(&[&options, &["--enable-debug-command", "yes"][..], more].concat())
+    Server::start(&[&options, &["--enable-debug-command", "yes"][..], extra].concat())
 }
 
-fn names(prefix: &str, count: usize) -> Vec<String> {
+fn key_names(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|n| format!("{prefix}{n}")).collect()
 }
 
-/// Sets each key to so many bytes. `options` are those of SET.
+/// Sets each key to a value of `bytes` bytes. `options` are passed to `SET`.
 #[track_caller]
 fn set_all(client: &mut Client, keys: &[String], bytes: usize, options: &[&str]) {
     let value = "v".repeat(bytes);
@@ -55,28 +55,31 @@ fn set_all(client: &mut Client, keys: &[String], bytes: usize, options: &[&str])
 /// Creates keys of 1,000 bytes with an expiry time that have been idle for an hour.
 fn add_idle(client: &mut Client, keys: &[String]) {
     client.call(&["SET", &keys[0], &"v".repeat(1000)]);
-    let Reply::Bulk(value) = client.call(&["DUMP", &keys[0]]) else { panic!("not a payload") };
+    let Reply::Bulk(value) = client.call(&["DUMP", &keys[0]]) else { panic!("expected a payload") };
     let commands = keys.iter().map(|key| {
         vec![b"RESTORE", key.as_bytes(), b"9000000", &value, b"REPLACE", b"IDLETIME", b"3600"]
     });
     pipeline::<&[u8]>(client, commands).iter().for_each(|it| assert_eq!(it.to_string(), "+OK"));
 }
 
-fn existing(client: &mut Client, keys: &[String]) -> usize {
+fn count_existing(client: &mut Client, keys: &[String]) -> usize {
     let replies = pipeline(client, keys.iter().map(|key| vec!["EXISTS", key]));
     replies.iter().filter(|reply| **reply == Reply::Int(1)).count()
 }
 
-/// Sets `maxmemory` to what counts now plus `free` bytes, and returns it.
-fn limit(client: &mut Client, free: u64) -> u64 {
+/// Sets `maxmemory` to the memory that currently counts towards it plus `free` bytes, and returns
+/// the limit.
+fn set_maxmemory(client: &mut Client, free: u64) -> u64 {
     wait_until("garbage is freed", || info(client, "lazyfree_pending_objects") == 0);
-    let max = counted(client) + free;
+    let max = counted_memory(client) + free;
     assert_eq!(call(client, &format!("CONFIG SET maxmemory {max}")), "+OK");
     max
 }
 
-fn counted(client: &mut Client) -> u64 {
-    let Reply::Bulk(page) = client.call(&["INFO", "memory"]) else { panic!("not a text") };
+fn counted_memory(client: &mut Client) -> u64 {
+    let Reply::Bulk(page) = client.call(&["INFO", "memory"]) else {
+        panic!("expected a bulk string")
+    };
     let page = String::from_utf8_lossy(&page);
     let field = |name: &str| -> u64 {
         let value = page.lines().find_map(|line| line.strip_prefix(name));
@@ -85,9 +88,9 @@ fn counted(client: &mut Client) -> u64 {
     field("used_memory:") - field("mem_not_counted_for_evict:")
 }
 
-/// A set of 21,000 members and about 7 MB: commands on all of it are offloaded.
+/// Creates a set of 21,000 members and about 7 MB. Commands that process all of it are offloaded.
 fn add_large_set(client: &mut Client, key: &str) {
-    let members = names(&"m".repeat(300), 21_000);
+    let members = key_names(&"m".repeat(300), 21_000);
     for chunk in members.chunks(250) {
         let members = chunk.iter().map(String::as_str);
         client.call(&["SADD", key].into_iter().chain(members).collect::<Vec<_>>());
@@ -95,7 +98,7 @@ fn add_large_set(client: &mut Client, key: &str) {
 }
 
 /// Runs `work` while two other clients overwrite a small key, which must never be refused.
-fn beside_writers(server: &Server, work: impl FnOnce()) {
+fn with_concurrent_writers(server: &Server, work: impl FnOnce()) {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -124,18 +127,18 @@ fn a_cache_of_large_values_stays_full_and_within_its_limit() {
         let client = &mut server.client();
         let value = "v".repeat(2 * MB as usize);
         // The allocator rounds each value up to 2.5 MB.
-        limit(client, 51 * MB);
+        set_maxmemory(client, 51 * MB);
         for n in 0..80 {
             // Every other write replaces a value.
             assert_eq!(client.call(&["SET", &format!("{}", n / 2), &value]).to_string(), "+OK");
-            let Reply::Int(keys) = client.call(&["DBSIZE"]) else { panic!("not a number") };
+            let Reply::Int(keys) = client.call(&["DBSIZE"]) else { panic!("expected an integer") };
             assert!(n < 44 || (18..=22).contains(&keys), "{keys} keys after {n} writes");
         }
     }
 }
 
 #[test]
-fn the_temporary_memory_of_commands_neither_evicts_keys_nor_refuses_writes() {
+fn temporary_memory_neither_evicts_keys_nor_rejects_writes() {
     let script = |text| vec![vec!["EVAL", text, "1", "large"]];
     let steps = [
         vec![vec!["SORT_RO", "large", "ALPHA", "LIMIT", "0", "1"]],
@@ -153,9 +156,9 @@ fn the_temporary_memory_of_commands_neither_evicts_keys_nor_refuses_writes() {
         let server = start(threads, policy, &[]);
         let client = &mut server.client();
         add_large_set(client, "large");
-        add_idle(client, &names("cache:", 500));
-        limit(client, 3 * MB);
-        beside_writers(&server, || {
+        add_idle(client, &key_names("cache:", 500));
+        set_maxmemory(client, 3 * MB);
+        with_concurrent_writers(&server, || {
             for step in &steps {
                 let replies = pipeline(client, step.clone());
                 assert!(!replies.iter().any(|it| matches!(it, Reply::Error(_))), "{replies:?}");
@@ -171,14 +174,14 @@ fn memory_that_is_being_freed_is_available_to_the_next_command() {
     for policy in ["volatile-lru", "noeviction"] {
         let server = start("2", policy, &[]);
         let client = &mut server.client();
-        add_idle(client, &names("cache:", 500));
+        add_idle(client, &key_names("cache:", 500));
         call(client, "SELECT 1");
         for removal in [vec!["UNLINK", "large"], vec!["FLUSHDB", "ASYNC"], vec!["SET", "large", ""]]
         {
             call(client, "CONFIG SET maxmemory 0");
             call(client, "DEL new large");
             add_large_set(client, "large");
-            limit(client, MB / 2);
+            set_maxmemory(client, MB / 2);
             let writes = [vec!["SETRANGE", "new", "4000000", "x"], vec!["SET", "small", "1"]];
             let replies = pipeline(client, [removal.clone()].into_iter().chain(writes));
             assert_eq!(replies[2].to_string(), "+OK", "{policy}, {removal:?}");
@@ -188,11 +191,11 @@ fn memory_that_is_being_freed_is_available_to_the_next_command() {
 }
 
 #[test]
-fn the_result_of_an_offloaded_command_counts() {
+fn result_of_an_offloaded_command_counts_towards_maxmemory() {
     let server = start("2", "noeviction", &[]);
     let client = &mut server.client();
     add_large_set(client, "large");
-    limit(client, 3 * MB);
+    set_maxmemory(client, 3 * MB);
     for step in [&["COPY large copy"][..], &["MULTI", "COPY large copy", "EXEC"]] {
         step.iter().for_each(|line| drop(call(client, line)));
         assert_eq!(call(client, "SET small 1"), OOM);
@@ -205,24 +208,24 @@ fn the_result_of_an_offloaded_command_counts() {
 fn the_replies_of_a_client_that_stopped_reading_count_after_a_while() {
     let server = start("1", "noeviction", &[]);
     let (client, mut stalled) = (&mut server.client(), server.client());
-    set_all(client, &names("key", 1), 100_000, &[]);
-    limit(client, 3 * MB);
-    stalled.send_raw(&b"GET key0\r\n".repeat(400)).expect("the server takes the requests");
-    wait_until("the replies count", || call(client, "SET small 1") == OOM);
+    set_all(client, &key_names("key", 1), 100_000, &[]);
+    set_maxmemory(client, 3 * MB);
+    stalled.send_raw(&b"GET key0\r\n".repeat(400)).expect("the request should be sent");
+    wait_until("the replies count towards maxmemory", || call(client, "SET small 1") == OOM);
     drop(stalled);
     wait_until("the replies are freed", || call(client, "SET small 1") == "+OK");
 }
 
 #[test]
-fn the_copies_that_a_snapshot_holds_evict_nothing_and_the_limit_still_holds() {
+fn snapshot_copies_evict_nothing_and_the_limit_still_holds() {
     let server = start("2", "volatile-lru", &["--rdbcompression", "no"]);
     let client = &mut server.client();
-    let (short, long) = (names("short:", 3000), names("long:", 20));
+    let (short, long) = (key_names("short:", 3000), key_names("long:", 20));
     set_all(client, &short, 4000, &[]);
     set_all(client, &long, 400_000, &[]);
     add_large_set(client, "large");
-    add_idle(client, &names("cache:", 500));
-    let max = limit(client, 3 * MB);
+    add_idle(client, &key_names("cache:", 500));
+    let max = set_maxmemory(client, 3 * MB);
     call(client, "CONFIG SET rdb-key-save-delay 100000");
     call(client, "BGSAVE");
     wait_until("the snapshot has begun", || info(client, "current_save_keys_total") > 0);
@@ -234,22 +237,23 @@ fn the_copies_that_a_snapshot_holds_evict_nothing_and_the_limit_still_holds() {
     call(client, "CONFIG SET rdb-key-save-delay 0");
     wait_until("the snapshot ends", || info(client, "rdb_bgsave_in_progress") == 0);
     assert_eq!(info(client, "evicted_keys"), 0);
-    wait_until("nothing stays excluded", || counted(client).abs_diff(max - 3 * MB) < MB);
+    wait_until("nothing stays excluded", || counted_memory(client).abs_diff(max - 3 * MB) < MB);
 }
 
 /// Lets new keys replace half of the idle ones. The keys in `hot` were written just before.
 #[track_caller]
 fn check_hot_keys_stay(client: &mut Client, hot: &[String], new: &[String]) {
-    limit(client, 0);
+    set_maxmemory(client, 0);
     set_all(client, new, 1000, &["EX", "9000"]);
     assert!(info(client, "evicted_keys") as usize > new.len() * 3 / 4);
-    let left = existing(client, hot);
+    let left = count_existing(client, hot);
     assert!(left >= hot.len() * 97 / 100, "{left} of {} hot keys are left", hot.len());
 }
 
 #[test]
 fn idle_keys_are_evicted_first_whatever_their_hash_tag_slot_or_database() {
-    let (hot, cold, new) = (names("hot:", 500), names("{a}old:", 4000), names("{a}new:", 1500));
+    let (hot, cold, new) =
+        (key_names("hot:", 500), key_names("{a}old:", 4000), key_names("{a}new:", 1500));
     for (threads, policy, is_cluster, db) in [
         ("2", "allkeys-lru", "no", 0),
         ("1", "volatile-lru", "no", 3),
@@ -271,47 +275,48 @@ fn idle_keys_are_evicted_first_whatever_their_hash_tag_slot_or_database() {
 }
 
 #[test]
-fn a_volatile_policy_finds_few_volatile_keys_among_many_and_spares_persisted_ones() {
+fn volatile_policy_finds_rare_volatile_keys_and_spares_persisted_ones() {
     let server = start("1", "volatile-ttl", &[]);
     let client = &mut server.client();
     call(client, "DEBUG POPULATE 30000 {a}");
-    let (soon, late) = (names("{a}soon:", 150), names("{a}late:", 50));
+    let (soon, late) = (key_names("{a}soon:", 150), key_names("{a}late:", 50));
     set_all(client, &soon, 20_000, &["EX", "1000"]);
     set_all(client, &late, 20_000, &["EX", "9000"]);
-    let max = counted(client) - MB;
+    let max = counted_memory(client) - MB;
     call(client, &format!("CONFIG SET maxmemory {max}"));
-    wait_until("keys are evicted", || counted(client) <= max + 50_000);
-    assert!(existing(client, &late) >= 48);
+    wait_until("keys are evicted", || counted_memory(client) <= max + 50_000);
+    assert!(count_existing(client, &late) >= 48);
     // Some of these are in the pool of candidates.
     call(client, "CONFIG SET maxmemory 0");
     soon.iter().for_each(|key| drop(client.call(&["PERSIST", key])));
-    let persisted = existing(client, &soon);
+    let persisted = count_existing(client, &soon);
     call(client, "CONFIG SET maxmemory 1");
     wait_until("no key is eligible", || call(client, "SET small 1") == OOM);
-    assert_eq!((existing(client, &late), existing(client, &soon)), (0, persisted));
+    assert_eq!((count_existing(client, &late), count_existing(client, &soon)), (0, persisted));
 }
 
 #[test]
 fn writers_on_one_hash_tag_are_never_refused_and_spare_the_hot_keys() {
     let server = start("4", "allkeys-lru", &[]);
-    let (client, hot) = (&mut server.client(), names("hot:", 500));
-    add_idle(client, &names("{a}old:", 8000));
+    let (client, hot) = (&mut server.client(), key_names("hot:", 500));
+    add_idle(client, &key_names("{a}old:", 8000));
     set_all(client, &hot, 100, &[]);
-    let max = limit(client, 0);
+    let max = set_maxmemory(client, 0);
     thread::scope(|scope| {
         for (n, mut client) in (0..8).map(|n| (n, server.client())) {
-            scope
-                .spawn(move || set_all(&mut client, &names(&format!("{{a}}{n}:"), 400), 1000, &[]));
+            scope.spawn(move || {
+                set_all(&mut client, &key_names(&format!("{{a}}{n}:"), 400), 1000, &[])
+            });
         }
     });
-    assert!(existing(client, &hot) >= 485);
-    wait_until("the limit holds", || counted(client) <= max + 100_000);
+    assert!(count_existing(client, &hot) >= 485);
+    wait_until("the limit holds", || counted_memory(client) <= max + 100_000);
 }
 
-/// The script holds the idle keys by their shard's lock, or by having declared them.
+/// The script holds the idle keys either through their shard's latch or as declared keys.
 #[test]
 fn writes_wait_for_a_script_that_holds_the_keys_to_evict() {
-    let (cold, hot) = (names("{a}old:", 3000), names("{b}hot:", 200));
+    let (cold, hot) = (key_names("{a}old:", 3000), key_names("{b}hot:", 200));
     let declared: Vec<&str> = cold.iter().map(String::as_str).collect();
     for (policy, keys, hot_options) in [
         ("allkeys-lru", &[][..], &[][..]),
@@ -323,16 +328,17 @@ fn writes_wait_for_a_script_that_holds_the_keys_to_evict() {
             (&mut server.client(), server.client(), server.client());
         add_idle(client, &cold);
         set_all(client, &hot, 1000, hot_options);
-        limit(client, MB / 2);
+        set_maxmemory(client, MB / 2);
         let text = "#!lua name=l\nredis.register_function{function_name='f', flags={'no-writes'},
             callback=function(keys) if #keys == 0 then redis.call('EXISTS', '{a}') end
             while true do end end}";
         client.call(&["FUNCTION", "LOAD", text]);
         let count = keys.len().to_string();
-        script.send(&[&["FCALL", "f", &count], keys].concat()).expect("the server takes it");
+        script.send(&[&["FCALL", "f", &count], keys].concat()).expect("the request should be sent");
         wait_until("the script runs", || call(client, "FUNCTION STATS").contains("duration_ms"));
         thread::scope(|scope| {
-            let writes = scope.spawn(|| set_all(&mut writer, &names("{b}new:", 1500), 1000, &[]));
+            let writes =
+                scope.spawn(|| set_all(&mut writer, &key_names("{b}new:", 1500), 1000, &[]));
             wait_until("eviction is blocked", || {
                 writes.is_finished() || info(client, "current_eviction_exceeded_time") > 200
             });
@@ -340,7 +346,7 @@ fn writes_wait_for_a_script_that_holds_the_keys_to_evict() {
             assert_eq!(call(client, "FUNCTION KILL"), "+OK");
             assert!(has_waited && evicted <= 5, "{policy}: {evicted} keys evicted");
         });
-        assert!(existing(client, &hot) >= 190, "{policy}");
+        assert!(count_existing(client, &hot) >= 190, "{policy}");
     }
 }
 
@@ -365,7 +371,7 @@ fn reads_keep_the_fast_path_while_nothing_can_be_evicted() {
 }
 
 #[test]
-fn which_commands_reset_the_idle_time_under_lru_and_lrm() {
+fn commands_reset_the_idle_time_according_to_lru_and_lrm() {
     let server = start("1", "allkeys-lru", &[]);
     let client = &mut server.client();
     for (line, under_lru, under_lrm) in [

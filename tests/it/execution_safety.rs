@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::Signal;
 
-use crate::replication::{follow, wait_for};
-use crate::suite_faults::{call, info, play};
+use crate::compat_regressions::{assert_replies, call, info};
+use crate::replication::{replicaof, wait_for};
 use crate::support::{Client, Reply, Server, encode, wait_until};
 
 fn start(threads: &str, options: &[&str]) -> Server {
@@ -26,22 +26,24 @@ fn wait_until_busy(server: &Server) {
     wait_until("the script is busy", || call(&mut server.client(), "PING").starts_with("-BUSY"));
 }
 
-/// A task that failed to close the gate used to let the next task lock shards outside a batch.
-/// That task returned the values of an offloaded command while another worker owned all shards.
+/// Regression test: a task that failed to acquire the barrier let the next task latch shards
+/// outside a batch. That task returned the values of an offloaded command while another worker
+/// owned all shards.
 #[test]
 fn offloaded_commands_do_not_race_with_keyspace_wide_commands() {
     let server = start("2", &[]);
     let client = &mut server.client();
     ["a", "b", "c", "d"].iter().for_each(|key| _ = client.call(&["SADD", key, "1"]));
-    play(client, &[("DEBUG FAULT-INJECTION 100", "+OK")]);
-    let is_over = AtomicBool::new(false);
-    let wrong = std::thread::scope(|scope| {
-        // Consecutive connections go to different workers. CLIENT PAUSE posts a task for the gate.
+    assert_replies(client, &[("DEBUG FAULT-INJECTION 100", "+OK")]);
+    let is_done = AtomicBool::new(false);
+    let wrong_size = std::thread::scope(|scope| {
+        // Consecutive connections go to different workers. CLIENT PAUSE posts a task that needs the
+        // barrier.
         let pause = "CLIENT PAUSE 0 WRITE";
         for line in ["SUNION a", "SUNION b", "SUNION c", "SUNION d", pause, pause] {
-            let (mut client, is_over) = (server.client(), &is_over);
+            let (mut client, is_done) = (server.client(), &is_done);
             scope.spawn(move || {
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     call(&mut client, line);
                 }
             });
@@ -50,10 +52,10 @@ fn offloaded_commands_do_not_race_with_keyspace_wide_commands() {
             scope.spawn(move || (0..200).map(|_| call(&mut client, "DBSIZE")).find(|it| it != ":4"))
         });
         let results = checkers.map(|checker| checker.join());
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         results.into_iter().find_map(|result| result.expect("the server replies"))
     });
-    assert_eq!(wrong, None);
+    assert_eq!(wrong_size, None);
 }
 
 #[test]
@@ -70,30 +72,31 @@ fn shutdown_nosave_discards_a_script_that_has_written() {
     for threads in ["1", "2"] {
         let mut server =
             start(threads, &[&options[..], &["--repl-diskless-sync-delay", "0"]].concat());
-        play(&mut server.client(), &[("MSET a 100 b 0", "+OK")]);
+        assert_replies(&mut server.client(), &[("MSET a 100 b 0", "+OK")]);
         for commands in forms {
             let replica = start("1", &[]);
-            follow(&replica, &server);
+            replicaof(&replica, &server);
             wait_for(&replica, &server);
             let mut runner = server.client();
-            commands.iter().for_each(|words| runner.send(words).expect("the server runs"));
+            commands.iter().for_each(|args| runner.send(args).expect("the server runs"));
             wait_until_busy(&server);
             server.client().send(&["SHUTDOWN", "NOSAVE", "NOW"]).expect("the server runs");
-            wait_until("the server exits", || server.has_ended());
-            let copy = &mut replica.client();
+            wait_until("the server exits", || server.has_exited());
+            let replica_client = &mut replica.client();
             wait_until("the link ends", || {
-                info(copy, "replication", "master_link_status") == "down"
+                info(replica_client, "replication", "master_link_status") == "down"
             });
             let unchanged = [("MGET a b", r#"["100", "0"]"#)];
-            play(copy, &unchanged);
-            let again = ["--threads", threads, "--repl-diskless-sync-delay", "0"];
-            server.start_again(&[&options[..], &again].concat());
-            play(&mut server.client(), &unchanged);
+            assert_replies(replica_client, &unchanged);
+            let restart_options = ["--threads", threads, "--repl-diskless-sync-delay", "0"];
+            server.start_again(&[&options[..], &restart_options].concat());
+            assert_replies(&mut server.client(), &unchanged);
         }
     }
 }
 
-/// SIGTERM used to fail a script that had not written, and the rest of its transaction committed.
+/// Regression test: SIGTERM failed a script that had not written, and the rest of its transaction
+/// committed.
 #[test]
 fn sigterm_waits_for_a_transaction_with_a_long_script() {
     let options = ["--save", "3600 1", "--busy-reply-threshold", "20"];
@@ -102,30 +105,35 @@ fn sigterm_waits_for_a_transaction_with_a_long_script() {
         return redis.call('INCRBY', KEYS[1], 100)";
     let mut server = start("2", &options);
     let mut runner = server.client();
-    play(&mut runner, &[("MSET a 100 b 0", "+OK"), ("MULTI", "+OK"), ("DECRBY a 100", "+QUEUED")]);
+    assert_replies(
+        &mut runner,
+        &[("MSET a 100 b 0", "+OK"), ("MULTI", "+OK"), ("DECRBY a 100", "+QUEUED")],
+    );
     runner.call(&["EVAL", script, "1", "b"]);
     runner.send(&["EXEC"]).expect("the server runs");
     wait_until("the script has begun", || server.log().contains("Slow script detected"));
     server.signal(Signal::TERM);
-    wait_until("the server exits", || server.has_ended());
+    wait_until("the server exits", || server.has_exited());
     server.start_again(&options);
-    play(&mut server.client(), &[("MGET a b", r#"["0", "100"]"#)]);
+    assert_replies(&mut server.client(), &[("MGET a b", r#"["0", "100"]"#)]);
 }
 
 #[test]
 fn bgsave_replies_after_its_snapshot_point() {
     for threads in ["1", "2"] {
         let server = start(threads, &["--rdbcompression", "no"]);
-        let (client, neighbour) = (&mut server.client(), &mut server.client());
+        let (client, other) = (&mut server.client(), &mut server.client());
         for round in 0..6 {
             call(client, "SET k before");
             let iterations = (round % 2 * 1_000_000).to_string();
             let script = ["EVAL", "for _ = 1, ARGV[1] do end", "1", "other", &iterations];
-            neighbour.send(&script).expect("the server runs");
+            other.send(&script).expect("the server runs");
             assert_eq!(pipeline(client, &["BGSAVE", "DEL k", "SET k after"]), "+OK");
-            neighbour.read().expect("a reply");
-            wait_until("saved", || info(client, "persistence", "rdb_bgsave_in_progress") == "0");
-            let file = std::fs::read(server.folder().join("dump.rdb")).expect("it was saved");
+            other.read().expect("a reply");
+            wait_until("BGSAVE finishes", || {
+                info(client, "persistence", "rdb_bgsave_in_progress") == "0"
+            });
+            let file = std::fs::read(server.dir().join("dump.rdb")).expect("the RDB file exists");
             assert!(file.windows(6).any(|bytes| bytes == b"before"), "round {round}");
         }
         let reply = pipeline(client, &["MULTI", "BGSAVE", "EXEC"]);
@@ -153,28 +161,30 @@ fn math_random_is_one_sequence_for_all_threads_and_interpreters() {
 }
 
 #[test]
-fn a_seeded_script_is_not_disturbed_by_concurrent_scripts() {
+fn seeded_script_is_not_disturbed_by_concurrent_scripts() {
     let server = start("2", &[]);
     let (client, other) = (&mut server.client(), &mut server.client());
     let script = "math.randomseed(1) local sum = 0 \
         for _ = 1, 50000 do sum = sum + math.random(1000) end return sum";
-    let alone = client.call(&["EVAL", script, "1", "a"]);
-    other.send(&["EVAL", "for _ = 1, 200000 do math.random() end", "1", "b"]).expect("it runs");
-    assert_eq!(client.call(&["EVAL", script, "1", "a"]), alone);
+    let undisturbed = client.call(&["EVAL", script, "1", "a"]);
+    other
+        .send(&["EVAL", "for _ = 1, 200000 do math.random() end", "1", "b"])
+        .expect("the server runs");
+    assert_eq!(client.call(&["EVAL", script, "1", "a"]), undisturbed);
 }
 
 #[test]
 fn timeout_does_not_close_clients_that_wait_for_the_server() {
     let server = start("2", &["--timeout", "1"]);
     let mut operator = server.client();
-    play(&mut operator, &[("CLIENT PAUSE 60000 WRITE", "+OK")]);
+    assert_replies(&mut operator, &[("CLIENT PAUSE 60000 WRITE", "+OK")]);
     let mut paused = server.client();
     paused.send(&["SET", "k", "v"]).expect("the server runs");
     // Each idle client proves that the timeout has passed once more.
     for _ in 0..2 {
         assert!(server.client().read().is_err(), "an idle client is closed");
     }
-    play(&mut server.client(), &[("CLIENT UNPAUSE", "+OK")]);
+    assert_replies(&mut server.client(), &[("CLIENT UNPAUSE", "+OK")]);
     assert_eq!(paused.read().expect("the connection is open").to_string(), "+OK");
 }
 
@@ -192,15 +202,16 @@ fn cursors_survive_conversion_to_a_lua_number() {
     let fill = "for n = 1, 1000 do local name = 'member' .. n redis.call('SET', name, n) \
         redis.call('SADD', 's', name) redis.call('HSET', 'h', name, n) \
         redis.call('ZADD', 'z', n, name) end";
-    for server in [start("4", &[]), crate::cluster_slots::alone(&["--threads", "2"])] {
+    for server in [start("4", &[]), crate::cluster_slots::single_node_cluster(&["--threads", "2"])]
+    {
         let mut client = server.client();
         client.call(&["EVAL", fill, "0"]);
-        for (words, count) in
+        for (args, count) in
             [("SCAN", 1003), ("SSCAN s", 1000), ("HSCAN h", 2000), ("ZSCAN z", 2000)]
         {
             let command: Vec<&str> =
-                ["EVAL", script, "0"].into_iter().chain(words.split(' ')).collect();
-            assert_eq!(client.call(&command), Reply::Int(count), "{words}");
+                ["EVAL", script, "0"].into_iter().chain(args.split(' ')).collect();
+            assert_eq!(client.call(&command), Reply::Int(count), "{args}");
         }
     }
 }

@@ -1,39 +1,38 @@
-//! Active expiry: what nobody asks for goes too, wherever it lies and however its time came to be.
+//! Tests of active expiry: keys that no client accesses are deleted, in any database and however
+//! their expiry time was set.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::suite_faults::{call, info, play};
+use crate::compat_regressions::{assert_replies, call, info};
 use crate::support::{Client, Server, encode, wait_until};
 
 fn start(threads: &str) -> Server {
     let mut options = vec!["--enable-debug-command", "yes"];
-    // Valkey, which these tests hold for too, does not know the option.
+    // These tests also run against Valkey, which does not have this option.
     if std::env::var_os("TSUBAME_TEST_SERVER").is_none() {
         options.extend(["--threads", threads]);
     }
     Server::start(&options)
 }
 
-/// Waits until a database has this many keys, those counted that expired and that nobody met.
+/// Waits until `DBSIZE` returns `count`. It includes expired keys that have not been deleted yet.
 fn wait_for_keys(client: &mut Client, count: &str) {
-    wait_until(&format!("the database comes to have {count} keys"), || {
-        call(client, "DBSIZE") == count
-    });
+    wait_until(&format!("the database has {count} keys"), || call(client, "DBSIZE") == count);
 }
 
 #[test]
-fn keys_go_whatever_gave_them_their_time() {
+fn keys_expire_whichever_command_set_their_ttl() {
     for threads in ["1", "2"] {
         let server = start(threads);
         let client = &mut server.client();
-        let alone =
+        let single_commands =
             ["SET a v PX 20", "MSETEX 1 b v PX 20", "PSETEX c 20 v", "HSETEX h PX 20 FIELDS 1 f v"];
-        for line in alone {
+        for line in single_commands {
             call(client, line);
             wait_for_keys(client, ":0");
         }
-        // A later time, then a sooner one; a time that goes with the key or the hash.
-        let together = [
+        // Expiry times that are shortened, or that move with a renamed or copied key or hash.
+        let sequence = [
             "SET a v EX 100000",
             "PEXPIRE a 20",
             "SADD b m",
@@ -57,12 +56,12 @@ fn keys_go_whatever_gave_them_their_time() {
             "SET later v EX 100000",
             "HSETEX last EX 100000 FIELDS 1 f v",
         ];
-        for line in together {
+        for line in sequence {
             call(client, line);
         }
         wait_for_keys(client, ":3");
-        // Once more, after the shards had nothing to do for a while.
-        play(client, &[("SET again v PX 10", "+OK")]);
+        // Expiry still works after the shards have been idle for a while.
+        assert_replies(client, &[("SET again v PX 10", "+OK")]);
         wait_for_keys(client, ":3");
         let fields = info(client, "stats", "expired_fields");
         assert_eq!(fields.trim(), "3", "threads {threads}");
@@ -70,7 +69,7 @@ fn keys_go_whatever_gave_them_their_time() {
 }
 
 #[test]
-fn keys_go_from_every_database_and_after_databases_were_exchanged() {
+fn keys_expire_in_every_database_and_after_swapdb() {
     let server = start("2");
     let client = &mut server.client();
     for db in ["0", "3", "15"] {
@@ -80,25 +79,29 @@ fn keys_go_from_every_database_and_after_databases_were_exchanged() {
         }
         wait_for_keys(client, ":0");
     }
-    // In transactions, since time stands still in them.
-    let at_once = |client: &mut Client, lines: &[&str], replies: &str| {
-        play(client, &[("MULTI", "+OK")]);
-        lines.iter().for_each(|line| play(client, &[(line, "+QUEUED")]));
-        play(client, &[("EXEC", replies)]);
+    // Use transactions, because the clock is frozen inside them.
+    let run_transaction = |client: &mut Client, lines: &[&str], replies: &str| {
+        assert_replies(client, &[("MULTI", "+OK")]);
+        lines.iter().for_each(|line| assert_replies(client, &[(line, "+QUEUED")]));
+        assert_replies(client, &[("EXEC", replies)]);
     };
     let swap = ["SET k v PX 30", "SWAPDB 9 14", "DBSIZE", "SWAPDB 5 6", "SELECT 14", "DBSIZE"];
-    play(client, &[("SELECT 9", "+OK")]);
-    at_once(client, &swap, "[+OK, +OK, :0, +OK, +OK, :1]");
+    assert_replies(client, &[("SELECT 9", "+OK")]);
+    run_transaction(client, &swap, "[+OK, +OK, :0, +OK, +OK, :1]");
     wait_for_keys(client, ":0");
-    at_once(client, &["SET m v PX 30", "MOVE m 7", "SELECT 7", "DBSIZE"], "[+OK, :1, +OK, :1]");
-    play(client, &[("TTL nosuch", ":-2")]);
+    run_transaction(
+        client,
+        &["SET m v PX 30", "MOVE m 7", "SELECT 7", "DBSIZE"],
+        "[+OK, :1, +OK, :1]",
+    );
+    assert_replies(client, &[("TTL nosuch", ":-2")]);
     wait_for_keys(client, ":0");
-    play(client, &[("FLUSHALL", "+OK"), ("SET n v PX 20", "+OK")]);
+    assert_replies(client, &[("FLUSHALL", "+OK"), ("SET n v PX 20", "+OK")]);
     wait_for_keys(client, ":0");
 }
 
 #[test]
-fn the_share_of_stale_keys_rises_with_them_and_is_forgotten() {
+fn stale_key_percentage_rises_and_decays() {
     let server = start("1");
     let client = &mut server.client();
     let stale = |client: &mut Client, field: &str| -> f64 {
@@ -106,52 +109,55 @@ fn the_share_of_stale_keys_rises_with_them_and_is_forgotten() {
     };
     let (keys, hashes) = ("expired_stale_perc", "expired_keys_with_volatile_items_stale_perc");
     assert_eq!((stale(client, keys), stale(client, hashes)), (0.0, 0.0));
-    play(client, &[("DEBUG SET-ACTIVE-EXPIRE 0", "+OK")]);
+    assert_replies(client, &[("DEBUG SET-ACTIVE-EXPIRE 0", "+OK")]);
     for key in 0..100 {
         call(client, &format!("SET {key} v PX 1"));
         call(client, &format!("HSETEX h{key} PX 1 FIELDS 1 f v"));
     }
-    let began = Instant::now();
-    play(client, &[("DEBUG SLEEP 0.01", "+OK"), ("DEBUG SET-ACTIVE-EXPIRE 1", "+OK")]);
+    let started = Instant::now();
+    assert_replies(client, &[("DEBUG SLEEP 0.01", "+OK"), ("DEBUG SET-ACTIVE-EXPIRE 1", "+OK")]);
     wait_for_keys(client, ":0");
-    // All were stale. A tick counts for a twentieth, and on a busy machine one is not enough for them.
-    let most = 5.0 * (2.0 + began.elapsed().as_secs_f64() * 10.0);
-    let (top, top_hashes) = (stale(client, keys), stale(client, hashes));
-    assert!(0.0 < top && top <= most, "{top}");
-    assert!(0.0 < top_hashes && top_hashes <= most, "{top_hashes}");
-    wait_until("the share falls", || stale(client, keys) < top / 2.0);
+    // All keys were stale. Each tick adds up to 5%, and a busy machine needs several ticks.
+    let max = 5.0 * (2.0 + started.elapsed().as_secs_f64() * 10.0);
+    let (peak, peak_hashes) = (stale(client, keys), stale(client, hashes));
+    assert!(0.0 < peak && peak <= max, "{peak}");
+    assert!(0.0 < peak_hashes && peak_hashes <= max, "{peak_hashes}");
+    wait_until("the percentage decays", || stale(client, keys) < peak / 2.0);
 }
 
-/// The time was read once for all that was ready, however long that took.
+/// Regression test: the clock was read once per round, however long the round took.
 #[test]
-fn deadlines_count_from_when_a_command_begins_and_not_from_before_a_slow_one() {
+fn ttls_and_timeouts_count_from_the_start_of_their_command() {
     let server = start("1");
     let client = &mut server.client();
-    // Long enough for both to be there when the first begins.
-    let mut after_slow = |words: &[&str]| {
-        let began = SystemTime::now();
+    // Both commands are sent in one write, so that both have arrived when the first starts.
+    let mut after_slow = |args: &[&str]| {
+        let started = SystemTime::now();
         let mut sent = Vec::new();
         encode(&mut sent, &["DEBUG", "SLEEP", "0.3"]);
-        encode(&mut sent, words);
+        encode(&mut sent, args);
         client.send_raw(&sent).unwrap();
         assert_eq!(client.read().unwrap().to_string(), "+OK");
-        (began, client.read().unwrap().to_string())
+        (started, client.read().unwrap().to_string())
     };
     let script =
         "redis.call('SET', KEYS[1], '', 'PX', 100) return redis.call('PEXPIRETIME', KEYS[1])";
-    let (began, deadline) = after_slow(&["EVAL", script, "1", "k"]);
-    let began_ms = began.duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    let deadline: u64 = deadline[1..].parse().unwrap();
-    assert!(deadline >= began_ms + 300 + 100, "{deadline} of {began_ms}");
+    let (started, expires_at_ms) = after_slow(&["EVAL", script, "1", "k"]);
+    let began_ms = started.duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+    let expires_at_ms: u64 = expires_at_ms[1..].parse().unwrap();
+    assert!(
+        expires_at_ms >= began_ms + 300 + 100,
+        "expires at {expires_at_ms}, started at {began_ms}"
+    );
 
-    let (began, popped) = after_slow(&["BLPOP", "list", "0.2"]);
+    let (started, popped) = after_slow(&["BLPOP", "list", "0.2"]);
     assert_eq!(popped, "*-1");
-    let waited = began.elapsed().unwrap();
+    let waited = started.elapsed().unwrap();
     assert!(waited >= Duration::from_millis(495), "{waited:?}");
 }
 
 #[test]
-fn time_goes_on_for_a_script_that_waits_for_it_too_long() {
+fn time_advances_in_a_script_after_the_busy_threshold() {
     let server = Server::start(&["--busy-reply-threshold", "50"]);
     let script = "local from = redis.call('TIME')[1] \
                   repeat until redis.call('TIME')[1] ~= from return 'over'";

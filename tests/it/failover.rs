@@ -1,4 +1,4 @@
-//! A cluster that heals: replicas take over, and slots that come back have what they had.
+//! Tests of cluster failover: replicas take over, and slots keep their data when they move back.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -7,115 +7,121 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::{call, form, text, wait_for};
-use crate::suite_faults::play;
-use crate::support::{Client, PATIENCE, Reply, Server, wait_until};
+use crate::cluster::{call_node, form_cluster, node_text, wait_for_cluster};
+use crate::compat_regressions::assert_replies;
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, wait_until};
 
 const TIMEOUT_MS: u64 = 4000;
-/// Who is to take over may take long for it.
+/// The manual failover timeout is long, because a replica may be slow to take over.
 const OPTIONS: &str = "--cluster-enabled yes --cluster-node-timeout 4000 --cluster-manual-failover-timeout 30000 \
     --enable-debug-command yes";
 
-fn node() -> Server {
-    node_of(&Server::binary())
+fn start_node() -> Server {
+    start_node_from(&Server::binary())
 }
 
 fn options() -> Vec<&'static str> {
     OPTIONS.split_whitespace().collect()
 }
 
-fn node_of(binary: &Path) -> Server {
+fn start_node_from(binary: &Path) -> Server {
     Server::start_binary(binary, &options())
 }
 
-fn with_replicas() -> Vec<Server> {
-    joined((0..6).map(|_| node()).collect())
+fn cluster_with_replicas() -> Vec<Server> {
+    form_with_replicas((0..6).map(|_| start_node()).collect())
 }
 
-/// Makes the first three primaries, and the others a replica for each in the same order.
-fn joined(nodes: Vec<Server>) -> Vec<Server> {
+/// Makes the first three nodes primaries and the other three their replicas, in the same order.
+fn form_with_replicas(nodes: Vec<Server>) -> Vec<Server> {
     let all: Vec<&Server> = nodes.iter().collect();
-    form(&all[..3]);
+    form_cluster(&all[..3]);
     for replica in &nodes[3..] {
-        assert_eq!(call(&nodes[0], &format!("CLUSTER MEET 127.0.0.1 {}", replica.port)), "+OK");
+        assert_eq!(
+            call_node(&nodes[0], &format!("CLUSTER MEET 127.0.0.1 {}", replica.port)),
+            "+OK"
+        );
     }
-    wait_for("all know all", &all, || {
-        all.iter().all(|node| text(node, "CLUSTER INFO").contains("cluster_known_nodes:6\r\n"))
+    wait_for_cluster("all nodes know each other", &all, || {
+        all.iter().all(|node| node_text(node, "CLUSTER INFO").contains("cluster_known_nodes:6\r\n"))
     });
     for (primary, replica) in nodes.iter().zip(&nodes[3..]) {
-        let order = format!("CLUSTER REPLICATE {}", text(primary, "CLUSTER MYID"));
-        assert_eq!(call(replica, &order), "+OK");
+        let command = format!("CLUSTER REPLICATE {}", node_text(primary, "CLUSTER MYID"));
+        assert_eq!(call_node(replica, &command), "+OK");
     }
-    wait_for("replicas are in sync", &all, || {
+    wait_for_cluster("replicas are in sync", &all, || {
         nodes[3..]
             .iter()
-            .all(|node| text(node, "INFO replication").contains("master_link_status:up"))
+            .all(|node| node_text(node, "INFO replication").contains("master_link_status:up"))
             && nodes[..3]
                 .iter()
-                .all(|node| text(node, "CLUSTER NODES").matches(" slave ").count() == 3)
+                .all(|node| node_text(node, "CLUSTER NODES").matches(" slave ").count() == 3)
     });
     nodes
 }
 
-/// Has nodes miss nobody for as long as a test takes: whoever takes over then was told to.
-fn miss_nobody(nodes: &[Server]) {
+/// Raises the node timeout beyond the duration of a test, so that no failover is caused by a
+/// timeout.
+fn disable_failure_detection(nodes: &[Server]) {
     for node in nodes {
-        assert_eq!(call(node, "CONFIG SET cluster-node-timeout 600000"), "+OK");
+        assert_eq!(call_node(node, "CONFIG SET cluster-node-timeout 600000"), "+OK");
     }
 }
 
 pub(crate) fn kill(node: &Server) {
-    let pid = Pid::from_raw(node.pid() as i32).expect("a process");
-    kill_process(pid, Signal::KILL).expect("ours");
+    let pid = Pid::from_raw(node.pid() as i32).expect("a valid pid");
+    kill_process(pid, Signal::KILL).expect("the signal should be delivered");
 }
 
-fn leads(node: &Server) -> bool {
-    text(node, "INFO replication").contains("role:master")
+fn is_primary(node: &Server) -> bool {
+    node_text(node, "INFO replication").contains("role:master")
 }
 
-/// A client that goes where it is sent, and begins anew with another node when one does not answer.
-struct Wanderer {
+/// A minimal cluster client. It follows redirections and tries another node if one does not
+/// respond.
+struct ClusterClient {
     ports: Vec<u16>,
-    links: HashMap<u16, Client>,
+    connections: HashMap<u16, Client>,
     port: u16,
 }
 
-impl Wanderer {
+impl ClusterClient {
     fn new(nodes: &[Server]) -> Self {
         let ports: Vec<u16> = nodes.iter().map(|node| node.port).collect();
-        Self { port: ports[0], ports, links: HashMap::new() }
+        Self { port: ports[0], ports, connections: HashMap::new() }
     }
 
-    /// Sends a command until somebody serves it. An error in the middle leaves open whether it was run.
-    fn call(&mut self, words: &[&str]) -> Result<Reply, String> {
-        let deadline = Instant::now() + PATIENCE;
+    /// Sends a command until a node serves it. If the connection fails, the command may or may not
+    /// have run.
+    fn call(&mut self, args: &[&str]) -> Result<Reply, String> {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while Instant::now() < deadline {
             let port = self.port;
-            let known = self.links.remove(&port);
-            let Some(mut link) = known.or_else(|| Client::connect(port).ok()) else {
-                self.try_another();
+            let cached = self.connections.remove(&port);
+            let Some(mut connection) = cached.or_else(|| Client::connect(port).ok()) else {
+                self.try_next_node();
                 continue;
             };
-            let reply = link.send(words).and_then(|()| link.read());
+            let reply = connection.send(args).and_then(|()| connection.read());
             let Ok(reply) = reply else {
-                self.try_another();
+                self.try_next_node();
                 return Err("the connection broke".into());
             };
-            self.links.insert(port, link);
+            self.connections.insert(port, connection);
             let text = reply.to_string();
-            if let Some(place) = text.strip_prefix("-MOVED ") {
-                let port = place.rsplit(':').next().and_then(|port| port.parse().ok());
+            if let Some(address) = text.strip_prefix("-MOVED ") {
+                let port = address.rsplit(':').next().and_then(|port| port.parse().ok());
                 self.port = port.expect("a port");
             } else if text.starts_with("-CLUSTERDOWN") {
-                self.try_another();
+                self.try_next_node();
             } else {
                 return Ok(reply);
             }
         }
-        Err("nobody serves it".into())
+        Err("no node serves the command".into())
     }
 
-    fn try_another(&mut self) {
+    fn try_next_node(&mut self) {
         std::thread::sleep(Duration::from_millis(5));
         let at = self.ports.iter().position(|port| *port == self.port).unwrap_or(0);
         self.port = self.ports[(at + 1) % self.ports.len()];
@@ -126,38 +132,39 @@ fn int(reply: &Reply) -> i64 {
     reply.to_string().trim_start_matches(':').parse().unwrap_or_else(|_| panic!("{reply}"))
 }
 
-/// The slot of `foo` is 12182, which the third node has.
+/// `foo` is in slot 12182, which belongs to the third node.
 #[test]
-fn a_dead_primary_is_replaced_and_nothing_goes_that_its_replica_had() {
-    let nodes = with_replicas();
-    let mut client = Wanderer::new(&nodes);
+fn failed_primary_is_replaced_without_losing_replicated_writes() {
+    let nodes = cluster_with_replicas();
+    let mut client = ClusterClient::new(&nodes);
     for value in 1..=100 {
-        assert_eq!(int(&client.call(&["INCR", "foo"]).expect("all is well")), value);
+        assert_eq!(int(&client.call(&["INCR", "foo"]).expect("the command should succeed")), value);
     }
-    assert_eq!(int(&client.call(&["WAIT", "1", "60000"]).expect("all is well")), 1);
+    assert_eq!(int(&client.call(&["WAIT", "1", "60000"]).expect("the command should succeed")), 1);
     kill(&nodes[2]);
     let killed = Instant::now();
     while client.call(&["SET", "{foo}other", "1"]).is_err() {}
-    let took = killed.elapsed();
-    println!("served again after {took:?} with a node timeout of {TIMEOUT_MS} ms");
-    assert!(took < PATIENCE, "{took:?}");
-    assert_eq!(client.call(&["GET", "foo"]).expect("served").to_string(), "\"100\"");
-    assert!(leads(&nodes[5]));
+    let elapsed = killed.elapsed();
+    println!("served again after {elapsed:?} with a node timeout of {TIMEOUT_MS} ms");
+    assert!(elapsed < TEST_TIMEOUT, "{elapsed:?}");
+    assert_eq!(client.call(&["GET", "foo"]).expect("a reply").to_string(), "\"100\"");
+    assert!(is_primary(&nodes[5]));
 }
 
 #[test]
-fn a_failover_that_is_ordered_loses_no_acknowledged_write() {
-    let nodes = with_replicas();
-    let is_over = AtomicBool::new(false);
+fn manual_failover_loses_no_acknowledged_write() {
+    let nodes = cluster_with_replicas();
+    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writers: Vec<_> = (0..4)
             .map(|writer| {
-                let (nodes, is_over) = (&nodes, &is_over);
+                let (nodes, is_done) = (&nodes, &is_done);
                 scope.spawn(move || {
-                    let mut client = Wanderer::new(nodes);
+                    let mut client = ClusterClient::new(nodes);
                     let (key, mut count) = (format!("{{foo}}{writer}"), 0);
-                    while !is_over.load(Ordering::Relaxed) {
-                        let reply = client.call(&["INCR", &key]).expect("no connection breaks");
+                    while !is_done.load(Ordering::Relaxed) {
+                        let reply =
+                            client.call(&["INCR", &key]).expect("no connection should fail");
                         count += 1;
                         assert_eq!(int(&reply), count, "{key}");
                     }
@@ -168,12 +175,12 @@ fn a_failover_that_is_ordered_loses_no_acknowledged_write() {
         for round in 0..4 {
             let replica = &nodes[if round % 2 == 0 { 5 } else { 2 }];
             wait_until("the replica is in sync", || {
-                text(replica, "INFO replication").contains("master_link_status:up")
+                node_text(replica, "INFO replication").contains("master_link_status:up")
             });
-            assert_eq!(call(replica, "CLUSTER FAILOVER"), "+OK");
-            wait_until("it leads", || leads(replica));
+            assert_eq!(call_node(replica, "CLUSTER FAILOVER"), "+OK");
+            wait_until("the replica is promoted", || is_primary(replica));
         }
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         for writer in writers {
             assert!(writer.join().expect("every increment was kept") > 0);
         }
@@ -181,33 +188,36 @@ fn a_failover_that_is_ordered_loses_no_acknowledged_write() {
 }
 
 #[test]
-fn a_slot_that_leaves_and_soon_returns_has_what_it_had() {
-    let nodes = [node(), node()];
-    form(&[&nodes[0], &nodes[1]]);
-    let ids = [text(&nodes[0], "CLUSTER MYID"), text(&nodes[1], "CLUSTER MYID")];
+fn slot_that_moves_back_and_forth_keeps_its_keys() {
+    let nodes = [start_node(), start_node()];
+    form_cluster(&[&nodes[0], &nodes[1]]);
+    let ids = [node_text(&nodes[0], "CLUSTER MYID"), node_text(&nodes[1], "CLUSTER MYID")];
     let keys: Vec<String> = (0..20).map(|key| format!("{{foo}}{key}")).collect();
     for key in &keys {
-        assert_eq!(call(&nodes[1], &format!("SET {key} 0")), "+OK");
+        assert_eq!(call_node(&nodes[1], &format!("SET {key} 0")), "+OK");
     }
     for round in 1..=20 {
-        // From the second node to the first, and back.
+        // Move the slot from the second node to the first, and back.
         for (from, to) in [(1, 0), (0, 1)] {
             let (mut source, mut target) = (nodes[from].client(), nodes[to].client());
             let ok = |reply: Reply| assert_eq!(reply.to_string(), "+OK");
             ok(target.call(&["CLUSTER", "SETSLOT", "12182", "IMPORTING", &ids[from]]));
             ok(source.call(&["CLUSTER", "SETSLOT", "12182", "MIGRATING", &ids[to]]));
             for key in &keys {
-                let Reply::Bulk(value) = source.call(&["DUMP", key]) else { panic!("no {key}") };
+                let Reply::Bulk(value) = source.call(&["DUMP", key]) else {
+                    panic!("{key} is missing")
+                };
                 ok(target.call(&["ASKING"]));
                 ok(target.call(&[b"RESTORE".as_slice(), key.as_bytes(), b"0", &value]));
-                // One key stays, as after a move that was given up: it goes with the slot.
+                // Leave one key behind, as an aborted migration would. It is deleted when the slot
+                // is lost.
                 if key != &keys[0] {
                     assert_eq!(source.call(&["DEL", key]).to_string(), ":1");
                 }
             }
             ok(target.call(&["CLUSTER", "SETSLOT", "12182", "NODE", &ids[to]]));
-            wait_until("the old owner hears of it", || {
-                call(&nodes[from], "GET {foo}1").starts_with("-MOVED")
+            wait_until("the old owner redirects", || {
+                call_node(&nodes[from], "GET {foo}1").starts_with("-MOVED")
             });
             for key in &keys {
                 assert_eq!(
@@ -219,25 +229,26 @@ fn a_slot_that_leaves_and_soon_returns_has_what_it_had() {
     }
 }
 
-/// Nothing is on its disk, and it is there again before anybody has missed it.
+/// The primary has no persistence and restarts before any node detects a failure.
 #[test]
-fn a_primary_that_starts_again_without_its_data_gives_way_to_who_has_them() {
-    let mut nodes = with_replicas();
-    assert_eq!(call(&nodes[2], "SET foo bar"), "+OK");
+fn primary_that_restarts_empty_yields_to_its_replica() {
+    let mut nodes = cluster_with_replicas();
+    assert_eq!(call_node(&nodes[2], "SET foo bar"), "+OK");
     nodes[2].restart(&options());
-    wait_for("its replica leads", &[], || leads(&nodes[5]));
-    let mut client = Wanderer::new(&nodes);
-    assert_eq!(client.call(&["GET", "foo"]).expect("served").to_string(), "\"bar\"");
-    wait_for("it follows, and has it again", &[], || {
-        !leads(&nodes[2]) && call(&nodes[2], "DBSIZE") == ":1"
+    wait_for_cluster("the replica is promoted", &[], || is_primary(&nodes[5]));
+    let mut client = ClusterClient::new(&nodes);
+    assert_eq!(client.call(&["GET", "foo"]).expect("a reply").to_string(), "\"bar\"");
+    wait_for_cluster("the old primary replicates and has the key again", &[], || {
+        !is_primary(&nodes[2]) && call_node(&nodes[2], "DBSIZE") == ":1"
     });
 }
 
-/// The restarted primaries did not vote, and after 5 s their replicas copied the empty data sets.
+/// Regression test: the restarted primaries did not vote, and after 5 s their replicas copied the
+/// empty data sets.
 #[test]
 fn all_primaries_restart_empty_and_their_replicas_keep_the_data() {
-    let mut nodes = with_replicas();
-    miss_nobody(&nodes[3..]);
+    let mut nodes = cluster_with_replicas();
+    disable_failure_detection(&nodes[3..]);
     for (node, key) in nodes.iter().zip(["b", "c", "a"]) {
         let mut client = node.client();
         assert_eq!(client.call(&["SET", key, "1"]).to_string(), "+OK");
@@ -246,96 +257,100 @@ fn all_primaries_restart_empty_and_their_replicas_keep_the_data() {
     nodes[..3].iter_mut().for_each(Server::kill);
     nodes[..3].iter_mut().for_each(|node| node.start_again(&options()));
     let all: Vec<&Server> = nodes.iter().collect();
-    wait_for("every node has its key", &all, || {
-        nodes[3..].iter().all(leads) && nodes.iter().all(|node| call(node, "DBSIZE") == ":1")
+    wait_for_cluster("every node has its key", &all, || {
+        nodes[3..].iter().all(is_primary)
+            && nodes.iter().all(|node| call_node(node, "DBSIZE") == ":1")
     });
 }
 
-/// A shard of one primary whose replica joins after the last write.
+/// Returns a primary and a replica that joined after the last write.
 fn shard_with_late_replica() -> [Server; 2] {
     let [primary, replica] = [(); 2].map(|()| Server::start(&options()));
-    assert_eq!(call(&primary, "CLUSTER ADDSLOTSRANGE 0 16383"), "+OK");
-    wait_for("the key is written", &[&primary], || call(&primary, "SET a 1") == "+OK");
-    assert_eq!(call(&replica, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port)), "+OK");
-    let order = format!("CLUSTER REPLICATE {}", text(&primary, "CLUSTER MYID"));
-    wait_for("the primary is known", &[&replica], || call(&replica, &order) == "+OK");
-    wait_for("the replica has the key", &[&primary, &replica], || {
-        text(&replica, "INFO replication").contains("master_link_status:up")
-            && text(&primary, "CLUSTER NODES").contains(" slave ")
+    assert_eq!(call_node(&primary, "CLUSTER ADDSLOTSRANGE 0 16383"), "+OK");
+    wait_for_cluster("the key is written", &[&primary], || call_node(&primary, "SET a 1") == "+OK");
+    assert_eq!(call_node(&replica, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port)), "+OK");
+    let command = format!("CLUSTER REPLICATE {}", node_text(&primary, "CLUSTER MYID"));
+    wait_for_cluster("the primary is known", &[&replica], || {
+        call_node(&replica, &command) == "+OK"
+    });
+    wait_for_cluster("the replica has the key", &[&primary, &replica], || {
+        node_text(&replica, "INFO replication").contains("master_link_status:up")
+            && node_text(&primary, "CLUSTER NODES").contains(" slave ")
     });
     [primary, replica]
 }
 
-/// Both offsets were 0, so the replica copied the empty primary.
+/// Regression test: both offsets were 0, so the replica copied the empty primary.
 #[test]
 fn a_replica_that_joined_after_the_last_write_keeps_the_data() {
     let [mut primary, replica] = shard_with_late_replica();
     primary.kill();
     primary.start_again(&options());
-    wait_for("the replica takes over", &[&primary, &replica], || {
-        leads(&replica) && [&primary, &replica].iter().all(|node| call(node, "DBSIZE") == ":1")
+    wait_for_cluster("the replica takes over", &[&primary, &replica], || {
+        is_primary(&replica)
+            && [&primary, &replica].iter().all(|node| call_node(node, "DBSIZE") == ":1")
     });
 }
 
 #[test]
 fn a_restarted_primary_waits_for_a_replica_that_is_loading_its_snapshot() {
     let [mut primary, replica] = shard_with_late_replica();
-    assert_eq!(call(&replica, "CLUSTER REPLICATE NO ONE"), "+OK");
+    assert_eq!(call_node(&replica, "CLUSTER REPLICATE NO ONE"), "+OK");
     for n in 0..100 {
-        assert_eq!(call(&primary, &format!("SET key{n} 1")), "+OK");
+        assert_eq!(call_node(&primary, &format!("SET key{n} 1")), "+OK");
     }
-    assert_eq!(call(&replica, "CONFIG SET key-load-delay 50000"), "+OK");
-    let order = format!("CLUSTER REPLICATE {}", text(&primary, "CLUSTER MYID"));
-    assert_eq!(call(&replica, &order), "+OK");
-    wait_for("the replica loads the snapshot", &[&primary, &replica], || {
-        text(&replica, "INFO persistence").contains("\nloading:1")
-            && text(&primary, "CLUSTER NODES").contains(" slave ")
+    assert_eq!(call_node(&replica, "CONFIG SET key-load-delay 50000"), "+OK");
+    let order = format!("CLUSTER REPLICATE {}", node_text(&primary, "CLUSTER MYID"));
+    assert_eq!(call_node(&replica, &order), "+OK");
+    wait_for_cluster("the replica loads the snapshot", &[&primary, &replica], || {
+        node_text(&replica, "INFO persistence").contains("\nloading:1")
+            && node_text(&primary, "CLUSTER NODES").contains(" slave ")
     });
     primary.kill();
     primary.start_again(&options());
-    wait_for("the replica takes over", &[&primary, &replica], || {
-        assert_ne!(call(&primary, "SET lost 1"), "+OK");
-        leads(&replica)
+    wait_for_cluster("the replica takes over", &[&primary, &replica], || {
+        assert_ne!(call_node(&primary, "SET lost 1"), "+OK");
+        is_primary(&replica)
     });
-    assert_eq!(call(&replica, "DBSIZE"), ":101");
+    assert_eq!(call_node(&replica, "DBSIZE"), ":101");
 }
 
 /// The snapshot of the full sync would bring back deleted keys after a restart of the whole shard.
 #[test]
 fn a_cluster_replica_without_persistence_keeps_no_snapshot() {
     let [_primary, replica] = shard_with_late_replica();
-    assert!(!replica.folder().join("dump.rdb").exists());
+    assert!(!replica.dir().join("dump.rdb").exists());
 }
 
-/// What the event loops do for long is no failure; that they do nothing is.
+/// A long-running script does not count as a failure, but stalled event loops do.
 #[test]
-fn a_node_whose_event_loops_hang_is_replaced_and_one_that_is_busy_is_not() {
-    let nodes = with_replicas();
+fn hung_node_is_replaced_but_busy_node_is_not() {
+    let nodes = cluster_with_replicas();
     let (busy, hung) = (&nodes[1], &nodes[2]);
-    let mut worker = busy.client();
+    let mut script_client = busy.client();
     let script = format!(
         "local t = redis.call('TIME')[1] + {} while redis.call('TIME')[1] + 0 < t do end return 1",
         3 + 2 * TIMEOUT_MS / 1000
     );
-    worker.send(&["EVAL", &script, "0"]).expect("sent");
+    script_client.send(&["EVAL", &script, "0"]).expect("the request should be sent");
     let mut sleeper = hung.client();
-    sleeper.send(&["DEBUG", "SLEEP", "15"]).expect("sent");
-    wait_for("it is replaced", &[], || leads(&nodes[5]));
-    assert_eq!(worker.read().expect("it ends").to_string(), ":1");
-    assert!(leads(busy) && !leads(&nodes[4]));
-    assert_eq!(sleeper.read().expect("it ends").to_string(), "+OK");
-    wait_for("it follows", &[], || !leads(hung));
+    sleeper.send(&["DEBUG", "SLEEP", "15"]).expect("the request should be sent");
+    wait_for_cluster("the hung node is replaced", &[], || is_primary(&nodes[5]));
+    assert_eq!(script_client.read().expect("the script should finish").to_string(), ":1");
+    assert!(is_primary(busy) && !is_primary(&nodes[4]));
+    assert_eq!(sleeper.read().expect("DEBUG SLEEP should finish").to_string(), "+OK");
+    wait_for_cluster("the hung node becomes a replica", &[], || !is_primary(hung));
 }
 
-/// One of two nodes that hears no more of the other takes no writes. What a script has begun it ends, though: half of it
-/// would stay.
+/// In a two-node cluster, a node that loses contact with the other rejects writes. A running script
+/// still finishes, because it would otherwise be applied partially.
 #[test]
-fn a_script_is_refused_as_a_whole_or_not_at_all() {
-    let nodes = [node(), node()];
-    form(&[&nodes[0], &nodes[1]]);
+fn partition_rejects_new_scripts_but_lets_running_ones_finish() {
+    let nodes = [start_node(), start_node()];
+    form_cluster(&[&nodes[0], &nodes[1]]);
     let signal = |signal| {
-        let pid = Pid::from_raw(nodes[0].pid() as i32).expect("a process");
-        kill_process(pid, signal).expect("ours");
+        let pid = Pid::from_raw(nodes[0].pid() as i32).expect("a valid pid");
+        kill_process(pid, signal).expect("the signal should be delivered");
     };
     let script = "redis.call('INCR', KEYS[1]) local last = redis.call('TIME')[1] + ARGV[1] \
         while redis.call('TIME')[1] + 0 < last do end return redis.call('INCR', KEYS[1])";
@@ -343,43 +358,48 @@ fn a_script_is_refused_as_a_whole_or_not_at_all() {
     signal(Signal::STOP);
     let seconds = (2 * TIMEOUT_MS / 1000).to_string();
     assert_eq!(client.call(&["EVAL", script, "1", "foo", &seconds]).to_string(), ":2");
-    let refusal = "-CLUSTERDOWN The cluster is down";
-    assert_eq!(client.call(&["EVAL", script, "1", "foo", "0"]).to_string(), refusal);
+    let expected_error = "-CLUSTERDOWN The cluster is down";
+    assert_eq!(client.call(&["EVAL", script, "1", "foo", "0"]).to_string(), expected_error);
     signal(Signal::CONT);
-    wait_for("it is heard again", &[], || call(&nodes[1], "SET other{foo} 1") == "+OK");
-    let opens = format!("CLUSTER SETSLOT 12182 MIGRATING {}", text(&nodes[0], "CLUSTER MYID"));
-    assert_eq!(call(&nodes[1], &opens), "+OK");
+    wait_for_cluster("the nodes are in contact again", &[], || {
+        call_node(&nodes[1], "SET other{foo} 1") == "+OK"
+    });
+    let open_slot =
+        format!("CLUSTER SETSLOT 12182 MIGRATING {}", node_text(&nodes[0], "CLUSTER MYID"));
+    assert_eq!(call_node(&nodes[1], &open_slot), "+OK");
     signal(Signal::STOP);
-    wait_until("no writes are taken", || call(&nodes[1], "SET other{foo} 1") == refusal);
-    // The cluster is not held for down yet.
-    assert_eq!(client.call(&["EVAL", script, "1", "foo", "0"]).to_string(), refusal);
-    // Another may serve the slot by now, with newer values.
-    let sends = format!("MIGRATE 127.0.0.1 {} other{{foo}} 0 100", nodes[0].port);
-    assert_eq!(call(&nodes[1], &sends), refusal);
+    wait_until("writes are rejected", || {
+        call_node(&nodes[1], "SET other{foo} 1") == expected_error
+    });
+    // The cluster state is not `fail` yet.
+    assert_eq!(client.call(&["EVAL", script, "1", "foo", "0"]).to_string(), expected_error);
+    // Another node may own the slot by now and have newer values.
+    let migrate = format!("MIGRATE 127.0.0.1 {} other{{foo}} 0 100", nodes[0].port);
+    assert_eq!(call_node(&nodes[1], &migrate), expected_error);
     signal(Signal::CONT);
 }
 
-/// Also for who may read there.
+/// This also applies to clients that sent `READONLY`.
 #[test]
-fn a_replica_sends_scripts_that_may_write_to_its_primary() {
-    let (primary, replica) = (node(), node());
-    form(&[&primary]);
-    assert_eq!(call(&primary, &format!("CLUSTER MEET 127.0.0.1 {}", replica.port)), "+OK");
-    let order = format!("CLUSTER REPLICATE {}", text(&primary, "CLUSTER MYID"));
-    wait_until("it is a replica", || call(&replica, &order) == "+OK");
-    wait_for("it is linked", &[], || {
-        text(&replica, "INFO replication").contains("master_link_status:up")
+fn replica_redirects_scripts_that_may_write() {
+    let (primary, replica) = (start_node(), start_node());
+    form_cluster(&[&primary]);
+    assert_eq!(call_node(&primary, &format!("CLUSTER MEET 127.0.0.1 {}", replica.port)), "+OK");
+    let command = format!("CLUSTER REPLICATE {}", node_text(&primary, "CLUSTER MYID"));
+    wait_until("the node becomes a replica", || call_node(&replica, &command) == "+OK");
+    wait_for_cluster("the replica is in sync", &[], || {
+        node_text(&replica, "INFO replication").contains("master_link_status:up")
     });
     let moved = format!("-MOVED 12182 127.0.0.1:{}", primary.port);
     let mut client = replica.client();
-    play(&mut client, &[("READONLY", "+OK"), ("GET foo", "$-1"), ("SET foo 1", &moved)]);
+    assert_replies(&mut client, &[("READONLY", "+OK"), ("GET foo", "$-1"), ("SET foo 1", &moved)]);
     let writes = "#!lua\nreturn redis.call('SET', KEYS[1], 1)";
     let reads = "#!lua flags=no-writes\nreturn redis.call('GET', KEYS[1])";
     assert_eq!(client.call(&["EVAL", writes, "1", "foo"]).to_string(), moved);
     assert_eq!(client.call(&["EVAL", reads, "1", "foo"]).to_string(), "$-1");
-    play(&mut client, &[("MULTI", "+OK")]);
+    assert_replies(&mut client, &[("MULTI", "+OK")]);
     assert_eq!(client.call(&["EVAL", writes, "1", "foo"]).to_string(), moved);
-    play(
+    assert_replies(
         &mut client,
         &[
             ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
@@ -388,99 +408,115 @@ fn a_replica_sends_scripts_that_may_write_to_its_primary() {
         ],
     );
 
-    // One that had begun when another node took over has done nothing.
+    // A script that was running when another node took over has no effect.
     let slow = "local last = redis.call('TIME')[1] + 2 while redis.call('TIME')[1] + 0 < last do end \
         return redis.call('SET', KEYS[1], 2)";
-    let mut waiting = primary.client();
-    waiting.send(&["EVAL", slow, "1", "foo"]).expect("sent");
-    // Several words are one order.
-    play(&mut client, &[("CLUSTER FAILOVER TAKEOVER FORCE", "+OK"), ("SET foo 1", "+OK")]);
-    let reply = waiting.read().expect("an answer").to_string();
+    let mut blocked = primary.client();
+    blocked.send(&["EVAL", slow, "1", "foo"]).expect("the request should be sent");
+    // CLUSTER FAILOVER accepts several options at once.
+    assert_replies(
+        &mut client,
+        &[("CLUSTER FAILOVER TAKEOVER FORCE", "+OK"), ("SET foo 1", "+OK")],
+    );
+    let reply = blocked.read().expect("a reply").to_string();
     assert_eq!(reply, format!("-MOVED 12182 127.0.0.1:{}", replica.port));
-    assert_eq!(call(&replica, "GET foo"), "\"1\"");
+    assert_eq!(call_node(&replica, "GET foo"), "\"1\"");
 }
 
-/// Each WAIT asked the replicas by the log, so that this was never as long as the primary had said.
+/// Regression test: each `WAIT` added an acknowledgement request to the replication stream, so the
+/// replica's offset never matched the one that the primary had announced.
 #[test]
-fn an_ordered_failover_ends_though_clients_wait_for_replicas() {
-    let nodes = with_replicas();
-    miss_nobody(&nodes);
-    let (mut waiting, mut operator) = (nodes[0].client(), nodes[3].client());
-    waiting.send_raw(&b"WAIT 2 5\r\n".repeat(1000)).expect("sent");
-    // The replica is behind when it hears the offset, and then applies much at once.
-    operator.send_raw(b"DEBUG SLEEP 0.2\r\nCLUSTER FAILOVER\r\nDEBUG SLEEP 0.5\r\n").expect("sent");
+fn manual_failover_completes_while_clients_call_wait() {
+    let nodes = cluster_with_replicas();
+    disable_failure_detection(&nodes);
+    let (mut blocked, mut operator) = (nodes[0].client(), nodes[3].client());
+    blocked.send_raw(&b"WAIT 2 5\r\n".repeat(1000)).expect("the request should be sent");
+    // The replica lags when it receives the offset, and then applies many commands at once.
+    operator
+        .send_raw(b"DEBUG SLEEP 0.2\r\nCLUSTER FAILOVER\r\nDEBUG SLEEP 0.5\r\n")
+        .expect("the request should be sent");
     (0..3).for_each(|_| assert_eq!(operator.read().expect("a reply").to_string(), "+OK"));
-    wait_for("the replica leads", &[&nodes[3]], || leads(&nodes[3]));
+    wait_for_cluster("the replica is promoted", &[&nodes[3]], || is_primary(&nodes[3]));
 }
 
 fn digest(node: &Server) -> String {
-    call(node, "DEBUG DIGEST")
+    call_node(node, "DEBUG DIGEST")
 }
 
-/// Slots move from the first node to the second while one of them fails over to its replica: either all keys have moved,
-/// or none, and replicas have what their primaries have.
+/// Slots migrate from the first node to the second while one of them fails over. Either all keys
+/// move or none, and the replicas match their primaries.
 #[test]
-fn a_failover_while_slots_move_leaves_no_key_twice_and_none_behind() {
+fn failover_during_slot_migration_neither_loses_nor_duplicates_keys() {
     const KEYS: usize = 3000;
-    for (end, order) in [(1, "CLUSTER FAILOVER"), (0, "CLUSTER FAILOVER"), (1, "")] {
-        let nodes = with_replicas();
+    for (end, command) in [(1, "CLUSTER FAILOVER"), (0, "CLUSTER FAILOVER"), (1, "")] {
+        let nodes = cluster_with_replicas();
         let mut client = nodes[0].client();
         for key in 0..KEYS {
-            // The slot of `b` is 3300.
-            client.send(&["SET", &format!("{{b}}{key}"), "value"]).expect("sent");
+            // `b` is in slot 3300.
+            client
+                .send(&["SET", &format!("{{b}}{key}"), "value"])
+                .expect("the request should be sent");
         }
         (0..KEYS).for_each(|_| assert_eq!(client.read().expect("a reply").to_string(), "+OK"));
         assert_eq!(client.call(&["WAIT", "1", "60000"]).to_string(), ":1");
-        let target = text(&nodes[1], "CLUSTER MYID");
+        let target = node_text(&nodes[1], "CLUSTER MYID");
         let moves = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3000 3999 NODE {target}");
-        assert_eq!(call(&nodes[0], &moves), "+OK");
-        match order {
+        assert_eq!(call_node(&nodes[0], &moves), "+OK");
+        match command {
             "" => kill(&nodes[end]),
-            order => assert_eq!(call(&nodes[end + 3], order), "+OK"),
+            command => assert_eq!(call_node(&nodes[end + 3], command), "+OK"),
         }
-        wait_for("the replica leads", &[&nodes[end + 3]], || leads(&nodes[end + 3]));
-        let living = || nodes.iter().enumerate().filter(|(at, _)| !order.is_empty() || *at != end);
-        let all: Vec<&Server> = living().map(|(_, node)| node).collect();
-        wait_for("the cluster is up, and the move is over", &all, || {
-            let is_well = |node: &&Server| {
-                let moves = call(node, "CLUSTER GETSLOTMIGRATIONS");
-                text(node, "CLUSTER INFO").contains("cluster_state:ok")
+        wait_for_cluster("the replica is promoted", &[&nodes[end + 3]], || {
+            is_primary(&nodes[end + 3])
+        });
+        let survivors =
+            || nodes.iter().enumerate().filter(|(at, _)| !command.is_empty() || *at != end);
+        let all: Vec<&Server> = survivors().map(|(_, node)| node).collect();
+        wait_for_cluster("the cluster is up and the migration has ended", &all, || {
+            let is_settled = |node: &&Server| {
+                let moves = call_node(node, "CLUSTER GETSLOTMIGRATIONS");
+                node_text(node, "CLUSTER INFO").contains("cluster_state:ok")
                     && ["\"success\"", "\"failed\"", "[]"].iter().any(|end| moves.contains(end))
             };
-            all.iter().all(is_well)
+            all.iter().all(is_settled)
         });
-        wait_for("all keys are there once", &all, || {
-            let leaders = all.iter().filter(|node| leads(node));
+        wait_for_cluster("every key exists exactly once", &all, || {
+            let primaries = all.iter().filter(|node| is_primary(node));
             let sizes: Vec<i64> =
-                leaders.map(|node| int(&node.client().call(&["DBSIZE"]))).collect();
+                primaries.map(|node| int(&node.client().call(&["DBSIZE"]))).collect();
             sizes.iter().sum::<i64>() == KEYS as i64
         });
-        if !order.is_empty() {
-            wait_for("replicas have what their primaries have", &all, || {
+        if !command.is_empty() {
+            wait_for_cluster("the replicas match their primaries", &all, || {
                 (0..3).all(|shard| digest(&nodes[shard]) == digest(&nodes[shard + 3]))
             });
         }
     }
 }
 
-/// Valkey's replicas take over from our primaries, and ours from theirs.
+/// Valkey replicas take over from Tsubame primaries, and vice versa.
 #[test]
-fn nodes_of_valkey_and_ours_replace_each_other() {
+fn valkey_and_tsubame_nodes_fail_over_to_each_other() {
     let Some(valkey) = std::env::var_os("TSUBAME_REFERENCE").map(PathBuf::from) else {
-        println!("skipped: TSUBAME_REFERENCE names no valkey-server");
+        println!("skipped: TSUBAME_REFERENCE is not set to a valkey-server");
         return;
     };
     let ours = Server::binary();
-    let kinds = [&ours, &valkey, &ours, &valkey, &ours, &valkey];
-    let nodes = joined(kinds.into_iter().map(|binary| node_of(binary)).collect());
-    // The slots of `b`, `c` and `a` are those of the first, second and third node.
+    let binaries = [&ours, &valkey, &ours, &valkey, &ours, &valkey];
+    let nodes =
+        form_with_replicas(binaries.into_iter().map(|binary| start_node_from(binary)).collect());
+    // `b`, `c` and `a` belong to the first, second and third node.
     let keys = ["b", "c", "a"];
-    let mut client = Wanderer::new(&nodes);
-    let count = |client: &mut Wanderer, value: i64| {
+    let mut client = ClusterClient::new(&nodes);
+    let count = |client: &mut ClusterClient, value: i64| {
         for key in keys {
-            assert_eq!(int(&client.call(&["INCR", key]).expect("all is well")), value, "{key}");
             assert_eq!(
-                int(&client.call(&["WAIT", "1", "60000"]).expect("all is well")),
+                int(&client.call(&["INCR", key]).expect("the command should succeed")),
+                value,
+                "{key}"
+            );
+            assert_eq!(
+                int(&client.call(&["WAIT", "1", "60000"]).expect("the command should succeed")),
                 1,
                 "{key}"
             );
@@ -490,120 +526,137 @@ fn nodes_of_valkey_and_ours_replace_each_other() {
     for round in 0..2 {
         for shard in 0..2 {
             let (old, new) = (&nodes[shard + 3 * round], &nodes[shard + 3 * (1 - round)]);
-            wait_for("they change places", &[], || {
-                let has_changed = leads(new) && !leads(old);
+            wait_for_cluster("the nodes swap roles", &[], || {
+                let has_changed = is_primary(new) && !is_primary(old);
                 if !has_changed {
-                    // It is given up where the votes come too late.
-                    call(new, "CLUSTER FAILOVER");
+                    // Retry, because a failover is abandoned if the votes arrive too late.
+                    call_node(new, "CLUSTER FAILOVER");
                     std::thread::sleep(Duration::from_secs(3));
                 }
                 has_changed
             });
-            wait_for("the old one follows", &[old, new], || {
-                text(old, "INFO replication").contains("master_link_status:up")
+            wait_for_cluster("the old primary replicates", &[old, new], || {
+                node_text(old, "INFO replication").contains("master_link_status:up")
             });
         }
         count(&mut client, 2 + round as i64);
     }
     for shard in 0..2 {
         kill(&nodes[shard]);
-        wait_for("its replica leads", &[], || leads(&nodes[shard + 3]));
+        wait_for_cluster("the replica is promoted", &[], || is_primary(&nodes[shard + 3]));
         while client.call(&["SET", keys[shard], "done"]).is_err() {}
     }
 }
 
-/// The slot of `foo` is the third node's.
+/// `foo` belongs to the third node.
 #[test]
-fn a_primary_that_is_shut_down_hands_over_first() {
-    let nodes = with_replicas();
-    miss_nobody(&nodes);
-    assert_eq!(call(&nodes[2], "CONFIG SET shutdown-on-sigterm failover"), "+OK");
-    let is_over = AtomicBool::new(false);
+fn primary_fails_over_before_it_shuts_down() {
+    let nodes = cluster_with_replicas();
+    disable_failure_detection(&nodes);
+    assert_eq!(call_node(&nodes[2], "CONFIG SET shutdown-on-sigterm failover"), "+OK");
+    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
-            let mut client = Wanderer::new(&nodes);
+            let mut client = ClusterClient::new(&nodes);
             let mut acknowledged = 0;
-            while !is_over.load(Ordering::Relaxed) {
+            while !is_done.load(Ordering::Relaxed) {
                 if let Ok(reply) = client.call(&["INCR", "foo"]) {
                     acknowledged += 1;
                     assert!(int(&reply) >= acknowledged, "{reply} after {acknowledged}");
                 }
             }
         });
-        wait_until("it is written", || call(&nodes[2], "EXISTS foo") == ":1");
-        let pid = Pid::from_raw(nodes[2].pid() as i32).expect("a process");
-        kill_process(pid, Signal::TERM).expect("ours");
-        wait_until("the replica leads", || leads(&nodes[5]));
-        wait_until("the old primary has ended", || Client::connect(nodes[2].port).is_err());
-        let count = call(&nodes[5], "GET foo");
-        wait_until("it is written on", || call(&nodes[5], "GET foo") != count);
-        is_over.store(true, Ordering::Relaxed);
+        wait_until("the first write arrives", || call_node(&nodes[2], "EXISTS foo") == ":1");
+        let pid = Pid::from_raw(nodes[2].pid() as i32).expect("a valid pid");
+        kill_process(pid, Signal::TERM).expect("the signal should be delivered");
+        wait_until("the replica is promoted", || is_primary(&nodes[5]));
+        wait_until("the old primary has exited", || Client::connect(nodes[2].port).is_err());
+        let count = call_node(&nodes[5], "GET foo");
+        wait_until("writes continue on the new primary", || {
+            call_node(&nodes[5], "GET foo") != count
+        });
+        is_done.store(true, Ordering::Relaxed);
         writer.join().expect("no write was lost");
     });
 }
 
-/// Without patience for replicas that lag, one that does not still takes over.
+/// With `shutdown-timeout 0` the primary does not wait for lagging replicas, but one that is up to
+/// date still takes over.
 #[test]
-fn a_primary_that_waits_for_nobody_hands_over_all_the_same() {
-    let nodes = with_replicas();
-    miss_nobody(&nodes);
-    play(&mut nodes[2].client(), &[("CONFIG SET shutdown-timeout 0", "+OK"), ("SET foo 1", "+OK")]);
-    wait_until("the replica has said that it has everything", || {
-        let told = text(&nodes[2], "INFO replication");
-        let end = told.lines().find_map(|line| line.strip_prefix("master_repl_offset:"));
-        end.is_some_and(|end| told.contains(&format!(",offset={end},")))
+fn shutdown_failover_works_with_a_zero_timeout() {
+    let nodes = cluster_with_replicas();
+    disable_failure_detection(&nodes);
+    assert_replies(
+        &mut nodes[2].client(),
+        &[("CONFIG SET shutdown-timeout 0", "+OK"), ("SET foo 1", "+OK")],
+    );
+    wait_until("the replica has acknowledged all writes", || {
+        let replication_info = node_text(&nodes[2], "INFO replication");
+        let end =
+            replication_info.lines().find_map(|line| line.strip_prefix("master_repl_offset:"));
+        end.is_some_and(|end| replication_info.contains(&format!(",offset={end},")))
     });
-    nodes[2].client().send(&["SHUTDOWN", "NOSAVE", "FAILOVER"]).expect("it takes the request");
-    wait_until("the replica leads", || leads(&nodes[5]));
+    nodes[2]
+        .client()
+        .send(&["SHUTDOWN", "NOSAVE", "FAILOVER"])
+        .expect("the request should be sent");
+    wait_until("the replica is promoted", || is_primary(&nodes[5]));
 }
 
-/// Before, a client that waited for a key of a primary that gave way was thrown out.
+/// Regression test: a client that was blocked on a demoted primary used to be disconnected.
 #[test]
-fn waiting_clients_are_sent_to_the_new_primary_and_readers_stay() {
-    let nodes = with_replicas();
+fn failover_redirects_blocked_writers_and_keeps_blocked_readers() {
+    let nodes = cluster_with_replicas();
     let (old, new) = (&nodes[2], &nodes[5]);
     let (mut writer, mut reader) = (old.client(), old.client());
-    writer.send(&["BLPOP", "foo", "0"]).expect("sent");
-    play(&mut reader, &[("READONLY", "+OK")]);
-    reader.send(&["XREAD", "BLOCK", "0", "STREAMS", "{foo}s", "0-0"]).expect("sent");
-    wait_until("both wait", || text(old, "INFO clients").contains("blocked_clients:2\r\n"));
-    assert_eq!(call(new, "CLUSTER FAILOVER"), "+OK");
-    let reply = writer.read().expect("an answer").to_string();
+    writer.send(&["BLPOP", "foo", "0"]).expect("the request should be sent");
+    assert_replies(&mut reader, &[("READONLY", "+OK")]);
+    reader
+        .send(&["XREAD", "BLOCK", "0", "STREAMS", "{foo}s", "0-0"])
+        .expect("the request should be sent");
+    wait_until("both clients are blocked", || {
+        node_text(old, "INFO clients").contains("blocked_clients:2\r\n")
+    });
+    assert_eq!(call_node(new, "CLUSTER FAILOVER"), "+OK");
+    let reply = writer.read().expect("a reply").to_string();
     assert_eq!(reply, format!("-MOVED 12182 127.0.0.1:{}", new.port));
-    wait_until("the replica leads", || leads(new));
-    assert_eq!(call(new, "XADD {foo}s 1-1 a b"), "\"1-1\"");
-    let reply = reader.read().expect("what was written elsewhere").to_string();
+    wait_until("the replica is promoted", || is_primary(new));
+    assert_eq!(call_node(new, "XADD {foo}s 1-1 a b"), "\"1-1\"");
+    let reply = reader.read().expect("the entry written on the new primary").to_string();
     assert!(reply.contains("1-1"), "{reply}");
 }
 
-/// If a primary dies in the middle of a move, its replica goes on with it. So it knows first, also if it came late.
+/// If a primary fails during a slot migration, its replica continues it. The replica therefore
+/// learns of open slots first, even if it attaches later.
 #[test]
-fn replicas_know_first_which_slots_are_open() {
-    let nodes = with_replicas();
-    let ids: Vec<String> = nodes.iter().map(|node| text(node, "CLUSTER MYID")).collect();
-    let order = |slot, rest| format!("CLUSTER SETSLOT {slot} MIGRATING {}{rest}", ids[1]);
+fn setslot_reaches_replicas_before_the_primary_applies_it() {
+    let nodes = cluster_with_replicas();
+    let ids: Vec<String> = nodes.iter().map(|node| node_text(node, "CLUSTER MYID")).collect();
+    let command = |slot, rest| format!("CLUSTER SETSLOT {slot} MIGRATING {}{rest}", ids[1]);
     let is_open =
-        |node, slot| text(node, "CLUSTER NODES").contains(&format!("[{slot}->-{}]", ids[1]));
-    assert_eq!(call(&nodes[0], &order(1, "")), "+OK");
+        |node, slot| node_text(node, "CLUSTER NODES").contains(&format!("[{slot}->-{}]", ids[1]));
+    assert_eq!(call_node(&nodes[0], &command(1, "")), "+OK");
     assert!(is_open(&nodes[0], 1) && is_open(&nodes[3], 1));
-    // Who reads there, and comes to write to an open slot, is sent on as ever.
-    assert_eq!(call(&nodes[0], &order(3300, "")), "+OK");
+    // A READONLY client that writes to an open slot on the replica is redirected as usual.
+    assert_eq!(call_node(&nodes[0], &command(3300, "")), "+OK");
     let mut reader = nodes[3].client();
     reader.call(&["READONLY"]);
     let moved = format!("-MOVED 3300 127.0.0.1:{}", nodes[0].port);
     assert_eq!(reader.call(&["SET", "b", "1"]).to_string(), moved);
 
-    assert_eq!(call(&nodes[3], "CLUSTER RESET"), "+OK");
+    assert_eq!(call_node(&nodes[3], "CLUSTER RESET"), "+OK");
     assert!(!is_open(&nodes[3], 1));
-    assert_eq!(call(&nodes[3], &format!("CLUSTER MEET 127.0.0.1 {}", nodes[0].port)), "+OK");
-    let order_to_follow = format!("CLUSTER REPLICATE {}", ids[0]);
-    wait_until("it follows again", || call(&nodes[3], &order_to_follow) == "+OK");
-    wait_until("it knows again", || is_open(&nodes[3], 1));
-    // It has that from the snapshot. From then on it is told.
-    wait_until("it is online", || text(&nodes[0], "INFO replication").contains("state=online"));
+    assert_eq!(call_node(&nodes[3], &format!("CLUSTER MEET 127.0.0.1 {}", nodes[0].port)), "+OK");
+    let replicate = format!("CLUSTER REPLICATE {}", ids[0]);
+    wait_until("the node is a replica again", || call_node(&nodes[3], &replicate) == "+OK");
+    wait_until("the replica sees the open slot again", || is_open(&nodes[3], 1));
+    // The replica got that state from the snapshot. Later changes arrive in the replication stream.
+    wait_until("the replica is online", || {
+        node_text(&nodes[0], "INFO replication").contains("state=online")
+    });
 
     nodes[3].while_stopped(|| {
-        let refused = call(&nodes[0], &order(2, " TIMEOUT 300"));
+        let refused = call_node(&nodes[0], &command(2, " TIMEOUT 300"));
         assert_eq!(refused, "-NOREPLICAS Not enough good replicas to write.");
     });
     assert!(!is_open(&nodes[0], 2));
@@ -611,14 +664,15 @@ fn replicas_know_first_which_slots_are_open() {
 
 #[test]
 #[ignore = "needs TSUBAME_REFERENCE=path/to/valkey-server"]
-fn primaries_hand_over_to_the_other_kind_against_reference() {
+fn shutdown_failover_in_a_mixed_cluster_against_reference() {
     let valkey = std::env::var_os("TSUBAME_REFERENCE").map(PathBuf::from).expect("a valkey-server");
     let ours = Server::binary();
-    let kinds = [&ours, &valkey, &ours, &valkey, &ours, &ours];
-    let nodes = joined(kinds.into_iter().map(|binary| node_of(binary)).collect());
-    miss_nobody(&nodes);
+    let binaries = [&ours, &valkey, &ours, &valkey, &ours, &ours];
+    let nodes =
+        form_with_replicas(binaries.into_iter().map(|binary| start_node_from(binary)).collect());
+    disable_failure_detection(&nodes);
     for (old, new) in [(&nodes[0], &nodes[3]), (&nodes[1], &nodes[4])] {
-        old.client().send(&["SHUTDOWN", "NOSAVE", "FAILOVER"]).expect("it takes the request");
-        wait_until("its replica leads", || leads(new));
+        old.client().send(&["SHUTDOWN", "NOSAVE", "FAILOVER"]).expect("the request should be sent");
+        wait_until("the replica is promoted", || is_primary(new));
     }
 }

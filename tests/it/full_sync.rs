@@ -5,9 +5,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::replication::{OPTIONS, digest, follow, info, wait_for};
-use crate::suite_faults::{call, play};
-use crate::support::{PATIENCE, Server, wait_until};
+use crate::compat_regressions::{assert_replies, call};
+use crate::replication::{OPTIONS, digest, info, replicaof, wait_for};
+use crate::support::{Server, TEST_TIMEOUT, wait_until};
 
 const MODES: [&str; 4] = ["disabled", "on-empty-db", "swapdb", "flush-before-load"];
 const SAVE_POINT: &str = "--save 3600 1";
@@ -22,65 +22,65 @@ pub(crate) fn start(line: &str) -> Server {
 }
 
 /// Kills the server and starts it again from its files.
-pub(crate) fn crash(server: &mut Server, line: &str) {
+pub(crate) fn crash_and_restart(server: &mut Server, line: &str) {
     server.kill();
     server.start_again(&options(line));
 }
 
-pub(crate) fn ok(server: &Server, line: &str) {
-    play(&mut server.client(), &[(line, "+OK")]);
+pub(crate) fn expect_ok(server: &Server, line: &str) {
+    assert_replies(&mut server.client(), &[(line, "+OK")]);
 }
 
-pub(crate) fn field(server: &Server, name: &str) -> String {
+pub(crate) fn info_field(server: &Server, name: &str) -> String {
     info(&mut server.client(), name)
 }
 
 fn primary_with(keys: usize) -> Server {
     let primary = start("");
-    ok(&primary, &format!("DEBUG POPULATE {keys} new"));
+    expect_ok(&primary, &format!("DEBUG POPULATE {keys} new"));
     primary
 }
 
 /// Starts a server whose configured files hold the key `old`.
 fn with_old_data(line: &str) -> Server {
     let server = start(line);
-    ok(&server, "SET old 1");
-    ok(&server, "SAVE");
+    expect_ok(&server, "SET old 1");
+    expect_ok(&server, "SAVE");
     server
 }
 
-fn has_only_old_data(server: &Server) {
-    play(&mut server.client(), &[("DBSIZE", ":1"), ("GET old", "\"1\"")]);
+fn assert_only_old_data(server: &Server) {
+    assert_replies(&mut server.client(), &[("DBSIZE", ":1"), ("GET old", "\"1\"")]);
 }
 
 fn temp_files(server: &Server) -> usize {
-    let names = std::fs::read_dir(server.folder()).expect("the folder exists").flatten();
+    let names = std::fs::read_dir(server.dir()).expect("the directory should exist").flatten();
     names.filter(|entry| entry.file_name().to_string_lossy().starts_with("temp-")).count()
 }
 
 fn snapshot_of(server: &Server) -> Vec<u8> {
-    ok(server, "SAVE");
-    std::fs::read(server.folder().join("dump.rdb")).expect("SAVE wrote it")
+    expect_ok(server, "SAVE");
+    std::fs::read(server.dir().join("dump.rdb")).expect("SAVE wrote it")
 }
 
 /// A primary that sends whatever the test wants as its snapshot.
 struct FakePrimary(TcpListener);
 
 impl FakePrimary {
-    fn of(replica: &Server) -> Self {
+    fn for_replica(replica: &Server) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = listener.local_addr().expect("it is bound").port();
-        ok(replica, &format!("REPLICAOF 127.0.0.1 {port}"));
+        let port = listener.local_addr().expect("the socket should be bound").port();
+        expect_ok(replica, &format!("REPLICAOF 127.0.0.1 {port}"));
         Self(listener)
     }
 
     /// Accepts the next connection, announces a snapshot of `len` bytes and sends `bytes`.
     fn send(&self, len: usize, bytes: &[u8]) -> TcpStream {
         let (mut socket, _) = self.0.accept().expect("the replica connects");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a valid timeout");
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("a valid timeout");
         let mut lines = BufReader::new(socket.try_clone().expect("a socket")).lines();
         loop {
-            match lines.next().expect("the handshake continues").expect("text").as_str() {
+            match lines.next().expect("the handshake continues").expect("valid UTF-8").as_str() {
                 "PING" | "REPLCONF" => socket.write_all(b"+OK\r\n").expect("the replica reads"),
                 "PSYNC" => break,
                 _ => {}
@@ -104,15 +104,15 @@ fn a_synchronized_data_set_survives_a_crash_in_every_mode() {
         for files in [SAVE_POINT, AOF] {
             let mut replica = with_old_data(&format!("{files} --repl-diskless-load {mode}"));
             // No save or rewrite can finish, so only the received snapshot can be on disk.
-            ok(&replica, "CONFIG SET rdb-key-save-delay 1000000");
-            follow(&replica, &primary);
+            expect_ok(&replica, "CONFIG SET rdb-key-save-delay 1000000");
+            replicaof(&replica, &primary);
             wait_for(&replica, &primary);
-            ok(&replica, "REPLICAOF NO ONE");
+            expect_ok(&replica, "REPLICAOF NO ONE");
             if files == AOF {
-                ok(&replica, "SET promoted 1");
+                expect_ok(&replica, "SET promoted 1");
             }
             assert_eq!(temp_files(&replica), 0, "{mode} {files}");
-            crash(&mut replica, files);
+            crash_and_restart(&mut replica, files);
             let deleted = call(&mut replica.client(), "DEL promoted");
             assert_eq!(deleted, if files == AOF { ":1" } else { ":0" }, "{mode} {files}");
             assert_eq!(digest(&replica), digest(&primary), "{mode} {files}");
@@ -128,14 +128,14 @@ fn replacing_a_foreign_snapshot_is_retried_after_a_failure() {
         (AOF, "appendonlydir/temp-rewriteaof-bg-PID.aof", "aof_last_bgrewrite_status"),
     ] {
         let replica = start(files);
-        ok(&replica, "CONFIG SET rdb-skip-module-aux yes");
+        expect_ok(&replica, "CONFIG SET rdb-skip-module-aux yes");
         // A directory in the place of the temporary file makes the replacement fail.
-        let blocked = replica.folder().join(blocked.replace("PID", &replica.pid().to_string()));
+        let blocked = replica.dir().join(blocked.replace("PID", &replica.pid().to_string()));
         std::fs::create_dir_all(&blocked).expect("the directory can be created");
-        follow(&replica, &primary);
-        wait_until("the replacement fails", || field(&replica, status) == "err");
+        replicaof(&replica, &primary);
+        wait_until("the replacement fails", || info_field(&replica, status) == "err");
         std::fs::remove_dir(&blocked).expect("the directory is empty");
-        wait_until("the replacement is retried", || field(&replica, status) == "ok");
+        wait_until("the replacement is retried", || info_field(&replica, status) == "ok");
     }
 }
 
@@ -143,14 +143,14 @@ fn replacing_a_foreign_snapshot_is_retried_after_a_failure() {
 fn a_save_of_the_old_data_does_not_replace_the_received_snapshot() {
     let primary = primary_with(10);
     let mut replica = start(&format!("{SAVE_POINT} --repl-diskless-load swapdb"));
-    ok(&replica, "DEBUG POPULATE 2000 old");
-    ok(&replica, "CONFIG SET rdb-key-save-delay 2000");
+    expect_ok(&replica, "DEBUG POPULATE 2000 old");
+    expect_ok(&replica, "CONFIG SET rdb-key-save-delay 2000");
     call(&mut replica.client(), "BGSAVE");
-    wait_until("the save has begun", || field(&replica, "current_save_keys_total") == "2000");
-    follow(&replica, &primary);
+    wait_until("the save has begun", || info_field(&replica, "current_save_keys_total") == "2000");
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
-    wait_until("no save is running", || field(&replica, "rdb_bgsave_in_progress") == "0");
-    crash(&mut replica, "");
+    wait_until("no save is running", || info_field(&replica, "rdb_bgsave_in_progress") == "0");
+    crash_and_restart(&mut replica, "");
     assert_eq!(digest(&replica), digest(&primary));
 }
 
@@ -164,39 +164,39 @@ fn without_persistence_only_a_disk_based_load_leaves_a_dump() {
         ("--repl-diskless-load swapdb", false),
     ] {
         let replica = start(line);
-        follow(&replica, &primary);
+        replicaof(&replica, &primary);
         wait_for(&replica, &primary);
-        assert_eq!(replica.folder().join("dump.rdb").exists(), has_dump, "{line}");
+        assert_eq!(replica.dir().join("dump.rdb").exists(), has_dump, "{line}");
         if line.contains("diskless") {
             // A save point that is configured later must find the data unsaved.
-            assert_ne!(field(&replica, "rdb_changes_since_last_save"), "0", "{line}");
+            assert_ne!(info_field(&replica, "rdb_changes_since_last_save"), "0", "{line}");
         }
     }
 }
 
 #[test]
 fn a_snapshot_that_cannot_be_loaded_leaves_the_old_data() {
-    let whole = snapshot_of(&primary_with(100));
-    let mut corrupt = whole.clone();
+    let complete = snapshot_of(&primary_with(100));
+    let mut corrupt = complete.clone();
     let value = corrupt.windows(6).position(|part| part == b"value:").expect("a value");
     corrupt[value] ^= 1;
     // Well-formed, without a checksum: a hash whose listpack is garbage, and database 99.
     let with = |item: &[u8]| [&b"REDIS0011"[..], item, b"\xff\0\0\0\0\0\0\0\0"].concat();
     let (bad_value, bad_db) = (with(b"\x10\x01k\x03abc"), with(b"\xfe\x40\x63\x00\x01k\x01v"));
-    let half = &whole[..whole.len() / 2];
-    let cases = [(half, whole.len()), (&corrupt[..], 0), (&bad_value[..], 0), (&bad_db[..], 0)];
+    let half = &complete[..complete.len() / 2];
+    let cases = [(half, complete.len()), (&corrupt[..], 0), (&bad_value[..], 0), (&bad_db[..], 0)];
     std::thread::scope(|scope| {
         for (bytes, len) in cases {
             scope.spawn(move || {
                 let mut replica = with_old_data(SAVE_POINT);
-                let primary = FakePrimary::of(&replica);
+                let primary = FakePrimary::for_replica(&replica);
                 drop(primary.send(len.max(bytes.len()), bytes));
                 primary.await_retry();
-                has_only_old_data(&replica);
-                assert_eq!(field(&replica, "replica_promotion_blocker"), "none");
+                assert_only_old_data(&replica);
+                assert_eq!(info_field(&replica, "replica_promotion_blocker"), "none");
                 assert_eq!(temp_files(&replica), 0);
-                crash(&mut replica, "");
-                has_only_old_data(&replica);
+                crash_and_restart(&mut replica, "");
+                assert_only_old_data(&replica);
             });
         }
     });
@@ -207,15 +207,15 @@ fn a_crash_while_the_snapshot_loads_leaves_the_old_files() {
     let primary = primary_with(1000);
     for files in [SAVE_POINT, AOF] {
         let mut replica = with_old_data(files);
-        ok(&replica, "CONFIG SET key-load-delay 100000");
-        follow(&replica, &primary);
-        wait_until("the snapshot loads", || field(&replica, "loading") == "1");
+        expect_ok(&replica, "CONFIG SET key-load-delay 100000");
+        replicaof(&replica, &primary);
+        wait_until("the snapshot loads", || info_field(&replica, "loading") == "1");
         for refused in ["GET old", "REPLICAOF NO ONE"] {
             assert!(call(&mut replica.client(), refused).starts_with("-LOADING"), "{refused}");
         }
         assert!(call(&mut replica.client(), "DEBUG RELOAD NOSAVE").starts_with("-ERR"));
-        crash(&mut replica, files);
-        has_only_old_data(&replica);
+        crash_and_restart(&mut replica, files);
+        assert_only_old_data(&replica);
     }
 }
 
@@ -224,9 +224,9 @@ fn a_crash_while_the_snapshot_loads_leaves_the_old_files() {
 fn clients_wait_for_a_short_load_instead_of_getting_an_error() {
     let (primary, replica) = (primary_with(1), start("--key-load-delay 50000"));
     wait_until("a load causes no error", || {
-        ok(&replica, "REPLICAOF NO ONE");
-        ok(&replica, "FLUSHALL");
-        follow(&replica, &primary);
+        expect_ok(&replica, "REPLICAOF NO ONE");
+        expect_ok(&replica, "FLUSHALL");
+        replicaof(&replica, &primary);
         let mut client = replica.client();
         let mut replies = std::iter::repeat_with(|| call(&mut client, "EXISTS new:0"));
         let first = replies.find(|reply| reply != ":0");
@@ -237,13 +237,14 @@ fn clients_wait_for_a_short_load_instead_of_getting_an_error() {
 
 /// Returns a replica whose synchronization failed after it had dropped its data.
 fn emptied_replica(files: &str) -> Server {
-    let whole = snapshot_of(&primary_with(100));
+    let complete = snapshot_of(&primary_with(100));
     let replica = with_old_data(&format!("{files} --repl-diskless-load flush-before-load"));
-    let link = FakePrimary::of(&replica).send(whole.len(), &whole[..whole.len() / 2]);
-    wait_until("the snapshot loads", || field(&replica, "loading") == "1");
+    let link =
+        FakePrimary::for_replica(&replica).send(complete.len(), &complete[..complete.len() / 2]);
+    wait_until("the snapshot loads", || info_field(&replica, "loading") == "1");
     drop(link);
-    wait_until("the load fails", || field(&replica, "loading") == "0");
-    play(&mut replica.client(), &[("DBSIZE", ":0")]);
+    wait_until("the load fails", || info_field(&replica, "loading") == "0");
+    assert_replies(&mut replica.client(), &[("DBSIZE", ":0")]);
     replica
 }
 
@@ -251,16 +252,16 @@ fn emptied_replica(files: &str) -> Server {
 fn an_emptied_replica_is_not_promoted_and_keeps_its_files() {
     for files in [SAVE_POINT, AOF] {
         let mut replica = emptied_replica(files);
-        assert_eq!(field(&replica, "replica_promotion_blocker"), "incomplete_sync");
-        assert_eq!(field(&replica, "slave_priority"), "0");
-        let failover = format!("PSYNC {} 1 FAILOVER", field(&replica, "master_replid"));
+        assert_eq!(info_field(&replica, "replica_promotion_blocker"), "incomplete_sync");
+        assert_eq!(info_field(&replica, "slave_priority"), "0");
+        let failover = format!("PSYNC {} 1 FAILOVER", info_field(&replica, "master_replid"));
         for refused in [failover.as_str(), "SAVE", "BGSAVE"] {
             assert!(call(&mut replica.client(), refused).starts_with("-ERR"), "{refused}");
         }
         call(&mut replica.client(), "BGREWRITEAOF");
-        wait_until("the rewrite ends", || field(&replica, "aof_rewrite_in_progress") == "0");
+        wait_until("the rewrite ends", || info_field(&replica, "aof_rewrite_in_progress") == "0");
         replica.restart(&options(files));
-        has_only_old_data(&replica);
+        assert_only_old_data(&replica);
     }
 }
 
@@ -268,10 +269,10 @@ fn an_emptied_replica_is_not_promoted_and_keeps_its_files() {
 fn an_emptied_replica_that_an_operator_promotes_starts_a_new_aof() {
     let files = "--appendonly yes --appendfsync always";
     let mut replica = emptied_replica(files);
-    ok(&replica, "REPLICAOF NO ONE");
-    ok(&replica, "SET mine 1");
-    crash(&mut replica, files);
-    play(&mut replica.client(), &[("KEYS *", "[\"mine\"]")]);
+    expect_ok(&replica, "REPLICAOF NO ONE");
+    expect_ok(&replica, "SET mine 1");
+    crash_and_restart(&mut replica, files);
+    assert_replies(&mut replica.client(), &[("KEYS *", "[\"mine\"]")]);
 }
 
 /// Returns a snapshot of 2 MB that takes 128 MB of memory, and loads fast even in a debug build.
@@ -301,7 +302,7 @@ fn a_second_synchronization_does_not_hold_both_data_sets() {
         line.trim().trim_end_matches(" kB").parse().expect("a number")
     };
     let replica = start("");
-    let primary = FakePrimary::of(&replica);
+    let primary = FakePrimary::for_replica(&replica);
     let [first, second] = ["a", "b"].map(|prefix| {
         let snapshot = large_snapshot(prefix);
         let _link = primary.send(snapshot.len(), &snapshot);
@@ -317,67 +318,72 @@ fn with_appendfsync_always_a_write_waits_for_the_first_rewrite() {
     // With a running save, the rewrite has not even started when the write arrives.
     for before in ["PING", "BGSAVE"] {
         let mut server = start("--appendfsync always --rdb-key-save-delay 5000");
-        ok(&server, "DEBUG POPULATE 100");
+        expect_ok(&server, "DEBUG POPULATE 100");
         let mut client = server.client();
         call(&mut client, before);
-        client.send_raw(b"CONFIG SET appendonly yes\r\nSET acknowledged 1\r\n").expect("it reads");
+        client
+            .send_raw(b"CONFIG SET appendonly yes\r\nSET acknowledged 1\r\n")
+            .expect("the request should be sent");
         for _ in 0..2 {
             assert_eq!(client.read().expect("a reply").to_string(), "+OK");
         }
-        crash(&mut server, AOF);
-        play(&mut server.client(), &[("GET acknowledged", "\"1\""), ("DBSIZE", ":101")]);
+        crash_and_restart(&mut server, AOF);
+        assert_replies(&mut server.client(), &[("GET acknowledged", "\"1\""), ("DBSIZE", ":101")]);
     }
 }
 
 #[test]
 fn disabling_the_aof_releases_writes_that_wait_for_the_first_rewrite() {
     let server = start("--appendfsync always --rdb-key-save-delay 100000");
-    ok(&server, "DEBUG POPULATE 10000");
-    ok(&server, "CONFIG SET appendonly yes");
+    expect_ok(&server, "DEBUG POPULATE 10000");
+    expect_ok(&server, "CONFIG SET appendonly yes");
     let mut writer = server.client();
-    writer.send(&["SET", "held", "1"]).expect("it reads");
-    wait_until("the write has run", || !field(&server, "cmdstat_set").is_empty());
-    play(&mut server.client(), &[("SHUTDOWN", "-ERR Errors trying to SHUTDOWN. Check logs.")]);
-    ok(&server, "CONFIG SET appendonly no rdb-key-save-delay 0");
+    writer.send(&["SET", "held", "1"]).expect("the request should be sent");
+    wait_until("the write has run", || !info_field(&server, "cmdstat_set").is_empty());
+    assert_replies(
+        &mut server.client(),
+        &[("SHUTDOWN", "-ERR Errors trying to SHUTDOWN. Check logs.")],
+    );
+    expect_ok(&server, "CONFIG SET appendonly no rdb-key-save-delay 0");
     assert_eq!(writer.read().expect("a reply").to_string(), "+OK");
 }
 
 #[test]
 fn waitaof_does_not_count_a_replica_whose_aof_has_no_base() {
     let (primary, replica) = (primary_with(10_000), start(""));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
     let mut client = primary.client();
-    play(&mut client, &[("SET key 1", "+OK"), ("WAIT 1 0", ":1")]);
-    ok(&replica, "CONFIG SET rdb-key-save-delay 100000");
-    ok(&replica, "CONFIG SET appendonly yes");
-    wait_until("the increment is open", || field(&replica, "aof_current_size") != "0");
+    assert_replies(&mut client, &[("SET key 1", "+OK"), ("WAIT 1 0", ":1")]);
+    expect_ok(&replica, "CONFIG SET rdb-key-save-delay 100000");
+    expect_ok(&replica, "CONFIG SET appendonly yes");
+    wait_until("the increment is open", || info_field(&replica, "aof_current_size") != "0");
     // The acknowledgement of another client's write would carry the AOF offset too.
-    play(&mut primary.client(), &[("SET other 1", "+OK"), ("WAIT 1 0", ":1")]);
-    play(&mut client, &[("WAITAOF 0 1 1", "[:0, :0]")]);
-    ok(&replica, "CONFIG SET rdb-key-save-delay 0");
-    play(&mut client, &[("WAITAOF 0 1 0", "[:0, :1]")]);
+    assert_replies(&mut primary.client(), &[("SET other 1", "+OK"), ("WAIT 1 0", ":1")]);
+    assert_replies(&mut client, &[("WAITAOF 0 1 1", "[:0, :0]")]);
+    expect_ok(&replica, "CONFIG SET rdb-key-save-delay 0");
+    assert_replies(&mut client, &[("WAITAOF 0 1 0", "[:0, :1]")]);
 }
 
 #[test]
 fn keys_that_debug_reload_reads_from_the_dump_reach_the_aof() {
     for (how, keys) in [("NOSAVE", ":1"), ("NOSAVE NOFLUSH MERGE", ":2")] {
         let mut server = with_old_data(AOF);
-        play(&mut server.client(), &[("DEL old", ":1"), ("SET unsaved 1", "+OK")]);
-        ok(&server, &format!("DEBUG RELOAD {how}"));
-        let is_saved = field(&server, "rdb_changes_since_last_save") == "0";
+        assert_replies(&mut server.client(), &[("DEL old", ":1"), ("SET unsaved 1", "+OK")]);
+        expect_ok(&server, &format!("DEBUG RELOAD {how}"));
+        let is_saved = info_field(&server, "rdb_changes_since_last_save") == "0";
         assert_eq!(is_saved, how == "NOSAVE");
-        crash(&mut server, AOF);
-        play(&mut server.client(), &[("GET old", "\"1\""), ("DBSIZE", keys)]);
+        crash_and_restart(&mut server, AOF);
+        assert_replies(&mut server.client(), &[("GET old", "\"1\""), ("DBSIZE", keys)]);
     }
 }
 
 #[test]
 fn debug_reload_on_a_replica_loses_no_replicated_write() {
     let (primary, replica) = (primary_with(1000), start(""));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
-    ok(&replica, "CONFIG SET key-load-delay 100");
+    expect_ok(&replica, "CONFIG SET key-load-delay 100");
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -1,10 +1,10 @@
-//! `import-mode`: what has expired stays, and import sources see it. Every expectation holds for
-//! Valkey 9.1 too (run with `TSUBAME_TEST_SERVER`).
+//! Tests of `import-mode`: expired data is retained and is visible to import sources. All
+//! expectations also hold for Valkey 9.1 (run with `TSUBAME_TEST_SERVER`).
 
-use crate::suite_faults::{call, info, play, start};
+use crate::compat_regressions::{assert_replies, call, info, start};
 use crate::support::{Client, wait_until};
 
-/// Words for another client come after `other: `.
+/// Runs commands and checks their replies. Commands prefixed with `other: ` are sent by `other`.
 fn play_both(source: &mut Client, other: &mut Client, script: &[(&str, &str)]) {
     for (line, expected) in script {
         let reply = match line.strip_prefix("other: ") {
@@ -16,14 +16,20 @@ fn play_both(source: &mut Client, other: &mut Client, script: &[(&str, &str)]) {
 }
 
 #[test]
-fn in_import_mode_expired_keys_stay_and_a_source_sees_them() {
+fn expired_keys_remain_visible_to_an_import_source() {
     let server = start(&[]);
     let (source, other) = (&mut server.client(), &mut server.client());
-    let refusal = "-ERR Server is not in import mode";
-    play(source, &[("CLIENT IMPORT-SOURCE ON", refusal), ("CLIENT IMPORT-SOURCE x", refusal)]);
-    play(source, &[("CLIENT IMPORT-SOURCE OFF", "+OK"), ("CONFIG SET import-mode yes", "+OK")]);
-    play(source, &[("CLIENT IMPORT-SOURCE x", "-ERR syntax error")]);
-    play(source, &[("CLIENT IMPORT-SOURCE ON", "+OK")]);
+    let expected_error = "-ERR Server is not in import mode";
+    assert_replies(
+        source,
+        &[("CLIENT IMPORT-SOURCE ON", expected_error), ("CLIENT IMPORT-SOURCE x", expected_error)],
+    );
+    assert_replies(
+        source,
+        &[("CLIENT IMPORT-SOURCE OFF", "+OK"), ("CONFIG SET import-mode yes", "+OK")],
+    );
+    assert_replies(source, &[("CLIENT IMPORT-SOURCE x", "-ERR syntax error")]);
+    assert_replies(source, &[("CLIENT IMPORT-SOURCE ON", "+OK")]);
     assert!(call(source, "CLIENT INFO").contains(" flags=I "));
     play_both(
         source,
@@ -50,7 +56,7 @@ fn in_import_mode_expired_keys_stay_and_a_source_sees_them() {
             ("PEXPIRE l -1", ":1"),
             ("GETEX l EXAT 1", "\"vw\""),
             ("DBSIZE", ":1"),
-            // Who writes to such a key begins anew.
+            // A normal client that writes to an expired key creates a new one.
             ("other: APPEND l x", ":1"),
             ("other: TTL l", ":-1"),
             ("EXPIREAT l 1", ":1"),
@@ -69,7 +75,7 @@ fn in_import_mode_expired_keys_stay_and_a_source_sees_them() {
 }
 
 #[test]
-fn in_import_mode_expired_fields_stay_and_a_source_sees_them() {
+fn expired_fields_remain_visible_to_an_import_source() {
     let server = start(&["--import-mode", "yes"]);
     let (source, other) = (&mut server.client(), &mut server.client());
     play_both(
@@ -96,25 +102,31 @@ fn in_import_mode_expired_fields_stay_and_a_source_sees_them() {
         ],
     );
     assert_eq!(info(source, "stats", "expired_fields"), "0");
-    play(source, &[("CONFIG SET import-mode no", "+OK")]);
+    assert_replies(source, &[("CONFIG SET import-mode no", "+OK")]);
     wait_until("the fields expire", || call(source, "HLEN h") == ":2");
 }
 
 #[test]
-fn import_mode_holds_back_active_expiry_and_eviction() {
+fn import_mode_suspends_active_expiry_and_eviction() {
     let server = start(&["--import-mode", "yes", "--maxmemory-policy", "allkeys-lru"]);
     let client = &mut server.client();
-    play(client, &[("SET k v EXAT 1", "+OK"), ("SET l v", "+OK"), ("HSET h a 1 b 2", ":2")]);
-    play(client, &[("HEXPIREAT h 1 FIELDS 1 a", "[:1]")]);
-    // Active expiry has several turns within a second.
+    assert_replies(
+        client,
+        &[("SET k v EXAT 1", "+OK"), ("SET l v", "+OK"), ("HSET h a 1 b 2", ":2")],
+    );
+    assert_replies(client, &[("HEXPIREAT h 1 FIELDS 1 a", "[:1]")]);
+    // Active expiry runs several times per second.
     let since = info(client, "server", "uptime_in_seconds");
     wait_until("a second passes", || info(client, "server", "uptime_in_seconds") != since);
-    play(client, &[("DBSIZE", ":3"), ("HLEN h", ":2"), ("CONFIG SET maxmemory 1", "+OK")]);
+    assert_replies(
+        client,
+        &[("DBSIZE", ":3"), ("HLEN h", ":2"), ("CONFIG SET maxmemory 1", "+OK")],
+    );
     wait_until("the limit is noticed", || call(client, "SET m v").starts_with("-OOM "));
-    play(client, &[("CONFIG SET maxmemory 0", "+OK"), ("DBSIZE", ":3")]);
+    assert_replies(client, &[("CONFIG SET maxmemory 0", "+OK"), ("DBSIZE", ":3")]);
     assert_eq!(info(client, "stats", "evicted_keys"), "0");
-    play(client, &[("CONFIG SET import-mode no", "+OK")]);
-    wait_until("the expired ones go", || {
+    assert_replies(client, &[("CONFIG SET import-mode no", "+OK")]);
+    wait_until("the expired key and field are deleted", || {
         call(client, "DBSIZE") == ":2" && call(client, "HLEN h") == ":1"
     });
 }

@@ -1,5 +1,5 @@
-//! Large values in a snapshot: they are copied a bit at a time while everything changes them, and are in the file as
-//! they were at one moment.
+//! Tests snapshots of large values. They are copied incrementally during concurrent writes, but the
+//! file must show them at a single point in time.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -14,14 +14,15 @@ use tsubame::rdb::{Decoded, Item, Parser};
 use tsubame::types::Limits;
 use tsubame::types::listpack::Value;
 
-use crate::suite_faults::{call, info, play};
+use crate::compat_regressions::{assert_replies, call, info};
 use crate::support::{Client, Server, wait_until};
 
-/// Values of each type, and elements of each at first: more than are copied at once.
+/// The number of values per type, and their initial number of elements, which is too large to be
+/// copied in one piece.
 const VALUES: u32 = 3;
 const ELEMENTS: u32 = 4000;
 
-/// Numbers are words as well, long enough for a list to have many nodes.
+/// Returns the element for `number`. Elements are long enough for a list to have many nodes.
 fn element(number: u32) -> String {
     format!("{number}:{}", "tsubame".repeat(number as usize % 20))
 }
@@ -29,15 +30,15 @@ fn element(number: u32) -> String {
 fn fill(client: &mut Client) {
     for value in 0..VALUES {
         let numbers: Vec<u32> = (value * ELEMENTS..(value + 1) * ELEMENTS).collect();
-        for some in numbers.chunks(500) {
+        for chunk in numbers.chunks(500) {
             let call = |client: &mut Client, command: &str, args: Vec<String>| {
                 let key = format!("{command}:{value}");
                 client.call(&[vec![command.to_owned(), key], args].concat());
             };
-            call(client, "SADD", some.iter().map(|n| element(*n)).collect());
-            call(client, "RPUSH", some.iter().map(|n| element(*n)).collect());
+            call(client, "SADD", chunk.iter().map(|n| element(*n)).collect());
+            call(client, "RPUSH", chunk.iter().map(|n| element(*n)).collect());
             let pairs = |first: fn(u32) -> String, second: fn(u32) -> String| {
-                some.iter().flat_map(|n| [first(*n), second(*n)]).collect()
+                chunk.iter().flat_map(|n| [first(*n), second(*n)]).collect()
             };
             call(client, "HSET", pairs(element, |_| "100".to_owned()));
             call(client, "ZADD", pairs(|_| "100".to_owned(), element));
@@ -45,15 +46,15 @@ fn fill(client: &mut Client) {
         for number in numbers {
             client
                 .send(&["XADD", &format!("XADD:{value}"), "*", "n", &element(number)])
-                .expect("sent");
+                .expect("the request should be sent");
         }
         (0..ELEMENTS).for_each(|_| drop(client.read()));
-        play(client, &[(&format!("XGROUP CREATE XADD:{value} g 0"), "+OK")]);
+        assert_replies(client, &[(&format!("XGROUP CREATE XADD:{value} g 0"), "+OK")]);
     }
 }
 
-/// Moves elements and amounts about, each time as one step that changes no sum.
-fn move_about(server: &Server, mut rng: StdRng, is_over: &AtomicBool) {
+/// Moves elements and amounts between values, in atomic operations that preserve the totals.
+fn mutate_values(server: &Server, mut rng: StdRng, is_done: &AtomicBool) {
     const EXCHANGE: &str = "local a, b = redis.call('LINDEX', KEYS[1], ARGV[1]), redis.call('LINDEX', KEYS[1], ARGV[2]) \
         if a and b then redis.call('LSET', KEYS[1], ARGV[1], b) redis.call('LSET', KEYS[1], ARGV[2], a) end";
     const MOVE: &str = "local all = redis.call('LPOP', KEYS[1], 300) \
@@ -61,7 +62,7 @@ fn move_about(server: &Server, mut rng: StdRng, is_over: &AtomicBool) {
     const REPLACE: &str = "if redis.call('COPY', KEYS[1], 'copy') == 1 then \
         redis.call('DEL', KEYS[1]) redis.call('RENAME', 'copy', KEYS[1]) end";
     let client = &mut server.client();
-    while !is_over.load(Ordering::Relaxed) {
+    while !is_done.load(Ordering::Relaxed) {
         let mut key = |kind: &str| format!("{kind}:{}", rng.random_range(0..VALUES));
         let [h, g] = [(); 2].map(|()| key("HSET"));
         let [z, y] = [(); 2].map(|()| key("ZADD"));
@@ -71,9 +72,9 @@ fn move_about(server: &Server, mut rng: StdRng, is_over: &AtomicBool) {
         let any = key(["HSET", "ZADD", "SADD", "RPUSH", "XADD"][rand::random_range(0..5)]);
         let [a, b] = [(); 2].map(|()| element(rng.random_range(0..VALUES * ELEMENTS)));
         let [i, j] = [(); 2].map(|()| rng.random_range(0..ELEMENTS).to_string());
-        let transaction = |client: &mut Client, steps: [&[&str]; 2]| {
+        let transaction = |client: &mut Client, commands: [&[&str]; 2]| {
             client.call(&["MULTI"]);
-            steps.iter().for_each(|step| drop(client.call(step)));
+            commands.iter().for_each(|command| drop(client.call(command)));
             client.call(&["EXEC"]);
         };
         match rng.random_range(0..40) {
@@ -100,28 +101,30 @@ fn move_about(server: &Server, mut rng: StdRng, is_over: &AtomicBool) {
     }
 }
 
-/// What there is of each type in a file.
+/// The totals for each type in an RDB file.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Sums {
-    members: usize,
-    amounts: i64,
-    scores: i64,
-    entries: usize,
-    /// The most entries of any stream.
-    events: u64,
+struct Totals {
+    set_members: usize,
+    hash_sum: i64,
+    score_sum: i64,
+    list_elements: usize,
+    /// The length of the longest stream.
+    stream_len_max: u64,
 }
 
-fn sums(file: &Path) -> Sums {
-    let mut parser = Parser::new(File::open(file).expect("it was saved"));
-    let (limits, mut sums) = (Limits::of(&Config::default()), Sums::default());
+fn read_totals(file: &Path) -> Totals {
+    let mut parser = Parser::new(File::open(file).expect("the file should exist"));
+    let (limits, mut totals) = (Limits::from_config(&Config::default()), Totals::default());
     let (mut members, mut entries) = (HashSet::new(), HashSet::new());
     loop {
-        match parser.next().expect("the file is whole") {
+        match parser.next().expect("the file should be valid") {
             Item::Key(record) => {
-                let Decoded::Entry(entry) = record.decode(&limits, 0).expect("it is whole") else {
-                    panic!("nothing expires, and nothing is empty");
+                let Decoded::Entry(entry) =
+                    record.decode(&limits, 0).expect("the value should be valid")
+                else {
+                    panic!("unexpected expired or empty value");
                 };
-                let ValueRef::Obj(obj) = entry.value() else { panic!("there are no strings") };
+                let ValueRef::Obj(obj) = entry.value() else { panic!("unexpected string value") };
                 match obj {
                     Obj::Set(set) => members.extend(set.iter().map(Value::to_vec)),
                     Obj::List(list) => entries.extend(list.iter().map(Value::to_vec)),
@@ -129,23 +132,25 @@ fn sums(file: &Path) -> Sums {
                         let number = |value: Value<'_>| {
                             String::from_utf8(value.to_vec()).ok()?.parse::<i64>().ok()
                         };
-                        sums.amounts += hash
+                        totals.hash_sum += hash
                             .iter(0)
                             .map(|(_, value)| number(value).expect("a number"))
                             .sum::<i64>();
                     }
                     Obj::Zset(zset) => {
-                        sums.scores += zset.iter(0..zset.len()).map(|(_, s)| s as i64).sum::<i64>();
+                        totals.score_sum +=
+                            zset.iter(0..zset.len()).map(|(_, s)| s as i64).sum::<i64>();
                     }
                     Obj::Stream(stream) => {
-                        sums.events = sums.events.max(stream.entries.summary().len);
+                        totals.stream_len_max =
+                            totals.stream_len_max.max(stream.entries.metadata().len);
                     }
-                    _ => panic!("there are no strings"),
+                    _ => panic!("unexpected value type"),
                 }
             }
             Item::End => {
-                (sums.members, sums.entries) = (members.len(), entries.len());
-                return sums;
+                (totals.set_members, totals.list_elements) = (members.len(), entries.len());
+                return totals;
             }
             _ => {}
         }
@@ -153,41 +158,41 @@ fn sums(file: &Path) -> Sums {
 }
 
 #[test]
-fn a_large_value_is_saved_as_it_was_at_one_moment() {
+fn large_values_are_saved_at_a_single_point_in_time() {
     let seed = rand::random::<u64>();
     println!("seed {seed}");
     let all = VALUES * ELEMENTS;
-    let expected = Sums {
-        members: all as usize,
-        amounts: i64::from(all) * 100,
-        scores: i64::from(all) * 100,
-        entries: all as usize,
-        events: ELEMENTS.into(),
+    let expected = Totals {
+        set_members: all as usize,
+        hash_sum: i64::from(all) * 100,
+        score_sum: i64::from(all) * 100,
+        list_elements: all as usize,
+        stream_len_max: ELEMENTS.into(),
     };
     for threads in ["1", "2"] {
         let server = Server::start(&["--threads", threads, "--enable-debug-command", "yes"]);
-        let (client, is_over) = (&mut server.client(), AtomicBool::new(false));
+        let (client, is_done) = (&mut server.client(), AtomicBool::new(false));
         fill(client);
         std::thread::scope(|scope| {
             for writer in 0..4 {
                 let rng = StdRng::seed_from_u64(seed + writer);
-                let (server, is_over) = (&server, &is_over);
-                scope.spawn(move || move_about(server, rng, is_over));
+                let (server, is_done) = (&server, &is_done);
+                scope.spawn(move || mutate_values(server, rng, is_done));
             }
-            let found: Vec<Sums> = (0..12)
+            let found: Vec<Totals> = (0..12)
                 .map(|_| {
                     assert_eq!(call(client, "SAVE"), "+OK");
-                    sums(&server.folder().join("dump.rdb"))
+                    read_totals(&server.dir().join("dump.rdb"))
                 })
                 .collect();
-            is_over.store(true, Ordering::Relaxed);
+            is_done.store(true, Ordering::Relaxed);
             found.iter().for_each(|found| assert_eq!(*found, expected, "{threads} threads"));
         });
-        // What was emptied while it was saved is no matter to the next.
-        play(client, &[("BGSAVE", "+Background saving started"), ("FLUSHALL", "+OK")]);
+        // A flush during a save does not affect the next save.
+        assert_replies(client, &[("BGSAVE", "+Background saving started"), ("FLUSHALL", "+OK")]);
         wait_until("the save ends", || {
             info(client, "persistence", "rdb_bgsave_in_progress") == "0"
         });
-        play(client, &[("SAVE", "+OK"), ("DEBUG RELOAD", "+OK"), ("DBSIZE", ":0")]);
+        assert_replies(client, &[("SAVE", "+OK"), ("DEBUG RELOAD", "+OK"), ("DBSIZE", ":0")]);
     }
 }

@@ -1,10 +1,10 @@
-//! `tsubame local-cluster`: what it does to servers that are none of its nodes, and how it ends.
+//! Tests of `tsubame local-cluster`: port conflicts with other servers, options and termination.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::suite_faults::{info, play};
+use crate::compat_regressions::{assert_replies, info};
 use crate::support::{Client, Server, free_port, free_ports, wait_until};
 
 fn command(port: u16, options: &[&str]) -> Command {
@@ -14,86 +14,94 @@ fn command(port: u16, options: &[&str]) -> Command {
     command
 }
 
-fn refusal(port: u16, options: &[&str]) -> String {
-    let Output { status, stderr, .. } = command(port, options).output().expect("it runs");
-    assert!(!status.success(), "it started");
+fn startup_error(port: u16, options: &[&str]) -> String {
+    let Output { status, stderr, .. } =
+        command(port, options).output().expect("the process should be running");
+    assert!(!status.success(), "startup should have failed");
     String::from_utf8_lossy(&stderr).into_owned()
 }
 
-/// A cluster of one primary that is up.
-fn start(port: u16, options: &[&str]) -> Child {
-    let mut cluster = command(port, &["--nodes", "1"]).args(options).spawn().expect("it runs");
+/// Starts a cluster with one primary and waits until it is up.
+fn start_node(port: u16, options: &[&str]) -> Child {
+    let mut cluster = command(port, &["--nodes", "1"])
+        .args(options)
+        .spawn()
+        .expect("the process should be running");
     let mut line = String::new();
-    BufReader::new(cluster.stdout.as_mut().expect("it is a pipe"))
+    BufReader::new(cluster.stdout.as_mut().expect("the stream should be piped"))
         .read_line(&mut line)
-        .expect("it speaks");
+        .expect("the output should be readable");
     if !line.contains("The cluster is up") {
         let mut errors = String::new();
         cluster
             .stderr
             .take()
-            .expect("it is a pipe")
+            .expect("the stream should be piped")
             .read_to_string(&mut errors)
-            .expect("it speaks");
+            .expect("the output should be readable");
         panic!("{line}{errors}");
     }
     cluster
 }
 
 #[test]
-fn a_port_that_others_have_is_named_and_they_are_left_alone() {
+fn port_in_use_is_reported_and_its_owner_is_not_modified() {
     let server = Server::start(&["--cluster-enabled", "yes", "--cluster-port", "0"]);
-    let told = refusal(server.port, &["--nodes", "1"]);
-    assert!(told.contains(&format!("port {} cannot be had", server.port)), "{told}");
+    let output = startup_error(server.port, &["--nodes", "1"]);
+    assert!(output.contains(&format!("port {} is not available", server.port)), "{output}");
     assert_eq!(info(&mut server.client(), "cluster_info", "cluster_slots_assigned"), "0");
 
     let port = free_port();
-    let _bus = TcpListener::bind(("127.0.0.1", port + 10_000)).expect("it was free");
-    let told = refusal(port, &["--nodes", "1"]);
-    assert!(told.contains(&format!("bus, {} cannot be had", port + 10_000)), "{told}");
+    let _bus = TcpListener::bind(("127.0.0.1", port + 10_000)).expect("the port should be free");
+    let output = startup_error(port, &["--nodes", "1"]);
+    assert!(output.contains(&format!("bus port {} is not available", port + 10_000)), "{output}");
 }
 
 #[test]
-fn a_node_that_does_not_start_says_why() {
-    let told = refusal(free_port(), &["--nodes", "1", "--maxmemmory", "1gb"]);
-    assert!(told.contains("maxmemmory \"1gb\""), "{told}");
-    assert!(told.contains("Bad directive"), "{told}");
+fn node_startup_error_is_reported() {
+    let output = startup_error(free_port(), &["--nodes", "1", "--maxmemmory", "1gb"]);
+    assert!(output.contains("maxmemmory \"1gb\""), "{output}");
+    assert!(output.contains("Bad directive"), "{output}");
 }
 
 #[test]
-fn the_nodes_end_with_the_process_that_has_started_them() {
+fn nodes_exit_with_their_parent_process() {
     let port = free_port();
-    let mut cluster = start(port, &[]);
-    play(&mut Client::connect(port).expect("the node listens"), &[("SET a 1", "+OK")]);
-    // SIGKILL: it cannot say good-bye.
-    cluster.kill().expect("it runs");
-    cluster.wait().expect("it was killed");
-    wait_until("the node ends", || TcpStream::connect(("127.0.0.1", port)).is_err());
+    let mut cluster = start_node(port, &[]);
+    assert_replies(
+        &mut Client::connect(port).expect("the server should accept the connection"),
+        &[("SET a 1", "+OK")],
+    );
+    // SIGKILL gives the parent no chance to stop the nodes.
+    cluster.kill().expect("the process should be running");
+    cluster.wait().expect("the process should exit");
+    wait_until("the node exits", || TcpStream::connect(("127.0.0.1", port)).is_err());
 }
 
 #[test]
-fn the_address_of_the_dashboard_is_told() {
-    let mut cluster = command(free_port(), &["--nodes", "1"]).spawn().expect("it runs");
-    let told = BufReader::new(cluster.stdout.take().expect("it is a pipe")).lines();
-    let address = told.map_while(Result::ok).find_map(|line| {
+fn dashboard_address_is_printed() {
+    let mut cluster =
+        command(free_port(), &["--nodes", "1"]).spawn().expect("the process should be running");
+    let output = BufReader::new(cluster.stdout.take().expect("the stream should be piped")).lines();
+    let address = output.map_while(Result::ok).find_map(|line| {
         let (address, _) = line.trim().strip_prefix("http://")?.split_once('/')?;
         Some(address.to_owned())
     });
-    let address = address.expect("it is told");
+    let address = address.expect("the address should be printed");
     assert!(TcpStream::connect(&address).is_ok(), "{address}");
-    cluster.kill().expect("it runs");
-    cluster.wait().expect("it was killed");
+    cluster.kill().expect("the process should be running");
+    cluster.wait().expect("the process should exit");
 }
 
 #[test]
-fn all_nodes_have_the_password_and_each_an_admin_port_of_its_own() {
+fn nodes_share_the_password_and_get_separate_admin_ports() {
     let (admin, port) = (free_ports(2), free_ports(2));
     let options = ["--replicas", "1", "--requirepass", "pw", "--admin-port", &admin.to_string()];
-    let mut cluster = start(port, &options);
-    let replica = &mut Client::connect(port + 1).expect("the node listens");
+    let mut cluster = start_node(port, &options);
+    let replica = &mut Client::connect(port + 1).expect("the server should accept the connection");
     let ports = format!(r#"["admin-port", "{}"]"#, admin + 1);
-    play(replica, &[("AUTH pw", "+OK"), ("CONFIG GET admin-port", &ports)]);
+    assert_replies(replica, &[("AUTH pw", "+OK"), ("CONFIG GET admin-port", &ports)]);
     assert_eq!(info(replica, "replication", "master_link_status"), "up");
-    cluster.kill().expect("it runs");
-    cluster.wait().expect("it was killed");
+    cluster.kill().expect("the process should be running");
+    cluster.wait().expect("the process should exit");
 }

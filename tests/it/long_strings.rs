@@ -1,12 +1,12 @@
-//! Strings of megabytes: whole, wherever they go, and copied for nobody.
+//! Tests that strings of several megabytes stay intact on every path and are not copied.
 
-use crate::suite_faults::{info, play};
+use crate::compat_regressions::{assert_replies, info};
 use crate::support::{Client, Reply, Server, encode, wait_until};
 
 const MIB: usize = 1 << 20;
 
-/// Text in which no part is like another.
-fn text(len: usize) -> Vec<u8> {
+/// Returns deterministic pseudo-random text, so that misplaced parts are detected.
+fn random_text(len: usize) -> Vec<u8> {
     let mut state = 1u32;
     let mut next = || {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
@@ -15,37 +15,41 @@ fn text(len: usize) -> Vec<u8> {
     (0..len).map(|_| next()).collect()
 }
 
-fn check(client: &mut Client, words: &[&str], expected: &[u8]) {
-    let Reply::Bulk(found) = client.call(words) else { panic!("no text") };
+fn check(client: &mut Client, args: &[&str], expected: &[u8]) {
+    let Reply::Bulk(found) = client.call(args) else { panic!("expected a bulk string") };
     assert!(found == expected, "{} bytes instead of {}", found.len(), expected.len());
 }
 
 fn check_changes(threads: &str) {
     let server = Server::start(&["--threads", threads]);
     let client = &mut server.client();
-    let mut value = text(3 * MIB);
+    let mut value = random_text(3 * MIB);
     assert_eq!(client.call(&[&b"SET"[..], b"k", &value]).to_string(), "+OK");
     check(client, &["GET", "k"], &value);
-    play(client, &[("OBJECT ENCODING k", "\"raw\""), ("STRLEN k", ":3145728")]);
+    assert_replies(client, &[("OBJECT ENCODING k", "\"raw\""), ("STRLEN k", ":3145728")]);
     check(client, &["GETRANGE", "k", "5", "-7"], &value[5..value.len() - 6]);
-    play(client, &[("COPY k copy", ":1"), ("APPEND k tail", ":3145732")]);
+    assert_replies(client, &[("COPY k copy", ":1"), ("APPEND k tail", ":3145732")]);
     check(client, &["GET", "copy"], &value);
     value.extend_from_slice(b"tail");
-    play(client, &[("SETRANGE k 2000000 patch", ":3145732"), ("SETRANGE k 3145734 x", ":3145735")]);
+    assert_replies(
+        client,
+        &[("SETRANGE k 2000000 patch", ":3145732"), ("SETRANGE k 3145734 x", ":3145735")],
+    );
     value[2_000_000..2_000_005].copy_from_slice(b"patch");
     value.extend_from_slice(b"\0\0x");
-    // With others around it, and where replies are gathered.
-    play(client, &[("SET s 1", "+OK")]);
-    let whole = Reply::Bulk(value.clone());
+    // The value between other replies, and nested in MGET, EXEC and script replies.
+    assert_replies(client, &[("SET s 1", "+OK")]);
+    let long_reply = Reply::Bulk(value.clone());
     let one = || Reply::Bulk(b"1".to_vec());
-    let several = Reply::Array(vec![one(), whole.clone(), Reply::NullBulk, whole.clone(), one()]);
+    let several =
+        Reply::Array(vec![one(), long_reply.clone(), Reply::NullBulk, long_reply.clone(), one()]);
     assert!(client.call(&["MGET", "s", "k", "none", "k", "s"]) == several);
-    play(client, &[("MULTI", "+OK"), ("GET k", "+QUEUED"), ("GET s", "+QUEUED")]);
-    assert!(client.call(&["EXEC"]) == Reply::Array(vec![whole.clone(), one()]));
-    assert!(client.call(&["EVAL", "return redis.call('get', KEYS[1])", "1", "k"]) == whole);
-    // A pipeline, in which one reply is not wanted.
+    assert_replies(client, &[("MULTI", "+OK"), ("GET k", "+QUEUED"), ("GET s", "+QUEUED")]);
+    assert!(client.call(&["EXEC"]) == Reply::Array(vec![long_reply.clone(), one()]));
+    assert!(client.call(&["EVAL", "return redis.call('get', KEYS[1])", "1", "k"]) == long_reply);
+    // A pipeline in which one reply is skipped.
     let mut pipeline = Vec::new();
-    for words in [
+    for args in [
         &["GET", "s"][..],
         &["GET", "k"],
         &["CLIENT", "REPLY", "SKIP"],
@@ -54,45 +58,44 @@ fn check_changes(threads: &str) {
         &["GETDEL", "k"],
         &["GET", "k"],
     ] {
-        encode(&mut pipeline, words);
+        encode(&mut pipeline, args);
     }
-    client.send_raw(&pipeline).expect("sent");
-    for expected in [one(), whole.clone(), one(), whole, Reply::NullBulk] {
+    client.send_raw(&pipeline).expect("the request should be sent");
+    for expected in [one(), long_reply.clone(), one(), long_reply, Reply::NullBulk] {
         assert!(client.read().expect("a reply") == expected);
     }
-    // Behind a long request comes another, and the next string is shorter.
+    // One long request follows another, and then a short string replaces the value.
     let mut pipeline = Vec::new();
     encode(&mut pipeline, &[&b"SET"[..], b"k", &value[..MIB]]);
     encode(&mut pipeline, &[&b"APPEND"[..], b"k", &value[MIB..]]);
     encode(&mut pipeline, &["GET", "k"]);
     encode(&mut pipeline, &["SET", "k", "short", "GET"]);
-    client.send_raw(&pipeline).expect("sent");
+    client.send_raw(&pipeline).expect("the request should be sent");
     assert_eq!(client.read().expect("a reply").to_string(), "+OK");
     assert_eq!(client.read().expect("a reply"), Reply::Int(value.len() as i64));
     for _ in 0..2 {
         assert!(client.read().expect("a reply") == Reply::Bulk(value.clone()));
     }
-    play(client, &[("GET k", "\"short\"")]);
+    assert_replies(client, &[("GET k", "\"short\"")]);
 }
 
 #[test]
-fn long_strings_stay_whole_with_one_core() {
+fn long_strings_stay_intact_with_one_worker() {
     check_changes("1");
 }
 
 #[test]
-fn long_strings_stay_whole_with_two_cores() {
+fn long_strings_stay_intact_with_two_workers() {
     check_changes("2");
 }
 
-/// Clients that do not read their replies share the value that they asked for, also when the key has
-/// another by then.
+/// Unread replies share the stored value, even after the key has been overwritten.
 #[test]
-fn a_long_string_is_there_once_however_many_are_sent_it() {
+fn long_string_is_shared_between_pending_replies() {
     const CLIENTS: usize = 8;
     let server = Server::start(&["--threads", "1"]);
     let watcher = &mut server.client();
-    let value = text(32 * MIB);
+    let value = random_text(32 * MIB);
     assert_eq!(watcher.call(&[&b"SET"[..], b"k", &value]).to_string(), "+OK");
     let used = |client: &mut Client| -> usize {
         info(client, "memory", "used_memory").parse().expect("a number")
@@ -101,32 +104,32 @@ fn a_long_string_is_there_once_however_many_are_sent_it() {
     assert!(before < 48 * MIB, "{before} bytes for one string of 32 MiB");
     let mut readers: Vec<Client> = (0..CLIENTS).map(|_| server.client()).collect();
     for reader in &mut readers {
-        reader.send(&["GET", "k"]).expect("sent");
+        reader.send(&["GET", "k"]).expect("the request should be sent");
     }
-    wait_until("all are answered", || {
+    wait_until("all replies are queued", || {
         let sent = info(watcher, "stats", "total_net_output_bytes");
         sent.parse::<usize>().expect("a number") > CLIENTS * value.len()
     });
     let after = used(watcher);
     assert!(after < before + 16 * MIB, "{before} bytes before, {after} after");
-    play(watcher, &[("SET k x", "+OK")]);
+    assert_replies(watcher, &[("SET k x", "+OK")]);
     for reader in &mut readers {
         assert!(reader.read().expect("a reply") == Reply::Bulk(value.clone()));
     }
 }
 
-/// A Bloom filter in Lua: what would undo its changes was a copy of all of it, for each call.
+/// Regression test for a Bloom filter in Lua: the undo log copied the entire string on every call.
 #[test]
 #[cfg(target_os = "linux")]
-fn a_script_changes_a_long_string_without_a_copy_of_it() {
+fn script_modifies_a_long_string_without_copying_it() {
     let server = Server::start(&["--threads", "2"]);
     let client = &mut server.client();
-    play(client, &[(&format!("SETRANGE k {} x", 64 * MIB), ":67108865")]);
+    assert_replies(client, &[(&format!("SETRANGE k {} x", 64 * MIB), ":67108865")]);
     let status = format!("/proc/{}/status", info(client, "server", "process_id"));
     let peak_kib = || -> usize {
-        let status = std::fs::read_to_string(&status).expect("it runs");
-        let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
-        words.nth(1).and_then(|kib| kib.parse().ok()).expect("a number")
+        let status = std::fs::read_to_string(&status).expect("the server should be running");
+        let mut args = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+        args.nth(1).and_then(|kib| kib.parse().ok()).expect("a number")
     };
     let before = peak_kib();
     let script = "redis.call('EXPIRE', 'k', 900) redis.call('SETBIT', 'k', 5, 1) redis.call('SETRANGE', 'k', 9, 'x') \
@@ -136,12 +139,12 @@ fn a_script_changes_a_long_string_without_a_copy_of_it() {
     assert!(peak_kib() < before + 40 * 1024, "{before} KiB before, {} after", peak_kib());
 }
 
-/// Without a limit on what a client may be sent, one short command could ask for all the memory.
+/// Without an output buffer limit, one short command could otherwise exhaust memory.
 #[test]
-fn nobody_is_sent_more_random_elements_than_a_string_has_bytes() {
+fn random_member_replies_are_limited_by_proto_max_bulk_len() {
     let server = Server::start(&["--threads", "1", "--proto-max-bulk-len", "1mb"]);
     let client = &mut server.client();
-    play(client, &[("SADD s a", ":1"), ("HSET h a 1", ":1"), ("ZADD z 1 a", ":1")]);
+    assert_replies(client, &[("SADD s a", ":1"), ("HSET h a 1", ":1"), ("ZADD z 1 a", ":1")]);
     let long = "x".repeat(100_000);
     for command in [
         &["SADD", "long", &long][..],

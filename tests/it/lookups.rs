@@ -1,5 +1,5 @@
-//! What a command's look at a key leaves behind: hits and misses in INFO, the time of last use, and
-//! the event of a key that is not there. Every expectation holds for Valkey 9.1 too.
+//! Tests the side effects of key lookups: hit and miss counters, access time and `keymiss` events.
+//! All expectations also hold for Valkey 9.1.
 
 use crate::support::{Client, Reply, Server};
 
@@ -7,11 +7,11 @@ fn call(client: &mut Client, line: &str) -> String {
     client.call(&line.split(' ').collect::<Vec<_>>()).to_string()
 }
 
-/// Hits and misses so far.
-fn looks(client: &mut Client) -> (u64, u64) {
+/// Returns `keyspace_hits` and `keyspace_misses`.
+fn hits_and_misses(client: &mut Client) -> (u64, u64) {
     let page = match client.call(&["INFO", "stats"]) {
         Reply::Bulk(page) | Reply::Verbatim(page) => String::from_utf8_lossy(&page).into_owned(),
-        other => panic!("INFO answers text, not {other}"),
+        other => panic!("expected text from INFO, got {other}"),
     };
     let field = |name: &str| {
         let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -22,26 +22,26 @@ fn looks(client: &mut Client) -> (u64, u64) {
 
 #[track_caller]
 fn check(client: &mut Client, line: &str, hits: u64, misses: u64) {
-    let before = looks(client);
+    let before = hits_and_misses(client);
     call(client, line);
-    let after = looks(client);
+    let after = hits_and_misses(client);
     assert_eq!((after.0 - before.0, after.1 - before.1), (hits, misses), "{line}");
 }
 
 #[test]
-fn commands_that_ask_about_a_key_count_as_looks_and_those_that_change_it_do_not() {
+fn only_reads_count_as_keyspace_hits_and_misses() {
     let server = Server::start(&[]);
     let client = &mut server.client();
     for line in ["SET s text", "SET t text", "HSET h f v"] {
         call(client, line);
     }
-    for about in ["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "TYPE", "EXISTS", "TOUCH"] {
-        check(client, &format!("{about} s"), 1, 0);
-        check(client, &format!("{about} none"), 0, 1);
+    for command in ["TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME", "TYPE", "EXISTS", "TOUCH"] {
+        check(client, &format!("{command} s"), 1, 0);
+        check(client, &format!("{command} none"), 0, 1);
     }
-    for about in ["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"] {
-        check(client, &format!("OBJECT {about} s"), 1, 0);
-        check(client, &format!("OBJECT {about} none"), 0, 1);
+    for command in ["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"] {
+        check(client, &format!("OBJECT {command} s"), 1, 0);
+        check(client, &format!("OBJECT {command} none"), 0, 1);
     }
     check(client, "LCS s t", 2, 0);
     check(client, "LCS s none", 1, 1);
@@ -54,13 +54,13 @@ fn commands_that_ask_about_a_key_count_as_looks_and_those_that_change_it_do_not(
 
 fn idle_seconds(client: &mut Client) -> i64 {
     let Reply::Int(seconds) = client.call(&["OBJECT", "IDLETIME", "key"]) else {
-        panic!("no number")
+        panic!("expected an integer")
     };
     seconds
 }
 
 #[test]
-fn to_be_asked_about_is_no_use_but_to_be_touched_is_one_even_for_clients_that_do_not_touch() {
+fn metadata_reads_keep_the_idle_time_and_touch_always_resets_it() {
     let server = Server::start(&["--enable-debug-command", "yes"]);
     let client = &mut server.client();
     call(client, "SET key value");
@@ -77,10 +77,10 @@ fn to_be_asked_about_is_no_use_but_to_be_touched_is_one_even_for_clients_that_do
 }
 
 #[test]
-fn who_asks_about_a_missing_key_is_heard_but_object_rename_and_move_are_not() {
+fn keymiss_fires_for_reads_but_not_for_object_rename_or_move() {
     let server = Server::start(&["--notify-keyspace-events", "Em"]);
-    let (client, listener) = (&mut server.client(), &mut server.client());
-    call(listener, "PSUBSCRIBE *");
+    let (client, subscriber) = (&mut server.client(), &mut server.client());
+    call(subscriber, "PSUBSCRIBE *");
     let lines = [
         "OBJECT ENCODING a",
         "TTL b",
@@ -95,7 +95,7 @@ fn who_asks_about_a_missing_key_is_heard_but_object_rename_and_move_are_not() {
         call(client, line);
     }
     for missed in ["b", "d", "f", "g", "h", "i"] {
-        let event = listener.read().expect("an event").to_string();
+        let event = subscriber.read().expect("an event").to_string();
         assert!(event.contains("keymiss") && event.contains(&format!("\"{missed}\"")), "{event}");
     }
 }

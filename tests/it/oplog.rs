@@ -1,32 +1,36 @@
-//! What replicas and the AOF are told of each change: as Valkey 9.1 sends it.
+//! Checks how each write is propagated to replicas and the AOF. The expected forms follow Valkey
+//! 9.1.
 
-use crate::suite_faults::{call, start, wait_for_blocked};
+use crate::compat_regressions::{call, start, wait_for_blocked};
 use crate::support::Server;
 
-/// What was logged since the last time, with a blank between words and a semicolon between commands. Whatever
-/// is a time in milliseconds is `<ms>`.
-fn logged(server: &Server) -> String {
-    let word = |word: &Vec<u8>| {
-        let text = String::from_utf8_lossy(word).into_owned();
+/// Returns the commands logged since the previous call, separated by semicolons. Timestamps in
+/// milliseconds are replaced with `<ms>`.
+fn propagated(server: &Server) -> String {
+    let format_arg = |format_arg: &Vec<u8>| {
+        let text = String::from_utf8_lossy(format_arg).into_owned();
         if text.parse().is_ok_and(|n: u64| n > 1_000_000_000_000) { "<ms>".into() } else { text }
     };
-    let line = |words: &Vec<Vec<u8>>| words.iter().map(word).collect::<Vec<_>>().join(" ");
-    server.logged().iter().map(line).collect::<Vec<_>>().join("; ")
+    let format_command =
+        |args: &Vec<Vec<u8>>| args.iter().map(format_arg).collect::<Vec<_>>().join(" ");
+    server.take_oplog().iter().map(format_command).collect::<Vec<_>>().join("; ")
 }
 
-/// Plays lines, each with what is logged of it.
-fn check(options: &[&str], script: &[(&str, &str)]) {
+/// Runs each command and asserts what it propagates.
+fn assert_propagation(options: &[&str], script: &[(&str, &str)]) {
     let server = start(options);
     let (mut client, mut others) = (server.client(), Vec::new());
-    // Expired keys go when they are met. MSETEX makes some that expired long ago.
-    assert_eq!(logged(&server), "");
+    // Keys expire only on access. The tests create already expired keys with MSETEX.
+    assert_eq!(propagated(&server), "");
     call(&mut client, "DEBUG SET-ACTIVE-EXPIRE 0");
     call(&mut client, "SET first 1");
-    assert_eq!(logged(&server), "SELECT 0; SET first 1");
+    assert_eq!(propagated(&server), "SELECT 0; SET first 1");
     for (line, expected) in script {
         if let Some(line) = line.strip_prefix("waits: ") {
             let mut other = server.client();
-            other.send(&line.split(' ').collect::<Vec<_>>()).expect("the server takes the request");
+            other
+                .send(&line.split(' ').collect::<Vec<_>>())
+                .expect("the server accepts the request");
             others.push(other);
             wait_for_blocked(&mut client, &others.len().to_string());
         } else if *line == "served" {
@@ -35,19 +39,19 @@ fn check(options: &[&str], script: &[(&str, &str)]) {
         } else {
             call(&mut client, line);
         }
-        assert_eq!(logged(&server), *expected, "{line}");
+        assert_eq!(propagated(&server), *expected, "{line}");
     }
 }
 
 #[test]
-fn what_depends_on_the_time_travels_with_its_outcome() {
-    check(
+fn time_dependent_commands_propagate_their_result() {
+    assert_propagation(
         &[],
         &[
             ("SET a 1 NX EX 100 GET", "SET a 1 PXAT <ms>"),
             ("SET a 2 XX GET KEEPTTL", "SET a 2 XX KEEPTTL"),
             ("SET a get IFEQ 2 GET", "SET a get IFEQ 2"),
-            // Valkey drops the second `get`, too.
+            // Valkey also drops the second `get`.
             ("SET a v IFEQ get GET", "SET a v IFEQ get"),
             ("SETEX a 100 v", "SET a v PXAT <ms>"),
             ("GETEX a PX 100000", "PEXPIREAT a <ms>"),
@@ -55,7 +59,7 @@ fn what_depends_on_the_time_travels_with_its_outcome() {
             ("SET a 1 XX GET PXAT 5571919075890", "SET a 1 XX GET PXAT <ms>"),
             ("MSETEX 2 a 1 b 2 XX EX 100", ""),
             ("MSETEX 2 a 1 b 2 EX 100", "MSETEX 2 a 1 b 2 PXAT <ms>"),
-            // Valkey leaves the first of them there, with which nobody can do it again.
+            // Valkey keeps the first EX option, which makes the command impossible to replay.
             ("MSETEX 1 a 1 XX EX 100 EX 200", "MSETEX 1 a 1 XX PXAT <ms>"),
             ("INCRBYFLOAT a 1.5", "SET a 2.5 KEEPTTL"),
             ("SET a 1 PXAT 1", "UNLINK a"),
@@ -75,8 +79,8 @@ fn what_depends_on_the_time_travels_with_its_outcome() {
 }
 
 #[test]
-fn what_is_chosen_or_found_travels_with_its_name() {
-    check(
+fn random_and_blocking_commands_propagate_deterministically() {
+    assert_propagation(
         &[],
         &[
             ("SADD s a", "SADD s a"),
@@ -102,27 +106,27 @@ fn what_is_chosen_or_found_travels_with_its_name() {
 }
 
 #[test]
-fn expired_keys_go_before_the_command_that_met_them() {
-    const MAKE: &str = "MSETEX 2 a 1 b 1 PXAT 1";
-    check(
+fn lazy_expiry_is_propagated_before_the_command() {
+    const SET_EXPIRED: &str = "MSETEX 2 a 1 b 1 PXAT 1";
+    assert_propagation(
         &["--lazyfree-lazy-expire", "yes"],
         &[
-            (MAKE, MAKE),
+            (SET_EXPIRED, SET_EXPIRED),
             ("GET a", "UNLINK a"),
             ("EXISTS a b", "UNLINK b"),
-            (MAKE, MAKE),
+            (SET_EXPIRED, SET_EXPIRED),
             ("MGET a b", "MULTI; UNLINK a; UNLINK b; EXEC"),
-            (MAKE, MAKE),
+            (SET_EXPIRED, SET_EXPIRED),
             ("INCR a", "MULTI; UNLINK a; INCR a; EXEC"),
             ("DEL a b", "MULTI; UNLINK b; DEL a b; EXEC"),
-            (MAKE, MAKE),
+            (SET_EXPIRED, SET_EXPIRED),
             ("CONFIG SET lazyfree-lazy-expire no", ""),
             ("GET a", "DEL a"),
             ("CONFIG SET import-mode yes", ""),
             ("HSET h f 1 g 1 i 1", "HSET h f 1 g 1 i 1"),
             ("HPEXPIREAT h 1 FIELDS 2 f g", "HPEXPIREAT h 1 FIELDS 2 f g"),
             ("CONFIG SET import-mode no", ""),
-            // For who follows the fields are still there.
+            // On a replica, the expired fields still exist.
             ("HSETNX h f 2", "HSET h f 2"),
             (
                 "HSETEX h KEEPTTL FIELDS 1 g 2",
@@ -133,8 +137,8 @@ fn expired_keys_go_before_the_command_that_met_them() {
 }
 
 #[test]
-fn what_is_one_step_here_is_one_for_others() {
-    check(
+fn transactions_and_scripts_propagate_atomically() {
+    assert_propagation(
         &[],
         &[
             ("MULTI", ""),
@@ -159,7 +163,7 @@ fn what_is_one_step_here_is_one_for_others() {
             ),
             ("INCR a", "INCR a"),
             ("PUBLISH channel message", ""),
-            // Each who waits is served in a step of his own.
+            // Each blocked client is served in a separate transaction.
             ("waits: BLMOVE w x LEFT RIGHT 0", ""),
             ("waits: BLPOP no x 0", ""),
             (
@@ -172,8 +176,8 @@ fn what_is_one_step_here_is_one_for_others() {
 }
 
 #[test]
-fn what_only_redis_has_travels_as_what_all_know() {
-    check(
+fn redis_only_commands_propagate_as_portable_commands() {
+    assert_propagation(
         &[],
         &[
             ("SET k 1 IFNE 2 EX 100", "SET k 1 PXAT <ms>"),

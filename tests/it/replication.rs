@@ -1,14 +1,14 @@
-//! Servers that follow each other. Which of them are this build is up to each test; the ignored ones need a real
-//! Valkey beside it (`TSUBAME_REFERENCE`).
+//! Replication tests. The ignored tests replicate to and from a real Valkey, named by
+//! `TSUBAME_REFERENCE`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::compat_regressions::assert_replies;
 use crate::failover::kill;
-use crate::suite_faults::play;
-use crate::support::{Client, PATIENCE, Reply, Server, encode, wait_until};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode, wait_until};
 
 pub(crate) const OPTIONS: &[&str] =
     &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
@@ -17,40 +17,44 @@ pub(crate) fn start(threads: &str) -> Server {
     Server::start(&[OPTIONS, &["--threads", threads]].concat())
 }
 
-pub(crate) fn follow(replica: &Server, primary: &Server) {
+pub(crate) fn replicaof(replica: &Server, primary: &Server) {
     let port = primary.port.to_string();
-    let answer = replica.client().call(&["REPLICAOF", "127.0.0.1", &port]);
-    assert_eq!(answer, Reply::Simple(b"OK".to_vec()));
+    let reply = replica.client().call(&["REPLICAOF", "127.0.0.1", &port]);
+    assert_eq!(reply, Reply::Simple(b"OK".to_vec()));
 }
 
 #[test]
 fn hello_reports_the_role() {
     let (primary, replica) = (start("1"), start("1"));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     for (server, role) in [(&primary, "master"), (&replica, "replica")] {
         let reply = server.client().call(&["HELLO"]).to_string();
         assert!(reply.contains(&format!("\"role\", \"{role}\"")), "{reply}");
     }
 }
 
-/// Before, a replica waited for as long as the delay was when it came.
+/// Regression test: a replica waited for the delay that was configured when it connected.
 #[test]
-fn a_shorter_delay_counts_for_who_waits_already() {
+fn shorter_sync_delay_applies_to_a_waiting_replica() {
     let (primary, replica) = (start("1"), start("1"));
-    play(&mut primary.client(), &[("CONFIG SET repl-diskless-sync-delay 1000", "+OK")]);
-    follow(&replica, &primary);
-    wait_until("it waits", || info(&mut primary.client(), "slave0").contains("wait_bgsave"));
-    play(&mut primary.client(), &[("CONFIG SET repl-diskless-sync-delay 0", "+OK")]);
-    wait_until("it is in sync", || info(&mut replica.client(), "master_link_status") == "up");
+    assert_replies(&mut primary.client(), &[("CONFIG SET repl-diskless-sync-delay 1000", "+OK")]);
+    replicaof(&replica, &primary);
+    wait_until("the replica waits for the snapshot", || {
+        info(&mut primary.client(), "slave0").contains("wait_bgsave")
+    });
+    assert_replies(&mut primary.client(), &[("CONFIG SET repl-diskless-sync-delay 0", "+OK")]);
+    wait_until("the replica is in sync", || {
+        info(&mut replica.client(), "master_link_status") == "up"
+    });
 }
 
-/// A reload forgets what has expired, which replicas still have.
+/// A reload drops expired keys and fields, which replicas still have.
 #[test]
-fn replicas_hear_what_a_reload_leaves_out() {
+fn keys_expired_by_a_reload_are_deleted_on_replicas() {
     let (primary, replica) = (start("1"), start("1"));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
-    play(
+    assert_replies(
         &mut primary.client(),
         &[
             ("DEBUG SET-ACTIVE-EXPIRE 0", "+OK"),
@@ -65,127 +69,138 @@ fn replicas_hear_what_a_reload_leaves_out() {
         ],
     );
     let client = &mut replica.client();
-    wait_until("the field goes", || client.call(&["HLEN", "some"]) == Reply::Int(1));
-    wait_until("the keys go", || client.call(&["DBSIZE"]) == Reply::Int(1));
+    wait_until("the field is deleted", || client.call(&["HLEN", "some"]) == Reply::Int(1));
+    wait_until("the keys are deleted", || client.call(&["DBSIZE"]) == Reply::Int(1));
 }
 
-/// In a cluster, whoever has not heard his primary for long does not take over. Before, that was so for who had just gone on with
-/// the log of another one, until that said something.
+/// In a cluster, a replica does not fail over if its last contact with the primary is too old.
+/// Regression test: after a partial resync with a new primary, the contact was not recorded until
+/// the primary sent more data.
 #[test]
-fn a_primary_was_heard_that_has_only_agreed_to_go_on() {
+fn partial_resync_counts_as_contact_with_the_primary() {
     let [first, next, last] = [(); 3].map(|()| start("1"));
     for replica in [&next, &last] {
-        play(&mut replica.client(), &[("CONFIG SET repl-ping-replica-period 1000", "+OK")]);
-        follow(replica, &first);
+        assert_replies(
+            &mut replica.client(),
+            &[("CONFIG SET repl-ping-replica-period 1000", "+OK")],
+        );
+        replicaof(replica, &first);
         wait_for(replica, &first);
     }
-    play(&mut next.client(), &[("REPLICAOF NO ONE", "+OK")]);
-    follow(&last, &next);
+    assert_replies(&mut next.client(), &[("REPLICAOF NO ONE", "+OK")]);
+    replicaof(&last, &next);
     let client = &mut last.client();
-    wait_until("it goes on", || info(client, "master_link_status") == "up");
+    wait_until("the link is up", || info(client, "master_link_status") == "up");
     assert_eq!(info(&mut next.client(), "sync_partial_ok"), "1");
-    let silence = info(client, "master_last_io_seconds_ago");
-    assert!(silence.parse().is_ok_and(|seconds: u64| seconds < 10), "{silence}");
+    let idle_seconds = info(client, "master_last_io_seconds_ago");
+    assert!(idle_seconds.parse().is_ok_and(|seconds: u64| seconds < 10), "{idle_seconds}");
 }
 
-/// What was kept for a replica is free once it is gone from INFO, also while others are there.
+/// The buffer of a replica is freed by the time the replica disappears from INFO, even while other
+/// replicas are connected.
 #[test]
-fn a_replica_that_goes_leaves_no_log_behind() {
+fn disconnected_replica_releases_its_buffer() {
     let [primary, replica, other] = [(); 3].map(|()| start("1"));
     let client = &mut primary.client();
-    play(client, &[("CONFIG SET repl-backlog-size 16kb", "+OK")]);
+    assert_replies(client, &[("CONFIG SET repl-backlog-size 16kb", "+OK")]);
     for replica in [&replica, &other] {
-        follow(replica, &primary);
+        replicaof(replica, &primary);
         wait_for(replica, &primary);
     }
-    let kept = |client: &mut Client| -> usize {
+    let buffered_bytes = |client: &mut Client| -> usize {
         info(client, "mem_total_replication_buffers").parse().expect("a number")
     };
     replica.while_stopped(|| {
         let value = "v".repeat(1 << 20);
         (0..20).for_each(|_| _ = client.call(&["SET", "key", &value]));
         wait_for(&other, &primary);
-        assert!(kept(client) > 10 << 20, "one has yet to take most of it");
+        assert!(buffered_bytes(client) > 10 << 20, "most of the data should still be buffered");
         kill(&replica);
         while info(client, "connected_slaves") != "1" {}
-        assert!(kept(client) < 2 << 20);
+        assert!(buffered_bytes(client) < 2 << 20);
     });
 }
 
-/// Before, a primary took the failover for unfinished if the one that was forced to lead lacked something: it held clients back,
-/// and would have led again with the next fault of the link.
+/// Regression test: if the target of a forced failover was behind, the old primary considered the
+/// failover unfinished. It kept clients paused, and would have become primary again on the next
+/// link failure.
 #[test]
-fn a_forced_failover_ends_also_where_data_are_missing() {
+fn forced_failover_completes_with_a_lagging_replica() {
     let (primary, replica) = (start("1"), start("1"));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
     let (client, port) = (&mut primary.client(), replica.port.to_string());
-    let mut waiting = primary.client();
-    waiting.call(&["CLIENT", "CAPA", "redirect"]);
-    waiting.send(&["BLPOP", "list", "0"]).expect("it listens");
-    wait_until("it waits", || info(client, "blocked_clients") == "1");
+    let mut waiter = primary.client();
+    waiter.call(&["CLIENT", "CAPA", "redirect"]);
+    waiter.send(&["BLPOP", "list", "0"]).expect("the server accepts the request");
+    wait_until("the client blocks", || info(client, "blocked_clients") == "1");
     replica.while_stopped(|| {
         let value = "v".repeat(1 << 20);
         (0..20).for_each(|_| _ = client.call(&["SET", "key", &value]));
-        let order = ["FAILOVER", "TO", "127.0.0.1", &port, "TIMEOUT", "1", "FORCE"];
-        assert_eq!(client.call(&order), Reply::Simple(b"OK".to_vec()));
-        wait_until("its time is up", || {
+        let command = ["FAILOVER", "TO", "127.0.0.1", &port, "TIMEOUT", "1", "FORCE"];
+        assert_eq!(client.call(&command), Reply::Simple(b"OK".to_vec()));
+        wait_until("the failover timeout elapses", || {
             info(client, "master_failover_state") == "failover-in-progress"
         });
-        assert_eq!(info(client, "blocked_clients"), "1", "nobody leads where it would be sent");
+        assert_eq!(
+            info(client, "blocked_clients"),
+            "1",
+            "redirected before the target was promoted"
+        );
     });
-    wait_until("it is over", || info(client, "master_failover_state") == "no-failover");
-    assert_eq!(waiting.read().expect("told").to_string(), format!("-REDIRECT 127.0.0.1:{port}"));
+    wait_until("the failover completes", || info(client, "master_failover_state") == "no-failover");
+    assert_eq!(waiter.read().expect("a reply").to_string(), format!("-REDIRECT 127.0.0.1:{port}"));
     assert_eq!(info(client, "paused_reason"), "none");
     wait_for(&primary, &replica);
-    check_same(&primary, &replica);
+    assert_same_data(&primary, &replica);
 }
 
-/// A core sends a replica itself what it has changed, unless that one is behind.
+/// A worker writes directly to the socket of a replica, unless the replica is behind.
 #[cfg(target_os = "linux")]
 #[test]
-fn writes_wake_no_thread_for_a_replica() {
+fn writes_do_not_wake_the_replication_thread() {
     let (primary, replica) = (start("1"), start("1"));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
-    let wakings = || -> u64 {
-        let tasks = std::fs::read_dir(format!("/proc/{}/task", primary.pid())).expect("it runs");
+    let wakeups = || -> u64 {
+        let tasks =
+            std::fs::read_dir(format!("/proc/{}/task", primary.pid())).expect("the server runs");
         let statuses = tasks
             .map(|task| std::fs::read_to_string(task.expect("a thread").path().join("status")));
         let status = (statuses.flatten())
             .find(|status| status.starts_with("Name:\treplication\n"))
-            .expect("the thread of the links");
+            .expect("the replication thread exists");
         let count = status
             .lines()
             .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))
             .map(str::trim);
         count.and_then(|count| count.parse().ok()).expect("a number")
     };
-    let (client, before) = (&mut primary.client(), wakings());
+    let (client, before) = (&mut primary.client(), wakeups());
     for _ in 0..2000 {
         client.call(&["INCR", "counter"]);
     }
-    let wakings = wakings() - before;
-    assert!(wakings < 1000, "it was woken up {wakings} times by 2000 writes");
+    let wakeups = wakeups() - before;
+    assert!(wakeups < 1000, "2000 writes caused {wakeups} wakeups");
     wait_for(&replica, &primary);
-    check_same(&primary, &replica);
+    assert_same_data(&primary, &replica);
 }
 
-/// MONITOR shows on a replica what its primary sends.
+/// MONITOR on a replica shows the commands that its primary sends.
 #[test]
-fn a_replica_shows_what_its_primary_has_changed() {
+fn monitor_on_a_replica_shows_replicated_commands() {
     let (primary, replica) = (start("1"), start("1"));
     let (writer, client) = (&mut primary.client(), &mut replica.client());
-    follow(&replica, &primary);
-    wait_until("it is in sync", || info(client, "master_link_status") == "up");
+    replicaof(&replica, &primary);
+    wait_until("the replica is in sync", || info(client, "master_link_status") == "up");
     let mut monitor = replica.client();
-    play(&mut monitor, &[("MONITOR", "+OK")]);
-    play(writer, &[("SELECT 2", "+OK"), ("SET a b", "+OK")]);
-    let wanted = format!("[2 127.0.0.1:{}] \"SET\" \"a\" \"b\"", primary.port);
+    assert_replies(&mut monitor, &[("MONITOR", "+OK")]);
+    assert_replies(writer, &[("SELECT 2", "+OK"), ("SET a b", "+OK")]);
+    let expected = format!("[2 127.0.0.1:{}] \"SET\" \"a\" \"b\"", primary.port);
     loop {
         let line = monitor.read().expect("a line").to_string().replace('\\', "");
         if line.contains("\"SET\"") {
-            assert!(line.ends_with(&wanted), "{line}");
+            assert!(line.ends_with(&expected), "{line}");
             break;
         }
     }
@@ -202,28 +217,29 @@ pub(crate) fn digest(server: &Server) -> Reply {
     server.client().call(&["DEBUG", "DIGEST"])
 }
 
-/// Waits until two servers have the same data; what expires goes on both when the primary says so.
-pub(crate) fn check_same(a: &Server, b: &Server) {
-    let deadline = Instant::now() + PATIENCE;
+/// Waits until two servers have the same digest, and panics with the differing keys on timeout.
+/// Keys expire on a replica only when the primary propagates their deletion.
+pub(crate) fn assert_same_data(a: &Server, b: &Server) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while digest(a) != digest(b) {
         if Instant::now() > deadline {
-            let [one, other] = [a, b].map(values);
+            let [one, other] = [a, b].map(key_digests);
             let differs = one.iter().filter(|value| !other.contains(value));
             let differs: Vec<_> =
                 differs.chain(other.iter().filter(|v| !one.contains(v))).collect();
-            panic!("these differ: {differs:?}");
+            panic!("these keys differ: {differs:?}");
         }
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// The keys of the first databases, with digests of their values.
-fn values(server: &Server) -> Vec<(u16, String, String)> {
+/// Returns the keys of the first three databases, with the digests of their values.
+fn key_digests(server: &Server) -> Vec<(u16, String, String)> {
     let mut client = server.client();
     let mut values = Vec::new();
     for db in 0..3 {
         client.call(&["SELECT", &db.to_string()]);
-        let Reply::Array(keys) = client.call(&["KEYS", "*"]) else { panic!("no keys") };
+        let Reply::Array(keys) = client.call(&["KEYS", "*"]) else { panic!("expected an array") };
         for key in keys {
             let key = key.to_string().trim_matches('"').to_owned();
             let digest = client.call(&["DEBUG", "DIGEST-VALUE", &key]).to_string();
@@ -233,16 +249,17 @@ fn values(server: &Server) -> Vec<(u16, String, String)> {
     values
 }
 
-/// Waits until a replica has everything.
+/// Waits until the replica has reached the offset of the primary.
 pub(crate) fn wait_for(replica: &Server, primary: &Server) {
-    let (mut there, mut here) = (replica.client(), primary.client());
+    let (mut replica_client, mut primary_client) = (replica.client(), primary.client());
     wait_until("the replica catches up", || {
-        info(&mut there, "master_link_status") == "up"
-            && info(&mut there, "master_repl_offset") == info(&mut here, "master_repl_offset")
+        info(&mut replica_client, "master_link_status") == "up"
+            && info(&mut replica_client, "master_repl_offset")
+                == info(&mut primary_client, "master_repl_offset")
     });
 }
 
-/// A little of everything, in two databases.
+/// Writes keys of every type, in two databases.
 pub(crate) fn fill(server: &Server, from: usize) {
     let mut client = server.client();
     for n in from..from + 200 {
@@ -264,30 +281,30 @@ pub(crate) fn fill(server: &Server, from: usize) {
     }
 }
 
-fn check_follows(replica: &Server, primary: &Server) {
+fn check_replication(replica: &Server, primary: &Server) {
     fill(primary, 0);
-    follow(replica, primary);
+    replicaof(replica, primary);
     wait_for(replica, primary);
-    assert_eq!(digest(replica), digest(primary), "the snapshot");
+    assert_eq!(digest(replica), digest(primary), "after the full sync");
     fill(primary, 1000);
     wait_for(replica, primary);
-    assert_eq!(digest(replica), digest(primary), "the log");
+    assert_eq!(digest(replica), digest(primary), "after further writes");
 }
 
 #[test]
-fn a_replica_has_what_its_primary_has() {
+fn replica_has_the_data_of_its_primary() {
     for threads in ["1", "3"] {
         let (primary, replica) = (start(threads), start(threads));
         replica.client().call(&["SET", "old", "data"]);
-        check_follows(&replica, &primary);
-        let refused = replica.client().call(&["SET", "a", "b"]);
-        assert!(refused.to_string().starts_with("-READONLY"), "{refused}");
+        check_replication(&replica, &primary);
+        let error = replica.client().call(&["SET", "a", "b"]);
+        assert!(error.to_string().starts_with("-READONLY"), "{error}");
     }
 }
 
-/// A snapshot that arrives after all does not replace what was written since nobody is followed any more.
-/// Writes numbers to keys in their order, one after the other, while a replica can't listen, so that it has much to do.
-fn count_up(keys: &[String], rounds: std::ops::RangeInclusive<usize>, servers: [&Server; 2]) {
+/// For each round, writes the round number to all keys in order. The replica is suspended
+/// meanwhile, so that it has a large batch to apply.
+fn write_rounds(keys: &[String], rounds: std::ops::RangeInclusive<usize>, servers: [&Server; 2]) {
     let [primary, replica] = servers;
     replica.while_stopped(|| {
         let mut client = primary.client();
@@ -296,38 +313,41 @@ fn count_up(keys: &[String], rounds: std::ops::RangeInclusive<usize>, servers: [
             let round = round.to_string();
             encode(&mut request, &["XADD", "rounds", "*", "round", &round]);
             keys.iter().for_each(|key| encode(&mut request, &["SET", key, &round]));
-            client.send_raw(&request).expect("the primary takes them");
+            client.send_raw(&request).expect("the primary accepts the requests");
             (0..=keys.len()).for_each(|_| _ = client.read().expect("the primary replies"));
         }
     });
 }
 
-/// Several cores bring a replica up to date, and nobody sees that: what came later is not there earlier, and who
-/// waits is served.
+/// Several workers apply the replication stream in parallel, but clients cannot tell. A later write
+/// is never visible before an earlier one, and blocked clients are served.
 #[test]
-fn readers_of_a_replica_see_moments_of_their_primary() {
+fn replica_reads_see_consistent_states_of_the_primary() {
     let (primary, replica) = (start("2"), start("3"));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
     let keys: Vec<String> = (0..600).map(|n| format!("key:{n}")).collect();
     let mut last = 0;
-    wait_until("other cores help", || {
-        count_up(&keys, last + 1..=last + 20, [&primary, &replica]);
+    wait_until("other workers apply commands", || {
+        write_rounds(&keys, last + 1..=last + 20, [&primary, &replica]);
         last += 20;
         wait_for(&replica, &primary);
         let mut client = replica.client();
-        let ran = |line: String| -> usize {
+        let command_count = |line: String| -> usize {
             let commands = line.split(',').find_map(|field| field.strip_prefix("commands="));
             commands.and_then(|count| count.parse().ok()).expect("a count")
         };
-        let by_others = ran(info(&mut client, "thread_1")) + ran(info(&mut client, "thread_2"));
-        by_others > 10 * keys.len()
+        let on_other_workers = command_count(info(&mut client, "thread_1"))
+            + command_count(info(&mut client, "thread_2"));
+        on_other_workers > 10 * keys.len()
     });
-    let mut waiting = replica.client();
-    waiting.send(&["XREAD", "BLOCK", "0", "STREAMS", "rounds", "$"]).expect("the replica listens");
-    wait_until("it waits", || info(&mut replica.client(), "blocked_clients") == "1");
-    count_up(&keys, last + 1..=last + 200, [&primary, &replica]);
-    let served = waiting.read().expect("it is served").to_string();
+    let mut waiter = replica.client();
+    waiter
+        .send(&["XREAD", "BLOCK", "0", "STREAMS", "rounds", "$"])
+        .expect("the replica accepts the request");
+    wait_until("the client blocks", || info(&mut replica.client(), "blocked_clients") == "1");
+    write_rounds(&keys, last + 1..=last + 200, [&primary, &replica]);
+    let served = waiter.read().expect("the blocked client is served").to_string();
     assert!(served.contains(&format!("\"{}\"", last + 1)), "{served}");
     let request: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(|k| &**k)).collect();
     let number =
@@ -338,7 +358,9 @@ fn readers_of_a_replica_see_moments_of_their_primary() {
                 let (mut client, mut other) = (replica.client(), replica.client());
                 let mut seen = 0;
                 while seen < last + 200 {
-                    let Reply::Array(values) = client.call(&request) else { panic!("no values") };
+                    let Reply::Array(values) = client.call(&request) else {
+                        panic!("expected an array")
+                    };
                     let values: Vec<usize> = values.iter().map(number).collect();
                     assert!(values.is_sorted_by(|a, b| a >= b), "{values:?}");
                     seen = values[keys.len() - 1];
@@ -353,46 +375,49 @@ fn readers_of_a_replica_see_moments_of_their_primary() {
     assert_eq!(digest(&replica), digest(&primary));
 }
 
+/// A snapshot that finishes loading after REPLICAOF NO ONE does not replace the data written since.
 #[test]
-fn what_a_promoted_replica_is_told_stays() {
+fn late_snapshot_does_not_overwrite_a_promoted_replica() {
     let primary = start("2");
     fill(&primary, 0);
     let replica = Server::start(&[OPTIONS, &["--key-load-delay", "100000"]].concat());
-    // In the other modes REPLICAOF is refused while the snapshot loads.
-    play(&mut replica.client(), &[("CONFIG SET repl-diskless-load swapdb", "+OK")]);
-    follow(&replica, &primary);
+    // In the other modes, REPLICAOF is rejected while the snapshot loads.
+    assert_replies(&mut replica.client(), &[("CONFIG SET repl-diskless-load swapdb", "+OK")]);
+    replicaof(&replica, &primary);
     let mut client = replica.client();
-    wait_until("a snapshot arrives", || info(&mut client, "loading") == "1");
+    wait_until("the snapshot starts loading", || info(&mut client, "loading") == "1");
     client.call(&["REPLICAOF", "NO", "ONE"]);
     assert_eq!(client.call(&["SET", "mine", "1"]), Reply::Simple(b"OK".to_vec()));
-    assert_eq!(info(&mut client, "loading"), "1", "it is still on its way");
-    play(&mut client, &[("CONFIG SET key-load-delay 0", "+OK")]);
-    wait_until("it has arrived", || info(&mut client, "loading") == "0");
+    assert_eq!(info(&mut client, "loading"), "1", "the snapshot should still be loading");
+    assert_replies(&mut client, &[("CONFIG SET key-load-delay 0", "+OK")]);
+    wait_until("loading ends", || info(&mut client, "loading") == "0");
     assert_eq!(client.call(&["DBSIZE"]), Reply::Int(1));
     assert_eq!(client.call(&["GET", "mine"]), Reply::Bulk(b"1".to_vec()));
 }
 
-/// Who listens to a replica hears what is published on its primary, from the moment on in which it has its data.
+/// Subscribers on a replica receive the messages published on its primary, as soon as the replica
+/// has synchronized.
 #[test]
-fn messages_reach_those_who_listen_to_replicas() {
+fn messages_reach_subscribers_on_replicas() {
     let (primary, replica) = (start("2"), start("1"));
-    let mut listener = replica.client();
-    listener.call(&["SUBSCRIBE", "news"]);
+    let mut subscriber = replica.client();
+    subscriber.call(&["SUBSCRIBE", "news"]);
     let mut observer = replica.client();
-    follow(&replica, &primary);
-    wait_until("it has them", || info(&mut observer, "master_link_status") == "up");
+    replicaof(&replica, &primary);
+    wait_until("the replica is in sync", || info(&mut observer, "master_link_status") == "up");
     primary.client().call(&["PUBLISH", "news", "hello"]);
     let message = ["message", "news", "hello"].map(|word| Reply::Bulk(word.into())).to_vec();
-    assert_eq!(listener.read().expect("it is told"), Reply::Array(message));
+    assert_eq!(subscriber.read().expect("a message"), Reply::Array(message));
 }
 
-/// A chain, its end cut off, its middle promoted, its head following: nobody copies everything again.
+/// In a chain of three servers, disconnects the last, promotes the middle one and makes the first
+/// its replica. None of this needs a full sync.
 #[test]
-fn histories_go_on_without_new_snapshots() {
+fn topology_changes_need_no_full_sync() {
     let servers = [start("2"), start("1"), start("2")];
     let [first, second, third] = &servers;
-    check_follows(second, first);
-    follow(third, second);
+    check_replication(second, first);
+    replicaof(third, second);
     wait_for(third, second);
     let full_syncs = |server: &Server| info(&mut server.client(), "sync_full");
     assert_eq!(servers.each_ref().map(full_syncs), ["1", "1", "0"]);
@@ -401,7 +426,7 @@ fn histories_go_on_without_new_snapshots() {
     wait_for(third, first);
     assert_eq!(digest(third), digest(first));
     second.client().call(&["REPLICAOF", "NO", "ONE"]);
-    follow(first, second);
+    replicaof(first, second);
     fill(second, 3000);
     wait_for(first, second);
     wait_for(third, second);
@@ -410,63 +435,64 @@ fn histories_go_on_without_new_snapshots() {
     assert_eq!(servers.each_ref().map(full_syncs), ["1", "1", "0"]);
 }
 
-/// A replica with an append-only file has the same data after a restart, though the log it is fed names databases
-/// only when they change.
+/// A replica with an AOF has the same data after a restart, even though the replication stream has
+/// a SELECT only when the database changes.
 #[test]
-fn a_replica_writes_a_file_of_its_own() {
+fn replica_writes_its_own_aof() {
     let primary = start("2");
-    let files = &["--appendonly", "yes", "--threads", "2"];
-    let mut replica = Server::start(&[OPTIONS, files].concat());
+    let aof_options = &["--appendonly", "yes", "--threads", "2"];
+    let mut replica = Server::start(&[OPTIONS, aof_options].concat());
     replica.client().call(&["SET", "old", "data"]);
     let mut client = primary.client();
     client.call(&["SELECT", "3"]);
     client.call(&["SET", "a", "1"]);
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
-    let is_written = |replica: &Server| {
+    let wait_for_rewrite = |replica: &Server| {
         let mut client = replica.client();
-        wait_until("the file is rewritten", || {
+        wait_until("the AOF is rewritten", || {
             info(&mut client, "aof_rewrite_in_progress") == "0"
                 && info(&mut client, "aof_rewrite_scheduled") == "0"
         });
     };
-    is_written(&replica);
+    wait_for_rewrite(&replica);
     client.call(&["INCR", "a"]);
     wait_for(&replica, &primary);
     replica.client().call(&["BGREWRITEAOF"]);
-    is_written(&replica);
+    wait_for_rewrite(&replica);
     client.call(&["INCR", "a"]);
     wait_for(&replica, &primary);
     let expected = digest(&primary);
     replica.client().call(&["REPLICAOF", "NO", "ONE"]);
-    // There is no answer: the connection closes.
+    // SHUTDOWN closes the connection without a reply.
     let _ = replica.client().send(&["SHUTDOWN", "NOSAVE"]);
-    wait_until("the replica ends", || replica.has_ended());
-    let folder = replica.folder().to_string_lossy().into_owned();
-    let again = Server::start(&[OPTIONS, files, &["--dir", &folder]].concat());
-    wait_until("it has loaded", || info(&mut again.client(), "loading") == "0");
-    assert_eq!(digest(&again), expected);
+    wait_until("the replica exits", || replica.has_exited());
+    let dir = replica.dir().to_string_lossy().into_owned();
+    let restarted = Server::start(&[OPTIONS, aof_options, &["--dir", &dir]].concat());
+    wait_until("loading ends", || info(&mut restarted.client(), "loading") == "0");
+    assert_eq!(digest(&restarted), expected);
 }
 
-/// A link that breaks again and again while everybody writes: the replica goes on where it was.
+/// The link breaks repeatedly under write load, and the replica resumes with a partial resync each
+/// time.
 #[test]
-fn broken_links_lose_nothing() {
+fn broken_links_lose_no_writes() {
     break_links(&start("2"), &start("2"), 20);
 }
 
-fn break_links(primary: &Server, replica: &Server, cuts: u32) {
-    follow(replica, primary);
+fn break_links(primary: &Server, replica: &Server, disconnects: u32) {
+    replicaof(replica, primary);
     wait_for(replica, primary);
     let port = primary.port;
-    let is_over = Arc::new(AtomicBool::new(false));
+    let is_done = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..4)
         .map(|writer| {
-            let is_over = is_over.clone();
+            let is_done = is_done.clone();
             std::thread::spawn(move || {
-                let mut client = Client::connect(port).expect("the primary is there");
+                let mut client = Client::connect(port).expect("the primary accepts connections");
                 let script = "for n = 1, 3 do redis.call('INCR', KEYS[1] .. n) end";
                 let mut n = 0;
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     n += 1;
                     let key = format!("{writer}:{}", n % 50);
                     client.call(&["SELECT", if n % 20 < 10 { "0" } else { "1" }]);
@@ -479,28 +505,28 @@ fn break_links(primary: &Server, replica: &Server, cuts: u32) {
         })
         .collect();
     let mut client = primary.client();
-    for cuts in 1..=cuts {
+    for disconnects in 1..=disconnects {
         std::thread::sleep(Duration::from_millis(20));
         client.call(&["CLIENT", "KILL", "TYPE", "replica"]);
-        let is_back = || info(&mut client, "sync_partial_ok") == cuts.to_string();
-        wait_until("the replica comes back", is_back);
+        let has_reconnected = || info(&mut client, "sync_partial_ok") == disconnects.to_string();
+        wait_until("the replica reconnects", has_reconnected);
     }
-    is_over.store(true, Ordering::Relaxed);
-    writers.into_iter().for_each(|writer| writer.join().expect("the primary answers"));
+    is_done.store(true, Ordering::Relaxed);
+    writers.into_iter().for_each(|writer| writer.join().expect("a writer thread panicked"));
     wait_for(replica, primary);
-    check_same(replica, primary);
-    assert_eq!(info(&mut client, "sync_full"), "1", "the backlog suffices");
+    assert_same_data(replica, primary);
+    assert_eq!(info(&mut client, "sync_full"), "1", "the backlog should have been sufficient");
 }
 
-/// FAILOVER under writes: what was acknowledged by whom is there afterwards.
+/// After a FAILOVER under write load, the new primary has every acknowledged write.
 #[test]
-fn a_failover_loses_no_acknowledged_write() {
+fn failover_loses_no_acknowledged_write() {
     let (primary, replica) = (start("2"), start("2"));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
     let port = primary.port;
     let writer = std::thread::spawn(move || {
-        let mut client = Client::connect(port).expect("the primary is there");
+        let mut client = Client::connect(port).expect("the primary accepts connections");
         let mut count = 0;
         while let Reply::Int(_) = client.call(&["INCR", "counter"]) {
             count += 1;
@@ -510,10 +536,10 @@ fn a_failover_loses_no_acknowledged_write() {
     wait_until("the writer writes", || {
         primary.client().call(&["GET", "counter"]) != Reply::NullBulk
     });
-    let answer = primary.client().call(&["FAILOVER"]);
-    assert_eq!(answer, Reply::Simple(b"OK".to_vec()));
-    let written: i64 = writer.join().expect("the writer is refused in the end");
-    wait_until("the roles are exchanged", || {
+    let reply = primary.client().call(&["FAILOVER"]);
+    assert_eq!(reply, Reply::Simple(b"OK".to_vec()));
+    let written: i64 = writer.join().expect("the writer thread panicked");
+    wait_until("the roles are swapped", || {
         info(&mut replica.client(), "role") == "master"
             && info(&mut primary.client(), "master_failover_state") == "no-failover"
     });
@@ -522,11 +548,11 @@ fn a_failover_loses_no_acknowledged_write() {
     wait_for(&primary, &replica);
 }
 
-/// WAIT answers how many replicas have the client's writes.
+/// WAIT returns the number of replicas that have the client's writes.
 #[test]
-fn wait_counts_replicas_that_have_it() {
+fn wait_counts_replicas_that_have_the_write() {
     let (primary, replica) = (start("2"), start("1"));
-    follow(&replica, &primary);
+    replicaof(&replica, &primary);
     wait_for(&replica, &primary);
     let mut client = primary.client();
     for n in 0..20 {
@@ -546,14 +572,14 @@ fn reference() -> Server {
 #[ignore = "needs TSUBAME_REFERENCE"]
 fn replication_against_reference() {
     let (valkey, tsubame) = (reference(), start("2"));
-    check_follows(&tsubame, &valkey);
+    check_replication(&tsubame, &valkey);
     let (valkey, tsubame) = (reference(), start("2"));
-    check_follows(&valkey, &tsubame);
+    check_replication(&valkey, &tsubame);
 }
 
 #[test]
 #[ignore = "needs TSUBAME_REFERENCE"]
-fn broken_links_with_reference() {
+fn broken_links_to_valkey_lose_no_writes() {
     break_links(&reference(), &start("2"), 100);
     break_links(&start("2"), &reference(), 100);
 }

@@ -1,21 +1,22 @@
-//! Scripts on a real server: what needs several clients, several cores, or time.
+//! Scripting tests that need a real server, because they involve several clients, several workers
+//! or time.
 //!
-//! Single replies are covered by the recorded cases in `src/scripting`.
+//! Individual replies are covered by the recorded cases in `src/scripting`.
 
 use std::thread;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
+use crate::compat_regressions::{assert_replies, call, info};
 use crate::limits::is_closed;
-use crate::suite_faults::{call, info, play};
 use crate::support::{Client, Reply, Server, wait_until};
 
 const BUSY: &str =
     "-BUSY Valkey is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 const KILLED: &str = "-ERR Script killed by user with SCRIPT KILL. script: on @user_script:1.";
 
-/// Tells threads only to a server that knows the option.
+/// Starts a server. Passes `--threads` only if it is Tsubame.
 pub(crate) fn start(threads: &str, options: &[&str]) -> Server {
     let mut all = options.to_vec();
     if std::env::var_os("TSUBAME_TEST_SERVER").is_none() {
@@ -26,25 +27,26 @@ pub(crate) fn start(threads: &str, options: &[&str]) -> Server {
 
 fn eval(client: &mut Client, script: &str, keys: &[&str], args: &[&str]) -> String {
     let count = keys.len().to_string();
-    let words = [&["EVAL", script, &count], keys, args].concat();
-    client.call(&words).to_string()
+    let command = [&["EVAL", script, &count], keys, args].concat();
+    client.call(&command).to_string()
 }
 
-fn number(client: &mut Client, key: &str) -> i64 {
+fn get_integer(client: &mut Client, key: &str) -> i64 {
     match client.call(&["GET", key]) {
         Reply::Bulk(text) => String::from_utf8_lossy(&text).parse().expect("a number"),
         _ => 0,
     }
 }
 
-/// Waits until the server says that it is busy.
+/// Waits until the server replies with `BUSY`.
 fn wait_for_busy(server: &Server) {
-    wait_until("it is busy", || server.client().call(&["PING"]).to_string() == BUSY);
+    wait_until("the script is busy", || server.client().call(&["PING"]).to_string() == BUSY);
 }
 
-/// Each run moves two counters, of which only one is a declared key, and a third that all share.
+/// Each run increments two counters, only one of which is a declared key, and a third that all
+/// clients share.
 #[test]
-fn scripts_with_undeclared_keys_are_atomic_on_several_cores() {
+fn scripts_with_undeclared_keys_are_atomic_on_several_workers() {
     const CLIENTS: usize = 4;
     const RUNS: usize = 300;
     const KEYS: usize = 7;
@@ -60,23 +62,23 @@ fn scripts_with_undeclared_keys_are_atomic_on_several_cores() {
             scope.spawn(move || {
                 let mut client = server.client();
                 for run in 0..RUNS {
-                    let here = format!("k{}", (seed + run) % KEYS);
-                    let there = format!("k{}", (seed + run * 3 + 1 + run % 2) % KEYS);
-                    if here == there {
-                        client.call(&["INCRBY", &here, "2"]);
+                    let declared = format!("k{}", (seed + run) % KEYS);
+                    let undeclared = format!("k{}", (seed + run * 3 + 1 + run % 2) % KEYS);
+                    if declared == undeclared {
+                        client.call(&["INCRBY", &declared, "2"]);
                         client.call(&["INCR", "total"]);
                         continue;
                     }
-                    let reply = eval(&mut client, script, &[&here], &[&there]);
+                    let reply = eval(&mut client, script, &[&declared], &[&undeclared]);
                     assert!(reply.starts_with(':'), "{reply}");
                 }
             });
         }
     });
     let mut client = server.client();
-    let sum: i64 = (0..KEYS).map(|key| number(&mut client, &format!("k{key}"))).sum();
+    let sum: i64 = (0..KEYS).map(|key| get_integer(&mut client, &format!("k{key}"))).sum();
     assert_eq!(sum, 2 * (CLIENTS * RUNS) as i64);
-    assert_eq!(number(&mut client, "total"), (CLIENTS * RUNS) as i64);
+    assert_eq!(get_integer(&mut client, "total"), (CLIENTS * RUNS) as i64);
 }
 
 fn check_busy_and_kill(threads: &str) {
@@ -90,11 +92,11 @@ fn check_busy_and_kill(threads: &str) {
             eval(&mut server.client(), forever, &[], &[])
         });
         wait_for_busy(&server);
-        // A client from before and a new one are told alike, and a pipeline is answered in order.
+        // Existing and new clients both get `BUSY`, and pipelined replies keep their order.
         for client in [&mut idle, &mut server.client()] {
             assert_eq!(client.call(&["GET", "x"]).to_string(), BUSY);
-            client.send(&["SET", "x", "1"]).expect("it takes requests");
-            client.send(&["NOSUCH"]).expect("it takes requests");
+            client.send(&["SET", "x", "1"]).expect("the server accepts the request");
+            client.send(&["NOSUCH"]).expect("the server accepts the request");
             assert_eq!(client.read().expect("a reply").to_string(), BUSY);
             assert!(
                 client.read().expect("a reply").to_string().starts_with("-ERR unknown command")
@@ -107,82 +109,93 @@ fn check_busy_and_kill(threads: &str) {
 }
 
 #[test]
-fn a_busy_script_is_told_and_can_be_killed_with_one_core() {
+fn busy_script_is_reported_and_killable_with_one_worker() {
     check_busy_and_kill("1");
 }
 
 #[test]
-fn a_busy_script_is_told_and_can_be_killed_with_two_cores() {
+fn busy_script_is_reported_and_killable_with_two_workers() {
     check_busy_and_kill("2");
 }
 
-/// Logs in and sends a script that only a kill ends; waits until others are told that it is busy.
-fn keep_busy(runner: &mut Client, watcher: &mut Client) {
+/// Authenticates, starts an endless script and waits until other clients get `BUSY`.
+fn start_busy_script(runner: &mut Client, watcher: &mut Client) {
     assert_eq!(call(runner, "AUTH pw"), "+OK");
     runner.send(&["EVAL", "redis.call('get', KEYS[1]) while true do end", "1", "x"]).expect("sent");
     wait_until("the script is busy", || call(watcher, "GET x") == BUSY);
 }
 
-fn check_all_that_works_beside_a_busy_script(threads: &str) {
+fn check_commands_allowed_while_busy(threads: &str) {
     let server = start(threads, &["--busy-reply-threshold", "50"]);
-    let [runner, watching, queueing, listening, fresh] = &mut [(); 5].map(|()| server.client());
-    play(queueing, &[("MULTI", "+OK"), ("PING", "+QUEUED")]);
-    play(listening, &[("SUBSCRIBE ch", "[\"subscribe\", \"ch\", :1]")]);
-    play(watching, &[("WATCH x y", "+OK"), ("CONFIG SET requirepass pw", "+OK")]);
-    keep_busy(runner, watching);
-    // Who comes now is let in by the password, is told things, and keeps what was agreed.
+    let [runner, watcher_client, multi_client, subscriber, fresh] =
+        &mut [(); 5].map(|()| server.client());
+    assert_replies(multi_client, &[("MULTI", "+OK"), ("PING", "+QUEUED")]);
+    assert_replies(subscriber, &[("SUBSCRIBE ch", "[\"subscribe\", \"ch\", :1]")]);
+    assert_replies(watcher_client, &[("WATCH x y", "+OK"), ("CONFIG SET requirepass pw", "+OK")]);
+    start_busy_script(runner, watcher_client);
+    // A new client can authenticate and run HELLO, and keeps the state that it sets.
     for (hello, name, proto) in [("2", "two", r#""proto", :2"#), ("3", "three", r#""proto": :3"#)] {
         let client = &mut server.client();
         let noauth = "-NOAUTH Authentication required.";
-        play(client, &[("GET x", noauth), ("AUTH no", WRONG_PASS), ("AUTH pw", "+OK")]);
-        let told = call(client, &format!("HELLO {hello} SETNAME {name}"));
-        assert!(told.contains(proto), "{told}");
-        play(client, &[("PING", BUSY), ("CLIENT GETNAME", &format!("{name:?}"))]);
-        play(client, &[("MULTI", "+OK"), ("CLIENT GETNAME", "+QUEUED"), ("DISCARD", "+OK")]);
-        play(client, &[("CLIENT REPLY ON", "+OK"), ("RESET", "+RESET"), ("GET x", noauth)]);
-        play(client, &[("QUIT", "+OK")]);
+        assert_replies(client, &[("GET x", noauth), ("AUTH no", WRONG_PASS), ("AUTH pw", "+OK")]);
+        let hello_reply = call(client, &format!("HELLO {hello} SETNAME {name}"));
+        assert!(hello_reply.contains(proto), "{hello_reply}");
+        assert_replies(client, &[("PING", BUSY), ("CLIENT GETNAME", &format!("{name:?}"))]);
+        assert_replies(
+            client,
+            &[("MULTI", "+OK"), ("CLIENT GETNAME", "+QUEUED"), ("DISCARD", "+OK")],
+        );
+        assert_replies(
+            client,
+            &[("CLIENT REPLY ON", "+OK"), ("RESET", "+RESET"), ("GET x", noauth)],
+        );
+        assert_replies(client, &[("QUIT", "+OK")]);
         assert!(is_closed(&client.read()));
     }
-    let told = call(fresh, "HELLO 3 AUTH default pw SETNAME fresh");
-    assert!(told.contains(r#""proto": :3"#), "{told}");
-    // The script holds the shard of a watched key.
-    play(watching, &[("UNWATCH", "+OK"), ("DISCARD", "-ERR DISCARD without MULTI")]);
-    play(queueing, &[("CLIENT ID", "+QUEUED"), ("SET x 1", BUSY)]);
-    let refused = call(queueing, "EXEC");
-    assert_eq!(refused, format!("-EXECABORT Transaction discarded because of: {}", &BUSY[1..]));
-    play(
-        listening,
-        &[("PUBLISH ch x", LISTENS), ("SUBSCRIBE two", "[\"subscribe\", \"two\", :2]")],
+    let hello_reply = call(fresh, "HELLO 3 AUTH default pw SETNAME fresh");
+    assert!(hello_reply.contains(r#""proto": :3"#), "{hello_reply}");
+    // The script holds a watched key.
+    assert_replies(
+        watcher_client,
+        &[("UNWATCH", "+OK"), ("DISCARD", "-ERR DISCARD without MULTI")],
     );
-    play(fresh, &[("SHUTDOWN", BUSY), ("DBSIZE", BUSY), ("SCRIPT KILL", "+OK")]);
+    assert_replies(multi_client, &[("CLIENT ID", "+QUEUED"), ("SET x 1", BUSY)]);
+    let error = call(multi_client, "EXEC");
+    assert_eq!(error, format!("-EXECABORT Transaction discarded because of: {}", &BUSY[1..]));
+    assert_replies(
+        subscriber,
+        &[("PUBLISH ch x", SUBSCRIBED_ERROR), ("SUBSCRIBE two", "[\"subscribe\", \"two\", :2]")],
+    );
+    assert_replies(fresh, &[("SHUTDOWN", BUSY), ("DBSIZE", BUSY), ("SCRIPT KILL", "+OK")]);
     assert_eq!(runner.read().expect("a reply").to_string(), KILLED);
-    // RESP3's form of nothing.
-    play(fresh, &[("CLIENT GETNAME", "\"fresh\""), ("GET x", "_")]);
-    play(watching, &[("MULTI", "+OK"), ("SET x 1", "+QUEUED"), ("EXEC", "[+OK]")]);
-    play(queueing, &[("GET x", "\"1\"")]);
-    play(listening, &[("PING", "[\"pong\", \"\"]")]);
+    // `_` is the RESP3 null.
+    assert_replies(fresh, &[("CLIENT GETNAME", "\"fresh\""), ("GET x", "_")]);
+    assert_replies(watcher_client, &[("MULTI", "+OK"), ("SET x 1", "+QUEUED"), ("EXEC", "[+OK]")]);
+    assert_replies(multi_client, &[("GET x", "\"1\"")]);
+    assert_replies(subscriber, &[("PING", "[\"pong\", \"\"]")]);
 }
 
 const WRONG_PASS: &str = "-WRONGPASS invalid username-password pair or user is disabled.";
-const LISTENS: &str = "-ERR Can't execute 'publish': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
+const SUBSCRIBED_ERROR: &str = "-ERR Can't execute 'publish': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
      RESET are allowed in this context";
 
 #[test]
-fn what_needs_no_lock_works_beside_a_busy_script_with_one_core() {
-    check_all_that_works_beside_a_busy_script("1");
+fn connection_commands_work_while_busy_with_one_worker() {
+    check_commands_allowed_while_busy("1");
 }
 
 #[test]
-fn what_needs_no_lock_works_beside_a_busy_script_with_two_cores() {
-    check_all_that_works_beside_a_busy_script("2");
+fn connection_commands_work_while_busy_with_two_workers() {
+    check_commands_allowed_while_busy("2");
 }
 
 #[test]
-fn a_script_that_has_written_is_not_killed() {
+fn script_that_has_written_cannot_be_killed() {
     let server = start("1", &["--busy-reply-threshold", "50"]);
     thread::scope(|scope| {
         let runner = scope.spawn(|| {
-            // Until the clock has moved on twice: the time of a script stands still, os.clock does not.
+            // Spins on `os.clock`, which keeps advancing while the server time is frozen for the
+            // script.
             let script = "redis.call('SET', KEYS[1], 1)
                 local begin = os.clock()
                 while os.clock() - begin < 1 do end
@@ -199,27 +212,28 @@ fn a_script_that_has_written_is_not_killed() {
     });
 }
 
-/// What a client asked for before a script began is answered while that runs, and so is what it asks next.
+/// A request that arrived together with a script gets its reply while the script runs, and so does
+/// the next one.
 #[test]
-fn a_reply_does_not_wait_for_the_end_of_somebody_elses_script() {
+fn reply_does_not_wait_for_another_clients_script() {
     let server = start("1", &["--busy-reply-threshold", "100"]);
     let [early, runner] = &mut [(); 2].map(|()| server.client());
-    play(early, &[("PING", "+PONG")]);
-    play(runner, &[("PING", "+PONG")]);
+    assert_replies(early, &[("PING", "+PONG")]);
+    assert_replies(runner, &[("PING", "+PONG")]);
     server.while_stopped(|| {
-        runner.send(&["EVAL", "while true do end", "0"]).expect("it takes requests");
-        early.send(&["PING"]).expect("it takes requests");
+        runner.send(&["EVAL", "while true do end", "0"]).expect("the server accepts the request");
+        early.send(&["PING"]).expect("the server accepts the request");
     });
     assert_eq!(early.read().expect("a reply").to_string(), "+PONG");
-    // The kernel may deliver the two requests in either order, so the script may not have begun.
+    // The kernel may deliver the two requests in either order, so the script may not have started.
     wait_until("the script is killed", || early.call(&["SCRIPT", "KILL"]).to_string() == "+OK");
     assert_eq!(runner.read().expect("a reply").to_string(), KILLED);
 }
 
-/// Short replies and long ones, of commands and of scripts that are over at once or take a moment, all at
-/// the same time.
+/// Concurrent pipelines mix small and large replies, plain commands, and scripts of different
+/// durations.
 #[test]
-fn pipelines_with_scripts_are_answered_in_order() {
+fn pipelines_with_scripts_reply_in_order() {
     for threads in ["1", "2"] {
         let server = start(threads, &[]);
         let seed: u64 = rand::random();
@@ -249,19 +263,21 @@ fn check_pipeline(connection: &mut Client, client: u64, rng: &mut StdRng) {
         let long = word.repeat(len / word.len());
         match rng.random_range(0..4) {
             0 => {
-                connection.send(&["SET", &key, &long]).expect("it takes requests");
+                connection.send(&["SET", &key, &long]).expect("the server accepts the request");
                 expected.push("+OK".to_owned());
                 value = long;
             }
             1 => {
-                connection.send(&["ECHO", &long]).expect("it takes requests");
+                connection.send(&["ECHO", &long]).expect("the server accepts the request");
                 expected.push(format!("\"{long}\""));
             }
             2 => {
-                let turns = ["0", "1000", "100000"][rng.random_range(0..3)];
+                let iterations = ["0", "1000", "100000"][rng.random_range(0..3)];
                 let script =
                     "for i = 1, tonumber(ARGV[1]) do end return redis.call('GET', KEYS[1])";
-                connection.send(&["EVAL", script, "1", &key, turns]).expect("it takes requests");
+                connection
+                    .send(&["EVAL", script, "1", &key, iterations])
+                    .expect("the server accepts the request");
                 expected.push(if value.is_empty() {
                     "?".to_owned()
                 } else {
@@ -269,8 +285,8 @@ fn check_pipeline(connection: &mut Client, client: u64, rng: &mut StdRng) {
                 });
             }
             _ => {
-                for words in [&["MULTI"][..], &["SET", &key, &word], &["EXEC"]] {
-                    connection.send(words).expect("it takes requests");
+                for args in [&["MULTI"][..], &["SET", &key, &word], &["EXEC"]] {
+                    connection.send(args).expect("the server accepts the request");
                 }
                 expected.extend(["+OK", "+QUEUED", "[+OK]"].map(str::to_owned));
                 value = word;
@@ -279,7 +295,7 @@ fn check_pipeline(connection: &mut Client, client: u64, rng: &mut StdRng) {
     }
     for reply in expected {
         let got = connection.read().expect("a reply").to_string();
-        assert!(got == reply || reply == "?", "{got:.80} instead of {reply:.80}");
+        assert!(got == reply || reply == "?", "got {got:.80}, expected {reply:.80}");
     }
 }
 
@@ -299,7 +315,7 @@ fn scripts_work_inside_a_transaction() {
 }
 
 #[test]
-fn a_script_has_one_time_and_a_database_of_its_own() {
+fn script_has_a_frozen_clock_and_its_own_selected_database() {
     let server = start("1", &[]);
     let mut client = server.client();
     let script = "redis.call('SELECT', 3)
@@ -313,7 +329,7 @@ fn a_script_has_one_time_and_a_database_of_its_own() {
 }
 
 #[test]
-fn the_cache_of_scripts_is_shared_and_flushed() {
+fn script_cache_is_shared_by_all_workers() {
     let server = start("2", &[]);
     let mut client = server.client();
     let digest = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
@@ -330,22 +346,22 @@ fn the_cache_of_scripts_is_shared_and_flushed() {
 }
 
 #[test]
-fn time_stands_still_in_a_script_and_in_a_transaction() {
+fn time_is_frozen_in_scripts_and_transactions() {
     let server = start("2", &["--enable-debug-command", "yes"]);
     let mut client = server.client();
     let script = "local a = redis.call('time'); for i = 1, 1000000 do end; local b = redis.call('time'); \
                   return a[1] == b[1] and a[2] == b[2] and 'still' or 'moved'";
     assert_eq!(eval(&mut client, script, &[], &[]), "\"still\"");
-    for words in [&["MULTI"][..], &["TIME"], &["DEBUG", "SLEEP", "0.01"], &["TIME"]] {
-        client.call(words);
+    for args in [&["MULTI"][..], &["TIME"], &["DEBUG", "SLEEP", "0.01"], &["TIME"]] {
+        client.call(args);
     }
-    let Reply::Array(replies) = client.call(&["EXEC"]) else { panic!("EXEC answers an array") };
+    let Reply::Array(replies) = client.call(&["EXEC"]) else { panic!("expected an array") };
     assert_eq!(replies[0], replies[2]);
-    assert_ne!(client.call(&["TIME"]), replies[0], "outside it goes on");
+    assert_ne!(client.call(&["TIME"]), replies[0], "time should advance outside the transaction");
 }
 
 #[test]
-fn numbers_that_scripts_set_stay_text_until_they_are_counted_with() {
+fn numbers_set_by_scripts_stay_embstr_until_incremented() {
     let server = start("1", &[]);
     let mut client = server.client();
     let script = "redis.call('set', KEYS[1], '5'); redis.call('mset', KEYS[2], ARGV[1])";
@@ -355,12 +371,12 @@ fn numbers_that_scripts_set_stay_text_until_they_are_counted_with() {
         client.call(&["INCR", key]);
         assert_eq!(client.call(&["OBJECT", "ENCODING", key]).to_string(), "\"int\"");
     }
-    assert_eq!(number(&mut client, "{k}b"), 1235);
+    assert_eq!(get_integer(&mut client, "{k}b"), 1235);
 }
 
-/// Lua's stack takes 8000 values in one call; none of them are for the reply.
+/// The Lua stack allows 8000 values per call. The reply must not use up any of them.
 #[test]
-fn a_command_of_a_script_takes_as_many_arguments_as_lua_can_pass() {
+fn redis_call_accepts_as_many_arguments_as_lua_can_pass() {
     let server = start("1", &[]);
     let client = &mut server.client();
     let call = |client: &mut Client, count: &str, script: &str| {
@@ -372,14 +388,14 @@ fn a_command_of_a_script_takes_as_many_arguments_as_lua_can_pass() {
         assert_eq!(call(client, count, pushed), format!(":{count}"));
         let caught = "return {pcall(redis.call, 'exists', unpack(t))}";
         assert_eq!(call(client, count, caught), "[:1, :0]");
-        let refused = "return {redis.pcall('get', unpack(t))['err']}";
-        let wrong = call(client, count, refused);
-        assert!(wrong.contains("Wrong number of args"), "{wrong}");
+        let rejected = "return {redis.pcall('get', unpack(t))['err']}";
+        let arity_error = call(client, count, rejected);
+        assert!(arity_error.contains("Wrong number of args"), "{arity_error}");
         let counted = "return {pcall(function(...) return select('#', ...) end, unpack(t))}";
         assert_eq!(call(client, count, counted), format!("[:1, :{count}]"));
     }
-    // Arguments and results of a library's function share the stack.
-    for (count, text, ends) in [
+    // The arguments and results of a library function share the stack.
+    for (count, text, expected) in [
         ("7997", "struct.unpack(string.rep('b', n), s)", ":7998"),
         ("7998", "struct.unpack(string.rep('b', n), s)", "stack overflow (too many results)"),
         ("7999", "cmsgpack.unpack(s)", ":7999"),
@@ -394,7 +410,7 @@ fn a_command_of_a_script_takes_as_many_arguments_as_lua_can_pass() {
             "local n = tonumber(ARGV[1]) local s = string.rep('\\1', n) return select('#', {text})"
         );
         let reply = eval(client, &script, &[], &[count]);
-        assert!(reply.contains(ends), "{text} of {count}: {reply}");
+        assert!(reply.contains(expected), "{text} with {count}: {reply}");
     }
     let many = call(client, "8001", "return redis.call('rpush', 'l', unpack(t))");
     assert!(many.contains("too many results to unpack"), "{many}");
@@ -403,7 +419,7 @@ fn a_command_of_a_script_takes_as_many_arguments_as_lua_can_pass() {
 }
 
 #[test]
-fn errors_inside_of_a_reply_are_counted() {
+fn nested_error_replies_are_counted() {
     let server = start("1", &[]);
     let client = &mut server.client();
     let mut check = |script: &str, errors: &str, failed: &str, codes: &[&str]| {
@@ -427,20 +443,20 @@ fn errors_inside_of_a_reply_are_counted() {
 }
 
 #[test]
-fn the_insecure_api_is_there_where_it_is_asked_for() {
+fn insecure_api_is_available_only_when_enabled() {
     let options = ["--lua-enable-insecure-api", "yes", "--enable-protected-configs", "yes"];
     let server = Server::start(&options);
     let client = &mut server.client();
     let types = "return type(getfenv) .. type(setfenv) .. type(newproxy)";
     let all = "\"functionfunctionfunction\"";
     assert_eq!(eval(client, types, &[], &[]), all);
-    // What it gives hold of is protected all the same.
-    let refused = eval(client, "getfenv(0).x = 1", &[], &[]);
+    // The environments that it exposes are still read-only.
+    let error = eval(client, "getfenv(0).x = 1", &[], &[]);
     assert_eq!(
-        refused,
+        error,
         "-ERR user_script:1: Attempt to modify a readonly table script: on @user_script:1."
     );
-    // A finalizer may call the server, whenever it runs.
+    // A finalizer may call the server whenever it runs.
     let finalizer = "local proxy = newproxy(true)
         getmetatable(proxy).__gc = function() redis.call('INCR', 'freed') end
         proxy = nil
@@ -448,10 +464,10 @@ fn the_insecure_api_is_there_where_it_is_asked_for() {
         return redis.call('GET', 'freed')";
     assert_eq!(eval(client, finalizer, &[], &[]), "\"1\"");
     let digest = call(client, "SCRIPT LOAD return");
-    play(client, &[("CONFIG SET lua-enable-insecure-api no", "+OK")]);
-    play(client, &[(&format!("SCRIPT EXISTS {}", digest.trim_matches('"')), "[:0]")]);
-    let refused = eval(client, types, &[], &[]);
-    assert!(refused.contains("nonexistent global variable"), "{refused}");
-    play(client, &[("CONFIG SET lua-enable-insecure-api yes", "+OK")]);
+    assert_replies(client, &[("CONFIG SET lua-enable-insecure-api no", "+OK")]);
+    assert_replies(client, &[(&format!("SCRIPT EXISTS {}", digest.trim_matches('"')), "[:0]")]);
+    let error = eval(client, types, &[], &[]);
+    assert!(error.contains("nonexistent global variable"), "{error}");
+    assert_replies(client, &[("CONFIG SET lua-enable-insecure-api yes", "+OK")]);
     assert_eq!(eval(client, types, &[], &[]), all);
 }

@@ -1,21 +1,23 @@
-//! Settings that cannot be honoured: refused where somebody would be let in, told where nothing happens.
+//! Tests for configuration settings. A setting that cannot be honored is rejected if ignoring it
+//! would grant access, and logged if it merely has no effect.
 
-use crate::suite_faults::{call, info, play};
+use crate::compat_regressions::{assert_replies, call, info};
 use crate::support::{Client, Server, wait_until};
 
-fn warnings(server: &Server) -> Vec<String> {
-    let log = std::fs::read_to_string(server.folder().join("server.log")).expect("it has a log");
+fn ignored_settings(server: &Server) -> Vec<String> {
+    let log =
+        std::fs::read_to_string(server.dir().join("server.log")).expect("the log file exists");
     let lines = log.lines().filter(|line| line.contains("has no effect"));
     lines.map(|line| line.split('\'').nth(1).unwrap_or_default().to_owned()).collect()
 }
 
 #[test]
-fn the_users_of_an_acl_file_are_those_who_may_log_in() {
-    let folder = std::env::temp_dir().join(format!("tsubame-aclfile-{}", std::process::id()));
-    std::fs::create_dir_all(&folder).expect("the temporary folder is writable");
+fn acl_file_determines_which_users_can_authenticate() {
+    let dir = std::env::temp_dir().join(format!("tsubame-aclfile-{}", std::process::id()));
+    std::fs::create_dir_all(&dir).expect("the temporary directory is writable");
     let file = |name: &str, lines: &str| {
-        let path = folder.join(name);
-        std::fs::write(&path, lines).expect("the folder was made");
+        let path = dir.join(name);
+        std::fs::write(&path, lines).expect("the directory exists");
         path.to_str().expect("text").to_owned()
     };
     let with_password =
@@ -24,59 +26,61 @@ fn the_users_of_an_acl_file_are_those_who_may_log_in() {
     let client = &mut server.client();
     assert!(call(client, "GET a").starts_with("-NOAUTH"));
     assert!(call(client, "AUTH eve x").starts_with("-WRONGPASS"));
-    play(client, &[("AUTH bob x", "+OK"), ("AUTH pw", "+OK"), ("SET a 1", "+OK")]);
+    assert_replies(client, &[("AUTH bob x", "+OK"), ("AUTH pw", "+OK"), ("SET a 1", "+OK")]);
 
     let off = file("b", "user default off\nuser bob on >x ~* &* +@all\n");
     let server = Server::start(&["--aclfile", &off]);
     let client = &mut server.client();
     assert!(call(client, "GET a").starts_with("-NOAUTH"));
-    play(client, &[("AUTH bob x", "+OK"), ("GET a", "$-1")]);
+    assert_replies(client, &[("AUTH bob x", "+OK"), ("GET a", "$-1")]);
 
-    // A file that is silent about the default user leaves it the password of `requirepass`.
+    // If the file does not define the default user, that user keeps the password from
+    // `requirepass`.
     let others = file("c", "user bob on >x ~* &* +@all\n");
     let server = Server::start(&["--aclfile", &others, "--requirepass", "pw"]);
     let client = &mut server.client();
     assert!(call(client, "GET a").starts_with("-NOAUTH"));
 
     let check = |options: &[&str], reason: &str| {
-        let told = Server::refused(options);
-        assert!(told.contains(reason), "{options:?}: {told}");
+        let output = Server::startup_error(options);
+        assert!(output.contains(reason), "{options:?}: {output}");
     };
     check(&["--aclfile", &file("e", "user bob on blah\n")], "e:1: Syntax error.");
     check(&["--aclfile", "/nonexistent/x"], "No such file or directory");
     check(&["--aclfile", &others, "--user", "eve", "on"], "declare all users in one place");
     check(&["--user", "default off"], "Spaces not allowed in ACL usernames");
-    std::fs::remove_dir_all(&folder).expect("it was made");
+    std::fs::remove_dir_all(&dir).expect("the directory exists");
 }
 
 #[test]
-fn tls_that_cannot_be_had_is_refused() {
-    let told = Server::refused(&["--tls-port", "1"]);
-    assert!(told.contains("No tls-cert-file configured!"), "{told}");
+fn incomplete_tls_configuration_is_rejected() {
+    let output = Server::startup_error(&["--tls-port", "1"]);
+    assert!(output.contains("No tls-cert-file configured!"), "{output}");
     let server = Server::start(&[]);
     let client = &mut server.client();
     assert!(call(client, "CONFIG SET tls-port 7").contains("Unable to update TLS configuration"));
-    play(client, &[("CONFIG GET tls-port", r#"["tls-port", "0"]"#)]);
+    assert_replies(client, &[("CONFIG GET tls-port", r#"["tls-port", "0"]"#)]);
 }
 
 #[test]
-fn each_setting_without_effect_is_told_once() {
+fn each_ignored_setting_is_logged_once() {
     let quiet = Server::start(&["--appendonly", "no", "--save", "900 1", "--hz", "20"]);
-    assert_eq!(warnings(&quiet), [""; 0]);
+    assert_eq!(ignored_settings(&quiet), [""; 0]);
 
     let server = Server::start(&["--appendonly", "yes", "--activerehashing", "no"]);
-    let mut told = vec!["activerehashing".to_owned()];
-    assert_eq!(warnings(&server), told);
+    let mut expected = vec!["activerehashing".to_owned()];
+    assert_eq!(ignored_settings(&server), expected);
     let client = &mut server.client();
-    play(client, &[("CONFIG SET list-compress-depth 1 timeout 7", "+OK")]);
-    told.push("list-compress-depth".to_owned());
-    wait_until("the change is told", || warnings(&server) == told);
+    assert_replies(client, &[("CONFIG SET list-compress-depth 1 timeout 7", "+OK")]);
+    expected.push("list-compress-depth".to_owned());
+    wait_until("the warning is logged", || ignored_settings(&server) == expected);
 }
 
-/// Who goes on with a SCAN at another server, such as a replica that took over, misses nothing if both have the same seed.
+/// A client that continues a SCAN on another server, such as a promoted replica, misses no key if
+/// both servers have the same seed.
 #[test]
 fn servers_with_the_same_seed_scan_in_the_same_order() {
-    let keys_of = |seed| {
+    let scan_with_seed = |seed| {
         let server = Server::start(&["--hash-seed", seed, "--threads", "1"]);
         let client = &mut server.client();
         for number in 0..200 {
@@ -85,43 +89,43 @@ fn servers_with_the_same_seed_scan_in_the_same_order() {
         }
         [call(client, "SCAN 0 COUNT 50"), call(client, "SSCAN set 0 COUNT 50")]
     };
-    let first = keys_of("one");
-    assert_eq!(first, keys_of("one"));
-    assert_ne!(first, keys_of("another"));
+    let first = scan_with_seed("one");
+    assert_eq!(first, scan_with_seed("one"));
+    assert_ne!(first, scan_with_seed("another"));
 }
 
 #[test]
-fn a_server_can_be_started_again_from_within() {
+fn debug_restart_restarts_the_server() {
     let server = Server::start(&["--enable-debug-command", "yes"]);
     let client = &mut server.client();
     let run_id = |client: &mut Client| info(client, "server", "run_id");
     let before = run_id(client);
     client.send(&["DEBUG", "RESTART", "10"]).expect("sent");
-    client.read().expect_err("the connection ends");
-    let mut again = None;
-    wait_until("it is there again", || {
-        again = Client::connect(server.port).ok();
-        again.is_some()
+    client.read().expect_err("the connection closes");
+    let mut reconnected = None;
+    wait_until("the server has restarted", || {
+        reconnected = Client::connect(server.port).ok();
+        reconnected.is_some()
     });
-    let again = &mut again.expect("waited for");
-    assert_ne!(run_id(again), before);
-    assert_eq!(info(again, "server", "process_id"), server.pid().to_string());
+    let reconnected = &mut reconnected.expect("the client has connected");
+    assert_ne!(run_id(reconnected), before);
+    assert_eq!(info(reconnected, "server", "process_id"), server.pid().to_string());
 }
 
 #[test]
-fn directives_that_only_redis_8_has_are_taken_and_told() {
+fn redis_8_directives_are_accepted_with_a_warning() {
     let lines = [
         ("cluster-compatibility-sample-ratio", "10"),
         ("replica-full-sync-buffer-limit", "1gb"),
         ("vset-force-single-threaded-execution", "yes"),
     ];
     let file = lines.map(|(name, value)| format!("{name} {value}\n")).concat();
-    assert_eq!(warnings(&Server::start_with_file(&file)), lines.map(|(name, _)| name));
+    assert_eq!(ignored_settings(&Server::start_with_file(&file)), lines.map(|(name, _)| name));
 }
 
 #[test]
-fn the_directives_and_values_of_redis_8_8_are_accepted_with_a_warning() {
-    // Each line, and how the warning names it.
+fn redis_8_8_directives_and_values_are_accepted_with_a_warning() {
+    // Each configuration line, and the name under which the warning reports it.
     let lines = [
         ("activedefrag yes", "activedefrag"),
         ("aof-load-corrupt-tail-max-size 4096", "aof-load-corrupt-tail-max-size"),
@@ -149,11 +153,11 @@ fn the_directives_and_values_of_redis_8_8_are_accepted_with_a_warning() {
     let mut server = Server::start_with_file(&(file + &lines.map(|(line, _)| line).join("\n")));
     expected.extend(lines.map(|(_, name)| name.to_owned()));
     expected.sort();
-    assert_eq!(warnings(&server), expected);
+    assert_eq!(ignored_settings(&server), expected);
 
-    play(&mut server.client(), &[("CONFIG REWRITE", "+OK")]);
+    assert_replies(&mut server.client(), &[("CONFIG REWRITE", "+OK")]);
     server.restart(&[]);
-    assert_eq!(warnings(&server)[expected.len()..], expected);
+    assert_eq!(ignored_settings(&server)[expected.len()..], expected);
 }
 
 #[test]
@@ -193,7 +197,7 @@ fn configured_idempotency_limits_apply_and_survive_a_restart_without_them() {
 }
 
 #[test]
-fn the_redis_version_is_7_4_unless_configured() {
+fn redis_version_is_7_4_unless_configured() {
     let check = |options: &[&str], version: &str, number: u32| {
         let server = Server::start(&[options, &["--extended-redis-compatibility", "yes"]].concat());
         let client = &mut server.client();
@@ -205,7 +209,10 @@ fn the_redis_version_is_7_4_unless_configured() {
     };
     check(&[], "7.4.0", 0x07_04_00);
     check(&["--redis-version", "7.2.4"], "7.2.4", 0x07_02_04);
-    for wrong in ["7.4", "7.4.256", "7..0", "7.4.0\r\nrole:x"] {
-        assert!(Server::refused(&["--redis-version", wrong]).contains("three numbers"), "{wrong}");
+    for invalid in ["7.4", "7.4.256", "7..0", "7.4.0\r\nrole:x"] {
+        assert!(
+            Server::startup_error(&["--redis-version", invalid]).contains("three numbers"),
+            "{invalid}"
+        );
     }
 }

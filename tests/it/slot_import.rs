@@ -2,10 +2,10 @@
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
-use crate::cluster::{call, form, text, wait_for};
+use crate::cluster::{call_node, form_cluster, node_text, wait_for_cluster};
 use crate::slot_migration::{
-    OPTIONS, SLOT, await_state, info, keys_in_slot, last_migration, migrate, ok, pair, replica_of,
-    run,
+    OPTIONS, SLOT, await_state, info, keys_in_slot, last_migration, migrate, ok, replica_of, run,
+    start_two_nodes,
 };
 use crate::support::{Client, Server, wait_until};
 
@@ -14,7 +14,7 @@ fn send(client: &mut Client, line: &str) {
 }
 
 fn establish(source: &Server, number: usize, slot: u16) -> String {
-    let id = text(source, "CLUSTER MYID");
+    let id = node_text(source, "CLUSTER MYID");
     format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {id} NAME {number:040} SLOTSRANGE {slot} {slot}")
 }
 
@@ -34,39 +34,39 @@ fn saved_at_first_write(node: &mut Server) -> String {
         (0..2000).any(|_| client.call(&["SET", "{b}first", "1"]).to_string() == "+OK")
     });
     node.kill();
-    let saved = std::fs::read_to_string(node.folder().join("nodes.conf")).expect("it exists");
+    let saved = std::fs::read_to_string(node.dir().join("nodes.conf")).expect("it exists");
     saved.lines().find(|line| line.contains("myself")).expect("its own line").to_owned()
 }
 
 #[test]
 fn only_one_of_several_concurrent_jobs_gets_a_slot() {
-    let [source, target] = &pair();
+    let [source, target] = &start_two_nodes();
     let imports: Vec<_> = (0..8).map(|number| establish(source, number, SLOT + 1)).collect();
     assert_eq!(race(target, &imports).len(), 1);
 
     ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
-    let id = text(target, "CLUSTER MYID");
+    let id = node_text(target, "CLUSTER MYID");
     let export = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id}");
     assert_eq!(race(source, &vec![export; 8]).len(), 1);
 }
 
 #[test]
 fn concurrent_imports_of_different_slots_are_all_hidden() {
-    let [source, target] = &pair();
+    let [source, target] = &start_two_nodes();
     // The slots of `{b}` and `{c}`.
     let mut links = race(target, &[establish(source, 0, SLOT), establish(source, 1, 7365)]);
     assert_eq!(links.len(), 2);
     send(&mut links[0], "SET {b} 1");
     send(&mut links[1], "SET {c} 1");
     wait_until("both keys have arrived", || {
-        keys_in_slot(target) == ":1" && call(target, "CLUSTER COUNTKEYSINSLOT 7365") == ":1"
+        keys_in_slot(target) == ":1" && call_node(target, "CLUSTER COUNTKEYSINSLOT 7365") == ":1"
     });
-    assert_eq!(call(target, "KEYS *"), "[]");
+    assert_eq!(call_node(target, "KEYS *"), "[]");
 }
 
 #[test]
 fn a_failed_import_keeps_the_keys_of_a_slot_that_the_target_owns() {
-    let [source, target] = &pair();
+    let [source, target] = &start_two_nodes();
     let link = &mut target.client();
     run(link, &establish(source, 0, SLOT));
     send(link, "SET {b}key value");
@@ -82,7 +82,7 @@ fn a_failed_import_keeps_the_keys_of_a_slot_that_the_target_owns() {
 
 #[test]
 fn an_imported_slot_is_saved_before_its_first_write() {
-    let [source, target] = &mut pair();
+    let [source, target] = &mut start_two_nodes();
     migrate(source, target);
     let saved = saved_at_first_write(target);
     assert!(saved.contains(" 3300 "), "{saved}");
@@ -90,10 +90,10 @@ fn an_imported_slot_is_saved_before_its_first_write() {
 
 #[test]
 fn a_promotion_is_saved_before_the_first_write() {
-    let [primary, _other] = &pair();
+    let [primary, _other] = &start_two_nodes();
     let replica = &mut replica_of(primary, OPTIONS);
-    wait_for("the cluster is up", &[replica], || {
-        text(replica, "CLUSTER INFO").contains("cluster_state:ok")
+    wait_for_cluster("the cluster is up", &[replica], || {
+        node_text(replica, "CLUSTER INFO").contains("cluster_state:ok")
     });
     ok(replica, "CLUSTER FAILOVER TAKEOVER");
     let saved = saved_at_first_write(replica);
@@ -104,19 +104,19 @@ fn a_promotion_is_saved_before_the_first_write() {
 fn a_claim_that_cannot_be_saved_follows_the_save_behavior() {
     let node = &mut Server::start(OPTIONS);
     ok(node, "CONFIG SET cluster-config-save-behavior best-effort");
-    let temporary = node.folder().join(format!("nodes.conf.tmp-{}", node.pid()));
+    let temporary = node.dir().join(format!("nodes.conf.tmp-{}", node.pid()));
     wait_until("the temporary file is blocked", || std::fs::create_dir(&temporary).is_ok());
     ok(node, "CLUSTER ADDSLOTS 1");
     let client = &mut node.client();
     let requests = b"CONFIG SET cluster-config-save-behavior sync\r\nCLUSTER ADDSLOTS 2\r\n";
     client.send_raw(requests).expect("the connection is open");
     assert!(client.read().and_then(|_| client.read()).is_err(), "ADDSLOTS was acknowledged");
-    wait_until("the node exits", || node.has_ended());
+    wait_until("the node exits", || node.has_exited());
 }
 
 #[test]
 fn the_import_stream_has_the_permissions_of_its_user() {
-    let [source, target] = &pair();
+    let [source, target] = &start_two_nodes();
     ok(target, "ACL SETUSER mover on >secret +cluster|syncslots +select +@write ~{b}*");
     let denied = ["SET {a}own 1", "ACL SETUSER evil on", "CONFIG SET maxmemory-samples 7"];
     for (number, command) in denied.iter().enumerate() {
@@ -127,22 +127,22 @@ fn the_import_stream_has_the_permissions_of_its_user() {
         await_state(target, "failed");
         assert!(last_migration(target).contains("NOPERM"), "{command}");
     }
-    assert_eq!(call(target, "EXISTS {a}own"), ":0");
-    assert!(!call(target, "ACL USERS").contains("evil"));
-    assert!(call(target, "ACL LOG").contains("config|set"));
+    assert_eq!(call_node(target, "EXISTS {a}own"), ":0");
+    assert!(!call_node(target, "ACL USERS").contains("evil"));
+    assert!(call_node(target, "ACL LOG").contains("config|set"));
 
     ok(source, "CONFIG SET primaryuser mover primaryauth secret");
     ok(source, "SET {b}key value");
     migrate(source, target);
     await_state(source, "success");
-    assert_eq!(call(target, "GET {b}key"), "\"value\"");
+    assert_eq!(call_node(target, "GET {b}key"), "\"value\"");
 }
 
 #[test]
 fn an_import_fails_when_the_aof_fails_and_its_buffer_evicts_nothing() {
     let options = [OPTIONS, &["--appendonly", "yes", "--maxmemory-policy", "allkeys-lru"]].concat();
     let (source, target) = (&Server::start(OPTIONS), &Server::start(&options));
-    form(&[source, target]);
+    form_cluster(&[source, target]);
     ok(target, "SET {a}own value");
     let baseline = info(target, "used_memory");
     let limit = Rlimit { current: Some(1 << 20), maximum: None };
@@ -156,6 +156,6 @@ fn an_import_fails_when_the_aof_fails_and_its_buffer_evicts_nothing() {
         info(target, "used_memory") < baseline + info(target, "mem_aof_buffer") + (4 << 20)
     });
     ok(target, &format!("CONFIG SET maxmemory {}", baseline + (8 << 20)));
-    assert_eq!(call(target, "GET {a}own"), "\"value\"");
+    assert_eq!(call_node(target, "GET {a}own"), "\"value\"");
     assert!(info(target, "mem_aof_buffer") >= 16 << 20);
 }

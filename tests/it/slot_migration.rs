@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use crate::cluster::{call, form, text, wait_for};
+use crate::cluster::{call_node, form_cluster, node_text, wait_for_cluster};
 use crate::support::{Client, Reply, Server, wait_until};
 
 /// The slot of the hash tag `{b}`. The first of two nodes serves it.
@@ -24,28 +24,30 @@ pub(crate) const OPTIONS: &[&str] = &[
     "yes",
 ];
 
-pub(crate) fn pair() -> [Server; 2] {
+pub(crate) fn start_two_nodes() -> [Server; 2] {
     let nodes = [Server::start(OPTIONS), Server::start(OPTIONS)];
-    form(&nodes.each_ref());
+    form_cluster(&nodes.each_ref());
     nodes
 }
 
 pub(crate) fn replica_of(primary: &Server, options: &[&str]) -> Server {
     let replica = Server::start(options);
     ok(&replica, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port));
-    let order = format!("CLUSTER REPLICATE {}", text(primary, "CLUSTER MYID"));
-    wait_for("the primary is known", &[&replica], || call(&replica, &order) == "+OK");
-    wait_for("the replica is online", &[primary, &replica], || {
-        text(primary, "INFO replication").contains("state=online")
-            && text(&replica, "INFO replication").contains("master_link_status:up")
-            && text(primary, "CLUSTER NODES").contains(" slave ")
+    let command = format!("CLUSTER REPLICATE {}", node_text(primary, "CLUSTER MYID"));
+    wait_for_cluster("the primary is known", &[&replica], || {
+        call_node(&replica, &command) == "+OK"
+    });
+    wait_for_cluster("the replica is online", &[primary, &replica], || {
+        node_text(primary, "INFO replication").contains("state=online")
+            && node_text(&replica, "INFO replication").contains("master_link_status:up")
+            && node_text(primary, "CLUSTER NODES").contains(" slave ")
     });
     replica
 }
 
 #[track_caller]
 pub(crate) fn ok(node: &Server, line: &str) {
-    assert_eq!(call(node, line), "+OK", "{line}");
+    assert_eq!(call_node(node, line), "+OK", "{line}");
 }
 
 #[track_caller]
@@ -56,13 +58,13 @@ pub(crate) fn run(client: &mut Client, line: &str) -> String {
 }
 
 pub(crate) fn info(node: &Server, field: &str) -> u64 {
-    let page = text(node, "INFO everything");
+    let page = node_text(node, "INFO everything");
     let value = page.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("{field} in {page}"))
 }
 
 pub(crate) fn keys_in_slot(node: &Server) -> String {
-    call(node, &format!("CLUSTER COUNTKEYSINSLOT {SLOT}"))
+    call_node(node, &format!("CLUSTER COUNTKEYSINSLOT {SLOT}"))
 }
 
 pub(crate) fn rewrite_aof(node: &Server) {
@@ -70,15 +72,15 @@ pub(crate) fn rewrite_aof(node: &Server) {
     wait_until("the rewrite ends", || {
         info(node, "aof_rewrite_scheduled") + info(node, "aof_rewrite_in_progress") == 0
     });
-    assert!(text(node, "INFO persistence").contains("aof_last_bgrewrite_status:ok"));
+    assert!(node_text(node, "INFO persistence").contains("aof_last_bgrewrite_status:ok"));
 }
 
 pub(crate) fn migrate(source: &Server, target: &Server) {
-    let id = text(target, "CLUSTER MYID");
+    let id = node_text(target, "CLUSTER MYID");
     ok(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {id}"));
 }
 
-/// The node's most recent migration.
+/// Returns the node's most recent migration.
 pub(crate) fn last_migration(node: &Server) -> String {
     match node.client().call(&["CLUSTER", "GETSLOTMIGRATIONS"]) {
         Reply::Array(all) => all.first().map(Reply::to_string).unwrap_or_default(),
@@ -88,15 +90,17 @@ pub(crate) fn last_migration(node: &Server) -> String {
 
 #[track_caller]
 pub(crate) fn await_state(node: &Server, state: &str) {
-    wait_for(state, &[node], || last_migration(node).contains(&format!("\"state\", \"{state}\"")));
+    wait_for_cluster(state, &[node], || {
+        last_migration(node).contains(&format!("\"state\", \"{state}\""))
+    });
 }
 
 #[test]
-fn slots_do_not_move_before_the_replica_of_the_target_has_them() {
-    let [source, target] = &pair();
+fn slots_move_only_after_the_target_replica_has_them() {
+    let [source, target] = &start_two_nodes();
     let replica = &replica_of(target, OPTIONS);
     ok(target, "CONFIG SET cluster-manual-failover-timeout 200");
-    let begin = || {
+    let start_migration = || {
         ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
         migrate(source, target);
         await_state(source, "waiting-to-pause");
@@ -107,15 +111,15 @@ fn slots_do_not_move_before_the_replica_of_the_target_has_them() {
         await_state(target, "failed");
         await_state(source, "failed");
         assert!(last_migration(target).contains("replicas to acknowledge"));
-        assert_eq!(call(source, "GET {b}key"), "\"value\"");
+        assert_eq!(call_node(source, "GET {b}key"), "\"value\"");
     };
     // A replica that is connected but does not acknowledge.
-    begin();
+    start_migration();
     replica.while_stopped(expect_failure);
     // A replica that has lost its link can still be elected.
-    begin();
+    start_migration();
     ok(replica, "CONFIG SET primaryauth wrong");
-    assert_eq!(call(replica, "CLIENT KILL TYPE master"), ":1");
+    assert_eq!(call_node(replica, "CLIENT KILL TYPE master"), ":1");
     expect_failure();
 
     assert_eq!(replica.client().call(&["CONFIG", "SET", "primaryauth", ""]).to_string(), "+OK");
@@ -125,14 +129,15 @@ fn slots_do_not_move_before_the_replica_of_the_target_has_them() {
     assert_eq!(keys_in_slot(replica), ":1");
 }
 
-/// The replica used to keep the import open, and would have dropped the slot after a promotion.
+/// Regression test: the replica kept the import open, and would have dropped the slot after a
+/// promotion.
 #[test]
-fn a_restart_of_the_target_ends_the_import_on_its_replica() {
+fn target_restart_ends_the_import_on_its_replica() {
     let as_commands = &["--appendonly", "yes", "--aof-use-rdb-preamble", "no"][..];
     for persistence in [&["--appendonly", "yes"], &["--save", "3600 1"], as_commands] {
         let options = [OPTIONS, persistence].concat();
         let (source, mut target) = (Server::start(OPTIONS), Server::start(&options));
-        form(&[&source, &target]);
+        form_cluster(&[&source, &target]);
         let replica = &replica_of(&target, OPTIONS);
         ok(&source, "SET {b}key value");
         ok(&source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
@@ -143,34 +148,34 @@ fn a_restart_of_the_target_ends_the_import_on_its_replica() {
             rewrite_aof(&target);
         }
         target.restart(&options);
-        wait_for("the import has ended", &[&target, replica], || {
-            !call(replica, "CLUSTER GETSLOTMIGRATIONS").contains("occurring-on-primary")
+        wait_for_cluster("the import has ended", &[&target, replica], || {
+            !call_node(replica, "CLUSTER GETSLOTMIGRATIONS").contains("occurring-on-primary")
         });
-        assert_eq!(call(&source, "GET {b}key"), "\"value\"");
+        assert_eq!(call_node(&source, "GET {b}key"), "\"value\"");
     }
 }
 
-/// The target used to claim slots whose keys had arrived after its final snapshot point.
+/// Regression test: the target claimed slots whose keys had arrived after its final snapshot point.
 #[test]
-fn a_target_that_is_shutting_down_takes_no_slots() {
+fn target_that_is_shutting_down_takes_no_slots() {
     let options = [OPTIONS, &["--save", "3600 1"]].concat();
     let (source, mut target) = (Server::start(OPTIONS), Server::start(&options));
-    form(&[&source, &target]);
+    form_cluster(&[&source, &target]);
     ok(&source, "SET {b}key value");
     ok(&target, "SET {a}key value");
     ok(&target, "CONFIG SET rdb-key-save-delay 2000000");
     target.client().send(&["SHUTDOWN"]).expect("the target runs");
     wait_until("the final save runs", || target.log().contains("Saving the final RDB snapshot"));
     migrate(&source, &target);
-    wait_until("the target exits", || target.has_ended());
+    wait_until("the target exits", || target.has_exited());
     await_state(&source, "failed");
-    assert_eq!(call(&source, "GET {b}key"), "\"value\"");
+    assert_eq!(call_node(&source, "GET {b}key"), "\"value\"");
 }
 
 #[test]
-fn an_import_fails_at_a_command_that_it_cannot_apply() {
-    let [source, target] = &pair();
-    let id = text(source, "CLUSTER MYID");
+fn import_fails_on_a_command_that_it_cannot_apply() {
+    let [source, target] = &start_two_nodes();
+    let id = node_text(source, "CLUSTER MYID");
     let commands = ["JSON.SET {b}doc $ 1", "LPUSH {b}text x", "SET {b}key", "SELECT 2"];
     for (number, command) in commands.iter().enumerate() {
         let mut link = target.client();
@@ -182,13 +187,13 @@ fn an_import_fails_at_a_command_that_it_cannot_apply() {
         await_state(target, "failed");
         assert!(last_migration(target).contains("Unable to apply a command"), "{command}");
         assert_eq!(keys_in_slot(target), ":0");
-        assert_eq!(call(source, "GET {b}text"), "$-1");
+        assert_eq!(call_node(source, "GET {b}text"), "$-1");
     }
 }
 
 #[test]
 fn flushing_the_slot_on_either_side_fails_its_migration() {
-    let [source, target] = &pair();
+    let [source, target] = &start_two_nodes();
     ok(source, "DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
     for node in [source, target] {
         ok(source, "SET {b}key value");
@@ -202,8 +207,8 @@ fn flushing_the_slot_on_either_side_fails_its_migration() {
 }
 
 #[test]
-fn a_granted_migration_cannot_be_cancelled() {
-    let [source, target] = &pair();
+fn granted_migration_cannot_be_cancelled() {
+    let [source, target] = &start_two_nodes();
     ok(target, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 1");
     migrate(source, target);
     await_state(source, "failover-granted");
@@ -226,7 +231,7 @@ fn fill_slot(client: &mut Client) {
 fn stall_migration(source: &Server, target: &Server) {
     ok(source, "CONFIG SET rdb-key-save-delay 100000000");
     migrate(source, target);
-    wait_for("the queue is full", &[source], || {
+    wait_for_cluster("the queue is full", &[source], || {
         info(source, "mem_not_counted_for_evict") >= 1 << 20
     });
 }
@@ -238,12 +243,12 @@ pub(crate) fn add(client: &mut Client, command: &str, element: &str, count: usiz
 }
 
 #[test]
-fn a_slot_is_streamed_while_its_keys_change() {
-    let [source, target] = &pair();
+fn slot_is_streamed_while_its_keys_change() {
+    let [source, target] = &start_two_nodes();
     let replica = &replica_of(source, OPTIONS);
     let client = &mut source.client();
     fill_slot(client);
-    // The walk reaches the second database only after the first one.
+    // The snapshot iterator reaches the second database only after the first one.
     run(client, "SELECT 1");
     for key in ["set", "renamed", "deleted", "untouched"] {
         add(client, &format!("SADD {{b}}{key}"), "m#", 1500);
@@ -292,7 +297,7 @@ fn a_slot_is_streamed_while_its_keys_change() {
         run(client, "SELECT 1");
         let pending = run(client, "XPENDING {b}stream group");
         let expiry = run(client, "HPEXPIRETIME {b}hash FIELDS 2 f2 f3");
-        [call(node, "DEBUG DIGEST"), pending, expiry, run(client, "PEXPIRETIME {b}long")]
+        [call_node(node, "DEBUG DIGEST"), pending, expiry, run(client, "PEXPIRETIME {b}long")]
     };
     let expected = contents(source);
     let freed = info(source, "lazyfreed_objects");
@@ -301,8 +306,8 @@ fn a_slot_is_streamed_while_its_keys_change() {
     await_state(source, "success");
     assert_eq!(contents(target), expected);
 
-    wait_for("the keys are dropped", &[source, replica], || {
-        [source, replica].iter().all(|node| !text(node, "INFO keyspace").contains("keys="))
+    wait_for_cluster("the keys are dropped", &[source, replica], || {
+        [source, replica].iter().all(|node| !node_text(node, "INFO keyspace").contains("keys="))
             && keys_in_slot(replica) == ":0"
             && info(source, "lazyfree_pending_objects") == 0
     });
@@ -311,8 +316,8 @@ fn a_slot_is_streamed_while_its_keys_change() {
 }
 
 #[test]
-fn writes_beyond_the_buffer_limit_fail_a_stalled_migration_and_snapshots_stay_complete() {
-    let [source, target] = &pair();
+fn buffer_limit_fails_a_stalled_migration_and_snapshots_still_work() {
+    let [source, target] = &start_two_nodes();
     let client = &mut source.client();
     fill_slot(client);
     run(client, "SET {f}other-slot 1");
@@ -327,41 +332,42 @@ fn writes_beyond_the_buffer_limit_fail_a_stalled_migration_and_snapshots_stay_co
 
     ok(source, "CONFIG SET rdb-key-save-delay 0");
     run(client, "SET {b}new 1");
-    let digest = call(source, "DEBUG DIGEST");
+    let digest = call_node(source, "DEBUG DIGEST");
     ok(source, "DEBUG RELOAD");
-    assert_eq!(call(source, "DEBUG DIGEST"), digest);
+    assert_eq!(call_node(source, "DEBUG DIGEST"), digest);
 }
 
 /// Appends commands to the newest incremental AOF of a stopped server.
 fn append_to_aof(node: &Server, commands: &[&[&str]]) {
-    let files = std::fs::read_dir(node.folder().join("appendonlydir")).expect("it has an AOF");
+    let files =
+        std::fs::read_dir(node.dir().join("appendonlydir")).expect("the AOF directory exists");
     let paths = files.map(|file| file.expect("readable").path());
     let is_incremental = |path: &PathBuf| path.to_string_lossy().ends_with(".incr.aof");
     let path = paths.filter(is_incremental).max().expect("an incremental file");
     let mut file = std::fs::File::options().append(true).open(path).expect("writable");
-    for words in commands {
-        write!(file, "*{}\r\n", words.len()).expect("written");
-        for word in *words {
-            write!(file, "${}\r\n{word}\r\n", word.len()).expect("written");
+    for args in commands {
+        write!(file, "*{}\r\n", args.len()).expect("written");
+        for arg in *args {
+            write!(file, "${}\r\n{arg}\r\n", arg.len()).expect("written");
         }
     }
 }
 
-/// The records are those of Redis 8.8. They reach the replica through its files here, and are
-/// applied by the same code as in the replication stream.
+/// The records are those that Redis 8.8 writes. The test feeds them to the replica through its
+/// files, but the same code applies them from the replication stream.
 #[test]
-fn a_replica_follows_the_slot_migration_of_redis() {
-    let [source, mut primary] = pair();
+fn replica_applies_redis_slot_migration_records() {
+    let [source, mut primary] = start_two_nodes();
     let with_aof = [OPTIONS, &["--appendonly", "yes"]].concat();
     let mut replica = replica_of(&primary, OPTIONS);
-    let [from, to] = [&source, &primary].map(|node| text(node, "CLUSTER MYID"));
-    wait_for("the source is known", &[&replica], || {
-        text(&replica, "CLUSTER INFO").contains("cluster_slots_assigned:16384")
+    let [from, to] = [&source, &primary].map(|node| node_text(node, "CLUSTER MYID"));
+    wait_for_cluster("the source is known", &[&replica], || {
+        node_text(&replica, "CLUSTER INFO").contains("cluster_slots_assigned:16384")
     });
     ok(&replica, "CLUSTER SAVECONFIG");
     primary.kill();
     let task = |state: &str| format!("{:040}:{from}:{to}:import:{state}:10-20 {SLOT}-{SLOT}", 7);
-    let visible_and_stored = |node: &Server| [call(node, "DBSIZE"), keys_in_slot(node)];
+    let visible_and_stored = |node: &Server| [call_node(node, "DBSIZE"), keys_in_slot(node)];
 
     // A snapshot that was taken during an import.
     replica.kill();
@@ -370,11 +376,11 @@ fn a_replica_follows_the_slot_migration_of_redis() {
     let head = b"REDIS0011\xfa\x10cluster-asm-task";
     let keys = b"\xfe\0\0\x04{b}1\x01x\xff\0\0\0\0\0\0\0\0";
     let snapshot = [&head[..], &length, record.as_bytes(), keys].concat();
-    std::fs::write(replica.folder().join("dump.rdb"), snapshot).expect("written");
+    std::fs::write(replica.dir().join("dump.rdb"), snapshot).expect("written");
     replica.start_again(OPTIONS);
     assert_eq!(visible_and_stored(&replica), [":0", ":1"]);
     ok(&replica, "CONFIG SET appendonly yes");
-    wait_for("the AOF is written", &[&replica], || {
+    wait_for_cluster("the AOF is written", &[&replica], || {
         info(&replica, "aof_rewrites") > 0 && info(&replica, "aof_rewrite_in_progress") == 0
     });
 
@@ -400,27 +406,29 @@ fn a_replica_follows_the_slot_migration_of_redis() {
     // The primary dies before it deletes the keys of the second attempt.
     assert_eq!(replay(&[&conf(&failed)]), [":0", ":0"]);
     ok(&replica, "CLUSTER FAILOVER TAKEOVER");
-    wait_for("the keys are dropped", &[&replica], || {
-        call(&replica, "DEBUG DIGEST") == format!("+{:040}", 0)
+    wait_for_cluster("the keys are dropped", &[&replica], || {
+        call_node(&replica, "DEBUG DIGEST") == format!("+{:040}", 0)
     });
 }
 
 #[test]
-fn a_standalone_server_replays_trimslots() {
+fn standalone_server_replays_trimslots() {
     let options = ["--appendonly", "yes"];
     let mut server = Server::start(&options);
     ok(&server, "MSET {b}1 x {c}1 x");
-    assert!(call(&server, "TRIMSLOTS RANGES 1 3300 3300").contains("cluster support disabled"));
+    assert!(
+        call_node(&server, "TRIMSLOTS RANGES 1 3300 3300").contains("cluster support disabled")
+    );
     server.restart(&options);
     server.kill();
     append_to_aof(&server, &[&["TRIMSLOTS", "RANGES", "1", "3300", "3300"]]);
     server.start_again(&options);
-    assert_eq!(call(&server, "KEYS *"), "[\"{c}1\"]");
+    assert_eq!(call_node(&server, "KEYS *"), "[\"{c}1\"]");
 }
 
 #[test]
 fn trimslots_deletes_only_slots_of_other_nodes() {
-    let [node, _other] = &pair();
+    let [node, _other] = &start_two_nodes();
     ok(node, "DEBUG POPULATE 3 {a}");
     for (arguments, error) in [
         ("RANGES 1 3300 3300", "the slot 3300 is served by this node"),
@@ -428,9 +436,9 @@ fn trimslots_deletes_only_slots_of_other_nodes() {
         ("RANGE 1 16000 16001", "missing ranges argument"),
         ("RANGES 2 16001 16005 16003 16007", "Slot 16003 specified multiple times"),
     ] {
-        assert_eq!(call(node, &format!("TRIMSLOTS {arguments}")), format!("-ERR {error}"));
+        assert_eq!(call_node(node, &format!("TRIMSLOTS {arguments}")), format!("-ERR {error}"));
     }
-    assert_eq!(call(node, "DBSIZE"), ":3");
+    assert_eq!(call_node(node, "DBSIZE"), ":3");
     ok(node, "TRIMSLOTS RANGES 1 15495 15495");
-    assert_eq!(call(node, "DBSIZE"), ":0");
+    assert_eq!(call_node(node, "DBSIZE"), ":0");
 }

@@ -1,15 +1,16 @@
-//! SORT looks at keys that its arguments do not name, whose shards others may hold.
+//! Tests for SORT. Its BY and GET patterns access undeclared keys, whose latches other workers may
+//! hold.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::busy_cores::{begin_script, end_script};
-use crate::cluster_slots::alone;
+use crate::busy_cores::{kill_script, start_endless_script};
+use crate::cluster_slots::single_node_cluster;
+use crate::compat_regressions::{assert_replies, call, info};
 use crate::scripting::start;
-use crate::suite_faults::{call, info, play};
 use crate::support::{Client, Reply, Server, wait_until};
 
-/// What Valkey 9.1 answers too (run with `TSUBAME_TEST_SERVER`).
+/// Valkey 9.1 gives the same replies (check with `TSUBAME_TEST_SERVER`).
 const REPLIES: &[(&str, &str)] = &[
     ("RPUSH l 3 1 2 10 9", ":5"),
     ("MSET w1 5 w2 3 w3 4 w9 1", "+OK"),
@@ -45,13 +46,13 @@ const REPLIES: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn everything_is_sorted_that_can_be() {
-    play(&mut start("2", &[]).client(), REPLIES);
+fn sort_replies_match_valkey() {
+    assert_replies(&mut start("2", &[]).client(), REPLIES);
 }
 
 #[test]
-fn in_a_cluster_only_the_slot_of_the_key_is_looked_at() {
-    let server = alone(&[]);
+fn cluster_mode_restricts_patterns_to_the_slot_of_the_key() {
+    let server = single_node_cluster(&[]);
     let mut client = server.client();
     let denied = |option: &str| {
         format!(
@@ -60,9 +61,9 @@ fn in_a_cluster_only_the_slot_of_the_key_is_looked_at() {
         )
     };
     let (by, get) = (denied("BY"), denied("GET"));
-    play(&mut client, &[("RPUSH {t}l 2 1", ":2"), ("MSET {t}w1 5 {t}w2 3", "+OK")]);
+    assert_replies(&mut client, &[("RPUSH {t}l 2 1", ":2"), ("MSET {t}w1 5 {t}w2 3", "+OK")]);
     for pattern in ["w*", "*{t}", "{}t*"] {
-        play(
+        assert_replies(
             &mut client,
             &[
                 (&format!("SORT {{t}}l BY {pattern}"), &by),
@@ -70,7 +71,7 @@ fn in_a_cluster_only_the_slot_of_the_key_is_looked_at() {
             ],
         );
     }
-    play(
+    assert_replies(
         &mut client,
         &[
             ("SORT {t}l BY {t}w* GET {t}w* GET #", r#"["3", "2", "5", "1"]"#),
@@ -81,25 +82,25 @@ fn in_a_cluster_only_the_slot_of_the_key_is_looked_at() {
     );
 }
 
-/// As many as lie in many shards.
+/// Enough weight keys to span many shards.
 const WEIGHTS: usize = 20;
 
-/// Fails if a writer's MSET was seen half done: all weights are one number at any time.
+/// Panics if the reply shows a partial MSET. All weights are equal at any time.
 fn check_weights(reply: &Reply) {
-    let Reply::Array(weights) = reply else { panic!("no elements: {reply}") };
+    let Reply::Array(weights) = reply else { panic!("expected an array: {reply}") };
     assert_eq!(weights.len(), WEIGHTS);
     assert!(weights.iter().all(|weight| *weight == weights[0]), "{reply}");
 }
 
 #[test]
-fn a_sort_sees_other_keys_at_one_moment() {
+fn sort_reads_external_keys_atomically() {
     const RUNS: usize = 200;
     let server = start("2", &[]);
     let numbers: Vec<String> = (0..WEIGHTS).map(|n| n.to_string()).collect();
     let write = |client: &mut Client, value: usize| {
         let pairs = numbers.iter().flat_map(|n| [format!("w{n}"), value.to_string()]);
-        let words: Vec<String> = std::iter::once("MSET".to_owned()).chain(pairs).collect();
-        assert_eq!(client.call(&words).to_string(), "+OK");
+        let args: Vec<String> = std::iter::once("MSET".to_owned()).chain(pairs).collect();
+        assert_eq!(client.call(&args).to_string(), "+OK");
     };
     let mut first = server.client();
     write(&mut first, 0);
@@ -122,58 +123,59 @@ fn a_sort_sees_other_keys_at_one_moment() {
                 for _ in 0..RUNS {
                     check_weights(&client.call(&sort));
                     check_weights(&client.call(&eval));
-                    play(&mut client, &[("MULTI", "+OK"), ("INCR total", "+QUEUED")]);
+                    assert_replies(&mut client, &[("MULTI", "+OK"), ("INCR total", "+QUEUED")]);
                     assert_eq!(client.call(&sort).to_string(), "+QUEUED");
                     let Reply::Array(replies) = client.call(&["EXEC"]) else {
-                        panic!("no replies")
+                        panic!("expected an array")
                     };
                     check_weights(&replies[1]);
                 }
             })
         });
-        let ends = readers.map(thread::ScopedJoinHandle::join);
+        let results = readers.map(thread::ScopedJoinHandle::join);
         is_done.store(true, Ordering::Relaxed);
-        ends.into_iter().for_each(|end| end.expect("what a reader saw was right"));
+        results.into_iter().for_each(|result| result.expect("a reader thread panicked"));
     });
     assert_eq!(call(&mut first, "GET total"), format!("\"{}\"", 3 * RUNS));
 }
 
-fn reruns(client: &mut Client) -> u64 {
+fn transaction_retries(client: &mut Client) -> u64 {
     let lines = ["thread_0", "thread_1"].map(|thread| info(client, "threads", thread));
-    let counts =
-        lines.iter().filter_map(|line| line.rsplit_once("unit_reruns=")?.1.parse::<u64>().ok());
+    let counts = lines
+        .iter()
+        .filter_map(|line| line.rsplit_once("transaction_retries=")?.1.parse::<u64>().ok());
     counts.sum()
 }
 
-/// Runs `lines` while the key `held`, which is found out to be needed, is in a script's hands; answers
-/// the last reply.
-fn run_beside_script(server: &Server, lines: &[&str]) -> String {
-    let mut runner = begin_script(server);
+/// Runs `lines` while a script holds the key `held`, which they access without declaring it.
+/// Returns the last reply.
+fn run_during_script(server: &Server, lines: &[&str]) -> String {
+    let mut runner = start_endless_script(server);
     let (mut client, mut watcher) = (server.client(), server.client());
-    let before = reruns(&mut watcher);
-    let (last, queued) = lines.split_last().expect("there are lines");
+    let before = transaction_retries(&mut watcher);
+    let (last, queued) = lines.split_last().expect("at least one command");
     queued.iter().for_each(|line| drop(call(&mut client, line)));
     client.send(&last.split(' ').collect::<Vec<_>>()).expect("sent");
-    wait_until("it lacked a key", || reruns(&mut watcher) > before);
-    end_script(server, &mut runner);
+    wait_until("the command hits a lock conflict", || transaction_retries(&mut watcher) > before);
+    kill_script(server, &mut runner);
     client.read().expect("a reply").to_string()
 }
 
 #[test]
-fn what_is_undone_is_done_and_counted_once() {
+fn retried_commands_are_applied_and_counted_once() {
     let server = start("2", &["--busy-reply-threshold", "60000"]);
     let mut client = server.client();
-    play(&mut client, &[("RPUSH l b eld a", ":3"), ("MSET hb 3 held 2 ha 1", "+OK")]);
-    assert_eq!(run_beside_script(&server, &["SORT l BY h*"]), "[\"a\", \"eld\", \"b\"]");
+    assert_replies(&mut client, &[("RPUSH l b eld a", ":3"), ("MSET hb 3 held 2 ha 1", "+OK")]);
+    assert_eq!(run_during_script(&server, &["SORT l BY h*"]), "[\"a\", \"eld\", \"b\"]");
     let transaction = ["MULTI", "INCR n", "HGET n f", "SORT l BY h* GET h* STORE d", "EXEC"];
-    let reply = run_beside_script(&server, &transaction);
+    let reply = run_during_script(&server, &transaction);
     assert!(reply.starts_with("[:1, -WRONGTYPE ") && reply.ends_with(", :3]"), "{reply}");
-    play(&mut client, &[("LRANGE d 0 -1", "[\"1\", \"2\", \"3\"]"), ("GET n", "\"1\"")]);
+    assert_replies(&mut client, &[("LRANGE d 0 -1", "[\"1\", \"2\", \"3\"]"), ("GET n", "\"1\"")]);
     for (command, calls, failed) in [("incr", 1, 0), ("hget", 1, 1), ("sort", 2, 0)] {
         let line = info(&mut client, "commandstats", &format!("cmdstat_{command}"));
         assert!(line.starts_with(&format!("calls={calls},")), "{command}: {line}");
         assert!(line.contains(&format!(",failed_calls={failed}")), "{command}: {line}");
     }
     let changes = info(&mut client, "persistence", "rdb_changes_since_last_save");
-    assert_eq!(changes, "10", "three elements, three weights, a number, three elements");
+    assert_eq!(changes, "10", "3 pushed elements, 3 weights, 1 increment and 3 stored elements");
 }

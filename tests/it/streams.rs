@@ -1,19 +1,19 @@
-//! Streams: who is served that waits, and what the options of Redis 8.2 do.
+//! Tests for streams: blocking reads, and the options added by Redis 8.2 and later.
 
 use std::collections::BTreeSet;
 
+use crate::blocked_clients::{block_clients, read_reply};
+use crate::compat_regressions::{assert_replies, call, wait_for_blocked};
 use crate::replication;
 use crate::scripting::start;
-use crate::suite_faults::{call, play, wait_for_blocked};
 use crate::support::{Client, Reply, encode, wait_until};
-use crate::waiters::{reply, waiting};
 
-/// An entry goes to everybody who reads a stream, and to one consumer of each group, the first that came.
+/// An entry is delivered to every XREAD client, and to the longest-waiting consumer of each group.
 #[test]
-fn an_entry_serves_all_readers_and_one_consumer_of_a_group() {
+fn entry_serves_all_readers_and_one_consumer_per_group() {
     let server = start("3", &[]);
     let mut writer = server.client();
-    play(
+    assert_replies(
         &mut writer,
         &[
             ("XADD s 1-1 n 1", "\"1-1\""),
@@ -28,75 +28,80 @@ fn an_entry_serves_all_readers_and_one_consumer_of_a_group() {
         "XREADGROUP GROUP g b BLOCK 0 STREAMS s >",
         "XREADGROUP GROUP h a BLOCK 0 STREAMS s >",
     ];
-    let mut clients = waiting(&server, &reads);
-    play(&mut writer, &[("XDEL s 1-1", ":1"), ("XADD s 2-1 n 2", "\"2-1\"")]);
+    let mut clients = block_clients(&server, &reads);
+    assert_replies(&mut writer, &[("XDEL s 1-1", ":1"), ("XADD s 2-1 n 2", "\"2-1\"")]);
     let second = "[[\"s\", [[\"2-1\", [\"n\", \"2\"]]]]]";
-    for place in [0, 1, 2, 4] {
-        assert_eq!(reply(&mut clients[place]), second, "{}", reads[place]);
+    for index in [0, 1, 2, 4] {
+        assert_eq!(read_reply(&mut clients[index]), second, "{}", reads[index]);
     }
-    // What `$` stood for when the command came is what it stands for: nothing is missed in between.
-    play(&mut writer, &[("XADD s 3-1 n 3", "\"3-1\"")]);
-    assert_eq!(reply(&mut clients[3]), "[[\"s\", [[\"3-1\", [\"n\", \"3\"]]]]]");
-    play(
+    // `$` is resolved when the command arrives, so no later entry is missed.
+    assert_replies(&mut writer, &[("XADD s 3-1 n 3", "\"3-1\"")]);
+    assert_eq!(read_reply(&mut clients[3]), "[[\"s\", [[\"3-1\", [\"n\", \"3\"]]]]]");
+    assert_replies(
         &mut writer,
         &[("XPENDING s g", "[:2, \"2-1\", \"3-1\", [[\"a\", \"1\"], [\"b\", \"1\"]]]")],
     );
 }
 
-/// Nobody waits for a group that is no more, however it went; who merely reads goes on waiting.
+/// XREADGROUP is unblocked with an error however its group is removed. XREAD stays blocked.
 #[test]
-fn who_reads_as_a_group_is_told_when_it_is_gone() {
-    let gone = r"-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option";
-    let other = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-    for (command, answer) in [
-        ("DEL s", gone),
-        ("XGROUP DESTROY s g", gone),
-        ("RENAME s t", gone),
-        ("MOVE s 1", gone),
-        ("FLUSHALL", gone),
-        ("SWAPDB 0 1", gone),
-        ("PEXPIRE s 1", gone),
-        ("SET s x", other),
+fn blocked_xreadgroup_fails_when_its_group_is_removed() {
+    let no_group =
+        r"-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option";
+    let wrong_type = "-WRONGTYPE Operation against a key holding the wrong kind of value";
+    for (command, expected) in [
+        ("DEL s", no_group),
+        ("XGROUP DESTROY s g", no_group),
+        ("RENAME s t", no_group),
+        ("MOVE s 1", no_group),
+        ("FLUSHALL", no_group),
+        ("SWAPDB 0 1", no_group),
+        ("PEXPIRE s 1", no_group),
+        ("SET s x", wrong_type),
     ] {
         let server = start("3", &[]);
         let mut writer = server.client();
-        play(&mut writer, &[("XGROUP CREATE s g $ MKSTREAM", "+OK")]);
+        assert_replies(&mut writer, &[("XGROUP CREATE s g $ MKSTREAM", "+OK")]);
         let reads = ["XREAD BLOCK 0 STREAMS s $", "XREADGROUP GROUP g a BLOCK 0 STREAMS s >"];
-        let mut clients = waiting(&server, &reads);
+        let mut clients = block_clients(&server, &reads);
         call(&mut writer, command);
-        assert_eq!(reply(&mut clients[1]), answer, "{command}");
+        assert_eq!(read_reply(&mut clients[1]), expected, "{command}");
         call(&mut writer, "DEL s");
-        play(&mut writer, &[("XADD s 7-7 n v", "\"7-7\"")]);
-        assert_eq!(reply(&mut clients[0]), "[[\"s\", [[\"7-7\", [\"n\", \"v\"]]]]]", "{command}");
+        assert_replies(&mut writer, &[("XADD s 7-7 n v", "\"7-7\"")]);
+        assert_eq!(
+            read_reply(&mut clients[0]),
+            "[[\"s\", [[\"7-7\", [\"n\", \"v\"]]]]]",
+            "{command}"
+        );
     }
 }
 
 #[test]
-fn the_server_makes_ascending_ids() {
+fn generated_ids_are_strictly_increasing() {
     const ENTRIES: usize = 3000;
     let server = start("2", &[]);
     let mut client = server.client();
     let mut requests = Vec::new();
     (0..ENTRIES).for_each(|_| encode(&mut requests, &["XADD", "s", "*", "name", "value"]));
-    client.send_raw(&requests).expect("the server reads");
-    let halves = |id: &Reply| {
-        let Reply::Bulk(id) = id else { panic!("{id} is no id") };
+    client.send_raw(&requests).expect("the server accepts the requests");
+    let parse_id = |id: &Reply| {
+        let Reply::Bulk(id) = id else { panic!("expected an ID, got {id}") };
         let id = String::from_utf8_lossy(id).into_owned();
-        let (ms, seq) = id.split_once('-').expect("two halves");
+        let (ms, seq) = id.split_once('-').expect("an ID has two parts");
         (ms.parse::<u64>().expect("a time"), seq.parse::<u64>().expect("a number"))
     };
-    let ids: Vec<_> = (0..ENTRIES).map(|_| halves(&client.read().expect("an id"))).collect();
+    let ids: Vec<_> = (0..ENTRIES).map(|_| parse_id(&client.read().expect("an id"))).collect();
     assert!(ids.is_sorted(), "{ids:?}");
     assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ENTRIES);
-    play(&mut client, &[("XLEN s", &format!(":{ENTRIES}"))]);
+    assert_replies(&mut client, &[("XLEN s", &format!(":{ENTRIES}"))]);
 }
 
-/// As seen at Redis 8.2, but that its `~` never removes anything with these options.
+/// Matches Redis 8.2, except that in Redis `~` never removes anything with these options.
 #[test]
-fn what_groups_still_need_is_heeded_where_that_is_asked_for() {
+fn deletion_options_respect_consumer_group_references() {
     let server = start("1", &[]);
     let client = &mut server.client();
-    let begin = |client: &mut Client| {
+    let reset = |client: &mut Client| {
         call(client, "FLUSHALL");
         (1..=6).for_each(|n| drop(call(client, &format!("XADD s {n}-1 n {n}"))));
         for (group, count) in [("g", 4), ("h", 3)] {
@@ -105,8 +110,8 @@ fn what_groups_still_need_is_heeded_where_that_is_asked_for() {
             call(client, &format!("XACK s {group} 1-1"));
         }
     };
-    begin(client);
-    play(
+    reset(client);
+    assert_replies(
         client,
         &[
             ("XDELEX s IDS 1 1-1", "[:1]"),
@@ -130,8 +135,8 @@ fn what_groups_still_need_is_heeded_where_that_is_asked_for() {
             ("XDELEX s KEEPREF DELREF IDS 1 5-1", "-ERR syntax error"),
         ],
     );
-    begin(client);
-    play(
+    reset(client);
+    assert_replies(
         client,
         &[
             ("XACKDEL s g IDS 2 1-1 2-1", "[:-1, :1]"),
@@ -142,8 +147,8 @@ fn what_groups_still_need_is_heeded_where_that_is_asked_for() {
             ("XLEN s", ":4"),
         ],
     );
-    begin(client);
-    play(
+    reset(client);
+    assert_replies(
         client,
         &[
             ("XTRIM s MAXLEN 0 ACKED", ":1"),
@@ -157,38 +162,41 @@ fn what_groups_still_need_is_heeded_where_that_is_asked_for() {
     );
 }
 
-/// Whoever serves a stream after a restart, or in the place of its primary, knows what producers have added.
+/// Idempotency IDs survive a restart and the promotion of a replica.
 #[test]
-fn what_a_producer_sends_twice_is_added_once() {
+fn idempotent_xadd_deduplicates_after_failover_and_reload() {
     let (primary, replica) = (replication::start("2"), replication::start("2"));
     let client = &mut primary.client();
-    play(client, &[("CONFIG SET appendonly yes", "+OK")]);
-    let add = |client: &mut Client, words: &str| call(client, &format!("XADD s {words} * f v"));
+    assert_replies(client, &[("CONFIG SET appendonly yes", "+OK")]);
+    let add = |client: &mut Client, options: &str| call(client, &format!("XADD s {options} * f v"));
     let first = add(client, "IDMP p 1");
-    play(client, &[("XCFGSET s IDMP-DURATION 1000", "+OK")]);
+    assert_replies(client, &[("XCFGSET s IDMP-DURATION 1000", "+OK")]);
     let second = add(client, "IDMP p 2");
-    replication::follow(&replica, &primary);
-    let follower = &mut replica.client();
-    wait_until("it is in sync", || replication::info(follower, "master_link_status") == "up");
+    replication::replicaof(&replica, &primary);
+    let replica_client = &mut replica.client();
+    wait_until("the replica is in sync", || {
+        replication::info(replica_client, "master_link_status") == "up"
+    });
     let third = add(client, "IDMPAUTO q");
     assert!(first < second && second < third, "{first} {second} {third}");
     let check = |client: &mut Client| {
-        play(client, &[("XLEN s", ":3")]);
+        assert_replies(client, &[("XLEN s", ":3")]);
         assert_eq!([add(client, "IDMP p 2"), add(client, "IDMPAUTO q")], [&*second, &*third]);
-        play(client, &[("XLEN s", ":3")]);
+        assert_replies(client, &[("XLEN s", ":3")]);
     };
-    play(client, &[("WAIT 1 10000", ":1")]);
-    play(follower, &[("REPLICAOF NO ONE", "+OK")]);
-    check(follower);
+    assert_replies(client, &[("WAIT 1 10000", ":1")]);
+    assert_replies(replica_client, &[("REPLICAOF NO ONE", "+OK")]);
+    check(replica_client);
     for command in ["DEBUG LOADAOF", "DEBUG RELOAD"] {
-        play(client, &[(command, "+OK")]);
+        assert_replies(client, &[(command, "+OK")]);
         check(client);
     }
 }
 
-/// MAXCOUNT and MAXSIZE are of the whole reply; a group has not been given what did not fit.
+/// MAXCOUNT and MAXSIZE apply to the whole reply. Entries that do not fit are not marked as
+/// delivered to the group.
 #[test]
-fn a_reply_of_several_streams_has_an_end() {
+fn maxcount_and_maxsize_limit_the_whole_reply() {
     let server = start("2", &[]);
     let client = &mut server.client();
     for id in 1..=3 {
@@ -197,12 +205,12 @@ fn a_reply_of_several_streams_has_an_end() {
         }
     }
     let (one, two) = ("[\"1-0\", [\"f\", \"v\"]]", "[\"2-0\", [\"f\", \"v\"]]");
-    let whole = format!("[[\"a\", [{one}, {two}]], [\"b\", [{one}]]]");
+    let both_streams = format!("[[\"a\", [{one}, {two}]], [\"b\", [{one}]]]");
     let single = format!("[[\"a\", [{one}]]]");
-    play(
+    assert_replies(
         client,
         &[
-            ("XREAD COUNT 2 MAXCOUNT 3 STREAMS a b 0 0", &*whole),
+            ("XREAD COUNT 2 MAXCOUNT 3 STREAMS a b 0 0", &*both_streams),
             ("XREAD MAXSIZE 1 STREAMS a b 0 0", &*single),
             ("XREAD MAXSIZE 1 STREAMS a b 3 0", &*single.replace("\"a\"", "\"b\"")),
             (
@@ -212,7 +220,7 @@ fn a_reply_of_several_streams_has_an_end() {
             ("XREAD MAXSIZE 0 STREAMS a 0", "-ERR MAXSIZE must be a positive integer"),
             ("XGROUP CREATE a g 0", "+OK"),
             ("XGROUP CREATE b g 0", "+OK"),
-            ("XREADGROUP GROUP g c COUNT 2 MAXCOUNT 3 STREAMS a b > >", &*whole),
+            ("XREADGROUP GROUP g c COUNT 2 MAXCOUNT 3 STREAMS a b > >", &*both_streams),
             ("XPENDING b g", "[:1, \"1-0\", \"1-0\", [[\"c\", \"1\"]]]"),
             ("XREADGROUP GROUP g c MAXCOUNT 1 STREAMS a b 0 0", &*single),
         ],
@@ -220,13 +228,13 @@ fn a_reply_of_several_streams_has_an_end() {
 }
 
 #[test]
-fn who_waits_as_a_group_is_told_at_once_that_a_string_has_replaced_the_stream() {
+fn blocked_xreadgroup_fails_as_soon_as_the_key_changes_type() {
     let server = start("2", &[]);
     let (mut writer, mut reader) = (server.client(), server.client());
-    play(&mut writer, &[("XGROUP CREATE s g $ MKSTREAM", "+OK")]);
+    assert_replies(&mut writer, &[("XGROUP CREATE s g $ MKSTREAM", "+OK")]);
     reader.send_raw(b"XREADGROUP GROUP g a BLOCK 0 STREAMS s >\r\n").expect("sent");
     wait_for_blocked(&mut writer, "1");
     writer.send_raw(b"SET s 1\r\nDEL s\r\n").expect("sent");
-    let told = reader.read().expect("a reply").to_string();
-    assert!(told.starts_with("-WRONGTYPE"), "{told}");
+    let error = reader.read().expect("a reply").to_string();
+    assert!(error.starts_with("-WRONGTYPE"), "{error}");
 }

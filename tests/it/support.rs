@@ -1,8 +1,8 @@
-//! What the integration tests share: a server on a free port, and a client that shows replies as the
-//! wire had them.
+//! Shared helpers for the integration tests: a server process on a free port, and a client that
+//! preserves the RESP type of each reply.
 //!
-//! The server under test is the binary of this build; `TSUBAME_TEST_SERVER` names another one, so that
-//! every expectation in these tests can be proved against a real Valkey first.
+//! The server under test is the binary of this build. Set `TSUBAME_TEST_SERVER` to use another
+//! binary, for example to validate the expectations against Valkey.
 
 use std::fmt;
 use std::fs::File;
@@ -16,15 +16,15 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-/// What has not come by then never comes: no test is to fail because the machine has much else to do.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// Of the log of a server whose test fails.
-const SHOWN_LINES: usize = 100;
+/// Timeout that ends a test that hangs. It is long so that no test fails on a loaded machine.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of server log lines to print when a test fails.
+const LOG_TAIL_LINES: usize = 100;
 
-/// A server process in a folder of its own, ended by its pid when dropped.
+/// A server process with its own temporary directory. Dropping it kills the process.
 pub(crate) struct Server {
     child: Child,
-    folder: PathBuf,
+    dir: PathBuf,
     binary: PathBuf,
     pub(crate) port: u16,
 }
@@ -42,21 +42,22 @@ impl Server {
                 return server;
             }
         }
-        panic!("{} did not answer PING", binary.display());
+        panic!("{} did not reply to PING", binary.display());
     }
 
-    /// Starts the server under test with a configuration file, which is then `test.conf` in its folder.
+    /// Starts the server under test with a configuration file, written to `test.conf` in its
+    /// directory.
     pub(crate) fn start_with_file(lines: &str) -> Self {
         let server = (0..5).find_map(|_| Self::try_start(&Self::binary(), Some(lines), &[]));
-        server.expect("the server answers PING")
+        server.expect("the server replies to PING")
     }
 
-    /// What a server says that refuses to start with these options.
-    pub(crate) fn refused(options: &[&str]) -> String {
+    /// Returns the output of a server that must refuse to start with these options.
+    pub(crate) fn startup_error(options: &[&str]) -> String {
         let port = free_port().to_string();
         let output = Command::new(Self::binary()).args(["--port", &port]).args(options).output();
         let output = output.expect("the server under test runs");
-        assert!(!output.status.success(), "it started");
+        assert!(!output.status.success(), "the server started unexpectedly");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     }
 
@@ -68,75 +69,79 @@ impl Server {
     fn try_start(binary: &Path, file: Option<&str>, options: &[&str]) -> Option<Self> {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
-        let folder =
-            std::env::temp_dir().join(format!("tsubame-it-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&folder).expect("the temporary folder is writable");
+        let dir = std::env::temp_dir().join(format!("tsubame-it-{}-{number}", std::process::id()));
+        std::fs::create_dir_all(&dir).expect("the temporary directory is writable");
         if let Some(lines) = file {
-            std::fs::write(folder.join("test.conf"), lines).expect("the folder was made");
+            std::fs::write(dir.join("test.conf"), lines).expect("the directory exists");
         }
         let port = free_port();
-        let child = spawn(binary, &folder, port, options);
-        let mut server = Server { child, folder, port, binary: binary.to_owned() };
-        server.is_ready().then_some(server)
+        let child = spawn(binary, &dir, port, options);
+        let mut server = Server { child, dir, port, binary: binary.to_owned() };
+        server.wait_until_ready().then_some(server)
     }
 
-    /// Ends the server as its operator would, and starts it again with its files, on its port.
+    /// Stops the server with SIGTERM and restarts it with the same files and port.
     pub(crate) fn restart(&mut self, options: &[&str]) {
         let pid = self.pid().to_string();
         assert!(Command::new("kill").arg(pid).status().is_ok_and(|status| status.success()));
-        wait_until("the server ends", || self.has_ended());
+        wait_until("the server exits", || self.has_exited());
         self.start_again(options);
     }
 
-    /// Ends the server as a failing machine would.
+    /// Kills the server with SIGKILL, to simulate a crash.
     pub(crate) fn kill(&mut self) {
-        self.child.kill().expect("ours");
-        self.child.wait().expect("ours");
+        self.child.kill().expect("the server is a child process");
+        self.child.wait().expect("the server is a child process");
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        let pid = Pid::from_raw(self.pid() as i32).expect("a process");
+        let pid = Pid::from_raw(self.pid() as i32).expect("a valid PID");
         kill_process(pid, signal).expect("the process has not been reaped");
     }
 
-    /// Starts one that has ended, with its files, on its port.
+    /// Restarts a server that has exited, with the same files and port.
     pub(crate) fn start_again(&mut self, options: &[&str]) {
-        self.child = spawn(&self.binary, &self.folder, self.port, options);
-        assert!(self.is_ready(), "it starts again");
+        self.child = spawn(&self.binary, &self.dir, self.port, options);
+        assert!(self.wait_until_ready(), "the server did not restart");
     }
 
-    fn is_ready(&mut self) -> bool {
-        let deadline = Instant::now() + PATIENCE;
-        while Instant::now() < deadline && !self.has_ended() {
+    fn wait_until_ready(&mut self) -> bool {
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        while Instant::now() < deadline && !self.has_exited() {
             if let Ok(mut client) = Client::connect(self.port) {
-                // With requirepass the answer is an error, and an answer is all that counts. But none of
-                // the data may be missing.
-                let is_there = |reply: Reply| !reply.to_string().starts_with("-LOADING");
-                if client.send(&[b"PING"]).is_ok() && client.read().is_ok_and(is_there) {
+                // With `requirepass` the reply is an error, which is fine. Only `LOADING` means
+                // that the server is not ready.
+                let is_loaded = |reply: Reply| !reply.to_string().starts_with("-LOADING");
+                if client.send(&[b"PING"]).is_ok() && client.read().is_ok_and(is_loaded) {
                     return true;
                 }
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        eprintln!("the server's log:\n{}", self.log());
+        eprintln!("server log:\n{}", self.log());
         false
     }
 
-    /// Has the process stand still for as long as `act` takes: what is sent meanwhile it finds all at once.
-    pub(crate) fn while_stopped(&self, act: impl FnOnce()) {
-        let pid = Pid::from_raw(self.pid() as i32).expect("a process");
-        kill_process(pid, Signal::STOP).expect("ours");
-        let stopped = waitpid(Some(pid), WaitOptions::UNTRACED).expect("ours");
-        assert!(stopped.is_some_and(|(_, status)| status.stopped()), "it has ended");
-        act();
-        kill_process(pid, Signal::CONT).expect("ours");
+    /// Suspends the process with SIGSTOP while `action` runs. The server then receives everything
+    /// that was sent meanwhile at once.
+    pub(crate) fn while_stopped(&self, action: impl FnOnce()) {
+        let pid = Pid::from_raw(self.pid() as i32).expect("a valid PID");
+        kill_process(pid, Signal::STOP).expect("the server is a child process");
+        let stopped =
+            waitpid(Some(pid), WaitOptions::UNTRACED).expect("the server is a child process");
+        assert!(
+            stopped.is_some_and(|(_, status)| status.stopped()),
+            "the server exited instead of stopping"
+        );
+        action();
+        kill_process(pid, Signal::CONT).expect("the server is a child process");
     }
 
     pub(crate) fn client(&self) -> Client {
         Client::connect(self.port).expect("a running server accepts connections")
     }
 
-    pub(crate) fn has_ended(&mut self) -> bool {
+    pub(crate) fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
@@ -144,22 +149,22 @@ impl Server {
         self.child.id()
     }
 
-    /// What the server under test has logged since it was asked last, as replicas would be told. The first
-    /// time it begins to log.
-    pub(crate) fn logged(&self) -> Vec<Request> {
+    /// Returns the commands appended to the operation log since the previous call, as a replica
+    /// would receive them. The first call starts the logging.
+    pub(crate) fn take_oplog(&self) -> Vec<Request> {
         match self.client().call(&["DEBUG", "OPLOG"]) {
             Reply::Bulk(stream) => decode(&stream),
-            other => panic!("DEBUG OPLOG answers the stream, not {other}"),
+            other => panic!("unexpected reply to DEBUG OPLOG: {other}"),
         }
     }
 
-    /// Where it runs and keeps its files.
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+    /// Returns the server's working directory.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     pub(crate) fn log(&self) -> String {
-        let log = std::fs::read(self.folder.join("server.log")).unwrap_or_default();
+        let log = std::fs::read(self.dir.join("server.log")).unwrap_or_default();
         String::from_utf8_lossy(&log[log.len().saturating_sub(4000)..]).into_owned()
     }
 }
@@ -167,45 +172,46 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.folder.join("server.log")).unwrap_or_default();
+            let log = std::fs::read_to_string(self.dir.join("server.log")).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
-            let shown = lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n");
-            eprintln!("The server on port {} said at last:\n{shown}", self.port);
+            let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
+            eprintln!("Last log lines of the server on port {}:\n{tail}", self.port);
         }
-        // Both fail only if the process has ended already.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
-/// Starts a server that keeps its files and its log in a folder, with the configuration file that lies there, if any.
-fn spawn(binary: &Path, folder: &Path, port: u16, options: &[&str]) -> Child {
-    let log = File::options().create(true).append(true).open(folder.join("server.log"));
-    let log = log.expect("the folder was made");
-    let file = Some(folder.join("test.conf")).filter(|path| path.is_file());
+/// Spawns a server that keeps its files and log in `dir`. Uses the `test.conf` in that directory,
+/// if there is one.
+fn spawn(binary: &Path, dir: &Path, port: u16, options: &[&str]) -> Child {
+    let log = File::options().create(true).append(true).open(dir.join("server.log"));
+    let log = log.expect("the directory exists");
+    let file = Some(dir.join("test.conf")).filter(|path| path.is_file());
     Command::new(binary)
         .args(file)
         .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
         .args(["--daemonize", "no", "--dir"])
-        .arg(folder)
+        .arg(dir)
         .args(options)
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::null())
         .stdout(log.try_clone().expect("a file handle can be cloned"))
         .stderr(log)
         .spawn()
-        .unwrap_or_else(|error| panic!("{} does not start: {error}", binary.display()))
+        .unwrap_or_else(|error| panic!("failed to start {}: {error}", binary.display()))
 }
 
-/// A port whose cluster bus port is free as well. Both are below those that the system gives to outgoing connections,
-/// any of which may be taken before the server is there.
+/// Returns a free port whose cluster bus port is also free. Both are below the ephemeral range,
+/// where an outgoing connection could take them before the server binds.
 pub(crate) fn free_port() -> u16 {
     free_ports(1)
 }
 
-/// The first of so many such ports in a row. They are given out one after the other: what one test is about to listen
-/// on, or comes back to, no other is given.
+/// Returns the first of `count` consecutive free ports. Ports are allocated sequentially, so no
+/// test gets a port that another is about to bind or will reuse after a restart.
 pub(crate) fn free_ports(count: u16) -> u16 {
     const FIRST: u32 = 10_240;
     const PORTS: u32 = 10_000;
@@ -215,15 +221,15 @@ pub(crate) fn free_ports(count: u16) -> u16 {
         is_free(port) && is_free(port + 10_000)
     };
     loop {
-        let at = NEXT.fetch_add(count.into(), Ordering::Relaxed) % PORTS;
-        let first = (FIRST + at) as u16;
-        if at + u32::from(count) <= PORTS && (first..first + count).all(is_free) {
+        let offset = NEXT.fetch_add(count.into(), Ordering::Relaxed) % PORTS;
+        let first = (FIRST + offset) as u16;
+        if offset + u32::from(count) <= PORTS && (first..first + count).all(is_free) {
             return first;
         }
     }
 }
 
-/// A reply with its RESP type; numbers that the wire carries as text stay text.
+/// A reply with its RESP type. Doubles and big numbers are kept as text.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Reply {
     Simple(Vec<u8>),
@@ -244,8 +250,8 @@ pub(crate) enum Reply {
     Verbatim(Vec<u8>),
 }
 
-/// Text as it is read, but for what cannot be.
-fn plain(text: &[u8]) -> String {
+/// Escapes unprintable bytes, but leaves single quotes as they are.
+fn escape_text(text: &[u8]) -> String {
     text.escape_ascii().to_string().replace("\\'", "'")
 }
 
@@ -259,8 +265,8 @@ impl fmt::Display for Reply {
             out.write_str(close)
         };
         match self {
-            Reply::Simple(text) => write!(out, "+{}", plain(text)),
-            Reply::Error(text) => write!(out, "-{}", plain(text)),
+            Reply::Simple(text) => write!(out, "+{}", escape_text(text)),
+            Reply::Error(text) => write!(out, "-{}", escape_text(text)),
             Reply::Int(number) => write!(out, ":{number}"),
             Reply::Bulk(text) => write!(out, "\"{}\"", text.escape_ascii()),
             Reply::NullBulk => out.write_str("$-1"),
@@ -285,12 +291,12 @@ impl fmt::Display for Reply {
     }
 }
 
-/// What a client speaks through.
+/// The transport of a client, such as plain TCP or TLS.
 pub(crate) trait Stream: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Stream for T {}
 
-/// A blocking connection. Errors are `io::Error`s: a closed connection is `UnexpectedEof`.
+/// A blocking client connection. A closed connection is reported as `UnexpectedEof`.
 pub(crate) struct Client {
     stream: Box<dyn Stream>,
     socket: TcpStream,
@@ -300,31 +306,31 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn connect(port: u16) -> io::Result<Self> {
-        Self::connect_through(port, |socket| Ok(Box::new(socket)))
+        Self::connect_with_layer(port, |socket| Ok(Box::new(socket)))
     }
 
-    /// As [`Client::connect`], with something between the client and its socket.
-    pub(crate) fn connect_through(
+    /// Like [`Client::connect`], but wraps the socket with `layer`.
+    pub(crate) fn connect_with_layer(
         port: u16,
         layer: impl FnOnce(TcpStream) -> io::Result<Box<dyn Stream>>,
     ) -> io::Result<Self> {
         let socket = TcpStream::connect(("127.0.0.1", port))?;
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TEST_TIMEOUT))?;
+        socket.set_write_timeout(Some(TEST_TIMEOUT))?;
         let stream = layer(socket.try_clone()?)?;
         Ok(Client { stream, socket, input: Vec::new(), consumed: 0 })
     }
 
     /// Sends one command and waits for its reply.
-    pub(crate) fn call<A: AsRef<[u8]>>(&mut self, words: &[A]) -> Reply {
-        self.send(words).expect("the server takes the request");
+    pub(crate) fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
+        self.send(args).expect("the server accepts the request");
         self.read().expect("the server replies")
     }
 
-    pub(crate) fn send<A: AsRef<[u8]>>(&mut self, words: &[A]) -> io::Result<()> {
+    pub(crate) fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<()> {
         let mut request = Vec::new();
-        encode(&mut request, words);
+        encode(&mut request, args);
         self.send_raw(&request)
     }
 
@@ -333,28 +339,28 @@ impl Client {
         self.stream.flush()
     }
 
-    /// Says that nothing more is going to be sent.
-    pub(crate) fn finish(&mut self) -> io::Result<()> {
+    /// Closes the write half of the connection.
+    pub(crate) fn shutdown_write(&mut self) -> io::Result<()> {
         self.socket.shutdown(std::net::Shutdown::Write)
     }
 
     pub(crate) fn read(&mut self) -> io::Result<Reply> {
-        let line = self.line()?;
+        let line = self.read_line()?;
         let (kind, rest) = line.split_first().ok_or_else(|| malformed("an empty line"))?;
         Ok(match kind {
             b'+' => Reply::Simple(rest.to_vec()),
             b'-' => Reply::Error(rest.to_vec()),
-            b':' => Reply::Int(number(rest)?),
+            b':' => Reply::Int(parse_integer(rest)?),
             b',' => Reply::Double(rest.to_vec()),
             b'(' => Reply::BigNumber(rest.to_vec()),
             b'#' => Reply::Bool(rest == b"t"),
             b'_' => Reply::Null,
             b'$' | b'=' | b'!' => {
-                let length = number(rest)?;
+                let length = parse_integer(rest)?;
                 if length < 0 {
                     return Ok(Reply::NullBulk);
                 }
-                let text = self.exactly(length as usize)?;
+                let text = self.read_payload(length as usize)?;
                 match kind {
                     b'$' => Reply::Bulk(text),
                     b'!' => Reply::BulkError(text),
@@ -362,7 +368,7 @@ impl Client {
                 }
             }
             b'*' | b'~' | b'>' => {
-                let length = number(rest)?;
+                let length = parse_integer(rest)?;
                 if length < 0 {
                     return Ok(Reply::NullArray);
                 }
@@ -374,14 +380,14 @@ impl Client {
                 }
             }
             b'%' => {
-                let pairs = (0..number(rest)?).map(|_| Ok((self.read()?, self.read()?)));
+                let pairs = (0..parse_integer(rest)?).map(|_| Ok((self.read()?, self.read()?)));
                 Reply::Map(pairs.collect::<io::Result<Vec<_>>>()?)
             }
             _ => return Err(malformed(&line.escape_ascii().to_string())),
         })
     }
 
-    fn line(&mut self) -> io::Result<Vec<u8>> {
+    fn read_line(&mut self) -> io::Result<Vec<u8>> {
         loop {
             let pending = &self.input[self.consumed..];
             if let Some(end) = pending.windows(2).position(|pair| pair == b"\r\n") {
@@ -389,20 +395,20 @@ impl Client {
                 self.consumed += end + 2;
                 return Ok(line);
             }
-            self.fill()?;
+            self.fill_buffer()?;
         }
     }
 
-    fn exactly(&mut self, length: usize) -> io::Result<Vec<u8>> {
+    fn read_payload(&mut self, length: usize) -> io::Result<Vec<u8>> {
         while self.input.len() - self.consumed < length + 2 {
-            self.fill()?;
+            self.fill_buffer()?;
         }
         let text = self.input[self.consumed..self.consumed + length].to_vec();
         self.consumed += length + 2;
         Ok(text)
     }
 
-    fn fill(&mut self) -> io::Result<()> {
+    fn fill_buffer(&mut self) -> io::Result<()> {
         self.input.drain(..self.consumed);
         self.consumed = 0;
         let mut chunk = [0; 16 * 1024];
@@ -415,43 +421,43 @@ impl Client {
     }
 }
 
-/// The words of a command.
+/// The arguments of a command, including its name.
 pub(crate) type Request = Vec<Vec<u8>>;
 
-/// The requests in a stream of them.
+/// Parses a stream of RESP requests.
 pub(crate) fn decode(mut stream: &[u8]) -> Vec<Request> {
-    let number = |rest: &mut &[u8]| {
+    let read_number = |rest: &mut &[u8]| {
         let end = rest.iter().position(|byte| *byte == b'\r').expect("a line");
-        let number: usize = String::from_utf8_lossy(&rest[1..end]).parse().expect("a number");
+        let read_number: usize = String::from_utf8_lossy(&rest[1..end]).parse().expect("a number");
         *rest = &rest[end + 2..];
-        number
+        read_number
     };
-    let word = |rest: &mut &[u8]| {
-        let length = number(rest);
-        let word = rest[..length].to_vec();
+    let read_arg = |rest: &mut &[u8]| {
+        let length = read_number(rest);
+        let read_arg = rest[..length].to_vec();
         *rest = &rest[length + 2..];
-        word
+        read_arg
     };
     let mut requests = Vec::new();
     while !stream.is_empty() {
-        let words = number(&mut stream);
-        requests.push((0..words).map(|_| word(&mut stream)).collect());
+        let arg_count = read_number(&mut stream);
+        requests.push((0..arg_count).map(|_| read_arg(&mut stream)).collect());
     }
     requests
 }
 
-/// Appends one request as RESP.
-pub(crate) fn encode<A: AsRef<[u8]>>(request: &mut Vec<u8>, words: &[A]) {
-    request.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        let word = word.as_ref();
-        request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        request.extend_from_slice(word);
+/// Appends one command to `request` in RESP format.
+pub(crate) fn encode<A: AsRef<[u8]>>(request: &mut Vec<u8>, args: &[A]) {
+    request.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+    for arg in args {
+        let arg = arg.as_ref();
+        request.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        request.extend_from_slice(arg);
         request.extend_from_slice(b"\r\n");
     }
 }
 
-fn number(text: &[u8]) -> io::Result<i64> {
+fn parse_integer(text: &[u8]) -> io::Result<i64> {
     std::str::from_utf8(text)
         .ok()
         .and_then(|text| text.parse().ok())
@@ -459,14 +465,14 @@ fn number(text: &[u8]) -> io::Result<i64> {
 }
 
 fn malformed(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("not a reply: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("malformed reply: {what}"))
 }
 
-/// Waits until something is so.
-pub(crate) fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "{what}");
+/// Polls until `condition` returns `true`. Panics with `description` after [`TEST_TIMEOUT`].
+pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out: {description}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }

@@ -1,10 +1,11 @@
-//! Transactions as clients see them.
+//! Tests for MULTI, EXEC and WATCH.
 
 use crate::support::Server;
 
-/// The flag that a watched key raises used to outlive RESET, and spoilt the next transaction.
+/// Regression test: the dirty flag of a watched key survived RESET and aborted the next
+/// transaction.
 #[test]
-fn a_reset_connection_watches_nothing_any_more() {
+fn reset_unwatches_all_keys() {
     let server = Server::start(&[]);
     let (mut client, mut other) = (server.client(), server.client());
     client.call(&["WATCH", "old"]);
@@ -23,19 +24,20 @@ fn a_reset_connection_watches_nothing_any_more() {
     assert!(!client.call(&["CLIENT", "INFO"]).to_string().contains("watch=1"));
 }
 
-/// Every key was looked for among all that the client watched, which took a minute for so many.
+/// Regression test: WATCH searched all watched keys for each new one, which took a minute for this
+/// many keys.
 #[test]
-fn very_many_keys_are_watched_and_each_once() {
+fn watch_handles_many_keys_and_ignores_duplicates() {
     let server = Server::start(&[]);
     let (mut client, mut other) = (server.client(), server.client());
-    let mut words = vec!["WATCH".to_owned(), "key:7".to_owned()];
-    words.extend((0..100_000).map(|number| format!("key:{number}")));
+    let mut args = vec!["WATCH".to_owned(), "key:7".to_owned()];
+    args.extend((0..100_000).map(|number| format!("key:{number}")));
     for _ in 0..2 {
-        assert_eq!(client.call(&words).to_string(), "+OK");
+        assert_eq!(client.call(&args).to_string(), "+OK");
         let line = client.call(&["CLIENT", "INFO"]).to_string();
         assert!(line.contains(" watch=100000 "), "{line}");
     }
-    // The same name in another database is another key.
+    // The same name in another database is a different key.
     client.call(&["SELECT", "1"]);
     assert_eq!(client.call(&["WATCH", "key:7", "key:7"]).to_string(), "+OK");
     assert!(client.call(&["CLIENT", "INFO"]).to_string().contains(" watch=100001 "));

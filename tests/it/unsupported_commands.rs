@@ -1,16 +1,16 @@
-//! A replica whose primary sends a command that it cannot apply. `DEBUG REPLICATE` stands in for a
-//! newer server.
+//! Tests for a replica whose primary sends a command that it cannot apply. `DEBUG REPLICATE`
+//! simulates a newer primary.
 
-use crate::admin::Admin;
-use crate::full_sync::{crash, field, ok, start};
-use crate::replication::{OPTIONS, digest, follow, wait_for};
-use crate::suite_faults::{call, play};
+use crate::admin::AdminServer;
+use crate::compat_regressions::{assert_replies, call};
+use crate::full_sync::{crash_and_restart, expect_ok, info_field, start};
+use crate::replication::{OPTIONS, digest, replicaof, wait_for};
 use crate::support::{Server, wait_until};
 
 const AOF: &str = "--appendonly yes";
 
 fn link(replica: &Server, primary: &Server) {
-    follow(replica, primary);
+    replicaof(replica, primary);
     wait_for(replica, primary);
 }
 
@@ -26,15 +26,18 @@ fn send_together(primary: &Server, replica: &Server, lines: &[&str]) {
 
 fn await_halt(replica: &Server, command: &str) {
     wait_until("the replica stops", || {
-        field(replica, "replica_halted_command") == command
-            && field(replica, "master_link_status") == "down"
+        info_field(replica, "replica_halted_command") == command
+            && info_field(replica, "master_link_status") == "down"
     });
-    assert_eq!(field(replica, "replica_promotion_blocker"), "halted");
-    assert_eq!(field(replica, "slave_repl_offset"), field(replica, "replica_halted_offset"));
+    assert_eq!(info_field(replica, "replica_promotion_blocker"), "halted");
+    assert_eq!(
+        info_field(replica, "slave_repl_offset"),
+        info_field(replica, "replica_halted_offset")
+    );
 }
 
 #[test]
-fn a_replica_stops_before_a_command_that_it_cannot_apply() {
+fn replica_halts_before_a_command_that_it_cannot_apply() {
     for (command, name) in [
         ("NEWCOMMAND key", "newcommand"),
         ("XGROUP NEWSUBCOMMAND key", "xgroup|newsubcommand"),
@@ -49,16 +52,16 @@ fn a_replica_stops_before_a_command_that_it_cannot_apply() {
         let unsupported = format!("DEBUG REPLICATE {command}");
         send_together(&primary, &replica, &["SET before 1", &unsupported, "SET after 1"]);
         await_halt(&replica, name);
-        play(&mut replica.client(), &[("KEYS *", "[\"before\"]")]);
-        play(&mut primary.client(), &[("SET later 1", "+OK"), ("WAIT 1 1", ":0")]);
-        crash(&mut replica, AOF);
-        play(&mut replica.client(), &[("KEYS *", "[\"before\"]")]);
+        assert_replies(&mut replica.client(), &[("KEYS *", "[\"before\"]")]);
+        assert_replies(&mut primary.client(), &[("SET later 1", "+OK"), ("WAIT 1 1", ":0")]);
+        crash_and_restart(&mut replica, AOF);
+        assert_replies(&mut replica.client(), &[("KEYS *", "[\"before\"]")]);
     }
 }
 
 #[test]
-fn a_halted_replica_withholds_the_whole_transaction_and_is_not_promoted() {
-    let (primary, replica, chained) = (start(""), Admin::start(OPTIONS), start(""));
+fn halted_replica_withholds_the_transaction_and_is_not_promoted() {
+    let (primary, replica, chained) = (start(""), AdminServer::start(OPTIONS), start(""));
     link(&replica.server, &primary);
     link(&chained, &replica.server);
     assert_eq!(replica.get("/ready").status, 200);
@@ -70,11 +73,11 @@ fn a_halted_replica_withholds_the_whole_transaction_and_is_not_promoted() {
     let replica = replica.server;
     wait_for(&chained, &replica);
     for server in [&replica, &chained] {
-        play(&mut server.client(), &[("KEYS *", "[\"before\"]")]);
+        assert_replies(&mut server.client(), &[("KEYS *", "[\"before\"]")]);
     }
-    assert_eq!(field(&chained, "replica_promotion_blocker"), "none");
-    assert_eq!(field(&replica, "slave_priority"), "0");
-    let failover = format!("PSYNC {} 1 FAILOVER", field(&replica, "master_replid"));
+    assert_eq!(info_field(&chained, "replica_promotion_blocker"), "none");
+    assert_eq!(info_field(&replica, "slave_priority"), "0");
+    let failover = format!("PSYNC {} 1 FAILOVER", info_field(&replica, "master_replid"));
     assert!(call(&mut replica.client(), &failover).contains("can't be promoted"));
 }
 
@@ -86,16 +89,16 @@ fn skipping_continues_the_stream_and_writes_an_aof_that_loads() {
     let lines = ["SELECT 2", unsupported, "MULTI", "INCR a", unsupported, "INCR a", "EXEC"];
     send_together(&primary, &replica, &[&lines[..], &[unsupported]].concat());
     await_halt(&replica, "newcommand");
-    ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
+    expect_ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
     wait_for(&replica, &primary);
-    assert_eq!(field(&replica, "replica_halted_command"), "");
+    assert_eq!(info_field(&replica, "replica_halted_command"), "");
     assert_eq!(digest(&replica), digest(&primary));
     // The restarted replica does not skip, and continues at the right offset.
-    crash(&mut replica, &format!("{AOF} --replicaof 127.0.0.1 {}", primary.port));
-    play(&mut primary.client(), &[("INCR b", ":1")]);
+    crash_and_restart(&mut replica, &format!("{AOF} --replicaof 127.0.0.1 {}", primary.port));
+    assert_replies(&mut primary.client(), &[("INCR b", ":1")]);
     wait_for(&replica, &primary);
     assert_eq!(digest(&replica), digest(&primary));
-    assert_eq!(field(&primary, "sync_full"), "1");
+    assert_eq!(info_field(&primary, "sync_full"), "1");
 }
 
 #[test]
@@ -104,14 +107,14 @@ fn resync_recovers_with_a_snapshot() {
     link(&replica, &primary);
     send_together(&primary, &replica, &["DEBUG REPLICATE NEWCOMMAND", "SET after 1"]);
     wait_for(&replica, &primary);
-    assert_eq!(field(&primary, "sync_full"), "2");
-    assert_eq!(field(&replica, "replica_promotion_blocker"), "none");
+    assert_eq!(info_field(&primary, "sync_full"), "2");
+    assert_eq!(info_field(&replica, "replica_promotion_blocker"), "none");
     assert_eq!(digest(&replica), digest(&primary));
 }
 
 /// An option is rejected only when its command runs, which may be after others of its batch.
 #[test]
-fn a_partly_applied_batch_is_not_continued_by_a_partial_resync() {
+fn partly_applied_batch_is_not_continued_by_a_partial_resync() {
     let unsupported = "DEBUG REPLICATE SET key 1 NEWOPTION";
     let increments: Vec<String> = (0..400).map(|n| format!("INCR n{n}")).collect();
     let increments: Vec<&str> = increments.iter().map(String::as_str).collect();
@@ -121,7 +124,7 @@ fn a_partly_applied_batch_is_not_continued_by_a_partial_resync() {
         link(&replica, &primary);
         send_together(&primary, &replica, lines);
         await_halt(&replica, "set");
-        ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
+        expect_ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
         wait_for(&replica, &primary);
         assert_eq!(digest(&replica), digest(&primary));
     }
@@ -141,13 +144,13 @@ fn a_partly_applied_transaction_is_neither_served_nor_saved() {
     for line in ["SAVE", "BGSAVE"] {
         assert!(call(&mut replica.client(), line).starts_with('-'), "{line}");
     }
-    ok(&replica, "CONFIG SET replica-on-unsupported-command resync");
+    expect_ok(&replica, "CONFIG SET replica-on-unsupported-command resync");
     wait_for(&replica, &primary);
-    play(&mut replica.client(), &[("MGET a b", "[\"1\", \"1\"]"), ("SAVE", "+OK")]);
+    assert_replies(&mut replica.client(), &[("MGET a b", "[\"1\", \"1\"]"), ("SAVE", "+OK")]);
 }
 
 #[test]
-fn a_conflict_with_the_data_follows_propagation_error_behavior() {
+fn data_conflict_follows_propagation_error_behavior() {
     for (line, halts) in [
         ("", false),
         ("--propagation-error-behavior panic --replica-read-only no", false),
@@ -161,28 +164,28 @@ fn a_conflict_with_the_data_follows_propagation_error_behavior() {
         } else {
             wait_for(&replica, &primary);
         }
-        assert_eq!(field(&replica, "unexpected_error_replies"), "1", "{line}");
-        play(&mut replica.client(), &[("EXISTS b", if halts { ":0" } else { ":1" })]);
+        assert_eq!(info_field(&replica, "unexpected_error_replies"), "1", "{line}");
+        assert_replies(&mut replica.client(), &[("EXISTS b", if halts { ":0" } else { ":1" })]);
     }
 }
 
 #[test]
-fn a_halted_cluster_replica_refuses_every_kind_of_failover() {
+fn halted_cluster_replica_refuses_every_kind_of_failover() {
     let [primary, replica] = [(); 2].map(|()| start("--cluster-enabled yes"));
-    ok(&primary, "CLUSTER ADDSLOTSRANGE 0 16383");
-    ok(&replica, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port));
+    expect_ok(&primary, "CLUSTER ADDSLOTSRANGE 0 16383");
+    expect_ok(&replica, &format!("CLUSTER MEET 127.0.0.1 {}", primary.port));
     let id = call(&mut primary.client(), "CLUSTER MYID");
     let replicate = format!("CLUSTER REPLICATE {}", id.trim_matches('"'));
     wait_until("the nodes have met", || call(&mut replica.client(), &replicate) == "+OK");
     wait_for(&replica, &primary);
-    ok(&primary, "DEBUG REPLICATE NEWCOMMAND");
+    expect_ok(&primary, "DEBUG REPLICATE NEWCOMMAND");
     await_halt(&replica, "newcommand");
-    for order in ["CLUSTER FAILOVER", "CLUSTER FAILOVER FORCE", "CLUSTER FAILOVER TAKEOVER"] {
-        assert!(call(&mut replica.client(), order).contains("can't be promoted"), "{order}");
+    for command in ["CLUSTER FAILOVER", "CLUSTER FAILOVER FORCE", "CLUSTER FAILOVER TAKEOVER"] {
+        assert!(call(&mut replica.client(), command).contains("can't be promoted"), "{command}");
     }
     // The operator can accept the loss even when the primary is gone.
     drop(primary);
-    ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
-    ok(&replica, "CLUSTER FAILOVER TAKEOVER");
-    assert_eq!(field(&replica, "role"), "master");
+    expect_ok(&replica, "CONFIG SET replica-on-unsupported-command skip");
+    expect_ok(&replica, "CLUSTER FAILOVER TAKEOVER");
+    assert_eq!(info_field(&replica, "role"), "master");
 }

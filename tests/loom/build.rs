@@ -1,4 +1,4 @@
-//! Switches the sources to loom's atomics, in this crate alone.
+//! Switches the included sources to loom's atomics, for this crate only.
 
 fn main() {
     println!("cargo::rustc-cfg=loom");

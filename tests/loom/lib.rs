@@ -1,13 +1,14 @@
-//! The synchronisation of `src/shard` and of SCRIPT KILL, compiled against loom; the models are beside the code.
+//! Compiles the synchronization code of `src/shard` and SCRIPT KILL against loom. The models are
+//! next to that code.
 //!
-//! Run: `cargo test --release --manifest-path tests/loom/Cargo.toml`
+//! Run with `cargo test --release --manifest-path tests/loom/Cargo.toml`.
 
-#![allow(dead_code, unreachable_pub, reason = "only what the models use is used")]
+#![allow(dead_code, unreachable_pub, reason = "the models use only part of the included code")]
 
-#[path = "../../src/shard/gate.rs"]
-mod gate;
-#[path = "../../src/shard/lock.rs"]
-mod lock;
+#[path = "../../src/shard/barrier.rs"]
+mod barrier;
+#[path = "../../src/shard/latch.rs"]
+mod latch;
 #[path = "../../src/shard/mailbox.rs"]
 mod mailbox;
 #[path = "../../src/scripting/running.rs"]

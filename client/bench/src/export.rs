@@ -1,45 +1,49 @@
-//! The result for machines.
+//! Exports the results as JSON and CSV.
 
 use std::io::Write;
 use std::path::Path;
 
 use serde_json::{Map, Value, json};
 
-use crate::Failure;
-use crate::load::{Outcome, Shared};
+use crate::BoxError;
+use crate::load::{RunResult, RunState};
 use crate::options::Options;
-use crate::record::{Besides, Latencies, Point};
+use crate::record::{ClientActivity, Latencies, Sample};
 
-/// Writes the files that were asked for.
-pub(crate) fn write(options: &Options, shared: &Shared, outcome: &Outcome) -> Result<(), Failure> {
+/// Writes the files requested with `--json` and `--csv`.
+pub(crate) fn write(
+    options: &Options,
+    shared: &RunState,
+    outcome: &RunResult,
+) -> Result<(), BoxError> {
     if let Some(path) = &options.json {
-        let text = serde_json::to_string_pretty(&json_of(options, shared, outcome))?;
-        put(path, &(text + "\n"))?;
+        let text = serde_json::to_string_pretty(&to_json(options, shared, outcome))?;
+        write_output(path, &(text + "\n"))?;
     }
     if let Some(path) = &options.csv {
-        put(path, &csv(shared, &outcome.series))?;
+        write_output(path, &to_csv(shared, &outcome.series))?;
     }
     Ok(())
 }
 
-fn put(path: &Path, text: &str) -> Result<(), Failure> {
+fn write_output(path: &Path, text: &str) -> Result<(), BoxError> {
     if path.as_os_str() == "-" {
         return Ok(std::io::stdout().write_all(text.as_bytes())?);
     }
     std::fs::write(path, text).map_err(|error| format!("{}: {error}", path.display()).into())
 }
 
-fn json_of(options: &Options, shared: &Shared, outcome: &Outcome) -> Value {
+fn to_json(options: &Options, shared: &RunState, outcome: &RunResult) -> Value {
     let total = &outcome.total;
     let seconds = outcome.wall.as_secs_f64();
-    let commands = shared.plan.mix.templates.iter().enumerate().map(|(at, template)| {
-        let mut of = latencies(&total.commands[at], seconds);
-        of["command"] = json!(template.text);
-        of["weight"] = json!(template.weight);
-        of["failed"] = json!(total.failed[at]);
-        of
+    let commands = shared.plan.mix.templates.iter().enumerate().map(|(index, template)| {
+        let mut entry = latencies_json(&total.commands[index], seconds);
+        entry["command"] = json!(template.text);
+        entry["weight"] = json!(template.weight);
+        entry["failed"] = json!(total.failed[index]);
+        entry
     });
-    let mut all = latencies(&total.all(), seconds);
+    let mut all = latencies_json(&total.all_latencies(), seconds);
     all["failed"] = json!(total.failures());
     let errors: Map<String, Value> = total
         .errors
@@ -60,23 +64,23 @@ fn json_of(options: &Options, shared: &Shared, outcome: &Outcome) -> Value {
         "all": all,
         "errors": errors,
         "unsent": outcome.unsent,
-        "sent_late_ms": options.rate.is_some().then(|| quantiles(&total.late)),
-        "besides": besides(&outcome.besides),
-        "topology_requests_before": outcome.boot_requests,
-        "shards": shards(shared).into_iter().zip(&total.shards)
+        "sent_late_ms": options.rate.is_some().then(|| quantiles_json(&total.send_delay)),
+        "besides": activity_json(&outcome.activity),
+        "topology_requests_before": outcome.startup_topology_requests,
+        "shards": shard_addrs(shared).into_iter().zip(&total.shards)
             .map(|(addr, count)| json!({ "primary": addr, "count": count })).collect::<Vec<_>>(),
-        "series": outcome.series.iter().map(point).collect::<Vec<_>>(),
+        "series": outcome.series.iter().map(sample_json).collect::<Vec<_>>(),
     })
 }
 
-/// The primaries' addresses, if commands are counted by shard.
-fn shards(shared: &Shared) -> Vec<String> {
+/// Returns the addresses of the primaries, or an empty list without `--by-shard`.
+fn shard_addrs(shared: &RunState) -> Vec<String> {
     let Some(topology) = shared.shards() else { return Vec::new() };
     let addr = |primary: usize| topology.nodes()[primary].addr.to_string();
     topology.shards().iter().map(|shard| addr(shard.primary)).collect()
 }
 
-fn ms(nanos: u64) -> f64 {
+fn nanos_to_ms(nanos: u64) -> f64 {
     nanos as f64 / 1e6
 }
 
@@ -89,56 +93,57 @@ const QUANTILES: [(&str, f64); 6] = [
     ("p99.99", 0.9999),
 ];
 
-fn quantiles(of: &Latencies) -> Value {
+fn quantiles_json(histogram: &Latencies) -> Value {
     let mut map = Map::new();
-    map.insert("mean".into(), json!(of.mean() / 1e6));
+    map.insert("mean".into(), json!(histogram.mean() / 1e6));
     for (name, quantile) in QUANTILES {
-        map.insert(name.into(), json!(ms(of.value_at_quantile(quantile))));
+        map.insert(name.into(), json!(nanos_to_ms(histogram.value_at_quantile(quantile))));
     }
-    map.insert("max".into(), json!(ms(of.max())));
+    map.insert("max".into(), json!(nanos_to_ms(histogram.max())));
     Value::Object(map)
 }
 
-fn latencies(of: &Latencies, seconds: f64) -> Value {
-    json!({ "count": of.len(), "per_second": of.len() as f64 / seconds, "ms": quantiles(of) })
+fn latencies_json(histogram: &Latencies, seconds: f64) -> Value {
+    json!({ "count": histogram.len(), "per_second": histogram.len() as f64 / seconds, "ms": quantiles_json(histogram) })
 }
 
-fn besides(of: &Besides) -> Value {
-    let rows = of.rows().into_iter();
+fn activity_json(activity: &ClientActivity) -> Value {
+    let rows = activity.rows().into_iter();
     Value::Object(rows.map(|(name, _, count)| (name.to_owned(), json!(count))).collect())
 }
 
-fn point(of: &Point) -> Value {
+fn sample_json(sample: &Sample) -> Value {
     json!({
-        "at": of.at.as_secs_f64(),
-        "seconds": of.length.as_secs_f64(),
-        "count": of.count,
-        "failed": of.failures,
-        "ms": quantiles(&of.latencies),
-        "shards": of.shards,
-        "besides": besides(&of.besides),
+        "at": sample.end.as_secs_f64(),
+        "seconds": sample.duration.as_secs_f64(),
+        "count": sample.count,
+        "failed": sample.failures,
+        "ms": quantiles_json(&sample.latencies),
+        "shards": sample.shards,
+        "besides": activity_json(&sample.activity),
     })
 }
 
-fn csv(shared: &Shared, series: &[Point]) -> String {
+fn to_csv(shared: &RunState, series: &[Sample]) -> String {
     let mut names: Vec<String> =
         ["at_s", "per_second", "failed", "mean_ms"].map(str::to_owned).into();
     names.extend(QUANTILES.map(|(name, _)| format!("{name}_ms")));
     names.push("max_ms".to_owned());
-    names.extend(Besides::default().rows().into_iter().map(|(name, ..)| name.to_owned()));
-    names.extend(shards(shared).into_iter().map(|addr| format!("per_second@{addr}")));
+    names.extend(ClientActivity::default().rows().into_iter().map(|(name, ..)| name.to_owned()));
+    names.extend(shard_addrs(shared).into_iter().map(|addr| format!("per_second@{addr}")));
     let mut text = names.join(",") + "\n";
-    for point in series {
-        let seconds = point.length.as_secs_f64();
+    for sample in series {
+        let seconds = sample.duration.as_secs_f64();
         let rate = |count: u64| format!("{:.0}", count as f64 / seconds);
-        let mut row = vec![format!("{:.3}", point.at.as_secs_f64()), rate(point.count)];
-        row.push(point.failures.to_string());
-        row.push(format!("{:.3}", point.latencies.mean() / 1e6));
-        let at = |quantile| format!("{:.3}", ms(point.latencies.value_at_quantile(quantile)));
-        row.extend(QUANTILES.map(|(_, quantile)| at(quantile)));
-        row.push(format!("{:.3}", ms(point.latencies.max())));
-        row.extend(point.besides.rows().into_iter().map(|(.., count)| count.to_string()));
-        row.extend(point.shards.iter().map(|count| rate(*count)));
+        let mut row = vec![format!("{:.3}", sample.end.as_secs_f64()), rate(sample.count)];
+        row.push(sample.failures.to_string());
+        row.push(format!("{:.3}", sample.latencies.mean() / 1e6));
+        let quantile_ms =
+            |quantile| format!("{:.3}", nanos_to_ms(sample.latencies.value_at_quantile(quantile)));
+        row.extend(QUANTILES.map(|(_, quantile)| quantile_ms(quantile)));
+        row.push(format!("{:.3}", nanos_to_ms(sample.latencies.max())));
+        row.extend(sample.activity.rows().into_iter().map(|(.., count)| count.to_string()));
+        row.extend(sample.shards.iter().map(|count| rate(*count)));
         text += &(row.join(",") + "\n");
     }
     text

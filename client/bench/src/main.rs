@@ -1,15 +1,16 @@
-//! `tsubame-bench` loads a cluster or a single server and says what it took.
+//! `tsubame-bench`, a load generator for clusters and standalone servers.
 //!
-//! `options` is the command line; `template` and `keys` make commands, `schedule` says when they are
-//! due; `load` sends them and `record` keeps what came of them; `live`, `report` and `export` show it.
+//! `options` parses the command line. `template` and `keys` generate commands, and `schedule`
+//! decides when they are due. `load` sends them and `record` collects the results, which
+//! `progress`, `report` and `export` output.
 
-#![expect(clippy::print_stdout, reason = "printing is what it is for")]
+#![expect(clippy::print_stdout, reason = "the tool prints its report to stdout")]
 
 mod export;
 mod keys;
-mod live;
 mod load;
 mod options;
+mod progress;
 mod record;
 mod report;
 mod schedule;
@@ -21,10 +22,10 @@ use std::sync::Arc;
 
 use clap::Parser;
 
-use crate::load::{Plan, Shared};
+use crate::load::{Plan, RunState};
 use crate::options::Options;
 
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
     let options = Options::parse();
@@ -39,7 +40,7 @@ fn main() -> ExitCode {
     let result = runtime
         .enable_all()
         .build()
-        .map_err(Failure::from)
+        .map_err(BoxError::from)
         .and_then(|runtime| runtime.block_on(run(options)));
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -51,21 +52,21 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether every command succeeded.
-async fn run(options: Options) -> Result<bool, Failure> {
+/// Runs the benchmark. Returns `true` if every command succeeded.
+async fn run(options: Options) -> Result<bool, BoxError> {
     let plan = Plan::new(&options)?;
     let client = options.client()?.connect().await?;
     if options.fill {
         load::fill(&client, &plan, options.quiet).await?;
     }
-    let about = report::about(&options, &plan, &client);
+    let description = report::describe_workload(&options, &plan, &client);
     if !options.writes_to_stdout() {
-        println!("{about}");
+        println!("{description}");
     }
-    let shared = Arc::new(Shared::new(client, plan));
-    let outcome = load::run(&shared, live::Live::new(&options)).await?;
+    let shared = Arc::new(RunState::new(client, plan));
+    let outcome = load::run(&shared, progress::Progress::new(&options)).await?;
     if !options.writes_to_stdout() {
-        println!("{}", report::text(&options, &shared, &outcome));
+        println!("{}", report::summary(&options, &shared, &outcome));
     }
     export::write(&options, &shared, &outcome)?;
     Ok(outcome.total.errors.is_empty())

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line options.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,26 +6,27 @@ use std::time::Duration;
 use clap::{Parser, ValueEnum};
 use tsubame_client::{Client, ClientBuilder, Credentials, Mode, ReadFrom, Tls};
 
-use crate::Failure;
+use crate::BoxError;
 
 const COMMANDS: &str = "\
 COMMAND TEMPLATES
-  A template is a command line as redis-cli takes it, with places that are filled in for each command:
-    {key}     a key, drawn as --keys and --distribution say
-    {key*N}   N keys, each an argument
+  A template is a command line in redis-cli syntax, with placeholders that are replaced in every
+  command:
+    {key}     a key, chosen according to --keys and --distribution
+    {key*N}   N keys, as separate arguments
     {value}   a value of --value-size bytes
-    {n}       a number that counts up
-    {N..M}    a number from N to M
-  Other braces stay as they are, so {user}:{key} is a key with a hash tag. A number and * in front are
-  the template's weight in the mix:
+    {n}       an incrementing counter
+    {N..M}    a random number from N to M
+  Other braces are literal, so {user}:{key} is a key with a hash tag. The prefix WEIGHT* sets the
+  relative frequency of a template:
     --command '9*GET {key}' --command '1*HSET h:{key} field {value}'
 
-WHAT IS MEASURED
-  Without --rate, each of --tasks sends its next command when it has the reply to the last (closed
-  loop), and a latency is the time from sending to the reply. With --rate, commands are due by a
-  schedule that no reply can delay (open loop), and a latency counts from when the command was due:
-  a server that stalls for a second shows as a second. Of a batch, every command has the latency of
-  the whole.
+LATENCY MEASUREMENT
+  Without --rate, each task waits for a reply before it sends its next command (closed loop).
+  Latency is the time from sending to the reply. With --rate, commands follow a schedule that is
+  independent of replies (open loop). Latency is measured from the scheduled time, so a server
+  stall of one second appears as one second of latency. Every command in a batch is recorded with
+  the latency of the batch.
 
 EXAMPLES
   tsubame-bench 10.0.0.1:7000,10.0.0.2:7000 --fill --tasks 128 --duration 30s
@@ -33,19 +34,19 @@ EXAMPLES
   tsubame-bench unix:///run/tsubame.sock --command 'MGET {key*16}' --requests 1000000
   tsubame-bench 10.0.0.1:7000 --interval 100ms --csv series.csv --by-shard
 
-It exits with 1 if a command failed and with 2 if there was no load at all.";
+The exit status is 1 if any command failed, and 2 if the benchmark could not be run.";
 
-/// Loads a cluster or a single server and says what it took: throughput, latencies, and what the
-/// client had to do besides (redirections, topology requests, retries, connections).
+/// Benchmarks a cluster or a standalone server. Reports throughput, latency and client activity
+/// (redirections, topology requests, retries and connections).
 #[derive(Debug, Clone, Parser)]
 #[command(version, after_long_help = COMMANDS, max_term_width = 100)]
 pub(crate) struct Options {
-    /// Where: HOST:PORT[,HOST:PORT...], redis://[USER:PASSWORD@]HOST:PORT[/DATABASE], rediss://... for
-    /// TLS, or unix:///PATH. Any node of a cluster will do.
-    #[arg(default_value = "127.0.0.1:6379", value_name = "WHERE")]
+    /// Server address: HOST:PORT[,HOST:PORT...], redis://[USER:PASSWORD@]HOST:PORT[/DATABASE],
+    /// rediss://... for TLS, or unix:///PATH. For a cluster, any node can be given.
+    #[arg(default_value = "127.0.0.1:6379", value_name = "ADDRESS")]
     pub(crate) url: String,
 
-    /// Cluster or single server.
+    /// Whether the server is a cluster or a standalone server.
     #[arg(long, value_enum, default_value = "auto", help_heading = "Connection")]
     pub(crate) mode: ModeName,
     /// User to authenticate as.
@@ -54,50 +55,50 @@ pub(crate) struct Options {
     /// Password of the user, or of the default user.
     #[arg(long, env = "TSUBAME_PASSWORD", hide_env_values = true, help_heading = "Connection")]
     pub(crate) password: Option<String>,
-    /// Encrypts connections, trusting what the system trusts or --ca.
+    /// Use TLS. Certificates are verified with the system's CAs, or with --ca.
     #[arg(long, help_heading = "Connection")]
     pub(crate) tls: bool,
-    /// PEM file of the authorities to trust; implies --tls.
+    /// PEM file with the CA certificates to trust. Implies --tls.
     #[arg(long, value_name = "FILE", help_heading = "Connection")]
     pub(crate) ca: Option<PathBuf>,
-    /// PEM file of our certificate.
+    /// PEM file with the client certificate.
     #[arg(long, value_name = "FILE", requires_all = ["ca", "cert_key"], help_heading = "Connection")]
     pub(crate) cert: Option<PathBuf>,
-    /// PEM file of its key.
+    /// PEM file with the private key of the client certificate.
     #[arg(long, value_name = "FILE", requires = "cert", help_heading = "Connection")]
     pub(crate) cert_key: Option<PathBuf>,
-    /// Name that the servers' certificates must have, instead of the host that is dialled.
+    /// Name to verify in server certificates, instead of the host name.
     #[arg(long, value_name = "NAME", help_heading = "Connection")]
     pub(crate) server_name: Option<String>,
-    /// Connections to each node; all tasks share them.
+    /// Connections per node, shared by all tasks.
     #[arg(long, default_value_t = 1, value_parser = at_least_one, help_heading = "Connection")]
     pub(crate) connections: usize,
-    /// Who answers reads.
+    /// Nodes that serve reads.
     #[arg(long, value_enum, default_value = "primary", help_heading = "Connection")]
     pub(crate) read_from: ReadFromName,
-    /// Deadline of a command, retries included.
+    /// Timeout per command, including retries.
     #[arg(long, default_value = "5s", value_parser = duration, help_heading = "Connection")]
     pub(crate) timeout: Duration,
 
-    /// Commands per second of all tasks together, by a schedule; see WHAT IS MEASURED in --help.
+    /// Total commands per second (open loop). See LATENCY MEASUREMENT in --help.
     #[arg(short, long, value_name = "PER_SECOND", value_parser = rate, help_heading = "Load")]
     pub(crate) rate: Option<f64>,
-    /// Gaps of the schedule.
+    /// Distribution of the intervals between commands, with --rate.
     #[arg(long, value_enum, default_value = "even", requires = "rate", help_heading = "Load")]
     pub(crate) arrivals: Arrivals,
-    /// Most commands (or batches) of the schedule that may be under way.
+    /// Maximum number of commands (or batches) in flight, with --rate.
     #[arg(long, default_value_t = 10_000, requires = "rate", value_parser = at_least_one, help_heading = "Load")]
     pub(crate) in_flight_max: usize,
-    /// Tasks that each send one command (or batch) at a time, without --rate.
+    /// Number of tasks that each send one command (or batch) at a time (closed loop).
     #[arg(short = 'c', long, default_value_t = 64, conflicts_with = "rate", value_parser = at_least_one, help_heading = "Load")]
     pub(crate) tasks: usize,
-    /// Commands in a batch; a batch may span all slots.
+    /// Commands per batch (pipeline). A batch can span all slots.
     #[arg(short = 'P', long, default_value_t = 1, value_parser = at_least_one, help_heading = "Load")]
     pub(crate) batch: usize,
-    /// How long: 30s, 500ms, 2m.
+    /// Duration of the measurement, such as 500ms, 30s or 2m.
     #[arg(short = 't', long, default_value = "10s", value_parser = duration, help_heading = "Load")]
     pub(crate) duration: Duration,
-    /// Ends after so many commands instead of --duration; without a warm-up.
+    /// Stop after this many commands instead of after --duration. Disables the warm-up.
     #[arg(
         short = 'n',
         long,
@@ -106,64 +107,64 @@ pub(crate) struct Options {
         help_heading = "Load"
     )]
     pub(crate) requests: Option<u64>,
-    /// Load before the measurement that is not counted.
+    /// Duration of the warm-up, which is not measured.
     #[arg(long, default_value = "1s", value_parser = duration, help_heading = "Load")]
     pub(crate) warmup: Duration,
-    /// Threads that send.
+    /// Number of client threads.
     #[arg(long, default_value_t = threads(), value_parser = at_least_one, help_heading = "Load")]
     pub(crate) threads: usize,
 
-    /// Percent of SETs, the rest GETs.
+    /// Percentage of SET commands. The rest are GET commands.
     #[arg(long, default_value_t = 10.0, value_parser = percent, conflicts_with = "command", help_heading = "Commands")]
     pub(crate) sets: f64,
-    /// A command template instead of GET and SET, [WEIGHT*]COMMAND; may be repeated.
+    /// Command template to use instead of GET and SET, as [WEIGHT*]COMMAND. Can be repeated.
     #[arg(long, value_name = "TEMPLATE", help_heading = "Commands")]
     pub(crate) command: Vec<String>,
     /// Number of keys.
     #[arg(short, long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..), help_heading = "Commands")]
     pub(crate) keys: u64,
-    /// What keys begin with; twelve digits follow.
+    /// Key prefix. It is followed by twelve digits.
     #[arg(long, default_value = "key:", help_heading = "Commands")]
     pub(crate) key_prefix: String,
-    /// How often which key is taken.
+    /// Key access distribution.
     #[arg(short, long, value_enum, default_value = "uniform", help_heading = "Commands")]
     pub(crate) distribution: Distribution,
-    /// How steep zipf is; 0 is uniform.
+    /// Exponent of the zipf distribution. 0 is uniform.
     #[arg(long, default_value_t = 0.99, value_name = "S", value_parser = exponent, help_heading = "Commands")]
     pub(crate) zipf_exponent: f64,
-    /// Bytes of a value: N, or N..M for sizes between.
+    /// Value size in bytes: N, or a range N..M.
     #[arg(short = 'v', long, default_value = "64", value_parser = sizes, help_heading = "Commands")]
     pub(crate) value_size: (usize, usize),
-    /// Sets every key before the load.
+    /// Set every key before the benchmark starts.
     #[arg(long, help_heading = "Commands")]
     pub(crate) fill: bool,
-    /// Seed of keys, values, mix and arrivals; random and told if not given.
+    /// Random seed for keys, values, commands and arrivals. By default, one is chosen and printed.
     #[arg(long, help_heading = "Commands")]
     pub(crate) seed: Option<u64>,
 
-    /// Prints all percentiles down to the last command.
+    /// Print the full latency distribution.
     #[arg(long, help_heading = "Output")]
     pub(crate) histogram: bool,
-    /// Counts commands by the shard of their first key, as the slots were at the start.
+    /// Count commands per shard, by their first key and the initial slot map.
     #[arg(long, help_heading = "Output")]
     pub(crate) by_shard: bool,
-    /// Length of a step of the live line and of the series.
+    /// Interval of the progress line and the time series.
     #[arg(long, default_value = "1s", value_parser = step, help_heading = "Output")]
     pub(crate) interval: Duration,
-    /// Writes the result and the series as JSON; - is the standard output.
+    /// Write the results and the time series as JSON. Use - for standard output.
     #[arg(long, value_name = "FILE", help_heading = "Output")]
     pub(crate) json: Option<PathBuf>,
-    /// Writes the series as CSV; - is the standard output.
+    /// Write the time series as CSV. Use - for standard output.
     #[arg(long, value_name = "FILE", help_heading = "Output")]
     pub(crate) csv: Option<PathBuf>,
-    /// No live line.
+    /// Do not show the progress line.
     #[arg(short, long, help_heading = "Output")]
     pub(crate) quiet: bool,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum ModeName {
-    /// What the servers say they are.
+    /// Detect the mode from the server.
     Auto,
     Cluster,
     Standalone,
@@ -178,24 +179,24 @@ pub(crate) enum ReadFromName {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Arrivals {
-    /// All the same.
+    /// Constant intervals.
     Even,
-    /// Random, as of many independent clients.
+    /// Random intervals, as from many independent clients.
     Poisson,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Distribution {
-    /// Each as often as any other.
+    /// All keys are equally likely.
     Uniform,
-    /// A few very often, the first key most.
+    /// A few keys are hot, starting with the first.
     Zipf,
-    /// One after the other.
+    /// Keys are used in order.
     Sequential,
 }
 
 impl Options {
-    pub(crate) fn client(&self) -> Result<ClientBuilder, Failure> {
+    pub(crate) fn client(&self) -> Result<ClientBuilder, BoxError> {
         let mut builder = Client::builder();
         if self.tls || self.ca.is_some() || self.server_name.is_some() {
             builder = builder.tls(self.tls_settings()?);
@@ -223,13 +224,13 @@ impl Options {
         Ok(builder)
     }
 
-    /// So many that the client refuses nothing that the load asks for.
+    /// Returns a request limit high enough that the client never rejects the workload's commands.
     fn requests_per_connection(&self) -> usize {
-        let under_way = if self.rate.is_some() { self.in_flight_max } else { self.tasks };
-        (under_way * self.batch + 1_000).max(10_000)
+        let in_flight = if self.rate.is_some() { self.in_flight_max } else { self.tasks };
+        (in_flight * self.batch + 1_000).max(10_000)
     }
 
-    fn tls_settings(&self) -> Result<Tls, Failure> {
+    fn tls_settings(&self) -> Result<Tls, BoxError> {
         let read = |path: &PathBuf| {
             std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
         };
@@ -246,7 +247,7 @@ impl Options {
         })
     }
 
-    /// Whether the standard output is for JSON or CSV.
+    /// Returns `true` if JSON or CSV is written to standard output.
     pub(crate) fn writes_to_stdout(&self) -> bool {
         [&self.json, &self.csv].into_iter().flatten().any(|path| path.as_os_str() == "-")
     }
@@ -263,7 +264,7 @@ fn duration(text: &str) -> Result<Duration, String> {
         "" | "s" => 1.0,
         "m" => 60.0,
         "h" => 3600.0,
-        other => return Err(format!("{other:?} is no unit; use ms, s, m or h")),
+        other => return Err(format!("unknown unit {other:?}; use ms, s, m or h")),
     };
     let number: f64 = digits.parse().map_err(|_| format!("{digits:?} is not a number"))?;
     Duration::try_from_secs_f64(number * unit).map_err(|error| error.to_string())
@@ -272,43 +273,45 @@ fn duration(text: &str) -> Result<Duration, String> {
 fn step(text: &str) -> Result<Duration, String> {
     let step = duration(text)?;
     if step < Duration::from_millis(10) {
-        return Err("a step takes at least 10ms".to_owned());
+        return Err("the interval must be at least 10ms".to_owned());
     }
     Ok(step)
 }
 
 fn at_least_one(text: &str) -> Result<usize, String> {
     match text.parse() {
-        Ok(0) => Err("at least 1".to_owned()),
+        Ok(0) => Err("must be at least 1".to_owned()),
         Ok(n) => Ok(n),
         Err(_) => Err("not a number".to_owned()),
     }
 }
 
-fn number(text: &str, good: impl Fn(f64) -> bool, wanted: &str) -> Result<f64, String> {
-    text.parse().ok().filter(|n: &f64| good(*n)).ok_or_else(|| wanted.to_owned())
+fn number(text: &str, is_valid: impl Fn(f64) -> bool, message: &str) -> Result<f64, String> {
+    text.parse().ok().filter(|n: &f64| is_valid(*n)).ok_or_else(|| message.to_owned())
 }
 
 fn rate(text: &str) -> Result<f64, String> {
-    number(text, |n| n > 0.0 && n.is_finite(), "a number above 0")
+    number(text, |n| n > 0.0 && n.is_finite(), "must be a number greater than 0")
 }
 
 fn percent(text: &str) -> Result<f64, String> {
-    number(text, |n| (0.0..=100.0).contains(&n), "a number from 0 to 100")
+    number(text, |n| (0.0..=100.0).contains(&n), "must be a number from 0 to 100")
 }
 
 fn exponent(text: &str) -> Result<f64, String> {
-    number(text, |n| n >= 0.0 && n.is_finite(), "a number of at least 0")
+    number(text, |n| n >= 0.0 && n.is_finite(), "must be a non-negative number")
 }
 
 fn sizes(text: &str) -> Result<(usize, usize), String> {
-    let (least, most) = text.split_once("..").unwrap_or((text, text));
-    let bytes = |text: &str| text.parse::<usize>().map_err(|_| "a size, or N..M".to_owned());
-    let (least, most) = (bytes(least)?, bytes(most)?);
-    if least > most || most > 512 << 20 {
-        return Err("sizes rise, up to 512 MiB".to_owned());
+    let (min, max) = text.split_once("..").unwrap_or((text, text));
+    let bytes = |text: &str| {
+        text.parse::<usize>().map_err(|_| "expected a size or a range N..M".to_owned())
+    };
+    let (min, max) = (bytes(min)?, bytes(max)?);
+    if min > max || max > 512 << 20 {
+        return Err("the range must be ascending and at most 512 MiB".to_owned());
     }
-    Ok((least, most))
+    Ok((min, max))
 }
 
 #[cfg(test)]
@@ -318,12 +321,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_valid() {
         Options::command().debug_assert();
     }
 
     #[test]
-    fn durations_and_sizes() {
+    fn durations_and_sizes_are_parsed() {
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
         assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
@@ -337,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_is_refused() {
+    fn invalid_option_combinations_are_rejected() {
         for line in [
             &["--rate", "10", "--tasks", "3"][..],
             &["--sets", "5", "--command", "PING"],

@@ -1,4 +1,4 @@
-//! What came of the commands.
+//! Records latencies, errors and client activity.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,59 +6,59 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use tsubame_client::{Error, Stats};
 
-/// Latencies in ns to three digits.
+/// A histogram of latencies in nanoseconds, with three significant digits.
 pub(crate) type Latencies = Histogram<u64>;
 
-pub(crate) fn latencies() -> Latencies {
-    // 100 ns is finer than any network; above an hour all are the same.
-    Histogram::new_with_bounds(100, 3_600_000_000_000, 3).expect("the bounds are in order")
+pub(crate) fn new_histogram() -> Latencies {
+    // 100 ns is below any network latency. Values above one hour are clamped.
+    Histogram::new_with_bounds(100, 3_600_000_000_000, 3).expect("the bounds are valid")
 }
 
-/// A sum over some time; sums add up.
+/// The results of a period of time. Recorders can be merged.
 #[derive(Debug, Clone)]
-pub(crate) struct Tally {
-    /// Of each command of the mix: latencies of those that succeeded.
+pub(crate) struct Recorder {
+    /// Latencies of successful commands, per template.
     pub(crate) commands: Vec<Latencies>,
-    /// How long after they were due commands of a schedule were sent.
-    pub(crate) late: Latencies,
-    /// Of each command of the mix: how many failed.
+    /// Delay between the scheduled time of a command and its sending, in an open loop.
+    pub(crate) send_delay: Latencies,
+    /// Number of failed commands, per template.
     pub(crate) failed: Vec<u64>,
-    /// By code or kind of error: how many, and the first one's words.
+    /// The count and the first message for each error code or kind.
     pub(crate) errors: BTreeMap<String, (u64, String)>,
-    /// Commands by the shard of their first key.
+    /// Number of successful commands per shard, by their first key.
     pub(crate) shards: Vec<u64>,
 }
 
-impl Tally {
+impl Recorder {
     pub(crate) fn new(commands: usize, shards: usize) -> Self {
         Self {
-            commands: vec![latencies(); commands],
-            late: latencies(),
+            commands: vec![new_histogram(); commands],
+            send_delay: new_histogram(),
             failed: vec![0; commands],
             errors: BTreeMap::new(),
             shards: vec![0; shards],
         }
     }
 
-    pub(crate) fn succeeded(&mut self, which: usize, latency: Duration) {
-        self.commands[which].saturating_record(nanos(latency));
+    pub(crate) fn record_success(&mut self, template: usize, latency: Duration) {
+        self.commands[template].saturating_record(nanos(latency));
     }
 
-    pub(crate) fn failed(&mut self, which: usize, error: &Error) {
-        self.failed[which] += 1;
+    pub(crate) fn record_failure(&mut self, template: usize, error: &Error) {
+        self.failed[template] += 1;
         let first = || (0, error.to_string());
-        self.errors.entry(kind(error)).or_insert_with(first).0 += 1;
+        self.errors.entry(error_kind(error)).or_insert_with(first).0 += 1;
     }
 
-    pub(crate) fn late(&mut self, lateness: Duration) {
-        self.late.saturating_record(nanos(lateness));
+    pub(crate) fn record_send_delay(&mut self, delay: Duration) {
+        self.send_delay.saturating_record(nanos(delay));
     }
 
-    pub(crate) fn add(&mut self, other: &Tally) {
+    pub(crate) fn merge(&mut self, other: &Recorder) {
         for (sum, more) in self.commands.iter_mut().zip(&other.commands) {
-            sum.add(more).expect("all have the same bounds");
+            sum.add(more).expect("all histograms have the same bounds");
         }
-        self.late.add(&other.late).expect("all have the same bounds");
+        self.send_delay.add(&other.send_delay).expect("all histograms have the same bounds");
         add_all(&mut self.failed, &other.failed);
         add_all(&mut self.shards, &other.shards);
         for (kind, (count, first)) in &other.errors {
@@ -66,19 +66,19 @@ impl Tally {
         }
     }
 
-    /// Forgets everything but keeps the memory.
+    /// Resets all values but keeps the allocations.
     pub(crate) fn clear(&mut self) {
         self.commands.iter_mut().for_each(|it| it.reset());
-        self.late.reset();
+        self.send_delay.reset();
         self.failed.fill(0);
         self.shards.fill(0);
         self.errors.clear();
     }
 
-    pub(crate) fn all(&self) -> Latencies {
-        let mut all = latencies();
+    pub(crate) fn all_latencies(&self) -> Latencies {
+        let mut all = new_histogram();
         for one in &self.commands {
-            all.add(one).expect("all have the same bounds");
+            all.add(one).expect("all histograms have the same bounds");
         }
         all
     }
@@ -100,8 +100,8 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The server's code, or the name of the client's error.
-fn kind(error: &Error) -> String {
+/// Returns the server's error code, or the variant name of a client error.
+fn error_kind(error: &Error) -> String {
     if let Some(code) = error.code() {
         return code.to_owned();
     }
@@ -110,32 +110,32 @@ fn kind(error: &Error) -> String {
     name[..end].to_owned()
 }
 
-/// One step of the series.
+/// One interval of the time series.
 #[derive(Debug, Clone)]
-pub(crate) struct Point {
-    /// End of the step, from the start of the measurement.
-    pub(crate) at: Duration,
-    pub(crate) length: Duration,
+pub(crate) struct Sample {
+    /// The end of the interval, relative to the start of the measurement.
+    pub(crate) end: Duration,
+    pub(crate) duration: Duration,
     pub(crate) count: u64,
     pub(crate) failures: u64,
     pub(crate) latencies: Latencies,
     pub(crate) shards: Vec<u64>,
-    pub(crate) besides: Besides,
+    pub(crate) activity: ClientActivity,
 }
 
-macro_rules! besides {
+macro_rules! client_activity {
     ($($name:ident: $label:literal = $($stat:ident)|+,)*) => {
-        /// What the client did besides the commands.
+        /// Counters of the client's work other than the commands themselves.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-        pub(crate) struct Besides { $($name: u64,)* }
+        pub(crate) struct ClientActivity { $($name: u64,)* }
 
-        impl Besides {
-            /// What happened from `before` to `after`.
+        impl ClientActivity {
+            /// Returns the increase of each counter from `before` to `after`.
             pub(crate) fn between(before: &Stats, after: &Stats) -> Self {
                 Self { $($name: 0 $(+ after.$stat.saturating_sub(before.$stat))+,)* }
             }
 
-            /// Name for machines, name for people, number.
+            /// Returns the field name, the display label and the value of each counter.
             pub(crate) fn rows(&self) -> Vec<(&'static str, &'static str, u64)> {
                 vec![$((stringify!($name), $label, self.$name),)*]
             }
@@ -143,18 +143,18 @@ macro_rules! besides {
     };
 }
 
-besides! {
+client_activity! {
     topology_requests: "topology requests" = topology_requests,
-    topology_published: "topologies adopted" = topology_published,
+    topology_published: "topology updates" = topology_published,
     moved: "MOVED" = moved,
     ask: "ASK" = ask,
-    backoffs: "waits (TRYAGAIN, LOADING, ...)" = backoffs,
+    backoffs: "backoffs (TRYAGAIN, LOADING, ...)" = backoffs,
     retries: "retries" = retries,
-    probes: "probes of replicas" = probes,
-    dials: "connections dialled" = dials | exclusive_dials,
+    probes: "replica probes" = probes,
+    dials: "connection attempts" = dials | exclusive_dials,
     disconnects: "connections lost" = disconnects,
-    refused: "refused (queue full, circuit open)" = overloaded | circuit_rejected,
-    timeouts: "deadlines passed" = timeouts,
+    refused: "rejected (queue full, circuit open)" = overloaded | circuit_rejected,
+    timeouts: "timeouts" = timeouts,
 }
 
 #[cfg(test)]
@@ -162,27 +162,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tallies_add_up() {
-        let mut sum = Tally::new(2, 1);
-        let mut one = Tally::new(2, 1);
-        one.succeeded(0, Duration::from_micros(10));
-        one.succeeded(1, Duration::from_millis(3));
-        one.failed(1, &Error::CrossSlot);
+    fn recorders_can_be_merged() {
+        let mut sum = Recorder::new(2, 1);
+        let mut one = Recorder::new(2, 1);
+        one.record_success(0, Duration::from_micros(10));
+        one.record_success(1, Duration::from_millis(3));
+        one.record_failure(1, &Error::CrossSlot);
         one.shards[0] = 3;
-        sum.add(&one);
-        sum.add(&one);
+        sum.merge(&one);
+        sum.merge(&one);
         assert_eq!((sum.count(), sum.failures(), sum.shards[0]), (4, 2, 6));
         assert_eq!(sum.errors["CrossSlot"].0, 2);
-        let max = sum.all().max();
+        let max = sum.all_latencies().max();
         assert!((2_990_000..3_010_000).contains(&max), "{max}");
         sum.clear();
         assert_eq!((sum.count(), sum.failures(), sum.errors.len()), (0, 0, 0));
     }
 
     #[test]
-    fn errors_are_told_apart_by_name() {
+    fn errors_are_grouped_by_variant_name() {
         let node = "h:1".parse().unwrap();
-        assert_eq!(kind(&Error::Overloaded { node }), "Overloaded");
-        assert_eq!(kind(&Error::Timeout { sent: true }), "Timeout");
+        assert_eq!(error_kind(&Error::Overloaded { node }), "Overloaded");
+        assert_eq!(error_kind(&Error::Timeout { sent: true }), "Timeout");
     }
 }

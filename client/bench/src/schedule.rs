@@ -1,4 +1,4 @@
-//! When commands of an open loop are due. No reply has an influence on it.
+//! The send times of an open loop. They do not depend on replies.
 
 use std::time::Duration;
 
@@ -8,26 +8,27 @@ use rand_distr::{Distribution, Exp};
 
 use crate::options::Arrivals;
 
-/// Times of one of several lanes that share a rate, counted from the start.
+/// Yields the send times of one lane, relative to the start. Several lanes share the total rate.
 #[derive(Debug)]
 pub(crate) struct Schedule {
-    /// Seconds between two of this lane.
-    gap: f64,
-    /// Seconds before the first.
+    /// Mean interval between two sends of this lane, in seconds.
+    interval: f64,
+    /// Time of the first send, in seconds.
     offset: f64,
     count: u64,
-    random: Option<(Exp<f64>, SmallRng, f64)>,
+    poisson: Option<(Exp<f64>, SmallRng, f64)>,
 }
 
 impl Schedule {
-    /// Lane `lane` of `lanes` that together make `rate` a second.
+    /// Creates the schedule for lane `lane` of `lanes`, which together send `rate` times per
+    /// second.
     pub(crate) fn new(rate: f64, arrivals: Arrivals, lane: usize, lanes: usize, seed: u64) -> Self {
-        let gap = lanes as f64 / rate;
+        let interval = lanes as f64 / rate;
         let random = (arrivals == Arrivals::Poisson).then(|| {
-            let exp = Exp::new(1.0 / gap).expect("a rate is above 0");
+            let exp = Exp::new(1.0 / interval).expect("the rate is positive");
             (exp, SmallRng::seed_from_u64(seed ^ (lane as u64) << 32), 0.0)
         });
-        Self { gap, offset: lane as f64 / rate, count: 0, random }
+        Self { interval, offset: lane as f64 / rate, count: 0, poisson: random }
     }
 }
 
@@ -35,13 +36,13 @@ impl Iterator for Schedule {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let seconds = match &mut self.random {
+        let seconds = match &mut self.poisson {
             Some((exp, rng, at)) => {
                 *at += exp.sample(rng);
                 *at
             }
-            // Multiplied, not added up: a sum of roundings would drift.
-            None => self.offset + self.count as f64 * self.gap,
+            // Multiply instead of accumulating, so that rounding errors do not add up.
+            None => self.offset + self.count as f64 * self.interval,
         };
         self.count += 1;
         Duration::try_from_secs_f64(seconds).ok()
@@ -64,24 +65,24 @@ mod tests {
     }
 
     #[test]
-    fn lanes_together_are_even() {
+    fn lanes_interleave_evenly() {
         let times = times(1_000.0, Arrivals::Even, 3, 2);
         assert_eq!(times.len(), 2_000);
         for (n, at) in times.iter().enumerate() {
-            let off = (at.as_secs_f64() - n as f64 / 1_000.0).abs();
-            assert!(off < 1e-8, "the {n}th is {off} s off");
+            let deviation = (at.as_secs_f64() - n as f64 / 1_000.0).abs();
+            assert!(deviation < 1e-8, "send {n} is off by {deviation} s");
         }
     }
 
     #[test]
-    fn it_does_not_drift() {
+    fn even_schedule_does_not_drift() {
         let at = Schedule::new(333.3, Arrivals::Even, 0, 1, 0).nth(3_333_000).unwrap();
         assert!((at.as_secs_f64() - 10_000.0).abs() < 1e-6, "{at:?}");
     }
 
-    /// The number in a second of a Poisson process has its mean as its variance.
+    /// In a Poisson process, the variance of the count per second equals its mean.
     #[test]
-    fn poisson_arrivals_have_the_rate_and_its_variance() {
+    fn poisson_arrivals_have_the_expected_mean_and_variance() {
         let times = times(1_000.0, Arrivals::Poisson, 2, 400);
         let mut counts = vec![0f64; 400];
         times.iter().for_each(|at| counts[at.as_secs() as usize] += 1.0);

@@ -1,4 +1,4 @@
-//! Commands with places that are filled in, and the mix of them.
+//! Command templates with placeholders, and the weighted mix of templates.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,53 +6,54 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tsubame_client::{Client, Command, RawKind, Slot, Value};
 
-use crate::keys::Keys;
+use crate::keys::KeyGenerator;
 
-/// One command of the mix.
+/// A parsed command template.
 #[derive(Debug)]
 pub(crate) struct Template {
-    /// As it was written, without the weight.
+    /// The template as written, without the weight.
     pub(crate) text: String,
     pub(crate) weight: f64,
     args: Vec<Vec<Part>>,
-    /// The client's table knows where the keys are; else places for keys say it.
-    known: bool,
+    /// The client's command table has the key positions of this command. Otherwise, arguments with
+    /// a key placeholder are marked as keys.
+    is_known: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Part {
     Text(String),
     Key,
-    /// So many keys, each an argument.
+    /// This many keys, as separate arguments.
     Keys(usize),
     Value,
     Counter,
-    Between(i64, i64),
+    Range(i64, i64),
 }
 
-/// What places are filled with.
+/// The sources of placeholder values.
 #[derive(Debug)]
-pub(crate) struct Filling {
-    pub(crate) keys: Keys,
+pub(crate) struct Generators {
+    pub(crate) keys: KeyGenerator,
     pub(crate) value_size: (usize, usize),
-    /// Random bytes that values are cut from.
-    pub(crate) noise: Vec<u8>,
-    /// Counts for all tasks.
+    /// Random bytes from which values are sliced.
+    pub(crate) random_bytes: Vec<u8>,
+    /// The counter for `{n}`, shared by all tasks.
     pub(crate) counter: AtomicU64,
 }
 
-/// A command that was filled in. The same is filled again and again, so that it allocates little.
+/// An expanded template. It is reused to avoid allocations.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Filled {
-    /// Which of the mix.
-    pub(crate) which: usize,
+pub(crate) struct GeneratedCommand {
+    /// The index of the template in the mix.
+    pub(crate) template_index: usize,
     bytes: Vec<u8>,
-    /// Where each argument ends, and whether it is a key.
+    /// The end offset of each argument in `bytes`, and whether the argument is a key.
     args: Vec<(usize, bool)>,
 }
 
 impl Template {
-    /// Reads `[WEIGHT*]COMMAND`.
+    /// Parses `[WEIGHT*]COMMAND`.
     pub(crate) fn parse(line: &str) -> Result<Self, String> {
         let (weight, text) = match line.split_once('*') {
             Some((weight, text)) if weight.trim().parse::<f64>().is_ok() => {
@@ -61,17 +62,17 @@ impl Template {
             _ => (1.0, line.trim()),
         };
         if !(weight > 0.0 && f64::is_finite(weight)) {
-            return Err(format!("{line:?}: a weight is above 0"));
+            return Err(format!("{line:?}: the weight must be greater than 0"));
         }
-        let words = words(text)?;
+        let raw_args = split_args(text)?;
         let args: Vec<Vec<Part>> =
-            words.iter().map(|word| parts(word)).collect::<Result<_, _>>()?;
-        let name = words.first().ok_or_else(|| format!("{line:?} has no command"))?;
-        let known = tsubame_client::lookup(name.as_bytes(), words.get(1).map(String::as_bytes));
-        Ok(Self { text: text.to_owned(), weight, args, known: known.is_some() })
+            raw_args.iter().map(|arg| parse_parts(arg)).collect::<Result<_, _>>()?;
+        let name = raw_args.first().ok_or_else(|| format!("{line:?} has no command"))?;
+        let known = tsubame_client::lookup(name.as_bytes(), raw_args.get(1).map(String::as_bytes));
+        Ok(Self { text: text.to_owned(), weight, args, is_known: known.is_some() })
     }
 
-    fn fill(&self, filling: &Filling, rng: &mut SmallRng, out: &mut Filled) {
+    fn expand(&self, generators: &Generators, rng: &mut SmallRng, out: &mut GeneratedCommand) {
         use std::io::Write;
         out.bytes.clear();
         out.args.clear();
@@ -81,7 +82,7 @@ impl Template {
                 match part {
                     Part::Text(text) => out.bytes.extend_from_slice(text.as_bytes()),
                     Part::Key => {
-                        filling.keys.write(filling.keys.draw(rng), &mut out.bytes);
+                        generators.keys.write_name(generators.keys.sample(rng), &mut out.bytes);
                         is_key = true;
                     }
                     Part::Keys(count) => {
@@ -89,17 +90,17 @@ impl Template {
                             if n > 0 {
                                 out.args.push((out.bytes.len(), true));
                             }
-                            filling.keys.write(filling.keys.draw(rng), &mut out.bytes);
+                            generators.keys.write_name(generators.keys.sample(rng), &mut out.bytes);
                         }
                         is_key = true;
                     }
-                    Part::Value => out.bytes.extend_from_slice(filling.value(rng)),
+                    Part::Value => out.bytes.extend_from_slice(generators.value(rng)),
                     Part::Counter => {
-                        let n = filling.counter.fetch_add(1, Ordering::Relaxed);
-                        let _ = write!(out.bytes, "{n}"); // a Vec takes everything
+                        let n = generators.counter.fetch_add(1, Ordering::Relaxed);
+                        let _ = write!(out.bytes, "{n}"); // Writing to a Vec cannot fail.
                     }
-                    Part::Between(least, most) => {
-                        let _ = write!(out.bytes, "{}", rng.random_range(*least..=*most));
+                    Part::Range(min, max) => {
+                        let _ = write!(out.bytes, "{}", rng.random_range(*min..=*max));
                     }
                 }
             }
@@ -108,16 +109,16 @@ impl Template {
     }
 }
 
-impl Filling {
+impl Generators {
     fn value(&self, rng: &mut SmallRng) -> &[u8] {
-        let (least, most) = self.value_size;
-        let len = if least == most { least } else { rng.random_range(least..=most) };
-        let from = rng.random_range(0..=self.noise.len() - len);
-        &self.noise[from..from + len]
+        let (min, max) = self.value_size;
+        let len = if min == max { min } else { rng.random_range(min..=max) };
+        let from = rng.random_range(0..=self.random_bytes.len() - len);
+        &self.random_bytes[from..from + len]
     }
 }
 
-impl Filled {
+impl GeneratedCommand {
     fn args(&self) -> impl Iterator<Item = (&[u8], bool)> {
         let mut start = 0;
         self.args.iter().map(move |(end, is_key)| {
@@ -127,80 +128,83 @@ impl Filled {
         })
     }
 
-    /// The slot of its first key.
+    /// Returns the slot of the first key, if there is one.
     pub(crate) fn slot(&self) -> Option<Slot> {
         self.args().find(|(_, is_key)| *is_key).map(|(key, _)| Slot::of(key))
     }
 }
 
-/// The commands of a load and how often each is taken.
+/// The weighted templates of a workload.
 #[derive(Debug)]
-pub(crate) struct Mix {
+pub(crate) struct CommandMix {
     pub(crate) templates: Vec<Template>,
-    pub(crate) filling: Filling,
-    weights: f64,
+    pub(crate) generators: Generators,
+    total_weight: f64,
 }
 
-impl Mix {
-    pub(crate) fn new(templates: Vec<Template>, filling: Filling) -> Self {
+impl CommandMix {
+    pub(crate) fn new(templates: Vec<Template>, generators: Generators) -> Self {
         let weights = templates.iter().map(|template| template.weight).sum();
-        Self { templates, filling, weights }
+        Self { templates, generators, total_weight: weights }
     }
 
-    /// Fills in a command that is drawn by weight.
-    pub(crate) fn draw(&self, rng: &mut SmallRng, out: &mut Filled) {
-        let mut left = rng.random_range(0.0..self.weights);
-        let mut which = 0;
-        while which + 1 < self.templates.len() && left >= self.templates[which].weight {
-            left -= self.templates[which].weight;
-            which += 1;
+    /// Chooses a template by weight and expands it into `out`.
+    pub(crate) fn generate(&self, rng: &mut SmallRng, out: &mut GeneratedCommand) {
+        let mut remaining = rng.random_range(0.0..self.total_weight);
+        let mut template_index = 0;
+        while template_index + 1 < self.templates.len()
+            && remaining >= self.templates[template_index].weight
+        {
+            remaining -= self.templates[template_index].weight;
+            template_index += 1;
         }
-        self.templates[which].fill(&self.filling, rng, out);
-        out.which = which;
+        self.templates[template_index].expand(&self.generators, rng, out);
+        out.template_index = template_index;
     }
 
-    /// The command for the client.
+    /// Converts a generated command into a client command.
     pub(crate) fn command<'c>(
         &self,
-        filled: &Filled,
+        generated: &GeneratedCommand,
         client: &'c Client,
     ) -> Command<Value, RawKind, &'c Client> {
-        let known = self.templates[filled.which].known;
-        filled.args().fold(client.cmd(""), |command, (arg, is_key)| {
+        let known = self.templates[generated.template_index].is_known;
+        generated.args().fold(client.cmd(""), |command, (arg, is_key)| {
             if is_key && !known { command.key(arg) } else { command.arg(arg) }
         })
     }
 }
 
-/// Splits at spaces, except within quotes.
-fn words(text: &str) -> Result<Vec<String>, String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+/// Splits `text` at whitespace, except within quotes.
+fn split_args(text: &str) -> Result<Vec<String>, String> {
+    let (mut raw_args, mut arg, mut quote) = (Vec::new(), None::<String>, None);
     for c in text.chars() {
         match quote {
             Some(open) if c == open => quote = None,
-            Some(_) => word.get_or_insert_default().push(c),
+            Some(_) => arg.get_or_insert_default().push(c),
             None if c == '"' || c == '\'' => {
                 quote = Some(c);
-                word.get_or_insert_default();
+                arg.get_or_insert_default();
             }
-            None if c.is_whitespace() => words.extend(word.take()),
-            None => word.get_or_insert_default().push(c),
+            None if c.is_whitespace() => raw_args.extend(arg.take()),
+            None => arg.get_or_insert_default().push(c),
         }
     }
-    words.extend(word);
-    if quote.is_some() { Err(format!("a quote is open: {text}")) } else { Ok(words) }
+    raw_args.extend(arg);
+    if quote.is_some() { Err(format!("unterminated quote: {text}")) } else { Ok(raw_args) }
 }
 
-/// What an argument consists of.
-fn parts(word: &str) -> Result<Vec<Part>, String> {
+/// Splits an argument into literal text and placeholders.
+fn parse_parts(arg: &str) -> Result<Vec<Part>, String> {
     let mut parts = Vec::new();
-    let mut rest = word;
+    let mut rest = arg;
     let mut text = String::new();
     while let Some(open) = rest.find('{') {
         text.push_str(&rest[..open]);
         rest = &rest[open..];
-        let place = rest.find('}').and_then(|close| Some((place(&rest[1..close])?, close)));
-        match place {
+        let placeholder =
+            rest.find('}').and_then(|close| Some((parse_placeholder(&rest[1..close])?, close)));
+        match placeholder {
             Some((part, close)) => {
                 if !text.is_empty() {
                     parts.push(Part::Text(std::mem::take(&mut text)));
@@ -218,15 +222,15 @@ fn parts(word: &str) -> Result<Vec<Part>, String> {
     if !text.is_empty() || parts.is_empty() {
         parts.push(Part::Text(text));
     }
-    let several = parts.iter().any(|part| matches!(part, Part::Keys(_)));
-    if several && parts.len() > 1 {
-        return Err(format!("{word:?}: several keys are arguments of their own"));
+    let has_key_list = parts.iter().any(|part| matches!(part, Part::Keys(_)));
+    if has_key_list && parts.len() > 1 {
+        return Err(format!("{arg:?}: a list of keys must be a separate argument"));
     }
     Ok(parts)
 }
 
-/// A place; `None` if the braces are the user's own.
-fn place(inner: &str) -> Option<Part> {
+/// Parses the text between braces. Returns `None` if it is not a placeholder, such as a hash tag.
+fn parse_placeholder(inner: &str) -> Option<Part> {
     match inner {
         "key" => Some(Part::Key),
         "value" => Some(Part::Value),
@@ -235,9 +239,9 @@ fn place(inner: &str) -> Option<Part> {
             if let Some(count) = inner.strip_prefix("key*") {
                 return count.parse().ok().filter(|count| *count > 0).map(Part::Keys);
             }
-            let (least, most) = inner.split_once("..")?;
-            let (least, most) = (least.parse().ok()?, most.parse().ok()?);
-            (least <= most).then_some(Part::Between(least, most))
+            let (min, max) = inner.split_once("..")?;
+            let (min, max) = (min.parse().ok()?, max.parse().ok()?);
+            (min <= max).then_some(Part::Range(min, max))
         }
     }
 }
@@ -249,35 +253,35 @@ mod tests {
     use super::*;
     use crate::options::Distribution;
 
-    fn filling() -> Filling {
-        Filling {
-            keys: Keys::new("k", 10, Distribution::Sequential, 0.0),
+    fn generators() -> Generators {
+        Generators {
+            keys: KeyGenerator::new("k", 10, Distribution::Sequential, 0.0),
             value_size: (3, 5),
-            noise: b"abcdefghij".to_vec(),
+            random_bytes: b"abcdefghij".to_vec(),
             counter: AtomicU64::new(41),
         }
     }
 
-    fn filled(line: &str) -> Vec<String> {
-        let mix = Mix::new(vec![Template::parse(line).unwrap()], filling());
-        let mut out = Filled::default();
-        mix.draw(&mut SmallRng::seed_from_u64(1), &mut out);
+    fn expand_line(line: &str) -> Vec<String> {
+        let mix = CommandMix::new(vec![Template::parse(line).unwrap()], generators());
+        let mut out = GeneratedCommand::default();
+        mix.generate(&mut SmallRng::seed_from_u64(1), &mut out);
         out.args().map(|(arg, _)| String::from_utf8_lossy(arg).into_owned()).collect()
     }
 
     #[test]
-    fn places_are_filled_in() {
+    fn placeholders_are_expanded() {
         let line = "HSET {user}:{key} 'a field' {n} \"\"";
-        assert_eq!(filled(line), ["HSET", "{user}:k000000000000", "a field", "41", ""]);
+        assert_eq!(expand_line(line), ["HSET", "{user}:k000000000000", "a field", "41", ""]);
         let keys = ["MGET", "k000000000000", "k000000000001", "k000000000002"];
-        assert_eq!(filled("MGET {key*3}"), keys);
-        assert_eq!(filled("X {7..7}{x"), ["X", "7{x"]);
-        let value = &filled("ECHO {value}")[1];
+        assert_eq!(expand_line("MGET {key*3}"), keys);
+        assert_eq!(expand_line("X {7..7}{x"), ["X", "7{x"]);
+        let value = &expand_line("ECHO {value}")[1];
         assert!((3..=5).contains(&value.len()) && "abcdefghij".contains(value.as_str()), "{value}");
     }
 
     #[test]
-    fn a_weight_is_a_number_and_a_star() {
+    fn weight_prefix_is_parsed() {
         let read = |line| Template::parse(line).map(|it| (it.weight, it.text));
         assert_eq!(read("9*GET {key}"), Ok((9.0, "GET {key}".to_owned())));
         assert_eq!(read("0.5 * PING"), Ok((0.5, "PING".to_owned())));
@@ -288,26 +292,27 @@ mod tests {
     }
 
     #[test]
-    fn the_mix_is_drawn_by_weight() {
+    fn templates_are_chosen_by_weight() {
         let templates = ["7*GET {key}", "2*SET {key} {value}", "PING"];
         let templates = templates.map(|line| Template::parse(line).unwrap()).into();
-        let mix = Mix::new(templates, filling());
-        let (mut seen, mut out) = ([0u32; 3], Filled::default());
+        let mix = CommandMix::new(templates, generators());
+        let (mut counts, mut out) = ([0u32; 3], GeneratedCommand::default());
         let mut rng = SmallRng::seed_from_u64(5);
         for _ in 0..100_000 {
-            mix.draw(&mut rng, &mut out);
-            seen[out.which] += 1;
+            mix.generate(&mut rng, &mut out);
+            counts[out.template_index] += 1;
         }
-        for (seen, expected) in seen.iter().zip([70_000u32, 20_000, 10_000]) {
-            assert!(seen.abs_diff(expected) < 1_000, "{seen} of {expected}");
+        for (counts, expected) in counts.iter().zip([70_000u32, 20_000, 10_000]) {
+            assert!(counts.abs_diff(expected) < 1_000, "got {counts}, expected {expected}");
         }
     }
 
     #[test]
-    fn the_slot_is_that_of_the_first_key() {
-        let mix = Mix::new(vec![Template::parse("SET {t}{key} {value}").unwrap()], filling());
-        let mut out = Filled::default();
-        mix.draw(&mut SmallRng::seed_from_u64(1), &mut out);
+    fn slot_comes_from_the_first_key() {
+        let mix =
+            CommandMix::new(vec![Template::parse("SET {t}{key} {value}").unwrap()], generators());
+        let mut out = GeneratedCommand::default();
+        mix.generate(&mut SmallRng::seed_from_u64(1), &mut out);
         assert_eq!(out.slot(), Some(Slot::of(b"t")));
     }
 }

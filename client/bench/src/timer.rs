@@ -1,5 +1,5 @@
-//! Waits that end within some ten µs of their time. The runtime's own timer knows whole milliseconds,
-//! which an open loop would show as latency.
+//! A timer that is accurate to tens of microseconds. Tokio's timer has millisecond resolution,
+//! which an open loop would report as latency.
 
 use std::io;
 use std::time::Instant;
@@ -17,8 +17,8 @@ impl Timer {
         let fd = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         #[allow(
             deprecated,
-            reason = "its successor is unsafe for types that could close their descriptor early; \
-                      this one is owned and stays where it is"
+            reason = "the replacement is unsafe for types that could close their descriptor \
+                early; this descriptor is owned and never replaced"
         )]
         let fd = tokio::io::unix::AsyncFd::new(fd)?;
         Ok(Self { fd })
@@ -26,12 +26,13 @@ impl Timer {
 
     pub(crate) async fn until(&mut self, time: Instant) -> io::Result<()> {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
-        let left = time.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let remaining = time.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return Ok(());
         }
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let value = Timespec { tv_sec: left.as_secs() as _, tv_nsec: left.subsec_nanos().into() };
+        let value =
+            Timespec { tv_sec: remaining.as_secs() as _, tv_nsec: remaining.subsec_nanos().into() };
         let once = Itimerspec { it_interval: zero, it_value: value };
         timerfd_settime(self.fd.get_ref(), TimerfdTimerFlags::empty(), &once)?;
         loop {
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_wait_does_not_end_early() {
+    async fn timer_never_fires_early() {
         let mut timer = Timer::new().unwrap();
         for us in [0, 50, 300, 2_500] {
             let time = Instant::now() + Duration::from_micros(us);

@@ -1,5 +1,5 @@
-//! The tool against a real server: `TSUBAME_TEST_SERVER`, else the workspace's own. Where there is none,
-//! the tests say so and pass.
+//! Runs the tool against a real server: `TSUBAME_TEST_SERVER`, or else the workspace's binary.
+//! Without a server, the tests are skipped with a message.
 
 #[path = "../../tests/support/tls.rs"]
 mod tls;
@@ -10,7 +10,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 use tsubame_client_testing::servers;
 
-/// A server and the tool's runs against its unix socket.
+/// A server against whose Unix socket the tool is run.
 struct Server(servers::Server);
 
 impl Server {
@@ -26,7 +26,7 @@ impl Server {
         bench(&self.0.url(), args)
     }
 
-    /// The JSON of a run that succeeds.
+    /// Runs the tool, which must succeed, and returns its JSON output.
     fn json(&self, args: &[&str]) -> Value {
         let output = self.bench(&[args, &["--json", "-"]].concat());
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -40,20 +40,20 @@ fn bench(seed: &str, args: &[&str]) -> Output {
 }
 
 #[test]
-fn a_closed_loop_sends_what_it_was_told_to() {
+fn closed_loop_sends_the_requested_commands() {
     let Some(server) = Server::start() else { return };
     let line = ["--requests", "2000", "--tasks", "8", "--fill", "--keys", "500", "--sets", "25"];
-    let more = ["--seed", "7", "--batch", "3", "--interval", "10m"]; // one step
+    let more = ["--seed", "7", "--batch", "3", "--interval", "10m"]; // one interval
     let result = server.json(&[&line[..], &more].concat());
     assert_eq!(result["all"]["count"], 2000);
     assert_eq!(result["all"]["failed"], 0);
     assert_eq!(result["seed"], 7);
     let sets = result["commands"][1]["count"].as_u64().unwrap();
-    assert!((400..600).contains(&sets), "{sets} SETs of 500");
+    assert!((400..600).contains(&sets), "{sets} SETs, expected about 500");
     assert_eq!(result["besides"]["moved"], 0);
     let series = result["series"].as_array().unwrap();
     assert_eq!(series.iter().map(|step| step["count"].as_u64().unwrap()).sum::<u64>(), 2000);
-    // Any command will do, also one without a key.
+    // Commands without a key work too.
     let result = server.json(&["--requests", "1", "--command", "DBSIZE"]);
     assert_eq!(result["all"]["count"], 1);
 }
@@ -65,29 +65,29 @@ fn an_open_loop_keeps_its_schedule() {
     let result = server.json(&[&line[..], &["--interval", "100ms", "--by-shard"]].concat());
     let (sent, unsent) = (&result["all"]["count"], &result["unsent"]);
     let total = sent.as_u64().unwrap() + unsent.as_u64().unwrap();
-    assert!((1_990..=2_000).contains(&total), "{sent} sent and {unsent} not");
+    assert!((1_990..=2_000).contains(&total), "{sent} sent, {unsent} unsent");
     assert!(!result["series"].as_array().unwrap().is_empty());
     assert_eq!(result["shards"][0]["count"], *sent);
 }
 
 #[test]
-fn failures_are_counted_and_told() {
+fn failures_are_counted_and_reported() {
     let Some(server) = Server::start() else { return };
     let line = ["--requests", "10", "--command", "NOSUCH {key}", "--quiet"];
     let output = server.bench(&line);
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.contains("failed: 10 ERR, the first with: ERR unknown command"), "{text}");
+    assert!(text.contains("failed: 10 ERR, first error: ERR unknown command"), "{text}");
 }
 
 #[test]
-fn tls_is_spoken_to_whom_it_trusts() {
+fn tls_verifies_the_server_certificate() {
     let Some(server) = Server::start() else { return };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let socket = PathBuf::from(server.0.url().strip_prefix("unix://").expect("a unix socket"));
     let ca = socket.with_extension("crt");
-    let behind = move || tokio::net::UnixStream::connect(socket.clone());
-    let (port, pem) = runtime.block_on(tls::terminator("db.example", behind));
+    let connect_backend = move || tokio::net::UnixStream::connect(socket.clone());
+    let (port, pem) = runtime.block_on(tls::terminator("db.example", connect_backend));
     std::fs::write(&ca, pem).unwrap();
     let seed = format!("127.0.0.1:{port}");
     let run = ["--requests", "100", "--command", "INCR n", "--json", "-"];
@@ -96,16 +96,16 @@ fn tls_is_spoken_to_whom_it_trusts() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&result["all"]["count"], &result["all"]["failed"]), (&100.into(), &0.into()));
-    // Another name than the certificate has.
+    // A name that does not match the certificate is rejected.
     let other = ["--ca", ca.to_str().unwrap(), "--server-name", "other.example"];
     let output = bench(&seed, &[&run[..], &other].concat());
     assert_eq!(output.status.code(), Some(2));
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(told.contains("certificate"), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("certificate"), "{stderr}");
 }
 
 #[test]
-fn without_a_server_it_says_so() {
+fn unreachable_server_exits_with_status_2() {
     let output = Command::new(env!("CARGO_BIN_EXE_tsubame-bench"))
         .args(["unix:///nonexistent/tsubame.sock", "--requests", "1"])
         .output()

@@ -1,4 +1,4 @@
-//! The clients of this process behind one interface: one connection to each node, one GET.
+//! A common interface for the Rust clients under test. Each uses one connection per node.
 
 use std::fmt::Display;
 
@@ -6,10 +6,10 @@ use fred::prelude::{Builder, ClientLike, Config, KeysInterface, ReconnectPolicy}
 
 /// A connected client. Clones share its connections.
 pub(crate) trait Rival: Clone + Send + 'static {
-    /// GETs a key and tells the length of the value.
+    /// Runs `GET` and returns the length of the value.
     fn get(&self, key: String) -> impl Future<Output = Result<usize, String>> + Send;
 
-    /// GETs keys of any slots in one go.
+    /// Runs `GET` for keys of any slots in one pipeline, and returns the number of replies.
     fn get_many(&self, keys: Vec<String>) -> impl Future<Output = Result<usize, String>> + Send;
 }
 
@@ -70,7 +70,8 @@ pub(crate) async fn fred(seeds: &str) -> fred::clients::Client {
         .collect();
     let url = format!("redis-cluster://{first}?{}", nodes.join("&"));
     let mut builder = Builder::from_config(Config::from_url_clustered(&url).unwrap());
-    // Without a policy it does not connect again: for ever, after pauses from 50 ms to 2 s, as we do.
+    // fred does not reconnect without a policy. Match our client: retry forever, 50 ms to 2 s
+    // apart.
     builder.set_policy(ReconnectPolicy::new_exponential(0, 50, 2_000, 2));
     let client = builder.build().unwrap();
     client.init().await.unwrap();

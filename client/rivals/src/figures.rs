@@ -1,4 +1,4 @@
-//! The figures: servers are started, clients run in turn, tables printed.
+//! The benchmarks. Each starts servers, runs the clients in turn and prints a table.
 
 use std::io::BufRead;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use crate::servers::{self, Cluster, Hostile, Server, call, counted, seeds, worke
 use crate::table::{Table, median, thousands};
 use crate::{number, option};
 
-/// The servers to measure with: their names and programs.
+/// Returns the name and the path of each server to benchmark.
 fn server_programs() -> Vec<(String, PathBuf)> {
     option("--server", "valkey-server")
         .split(',')
@@ -23,8 +23,9 @@ fn client_names(default: &str) -> Vec<String> {
     option("--clients", default).split(',').map(str::to_owned).collect()
 }
 
-/// Each client in turn, A B C, C B A, …; what `measure` gives, by client.
-fn in_turn(
+/// Measures the clients in alternating order (A B C, C B A, ...) and returns the results per
+/// client.
+fn measure_rounds(
     clients: &[String],
     mut measure: impl FnMut(&str) -> Option<Vec<f64>>,
 ) -> Vec<(String, Vec<Vec<f64>>)> {
@@ -49,7 +50,7 @@ fn column(rows: &[Vec<f64>], at: usize) -> (f64, f64, f64) {
     median(&rows.iter().filter_map(|row| row.get(at).copied()).collect::<Vec<_>>())
 }
 
-/// A worker's options for a load of this many seconds.
+/// Returns the worker options for a timed run of `load`.
 fn timed(load: &'static str) -> Vec<String> {
     let mut options = vec!["--load".to_owned(), load.to_owned()];
     for name in ["--seconds", "--concurrency", "--warmup"] {
@@ -66,14 +67,14 @@ fn run(client: &str, seeds: &str, options: &[String]) -> Option<Vec<f64>> {
     Some(servers::numbers(worker(client, seeds, &options)?))
 }
 
-/// How busy the machine was, to be told with every figure.
+/// Describes the machine's load, which is printed with every result.
 fn load() -> String {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     format!("load {} on {cores} cores", text.split(' ').next().unwrap_or("unknown"))
 }
 
-/// GETs of 64 bytes by 64 tasks, one connection to each node, one thread.
+/// Measures `GET` of 64-byte values with 64 tasks, one thread and one connection per node.
 pub(crate) fn speed() {
     let clients = client_names("tsubame,redis-rs,fred,rueidis,go-redis 9");
     for (server, program) in server_programs() {
@@ -81,20 +82,20 @@ pub(crate) fn speed() {
         let seeds = seeds(&cluster.ports());
         servers::fill(&seeds);
         println!("\n{server}, {} tasks; {}", option("--concurrency", "64"), load());
-        let results = in_turn(&clients, |client| run(client, &seeds, &timed("get")));
+        let results = measure_rounds(&clients, |client| run(client, &seeds, &timed("get")));
         let mut table = Table::new(&[
             "client",
-            "GETs per CPU second (least..most)",
+            "GETs per CPU second (min..max)",
             "per second",
             "allocations per GET",
-            "ours are so many times as many",
+            "ratio (first client / this client)",
         ]);
         let ours = column(&results[0].1, 0).0;
         for (client, rows) in &results {
-            let (per_cpu, least, most) = column(rows, 0);
+            let (per_cpu, min, max) = column(rows, 0);
             table.row(vec![
                 client.clone(),
-                format!("{} ({}..{})", thousands(per_cpu), thousands(least), thousands(most)),
+                format!("{} ({}..{})", thousands(per_cpu), thousands(min), thousands(max)),
                 thousands(column(rows, 1).0),
                 format!("{:.2}", column(rows, 2).0),
                 format!("{:.2}", ours / per_cpu),
@@ -103,7 +104,8 @@ pub(crate) fn speed() {
     }
 }
 
-/// What the servers are asked besides the commands. The nodes count; set-up is left out.
+/// Counts the commands that clients send in addition to the workload. The servers count them,
+/// excluding connection setup.
 pub(crate) fn extra() {
     let clients =
         client_names("tsubame,redis-rs,fred,rueidis,go-redis 7.2,go-redis 7.4,go-redis 9");
@@ -118,9 +120,9 @@ pub(crate) fn extra() {
         ("H1, 7 elements", &["--command", "7"]),
         ("H1, 10 elements", &["--command", "10"]),
         ("H1, 11 elements", &["--command", "11"]),
-        ("H2, COMMAND refused", &["--command", "refused"]),
-        ("H2, COMMAND never answered", &["--command", "silent"]),
-        ("H3, CLUSTER SLOTS lengthened", &["--slots", "long"]),
+        ("H2, COMMAND rejected", &["--command", "refused"]),
+        ("H2, no reply to COMMAND", &["--command", "silent"]),
+        ("H3, extra elements in CLUSTER SLOTS", &["--slots", "long"]),
         ("H11, all WRONGTYPE", &["--get", "wrongtype"]),
     ];
     for (name, faults) in rows {
@@ -135,10 +137,10 @@ fn extra_rows(name: &str, clients: &[String], ports: &[u16], table: &mut Table) 
         let seconds = seconds.to_string();
         let options = ["--load", "get", "--warmup", "1.5", "--seconds", &seconds];
         let Some(child) = worker(client, &seeds(ports), &options) else {
-            eprintln!("{client}: cannot be built");
+            eprintln!("{client}: build failed");
             continue;
         };
-        // In the middle of its measurement, away from its start and its end.
+        // Sample the middle of the run, away from startup and shutdown.
         std::thread::sleep(Duration::from_secs_f64(1.0 + number("--seconds", 3.0) * 0.3));
         ports.iter().for_each(|port| drop(call(*port, "CONFIG RESETSTAT")));
         let start = Instant::now();
@@ -174,7 +176,7 @@ fn extra_rows(name: &str, clients: &[String], ports: &[u16], table: &mut Table) 
     }
 }
 
-/// Batches of 32 keys over all slots.
+/// Measures batches of 32 keys across all slots.
 pub(crate) fn batch() {
     let clients = client_names("tsubame,fred");
     for (server, program) in server_programs() {
@@ -182,23 +184,23 @@ pub(crate) fn batch() {
         let seeds = seeds(&cluster.ports());
         servers::fill(&seeds);
         println!("\n{server}, one task, batches of 32; {}", load());
-        let results = in_turn(&clients, |client| run(client, &seeds, &timed("batch")));
+        let results = measure_rounds(&clients, |client| run(client, &seeds, &timed("batch")));
         let mut table =
-            Table::new(&["client", "keys per second in batches", "one after the other", "times"]);
+            Table::new(&["client", "keys per second in batches", "sequential", "times"]);
         for (client, rows) in &results {
             let times: Vec<f64> = rows.iter().map(|row| row[0] / row[1]).collect();
-            let (times, least, most) = median(&times);
+            let (times, min, max) = median(&times);
             table.row(vec![
                 client.clone(),
                 thousands(column(rows, 0).0),
                 thousands(column(rows, 1).0),
-                format!("{times:.1} ({least:.1}..{most:.1})"),
+                format!("{times:.1} ({min:.1}..{max:.1})"),
             ]);
         }
     }
 }
 
-/// Successes of a worker by shard: when each came, as time since the Unix epoch.
+/// A worker's results per shard: the Unix time of each success, and the number of failures.
 struct Series {
     successes: Vec<Vec<Duration>>,
     failures: Vec<u64>,
@@ -223,7 +225,8 @@ fn read_series(child: std::process::Child, shards: usize) -> Series {
     series
 }
 
-/// Least and median share of `rate` in the windows of 100 ms of `from..to`.
+/// Returns the minimum and median throughput of the 100 ms windows in `from..to`, as a fraction of
+/// `rate`.
 fn windows(times: &[Duration], from: Duration, to: Duration, rate: f64) -> (f64, f64) {
     let window = Duration::from_millis(100);
     let mut shares = Vec::new();
@@ -234,16 +237,16 @@ fn windows(times: &[Duration], from: Duration, to: Duration, rate: f64) -> (f64,
         shares.push(count as f64 / (rate * 0.1));
         at += window;
     }
-    let (middle, least, _) = median(&shares);
-    (least, middle)
+    let (middle, min, _) = median(&shares);
+    (min, middle)
 }
 
 fn now() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap()
 }
 
-/// Runs `event` in the middle of a load at a fixed rate for each shard.
-fn disturbed<T>(
+/// Runs `event` in the middle of a fixed-rate load on every shard.
+fn run_with_fault<T>(
     client: &str,
     seeds: &str,
     shards: usize,
@@ -254,16 +257,16 @@ fn disturbed<T>(
         (shards.to_string(), number("--rate", 3_000.0).to_string(), seconds.to_string());
     let options = ["--load", "windows", "--shards", &count, "--rate", &rate, "--seconds", &seconds];
     let child = worker(client, seeds, &options).unwrap();
-    // The output is read while the worker runs, so that it never waits for a full pipe.
+    // Read the output while the worker runs, so that it never blocks on a full pipe.
     let reader = std::thread::spawn(move || read_series(child, shards));
     std::thread::sleep(Duration::from_secs(4));
     let at = now();
-    let told = event();
-    (reader.join().unwrap(), at, told)
+    let outcome = event();
+    (reader.join().unwrap(), at, outcome)
 }
 
-/// What the worst of `shards` had, in percent of `rate`: the least window before, the least after, the
-/// median after.
+/// Returns the worst throughput among `shards`, in percent of `rate`: the minimum window before
+/// `at`, and the minimum and median window after it.
 fn shares(series: &Series, shards: std::ops::Range<usize>, at: Duration, rate: f64) -> [f64; 3] {
     let second = Duration::from_secs(1);
     let mut worst = [f64::INFINITY; 3];
@@ -278,44 +281,44 @@ fn shares(series: &Series, shards: std::ops::Range<usize>, at: Duration, rate: f
     worst
 }
 
-/// A row for each client: the medians (least..most) of the columns in their units.
+/// Adds one row per client, with the median (min..max) of each column.
 fn rows_of_medians(rows: &[(String, Vec<Vec<f64>>)], units: &[&str], table: &mut Table) {
     for (client, rows) in rows {
         let cells = units.iter().enumerate().map(|(at, unit)| {
-            let (middle, least, most) = column(rows, at);
-            format!("{middle:.0}{unit} ({least:.0}..{most:.0})")
+            let (middle, min, max) = column(rows, at);
+            format!("{middle:.0}{unit} ({min:.0}..{max:.0})")
         });
         table.row(std::iter::once(client.clone()).chain(cells).collect());
     }
 }
 
-/// One of three primaries is killed; its replica is promoted by the cluster itself.
+/// Kills one of three primaries and lets the cluster promote its replica.
 pub(crate) fn failover() {
     let clients = client_names("tsubame,redis-rs,fred");
     let rate = number("--rate", 3_000.0) / 3.0;
     for (server, program) in server_programs() {
         println!(
-            "\n{server}, 3 primaries and 3 replicas, {rate:.0} GETs a second to each shard; {}",
+            "\n{server}, 3 primaries and 3 replicas, {rate:.0} GETs per second per shard; {}",
             load()
         );
         let mut table = Table::new(&[
             "client",
-            "others, least 100 ms window before",
+            "other shards, worst 100 ms window before",
             "after the kill",
             "median window after",
-            "first reply after the promotion shows, ms",
-            "without a reply for, ms",
-            "failed of that shard",
+            "promotion to first reply, ms",
+            "outage, ms",
+            "failures on the affected shard",
         ]);
-        let rows = in_turn(&clients, |client| {
+        let rows = measure_rounds(&clients, |client| {
             let cluster = Cluster::start(&program, 3, true);
             let ports = cluster.ports();
             servers::fill(&seeds(&ports));
             let replica = &cluster.servers[3];
-            let (series, at, promoted) = disturbed(client, &seeds(&ports), 3, 12.0, || {
+            let (series, at, promoted) = run_with_fault(client, &seeds(&ports), 3, 12.0, || {
                 cluster.primaries()[0].signal(libc::SIGKILL);
                 let until = Instant::now() + Duration::from_secs(8);
-                // As a client would see it: the node serves the slots.
+                // Wait until a client would see the replica serve the slots.
                 while !replica.call("GET key:000002").starts_with('$')
                     && !replica.call("ROLE").contains("master")
                 {
@@ -335,27 +338,27 @@ pub(crate) fn failover() {
     }
 }
 
-/// One of six primaries is stopped for some seconds: it answers nothing and closes nothing.
+/// Stops one of six primaries for five seconds. It neither replies nor closes connections.
 pub(crate) fn hung() {
     let clients = client_names("tsubame,redis-rs,fred");
     let rate = number("--rate", 3_000.0) / 6.0;
     for (server, program) in server_programs() {
-        println!("\n{server}, 6 primaries, {rate:.0} GETs a second to each; {}", load());
+        println!("\n{server}, 6 primaries, {rate:.0} GETs per second per node; {}", load());
         let mut table = Table::new(&[
             "client",
-            "other five, least 100 ms window before",
+            "other five, worst 100 ms window before",
             "while one hangs",
             "median window while one hangs",
         ]);
-        let rows = in_turn(&clients, |client| {
+        let rows = measure_rounds(&clients, |client| {
             let cluster = Cluster::start(&program, 6, false);
             for server in &cluster.servers {
-                // The cluster itself must not notice.
+                // The cluster must not detect the failure.
                 server.call("CONFIG SET cluster-node-timeout 60000");
             }
             let ports = cluster.ports();
             servers::fill(&seeds(&ports));
-            let (series, at, ()) = disturbed(client, &seeds(&ports), 6, 10.0, || {
+            let (series, at, ()) = run_with_fault(client, &seeds(&ports), 6, 10.0, || {
                 cluster.primaries()[0].signal(libc::SIGSTOP);
                 std::thread::sleep(Duration::from_secs(5));
                 cluster.primaries()[0].signal(libc::SIGCONT);
@@ -366,7 +369,7 @@ pub(crate) fn hung() {
     }
 }
 
-/// Three nodes on one core, and one server on that core.
+/// Compares a three-node cluster with a standalone server, both on one CPU core.
 pub(crate) fn single() {
     for (server, program) in server_programs() {
         let cluster = Cluster::start(&program, 3, false);
@@ -377,16 +380,16 @@ pub(crate) fn single() {
         servers::fill(&one);
         println!("\n{server}, all servers on one core, the client on another; {}", load());
         let clients = ["cluster of three", "one server"].map(str::to_owned);
-        let results = in_turn(&clients, |client| {
+        let results = measure_rounds(&clients, |client| {
             let seeds = if client == "one server" { &one } else { &all };
             run("tsubame", seeds, &timed("get"))
         });
-        let mut table = Table::new(&["servers", "GETs per second (least..most)", "per CPU second"]);
+        let mut table = Table::new(&["servers", "GETs per second (min..max)", "per CPU second"]);
         for (name, rows) in &results {
-            let (rate, least, most) = column(rows, 1);
+            let (rate, min, max) = column(rows, 1);
             table.row(vec![
                 name.clone(),
-                format!("{} ({}..{})", thousands(rate), thousands(least), thousands(most)),
+                format!("{} ({}..{})", thousands(rate), thousands(min), thousands(max)),
                 thousands(column(rows, 0).0),
             ]);
         }

@@ -1,8 +1,13 @@
-//! A cluster of nodes in one process that answer as badly as they are told to, and count what they are
-//! asked. Their GET costs next to nothing, so that what a client does besides shows.
+//! An in-process mock cluster that sends configurable faulty replies and counts the commands it
+//! receives. Its `GET` is nearly free, which makes a client's extra commands visible.
 //!
-//! `--ports A,B,C`; `--command N` (elements of an entry of COMMAND; default 6), `--command refused`,
-//! `--command silent`; `--slots long` (elements that no version has); `--get wrongtype`.
+//! Options:
+//!
+//! * `--ports A,B,C`
+//! * `--command N` (elements per `COMMAND` entry, default 6), `--command refused` or
+//!   `--command silent`
+//! * `--slots long` (adds unknown elements to `CLUSTER SLOTS`)
+//! * `--get wrongtype`
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -74,7 +79,7 @@ async fn serve(mut stream: TcpStream, node: usize, world: Rc<World>) {
     }
 }
 
-/// One command and its length.
+/// Parses one command. Returns its arguments and its length, or `None` if it is incomplete.
 fn parse(input: &[u8]) -> Option<(Vec<&[u8]>, usize)> {
     let line = |at: usize| -> Option<(usize, usize)> {
         let end = at + input.get(at..)?.iter().position(|byte| *byte == b'\n')?;
@@ -91,7 +96,7 @@ fn parse(input: &[u8]) -> Option<(Vec<&[u8]>, usize)> {
 }
 
 impl World {
-    /// Whether the connection stays open.
+    /// Writes the reply to `out`. Returns `false` if the connection should be closed.
     fn answer(&self, node: usize, args: &[&[u8]], out: &mut Vec<u8>) -> bool {
         let word = |at: usize| {
             String::from_utf8_lossy(args.get(at).copied().unwrap_or_default()).to_ascii_lowercase()
@@ -144,7 +149,7 @@ impl World {
         true
     }
 
-    /// All nodes count together, so only the first tells.
+    /// The counters are shared by all nodes, so only the first node reports them.
     fn stats(&self, node: usize) -> String {
         if node > 0 {
             return String::new();
@@ -168,7 +173,7 @@ impl World {
                 &format!("*{}\r\n$9\r\n127.0.0.1\r\n:{port}\r\n$40\r\n{node:040}\r\n", 3 + more);
             if self.long_slots {
                 text += "*0\r\n*1\r\n$3\r\nnew\r\n"; // a 4th and a 5th element of the node
-                text += "*2\r\n$6\r\nfuture\r\n:1\r\n"; // and one of the range that is no node
+                text += "*2\r\n$6\r\nfuture\r\n:1\r\n"; // a range element that is not a node
             }
         }
         text
@@ -189,8 +194,8 @@ fn hello(version: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// What COMMAND answers, each entry with so many elements: 6 up to Redis 5, 7 in Redis 6, 10 in Redis
-/// 7 and Valkey, more in nobody's version so far.
+/// Builds a `COMMAND` reply with `elements` elements per entry. Redis 5 and older send 6, Redis 6
+/// sends 7, and Redis 7 and Valkey send 10. No version sends more.
 fn command_reply(elements: usize) -> Vec<u8> {
     let commands: Vec<Vec<&str>> = include_str!("../../data/commands.tsv")
         .lines()

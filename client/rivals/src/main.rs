@@ -1,4 +1,5 @@
-//! The client beside its rivals, under the same load. Which figure is the first argument; see the README.
+//! Compares the client with other Redis clients under the same load. The first argument selects the
+//! benchmark; see the README.
 
 mod clients;
 mod figures;
@@ -13,20 +14,20 @@ use tsubame_client_testing::allocations::Counting;
 static ALLOCATOR: Counting = Counting;
 
 const USAGE: &str = "\
-usage: tsubame-client-rivals FIGURE [--option value]...
+usage: tsubame-client-rivals BENCHMARK [--option value]...
 
-  speed     GETs of 64 bytes per second of the client's CPU time
-  extra     what the servers are asked besides the commands, steady and hostile
-  batch     a batch of 32 over all slots beside 32 commands one after the other
-  failover  throughput of the other shards while one fails over, and the time until it is back
+  speed     GETs of 64 bytes per second of client CPU time
+  extra     commands sent in addition to the workload, with healthy and faulty servers
+  batch     a cross-slot batch of 32 commands compared with 32 sequential commands
+  failover  throughput of the other shards during a failover, and the recovery time
   hung      throughput of the other nodes while one of six is stopped
-  single    a cluster of three beside one server, with the same CPU
-  hostile   the server of the hostile rows, by hand
+  single    a three-node cluster compared with a standalone server, on the same CPU
+  hostile   runs the faulty mock cluster on its own
 
-options: --server PATH (valkey-server, tsubame; several with commas)  --clients NAME,NAME
+options: --server PATH[,PATH] (valkey-server, tsubame)  --clients NAME,NAME
   --seconds S  --rounds N  --concurrency N  --server-core N  --client-core N  --rate PER_SECOND";
 
-/// The value of a command line option.
+/// Returns the value of a command-line option.
 fn option(name: &str, default: &str) -> String {
     let args: Vec<String> = std::env::args().collect();
     let at = args.iter().position(|arg| arg == name);

@@ -1,4 +1,4 @@
-//! Servers and worker processes: started, pinned, asked, stopped.
+//! Starts, pins, queries and stops server and worker processes.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::option;
 
-/// A command that runs on one core, if taskset is there.
+/// Returns a command that is pinned to `core` with `taskset`, or unpinned if `core` is empty.
 pub(crate) fn pinned(program: &Path, core: &str) -> Command {
     if core.is_empty() {
         return Command::new(program);
@@ -26,7 +26,7 @@ pub(crate) fn client_core() -> String {
     option("--client-core", "1")
 }
 
-/// One server process; killed when it is dropped.
+/// A server process, killed on drop.
 pub(crate) struct Server {
     pub(crate) child: Child,
     pub(crate) port: u16,
@@ -43,7 +43,7 @@ impl Server {
         command.args(["--port", &port_text, "--bind", "127.0.0.1", "--save", ""]);
         command.args(["--daemonize", "no", "--appendonly", "no", "--dir"]).arg(&dir).args(extra);
         if binary.file_name().is_some_and(|name| name.to_string_lossy().contains("tsubame")) {
-            command.args(["--threads", "1"]); // as many as the rivals' servers have
+            command.args(["--threads", "1"]); // same as the other servers
         }
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         let server = Server { child, port, dir };
@@ -57,9 +57,10 @@ impl Server {
 
     /// Sends a signal to the server's process.
     pub(crate) fn signal(&self, signal: i32) {
-        // taskset becomes the program it starts, so this is the server's own id.
+        // taskset execs the program, so this is the server's pid.
         let pid = i32::try_from(self.child.id()).unwrap();
-        // SAFETY: kill has no memory effects on this process; the id is of our own child.
+        // SAFETY: `kill` does not access this process's memory, and the pid is that of our own
+        // child.
         unsafe { libc::kill(pid, signal) };
     }
 }
@@ -72,7 +73,8 @@ impl Drop for Server {
     }
 }
 
-/// What a server answers to a command within a moment, raw.
+/// Sends a command and returns the raw reply, with a read timeout of 2 s. The result is empty if
+/// the server is unreachable.
 pub(crate) fn call(port: u16, words: &str) -> String {
     let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)) else { return String::new() };
     let args: Vec<&str> = words.split_whitespace().collect();
@@ -80,7 +82,7 @@ pub(crate) fn call(port: u16, words: &str) -> String {
     for arg in &args {
         request += &format!("${}\r\n{arg}\r\n", arg.len());
     }
-    // It answers QUIT too and hangs up, so the end of the stream is the end of the reply.
+    // QUIT makes the server close the connection, so EOF marks the end of the reply.
     request += "*1\r\n$4\r\nQUIT\r\n";
     if stream.write_all(request.as_bytes()).is_err() {
         return String::new();
@@ -91,7 +93,7 @@ pub(crate) fn call(port: u16, words: &str) -> String {
     String::from_utf8_lossy(&reply).into_owned()
 }
 
-/// A port whose bus port (10,000 above) is free too.
+/// Returns a free port whose cluster bus port (port + 10,000) is also free.
 fn free_port() -> u16 {
     static NEXT: std::sync::atomic::AtomicU16 = std::sync::atomic::AtomicU16::new(0);
     let base = 21_000 + (std::process::id() % 900 * 30) as u16;
@@ -107,12 +109,12 @@ fn free_port() -> u16 {
 pub(crate) fn wait(what: &str, mut ready: impl FnMut() -> bool) {
     let until = Instant::now() + Duration::from_secs(60);
     while !ready() {
-        assert!(Instant::now() < until, "not in a minute: {what}");
+        assert!(Instant::now() < until, "timed out after 60 s waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// A cluster of real servers, the primaries first.
+/// A cluster of real servers. The primaries come first.
 pub(crate) struct Cluster {
     pub(crate) servers: Vec<Server>,
     primaries: usize,
@@ -120,7 +122,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn start(binary: &Path, primaries: usize, replicas: bool) -> Cluster {
-        // Without "no", all nodes refuse all commands while one shard has no primary.
+        // Otherwise, all nodes reject all commands while one shard has no primary.
         let coverage = ["--cluster-require-full-coverage", "no"];
         let flags = ["--cluster-enabled", "yes", "--cluster-node-timeout", "1000"];
         let flags = [&flags[..], &coverage].concat();
@@ -134,8 +136,8 @@ impl Cluster {
             server.call(&format!("CLUSTER SET-CONFIG-EPOCH {}", n + 1));
             server.call(&format!("CLUSTER MEET 127.0.0.1 {}", servers[0].port));
         }
-        let told = |server: &Server| server.call("CLUSTER SLOTS").matches("127.0.0.1").count();
-        wait("all nodes know the slots", || servers.iter().all(|it| told(it) == primaries));
+        let known_nodes = |server: &Server| server.call("CLUSTER SLOTS").matches("127.0.0.1").count();
+        wait("all nodes know the slots", || servers.iter().all(|it| known_nodes(it) == primaries));
         if replicas {
             for n in 0..primaries {
                 let id = servers[n].call("CLUSTER MYID").lines().nth(1).unwrap().to_owned();
@@ -144,7 +146,7 @@ impl Cluster {
                     replica.call(&format!("CLUSTER REPLICATE {id}")).starts_with("+OK")
                 });
             }
-            wait("all nodes know the replicas", || servers.iter().all(|it| told(it) == count));
+            wait("all nodes know the replicas", || servers.iter().all(|it| known_nodes(it) == count));
             wait("replication", || {
                 let up = |it: &Server| it.call("INFO replication").contains("link_status:up");
                 servers[primaries..].iter().all(up)
@@ -169,7 +171,7 @@ pub(crate) fn seeds(ports: &[u16]) -> String {
     ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
 }
 
-/// Sets all keys of the load.
+/// Sets all keys of the workload.
 pub(crate) fn fill(seeds: &str) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
@@ -182,7 +184,7 @@ pub(crate) fn fill(seeds: &str) {
     });
 }
 
-/// The hostile nodes in a process of their own.
+/// The mock cluster, running in a separate process.
 pub(crate) struct Hostile {
     child: Child,
     pub(crate) ports: Vec<u16>,
@@ -198,7 +200,7 @@ impl Hostile {
             .args(faults)
             .spawn()
             .unwrap();
-        wait("the hostile nodes listen", || TcpStream::connect(("127.0.0.1", ports[0])).is_ok());
+        wait("the mock cluster listens", || TcpStream::connect(("127.0.0.1", ports[0])).is_ok());
         Hostile { child, ports }
     }
 }
@@ -210,7 +212,7 @@ impl Drop for Hostile {
     }
 }
 
-/// Commands that nodes counted: those of the load that were executed, and all others by name.
+/// Command counts from the servers: the executed workload commands, and all others by name.
 pub(crate) struct Counted {
     pub(crate) executed: f64,
     pub(crate) extra: Vec<(String, f64)>,
@@ -221,9 +223,9 @@ pub(crate) fn counted(ports: &[u16]) -> Counted {
     for port in ports {
         let text = call(*port, "INFO commandstats");
         for line in text.lines().filter_map(|line| line.strip_prefix("cmdstat_")) {
-            let Some((name, facts)) = line.split_once(':') else { continue };
-            let fact = |name: &str| -> f64 {
-                let found = facts.split(',').find_map(|fact| fact.strip_prefix(name));
+            let Some((name, fields)) = line.split_once(':') else { continue };
+            let field = |name: &str| -> f64 {
+                let found = fields.split(',').find_map(|field| field.strip_prefix(name));
                 found.and_then(|number| number.parse().ok()).unwrap_or(0.0)
             };
             let mut add =
@@ -234,12 +236,12 @@ pub(crate) fn counted(ports: &[u16]) -> Counted {
                 };
             match name {
                 "get" => {
-                    counted.executed += fact("calls=");
-                    add("MOVED", fact("rejected_calls="));
+                    counted.executed += field("calls=");
+                    add("MOVED", field("rejected_calls="));
                 }
-                // Ours, and what the nodes say to each other.
+                // Sent by this harness or between nodes.
                 "info" | "quit" | "config|resetstat" | "config" | "psync" | "replconf" => {}
-                _ => add(name, fact("calls=") + fact("rejected_calls=")),
+                _ => add(name, field("calls=") + field("rejected_calls=")),
             }
         }
     }
@@ -247,7 +249,8 @@ pub(crate) fn counted(ports: &[u16]) -> Counted {
     counted
 }
 
-/// The program of the clients in Go; built beside this one if there is a Go compiler.
+/// Returns the program with the Go clients, building it next to this executable if necessary.
+/// Returns `None` if the build fails. `founding` selects `founding.mod`, which has go-redis 7.2.
 pub(crate) fn go_program(founding: bool) -> Option<PathBuf> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("go");
     let name = if founding { "rivals-go-founding" } else { "rivals-go" };
@@ -266,7 +269,7 @@ pub(crate) fn go_program(founding: bool) -> Option<PathBuf> {
     build.arg(".").status().is_ok_and(|status| status.success()).then_some(program)
 }
 
-/// Runs a client against nodes, and gives what it printed.
+/// Starts a worker process that runs `client` against `seeds`, with its output piped.
 pub(crate) fn worker(client: &str, seeds: &str, options: &[&str]) -> Option<Child> {
     let core = client_core();
     let mut command = match client {
@@ -282,7 +285,7 @@ pub(crate) fn worker(client: &str, seeds: &str, options: &[&str]) -> Option<Chil
     Some(command.stdout(Stdio::piped()).spawn().unwrap())
 }
 
-/// Its numbers, when it has ended.
+/// Waits for a worker to exit and returns the numbers that it printed.
 pub(crate) fn numbers(child: Child) -> Vec<f64> {
     let output = child.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -1,4 +1,4 @@
-//! Tables in Markdown, medians.
+//! Markdown tables and medians.
 
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
@@ -11,14 +11,14 @@ impl Table {
         Self { rows: vec![head] }
     }
 
-    /// Adds a row and shows it at once: measurements take long.
+    /// Adds a row and prints it immediately, because measurements are slow.
     pub(crate) fn row(&mut self, row: Vec<String>) {
         println!("| {} |", row.join(" | "));
         self.rows.push(row);
     }
 }
 
-/// Median, least and most.
+/// Returns the median, the minimum and the maximum.
 pub(crate) fn median(values: &[f64]) -> (f64, f64, f64) {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);

@@ -1,4 +1,4 @@
-//! One measurement of one client, in a process of its own.
+//! Runs one measurement of one client in a separate process.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -29,7 +29,7 @@ pub(crate) async fn run() {
             let seed = seeds.split(',').next().unwrap_or_default();
             load(clients::tsubame(seed).await).await;
         }
-        other => panic!("no client {other}"),
+        other => panic!("unknown client {other}"),
     }
 }
 
@@ -38,13 +38,13 @@ async fn load(client: impl Rival) {
         "get" => closed(client).await,
         "batch" => batches(client).await,
         "windows" => LocalSet::new().run_until(windows(client)).await,
-        other => panic!("no load {other}"),
+        other => panic!("unknown load {other}"),
     }
 }
 
-/// Seconds of CPU time of this process so far.
+/// Returns the CPU time of this process, in seconds.
 fn cpu_seconds() -> f64 {
-    // SAFETY: all zeroes is a valid value of this struct of numbers.
+    // SAFETY: `rusage` contains only integers, so all zeroes is a valid value.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
     // SAFETY: `usage` is valid for writing for the whole call.
     unsafe { libc::getrusage(libc::RUSAGE_SELF, &mut usage) };
@@ -52,11 +52,12 @@ fn cpu_seconds() -> f64 {
     seconds(usage.ru_utime) + seconds(usage.ru_stime)
 }
 
-/// GETs by so many tasks at once. Prints: commands per CPU second, commands per second, allocations per
-/// command, commands, and how many failed.
+/// Runs `GET` in a closed loop with `--concurrency` tasks. Prints commands per CPU second, commands
+/// per second, allocations per command, the number of commands and the number of failures.
 ///
-/// The tasks are the runtime's, as an application's are. A `LocalSet` would run 61 of them and then let
-/// the connections write, so that no write would have more than two such portions, of all nodes together.
+/// The tasks are spawned on the runtime, as in an application. A `LocalSet` would yield to the
+/// connections after every 61 tasks, which limits the writes to all nodes together to two such
+/// groups.
 async fn closed(client: impl Rival) {
     let (done, failed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     for task in 0..number("--concurrency", 64.0) as usize {
@@ -81,12 +82,11 @@ async fn closed(client: impl Rival) {
     println!("{} {} {} {done} {failed}", done / cpu, done / wall, allocations / done);
 }
 
-/// Batches of 32 keys of all slots, and the same keys one after the other. Prints: keys per second in
-/// batches, keys per second in sequence.
+/// Reads 32 keys across all slots, as a batch and sequentially. Prints the keys per second of each.
 async fn batches(client: impl Rival) {
     let time = Duration::from_secs_f64(number("--seconds", 3.0) / 10.0);
     let (mut batched, mut sequential) = ((0, 0.0), (0, 0.0));
-    // In turn, so that both have the same share of what else the machine does.
+    // Alternate, so that background load affects both equally.
     for round in 0..11 {
         let start = Instant::now();
         let mut count = 0;
@@ -112,7 +112,7 @@ async fn batches(client: impl Rival) {
     println!("{} {}", f64::from(batched.0 as u32) / batched.1, sequential.0 as f64 / sequential.1);
 }
 
-/// Keys whose slots belong to part `part` of `parts` equal ones.
+/// Returns the keys whose slots are in range `part` of `parts` equal slot ranges.
 fn keys_of(part: usize, parts: usize) -> Vec<String> {
     let owner = |key: &String| {
         let slot = usize::from(Slot::of(key.as_bytes()).get());
@@ -121,8 +121,8 @@ fn keys_of(part: usize, parts: usize) -> Vec<String> {
     (0..KEYS).map(key).filter(|key| owner(key) == Some(part)).collect()
 }
 
-/// Each shard has its own GETs at a fixed rate that no reply delays. Prints a line for each success:
-/// shard, µs since the Unix epoch; and at the end one with the number of failures of each shard.
+/// Sends `GET` to each shard at a fixed rate (open loop). Prints the shard and the Unix time in µs
+/// of each success, then one line with the number of failures per shard.
 async fn windows(client: impl Rival) {
     let shards = number("--shards", 3.0) as usize;
     let gap = Duration::from_secs_f64(shards as f64 / number("--rate", 3_000.0));

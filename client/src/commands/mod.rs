@@ -1,8 +1,10 @@
-//! Typed commands, a file per family.
+//! Typed commands.
 //!
-//! Each comes in two forms: as a method of [`Client`](crate::Client), to be awaited, and as a function
-//! of this module, for batches, transactions and the cache. Those that wait on the server are methods
-//! of [`Blocking`](crate::Blocking) instead. The files are written out from `data/typed.txt`.
+//! Each command exists in two forms: a method of [`Client`](crate::Client) that can be awaited, and
+//! a function in this module for use in batches, transactions and the cache. Blocking commands are
+//! methods of [`Blocking`](crate::Blocking) instead of `Client`.
+//!
+//! The source files, one per command group, are generated from `data/typed.txt`.
 
 mod cluster;
 mod connection;
@@ -32,16 +34,20 @@ pub use sorted_sets::*;
 pub use streams::*;
 pub use strings::*;
 
-/// Declares commands: `NAME function(argument: form, …) -> Reply;`, or with options
-/// `-> Reply, Kind;`. Where one value is as good as many, the form is `form<M>`, and `M`, a parameter of
-/// the function, says which of both it is (see [`Args`](crate::Args)). The forms:
+/// Declares commands as `NAME function(argument: form, …) -> Reply;`. A command with options ends
+/// in `-> Reply, Kind;`.
 ///
-/// * `key`, `arg`: one argument; `keys`, `args`: any number of them; `pairs`: pairs of arguments,
-///   `keyed`: pairs of which the first is a key;
-/// * `keys_n`, `args_n`, `keyed_n`: a number of arguments after their count;
-/// * `fields`, `fields_pairs`: the same behind the word FIELDS; `triples`: three arguments each;
-/// * `streams`: pairs of key and id, all keys first, behind the word STREAMS; `group` and `block`: an
-///   argument behind the word GROUP or BLOCK.
+/// An argument that accepts one value or a list is written `form<M>`, where `M` is an inferred type
+/// parameter of the function (see [`Args`](crate::Args)). The forms are:
+///
+/// * `key`, `arg`: one key or argument.
+/// * `keys`, `args`: any number of keys or arguments.
+/// * `pairs`, `triples`: groups of two or three arguments.
+/// * `keyed`: pairs whose first element is a key.
+/// * `keys_n`, `args_n`, `keyed_n`: like `keys`, `args` and `keyed`, preceded by their count.
+/// * `fields`, `fields_pairs`: `FIELDS`, a count, and then arguments or pairs.
+/// * `streams`: pairs of key and ID, written as `STREAMS`, all keys and then all IDs.
+/// * `group`, `block`: one argument preceded by `GROUP` or `BLOCK`.
 macro_rules! commands {
     ($(
         $(#[doc = $doc:literal])+
@@ -51,7 +57,7 @@ macro_rules! commands {
         $(
             $crate::commands::function! {
                 concat!("[`Client::", stringify!($name), "`](crate::Client::", stringify!($name),
-                    ") as a value, for batches, transactions and the cache.");
+                    ") as a detached command, for batches, transactions and the cache.");
                 $info $name $(<$($many),+>)? ($($arg: $form $(<$of>)?),*) -> $reply $(, $kind)?
             }
         )*
@@ -70,8 +76,7 @@ macro_rules! commands {
     };
 }
 
-/// Like [`commands`], for commands that wait on the server: they are methods of
-/// [`Blocking`](crate::Blocking).
+/// Like [`commands`], but declares blocking commands as methods of [`Blocking`](crate::Blocking).
 macro_rules! blocking_commands {
     ($(
         $(#[doc = $doc:literal])+
@@ -81,7 +86,7 @@ macro_rules! blocking_commands {
         $(
             $crate::commands::function! {
                 concat!("[`Blocking::", stringify!($name), "`](crate::Blocking::", stringify!($name),
-                    ") as a value. In a transaction it does not wait.");
+                    ") as a detached command. It does not block inside a transaction.");
                 $info $name $(<$($many),+>)? ($($arg: $form $(<$of>)?),*) -> $reply
             }
         )*
@@ -100,7 +105,7 @@ macro_rules! blocking_commands {
     };
 }
 
-/// The function of one command.
+/// Defines the free function for one command.
 macro_rules! function {
     ($doc:expr; $info:ident $name:ident $(<$($many:ident),+>)?
      ($($arg:ident: $form:ident $(<$of:ident>)?),*) -> $reply:ty $(, $kind:ident)?) => {
@@ -108,7 +113,7 @@ macro_rules! function {
         pub fn $name $(<$($many),+>)? (
             $($arg: $crate::commands::form_type!($form $($of)?)),*
         ) -> $crate::Command<$reply, $crate::commands::kind_type!($($kind)?)> {
-            #[allow(unused_mut, reason = "some commands have no argument")]
+            #[allow(unused_mut, reason = "some commands take no arguments")]
             let mut request = $crate::request::Request::new(&$crate::table::known::$info);
             $($crate::commands::push_form!(request, $arg, $form);)*
             $crate::Command::new(request, $crate::Detached)
@@ -199,8 +204,8 @@ macro_rules! push_form {
     };
 }
 
-/// Declares the options of a kind of command: `function(argument: type) => WORD argument;`. Each
-/// appends a word, and its arguments.
+/// Declares a command kind and its option methods, as `method(arguments) => "WORD";`. Each method
+/// appends the optional keyword and then its arguments.
 macro_rules! options {
     ($(#[doc = $kind_doc:literal])+ $kind:ident;
      $($(#[doc = $doc:literal])+ $name:ident($($arg:ident),*) => $($word:literal)?;)*) => {

@@ -1,59 +1,59 @@
-//! From an address to a connection that can take commands.
+//! Connects to a node and performs the handshake.
 
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use super::{Failure, Stream};
+use super::{NodeError, Stream};
 use crate::addr::NodeAddr;
 use crate::builder::Config;
-use crate::observe::{Dialling, Open};
-use crate::protocol::{Greeting, ReplyReader, handshake};
+use crate::observe::{ConnectAttempt, ConnectionGuard};
+use crate::protocol::{HelloReply, ReplyReader, handshake};
 
-/// What a connection is opened for; it decides what is said after HELLO.
+/// Selects the commands that the handshake sends after `HELLO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Purpose {
-    /// Reads that may be answered by a replica: READONLY.
+pub(crate) struct ConnectOptions {
+    /// Sends `READONLY`, so that a replica serves reads.
     pub(crate) replica_reads: bool,
-    /// Reads that are cached: CLIENT TRACKING.
+    /// Sends `CLIENT TRACKING`, for the client-side cache.
     pub(crate) tracking: bool,
 }
 
-/// A connection after its handshake.
+/// A connection that has completed the handshake.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) stream: Stream,
     pub(crate) reader: ReplyReader,
-    pub(crate) greeting: Greeting,
-    /// Counts it as open while it lives.
-    pub(crate) open: Open,
+    pub(crate) hello: HelloReply,
+    /// Reports the connection as closed to the metrics when it is dropped.
+    pub(crate) metrics_guard: ConnectionGuard,
 }
 
-/// How long an idle connection may be dead before the kernel asks.
+/// The idle time after which the kernel starts to send TCP keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// Opens a connection to `addr` and introduces us. The caller bounds the time.
+/// Connects to `addr` and performs the handshake. The caller must apply a timeout.
 pub(crate) async fn dial(
     addr: &NodeAddr,
     config: &Config,
-    purpose: Purpose,
-) -> Result<Connection, Failure> {
-    let dialling = Dialling::begin(addr, config);
-    let mut stream = open(addr, config).await?;
+    options: ConnectOptions,
+) -> Result<Connection, NodeError> {
+    let attempt = ConnectAttempt::start(addr, config);
+    let mut stream = open_stream(addr, config).await?;
     let mut reader = ReplyReader::new();
-    let greeting = handshake(&mut stream, &mut reader, config, purpose).await?;
-    Ok(Connection { stream, reader, greeting, open: dialling.done() })
+    let hello = handshake(&mut stream, &mut reader, config, options).await?;
+    Ok(Connection { stream, reader, hello, metrics_guard: attempt.succeed() })
 }
 
-async fn open(addr: &NodeAddr, config: &Config) -> Result<Stream, Failure> {
+async fn open_stream(addr: &NodeAddr, config: &Config) -> Result<Stream, NodeError> {
     if let Some(path) = addr.unix_path() {
         #[cfg(unix)]
         return Ok(Stream::Unix(tokio::net::UnixStream::connect(path).await?));
         #[cfg(not(unix))]
-        return Err(Failure::nobody("there are no unix sockets here"));
+        return Err(NodeError::refused("Unix sockets are not supported on this platform"));
     }
-    let stream = tcp(addr, config).await?;
+    let stream = connect_tcp(addr, config).await?;
     #[cfg(feature = "tls")]
     if let Some(tls) = &config.tls {
         return Ok(Stream::Tls(Box::new(tls.connect(addr.host(), stream).await?)));
@@ -61,11 +61,11 @@ async fn open(addr: &NodeAddr, config: &Config) -> Result<Stream, Failure> {
     Ok(Stream::Tcp(stream))
 }
 
-async fn tcp(addr: &NodeAddr, config: &Config) -> Result<TcpStream, Failure> {
+async fn connect_tcp(addr: &NodeAddr, config: &Config) -> Result<TcpStream, NodeError> {
     let stream = config.seeds.resolver.connect(addr).await?;
     stream.set_nodelay(true)?;
     let socket = SockRef::from(&stream);
-    // Refusal of either is no reason to do without the connection.
+    // Both options are best effort: the connection is usable without them.
     let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_user_timeout(Some(2 * KEEPALIVE));

@@ -1,21 +1,21 @@
-//! Opening connections: name resolution, TCP, unix sockets and TLS, and the first words.
+//! Opens connections: name resolution, TCP, Unix sockets, TLS and the handshake.
 //!
-//! Everything that talks to a server opens its connection here, so that a setting holds for all of
-//! them alike. Knows no routing and no requests.
+//! All connections to servers are opened here, so that the settings apply to all of them. This
+//! module does not know about routing or requests.
 
 mod dial;
-mod failure;
+mod error;
 mod resolve;
 mod stream;
 #[cfg(feature = "tls")]
 mod tls;
 #[cfg(feature = "tls")]
-mod trust;
+mod verifier;
 
-pub(crate) use dial::{Connection, Purpose, dial};
-pub(crate) use failure::Failure;
+pub(crate) use dial::{ConnectOptions, Connection, dial};
+pub(crate) use error::NodeError;
 pub use resolve::Resolver;
-pub(crate) use resolve::Resolving;
+pub(crate) use resolve::SharedResolver;
 pub(crate) use stream::Stream;
 #[cfg(feature = "tls")]
 pub use tls::Tls;

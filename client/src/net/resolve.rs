@@ -1,4 +1,4 @@
-//! From a host name to the addresses behind it.
+//! Host name resolution.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use tokio::net::TcpStream;
 
-use super::Failure;
+use super::NodeError;
 use crate::addr::NodeAddr;
 use crate::credentials::Fetching;
 
-/// Finds the addresses behind names in the system's place; see
+/// A custom name resolver that replaces the system resolver. See
 /// [`ClientBuilder::resolver`](crate::ClientBuilder::resolver).
 ///
 /// ```
@@ -34,44 +34,44 @@ use crate::credentials::Fetching;
 /// # Ok::<(), tsubame_client::Error>(())
 /// ```
 pub trait Resolver: Send + Sync + 'static {
-    /// The addresses that stand for `host` right now; they are tried in this order. `host` may be an
-    /// IP address too.
+    /// Returns the current addresses of `host`, which may itself be an IP address. The client tries
+    /// them in order.
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> Fetching<'a, Vec<SocketAddr>>;
 }
 
-/// The system's own.
-struct System;
+/// The resolver of the operating system.
+struct SystemResolver;
 
-impl Resolver for System {
+impl Resolver for SystemResolver {
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> Fetching<'a, Vec<SocketAddr>> {
         Box::pin(async move {
-            let found = tokio::net::lookup_host((host, port)).await;
-            Ok(found.map_err(|error| error.to_string())?.collect())
+            let addrs = tokio::net::lookup_host((host, port)).await;
+            Ok(addrs.map_err(|error| error.to_string())?.collect())
         })
     }
 }
 
-/// The resolver of the settings.
+/// The configured resolver.
 #[derive(Clone)]
-pub(crate) struct Resolving(pub(crate) Arc<dyn Resolver>);
+pub(crate) struct SharedResolver(pub(crate) Arc<dyn Resolver>);
 
-impl Default for Resolving {
+impl Default for SharedResolver {
     fn default() -> Self {
-        Self(Arc::new(System))
+        Self(Arc::new(SystemResolver))
     }
 }
 
-impl fmt::Debug for Resolving {
+impl fmt::Debug for SharedResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Resolving").finish_non_exhaustive()
+        f.debug_struct("SharedResolver").finish_non_exhaustive()
     }
 }
 
-impl Resolving {
-    /// Resolves the name anew, because addresses behind names change, and tries what it stands for
-    /// one after the other.
-    pub(super) async fn connect(&self, addr: &NodeAddr) -> Result<TcpStream, Failure> {
-        let found = self.0.resolve(addr.host(), addr.port()).await.map_err(Failure::nobody)?;
-        Ok(TcpStream::connect(&found[..]).await?)
+impl SharedResolver {
+    /// Resolves `addr` and tries its addresses in order. The result is not cached, because the
+    /// addresses of a name can change.
+    pub(super) async fn connect(&self, addr: &NodeAddr) -> Result<TcpStream, NodeError> {
+        let addrs = self.0.resolve(addr.host(), addr.port()).await.map_err(NodeError::refused)?;
+        Ok(TcpStream::connect(&addrs[..]).await?)
     }
 }

@@ -1,4 +1,4 @@
-//! A connection's bytes, whatever carries them.
+//! A byte stream over any of the supported transports.
 
 use std::io;
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 #[cfg(unix)]
 use tokio::net::UnixStream;
 
-/// TCP, a unix socket, or TLS over TCP.
+/// A TCP, Unix socket or TLS stream.
 #[derive(Debug)]
 pub(crate) enum Stream {
     Tcp(TcpStream),
@@ -60,8 +60,8 @@ impl AsyncWrite for Stream {
 }
 
 impl Stream {
-    /// Whether bytes that were written may still be kept back until a flush.
-    pub(crate) fn buffers(&self) -> bool {
+    /// Returns `true` if the stream may buffer written bytes until it is flushed.
+    pub(crate) fn needs_flush(&self) -> bool {
         match self {
             Stream::Tcp(_) => false,
             #[cfg(unix)]

@@ -1,4 +1,4 @@
-//! TLS by rustls: whom to trust, and who we are.
+//! TLS configuration with rustls: trusted certificates and the client certificate.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,13 +10,13 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-use super::trust::Trust;
+use super::verifier::CertVerifier;
 use crate::error::{Error, Result};
-use crate::protocol::text;
+use crate::protocol::error_text;
 
-/// How connections are encrypted; for [`ClientBuilder::tls`](crate::ClientBuilder::tls).
+/// TLS settings for [`ClientBuilder::tls`](crate::ClientBuilder::tls).
 ///
-/// Every connection to every node is made with it, those for the topology too.
+/// They apply to all connections to all nodes, including those for topology requests.
 ///
 /// ```
 /// use tsubame_client::{Client, Tls};
@@ -30,14 +30,17 @@ pub struct Tls {
 }
 
 impl fmt::Debug for Tls {
-    /// Says nothing of keys.
+    /// Omits key material.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tls").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
 impl Tls {
-    /// Trusts what the operating system trusts. `rediss://` URLs mean this.
+    /// Trusts the root certificates of the operating system. This is the default for `rediss://`
+    /// URLs.
+    ///
+    /// Returns [`Error::Config`] if the system has no usable root certificates.
     ///
     /// ```
     /// let tls = tsubame_client::Tls::system()?;
@@ -45,16 +48,21 @@ impl Tls {
     /// ```
     pub fn system() -> Result<Self> {
         let mut roots = RootCertStore::empty();
-        let found = rustls_native_certs::load_native_certs();
-        let (added, _) = roots.add_parsable_certificates(found.certs.iter().cloned());
+        let native = rustls_native_certs::load_native_certs();
+        let (added, _) = roots.add_parsable_certificates(native.certs.iter().cloned());
         if added == 0 {
-            return Err(Error::Config("the system has no trusted certificates".to_owned()));
+            return Err(Error::Config(
+                "no trusted root certificates found on this system".to_owned(),
+            ));
         }
-        Self::new(roots, found.certs, None)
+        Self::new(roots, native.certs, None)
     }
 
-    /// Trusts these authorities, given as PEM, and no other. A server may also show one of these
-    /// very certificates, if that has its name as a `subjectAltName`.
+    /// Trusts only the certificate authorities in `authorities_pem`.
+    ///
+    /// A server may also present one of these certificates as its own, if the server's name is a
+    /// `subjectAltName` of that certificate. Returns [`Error::Config`] if the PEM data is invalid
+    /// or contains no certificate.
     ///
     /// ```
     /// # let ca = std::env::temp_dir().join(format!("ca-{}.crt", std::process::id()));
@@ -63,31 +71,34 @@ impl Tls {
     /// use tsubame_client::{Client, Tls};
     /// let tls = Tls::trusting(&std::fs::read(&ca)?)?;
     /// let builder = Client::builder().seed("10.0.0.1:6379")?.tls(tls);
-    /// assert!(Tls::trusting(b"no certificate").is_err());
+    /// assert!(Tls::trusting(b"not a certificate").is_err());
     /// # std::fs::remove_file(ca)?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn trusting(authorities_pem: &[u8]) -> Result<Self> {
-        let trusted = certificates(authorities_pem)?;
-        Self::new(roots(&trusted)?, trusted, None)
+        let trusted = parse_certificates(authorities_pem)?;
+        Self::new(root_store(&trusted)?, trusted, None)
     }
 
-    /// Like [`Tls::trusting`], and shows the server a certificate of ours: its chain and its key,
-    /// both as PEM. Servers with `tls-auth-clients yes` want one.
+    /// Like [`Tls::trusting`], but also presents a client certificate (mutual TLS). Servers with
+    /// `tls-auth-clients yes` require one.
+    ///
+    /// The certificate chain and the private key are PEM-encoded. Returns [`Error::Config`] if any
+    /// input is invalid.
     pub fn mutual(authorities_pem: &[u8], chain_pem: &[u8], key_pem: &[u8]) -> Result<Self> {
-        let chain = certificates(chain_pem)?;
-        let key = PrivateKeyDer::from_pem_slice(key_pem).map_err(bad)?;
-        let trusted = certificates(authorities_pem)?;
-        Self::new(roots(&trusted)?, trusted, Some((chain, key)))
+        let chain = parse_certificates(chain_pem)?;
+        let key = PrivateKeyDer::from_pem_slice(key_pem).map_err(tls_error)?;
+        let trusted = parse_certificates(authorities_pem)?;
+        Self::new(root_store(&trusted)?, trusted, Some((chain, key)))
     }
 
-    /// Uses rustls with settings of your own.
+    /// Uses a custom rustls configuration.
     pub fn rustls(config: Arc<ClientConfig>) -> Self {
         Self { config, name: None }
     }
 
-    /// Expects this name in the certificates of all nodes, instead of the host that was dialled:
-    /// clusters name their nodes by address, certificates seldom do.
+    /// Verifies the certificates of all nodes against `name` instead of each node's host. Clusters
+    /// usually announce IP addresses, which certificates rarely contain.
     ///
     /// ```
     /// let tls = tsubame_client::Tls::system()?.server_name("db.example");
@@ -103,17 +114,17 @@ impl Tls {
         trusted: Vec<CertificateDer<'static>>,
         identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
     ) -> Result<Self> {
-        // Named, because a process may have several providers and no default.
+        // Select the provider explicitly: a process may have several providers and no default.
         let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
-        let trust = Trust::new(roots, trusted, provider.clone()).map_err(bad)?;
+        let verifier = CertVerifier::new(roots, trusted, provider.clone()).map_err(tls_error)?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(bad)?
+            .map_err(tls_error)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(trust));
+            .with_custom_certificate_verifier(Arc::new(verifier));
         let config = match identity {
             None => builder.with_no_client_auth(),
-            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(bad)?,
+            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(tls_error)?,
         };
         Ok(Self::rustls(Arc::new(config)))
     }
@@ -124,29 +135,29 @@ impl Tls {
         stream: TcpStream,
     ) -> Result<TlsStream<TcpStream>, Arc<str>> {
         let name = self.name.as_deref().unwrap_or(host).to_owned();
-        let name = ServerName::try_from(name).map_err(text)?;
-        TlsConnector::from(self.config.clone()).connect(name, stream).await.map_err(text)
+        let name = ServerName::try_from(name).map_err(error_text)?;
+        TlsConnector::from(self.config.clone()).connect(name, stream).await.map_err(error_text)
     }
 }
 
-fn roots(trusted: &[CertificateDer<'_>]) -> Result<RootCertStore> {
+fn root_store(trusted: &[CertificateDer<'_>]) -> Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     for certificate in trusted {
-        roots.add(certificate.clone()).map_err(bad)?;
+        roots.add(certificate.clone()).map_err(tls_error)?;
     }
     Ok(roots)
 }
 
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
-    let found: Vec<_> =
-        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(bad)?;
-    if found.is_empty() {
-        return Err(Error::Config("the PEM has no certificate".to_owned()));
+fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
+    let certs: Vec<_> =
+        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(tls_error)?;
+    if certs.is_empty() {
+        return Err(Error::Config("the PEM data contains no certificate".to_owned()));
     }
-    Ok(found)
+    Ok(certs)
 }
 
-fn bad(error: impl fmt::Display) -> Error {
+fn tls_error(error: impl fmt::Display) -> Error {
     Error::Config(format!("TLS: {error}"))
 }
 
@@ -155,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_certificate_is_refused_at_once() {
+    fn invalid_pem_is_rejected() {
         for pem in
             ["", "nonsense", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"]
         {

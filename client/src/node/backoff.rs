@@ -1,4 +1,4 @@
-//! Growing pauses with jitter.
+//! Exponential backoff with jitter.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ impl Backoff {
         Self { next: min, min, max }
     }
 
-    /// The next pause: between half of the step and all of it, and the step doubles. Never shorter
-    /// than half of the minimum, so that it bounds how often something is tried.
-    pub(crate) fn pause(&mut self) -> Duration {
+    /// Returns a random delay between 50% and 100% of the current step, and doubles the step. The
+    /// delay is at least half of the minimum, which bounds the rate of attempts.
+    pub(crate) fn next_delay(&mut self) -> Duration {
         let step = self.next;
         self.next = (step * 2).min(self.max);
         step.mul_f64(0.5 + rand::random::<f64>() / 2.0)
@@ -32,14 +32,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_the_maximum_and_start_again() {
+    fn delay_doubles_up_to_the_maximum_and_resets() {
         let ms = Duration::from_millis;
         let mut backoff = Backoff::new(ms(50), ms(400));
         for step in [50, 100, 200, 400, 400] {
-            let pause = backoff.pause();
-            assert!(pause >= ms(step / 2) && pause <= ms(step), "{pause:?} of {step}");
+            let delay = backoff.next_delay();
+            assert!(
+                delay >= ms(step / 2) && delay <= ms(step),
+                "delay {delay:?} for a step of {step} ms"
+            );
         }
         backoff.reset();
-        assert!(backoff.pause() <= ms(50));
+        assert!(backoff.next_delay() <= ms(50));
     }
 }

@@ -1,50 +1,51 @@
-//! How many retries a node may cost: a share of what succeeds, so that retries can't multiply the
-//! load of a node that is in trouble.
+//! A per-node retry budget. Retries are limited to a fraction of the successful requests, so that
+//! they cannot multiply the load on a struggling node.
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// One retry for ten successes, …
+/// Each success earns a tenth of a retry. Amounts are in thousandths of a retry.
 const PER_SUCCESS_MILLI: i64 = 100;
-/// … and ten a second besides.
+/// The budget also earns ten retries per second.
 const PER_SECOND_MILLI: f64 = 10_000.0;
 const MAX_MILLI: i64 = 100_000;
 
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
-    account: Mutex<Account>,
+    balance: Mutex<Balance>,
 }
 
 #[derive(Debug)]
-struct Account {
-    left_milli: i64,
-    settled_at: Instant,
+struct Balance {
+    available_milli: i64,
+    updated_at: Instant,
     successes: u64,
 }
 
 impl Default for RetryBudget {
     fn default() -> Self {
-        let account = Account { left_milli: 10_000, settled_at: Instant::now(), successes: 0 };
-        Self { account: Mutex::new(account) }
+        let balance = Balance { available_milli: 10_000, updated_at: Instant::now(), successes: 0 };
+        Self { balance: Mutex::new(balance) }
     }
 }
 
 impl RetryBudget {
-    /// Takes one retry; false if there is none left. `successes` counts the node's replies so far.
-    pub(crate) fn take(&self, successes: u64) -> bool {
-        let mut account = self.account.lock();
+    /// Takes one retry from the budget, or returns `false` if it is exhausted. `successes` is the
+    /// total number of replies received so far.
+    pub(crate) fn try_acquire(&self, successes: u64) -> bool {
+        let mut balance = self.balance.lock();
         let now = Instant::now();
-        let seconds = (now - account.settled_at).as_secs_f64();
-        let replies = successes.saturating_sub(account.successes);
+        let seconds = (now - balance.updated_at).as_secs_f64();
+        let replies = successes.saturating_sub(balance.successes);
         let earned = (seconds * PER_SECOND_MILLI) as i64 + replies as i64 * PER_SUCCESS_MILLI;
-        account.settled_at = now;
-        account.successes = account.successes.max(successes);
-        account.left_milli = (account.left_milli + earned).min(MAX_MILLI);
-        let enough = account.left_milli >= 1000;
-        if enough {
-            account.left_milli -= 1000;
+        balance.updated_at = now;
+        balance.successes = balance.successes.max(successes);
+        balance.available_milli = (balance.available_milli + earned).min(MAX_MILLI);
+        let is_granted = balance.available_milli >= 1000;
+        if is_granted {
+            balance.available_milli -= 1000;
         }
-        enough
+        is_granted
     }
 }
 
@@ -53,12 +54,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn retries_are_a_share_of_successes_and_ten_a_second() {
+    async fn budget_refills_with_successes_and_time() {
         let budget = RetryBudget::default();
-        let take = |successes| (0..1000).filter(|_| budget.take(successes)).count();
-        assert_eq!(take(0), 10, "at the start");
+        let take = |successes| (0..1000).filter(|_| budget.try_acquire(successes)).count();
+        assert_eq!(take(0), 10, "initial budget");
         tokio::time::advance(std::time::Duration::from_secs(1)).await;
-        assert_eq!(take(0), 10, "after a second");
+        assert_eq!(take(0), 10, "after one second");
         assert_eq!(take(500), 50, "after 500 successes");
     }
 }

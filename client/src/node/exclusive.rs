@@ -1,8 +1,8 @@
-//! Connections for one use at a time: commands that wait on the server, and watched transactions.
+//! A pool of dedicated connections for blocking commands and `WATCH` transactions.
 //!
-//! They are bounded per node and are kept for the next use while they are clean, that is, while no
-//! reply is due. A use that is dropped midway closes its connection: the server then stops waiting
-//! too.
+//! The number of connections per node is limited. A connection returns to the pool only if no reply
+//! is outstanding. Cancelling a call closes its connection, which also unblocks the command on the
+//! server.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Lost, NodeShared, Why};
+use super::{FailureReason, NodeShared, RequestFailure};
 use crate::addr::NodeAddr;
-use crate::net::{Connection, Purpose, dial};
+use crate::net::{ConnectOptions, Connection, dial};
 use crate::protocol::next_reply;
 use crate::request::Body;
 use crate::value::Value;
 
-/// Connections that are kept for later.
+/// Maximum number of idle connections per node.
 const IDLE_MAX: usize = 8;
-/// For so long.
-const IDLE_TIME: Duration = Duration::from_secs(30);
+/// A connection that has been idle for this long is not reused.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The exclusive connections of a node.
+/// The dedicated connections of one node.
 #[derive(Debug)]
 pub(crate) struct Pool {
     addr: NodeAddr,
@@ -36,13 +36,14 @@ pub(crate) struct Pool {
     permits: Arc<Semaphore>,
 }
 
-/// A connection in use.
+/// A connection that is checked out of the pool.
 #[derive(Debug)]
-pub(crate) struct Exclusive {
+pub(crate) struct ExclusiveConnection {
     connection: Option<Connection>,
     pool: Arc<Pool>,
-    /// No reply is due and the connection has no state.
-    clean: bool,
+    /// Whether no reply is outstanding and the connection has no server-side state, such as
+    /// `WATCH`.
+    is_reusable: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -52,79 +53,86 @@ impl Pool {
         Self { addr, shared, idle: Mutex::default(), permits }
     }
 
-    /// A connection that nobody else uses; dialling one ends at `deadline`.
-    pub(crate) async fn take(
+    /// Returns an idle connection or opens a new one. Connecting is limited by `deadline` and by
+    /// the connect timeout. Fails with `Overloaded` if the pool is at its limit.
+    pub(crate) async fn acquire(
         self: &Arc<Self>,
         deadline: Option<Instant>,
-    ) -> Result<Exclusive, Lost> {
+    ) -> Result<ExclusiveConnection, RequestFailure> {
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             self.shared.counters.overloaded.add(1);
-            return Err(Lost::unsent(Why::Overloaded));
+            return Err(RequestFailure::unsent(FailureReason::Overloaded));
         };
         let connection = match self.take_idle() {
             Some(connection) => connection,
             None => {
                 self.shared.counters.exclusive_dials.add(1);
                 let config = &self.shared.config;
-                let dialling = dial(&self.addr, config, Purpose::default());
+                let connecting = dial(&self.addr, config, ConnectOptions::default());
                 let limit = Instant::now() + config.connect_timeout;
                 let until = deadline.map_or(limit, |deadline| deadline.min(limit));
-                match timeout_at(until, dialling).await {
+                match timeout_at(until, connecting).await {
                     Ok(Ok(connection)) => connection,
-                    Ok(Err(failure)) => return Err(Lost::unsent(Why::Unavailable(failure.cause))),
-                    Err(_) if until < limit => return Err(Lost::unsent(Why::Timeout)),
+                    Ok(Err(error)) => {
+                        return Err(RequestFailure::unsent(FailureReason::Unavailable(
+                            error.cause,
+                        )));
+                    }
+                    Err(_) if until < limit => {
+                        return Err(RequestFailure::unsent(FailureReason::Timeout));
+                    }
                     Err(_) => {
-                        let cause = "no connection within the time limit".into();
-                        return Err(Lost::unsent(Why::Unavailable(cause)));
+                        let cause = "connection timed out".into();
+                        return Err(RequestFailure::unsent(FailureReason::Unavailable(cause)));
                     }
                 }
             }
         };
         let (connection, pool) = (Some(connection), self.clone());
-        Ok(Exclusive { connection, pool, clean: true, _permit: permit })
+        Ok(ExclusiveConnection { connection, pool, is_reusable: true, _permit: permit })
     }
 
     fn take_idle(&self) -> Option<Connection> {
         let mut idle = self.idle.lock();
         while let Some((mut connection, since)) = idle.pop() {
-            if since.elapsed() < IDLE_TIME && is_quiet(&mut connection) {
+            if since.elapsed() < IDLE_TIMEOUT && is_open_and_idle(&mut connection) {
                 return Some(connection);
             }
         }
         None
     }
 
-    /// Closes the connections that nobody uses: they are authenticated as somebody we are no more.
-    pub(crate) fn forget_idle(&self) {
+    /// Closes the idle connections. Called when their credentials are out of date.
+    pub(crate) fn close_idle(&self) {
         self.idle.lock().clear();
     }
 }
 
-/// Whether the connection is open and says nothing.
-fn is_quiet(connection: &mut Connection) -> bool {
+/// Returns `true` if the connection is still open and has no unread data.
+fn is_open_and_idle(connection: &mut Connection) -> bool {
     let mut byte = [0; 1];
     let mut buffer = ReadBuf::new(&mut byte);
     let mut cx = Context::from_waker(Waker::noop());
     matches!(Pin::new(&mut connection.stream).poll_read(&mut cx, &mut buffer), Poll::Pending)
 }
 
-impl Exclusive {
-    /// Sends `bodies` in one piece and awaits a reply to each. With a `deadline`, the connection is
-    /// given up when it passes.
+impl ExclusiveConnection {
+    /// Sends `bodies` in one write and returns one reply for each. If `deadline` passes, the
+    /// connection is closed.
     pub(crate) async fn call(
         &mut self,
         bodies: &[&Body],
         deadline: Option<Instant>,
-    ) -> Result<Vec<Value>, Lost> {
+    ) -> Result<Vec<Value>, RequestFailure> {
         let Some(connection) = &mut self.connection else {
-            return Err(Lost::unsent(Why::Closed));
+            return Err(RequestFailure::unsent(FailureReason::Closed));
         };
-        self.clean = false;
+        self.is_reusable = false;
         let mut out = BytesMut::new();
         bodies.iter().for_each(|body| body.write_frame(&mut out));
         let exchange = async {
-            connection.stream.write_all(&out).await.map_err(crate::protocol::text)?;
-            connection.stream.flush().await.map_err(crate::protocol::text)?;
+            connection.stream.write_all(&out).await.map_err(crate::protocol::error_text)?;
+            connection.stream.flush().await.map_err(crate::protocol::error_text)?;
             let mut replies = Vec::with_capacity(bodies.len());
             for _ in bodies {
                 replies.push(next_reply(&mut connection.stream, &mut connection.reader).await?);
@@ -138,36 +146,37 @@ impl Exclusive {
                 Err(_) => {
                     self.connection = None;
                     self.pool.shared.counters.timeouts.add(1);
-                    return Err(Lost { sent: true, why: Why::Timeout });
+                    return Err(RequestFailure { sent: true, reason: FailureReason::Timeout });
                 }
             },
         };
         match result {
             Ok(replies) => {
-                self.clean = true;
+                self.is_reusable = true;
                 Ok(replies)
             }
             Err(cause) => {
                 self.connection = None;
-                Err(Lost { sent: true, why: Why::Disconnected(cause) })
+                Err(RequestFailure { sent: true, reason: FailureReason::Disconnected(cause) })
             }
         }
     }
 
-    /// The connection has a state that must not be met by its next user.
-    pub(crate) fn keep_from_reuse(&mut self) {
-        self.clean = false;
+    /// Keeps the connection out of the pool, because it has state that the next user must not
+    /// inherit.
+    pub(crate) fn prevent_reuse(&mut self) {
+        self.is_reusable = false;
     }
 
-    /// It has no state any more.
+    /// Allows the connection to return to the pool after its state has been cleared.
     pub(crate) fn allow_reuse(&mut self) {
-        self.clean = self.connection.is_some();
+        self.is_reusable = self.connection.is_some();
     }
 }
 
-impl Drop for Exclusive {
+impl Drop for ExclusiveConnection {
     fn drop(&mut self) {
-        let Some(connection) = self.connection.take().filter(|_| self.clean) else { return };
+        let Some(connection) = self.connection.take().filter(|_| self.is_reusable) else { return };
         let mut idle = self.pool.idle.lock();
         if idle.len() < IDLE_MAX {
             idle.push((connection, Instant::now()));

@@ -1,8 +1,8 @@
-//! The task behind a [`Mux`]: dials, writes what is queued, reads replies, dials again.
+//! The task behind a [`Mux`]. It connects, writes queued requests, reads replies and reconnects.
 //!
-//! One task per connection does all dialling, so there is never more than one dial in progress.
-//! Reading and writing progress independently: a connection whose write side is blocked still
-//! reads, so two sides that both send much can't wait for each other.
+//! Each connection has one task, so at most one connection attempt is in progress. Reads and writes
+//! make progress independently. The task keeps reading while a write is blocked, so client and
+//! server cannot deadlock when both send a lot of data.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -16,157 +16,165 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 
 use super::backoff::Backoff;
-use super::gathering::Gathering;
-use super::losses;
-use super::mux::{Lost, Mux, PROBE_EVERY, SlotEntry, State, Why};
+use super::coalescer::WriteCoalescer;
+use super::failures;
+use super::mux::{FailureReason, Mux, PROBE_INTERVAL, PendingRequest, RequestFailure, State};
 use crate::net::{Connection, Stream, dial};
-use crate::protocol::{ReplyReader, text};
+use crate::protocol::{ReplyReader, error_text};
 use crate::topology::hints::Hint;
 use crate::value::Value;
 
-/// How exactly deadlines are kept while there is no connection.
+/// The resolution of deadlines for queued requests, while disconnected or blocked on a write.
 const TICK: Duration = Duration::from_millis(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// A connection with more replies than this that nobody waits for, each older than
-/// [`ORPHAN_AGE`], is replaced: reading them costs more than dialling.
+/// A connection is replaced if it has more than this many abandoned requests that are older than
+/// [`ORPHAN_AGE`]. Reading their replies would cost more than reconnecting.
 const ORPHANS_MAX: usize = 1024;
 const ORPHAN_AGE: Duration = Duration::from_secs(1);
 
-/// Serves `mux` until it is closed.
+/// Runs the connection task of `mux` until it is closed.
 pub(super) async fn serve(mux: Arc<Mux>) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let mut failures = 0u32;
-    // Why the last dial failed, if no connection was there since.
-    let mut failed: Option<Arc<str>> = None;
-    // Goes on from one wait to the next: else those that end sooner would put it off for ever.
-    let mut upkeep_at = Instant::now();
+    // The cause of the last failure. Cleared when a connection is established.
+    let mut last_error: Option<Arc<str>> = None;
+    // Shared by all waits. Otherwise a series of short waits could postpone the sweep forever.
+    let mut next_sweep_at = Instant::now();
     while poll_fn(|cx| wait_for_work(&mux, cx)).await {
         mux.shared.counters.dials.add(1);
-        let dialled = {
+        let dial_result = {
             let config = &mux.shared.config;
-            let dial = timeout(config.connect_timeout, dial(&mux.addr, config, mux.purpose));
-            with_upkeep(&mux, &mut upkeep_at, failed.as_ref(), dial).await
+            let dial =
+                timeout(config.connect_timeout, dial(&mux.addr, config, mux.connect_options));
+            with_queue_sweep(&mux, &mut next_sweep_at, last_error.as_ref(), dial).await
         };
-        let cause = match dialled {
-            None => return, // closed meanwhile
-            Some(Ok(Ok(Connection { stream, reader, greeting, open }))) => {
-                (failures, failed) = (0, None);
-                mux.facts.learn(&greeting);
-                mux.set_up();
+        let cause = match dial_result {
+            None => return, // the mux was closed
+            Some(Ok(Ok(Connection { stream, reader, hello, metrics_guard }))) => {
+                (failures, last_error) = (0, None);
+                mux.node_info.update_from_hello(&hello);
+                mux.mark_connected();
                 let up_since = Instant::now();
                 let mut link = Link::new(&mux, stream, reader);
-                let why = poll_fn(|cx| link.poll(cx)).await;
-                open.close();
-                // First of all, because no invalidation comes for what was read on it.
+                let reason = poll_fn(|cx| link.poll(cx)).await;
+                metrics_guard.close();
+                // Do this first: invalidations for values read on this connection no longer arrive.
                 if let Some(cache) = &mux.shared.cache {
                     cache.connection_lost(mux.id());
                 }
-                mux.set_lost();
-                link.lose_all(&why);
-                if matches!(why, Why::Closed) {
+                mux.mark_disconnected();
+                link.fail_all(&reason);
+                if matches!(reason, FailureReason::Closed) {
                     return;
                 }
-                crate::observe::log::connection_lost(&mux.addr, &why);
+                crate::observe::log::connection_lost(&mux.addr, &reason);
                 mux.shared.counters.disconnects.add(1);
-                // A server that accepts and hangs up must not be dialled without a pause.
+                // Skip the backoff only after a long-lived connection, so that a server that
+                // accepts and immediately closes connections does not cause a reconnect loop.
                 if up_since.elapsed() >= BACKOFF_MAX {
                     backoff.reset();
                     continue;
                 }
-                match why {
-                    Why::Disconnected(cause) => cause,
-                    Why::Protocol(cause) => cause.into(),
+                match reason {
+                    FailureReason::Disconnected(cause) => cause,
+                    FailureReason::Protocol(cause) => cause.into(),
                     _ => continue,
                 }
             }
             Some(Ok(Err(failure))) => failure.cause,
-            Some(Err(_)) => "no connection within the time limit".into(),
+            Some(Err(_)) => "connection timed out".into(),
         };
         failures += 1;
         if failures >= 2 {
-            mux.set_down(&cause);
+            mux.mark_down(&cause);
             mux.shared.hints.raise(Hint::Unreachable);
         }
-        failed = Some(cause);
-        if with_upkeep(&mux, &mut upkeep_at, failed.as_ref(), sleep(backoff.pause()))
-            .await
-            .is_none()
+        last_error = Some(cause);
+        if with_queue_sweep(
+            &mux,
+            &mut next_sweep_at,
+            last_error.as_ref(),
+            sleep(backoff.next_delay()),
+        )
+        .await
+        .is_none()
         {
             return;
         }
     }
 }
 
-/// Ready with true when something is queued, with false when the mux is closed.
+/// Resolves to `true` when a request is queued, or to `false` when the mux is closed.
 fn wait_for_work(mux: &Mux, cx: &mut Context<'_>) -> Poll<bool> {
     let mut queue = mux.queue.lock();
     if queue.state == State::Closed {
         return Poll::Ready(false);
     }
-    if queue.slots.is_empty() {
+    if queue.requests.is_empty() {
         queue.waker = Some(cx.waker().clone());
         return Poll::Pending;
     }
     Poll::Ready(true)
 }
 
-/// Awaits `work` and meanwhile ends the requests whose time is over; `None` if the mux is closed.
-async fn with_upkeep<T>(
+/// Awaits `future` while periodically failing queued requests that have waited too long. `cause` is
+/// the last connection error. Returns `None` if the mux is closed.
+async fn with_queue_sweep<T>(
     mux: &Mux,
-    upkeep_at: &mut Instant,
+    next_sweep_at: &mut Instant,
     cause: Option<&Arc<str>>,
-    work: impl Future<Output = T>,
+    future: impl Future<Output = T>,
 ) -> Option<T> {
-    let mut work = pin!(work);
+    let mut future = pin!(future);
     let mut probed_at = None;
     loop {
         tokio::select! {
-            done = &mut work => return Some(done),
-            () = sleep_until(*upkeep_at) => {
-                *upkeep_at = Instant::now() + TICK;
+            output = &mut future => return Some(output),
+            () = sleep_until(*next_sweep_at) => {
+                *next_sweep_at = Instant::now() + TICK;
                 if mux.queue.lock().state == State::Closed {
                     return None;
                 }
                 let now = Instant::now();
                 let wait_max = mux.shared.config.unavailable_wait;
-                // One request now and then looks whether a replica has taken over.
-                let mut probe = mux.is_down()
-                    && probed_at.is_none_or(|at: Instant| now - at >= PROBE_EVERY);
-                mux.drop_queued(|slot| {
-                    if probe && slot.may_probe && slot.deadline > now && !slot.is_orphan() {
-                        probe = false;
+                // Periodically release one request to probe for a promoted replica.
+                let mut should_probe = mux.is_down()
+                    && probed_at.is_none_or(|at: Instant| now - at >= PROBE_INTERVAL);
+                mux.fail_queued(|request| {
+                    if should_probe && request.may_probe && request.deadline > now && !request.is_orphan() {
+                        should_probe = false;
                         probed_at = Some(now);
-                        return Some(Why::Probe);
+                        return Some(FailureReason::Probe);
                     }
-                    if slot.deadline <= now || slot.is_orphan() {
-                        return Some(Why::Timeout);
+                    if request.deadline <= now || request.is_orphan() {
+                        return Some(FailureReason::Timeout);
                     }
-                    let waited = now - slot.queued_at >= wait_max;
-                    cause.filter(|_| waited).map(|cause| Why::Unavailable(cause.clone()))
+                    let has_waited_too_long = now - request.queued_at >= wait_max;
+                    cause.filter(|_| has_waited_too_long).map(|cause| FailureReason::Unavailable(cause.clone()))
                 });
             }
         }
     }
 }
 
-/// One connection, from the handshake to its end.
+/// An established connection, from the end of the handshake until it closes.
 struct Link<'m> {
     mux: &'m Mux,
     stream: Stream,
     reader: ReplyReader,
     out: BytesMut,
-    /// Bytes were written that the stream may keep back until it is flushed.
-    unflushed: bool,
-    /// Slots whose bytes were taken from the queue, in the order of the wire.
-    inflight: VecDeque<SlotEntry>,
-    taken: u64,
-    written: u64,
+    /// Whether the stream may be buffering written bytes.
+    needs_flush: bool,
+    /// Requests whose bytes have been taken from the queue, in wire order.
+    inflight: VecDeque<PendingRequest>,
+    bytes_taken: u64,
+    bytes_written: u64,
     /// Fires at the earliest deadline.
     timer: Pin<Box<Sleep>>,
     timer_at: Option<Instant>,
     last_read: Instant,
-    gathering: Gathering,
+    coalescer: WriteCoalescer,
 }
 
 impl<'m> Link<'m> {
@@ -177,111 +185,112 @@ impl<'m> Link<'m> {
             stream,
             reader,
             out: BytesMut::new(),
-            unflushed: false,
+            needs_flush: false,
             inflight: VecDeque::new(),
-            taken: 0,
-            written: 0,
+            bytes_taken: 0,
+            bytes_written: 0,
             timer: Box::pin(sleep_until(now)),
             timer_at: None,
             last_read: now,
-            gathering: Gathering::default(),
+            coalescer: WriteCoalescer::default(),
         }
     }
 
-    /// Ready when the connection is over, with the reason.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Why> {
+    /// Drives the connection. Resolves to the reason when the connection ends.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<FailureReason> {
         loop {
-            let slept = match self.take(cx) {
-                Ok(slept) => slept,
-                Err(why) => return Poll::Ready(why),
+            let is_idle = match self.take_queued(cx) {
+                Ok(is_idle) => is_idle,
+                Err(reason) => return Poll::Ready(reason),
             };
-            let blocked = match self.write(cx) {
+            let is_write_blocked = match self.write(cx) {
                 Poll::Pending => true,
                 Poll::Ready(Ok(())) => false,
-                Poll::Ready(Err(why)) => return Poll::Ready(why),
+                Poll::Ready(Err(reason)) => return Poll::Ready(reason),
             };
-            if let Poll::Ready(why) = self.read(cx) {
-                return Poll::Ready(why);
+            if let Poll::Ready(reason) = self.read(cx) {
+                return Poll::Ready(reason);
             }
-            if let Poll::Ready(why) = self.check_time(cx) {
-                return Poll::Ready(why);
+            if let Poll::Ready(reason) = self.poll_timeouts(cx) {
+                return Poll::Ready(reason);
             }
-            if slept || blocked {
+            if is_idle || is_write_blocked {
                 return Poll::Pending;
             }
         }
     }
 
-    /// Takes what is queued, if the last was written. True if there is nothing to do until a wake.
-    fn take(&mut self, cx: &mut Context<'_>) -> Result<bool, Why> {
+    /// Takes the queued requests, unless the previous ones are still being written. Returns `true`
+    /// if there is nothing to do until the task is woken.
+    fn take_queued(&mut self, cx: &mut Context<'_>) -> Result<bool, FailureReason> {
         if !self.out.is_empty() {
             return Ok(false);
         }
         let mut queue = self.mux.queue.lock();
         if queue.state == State::Closed {
-            return Err(Why::Closed);
+            return Err(FailureReason::Closed);
         }
-        if queue.slots.is_empty() {
-            self.gathering.end();
+        if queue.requests.is_empty() {
+            self.coalescer.finish_write();
             match &mut queue.waker {
                 Some(waker) if waker.will_wake(cx.waker()) => {}
                 waker => *waker = Some(cx.waker().clone()),
             }
             return Ok(true);
         }
-        if self.gathering.goes_on(queue.slots.len(), self.inflight.len()) {
+        if self.coalescer.should_yield(queue.requests.len(), self.inflight.len()) {
             drop(queue);
-            let mut pause = pin!(tokio::task::yield_now());
-            return Ok(pause.as_mut().poll(cx).is_pending());
+            let mut yield_now = pin!(tokio::task::yield_now());
+            return Ok(yield_now.as_mut().poll(cx).is_pending());
         }
-        self.gathering.end();
+        self.coalescer.finish_write();
         std::mem::swap(&mut self.out, &mut queue.out);
         let mut earliest = None;
-        for mut slot in queue.slots.drain(..) {
-            slot.start = self.taken;
-            self.taken += slot.bytes as u64;
-            let look = slot.deadline.min(slot.queued_at + ORPHAN_AGE);
-            earliest = Some(earliest.map_or(look, |at: Instant| at.min(look)));
-            self.inflight.push_back(slot);
+        for mut request in queue.requests.drain(..) {
+            request.stream_offset = self.bytes_taken;
+            self.bytes_taken += request.bytes as u64;
+            let check_at = request.deadline.min(request.queued_at + ORPHAN_AGE);
+            earliest = Some(earliest.map_or(check_at, |at: Instant| at.min(check_at)));
+            self.inflight.push_back(request);
         }
         drop(queue);
         if let Some(at) = earliest {
-            self.arm(at);
+            self.arm_timer(at);
         }
         Ok(false)
     }
 
-    fn write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Why>> {
+    fn write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), FailureReason>> {
         while !self.out.is_empty() {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.out)) {
-                Ok(0) => return Poll::Ready(Err(disconnected("the connection takes no bytes"))),
+                Ok(0) => return Poll::Ready(Err(disconnected("the socket accepted no data"))),
                 Ok(n) => {
-                    self.written += n as u64;
+                    self.bytes_written += n as u64;
                     self.out.advance(n);
-                    self.unflushed = self.stream.buffers();
+                    self.needs_flush = self.stream.needs_flush();
                 }
                 Err(error) => return Poll::Ready(Err(disconnected(error))),
             }
         }
-        if self.unflushed {
+        if self.needs_flush {
             ready!(Pin::new(&mut self.stream).poll_flush(cx)).map_err(disconnected)?;
-            self.unflushed = false;
+            self.needs_flush = false;
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Reads until there is nothing more; ready only when the connection is over.
-    fn read(&mut self, cx: &mut Context<'_>) -> Poll<Why> {
+    /// Reads until the socket would block. Resolves only when the connection ends.
+    fn read(&mut self, cx: &mut Context<'_>) -> Poll<FailureReason> {
         loop {
             let read = {
-                let mut read = pin!(self.stream.read_buf(self.reader.space()));
+                let mut read = pin!(self.stream.read_buf(self.reader.read_buffer()));
                 ready!(read.as_mut().poll(cx))
             };
             match read {
                 Ok(0) => return Poll::Ready(disconnected("the server closed the connection")),
                 Ok(_) => {
-                    if let Err(why) = self.deliver() {
-                        return Poll::Ready(why);
+                    if let Err(reason) = self.deliver_replies() {
+                        return Poll::Ready(reason);
                     }
                 }
                 Err(error) => return Poll::Ready(disconnected(error)),
@@ -289,110 +298,121 @@ impl<'m> Link<'m> {
         }
     }
 
-    /// Gives the replies that are whole to those who wait.
-    fn deliver(&mut self) -> Result<(), Why> {
+    /// Delivers all complete replies to their callers.
+    fn deliver_replies(&mut self) -> Result<(), FailureReason> {
         self.last_read = Instant::now();
         let (mut requests, mut bytes, mut orphans) = (0, 0, 0);
         let outcome = loop {
             match self.reader.next() {
-                // Out of band: only the cache asked for any.
+                // On a shared connection, only the cache subscribes to push messages.
                 Ok(Some(Value::Push(items))) => {
                     if let Some(cache) = &self.mux.shared.cache {
-                        cache.pushed(self.mux.id(), &items);
+                        cache.handle_push(self.mux.id(), &items);
                     }
                 }
                 Ok(Some(value)) => {
-                    let Some(slot) = self.inflight.front_mut() else {
-                        break Err(Why::Protocol("a reply that nobody asked for"));
+                    let Some(request) = self.inflight.front_mut() else {
+                        break Err(FailureReason::Protocol(
+                            "received a reply with no request in flight",
+                        ));
                     };
-                    if slot.start >= self.written {
-                        break Err(Why::Protocol("a reply before its request"));
+                    if request.stream_offset >= self.bytes_written {
+                        break Err(FailureReason::Protocol(
+                            "received a reply before its request was sent",
+                        ));
                     }
-                    if slot.reply(value, &mut orphans) {
-                        requests += slot.requests();
-                        bytes += slot.bytes;
+                    if request.on_reply(value, &mut orphans) {
+                        requests += request.command_count();
+                        bytes += request.bytes;
                         self.inflight.pop_front();
                     }
                 }
                 Ok(None) => break Ok(()),
-                Err(error) => break Err(Why::Protocol(error.0)),
+                Err(error) => break Err(FailureReason::Protocol(error.0)),
             }
         };
         self.mux.release(requests, bytes);
-        self.mux.count_successes(requests as u64);
+        self.mux.record_successes(requests as u64);
         if orphans > 0 {
             self.mux.shared.counters.orphans.add(orphans);
         }
         outcome
     }
 
-    fn arm(&mut self, at: Instant) {
+    fn arm_timer(&mut self, at: Instant) {
         if self.timer_at.is_none_or(|armed| at < armed) {
             self.timer_at = Some(at);
             self.timer.as_mut().reset(at);
         }
     }
 
-    /// Ends requests at their deadlines; ready when the connection is to be given up.
-    fn check_time(&mut self, cx: &mut Context<'_>) -> Poll<Why> {
+    /// Fails requests whose deadline has passed. Resolves if the connection should be closed.
+    fn poll_timeouts(&mut self, cx: &mut Context<'_>) -> Poll<FailureReason> {
         if !self.out.is_empty() && self.timer_at.is_none_or(|at| at > Instant::now() + TICK) {
-            // Blocked: what waits behind it is not in `inflight`, so its deadlines are not armed.
-            self.arm(Instant::now() + TICK);
+            // The write is blocked. Queued requests are not in `inflight`, so no timer covers their
+            // deadlines.
+            self.arm_timer(Instant::now() + TICK);
         }
         while self.timer_at.is_some() && self.timer.as_mut().poll(cx).is_ready() {
             self.timer_at = None;
             let now = Instant::now();
-            let written = self.written;
+            let written = self.bytes_written;
             let (mut next, mut old_orphans, mut expired) = (None, 0, 0u64);
-            for slot in &mut self.inflight {
-                if slot.is_orphan() {
-                    old_orphans += usize::from(now - slot.queued_at >= ORPHAN_AGE);
-                } else if slot.deadline <= now {
+            for request in &mut self.inflight {
+                if request.is_orphan() {
+                    old_orphans += usize::from(now - request.queued_at >= ORPHAN_AGE);
+                } else if request.deadline <= now {
                     expired += 1;
-                    // Not certain to be unsent even if it is: its bytes may still leave.
-                    slot.lose(Lost { sent: true, why: Why::Timeout });
+                    // Report the request as sent even if it is still buffered, because it may yet
+                    // be written.
+                    request.fail(RequestFailure { sent: true, reason: FailureReason::Timeout });
                 } else {
-                    next = Some(next.map_or(slot.deadline, |at: Instant| at.min(slot.deadline)));
+                    next =
+                        Some(next.map_or(request.deadline, |at: Instant| at.min(request.deadline)));
                 }
             }
-            let silent = self.inflight.front().is_some_and(|slot| {
-                slot.start < written
-                    && now - self.last_read.max(slot.queued_at)
+            let is_unresponsive = self.inflight.front().is_some_and(|request| {
+                request.stream_offset < written
+                    && now - self.last_read.max(request.queued_at)
                         >= self.mux.shared.config.unresponsive_after
             });
-            if silent {
-                return Poll::Ready(disconnected("the server does not answer"));
+            if is_unresponsive {
+                return Poll::Ready(disconnected("the server is not responding"));
             }
             if old_orphans > ORPHANS_MAX {
-                return Poll::Ready(disconnected("too many replies that nobody waits for"));
+                return Poll::Ready(disconnected("too many abandoned requests"));
             }
             if !self.out.is_empty() {
-                self.mux.drop_queued(|slot| (slot.deadline <= now).then_some(Why::Timeout));
+                self.mux.fail_queued(|request| {
+                    (request.deadline <= now).then_some(FailureReason::Timeout)
+                });
             }
             if expired > 0 {
                 self.mux.shared.counters.timeouts.add(expired);
             }
-            // Also looks at silence and orphans from time to time while requests are out.
+            // While requests are in flight, also check periodically for an unresponsive server and
+            // for orphans.
             if !self.inflight.is_empty() {
-                let look = now + ORPHAN_AGE;
-                self.arm(next.map_or(look, |next| next.min(look)));
+                let check_at = now + ORPHAN_AGE;
+                self.arm_timer(next.map_or(check_at, |next| next.min(check_at)));
             }
         }
         Poll::Pending
     }
 
-    /// The connection is over: says so to all who wait, each according to whether it was sent.
-    fn lose_all(&mut self, why: &Why) {
-        let lost = |slot: SlotEntry| {
-            self.mux.release(slot.requests(), slot.bytes);
-            let sent = slot.start < self.written;
-            (slot, Lost { sent, why: why.clone() })
+    /// Fails all in-flight requests after the connection has ended, and reports for each one
+    /// whether it was sent.
+    fn fail_all(&mut self, reason: &FailureReason) {
+        let to_failure = |request: PendingRequest| {
+            self.mux.release(request.command_count(), request.bytes);
+            let sent = request.stream_offset < self.bytes_written;
+            (request, RequestFailure { sent, reason: reason.clone() })
         };
-        let losses = std::mem::take(&mut self.inflight).into_iter().map(lost).collect();
-        losses::tell(losses, &self.mux.shared.runtime);
+        let failures = std::mem::take(&mut self.inflight).into_iter().map(to_failure).collect();
+        failures::notify(failures, &self.mux.shared.runtime);
     }
 }
 
-fn disconnected(cause: impl std::fmt::Display) -> Why {
-    Why::Disconnected(text(cause))
+fn disconnected(cause: impl std::fmt::Display) -> FailureReason {
+    FailureReason::Disconnected(error_text(cause))
 }

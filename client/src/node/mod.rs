@@ -1,11 +1,11 @@
-//! One node: its connections, and what is owed to it.
+//! Per-node state: connections, request queues and the retry budget.
 
 mod backoff;
 mod budget;
+mod coalescer;
 mod exclusive;
-mod gathering;
+mod failures;
 mod link;
-mod losses;
 mod mux;
 mod registry;
 
@@ -19,71 +19,72 @@ use tokio::time::Instant;
 use crate::addr::NodeAddr;
 use crate::builder::Config;
 use crate::cache::Cache;
-use crate::events::{Events, TopologyEvent};
-use crate::net::Purpose;
-use crate::protocol::Greeting;
+use crate::events::{EventBus, TopologyEvent};
+use crate::net::ConnectOptions;
+use crate::protocol::HelloReply;
 use crate::slot::Slot;
 use crate::stats::Counters;
 use crate::topology::hints::Hints;
 
 pub(crate) use budget::RetryBudget;
-pub(crate) use exclusive::{Exclusive, Pool};
+pub(crate) use exclusive::{ExclusiveConnection, Pool};
 pub use mux::CircuitState;
-pub(crate) use mux::{Lost, Mux, Outcome, Sending, Why};
+pub(crate) use mux::{FailureReason, Mux, Outcome, RequestFailure, SendOptions};
 pub(crate) use registry::Registry;
 
-/// What all nodes of a client share.
+/// State shared by all nodes of a client.
 #[derive(Debug)]
 pub(crate) struct NodeShared {
     pub(crate) config: Arc<Config>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) hints: Arc<Hints>,
-    pub(crate) events: Arc<Events>,
+    pub(crate) events: Arc<EventBus>,
     pub(crate) cache: Option<Arc<Cache>>,
     pub(crate) runtime: Handle,
 }
 
-/// What a node said of itself when it was last dialled.
+/// What the client knows about a node from handshakes, lag checks and connection attempts.
 #[derive(Debug, Default)]
-pub(crate) struct NodeFacts {
+pub(crate) struct NodeInfo {
     availability_zone: Mutex<Option<Arc<str>>>,
-    /// It knows CLIENT TRACE.
-    tsubame: AtomicBool,
-    /// How many bytes it was behind its primary, if it is a replica, and when that was said.
+    /// Whether the server is Tsubame and therefore supports `CLIENT TRACE`.
+    is_tsubame: AtomicBool,
+    /// For a replica, the replication lag in bytes and the time when it was measured.
     lag: Mutex<Option<(u64, Instant)>>,
-    /// Whether it was told to be down last.
-    down: AtomicBool,
+    /// Whether the last event emitted for this node was `Down`.
+    reported_down: AtomicBool,
 }
 
-impl NodeFacts {
-    /// Says once that `node` can't be reached, and once that it can again, however many of its
-    /// connections notice.
-    fn tell_down(&self, node: &NodeAddr, down: Option<&Arc<str>>, events: &Events) {
-        if self.down.swap(down.is_some(), Ordering::AcqRel) == down.is_some() {
+impl NodeInfo {
+    /// Emits a `Down` or `Up` event once per state change, even if several connections detect it.
+    /// `down` is the cause of the failure, or `None` if the node is reachable.
+    fn report_reachability(&self, node: &NodeAddr, down: Option<&Arc<str>>, events: &EventBus) {
+        if self.reported_down.swap(down.is_some(), Ordering::AcqRel) == down.is_some() {
             return;
         }
         let node = node.clone();
-        events.tell(&match down {
+        events.emit(&match down {
             Some(cause) => TopologyEvent::Down { node, cause: cause.clone() },
             None => TopologyEvent::Up { node },
         });
     }
 
-    fn learn(&self, greeting: &Greeting) {
-        self.availability_zone.lock().clone_from(&greeting.availability_zone);
-        self.tsubame.store(greeting.tsubame, Ordering::Relaxed);
+    fn update_from_hello(&self, hello: &HelloReply) {
+        self.availability_zone.lock().clone_from(&hello.availability_zone);
+        self.is_tsubame.store(hello.is_tsubame, Ordering::Relaxed);
     }
 
     fn is_tsubame(&self) -> bool {
-        self.tsubame.load(Ordering::Relaxed)
+        self.is_tsubame.load(Ordering::Relaxed)
     }
 
-    /// Notes how far it is behind; `None`: so far that it does not count.
+    /// Records the replication lag. `None` means that the lag is unknown or the replica is
+    /// disconnected from its primary.
     pub(crate) fn set_lag(&self, bytes: Option<u64>) {
         *self.lag.lock() = bytes.map(|bytes| (bytes, Instant::now()));
     }
 
-    /// How far it was behind when that was last said, and when that was.
+    /// Returns the last measured lag in bytes and the time of the measurement.
     pub(crate) fn lag(&self) -> Option<(u64, Instant)> {
         *self.lag.lock()
     }
@@ -93,34 +94,34 @@ impl NodeFacts {
     }
 }
 
-/// A node of the cluster. It connects when it is first used; dropping the last handle closes its
+/// A node of the cluster. It connects on first use. Dropping the last handle closes its
 /// connections.
 #[derive(Debug)]
 pub(crate) struct NodeHandle {
     addr: NodeAddr,
     muxes: Box<[Arc<Mux>]>,
-    /// For reads that a replica may answer. They are others than the primary's, because a
-    /// connection that said READONLY would answer from old data when its node loses its role.
+    /// The connection for replica reads. It is separate from the others, because a connection in
+    /// `READONLY` mode would serve stale data instead of redirecting if its node were demoted.
     replica_mux: Arc<Mux>,
     pub(crate) pool: Arc<Pool>,
-    pub(crate) facts: Arc<NodeFacts>,
-    pub(crate) budget: RetryBudget,
+    pub(crate) info: Arc<NodeInfo>,
+    pub(crate) retry_budget: RetryBudget,
 }
 
 impl NodeHandle {
     pub(crate) fn new(addr: NodeAddr, shared: &Arc<NodeShared>) -> Self {
-        let facts = Arc::new(NodeFacts::default());
-        let mux =
-            |purpose| Arc::new(Mux::new(addr.clone(), shared.clone(), purpose, facts.clone()));
-        let usual = Purpose { tracking: shared.cache.is_some(), ..Purpose::default() };
-        let reads = Purpose { replica_reads: true, ..Purpose::default() };
+        let info = Arc::new(NodeInfo::default());
+        let mux = |options| Arc::new(Mux::new(addr.clone(), shared.clone(), options, info.clone()));
+        let primary_options =
+            ConnectOptions { tracking: shared.cache.is_some(), ..ConnectOptions::default() };
+        let replica_options = ConnectOptions { replica_reads: true, ..ConnectOptions::default() };
         let count = shared.config.connections_per_node.max(1);
         Self {
-            muxes: (0..count).map(|_| mux(usual)).collect(),
-            replica_mux: mux(reads),
+            muxes: (0..count).map(|_| mux(primary_options)).collect(),
+            replica_mux: mux(replica_options),
             pool: Arc::new(Pool::new(addr.clone(), shared.clone())),
-            facts,
-            budget: RetryBudget::default(),
+            info,
+            retry_budget: RetryBudget::default(),
             addr,
         }
     }
@@ -129,28 +130,30 @@ impl NodeHandle {
         &self.addr
     }
 
-    /// The connection for `slot`: always the same one, so that requests of one slot stay in order.
+    /// Returns the connection for `slot`. A slot always uses the same connection, which keeps its
+    /// requests in order.
     pub(crate) fn mux(&self, slot: Option<Slot>) -> &Arc<Mux> {
         let slot = slot.map_or(0, |slot| usize::from(slot.get()));
         &self.muxes[if self.muxes.len() == 1 { 0 } else { slot % self.muxes.len() }]
     }
 
-    /// The connection for reads that a replica may answer.
+    /// Returns the connection for replica reads.
     pub(crate) fn replica_mux(&self) -> &Arc<Mux> {
         &self.replica_mux
     }
 
-    /// All shared connections.
+    /// Iterates over all shared connections.
     pub(crate) fn muxes(&self) -> impl Iterator<Item = &Arc<Mux>> {
         self.muxes.iter().chain([&self.replica_mux])
     }
 
-    /// Gives back the requests that wait for a connection, so that they are routed anew.
+    /// Fails the requests that are waiting for a connection, so that their callers route them
+    /// again.
     pub(crate) fn reroute_waiting(&self) {
         self.muxes().for_each(|mux| mux.reroute_waiting());
     }
 
-    /// Whether every connection failed when it was last tried.
+    /// Returns `true` if all regular connections are down, or if the replica connection is down.
     pub(crate) fn is_down(&self) -> bool {
         self.muxes.iter().all(|mux| mux.is_down()) || self.replica_mux.is_down()
     }

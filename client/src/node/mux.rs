@@ -1,8 +1,8 @@
-//! A connection that many requests share: its queue, seen from the requests.
+//! A multiplexed connection: the request queue that callers share.
 //!
-//! A request appends its bytes and a *slot* for its reply under one short lock. Slots stay in the
-//! order of the wire, and a slot outlives the future that waits for it: when that future is
-//! dropped, the reply is read and thrown away, never given to somebody else.
+//! A caller appends the bytes of its request and an entry for the reply under one short lock.
+//! Entries stay in wire order and outlive the futures that wait for them. If a future is dropped,
+//! its reply is read and discarded, so it can never reach another caller.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,60 +15,60 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::losses::{self, Losses};
-use super::{NodeFacts, NodeShared, link};
+use super::failures::{self, FailedRequests};
+use super::{NodeInfo, NodeShared, link};
 use crate::addr::NodeAddr;
-use crate::net::Purpose;
-use crate::observe::Seen;
+use crate::net::ConnectOptions;
+use crate::observe::OperationHandle;
 use crate::request::Body;
 use crate::table::known;
 use crate::value::Value;
 
-/// The reply to one command, or how it was lost.
-pub(crate) type Outcome = Result<Value, Lost>;
-/// The replies to several commands, and how the rest was lost.
-pub(crate) type ManyOutcome = (Vec<Value>, Option<Lost>);
+/// The reply to one command, or the reason why there is none.
+pub(crate) type Outcome = Result<Value, RequestFailure>;
+/// The replies received for a group of commands, and the failure if some are missing.
+pub(crate) type MultiOutcome = (Vec<Value>, Option<RequestFailure>);
 
-/// No reply came.
+/// A request ended without a reply.
 #[derive(Debug, Clone)]
-pub(crate) struct Lost {
-    /// Bytes of the request may have reached the server.
+pub(crate) struct RequestFailure {
+    /// Whether any bytes of the request may have reached the server.
     pub(crate) sent: bool,
-    pub(crate) why: Why,
+    pub(crate) reason: FailureReason,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum Why {
+pub(crate) enum FailureReason {
     Timeout,
     Disconnected(Arc<str>),
     Unavailable(Arc<str>),
     Protocol(&'static str),
     Overloaded,
-    /// The topology changed while it waited; route it again.
+    /// The topology changed while the request was queued. The caller should route it again.
     Rerouted,
-    /// Its node can't be reached; it may find out whether a replica has taken over.
+    /// The node is unreachable. The caller may use the request to probe for a promoted replica.
     Probe,
     Closed,
 }
 
-impl Lost {
-    pub(crate) fn unsent(why: Why) -> Self {
-        Self { sent: false, why }
+impl RequestFailure {
+    pub(crate) fn unsent(reason: FailureReason) -> Self {
+        Self { sent: false, reason }
     }
 }
 
-/// Commands that were queued as one piece, or were not.
-#[must_use = "the replies come to it"]
-pub(crate) struct Piece(Result<oneshot::Receiver<ManyOutcome>, Lost>);
+/// The pending replies to a group of commands, or the failure to queue the group.
+#[must_use = "the replies are lost unless they are awaited"]
+pub(crate) struct PendingReplies(Result<oneshot::Receiver<MultiOutcome>, RequestFailure>);
 
-impl Piece {
-    /// The replies that came, and how the rest was lost.
-    pub(crate) async fn replies(self) -> ManyOutcome {
+impl PendingReplies {
+    /// Waits for the replies. If some are missing, also returns the failure.
+    pub(crate) async fn replies(self) -> MultiOutcome {
         match self.0 {
-            Ok(rx) => rx
-                .await
-                .unwrap_or_else(|_| (Vec::new(), Some(Lost { sent: true, why: Why::Closed }))),
-            Err(lost) => (Vec::new(), Some(lost)),
+            Ok(rx) => rx.await.unwrap_or_else(|_| {
+                (Vec::new(), Some(RequestFailure { sent: true, reason: FailureReason::Closed }))
+            }),
+            Err(failure) => (Vec::new(), Some(failure)),
         }
     }
 }
@@ -76,96 +76,99 @@ impl Piece {
 #[derive(Debug)]
 enum Completion {
     One(Option<oneshot::Sender<Outcome>>),
-    Many { tx: Option<oneshot::Sender<ManyOutcome>>, got: Vec<Value>, want: u32 },
+    Many { tx: Option<oneshot::Sender<MultiOutcome>>, replies: Vec<Value>, expected: u32 },
 }
 
-/// The place of a request in the order of the wire.
+/// A queued or in-flight request, which consists of one or more commands.
 #[derive(Debug)]
-pub(super) struct SlotEntry {
+pub(super) struct PendingRequest {
     completion: Completion,
-    /// Replies that are still to come.
-    left: u32,
-    /// Each command follows an ASKING, whose reply is thrown away.
+    /// The number of replies still expected, including those that are discarded.
+    replies_left: u32,
+    /// Whether each command is preceded by `ASKING`, whose reply is discarded.
     asking: bool,
-    /// The reply to CLIENT TRACE, which is thrown away, comes first.
+    /// Whether the next reply belongs to `CLIENT TRACE` and must be discarded.
     traced: bool,
-    requests: u32,
+    command_count: u32,
     pub(super) bytes: usize,
-    /// Where its bytes start in the stream of this connection; set when they are handed over.
-    pub(super) start: u64,
+    /// The offset of the request's first byte in the output stream. Set when the connection task
+    /// takes the request from the queue.
+    pub(super) stream_offset: u64,
     pub(super) queued_at: Instant,
     pub(super) deadline: Instant,
-    /// It may be given back to look for a promoted replica.
+    /// Whether the request may be released to probe for a promoted replica.
     pub(super) may_probe: bool,
 }
 
-/// How a request is handed to a connection.
+/// Options for submitting a request to a connection.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Sending<'a> {
-    /// ASKING goes directly before each command.
+pub(crate) struct SendOptions<'a> {
+    /// Sends `ASKING` immediately before each command.
     pub(crate) asking: bool,
-    /// The trace that the commands belong to; a server that can log it is told.
+    /// The distributed trace of the commands. It is sent only to servers that support
+    /// `CLIENT TRACE`.
     pub(crate) trace: Option<&'a str>,
-    /// May be given back as [`Why::Probe`] while the node can't be reached.
+    /// Allows the request to fail with [`FailureReason::Probe`] while the node is unreachable.
     pub(crate) may_probe: bool,
-    /// Since when the request waits.
-    pub(crate) since: Instant,
+    /// When the request started to wait for the node.
+    pub(crate) queued_at: Instant,
     pub(crate) deadline: Instant,
 }
 
-impl<'a> Sending<'a> {
-    pub(crate) fn now(deadline: Instant) -> Self {
-        Self { asking: false, trace: None, may_probe: true, since: Instant::now(), deadline }
+impl<'a> SendOptions<'a> {
+    pub(crate) fn new(deadline: Instant) -> Self {
+        Self { asking: false, trace: None, may_probe: true, queued_at: Instant::now(), deadline }
     }
 
-    /// The same, as a part of the operation `seen`.
-    pub(crate) fn seen(self, seen: &'a Seen) -> Self {
-        Self { trace: seen.trace(), ..self }
+    /// Attaches the trace of `operation`.
+    pub(crate) fn with_operation(self, operation: &'a OperationHandle) -> Self {
+        Self { trace: operation.trace(), ..self }
     }
 }
 
-impl SlotEntry {
-    /// Takes the next reply; true if it was the last one.
-    pub(super) fn reply(&mut self, value: Value, orphans: &mut u64) -> bool {
-        self.left -= 1;
+impl PendingRequest {
+    /// Handles the next reply. Returns `true` if it was the last one of this request.
+    pub(super) fn on_reply(&mut self, value: Value, orphans: &mut u64) -> bool {
+        self.replies_left -= 1;
         if std::mem::take(&mut self.traced) {
             return false;
         }
-        let of_asking = self.asking && self.left % 2 == 1;
-        if !of_asking {
+        let is_asking_reply = self.asking && self.replies_left % 2 == 1;
+        if !is_asking_reply {
             match &mut self.completion {
                 Completion::One(tx) => {
                     if tx.take().is_none_or(|tx| tx.send(Ok(value)).is_err()) {
                         *orphans += 1;
                     }
                 }
-                Completion::Many { tx, got, want } => {
-                    got.push(value);
-                    if got.len() == *want as usize {
-                        let got = std::mem::take(got);
-                        if tx.take().is_none_or(|tx| tx.send((got, None)).is_err()) {
-                            *orphans += u64::from(*want);
+                Completion::Many { tx, replies, expected } => {
+                    replies.push(value);
+                    if replies.len() == *expected as usize {
+                        let replies = std::mem::take(replies);
+                        if tx.take().is_none_or(|tx| tx.send((replies, None)).is_err()) {
+                            *orphans += u64::from(*expected);
                         }
                     }
                 }
             }
         }
-        self.left == 0
+        self.replies_left == 0
     }
 
-    /// Ends the wait; the slot stays in its place if its bytes were sent.
-    pub(super) fn lose(&mut self, lost: Lost) {
+    /// Reports a failure to the caller. If the request was sent, the entry must stay in the
+    /// in-flight queue to consume its replies.
+    pub(super) fn fail(&mut self, failure: RequestFailure) {
         match &mut self.completion {
             Completion::One(tx) => {
-                tx.take().map(|tx| tx.send(Err(lost)));
+                tx.take().map(|tx| tx.send(Err(failure)));
             }
-            Completion::Many { tx, got, .. } => {
-                tx.take().map(|tx| tx.send((std::mem::take(got), Some(lost))));
+            Completion::Many { tx, replies, .. } => {
+                tx.take().map(|tx| tx.send((std::mem::take(replies), Some(failure))));
             }
         }
     }
 
-    /// Nobody waits for it any more.
+    /// Returns `true` if the caller is no longer waiting for the reply.
     pub(super) fn is_orphan(&self) -> bool {
         match &self.completion {
             Completion::One(tx) => tx.as_ref().is_none_or(oneshot::Sender::is_closed),
@@ -173,53 +176,54 @@ impl SlotEntry {
         }
     }
 
-    pub(super) fn requests(&self) -> usize {
-        self.requests as usize
+    pub(super) fn command_count(&self) -> usize {
+        self.command_count as usize
     }
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Clone, Copy)]
 pub(super) enum State {
-    /// No task serves the queue.
+    /// The connection task has not been started.
     #[default]
     Idle,
-    Served,
+    Running,
     Closed,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     pub(super) out: BytesMut,
-    pub(super) slots: VecDeque<SlotEntry>,
-    /// Set while the serving task sleeps and wants to know of new requests.
+    pub(super) requests: VecDeque<PendingRequest>,
+    /// Set while the connection task is waiting for new requests.
     pub(super) waker: Option<Waker>,
     pub(super) state: State,
     submitted: usize,
     submitted_bytes: usize,
 }
 
-/// See the module.
+/// A multiplexed connection to one node.
 #[derive(Debug)]
 pub(crate) struct Mux {
     id: u64,
     pub(super) addr: NodeAddr,
     pub(super) shared: Arc<NodeShared>,
-    pub(super) purpose: Purpose,
-    pub(super) facts: Arc<NodeFacts>,
+    pub(super) connect_options: ConnectOptions,
+    pub(super) node_info: Arc<NodeInfo>,
     pub(super) queue: Mutex<Queue>,
-    /// Requests that were answered or lost; with `submitted` it bounds what is outstanding.
-    done: AtomicUsize,
-    done_bytes: AtomicUsize,
+    /// The number of commands that completed or failed. `submitted` minus this is the number of
+    /// outstanding commands.
+    completed: AtomicUsize,
+    completed_bytes: AtomicUsize,
     down: AtomicBool,
     circuit: Mutex<Circuit>,
     pub(super) connected: AtomicBool,
     successes: AtomicU64,
 }
 
-/// Between two requests that a node which can't be reached is tried with.
-pub(super) const PROBE_EVERY: Duration = Duration::from_millis(100);
+/// The interval between probe requests while a node is unreachable.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Since when a node can't be reached, and why.
+/// Circuit breaker state: since when a node has been unreachable, and why.
 #[derive(Debug, Default)]
 struct Circuit {
     down_since: Option<Instant>,
@@ -227,7 +231,7 @@ struct Circuit {
     cause: Option<Arc<str>>,
 }
 
-/// Whether a node is tried at all.
+/// The state of a node's circuit breaker.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -238,14 +242,15 @@ struct Circuit {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CircuitState {
-    /// Commands go to the node.
+    /// Commands are sent to the node normally.
     Closed,
-    /// The node was not to be reached for so long that commands fail at once; ten a second are
-    /// let through to find out whether that has changed.
+    /// The node has been unreachable for longer than
+    /// [`unavailable_wait`](crate::ClientBuilder::unavailable_wait), so commands fail immediately.
+    /// Ten requests per second are let through to detect recovery.
     Open,
 }
 
-/// CLIENT TRACE, for the next `commands`.
+/// Appends a `CLIENT TRACE` that applies to the next `commands` commands.
 #[cold]
 fn write_trace(trace: &str, commands: u32, out: &mut BytesMut) {
     let mut body = Body::new(&known::CLIENT_TRACE);
@@ -258,81 +263,82 @@ impl Mux {
     pub(super) fn new(
         addr: NodeAddr,
         shared: Arc<NodeShared>,
-        purpose: Purpose,
-        facts: Arc<NodeFacts>,
+        connect_options: ConnectOptions,
+        node_info: Arc<NodeInfo>,
     ) -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         Self {
-            id: NEXT.fetch_add(1, Ordering::Relaxed),
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             addr,
             shared,
-            purpose,
-            facts,
+            connect_options,
+            node_info,
             circuit: Mutex::default(),
             queue: Mutex::default(),
-            done: AtomicUsize::new(0),
-            done_bytes: AtomicUsize::new(0),
+            completed: AtomicUsize::new(0),
+            completed_bytes: AtomicUsize::new(0),
             down: AtomicBool::new(false),
             connected: AtomicBool::new(false),
             successes: AtomicU64::new(0),
         }
     }
 
-    /// Queues one command. With `asking`, ASKING goes directly before it.
+    /// Queues one command and returns the receiver of its outcome.
     pub(crate) fn submit(
         self: &Arc<Self>,
         body: &Body,
-        sending: Sending<'_>,
-    ) -> Result<oneshot::Receiver<Outcome>, Lost> {
+        options: SendOptions<'_>,
+    ) -> Result<oneshot::Receiver<Outcome>, RequestFailure> {
         let (tx, rx) = oneshot::channel();
-        self.enqueue(std::iter::once(body), 1, sending, Completion::One(Some(tx)))?;
+        self.enqueue(std::iter::once(body), 1, options, Completion::One(Some(tx)))?;
         Ok(rx)
     }
 
-    /// Queues several commands as one piece: nothing comes between them.
+    /// Queues several commands contiguously, with no other request between them.
     pub(crate) fn submit_many<'a>(
         self: &Arc<Self>,
         bodies: impl ExactSizeIterator<Item = &'a Body>,
-        sending: Sending<'_>,
-    ) -> Piece {
+        options: SendOptions<'_>,
+    ) -> PendingReplies {
         let (tx, rx) = oneshot::channel();
-        let want = bodies.len() as u32;
-        let got = Vec::with_capacity(bodies.len());
-        let completion = Completion::Many { tx: Some(tx), got, want };
-        Piece(self.enqueue(bodies, want, sending, completion).map(|()| rx))
+        let expected = bodies.len() as u32;
+        let replies = Vec::with_capacity(bodies.len());
+        let completion = Completion::Many { tx: Some(tx), replies, expected };
+        PendingReplies(self.enqueue(bodies, expected, options, completion).map(|()| rx))
     }
 
     fn enqueue<'a>(
         self: &Arc<Self>,
         bodies: impl Iterator<Item = &'a Body>,
         count: u32,
-        sending: Sending<'_>,
+        options: SendOptions<'_>,
         completion: Completion,
-    ) -> Result<(), Lost> {
-        let Sending { asking, trace, may_probe, since, deadline } = sending;
-        let replies = if asking { 2 * count } else { count };
-        let trace = trace.filter(|_| self.facts.is_tsubame());
+    ) -> Result<(), RequestFailure> {
+        let SendOptions { asking, trace, may_probe, queued_at, deadline } = options;
+        let reply_count = if asking { 2 * count } else { count };
+        let trace = trace.filter(|_| self.node_info.is_tsubame());
         let config = &self.shared.config;
         if self.is_down() {
-            self.pass_circuit()?;
+            self.check_circuit()?;
         }
         let mut guard = self.queue.lock();
         let queue = &mut *guard;
         if queue.state == State::Closed {
-            return Err(Lost::unsent(Why::Closed));
+            return Err(RequestFailure::unsent(FailureReason::Closed));
         }
-        let requests = queue.submitted.wrapping_sub(self.done.load(Ordering::Relaxed));
-        let bytes = queue.submitted_bytes.wrapping_sub(self.done_bytes.load(Ordering::Relaxed));
-        // A single piece may be larger than the limit, but only when nothing else waits.
+        let requests = queue.submitted.wrapping_sub(self.completed.load(Ordering::Relaxed));
+        let bytes =
+            queue.submitted_bytes.wrapping_sub(self.completed_bytes.load(Ordering::Relaxed));
+        // A single group may exceed the request limit, but only if nothing else is outstanding.
         if (requests + count as usize > config.requests_per_connection_max && requests > 0)
             || bytes > config.bytes_per_connection_max
         {
             self.shared.counters.overloaded.add(u64::from(count));
-            return Err(Lost::unsent(Why::Overloaded));
+            return Err(RequestFailure::unsent(FailureReason::Overloaded));
         }
         let before = queue.out.len();
         if let Some(trace) = trace {
-            write_trace(trace, replies, &mut queue.out);
+            write_trace(trace, reply_count, &mut queue.out);
         }
         for body in bodies {
             debug_assert!(body.argc() > 0);
@@ -344,92 +350,96 @@ impl Mux {
         let bytes = queue.out.len() - before;
         queue.submitted = queue.submitted.wrapping_add(count as usize);
         queue.submitted_bytes = queue.submitted_bytes.wrapping_add(bytes);
-        queue.slots.push_back(SlotEntry {
+        queue.requests.push_back(PendingRequest {
             completion,
-            left: replies + u32::from(trace.is_some()),
+            replies_left: reply_count + u32::from(trace.is_some()),
             asking,
             traced: trace.is_some(),
-            requests: count,
+            command_count: count,
             bytes,
-            start: 0,
-            queued_at: since,
+            stream_offset: 0,
+            queued_at: queued_at,
             deadline,
             may_probe,
         });
         let waker = queue.waker.take();
-        let start = queue.state == State::Idle;
-        if start {
-            queue.state = State::Served;
+        let needs_task = queue.state == State::Idle;
+        if needs_task {
+            queue.state = State::Running;
         }
         drop(guard);
         if let Some(waker) = waker {
             waker.wake();
         }
-        if start {
+        if needs_task {
             self.shared.runtime.spawn(link::serve(self.clone()));
         }
         Ok(())
     }
 
-    /// Gives back the room of requests that are over.
+    /// Releases the queue capacity of finished requests.
     pub(super) fn release(&self, requests: usize, bytes: usize) {
-        self.done.fetch_add(requests, Ordering::Relaxed);
-        self.done_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.completed.fetch_add(requests, Ordering::Relaxed);
+        self.completed_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn count_successes(&self, count: u64) {
+    pub(super) fn record_successes(&self, count: u64) {
         self.successes.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Replies so far.
+    /// Returns the total number of commands that received a reply.
     pub(crate) fn successes(&self) -> u64 {
         self.successes.load(Ordering::Relaxed)
     }
 
-    /// Removes those queued requests from the queue whose `why` says so. Their bytes were not
-    /// handed to a connection, so they are removed too.
-    pub(super) fn drop_queued(&self, mut why: impl FnMut(&SlotEntry) -> Option<Why>) {
-        let mut dropped = Losses::new();
+    /// Fails each queued request for which `reason` returns `Some`, and removes its bytes from the
+    /// output buffer. These requests have not been sent.
+    pub(super) fn fail_queued(
+        &self,
+        mut reason: impl FnMut(&PendingRequest) -> Option<FailureReason>,
+    ) {
+        let mut dropped = FailedRequests::new();
         {
             let mut guard = self.queue.lock();
             let queue = &mut *guard;
-            // Mostly there is nothing to remove, and then nothing is touched.
-            let (mut kept, mut at) = (0, 0);
+            // Usually no request matches, so search before modifying the queue.
+            let (mut kept, mut offset) = (0, 0);
             let mut found = None;
-            for slot in &queue.slots {
-                found = why(slot);
+            for request in &queue.requests {
+                found = reason(request);
                 if found.is_some() {
                     break;
                 }
                 kept += 1;
-                at += slot.bytes;
+                offset += request.bytes;
             }
             if found.is_none() {
                 return;
             }
-            let (slots, old) = (queue.slots.split_off(kept), queue.out.split_off(at));
+            let (rest_requests, old) =
+                (queue.requests.split_off(kept), queue.out.split_off(offset));
             let mut old = &old[..];
-            for slot in slots {
-                let (bytes, rest) = old.split_at(slot.bytes);
+            for request in rest_requests {
+                let (bytes, rest) = old.split_at(request.bytes);
                 old = rest;
-                match found.take().or_else(|| why(&slot)) {
-                    Some(why) => {
-                        self.release(slot.requests(), slot.bytes);
-                        dropped.push_back((slot, Lost::unsent(why)));
+                match found.take().or_else(|| reason(&request)) {
+                    Some(reason) => {
+                        self.release(request.command_count(), request.bytes);
+                        dropped.push_back((request, RequestFailure::unsent(reason)));
                     }
                     None => {
                         queue.out.extend_from_slice(bytes);
-                        queue.slots.push_back(slot);
+                        queue.requests.push_back(request);
                     }
                 }
             }
         }
-        losses::tell(dropped, &self.shared.runtime);
+        failures::notify(dropped, &self.shared.runtime);
     }
 
     pub(super) fn reroute_waiting(&self) {
         if !self.connected.load(Ordering::Acquire) {
-            self.drop_queued(|_| Some(Why::Rerouted));
+            self.fail_queued(|_| Some(FailureReason::Rerouted));
         }
     }
 
@@ -437,28 +447,28 @@ impl Mux {
         self.down.load(Ordering::Acquire)
     }
 
-    /// Notes that the node can't be reached.
-    pub(super) fn set_down(&self, cause: &Arc<str>) {
+    /// Marks the node as unreachable.
+    pub(super) fn mark_down(&self, cause: &Arc<str>) {
         let mut circuit = self.circuit.lock();
         circuit.down_since.get_or_insert_with(Instant::now);
         circuit.cause = Some(cause.clone());
         self.down.store(true, Ordering::Release);
-        self.facts.tell_down(&self.addr, Some(cause), &self.shared.events);
+        self.node_info.report_reachability(&self.addr, Some(cause), &self.shared.events);
     }
 
-    /// A new connection is there.
-    pub(super) fn set_up(&self) {
+    /// Records a new connection and resets the circuit breaker.
+    pub(super) fn mark_connected(&self) {
         *self.circuit.lock() = Circuit::default();
         self.down.store(false, Ordering::Release);
         self.connected.store(true, Ordering::Release);
-        self.facts.tell_down(&self.addr, None, &self.shared.events);
+        self.node_info.report_reachability(&self.addr, None, &self.shared.events);
     }
 
-    pub(super) fn set_lost(&self) {
+    pub(super) fn mark_disconnected(&self) {
         self.connected.store(false, Ordering::Release);
     }
 
-    /// Distinct for every mux of the process.
+    /// Returns an ID that is unique within the process.
     pub(crate) fn id(&self) -> u64 {
         self.id
     }
@@ -467,38 +477,38 @@ impl Mux {
         self.connected.load(Ordering::Acquire)
     }
 
-    fn is_open(&self, circuit: &Circuit, now: Instant) -> bool {
+    fn is_circuit_open(&self, circuit: &Circuit, now: Instant) -> bool {
         let wait = self.shared.config.unavailable_wait;
-        circuit.down_since.is_some_and(|since| now - since >= wait)
+        circuit.down_since.is_some_and(|down_since| now - down_since >= wait)
     }
 
     pub(crate) fn circuit(&self) -> CircuitState {
-        let open = self.is_down() && self.is_open(&self.circuit.lock(), Instant::now());
+        let open = self.is_down() && self.is_circuit_open(&self.circuit.lock(), Instant::now());
         if open { CircuitState::Open } else { CircuitState::Closed }
     }
 
-    /// Refuses a request while the circuit is open, but for one now and then.
-    fn pass_circuit(&self) -> Result<(), Lost> {
+    /// Rejects a request while the circuit is open, except for one per [`PROBE_INTERVAL`].
+    fn check_circuit(&self) -> Result<(), RequestFailure> {
         let mut circuit = self.circuit.lock();
         let now = Instant::now();
-        if !self.is_open(&circuit, now) {
+        if !self.is_circuit_open(&circuit, now) {
             return Ok(());
         }
-        if circuit.probed_at.is_none_or(|at| now - at >= PROBE_EVERY) {
+        if circuit.probed_at.is_none_or(|probed_at| now - probed_at >= PROBE_INTERVAL) {
             circuit.probed_at = Some(now);
             return Ok(());
         }
         self.shared.counters.circuit_rejected.add(1);
-        let cause = circuit.cause.clone().unwrap_or_else(|| "it was unreachable".into());
-        Err(Lost::unsent(Why::Unavailable(cause)))
+        let cause = circuit.cause.clone().unwrap_or_else(|| "the node is unreachable".into());
+        Err(RequestFailure::unsent(FailureReason::Unavailable(cause)))
     }
 
-    /// Commands and bytes that wait here or for a reply.
+    /// Returns the number of commands that are queued or in flight, and their size in bytes.
     pub(crate) fn outstanding(&self) -> (usize, usize) {
         let queue = self.queue.lock();
         (
-            queue.submitted.wrapping_sub(self.done.load(Ordering::Relaxed)),
-            queue.submitted_bytes.wrapping_sub(self.done_bytes.load(Ordering::Relaxed)),
+            queue.submitted.wrapping_sub(self.completed.load(Ordering::Relaxed)),
+            queue.submitted_bytes.wrapping_sub(self.completed_bytes.load(Ordering::Relaxed)),
         )
     }
 
@@ -511,6 +521,6 @@ impl Mux {
         if let Some(waker) = waker {
             waker.wake();
         }
-        self.drop_queued(|_| Some(Why::Closed));
+        self.fail_queued(|_| Some(FailureReason::Closed));
     }
 }

@@ -1,4 +1,4 @@
-//! All nodes of a client by address: the topology's, and those that redirections named.
+//! The nodes of a client by address, from the topology and from redirections.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use super::{NodeHandle, NodeShared};
 use crate::addr::NodeAddr;
 
-/// Most nodes that are known from redirections only.
-const STRANGERS_MAX: usize = 64;
+/// Maximum number of nodes that are not part of the topology.
+const EXTRA_NODES_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Registry {
@@ -22,28 +22,34 @@ impl Registry {
         Self { shared, nodes: Mutex::new(HashMap::new()) }
     }
 
-    /// The handle of `addr`, made if it is new. It does not connect yet.
+    /// Returns the handle for `addr`, creating it if necessary. Does not connect.
     pub(crate) fn get(&self, addr: &NodeAddr) -> Arc<NodeHandle> {
         let make = || Arc::new(NodeHandle::new(addr.clone(), &self.shared));
         self.nodes.lock().entry(addr.clone()).or_insert_with(make).clone()
     }
 
-    /// Like [`Registry::get`], for an address that a server's redirection named: bounded, because
-    /// a server that lies must not make us open connections without end.
-    pub(crate) fn get_stranger(&self, addr: &NodeAddr, known: usize) -> Option<Arc<NodeHandle>> {
-        let full = {
+    /// Like [`Registry::get`], for an address that may not be in the topology. Returns `None` if
+    /// there are too many such nodes, so that a faulty server cannot make the client open unlimited
+    /// connections.
+    pub(crate) fn get_bounded(
+        &self,
+        addr: &NodeAddr,
+        topology_len: usize,
+    ) -> Option<Arc<NodeHandle>> {
+        let is_full = {
             let nodes = self.nodes.lock();
-            !nodes.contains_key(addr) && nodes.len() >= known + STRANGERS_MAX
+            !nodes.contains_key(addr) && nodes.len() >= topology_len + EXTRA_NODES_MAX
         };
-        (!full).then(|| self.get(addr))
+        (!is_full).then(|| self.get(addr))
     }
 
-    /// Every node that is known.
+    /// Returns all known nodes.
     pub(crate) fn all(&self) -> Vec<Arc<NodeHandle>> {
         self.nodes.lock().values().cloned().collect()
     }
 
-    /// Forgets all nodes but `keep`. Requests under way keep their node until they are done.
+    /// Removes all nodes except those in `keep`. Requests in progress hold on to their node until
+    /// they finish.
     pub(crate) fn retain(&self, keep: &HashSet<NodeAddr>) {
         self.nodes.lock().retain(|addr, _| keep.contains(addr));
     }

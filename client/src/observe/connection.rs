@@ -1,10 +1,10 @@
-//! Connections as they are counted: opened, closed, or not to be had.
+//! Reports opened, failed and closed connections to the metrics.
 
 use crate::addr::NodeAddr;
 use crate::builder::Config;
 
-impl Open {
-    /// It has ended.
+impl ConnectionGuard {
+    /// Reports the connection as closed by dropping the guard.
     pub(crate) fn close(self) {}
 }
 
@@ -12,20 +12,20 @@ impl Open {
 mod counted {
     use super::*;
 
-    /// A connection that is being opened.
-    pub(crate) struct Dialling;
+    /// A connection attempt. Does nothing without the `metrics` feature.
+    pub(crate) struct ConnectAttempt;
 
-    /// An open connection, as long as it lives.
+    /// An open connection. Does nothing without the `metrics` feature.
     #[derive(Debug)]
-    pub(crate) struct Open;
+    pub(crate) struct ConnectionGuard;
 
-    impl Dialling {
-        pub(crate) fn begin(_: &NodeAddr, _: &Config) -> Self {
+    impl ConnectAttempt {
+        pub(crate) fn start(_: &NodeAddr, _: &Config) -> Self {
             Self
         }
 
-        pub(crate) fn done(self) -> Open {
-            Open
+        pub(crate) fn succeed(self) -> ConnectionGuard {
+            ConnectionGuard
         }
     }
 }
@@ -34,56 +34,60 @@ mod counted {
 mod counted {
     use tokio::time::Instant;
 
-    use super::super::{ConnectionEvent, Sink};
+    use super::super::{ConnectionEvent, Observers};
     use super::*;
 
-    /// A connection that is being opened. Dropping it means that it can't be had.
-    pub(crate) struct Dialling {
-        sink: Sink,
+    /// A connection attempt. Dropping it without calling `succeed` reports a failure.
+    pub(crate) struct ConnectAttempt {
+        observers: Observers,
         node: NodeAddr,
-        started: Instant,
+        started_at: Instant,
     }
 
-    /// An open connection, as long as it lives.
+    /// An open connection. Dropping it reports the connection as closed.
     #[derive(Debug)]
-    pub(crate) struct Open {
-        sink: Sink,
+    pub(crate) struct ConnectionGuard {
+        observers: Observers,
         node: NodeAddr,
-        since: Instant,
+        opened_at: Instant,
     }
 
-    impl Dialling {
-        pub(crate) fn begin(node: &NodeAddr, config: &Config) -> Self {
-            Self { sink: config.sink.clone(), node: node.clone(), started: Instant::now() }
+    impl ConnectAttempt {
+        pub(crate) fn start(node: &NodeAddr, config: &Config) -> Self {
+            Self {
+                observers: config.observers.clone(),
+                node: node.clone(),
+                started_at: Instant::now(),
+            }
         }
 
-        pub(crate) fn done(mut self) -> Open {
-            let sink = std::mem::take(&mut self.sink);
-            if let Some(metrics) = &sink.metrics {
-                let took = self.started.elapsed();
+        pub(crate) fn succeed(mut self) -> ConnectionGuard {
+            let observers = std::mem::take(&mut self.observers);
+            if let Some(metrics) = &observers.metrics {
+                let took = self.started_at.elapsed();
                 metrics.connection_opened(&ConnectionEvent { node: &self.node, took });
             }
-            Open { sink, node: self.node.clone(), since: Instant::now() }
+            ConnectionGuard { observers, node: self.node.clone(), opened_at: Instant::now() }
         }
     }
 
-    impl Drop for Dialling {
+    impl Drop for ConnectAttempt {
         fn drop(&mut self) {
-            if let Some(metrics) = &self.sink.metrics {
-                let took = self.started.elapsed();
+            if let Some(metrics) = &self.observers.metrics {
+                let took = self.started_at.elapsed();
                 metrics.connection_failed(&ConnectionEvent { node: &self.node, took });
             }
         }
     }
 
-    impl Drop for Open {
+    impl Drop for ConnectionGuard {
         fn drop(&mut self) {
-            if let Some(metrics) = &self.sink.metrics {
-                let took = self.since.elapsed();
+            if let Some(metrics) = &self.observers.metrics {
+                let took = self.opened_at.elapsed();
                 metrics.connection_closed(&ConnectionEvent { node: &self.node, took });
             }
         }
     }
 }
 
-pub(crate) use counted::{Dialling, Open};
+pub(crate) use counted::{ConnectAttempt, ConnectionGuard};

@@ -1,5 +1,5 @@
-//! Everything that the client logs. It stands in one place so that one look tells that no secret and
-//! no argument of a command is among it.
+//! All log events of the client. They are defined in one place, which makes it easy to verify that
+//! none contains a secret or a command argument.
 
 use std::fmt::{Debug, Display};
 
@@ -20,15 +20,16 @@ macro_rules! lines {
 }
 
 lines! {
-    /// A server did not take the new credentials. Its words name the user at most.
+    /// A server rejected the new credentials. Its error message may name the user, but not the
+    /// password.
     warn authentication_refused(node: &NodeAddr, error: &dyn Display)
-        "authenticating anew was refused";
-    warn credentials_failed(why: &dyn Display) "credentials could not be renewed";
-    warn topology_refused(node: &NodeAddr, why: &str) "topology refused";
-    debug topology_failed(node: &NodeAddr, why: &str) "topology request failed";
-    warn topology_unconfirmed() "a drastic change of the topology was not confirmed";
-    debug topology_adopted(version: u64) "new topology";
-    debug connection_lost_because(node: &NodeAddr, why: &str) "connection lost";
+        "reauthentication failed";
+    warn credentials_failed(reason: &dyn Display) "failed to renew credentials, will retry";
+    warn topology_refused(node: &NodeAddr, reason: &str) "rejected an invalid topology";
+    debug topology_failed(node: &NodeAddr, reason: &str) "topology request failed";
+    warn topology_unconfirmed() "ignored a topology change that no other node confirmed";
+    debug topology_adopted(version: u64) "adopted a new topology";
+    debug connection_lost_because(node: &NodeAddr, reason: &str) "connection lost";
 }
 
 pub(crate) fn connection_lost(node: &NodeAddr, why: &dyn Debug) {

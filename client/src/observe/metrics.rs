@@ -1,4 +1,4 @@
-//! Measurements, given to whatever the application counts with.
+//! The interface to the application's metrics library.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -6,13 +6,15 @@ use std::time::Duration;
 use crate::addr::NodeAddr;
 use crate::builder::ClientBuilder;
 
-/// Takes the measurements of a client: the adapter to the application's metrics library.
+/// Receives the measurements of a client. Implement it to connect the client to a metrics library.
 ///
-/// Its methods are called where the measured things happen, so they have to be quick and must not
-/// block. What belongs to which instrument of OpenTelemetry's conventions stands at each.
-/// What the client counts itself is in [`Client::stats`](crate::Client::stats) and
-/// [`Client::nodes`](crate::Client::nodes), to be read when metrics are collected:
-/// [`NodeStatus::requests`](crate::NodeStatus::requests) is `db.client.connection.pending_requests`.
+/// The methods are called inline on the request and connection paths, so they must be fast and must
+/// not block. The documentation of each method names the corresponding OpenTelemetry instrument.
+///
+/// Counters and gauges are available from [`Client::stats`](crate::Client::stats) and
+/// [`Client::nodes`](crate::Client::nodes), which you can read at collection time. For example,
+/// [`NodeStatus::requests`](crate::NodeStatus::requests) corresponds to
+/// `db.client.connection.pending_requests`.
 ///
 /// ```
 /// use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,27 +39,28 @@ use crate::builder::ClientBuilder;
 /// # Ok(()) });
 /// ```
 pub trait Metrics: Send + Sync + 'static {
-    /// An operation has ended: `db.client.operation.duration`.
+    /// Called when an operation finishes. Record it in `db.client.operation.duration`.
     fn operation(&self, operation: &Operation<'_>);
 
-    /// A connection was opened: `db.client.connection.create_time`, and one more in
-    /// `db.client.connection.count`.
+    /// Called when a connection has been opened. Record it in `db.client.connection.create_time`,
+    /// and increment `db.client.connection.count`.
     fn connection_opened(&self, connection: &ConnectionEvent<'_>) {
         let _ = connection;
     }
 
-    /// A connection could not be opened, or not in time: `db.client.connection.timeouts`.
+    /// Called when a connection attempt fails or times out. Increment
+    /// `db.client.connection.timeouts`.
     fn connection_failed(&self, connection: &ConnectionEvent<'_>) {
         let _ = connection;
     }
 
-    /// A connection was closed or lost: one less in `db.client.connection.count`.
+    /// Called when a connection is closed or lost. Decrement `db.client.connection.count`.
     fn connection_closed(&self, connection: &ConnectionEvent<'_>) {
         let _ = connection;
     }
 }
 
-/// An operation that has ended: a command, a batch, a transaction.
+/// A finished operation: a command, batch or transaction.
 ///
 /// ```
 /// fn seconds(operation: &tsubame_client::Operation<'_>) -> f64 {
@@ -67,25 +70,27 @@ pub trait Metrics: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Operation<'a> {
-    /// `db.operation.name`: the command; `PIPELINE` for a batch and `MULTI` for a transaction, with
-    /// the command behind it if all of them are the same; `_OTHER` if it has no proper name.
+    /// `db.operation.name`: the command name, or `_OTHER` if it is not a valid name. A batch is
+    /// named `PIPELINE` and a transaction `MULTI`, followed by the command name if all their
+    /// commands have the same one.
     pub name: &'a str,
-    /// `db.namespace`: the number of the database.
+    /// `db.namespace`: the database number.
     pub namespace: u32,
     /// `db.operation.batch.size`: the number of commands.
     pub batch_size: usize,
-    /// `server.address` and `server.port`: the node that answered last; `None` if the operation did
-    /// not come to a node, or went to several.
+    /// `server.address` and `server.port`: the last node that the operation was sent to. `None` if
+    /// it was not sent, or was sent to several nodes at once.
     pub node: Option<&'a NodeAddr>,
-    /// From the start to the end, all redirections and retries included.
+    /// The total duration, including all redirections and retries.
     pub duration: Duration,
-    /// `error.type`: [`Error::kind`](crate::Error::kind), or `cancelled` if the future was dropped.
+    /// `error.type`: the [`Error::kind`](crate::Error::kind), or `cancelled` if the future was
+    /// dropped. `None` on success.
     pub error_type: Option<&'a str>,
-    /// `db.response.status_code`: the code of the server's error.
+    /// `db.response.status_code`: the error code, if the server replied with an error.
     pub status_code: Option<&'a str>,
 }
 
-/// Something that happened to a connection.
+/// The details of a connection that was opened, failed to open or was closed.
 ///
 /// ```
 /// fn log(opened: &tsubame_client::ConnectionEvent<'_>) {
@@ -95,14 +100,14 @@ pub struct Operation<'a> {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct ConnectionEvent<'a> {
-    /// `server.address` and `server.port`.
+    /// The address of the node: `server.address` and `server.port`.
     pub node: &'a NodeAddr,
-    /// How long opening it took, or how long it was open.
+    /// The duration of the connection attempt or, for a closed connection, its lifetime.
     pub took: Duration,
 }
 
 impl<'a> Operation<'a> {
-    /// Attributes by their names in the conventions; those that don't apply are missing.
+    /// Returns the OpenTelemetry attributes as name-value pairs, omitting those that do not apply.
     ///
     /// ```
     /// fn labels(operation: &tsubame_client::Operation<'_>) -> Vec<String> {
@@ -129,7 +134,7 @@ impl<'a> Operation<'a> {
 }
 
 impl ClientBuilder {
-    /// Gives measurements to `metrics`. Default: nothing is measured.
+    /// Sets the receiver of the client's measurements. Default: none.
     ///
     /// ```
     /// # tsubame_client_testing::with_url(async |url| {
@@ -145,7 +150,7 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn metrics(mut self, metrics: impl Metrics) -> Self {
-        self.config.sink.metrics = Some(std::sync::Arc::new(metrics));
+        self.config.observers.metrics = Some(std::sync::Arc::new(metrics));
         self
     }
 }

@@ -1,9 +1,8 @@
-//! What the application's operations look like from outside: spans (feature `tracing`) and
-//! measurements (feature `metrics`), in the terms of OpenTelemetry's conventions for database clients.
+//! Observability: spans (feature `tracing`) and measurements (feature `metrics`) that follow the
+//! OpenTelemetry conventions for database clients.
 //!
-//! Without these features everything here is empty; with them, an operation that nobody observes
-//! costs a test or two. A span or a measurement has the name of the command, never its arguments:
-//! this module is not given any.
+//! Without these features, the module compiles to nothing. With them, an unobserved operation costs
+//! one or two branches. Spans and measurements contain the command name, but never its arguments.
 
 mod connection;
 pub(crate) mod log;
@@ -14,23 +13,23 @@ mod operation;
 #[cfg(feature = "tracing")]
 mod trace;
 
-pub(crate) use connection::{Dialling, Open};
+pub(crate) use connection::{ConnectAttempt, ConnectionGuard};
 #[cfg(feature = "metrics")]
 pub use metrics::{ConnectionEvent, Metrics, Operation};
-pub(crate) use name::{command_name, joint_name};
-pub(crate) use operation::Seen;
+pub(crate) use name::{batch_name, command_name};
+pub(crate) use operation::OperationHandle;
 
-/// Who observes a client.
+/// The tracing and metrics hooks of a client.
 #[derive(Clone, Default)]
-pub(crate) struct Sink {
+pub(crate) struct Observers {
     #[cfg(feature = "tracing")]
     pub(crate) traceparent: Option<std::sync::Arc<trace::TraceParent>>,
     #[cfg(feature = "metrics")]
     pub(crate) metrics: Option<std::sync::Arc<dyn Metrics>>,
 }
 
-impl std::fmt::Debug for Sink {
+impl std::fmt::Debug for Observers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Sink")
+        f.write_str("Observers")
     }
 }

@@ -1,14 +1,14 @@
-//! What an operation is called: `GET`, `PIPELINE GET`, `MULTI`.
+//! Operation names for spans and metrics, such as `GET`, `PIPELINE GET` and `MULTI`.
 
 use std::borrow::Cow;
 
 use crate::request::Request;
 
-/// Longest name of a command that is not in the table.
+/// Maximum length of the name of a command that is not in the table.
 const NAME_BYTES_MAX: usize = 32;
 
-/// The name of a command, with its subcommand if it has one that is known. Of what is not in the
-/// table it is the first word, and only if that looks like a name.
+/// Returns the command name, including a known subcommand. For an unknown command, returns the
+/// first argument if it looks like a command name, and otherwise `_OTHER`.
 pub(crate) fn command_name(request: &Request) -> Cow<'static, str> {
     if let Some(info) = request.info {
         return Cow::Borrowed(info.name);
@@ -25,8 +25,8 @@ pub(crate) fn command_name(request: &Request) -> Cow<'static, str> {
     }
 }
 
-/// The name of several commands: `kind`, and the commands' own if all have the same.
-pub(crate) fn joint_name(kind: &'static str, requests: &mut [Request]) -> Cow<'static, str> {
+/// Returns `kind`, followed by the command name if all `requests` have the same one.
+pub(crate) fn batch_name(kind: &'static str, requests: &mut [Request]) -> Cow<'static, str> {
     requests.iter_mut().for_each(Request::resolve);
     let mut names = requests.iter().map(command_name);
     match names.next() {
@@ -39,14 +39,14 @@ pub(crate) fn joint_name(kind: &'static str, requests: &mut [Request]) -> Cow<'s
 mod tests {
     use super::*;
 
-    fn named(command: &str) -> Request {
+    fn resolved_request(command: &str) -> Request {
         let mut request = Request::raw(command);
         request.resolve();
         request
     }
 
     #[test]
-    fn names_are_of_commands_and_of_nothing_else() {
+    fn operation_names_never_include_arguments() {
         for (command, name) in [
             ("get secret", "GET"),
             ("OBJECT ENCODING secret", "OBJECT ENCODING"),
@@ -54,10 +54,16 @@ mod tests {
             ("{\"secret\":1}", "_OTHER"),
             ("", "_OTHER"),
         ] {
-            assert_eq!(command_name(&named(command)), name, "{command:?}");
+            assert_eq!(command_name(&resolved_request(command)), name, "{command:?}");
         }
-        assert_eq!(joint_name("PIPELINE", &mut [named("get a"), named("GET b")]), "PIPELINE GET");
-        assert_eq!(joint_name("MULTI", &mut [named("get a"), named("set b c")]), "MULTI");
-        assert_eq!(joint_name("PIPELINE", &mut []), "PIPELINE");
+        assert_eq!(
+            batch_name("PIPELINE", &mut [resolved_request("get a"), resolved_request("GET b")]),
+            "PIPELINE GET"
+        );
+        assert_eq!(
+            batch_name("MULTI", &mut [resolved_request("get a"), resolved_request("set b c")]),
+            "MULTI"
+        );
+        assert_eq!(batch_name("PIPELINE", &mut []), "PIPELINE");
     }
 }

@@ -1,4 +1,4 @@
-//! One operation of the application, from its start to its end.
+//! Tracks one application-level operation for tracing and metrics.
 
 use std::borrow::Cow;
 
@@ -9,24 +9,24 @@ use crate::request::Request;
 use crate::view::Core;
 
 #[cfg(any(feature = "tracing", feature = "metrics"))]
-pub(crate) use on::Seen;
+pub(crate) use on::OperationHandle;
 
 #[cfg(not(any(feature = "tracing", feature = "metrics")))]
 mod off {
     use super::*;
 
-    /// An operation that nobody can observe.
+    /// A no-op handle for builds without the `tracing` and `metrics` features.
     #[derive(Debug, Clone, Default)]
-    pub(crate) struct Seen {}
+    pub(crate) struct OperationHandle {}
 
-    impl Seen {
-        pub(crate) fn begin(_: &Core, _: impl FnOnce() -> Cow<'static, str>, _: usize) -> Self {
+    impl OperationHandle {
+        pub(crate) fn start(_: &Core, _: impl FnOnce() -> Cow<'static, str>, _: usize) -> Self {
             Self {}
         }
 
-        pub(crate) fn at(&self, _: &NodeAddr) {}
+        pub(crate) fn record_node(&self, _: &NodeAddr) {}
 
-        pub(crate) fn at_several(&self) {}
+        pub(crate) fn record_multiple_nodes(&self) {}
 
         pub(crate) fn end(&self, _: Option<&Error>) {}
 
@@ -37,7 +37,7 @@ mod off {
 }
 
 #[cfg(not(any(feature = "tracing", feature = "metrics")))]
-pub(crate) use off::Seen;
+pub(crate) use off::OperationHandle;
 
 #[cfg(any(feature = "tracing", feature = "metrics"))]
 mod on {
@@ -49,51 +49,53 @@ mod on {
 
     use super::*;
 
-    /// An operation that somebody may observe; `None`: nobody does.
+    /// A shared handle to an operation in progress. It is empty if the operation is neither traced
+    /// nor measured.
     #[derive(Debug, Clone, Default)]
-    pub(crate) struct Seen(Option<Arc<Ongoing>>);
+    pub(crate) struct OperationHandle(Option<Arc<OperationState>>);
 
-    /// Where the operation was executed.
+    /// Where the operation was sent.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    enum At {
-        Nowhere,
+    enum Destination {
+        Unsent,
         Node(NodeAddr),
-        Several,
+        Multiple,
     }
 
     #[derive(Debug)]
-    struct Ongoing {
+    struct OperationState {
         #[cfg(feature = "tracing")]
         span: tracing::Span,
-        /// The trace that it belongs to, if it is one that servers are to log.
+        /// The `traceparent` to send to servers, if any.
         #[cfg(feature = "tracing")]
         trace: Option<String>,
         #[cfg(feature = "metrics")]
-        measured: Measured,
-        at: Mutex<At>,
-        /// Its end was told.
-        ended: Mutex<bool>,
+        measurement: Measurement,
+        destination: Mutex<Destination>,
+        /// Whether the end of the operation has been reported.
+        has_ended: Mutex<bool>,
     }
 
     #[cfg(feature = "metrics")]
     #[derive(Debug)]
-    struct Measured {
-        sink: super::super::Sink,
+    struct Measurement {
+        observers: super::super::Observers,
         name: Cow<'static, str>,
         namespace: u32,
         batch_size: usize,
-        started: Instant,
+        started_at: Instant,
     }
 
-    impl Seen {
-        /// An operation of `size` commands begins.
-        pub(crate) fn begin(
+    impl OperationHandle {
+        /// Starts an operation of `size` commands. `name` is called only if the operation is
+        /// observed.
+        pub(crate) fn start(
             core: &Core,
             name: impl FnOnce() -> Cow<'static, str>,
             size: usize,
         ) -> Self {
             #[cfg(feature = "metrics")]
-            let is_measured = core.config.sink.metrics.is_some();
+            let is_measured = core.config.observers.metrics.is_some();
             #[cfg(not(feature = "metrics"))]
             let is_measured = false;
             #[cfg(feature = "tracing")]
@@ -106,53 +108,58 @@ mod on {
             let name = name();
             #[cfg(feature = "tracing")]
             let span = span(&name, core.config.database, size);
-            Self(Some(Arc::new(Ongoing {
+            Self(Some(Arc::new(OperationState {
                 #[cfg(feature = "tracing")]
-                trace: core.config.sink.traceparent.as_ref().and_then(|find| find(&span)),
+                trace: core
+                    .config
+                    .observers
+                    .traceparent
+                    .as_ref()
+                    .and_then(|extract| extract(&span)),
                 #[cfg(feature = "tracing")]
                 span,
                 #[cfg(feature = "metrics")]
-                measured: Measured {
-                    sink: core.config.sink.clone(),
+                measurement: Measurement {
+                    observers: core.config.observers.clone(),
                     name,
                     namespace: core.config.database,
                     batch_size: size,
-                    started: Instant::now(),
+                    started_at: Instant::now(),
                 },
-                at: Mutex::new(At::Nowhere),
-                ended: Mutex::new(false),
+                destination: Mutex::new(Destination::Unsent),
+                has_ended: Mutex::new(false),
             })))
         }
 
-        /// It is sent to `node`; the last one counts.
-        pub(crate) fn at(&self, node: &NodeAddr) {
-            if let Some(ongoing) = &self.0 {
-                let mut at = ongoing.at.lock();
-                if *at != At::Several {
-                    *at = At::Node(node.clone());
+        /// Records that the operation was sent to `node`, replacing any earlier node.
+        pub(crate) fn record_node(&self, node: &NodeAddr) {
+            if let Some(state) = &self.0 {
+                let mut destination = state.destination.lock();
+                if *destination != Destination::Multiple {
+                    *destination = Destination::Node(node.clone());
                 }
             }
         }
 
-        /// It is sent to several nodes.
-        pub(crate) fn at_several(&self) {
-            if let Some(ongoing) = &self.0 {
-                *ongoing.at.lock() = At::Several;
+        /// Records that the operation was sent to several nodes.
+        pub(crate) fn record_multiple_nodes(&self) {
+            if let Some(state) = &self.0 {
+                *state.destination.lock() = Destination::Multiple;
             }
         }
 
-        /// The trace that servers are to log.
+        /// Returns the `traceparent` to send to servers, if any.
         pub(crate) fn trace(&self) -> Option<&str> {
             #[cfg(feature = "tracing")]
-            return self.0.as_ref().and_then(|ongoing| ongoing.trace.as_deref());
+            return self.0.as_ref().and_then(|state| state.trace.as_deref());
             #[cfg(not(feature = "tracing"))]
             None
         }
 
-        /// It is over. Only the first time counts.
+        /// Reports the end of the operation. Only the first call has an effect.
         pub(crate) fn end(&self, error: Option<&Error>) {
-            if let Some(ongoing) = &self.0 {
-                ongoing.end(error.map(Error::kind), error.and_then(Error::status_code));
+            if let Some(state) = &self.0 {
+                state.end(error.map(Error::kind), error.and_then(Error::status_code));
             }
         }
     }
@@ -169,7 +176,7 @@ mod on {
             db.system.name = "redis",
             db.operation.name = name,
             db.namespace = Empty,
-            db.operation.batch.size = Empty,
+            db.operation.batch.estimate_size = Empty,
             db.response.status_code = Empty,
             error.type = Empty,
             server.address = Empty,
@@ -182,15 +189,15 @@ mod on {
         span
     }
 
-    impl Ongoing {
+    impl OperationState {
         fn end(&self, error_type: Option<&str>, status_code: Option<&str>) {
-            if std::mem::replace(&mut *self.ended.lock(), true) {
+            if std::mem::replace(&mut *self.has_ended.lock(), true) {
                 return;
             }
-            let at = self.at.lock().clone();
-            let node = match &at {
-                At::Node(node) => Some(node),
-                At::Nowhere | At::Several => None,
+            let destination = self.destination.lock().clone();
+            let node = match &destination {
+                Destination::Node(node) => Some(node),
+                Destination::Unsent | Destination::Multiple => None,
             };
             #[cfg(feature = "tracing")]
             {
@@ -209,21 +216,21 @@ mod on {
                 }
             }
             #[cfg(feature = "metrics")]
-            self.measured.end(node, error_type, status_code);
+            self.measurement.end(node, error_type, status_code);
             let _ = (node, error_type, status_code);
         }
     }
 
     #[cfg(feature = "metrics")]
-    impl Measured {
+    impl Measurement {
         fn end(&self, node: Option<&NodeAddr>, error_type: Option<&str>, status: Option<&str>) {
-            if let Some(metrics) = &self.sink.metrics {
+            if let Some(metrics) = &self.observers.metrics {
                 metrics.operation(&super::super::metrics::Operation {
                     name: &self.name,
                     namespace: self.namespace,
                     batch_size: self.batch_size,
                     node,
-                    duration: self.started.elapsed(),
+                    duration: self.started_at.elapsed(),
                     error_type,
                     status_code: status,
                 });
@@ -231,8 +238,8 @@ mod on {
         }
     }
 
-    impl Drop for Ongoing {
-        /// Its future was dropped before it was over.
+    impl Drop for OperationState {
+        /// Reports the operation as cancelled if it has not ended.
         fn drop(&mut self) {
             self.end(Some("cancelled"), None);
         }
@@ -240,10 +247,10 @@ mod on {
 }
 
 impl Request {
-    /// It begins as an operation of its own.
-    pub(crate) fn observe(&mut self, core: &Core) {
-        // The name of a raw command is looked up by the router anyway.
+    /// Starts an operation that consists of only this request.
+    pub(crate) fn start_operation(&mut self, core: &Core) {
+        // This adds no work, because routing would look up a raw command anyway.
         self.resolve();
-        self.seen = Seen::begin(core, || command_name(self), 1);
+        self.operation = OperationHandle::start(core, || command_name(self), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Which distributed trace an operation belongs to, for the logs of servers.
+//! Propagates the distributed trace of an operation to the server's logs.
 
 use std::sync::Arc;
 
@@ -6,16 +6,17 @@ use tracing::Span;
 
 use crate::ClientBuilder;
 
-/// Finds out which trace a span belongs to.
+/// Returns the `traceparent` of a span.
 pub(crate) type TraceParent = dyn Fn(&Span) -> Option<String> + Send + Sync;
 
 impl ClientBuilder {
-    /// Has Tsubame servers note in their logs of slow commands (SLOWLOG, COMMANDLOG) which distributed
-    /// trace a command belongs to, so that one trace shows both sides. Other servers are not told.
+    /// Sends the trace context of each operation to Tsubame servers, which include it in their slow
+    /// logs (`SLOWLOG`, `COMMANDLOG`). This links a slow log entry to its distributed trace. Other
+    /// servers do not receive it. Default: disabled.
     ///
-    /// `of` gives the `traceparent` of [W3C's Trace Context](https://www.w3.org/TR/trace-context/) for
-    /// the span of an operation, or `None` if its trace is not recorded: each operation that has one
-    /// costs the server one small command more. Default: none has.
+    /// `extract` returns the [W3C Trace Context](https://www.w3.org/TR/trace-context/)
+    /// `traceparent` for the span of an operation, or `None` if the trace is not sampled. Each
+    /// operation with a `traceparent` sends one small additional command.
     ///
     /// With `tracing-opentelemetry`:
     ///
@@ -31,9 +32,9 @@ impl ClientBuilder {
     /// ```
     pub fn traceparent(
         mut self,
-        of: impl Fn(&Span) -> Option<String> + Send + Sync + 'static,
+        extract: impl Fn(&Span) -> Option<String> + Send + Sync + 'static,
     ) -> Self {
-        self.config.sink.traceparent = Some(Arc::new(of));
+        self.config.observers.traceparent = Some(Arc::new(extract));
         self
     }
 }

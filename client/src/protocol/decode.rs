@@ -1,9 +1,9 @@
-//! Bytes into values, behind a scanner that finds whole replies and has a short way for those that
-//! most commands give.
+//! Decodes RESP replies into values. A scanner first finds the end of each reply, and the most
+//! common replies take a fast path.
 //!
-//! Its own decoder, because redis-protocol keeps sets and maps in hash tables and so refuses some
-//! replies of servers (COMMAND INFO of Valkey 9.1, whose sets have maps in them) and loses the
-//! order of all.
+//! The redis-protocol crate is not used because it stores sets and maps in hash tables. It loses
+//! their order and rejects some valid replies, such as `COMMAND INFO` of Valkey 9.1, which has maps
+//! inside sets.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -11,12 +11,12 @@ use super::scan::{ProtocolError, Scanner};
 use crate::error::ServerError;
 use crate::value::Value;
 
-/// A reply of at least this size shares the read buffer; a smaller one is copied out of it, so
-/// that a small value that lives long does not keep a large buffer alive.
+/// A reply of at least this size shares the read buffer. Smaller replies are copied, so that a
+/// small, long-lived value does not keep a large buffer alive.
 const SHARE_BYTES_MIN: usize = 16 << 10;
 const READ_BYTES: usize = 64 << 10;
 
-/// Cuts a stream of bytes into replies.
+/// Splits a byte stream into replies.
 #[derive(Debug)]
 pub(crate) struct ReplyReader {
     buf: BytesMut,
@@ -28,38 +28,39 @@ impl ReplyReader {
         Self { buf: BytesMut::new(), scanner: Scanner::default() }
     }
 
-    /// Where to read to; has room.
-    pub(crate) fn space(&mut self) -> &mut BytesMut {
+    /// Returns the buffer to read into, with spare capacity reserved.
+    pub(crate) fn read_buffer(&mut self) -> &mut BytesMut {
         if self.buf.capacity() - self.buf.len() < READ_BYTES / 8 {
             self.buf.reserve(READ_BYTES);
         }
         &mut self.buf
     }
 
-    /// The next whole reply among the bytes read so far.
+    /// Returns the next complete reply, or `None` if more bytes are needed.
     pub(crate) fn next(&mut self) -> Result<Option<Value>, ProtocolError> {
         if self.buf.is_empty() {
             return Ok(None);
         }
         let Some(len) = self.scanner.scan(&self.buf)? else { return Ok(None) };
-        let value = match simple(&self.buf[..len])? {
+        let value = match decode_simple(&self.buf[..len])? {
             Some(value) if len < SHARE_BYTES_MIN => value,
             _ if len >= SHARE_BYTES_MIN => {
-                return whole(&self.buf.split_to(len).freeze()).map(Some);
+                return decode_frame(&self.buf.split_to(len).freeze()).map(Some);
             }
-            _ => whole(&Bytes::copy_from_slice(&self.buf[..len]))?,
+            _ => decode_frame(&Bytes::copy_from_slice(&self.buf[..len]))?,
         };
         self.buf.advance(len);
         Ok(Some(value))
     }
 }
 
-/// The replies that are one short string or number.
-fn simple(reply: &[u8]) -> Result<Option<Value>, ProtocolError> {
+/// The fast path for a short string, an integer, a null or an error. Returns `None` for other
+/// replies.
+fn decode_simple(reply: &[u8]) -> Result<Option<Value>, ProtocolError> {
     let line = &reply[1..reply.len() - 2];
     Ok(Some(match reply[0] {
         b'$' if line != b"-1" && reply.len() < SHARE_BYTES_MIN => {
-            let start = memchr::memchr(b'\n', reply).map_or(0, |at| at + 1);
+            let start = memchr::memchr(b'\n', reply).map_or(0, |pos| pos + 1);
             Value::Bulk(Bytes::copy_from_slice(&reply[start..reply.len() - 2]))
         }
         b'$' | b'*' if line == b"-1" => Value::Null,
@@ -70,104 +71,118 @@ fn simple(reply: &[u8]) -> Result<Option<Value>, ProtocolError> {
             std::str::from_utf8(line)
                 .ok()
                 .and_then(|digits| digits.parse().ok())
-                .ok_or(ProtocolError("bad integer"))?,
+                .ok_or(ProtocolError("invalid integer"))?,
         ),
-        // Not left to the codec, which refuses an error text that is not UTF-8.
+        // Error text is not required to be valid UTF-8.
         b'-' => Value::Error(ServerError::new(line)),
         _ => return Ok(None),
     }))
 }
 
-/// A whole reply, as the scanner delimited it: its strings share `reply`.
-fn whole(reply: &Bytes) -> Result<Value, ProtocolError> {
-    let mut at = 0;
-    let value = value(reply, &mut at)?;
-    if at == reply.len() { Ok(value) } else { Err(ProtocolError("reply is longer than its value")) }
+/// Decodes one complete reply, as delimited by the scanner. Strings share the memory of `reply`.
+fn decode_frame(reply: &Bytes) -> Result<Value, ProtocolError> {
+    let mut pos = 0;
+    let value = decode_value(reply, &mut pos)?;
+    if pos == reply.len() { Ok(value) } else { Err(ProtocolError("trailing data after the reply")) }
 }
 
-/// The value at `at`. The scanner has bounded the depth and every length, and nothing is kept room
-/// for that is not there: an element takes at least three bytes.
-fn value(reply: &Bytes, at: &mut usize) -> Result<Value, ProtocolError> {
-    let rest = reply.get(*at..).unwrap_or_default();
+/// Decodes the value at `pos` and advances `pos`.
+///
+/// The scanner has already bounded the depth and all lengths. Preallocation is limited by the
+/// remaining input, because an element takes at least three bytes.
+fn decode_value(reply: &Bytes, pos: &mut usize) -> Result<Value, ProtocolError> {
+    let rest = reply.get(*pos..).unwrap_or_default();
     let end = memchr::memchr(b'\n', rest).filter(|end| *end >= 2);
-    let end = end.ok_or(ProtocolError("reply ends too early"))?;
+    let end = end.ok_or(ProtocolError("truncated reply"))?;
     let (kind, line) = (rest[0], &rest[1..end - 1]);
-    let line_at = *at + 1;
-    *at += end + 1;
-    let shared = |at: usize, len: usize| reply.slice(at..at + len);
+    let line_start = *pos + 1;
+    *pos += end + 1;
+    let shared = |pos: usize, len: usize| reply.slice(pos..pos + len);
     Ok(match kind {
-        b'+' => Value::Simple(shared(line_at, line.len())),
+        b'+' => Value::Simple(shared(line_start, line.len())),
         b'-' => Value::Error(ServerError::new(line)),
-        b':' => Value::Int(number(line, "bad integer")?),
-        b',' => Value::Double(double(line)?),
+        b':' => Value::Int(parse_number(line, "invalid integer")?),
+        b',' => Value::Double(parse_double(line)?),
         b'#' => Value::Bool(match line {
             b"t" => true,
             b"f" => false,
-            _ => return Err(ProtocolError("bad boolean")),
+            _ => return Err(ProtocolError("invalid boolean")),
         }),
         b'(' => {
             let digits = line.strip_prefix(b"-").or(line.strip_prefix(b"+")).unwrap_or(line);
             if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-                return Err(ProtocolError("bad big number"));
+                return Err(ProtocolError("invalid big number"));
             }
-            Value::BigNumber(shared(line_at, line.len()))
+            Value::BigNumber(shared(line_start, line.len()))
         }
         b'_' => Value::Null,
         _ if line == b"-1" => Value::Null,
         b'$' | b'!' | b'=' => {
-            let (start, len) = (*at, number::<usize>(line, "bad length")?);
+            let (start, len) = (*pos, parse_number::<usize>(line, "invalid length")?);
             let next = start.checked_add(len).and_then(|end| end.checked_add(2));
-            *at = next.filter(|end| *end <= reply.len()).ok_or(ProtocolError("bad length"))?;
+            *pos = next.filter(|end| *end <= reply.len()).ok_or(ProtocolError("invalid length"))?;
             match kind {
                 b'$' => Value::Bulk(shared(start, len)),
                 b'!' => Value::Error(ServerError::new(&reply[start..start + len])),
                 _ => match reply[start..start + len] {
                     [a, b, c, b':', ..] => Value::Verbatim([a, b, c], shared(start + 4, len - 4)),
-                    _ => return Err(ProtocolError("verbatim text without its format")),
+                    _ => return Err(ProtocolError("verbatim string has no format prefix")),
                 },
             }
         }
-        b'*' => Value::Array(values(reply, at, line)?),
-        b'~' => Value::Set(values(reply, at, line)?),
-        b'>' => Value::Push(values(reply, at, line)?),
-        b'%' => Value::Map(pairs(reply, at, line)?),
+        b'*' => Value::Array(decode_elements(reply, pos, line)?),
+        b'~' => Value::Set(decode_elements(reply, pos, line)?),
+        b'>' => Value::Push(decode_elements(reply, pos, line)?),
+        b'%' => Value::Map(decode_pairs(reply, pos, line)?),
         b'|' => {
-            // Attributes say something of the value behind them that nobody asked for.
-            pairs(reply, at, line)?;
-            value(reply, at)?
+            // Skip attributes: they are metadata about the next value, which the client does not
+            // use.
+            decode_pairs(reply, pos, line)?;
+            decode_value(reply, pos)?
         }
-        _ => return Err(ProtocolError("unknown type of reply")),
+        _ => return Err(ProtocolError("unknown reply type")),
     })
 }
 
-fn number<T: std::str::FromStr>(line: &[u8], what: &'static str) -> Result<T, ProtocolError> {
+fn parse_number<T: std::str::FromStr>(
+    line: &[u8],
+    message: &'static str,
+) -> Result<T, ProtocolError> {
     let digits = std::str::from_utf8(line).ok();
-    digits.and_then(|digits| digits.parse().ok()).ok_or(ProtocolError(what))
+    digits.and_then(|digits| digits.parse().ok()).ok_or(ProtocolError(message))
 }
 
-fn double(line: &[u8]) -> Result<f64, ProtocolError> {
+fn parse_double(line: &[u8]) -> Result<f64, ProtocolError> {
     match line {
         b"inf" | b"+inf" => Ok(f64::INFINITY),
         b"-inf" => Ok(f64::NEG_INFINITY),
         b"nan" | b"-nan" => Ok(f64::NAN),
-        _ => number(line, "bad double"),
+        _ => parse_number(line, "invalid double"),
     }
 }
 
-fn values(reply: &Bytes, at: &mut usize, line: &[u8]) -> Result<Vec<Value>, ProtocolError> {
-    let count: usize = number(line, "bad length")?;
-    let mut values = Vec::with_capacity(count.min((reply.len() - *at) / 3));
+fn decode_elements(
+    reply: &Bytes,
+    pos: &mut usize,
+    line: &[u8],
+) -> Result<Vec<Value>, ProtocolError> {
+    let count: usize = parse_number(line, "invalid length")?;
+    let mut values = Vec::with_capacity(count.min((reply.len() - *pos) / 3));
     for _ in 0..count {
-        values.push(value(reply, at)?);
+        values.push(decode_value(reply, pos)?);
     }
     Ok(values)
 }
 
-fn pairs(reply: &Bytes, at: &mut usize, line: &[u8]) -> Result<Vec<(Value, Value)>, ProtocolError> {
-    let count: usize = number(line, "bad length")?;
-    let mut pairs = Vec::with_capacity(count.min((reply.len() - *at) / 6));
+fn decode_pairs(
+    reply: &Bytes,
+    pos: &mut usize,
+    line: &[u8],
+) -> Result<Vec<(Value, Value)>, ProtocolError> {
+    let count: usize = parse_number(line, "invalid length")?;
+    let mut pairs = Vec::with_capacity(count.min((reply.len() - *pos) / 6));
     for _ in 0..count {
-        pairs.push((value(reply, at)?, value(reply, at)?));
+        pairs.push((decode_value(reply, pos)?, decode_value(reply, pos)?));
     }
     Ok(pairs)
 }
@@ -178,11 +193,11 @@ mod tests {
 
     use super::*;
 
-    fn read_all(stream: &[u8], step: usize) -> Result<Vec<Value>, ProtocolError> {
+    fn read_all(stream: &[u8], chunk_len: usize) -> Result<Vec<Value>, ProtocolError> {
         let mut reader = ReplyReader::new();
         let mut values = Vec::new();
-        for piece in stream.chunks(step.max(1)) {
-            reader.space().extend_from_slice(piece);
+        for chunk in stream.chunks(chunk_len.max(1)) {
+            reader.read_buffer().extend_from_slice(chunk);
             while let Some(value) = reader.next()? {
                 values.push(value);
             }
@@ -191,8 +206,8 @@ mod tests {
     }
 
     fn check(reply: &str, value: Value) {
-        for step in [1, 3, 7, reply.len()] {
-            assert_eq!(read_all(reply.as_bytes(), step), Ok(vec![value.clone()]), "{reply:?}");
+        for chunk_len in [1, 3, 7, reply.len()] {
+            assert_eq!(read_all(reply.as_bytes(), chunk_len), Ok(vec![value.clone()]), "{reply:?}");
         }
     }
 
@@ -201,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_of_every_type() {
+    fn decodes_every_reply_type() {
         check("+OK\r\n", Value::Simple(Bytes::from_static(b"OK")));
         check("$3\r\nabc\r\n", bulk("abc"));
         check("$-1\r\n", Value::Null);
@@ -221,9 +236,9 @@ mod tests {
         check("|1\r\n+ttl\r\n:3\r\n:1\r\n", Value::Int(1));
     }
 
-    /// COMMAND INFO has sets of maps, and maps with maps, doubles and nulls for keys are allowed.
+    /// `COMMAND INFO` returns sets of maps, and RESP3 allows maps, doubles and nulls as map keys.
     #[test]
-    fn aggregates_hold_anything() {
+    fn aggregates_can_contain_any_type() {
         let map = Value::Map(vec![(Value::Array(vec![Value::Null]), Value::Double(-0.5))]);
         check(
             "~2\r\n%1\r\n*1\r\n_\r\n,-0.5\r\n+x\r\n",
@@ -235,20 +250,20 @@ mod tests {
             "*3\r\n:1\r\n$-1\r\n*-1\r\n",
             Value::Array(vec![Value::Int(1), Value::Null, Value::Null]),
         );
-        for nonsense in ["#x\r\n", "(1x\r\n", ",1,5\r\n", "=2\r\nab\r\n"] {
-            assert!(read_all(nonsense.as_bytes(), 100).is_err(), "{nonsense:?}");
+        for invalid in ["#x\r\n", "(1x\r\n", ",1,5\r\n", "=2\r\nab\r\n"] {
+            assert!(read_all(invalid.as_bytes(), 100).is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn a_map_keeps_the_order_of_the_server() {
+    fn map_preserves_order() {
         let pairs: Vec<_> = (0..50).map(|n| (Value::Int(n), Value::Int(-n))).collect();
         let text: String = (0..50).map(|n| format!(":{n}\r\n:{}\r\n", -n)).collect();
         check(&format!("%50\r\n{text}"), Value::Map(pairs));
     }
 
     #[test]
-    fn a_large_string_is_read_whole() {
+    fn large_string_is_reassembled() {
         let text = "x".repeat(3 * READ_BYTES);
         let reply = format!("${}\r\n{text}\r\n:7\r\n", text.len());
         let values = read_all(reply.as_bytes(), 1000).unwrap();
@@ -256,14 +271,13 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever a server sends, reading it ends in values or an error, and cutting it
-        /// differently changes nothing.
+        /// Any input yields values or an error, regardless of how it is split into chunks.
         #[test]
         fn garbage_never_panics(bytes in prop::collection::vec(
             prop_oneof![Just(b'\r'), Just(b'\n'), Just(b'*'), Just(b'$'), Just(b'1'), Just(b'%'),
-                Just(b':'), Just(b'|'), Just(b'>'), Just(b'2'), any::<u8>()], 0..200), step in 1usize..20)
+                Just(b':'), Just(b'|'), Just(b'>'), Just(b'2'), any::<u8>()], 0..200), chunk_len in 1usize..20)
         {
-            prop_assert_eq!(read_all(&bytes, step).is_ok(), read_all(&bytes, 1).is_ok());
+            prop_assert_eq!(read_all(&bytes, chunk_len).is_ok(), read_all(&bytes, 1).is_ok());
         }
     }
 }

@@ -1,29 +1,29 @@
-//! The first words on a connection: protocol 3, who we are, which database.
+//! The connection handshake: protocol version, authentication, client name and database.
 
 use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Greeting, ReplyReader};
+use super::{HelloReply, ReplyReader};
 use crate::builder::Config;
-use crate::net::{Failure, Purpose, Stream};
+use crate::net::{ConnectOptions, NodeError, Stream};
 use crate::request::Body;
 use crate::table::known;
 use crate::value::Value;
 
 const CLOSED: &str = "the server closed the connection";
 
-/// Introduces us on a fresh connection, in one round trip. What may fail without harm (our library's
-/// name, which servers before 7.2 don't take) fails unnoticed.
+/// Performs the handshake on a new connection in one round trip. Errors from optional commands are
+/// ignored, such as `CLIENT SETINFO`, which servers before 7.2 do not support.
 pub(crate) async fn handshake(
     stream: &mut Stream,
     reader: &mut ReplyReader,
     config: &Config,
-    purpose: Purpose,
-) -> Result<Greeting, Failure> {
+    options: ConnectOptions,
+) -> Result<HelloReply, NodeError> {
     let mut hello = Body::new(&known::HELLO);
     hello.push(b"3");
-    if let Some(credentials) = &*config.current.borrow() {
+    if let Some(credentials) = &*config.current_credentials.borrow() {
         hello.push(b"AUTH");
         credentials.push_to(&mut hello);
     }
@@ -40,7 +40,7 @@ pub(crate) async fn handshake(
         select.write_frame(&mut out);
         replies += 1;
     }
-    if purpose.tracking {
+    if options.tracking {
         let mut tracking = Body::new(&known::CLIENT_TRACKING);
         tracking.push(b"ON");
         tracking.push(b"OPTIN");
@@ -48,8 +48,8 @@ pub(crate) async fn handshake(
         replies += 1;
     }
     let must_succeed = replies;
-    if purpose.replica_reads {
-        // A single server refuses it, and answers reads anyway.
+    if options.replica_reads {
+        // Optional: a standalone server rejects `READONLY` but serves reads anyway.
         Body::new(&known::READONLY).write_frame(&mut out);
         replies += 1;
     }
@@ -60,25 +60,28 @@ pub(crate) async fn handshake(
         info.write_frame(&mut out);
         replies += 1;
     }
-    stream.write_all(&out).await.map_err(text)?;
-    stream.flush().await.map_err(text)?;
-    // Servers before 6 quote what they don't know, HELLO's password too: that is left out.
-    let mut greeting = Greeting::read(&Value::Null);
-    for number in 0..replies {
+    stream.write_all(&out).await.map_err(error_text)?;
+    stream.flush().await.map_err(error_text)?;
+    // Servers before 6.0 quote the arguments of unknown commands, including the password in
+    // `HELLO`. The returned error omits them.
+    let mut hello_reply = HelloReply::parse(&Value::Null);
+    for index in 0..replies {
         let reply = next_reply(stream, reader).await;
         let is_plain = matches!(stream, Stream::Tcp(_));
-        if number == 0 && is_plain && reply.as_ref().is_err_and(|why| **why == *CLOSED) {
-            return Err(format!("{CLOSED} at once: if it speaks TLS, use a rediss:// URL").into());
+        if index == 0 && is_plain && reply.as_ref().is_err_and(|reason| **reason == *CLOSED) {
+            return Err(
+                format!("{CLOSED} immediately: if it requires TLS, use a rediss:// URL").into()
+            );
         }
         match reply? {
-            Value::Error(error) if number < must_succeed => {
-                return Err(Failure::said(&error));
+            Value::Error(error) if index < must_succeed => {
+                return Err(NodeError::from_reply(&error));
             }
-            hello if number == 0 => greeting = Greeting::read(&hello),
+            hello if index == 0 => hello_reply = HelloReply::parse(&hello),
             _ => {}
         }
     }
-    Ok(greeting)
+    Ok(hello_reply)
 }
 
 /// Reads the next reply that is not a push message.
@@ -87,7 +90,7 @@ pub(crate) async fn next_reply(
     reader: &mut ReplyReader,
 ) -> Result<Value, Arc<str>> {
     loop {
-        match next_push(stream, reader).await? {
+        match next_value(stream, reader).await? {
             Value::Push(_) => {}
             value => return Ok(value),
         }
@@ -95,7 +98,7 @@ pub(crate) async fn next_reply(
 }
 
 /// Reads the next reply or push message.
-pub(crate) async fn next_push(
+pub(crate) async fn next_value(
     stream: &mut Stream,
     reader: &mut ReplyReader,
 ) -> Result<Value, Arc<str>> {
@@ -103,7 +106,7 @@ pub(crate) async fn next_push(
         match reader.next().map_err(|error| Arc::from(error.0))? {
             Some(value) => return Ok(value),
             None => {
-                if stream.read_buf(reader.space()).await.map_err(text)? == 0 {
+                if stream.read_buf(reader.read_buffer()).await.map_err(error_text)? == 0 {
                     return Err(CLOSED.into());
                 }
             }
@@ -111,6 +114,6 @@ pub(crate) async fn next_push(
     }
 }
 
-pub(crate) fn text(error: impl std::fmt::Display) -> Arc<str> {
+pub(crate) fn error_text(error: impl std::fmt::Display) -> Arc<str> {
     error.to_string().into()
 }

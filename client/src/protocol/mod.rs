@@ -1,12 +1,13 @@
-//! RESP3 on the wire: finding the end of a reply, decoding it, and the first words on a connection.
+//! The RESP3 protocol: reply framing, decoding and the connection handshake.
 //!
-//! Knows no routing and no node; replies come out as [`Value`](crate::Value)s.
+//! This module does not know about routing or nodes. It decodes replies into
+//! [`Value`](crate::Value)s.
 
 mod decode;
-mod greeting;
 mod handshake;
+mod hello;
 mod scan;
 
 pub(crate) use decode::ReplyReader;
-pub(crate) use greeting::{Greeting, ServerMode};
-pub(crate) use handshake::{handshake, next_push, next_reply, text};
+pub(crate) use handshake::{error_text, handshake, next_reply, next_value};
+pub(crate) use hello::{HelloReply, ServerMode};

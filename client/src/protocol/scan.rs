@@ -1,46 +1,49 @@
-//! Finds where a reply ends, resumably: no byte of an aggregate's finished elements is looked at
-//! twice, however the reply is cut into packets, and nonsense is refused before it is decoded.
+//! Finds the end of a reply incrementally.
+//!
+//! Completed elements of an aggregate are never scanned twice, regardless of how the reply is split
+//! into packets. Malformed input is rejected before it is decoded.
 
 use smallvec::SmallVec;
 
-/// The server broke the protocol; its connection can't be used any more.
+/// The server violated the protocol. The connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ProtocolError(pub(crate) &'static str);
 
-/// Deepest nesting of aggregates. Servers nest 7 deep (`MODULE`, `XINFO STREAM FULL`), scripts more.
+/// Maximum nesting depth of aggregates. Server replies nest up to 7 levels (`MODULE`,
+/// `XINFO STREAM FULL`), and scripts can nest deeper.
 const DEPTH_MAX: usize = 64;
-/// Longest bulk string; `proto-max-bulk-len` is 512 MB by default.
+/// Maximum length of a bulk string. The default `proto-max-bulk-len` is 512 MB.
 const BULK_BYTES_MAX: usize = 1 << 30;
-/// Most elements of an aggregate.
+/// Maximum number of elements in an aggregate.
 const ELEMENTS_MAX: usize = 1 << 28;
-/// Longest line.
+/// Maximum length of a line.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// An aggregate of which `left` elements are still to come. Attributes belong to the value that
-/// follows them, so they don't count as an element of what surrounds them.
+/// An aggregate with `remaining` elements still to be scanned. An attribute belongs to the value
+/// that follows it, so it does not count as an element of the enclosing aggregate.
 #[derive(Debug)]
-struct Open {
-    left: usize,
-    attribute: bool,
+struct OpenAggregate {
+    remaining: usize,
+    is_attribute: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Scanner {
-    at: usize,
-    open: SmallVec<[Open; 8]>,
+    pos: usize,
+    open: SmallVec<[OpenAggregate; 8]>,
 }
 
 impl Scanner {
-    /// The length of the reply at the start of `buf`, once it is whole. Until then, call it again
-    /// with the same bytes and more.
+    /// Returns the length of the reply at the start of `buf`, or `None` if it is incomplete. After
+    /// `None`, call again with the same bytes plus new ones.
     pub(crate) fn scan(&mut self, buf: &[u8]) -> Result<Option<usize>, ProtocolError> {
         loop {
-            let Some((body, line)) = line(&buf[self.at..])? else { return Ok(None) };
+            let Some((line_len, line)) = read_line(&buf[self.pos..])? else { return Ok(None) };
             let (&kind, number) = line.split_first().ok_or(ProtocolError("empty line"))?;
-            let next = self.at + body;
+            let next = self.pos + line_len;
             let aggregate = match kind {
                 b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => None,
-                b'$' | b'!' | b'=' => match length(number, BULK_BYTES_MAX)? {
+                b'$' | b'!' | b'=' => match parse_length(number, BULK_BYTES_MAX)? {
                     None => None,
                     Some(len) => {
                         let end = next + len + 2;
@@ -48,48 +51,48 @@ impl Scanner {
                             return Ok(None);
                         }
                         if &buf[end - 2..end] != b"\r\n" {
-                            return Err(ProtocolError("bulk string without its end"));
+                            return Err(ProtocolError("bulk string is not terminated by CRLF"));
                         }
-                        self.at = end;
-                        if self.element_done() {
-                            return Ok(Some(std::mem::take(&mut self.at)));
+                        self.pos = end;
+                        if self.finish_element() {
+                            return Ok(Some(std::mem::take(&mut self.pos)));
                         }
                         continue;
                     }
                 },
-                b'*' | b'~' | b'>' => length(number, ELEMENTS_MAX)?.map(|n| (n, false)),
-                b'%' => length(number, ELEMENTS_MAX)?.map(|n| (2 * n, false)),
-                b'|' => length(number, ELEMENTS_MAX)?.map(|n| (2 * n, true)),
-                _ => return Err(ProtocolError("unknown type of reply")),
+                b'*' | b'~' | b'>' => parse_length(number, ELEMENTS_MAX)?.map(|n| (n, false)),
+                b'%' => parse_length(number, ELEMENTS_MAX)?.map(|n| (2 * n, false)),
+                b'|' => parse_length(number, ELEMENTS_MAX)?.map(|n| (2 * n, true)),
+                _ => return Err(ProtocolError("unknown reply type")),
             };
-            self.at = next;
+            self.pos = next;
             match aggregate {
                 Some((0, true)) => continue,
-                Some((left, attribute)) if left > 0 => {
+                Some((remaining, is_attribute)) if remaining > 0 => {
                     if self.open.len() == DEPTH_MAX {
-                        return Err(ProtocolError("reply nested too deep"));
+                        return Err(ProtocolError("reply is nested too deeply"));
                     }
-                    self.open.push(Open { left, attribute });
+                    self.open.push(OpenAggregate { remaining, is_attribute });
                     continue;
                 }
                 _ => {}
             }
-            if self.element_done() {
-                return Ok(Some(std::mem::take(&mut self.at)));
+            if self.finish_element() {
+                return Ok(Some(std::mem::take(&mut self.pos)));
             }
         }
     }
 
-    /// Counts an element; true if it was the last of the outermost value.
-    fn element_done(&mut self) -> bool {
+    /// Counts a completed element. Returns `true` if it completes the outermost value.
+    fn finish_element(&mut self) -> bool {
         while let Some(open) = self.open.last_mut() {
-            open.left -= 1;
-            if open.left > 0 {
+            open.remaining -= 1;
+            if open.remaining > 0 {
                 return false;
             }
-            let attribute = open.attribute;
+            let is_attribute = open.is_attribute;
             self.open.pop();
-            if attribute {
+            if is_attribute {
                 return false;
             }
         }
@@ -97,57 +100,60 @@ impl Scanner {
     }
 }
 
-/// The line at the start of `buf` without its end, and the length with it.
-fn line(buf: &[u8]) -> Result<Option<(usize, &[u8])>, ProtocolError> {
+/// Returns the length of the first line including CRLF, and the line without CRLF. Returns `None`
+/// if the line is incomplete.
+fn read_line(buf: &[u8]) -> Result<Option<(usize, &[u8])>, ProtocolError> {
     match memchr::memchr(b'\n', buf) {
-        Some(at) if at > 0 && buf[at - 1] == b'\r' => Ok(Some((at + 1, &buf[..at - 1]))),
+        Some(newline) if newline > 0 && buf[newline - 1] == b'\r' => {
+            Ok(Some((newline + 1, &buf[..newline - 1])))
+        }
         Some(_) => Err(ProtocolError("line without a carriage return")),
         None if buf.len() > LINE_BYTES_MAX => Err(ProtocolError("line too long")),
         None => Ok(None),
     }
 }
 
-/// A length; `None` is RESP2's null.
-fn length(digits: &[u8], max: usize) -> Result<Option<usize>, ProtocolError> {
+/// Parses a length of at most `max`. Returns `None` for the RESP2 null, `-1`.
+fn parse_length(digits: &[u8], max: usize) -> Result<Option<usize>, ProtocolError> {
     if digits == b"-1" {
         return Ok(None);
     }
     if digits.is_empty() || digits.len() > 10 {
-        return Err(ProtocolError("bad length"));
+        return Err(ProtocolError("invalid length"));
     }
     let mut n = 0usize;
     for digit in digits {
         if !digit.is_ascii_digit() {
-            return Err(ProtocolError("bad length"));
+            return Err(ProtocolError("invalid length"));
         }
         n = n * 10 + usize::from(digit - b'0');
     }
-    if n > max { Err(ProtocolError("length over the limit")) } else { Ok(Some(n)) }
+    if n > max { Err(ProtocolError("length exceeds the limit")) } else { Ok(Some(n)) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Feeds `reply` in pieces of every size, each time followed by the start of another reply.
+    /// Feeds `reply`, followed by another reply, in chunks of every size.
     fn check(reply: &str, expected: Result<(), ProtocolError>) {
         let stream = [reply.as_bytes(), b"+next\r\n"].concat();
-        for step in 1..=stream.len() {
+        for chunk_len in 1..=stream.len() {
             let mut scanner = Scanner::default();
             let mut fed = 0;
             let outcome = loop {
-                fed = (fed + step).min(stream.len());
+                fed = (fed + chunk_len).min(stream.len());
                 match scanner.scan(&stream[..fed]) {
                     Ok(None) if fed < stream.len() => {}
                     other => break other,
                 }
             };
-            assert_eq!(outcome, expected.map(|()| Some(reply.len())), "{reply:?} step {step}");
+            assert_eq!(outcome, expected.map(|()| Some(reply.len())), "{reply:?} step {chunk_len}");
         }
     }
 
     #[test]
-    fn replies_of_every_type_end_where_they_end() {
+    fn finds_the_end_of_every_reply_type() {
         for reply in [
             "+OK\r\n",
             "-ERR no\r\n",
@@ -178,18 +184,18 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
-        for (reply, why) in [
-            ("hello\r\n", "unknown type of reply"),
-            ("$x\r\n", "bad length"),
-            ("$-2\r\n", "bad length"),
-            ("*99999999999\r\n", "bad length"),
-            ("*999999999\r\n", "length over the limit"),
-            ("$1\r\nabc\r\n", "bulk string without its end"),
+    fn malformed_replies_are_rejected() {
+        for (reply, reason) in [
+            ("hello\r\n", "unknown reply type"),
+            ("$x\r\n", "invalid length"),
+            ("$-2\r\n", "invalid length"),
+            ("*99999999999\r\n", "invalid length"),
+            ("*999999999\r\n", "length exceeds the limit"),
+            ("$1\r\nabc\r\n", "bulk string is not terminated by CRLF"),
             ("\r\n", "empty line"),
         ] {
-            check(reply, Err(ProtocolError(why)));
+            check(reply, Err(ProtocolError(reason)));
         }
-        check(&"*1\r\n".repeat(10_000), Err(ProtocolError("reply nested too deep")));
+        check(&"*1\r\n".repeat(10_000), Err(ProtocolError("reply is nested too deeply")));
     }
 }

@@ -1,33 +1,34 @@
-//! Transactions: MULTI, the commands and EXEC in one piece on a shared connection.
+//! Transactions: `MULTI`, the commands and `EXEC`, sent contiguously on a shared connection.
 //!
-//! The piece is written as a whole and nothing of others comes between, so the connection is in the
-//! state of MULTI only while the server works on the piece. A redirection concerns the transaction
-//! as a whole, and it goes on as a whole.
+//! No other request is written between them, so other callers never see the connection in the
+//! `MULTI` state. A redirection or retry applies to the whole transaction.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::batch::{Replies, Ticket};
-use super::follow::{Patience, Step, judge};
+use super::retry::{Action, RetryState, classify};
 use super::{Body, Command, KeySlot, Request};
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::node::Sending;
-use crate::observe::{Seen, joint_name};
-use crate::router::Query;
+use crate::node::SendOptions;
+use crate::observe::{OperationHandle, batch_name};
+use crate::router::RouteQuery;
 use crate::table::{Flags, known};
 use crate::topology::Kind;
 use crate::value::Value;
-use crate::view::{Core, Place, Routed};
+use crate::view::{Core, Endpoint, Routed};
 
-/// Commands that are executed as one, with no command of others between; made by
-/// [`Client::atomic`].
+/// A `MULTI`/`EXEC` transaction, created by [`Client::atomic`]. No command of another client runs
+/// between its commands.
 ///
-/// In a cluster all keys must be in one slot. That is checked before anything is sent. A command
-/// that fails when it is executed has its error among the replies, and the others are executed all
-/// the same; a command that the server does not accept makes the whole transaction fail, and none is
-/// executed.
+/// In a cluster, all keys must be in the same slot. The client checks this before it sends
+/// anything.
+///
+/// If a command fails during execution, its error is among the replies and the other commands still
+/// run. If the server rejects a command while queueing it, the whole transaction fails and nothing
+/// is executed.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -51,7 +52,7 @@ impl<'c> Atomic<'c> {
         Self { client, requests: Vec::new(), timeout: None }
     }
 
-    /// Appends a command.
+    /// Appends a command and returns the ticket for its reply.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -67,7 +68,7 @@ impl<'c> Atomic<'c> {
         Ticket::new(self.requests.len() - 1)
     }
 
-    /// Number of commands.
+    /// Returns the number of commands.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -80,7 +81,7 @@ impl<'c> Atomic<'c> {
         self.requests.len()
     }
 
-    /// Whether it has no command.
+    /// Returns `true` if the transaction has no commands.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -91,7 +92,7 @@ impl<'c> Atomic<'c> {
         self.requests.is_empty()
     }
 
-    /// Bounds the time of the whole transaction, instead of the client's default.
+    /// Sets the timeout for the whole transaction, overriding the client's default.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -106,7 +107,7 @@ impl<'c> Atomic<'c> {
         self
     }
 
-    /// Executes the transaction.
+    /// Executes the transaction and returns one result per command.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -117,15 +118,22 @@ impl<'c> Atomic<'c> {
     /// assert_eq!(both.run().await?.all::<i64>()?, [1, 1]);
     /// # Ok(()) });
     /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::CrossSlot`] if the keys are in different slots of a cluster, and
+    /// [`Error::NoRoute`] if a command changes connection state or has an explicit route. If the
+    /// server rejects a command while queueing it, returns that command's error. Timeouts and
+    /// connection errors apply to the whole transaction.
     pub async fn run(self) -> Result<Replies> {
         let core = self.client.core();
         let deadline = Instant::now() + self.timeout.unwrap_or(core.config.timeout);
-        execute_as_one(core, self.requests, deadline).await.map(Replies::new)
+        execute_transaction(core, self.requests, deadline).await.map(Replies::new)
     }
 }
 
 /// Executes `requests` as one transaction.
-pub(crate) async fn execute_as_one(
+pub(crate) async fn execute_transaction(
     core: &Core,
     mut requests: Vec<Request>,
     deadline: Instant,
@@ -134,62 +142,70 @@ pub(crate) async fn execute_as_one(
         return Ok(Vec::new());
     }
     let size = requests.len();
-    let seen = Seen::begin(core, || joint_name("MULTI", &mut requests), size);
+    let operation = OperationHandle::start(core, || batch_name("MULTI", &mut requests), size);
     let result = match common_slot(core, &mut requests) {
-        Ok(slot) => execute(core, &requests, slot, deadline, &seen).await,
+        Ok(slot) => execute(core, &requests, slot, deadline, &operation).await,
         Err(error) => Err(error),
     };
-    seen.end(result.as_ref().err());
+    operation.end(result.as_ref().err());
     result
 }
 
-/// The slot of all keys; refuses commands that can't be part of a transaction.
+/// Returns the slot that all keys share. Fails if a command is not allowed in a transaction, or if
+/// the keys span several slots of a cluster.
 pub(crate) fn common_slot(core: &Core, requests: &mut [Request]) -> Result<KeySlot> {
-    let standalone = core.view.load().snapshot.kind() == Kind::Standalone;
+    let is_standalone = core.view.load().snapshot.kind() == Kind::Standalone;
     let mut slot = KeySlot::None;
     for request in requests {
         request.resolve();
         if request.info.is_some_and(|info| info.flags.has(Flags::CONNECTION)) {
-            return Err(Error::NoRoute("a transaction has commands of data only"));
+            return Err(Error::NoRoute(
+                "commands that change connection state are not allowed in a transaction",
+            ));
         }
         if request.route.is_some() {
-            return Err(Error::NoRoute("a transaction goes where its keys are: leave out on()"));
+            return Err(Error::NoRoute("a transaction is routed by its keys: remove on()"));
         }
         match request.body.slot {
             KeySlot::None => {}
             KeySlot::One(one) => slot.add(one),
-            KeySlot::Several => slot = KeySlot::Several,
+            KeySlot::Multiple => slot = KeySlot::Multiple,
         }
     }
     match slot {
-        KeySlot::Several if !standalone => Err(Error::CrossSlot),
+        KeySlot::Multiple if !is_standalone => Err(Error::CrossSlot),
         slot => Ok(slot),
     }
 }
 
-/// Any request of a transaction is routed as a command of its slot.
-pub(crate) fn route(core: &Core, slot: KeySlot) -> Result<Place> {
+/// Returns the primary for `slot`, or any primary if there are no keys.
+pub(crate) fn route(core: &Core, slot: KeySlot) -> Result<Endpoint> {
     if slot == KeySlot::None {
-        return core.view.load().any_primary(None).map(Place::of);
+        return core.view.load().any_primary(None).map(Endpoint::new);
     }
-    match core.route(&Query { info: Some(&known::SET), slot, blocking: false, channel: None })? {
-        Routed::Node(place) => Ok(place),
+    match core.route(&RouteQuery {
+        info: Some(&known::SET),
+        slot,
+        is_blocking: false,
+        channel: None,
+    })? {
+        Routed::Node(endpoint) => Ok(endpoint),
         Routed::FanOut | Routed::Split => Err(Error::CrossSlot),
     }
 }
 
-/// What the replies to a transaction's piece mean.
-pub(crate) enum Told {
-    /// It was executed: a result for each command.
+/// The outcome of a transaction, derived from its replies.
+pub(crate) enum ExecResult {
+    /// The transaction was executed. Contains one result per command.
     Executed(Vec<Result<Value>>),
-    /// It was not; here is the first error, and the command that it belongs to.
-    Refused(Value, usize),
-    /// A watched key had changed.
+    /// The transaction was not executed. Contains the first error and the index of its command.
+    Rejected(Value, usize),
+    /// A watched key was modified.
     Aborted,
 }
 
-/// Reads the replies to MULTI, `count` commands and EXEC.
-pub(crate) fn read(mut values: Vec<Value>, count: usize) -> Told {
+/// Interprets the replies to `MULTI`, `count` commands and `EXEC`.
+pub(crate) fn read(mut values: Vec<Value>, count: usize) -> ExecResult {
     let exec = values.pop().unwrap_or(Value::Null);
     match exec {
         Value::Array(items) => {
@@ -197,14 +213,14 @@ pub(crate) fn read(mut values: Vec<Value>, count: usize) -> Told {
                 Value::Error(error) => Err(Error::Server(error)),
                 value => Ok(value),
             };
-            Told::Executed(items.into_iter().map(result).collect())
+            ExecResult::Executed(items.into_iter().map(result).collect())
         }
-        Value::Null => Told::Aborted,
+        Value::Null => ExecResult::Aborted,
         exec => {
-            // The reason is the first error, EXECABORT only its consequence.
+            // Report the first error. `EXECABORT` is only its consequence.
             let first = values.iter().position(|value| matches!(value, Value::Error(_)));
-            let at = first.unwrap_or(0).saturating_sub(1).min(count.saturating_sub(1));
-            Told::Refused(first.map_or(exec, |first| values.swap_remove(first)), at)
+            let index = first.unwrap_or(0).saturating_sub(1).min(count.saturating_sub(1));
+            ExecResult::Rejected(first.map_or(exec, |first| values.swap_remove(first)), index)
         }
     }
 }
@@ -214,75 +230,80 @@ async fn execute(
     requests: &[Request],
     slot: KeySlot,
     deadline: Instant,
-    seen: &Seen,
+    operation: &OperationHandle,
 ) -> Result<Vec<Result<Value>>> {
     let (asking, multi, exec) =
         (Body::new(&known::ASKING), Body::new(&known::MULTI), Body::new(&known::EXEC));
-    let mut patience = Patience::new(core, deadline);
+    let mut retry_state = RetryState::new(core, deadline);
     let channel = requests.iter().find_map(Request::channel);
     let route = || match slot {
-        KeySlot::None => core.view.load().any_primary(channel).map(Place::of),
+        KeySlot::None => core.view.load().any_primary(channel).map(Endpoint::new),
         slot => route(core, slot),
     };
-    let mut place = route()?;
-    let mut asked = false;
-    let repeatable = requests.iter().all(Request::repeatable);
+    let mut endpoint = route()?;
+    let mut is_asking = false;
+    let is_repeatable = requests.iter().all(Request::is_repeatable);
     let mux_slot = match slot {
         KeySlot::One(slot) => Some(slot),
         _ => None,
     };
     loop {
-        // The server keeps ASKING in mind until EXEC.
+        // The server keeps the `ASKING` flag until `EXEC`.
         let bodies: Vec<&Body> = std::iter::once(&asking)
-            .filter(|_| asked)
+            .filter(|_| is_asking)
             .chain([&multi])
             .chain(requests.iter().map(|request| &request.body))
             .chain([&exec])
             .collect();
-        let sending = Sending { may_probe: false, ..Sending::now(deadline).seen(seen) };
-        seen.at(place.node.addr());
-        let (mut values, lost) =
-            place.mux(mux_slot).submit_many(bodies.into_iter(), sending).replies().await;
-        let (outcome, of) = match lost {
-            // A part of the replies tells nothing: only EXEC's counts.
-            Some(lost) => (Err(lost), 0),
+        let options = SendOptions {
+            may_probe: false,
+            ..SendOptions::new(deadline).with_operation(operation)
+        };
+        operation.record_node(endpoint.node.addr());
+        let (mut values, failure) =
+            endpoint.mux(mux_slot).submit_many(bodies.into_iter(), options).replies().await;
+        let (outcome, failed_command) = match failure {
+            // Ignore partial replies: only the reply to `EXEC` determines the outcome.
+            Some(failure) => (Err(failure), 0),
             None => {
-                if asked {
+                if is_asking {
                     values.remove(0);
                 }
                 match read(values, requests.len()) {
-                    Told::Executed(results) => return Ok(results),
-                    Told::Aborted => return Err(Error::Aborted),
-                    Told::Refused(error, of) => (Ok(error), of),
+                    ExecResult::Executed(results) => return Ok(results),
+                    ExecResult::Aborted => return Err(Error::Aborted),
+                    ExecResult::Rejected(error, failed_command) => (Ok(error), failed_command),
                 }
             }
         };
-        let mut of = requests[of].clone();
-        of.no_retry |= !repeatable;
-        asked = false;
-        match judge(core, &of, &place.node, outcome) {
-            Step::Done(Ok(_)) => return Err(Error::Protocol("EXEC gave no array")),
-            Step::Done(Err(error)) => return Err(error),
-            Step::Moved(_, addr) => {
-                patience.hop(&addr).await?;
-                place = Place::of(core.stranger(&addr)?);
+        let mut failed_command = requests[failed_command].clone();
+        failed_command.no_retry |= !is_repeatable;
+        is_asking = false;
+        match classify(core, &failed_command, &endpoint.node, outcome) {
+            Action::Done(Ok(_)) => {
+                return Err(Error::Protocol("the reply to EXEC is not an array"));
             }
-            Step::Ask(addr) => {
-                patience.hop(&addr).await?;
-                place = Place::of(core.stranger(&addr)?);
-                asked = true;
+            Action::Done(Err(error)) => return Err(error),
+            Action::Moved(_, addr) => {
+                retry_state.redirect(&addr).await?;
+                endpoint = Endpoint::new(core.redirect_target(&addr)?);
             }
-            Step::Later(error) => {
-                patience.wait(error).await?;
-                place = route()?;
+            Action::Ask(addr) => {
+                retry_state.redirect(&addr).await?;
+                endpoint = Endpoint::new(core.redirect_target(&addr)?);
+                is_asking = true;
             }
-            Step::Again { error, paid } => {
-                if paid {
-                    patience.retry(&place, &of, error).await?;
+            Action::Backoff(error) => {
+                retry_state.backoff(error).await?;
+                endpoint = route()?;
+            }
+            Action::Retry { error, uses_budget } => {
+                if uses_budget {
+                    retry_state.retry(&endpoint, &failed_command, error).await?;
                 }
-                place = route()?;
+                endpoint = route()?;
             }
-            Step::Probe => place = route()?,
+            Action::Probe => endpoint = route()?,
         }
     }
 }
@@ -301,28 +322,28 @@ mod tests {
     }
 
     #[test]
-    fn the_first_refusal_is_the_reason() {
+    fn first_error_is_reported_as_the_cause() {
         let values = vec![ok(), ok(), error("MOVED 1 h:1"), error("ERR x"), error("EXECABORT")];
         match read(values, 3) {
-            Told::Refused(Value::Error(error), 1) => assert_eq!(error.code(), "MOVED"),
-            _ => panic!("not refused by the second command"),
+            ExecResult::Rejected(Value::Error(error), 1) => assert_eq!(error.code(), "MOVED"),
+            _ => panic!("expected the second command to be rejected"),
         }
         match read(vec![ok(), ok(), error("MOVED 1 h:1")], 1) {
-            Told::Refused(Value::Error(error), 0) => assert_eq!(error.code(), "MOVED"),
+            ExecResult::Rejected(Value::Error(error), 0) => assert_eq!(error.code(), "MOVED"),
             _ => panic!("EXEC itself was redirected"),
         }
     }
 
     #[test]
-    fn results_and_aborts_are_told_apart() {
+    fn executed_and_aborted_transactions_are_distinguished() {
         let executed = Value::Array(vec![Value::Int(1), error("WRONGTYPE x")]);
         match read(vec![ok(), ok(), ok(), executed], 2) {
-            Told::Executed(results) => {
+            ExecResult::Executed(results) => {
                 assert!(results[0].is_ok());
                 assert_eq!(results[1].as_ref().unwrap_err().code(), Some("WRONGTYPE"));
             }
-            _ => panic!("not executed"),
+            _ => panic!("expected the transaction to be executed"),
         }
-        assert!(matches!(read(vec![ok(), ok(), Value::Null], 1), Told::Aborted));
+        assert!(matches!(read(vec![ok(), ok(), Value::Null], 1), ExecResult::Aborted));
     }
 }

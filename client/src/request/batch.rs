@@ -1,9 +1,8 @@
-//! Many commands at once: split by node, each node's part in one piece, the replies in the order
-//! of the commands.
+//! Batches (pipelines). The commands are grouped by connection, each group is sent contiguously,
+//! and the results are returned in command order.
 //!
-//! Commands of the same slot are executed in their order, also through redirections: of a slot that
-//! moved, the commands that have no reply yet go on together. A command that succeeded is never
-//! sent again.
+//! Commands for the same slot execute in order, even across redirections: when a slot moves, all
+//! its unfinished commands are resent together. A command that succeeded is never sent again.
 
 use std::collections::HashMap;
 use std::marker::PhantomData;
@@ -12,22 +11,23 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::fanout::wished;
-use super::follow::{Patience, Step, judge};
+use super::fanout::explicit_route;
+use super::retry::{Action, RetryState, classify};
 use super::{Command, Request};
 use crate::addr::NodeAddr;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::node::{Lost, Mux, Outcome, Sending, Why};
-use crate::observe::{Seen, joint_name};
+use crate::node::{FailureReason, Mux, Outcome, RequestFailure, SendOptions};
+use crate::observe::{OperationHandle, batch_name};
 use crate::slot::Slot;
 use crate::value::{FromReply, Value};
-use crate::view::{Core, Place, Routed};
+use crate::view::{Core, Endpoint, Routed};
 
-/// Commands that are sent together; made by [`Client::batch`].
+/// A pipeline of commands that are sent together, created by [`Client::batch`].
 ///
-/// It is not a transaction: commands of others may come between, and each command has its own
-/// result.
+/// A batch is not a transaction. Commands of other clients may run between its commands, and each
+/// command has its own result. Different commands may use different slots, and those for the same
+/// slot execute in order.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -47,7 +47,7 @@ pub struct Batch<'c> {
     timeout: Option<Duration>,
 }
 
-/// The place of a command's reply among the [`Replies`] of its batch.
+/// A typed handle for retrieving a command's result from [`Replies`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -63,7 +63,7 @@ pub struct Ticket<T> {
     reply: PhantomData<fn() -> T>,
 }
 
-/// The results of a batch, in the order of its commands.
+/// The results of a batch or transaction, in command order.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -85,7 +85,7 @@ impl<'c> Batch<'c> {
         Self { client, requests: Vec::new(), timeout: None }
     }
 
-    /// Appends a command.
+    /// Appends a command and returns the ticket for its reply.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -101,7 +101,7 @@ impl<'c> Batch<'c> {
         Ticket::new(self.requests.len() - 1)
     }
 
-    /// Number of commands.
+    /// Returns the number of commands.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -114,7 +114,7 @@ impl<'c> Batch<'c> {
         self.requests.len()
     }
 
-    /// Whether it has no command.
+    /// Returns `true` if the batch has no commands.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -125,7 +125,7 @@ impl<'c> Batch<'c> {
         self.requests.is_empty()
     }
 
-    /// Bounds the time of the whole batch, instead of the client's default.
+    /// Sets the timeout for the whole batch, overriding the client's default.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -140,7 +140,7 @@ impl<'c> Batch<'c> {
         self
     }
 
-    /// Sends all commands and awaits all replies.
+    /// Sends all commands and waits for all replies. Errors are reported per command.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -167,7 +167,8 @@ impl Replies {
         Self { results }
     }
 
-    /// The result of one command. A second time it is [`Error::Closed`].
+    /// Removes the result of one command and converts it to `T`. Returns [`Error::Closed`] if that
+    /// result was already taken or does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -182,7 +183,7 @@ impl Replies {
         result.unwrap_or(Err(Error::Closed)).and_then(T::from_reply)
     }
 
-    /// All results.
+    /// Returns all results without converting them.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -197,7 +198,7 @@ impl Replies {
         self.results
     }
 
-    /// All replies as `T`, or the first error.
+    /// Converts all replies to `T`, or returns the first error.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -211,24 +212,24 @@ impl Replies {
     }
 }
 
-/// Where a command goes in the next round.
+/// The destination of a command in the next round.
 #[derive(Clone)]
 enum Target {
-    /// By the topology.
-    Routed,
-    /// Where a redirection said, after ASKING or not.
-    At { addr: NodeAddr, asking: bool },
+    /// Route by the current topology.
+    ByTopology,
+    /// Send to this node, preceded by `ASKING` if `asking` is set.
+    Node { addr: NodeAddr, asking: bool },
 }
 
-/// The commands of a round that go over one connection in one piece.
+/// The commands of a round that are sent together on one connection.
 struct Group {
-    place: Place,
+    endpoint: Endpoint,
     mux: Arc<Mux>,
     asking: bool,
-    items: Vec<usize>,
+    indexes: Vec<usize>,
 }
 
-/// Executes `requests`; the results are in their order.
+/// Executes `requests` and returns their results in the same order.
 pub(crate) async fn execute_all(
     core: &Core,
     mut requests: Vec<Request>,
@@ -236,67 +237,73 @@ pub(crate) async fn execute_all(
 ) -> Vec<Result<Value>> {
     let mut results: Vec<Option<Result<Value>>> = vec![None; requests.len()];
     let mut todo: Vec<(usize, Target)> =
-        (0..requests.len()).map(|index| (index, Target::Routed)).collect();
-    let mut patience = Patience::new(core, deadline);
+        (0..requests.len()).map(|index| (index, Target::ByTopology)).collect();
+    let mut retry_state = RetryState::new(core, deadline);
     while !todo.is_empty() {
-        let groups = group(core, &mut requests, &todo, &mut results);
-        observe(&requests, &groups);
+        let groups = group_by_connection(core, &mut requests, &todo, &mut results);
+        record_nodes(&requests, &groups);
         let mut sent = Vec::with_capacity(groups.len());
         for group in groups {
-            let bodies = group.items.iter().map(|index| &requests[*index].body);
-            // A batch is not given back to look for a successor: a single request does that.
-            let sending = Sending::now(deadline).seen(&requests[group.items[0]].seen);
-            let sending = Sending { asking: group.asking, may_probe: false, ..sending };
-            let piece = group.mux.submit_many(bodies, sending);
-            sent.push((group, piece));
+            let bodies = group.indexes.iter().map(|index| &requests[*index].body);
+            // Only single requests are used to probe for a promoted replica.
+            let options =
+                SendOptions::new(deadline).with_operation(&requests[group.indexes[0]].operation);
+            let options = SendOptions { asking: group.asking, may_probe: false, ..options };
+            let pending = group.mux.submit_many(bodies, options);
+            sent.push((group, pending));
         }
         let mut round = Round::default();
-        for (group, piece) in sent {
-            let (values, lost) = piece.replies().await;
-            let lost = lost.unwrap_or(Lost { sent: true, why: Why::Closed });
-            let rest = std::iter::repeat_with(|| Outcome::Err(lost.clone()));
-            for (index, outcome) in group.items.iter().zip(values.into_iter().map(Ok).chain(rest)) {
-                let step = judge(core, &requests[*index], &group.place.node, outcome);
-                if let Some(result) = round.note(*index, &requests[*index], &group.place, step) {
+        for (group, pending) in sent {
+            let (values, failure) = pending.replies().await;
+            let failure =
+                failure.unwrap_or(RequestFailure { sent: true, reason: FailureReason::Closed });
+            let rest = std::iter::repeat_with(|| Outcome::Err(failure.clone()));
+            for (index, outcome) in group.indexes.iter().zip(values.into_iter().map(Ok).chain(rest))
+            {
+                let action = classify(core, &requests[*index], &group.endpoint.node, outcome);
+                if let Some(result) =
+                    round.record(*index, &requests[*index], &group.endpoint, action)
+                {
                     results[*index] = Some(result);
                 }
             }
         }
-        todo = round.next(&requests, &mut patience, &mut results).await;
+        todo = round.into_next_round(&requests, &mut retry_state, &mut results).await;
     }
     results.into_iter().map(|result| result.unwrap_or(Err(Error::Closed))).collect()
 }
 
-/// Executes `requests` as one operation of the application's.
+/// Executes `requests` as one operation for tracing and metrics.
 pub(crate) async fn pipeline(
     core: &Core,
     mut requests: Vec<Request>,
     deadline: Instant,
 ) -> Vec<Result<Value>> {
     let size = requests.len();
-    let seen = Seen::begin(core, || joint_name("PIPELINE", &mut requests), size);
-    requests.iter_mut().for_each(|request| request.seen = seen.clone());
+    let operation = OperationHandle::start(core, || batch_name("PIPELINE", &mut requests), size);
+    requests.iter_mut().for_each(|request| request.operation = operation.clone());
     let results = execute_all(core, requests, deadline).await;
-    seen.end(results.iter().find_map(|result| result.as_ref().err()));
+    operation.end(results.iter().find_map(|result| result.as_ref().err()));
     results
 }
 
-/// Says where a round goes.
-fn observe(requests: &[Request], groups: &[Group]) {
-    let first = |group: &Group| group.items.first().map(|index| &requests[*index].seen);
+/// Records the destination nodes of a round in the operation.
+fn record_nodes(requests: &[Request], groups: &[Group]) {
+    let first = |group: &Group| group.indexes.first().map(|index| &requests[*index].operation);
     match groups {
         [] => {}
         [one] => {
-            first(one).inspect(|seen| seen.at(one.place.node.addr()));
+            first(one).inspect(|operation| operation.record_node(one.endpoint.node.addr()));
         }
         [one, ..] => {
-            first(one).inspect(|seen| seen.at_several());
+            first(one).inspect(|operation| operation.record_multiple_nodes());
         }
     }
 }
 
-/// Routes the commands of a round. What can't be routed has its result at once.
-fn group(
+/// Routes the commands of a round and groups them by connection. A routing error is stored in
+/// `results` immediately.
+fn group_by_connection(
     core: &Core,
     requests: &mut [Request],
     todo: &[(usize, Target)],
@@ -305,121 +312,127 @@ fn group(
     let mut groups: Vec<Group> = Vec::new();
     for (index, target) in todo {
         let request = &mut requests[*index];
-        let (place, asking) = match target {
-            Target::Routed => match placed(core, request) {
-                Ok(Routed::Node(place)) => (Ok(place), false),
+        let (endpoint, asking) = match target {
+            Target::ByTopology => match route_request(core, request) {
+                Ok(Routed::Node(endpoint)) => (Ok(endpoint), false),
                 Ok(Routed::Split) => (Err(Error::CrossSlot), false),
                 Ok(Routed::FanOut) => (
-                    Err(Error::NoRoute("in a batch a command goes to one node: send it by itself")),
+                    Err(Error::NoRoute(
+                        "a multi-node command is not allowed in a batch: send it separately",
+                    )),
                     false,
                 ),
                 Err(error) => (Err(error), false),
             },
-            Target::At { addr, asking } => {
+            Target::Node { addr, asking } => {
                 let unknown = Error::NoRoute("redirected to too many unknown nodes");
-                (core.redirected(addr).map(Place::of).ok_or(unknown), *asking)
+                (core.node_at(addr).map(Endpoint::new).ok_or(unknown), *asking)
             }
         };
-        let place = match place {
-            Ok(place) => place,
+        let endpoint = match endpoint {
+            Ok(endpoint) => endpoint,
             Err(error) => {
                 results[*index] = Some(Err(error));
                 continue;
             }
         };
-        let mux = place.mux(request.slot());
+        let mux = endpoint.mux(request.slot());
         match groups.iter_mut().find(|g| Arc::ptr_eq(&g.mux, mux) && g.asking == asking) {
-            Some(group) => group.items.push(*index),
+            Some(group) => group.indexes.push(*index),
             None => {
                 let mux = mux.clone();
-                groups.push(Group { place, mux, asking, items: vec![*index] });
+                groups.push(Group { endpoint, mux, asking, indexes: vec![*index] });
             }
         }
     }
     groups
 }
 
-/// Where a command goes: as its caller said, or as its keys do.
-fn placed(core: &Core, request: &mut Request) -> Result<Routed> {
+/// Routes a command by its explicit route if it has one, and otherwise by its keys.
+fn route_request(core: &Core, request: &mut Request) -> Result<Routed> {
     match request.route.clone() {
-        Some(route) => wished(core, request, &route),
-        None => core.place(request),
+        Some(route) => explicit_route(core, request, &route),
+        None => core.route_request(request),
     }
 }
 
-/// What a round left undone.
+/// The unfinished commands of a round.
 #[derive(Default)]
 struct Round {
     todo: Vec<(usize, Target)>,
     moved: HashMap<Slot, NodeAddr>,
     redirected: Option<NodeAddr>,
-    pause: Option<Error>,
-    retries: Vec<(usize, Place, Error)>,
+    backoff_error: Option<Error>,
+    retries: Vec<(usize, Endpoint, Error)>,
 }
 
 impl Round {
-    /// Notes one command's step; gives its result if it is done.
-    fn note(
+    /// Records the next action for one command. Returns its result if it has finished.
+    fn record(
         &mut self,
         index: usize,
         request: &Request,
-        place: &Place,
-        step: Step,
+        endpoint: &Endpoint,
+        action: Action,
     ) -> Option<Result<Value>> {
-        // What was sent to a certain node stays with it, or with the one that it names.
-        let pinned = request.route.is_some();
-        let again = || match pinned {
-            true => Target::At { addr: place.node.addr().clone(), asking: false },
-            false => Target::Routed,
+        // A command with an explicit route stays on its node, unless that node redirects it.
+        let is_pinned = request.route.is_some();
+        let retry_target = || match is_pinned {
+            true => Target::Node { addr: endpoint.node.addr().clone(), asking: false },
+            false => Target::ByTopology,
         };
-        let target = match step {
-            Step::Done(result) => return Some(result),
-            Step::Moved(slot, addr) => {
+        let target = match action {
+            Action::Done(result) => return Some(result),
+            Action::Moved(slot, addr) => {
                 self.redirected = Some(addr.clone());
-                if !pinned {
+                if !is_pinned {
                     self.moved.entry(request.slot().unwrap_or(slot)).or_insert(addr.clone());
                 }
-                Target::At { addr, asking: false }
+                Target::Node { addr, asking: false }
             }
-            Step::Ask(addr) => {
+            Action::Ask(addr) => {
                 self.redirected = Some(addr.clone());
-                Target::At { addr, asking: true }
+                Target::Node { addr, asking: true }
             }
-            Step::Later(error) => {
-                self.pause = Some(error);
-                again()
+            Action::Backoff(error) => {
+                self.backoff_error = Some(error);
+                retry_target()
             }
-            Step::Again { error, paid } => {
-                if paid {
-                    self.retries.push((index, place.clone(), error));
+            Action::Retry { error, uses_budget } => {
+                if uses_budget {
+                    self.retries.push((index, endpoint.clone(), error));
                 }
-                again()
+                retry_target()
             }
-            Step::Probe => again(),
+            Action::Probe => retry_target(),
         };
         self.todo.push((index, target));
         None
     }
 
-    /// The next round, after the pauses that this one demands.
-    async fn next(
+    /// Applies the backoff that this round requires and returns the commands for the next round.
+    /// Commands that cannot be retried get their error in `results`.
+    async fn into_next_round(
         mut self,
         requests: &[Request],
-        patience: &mut Patience<'_>,
+        retry_state: &mut RetryState<'_>,
         results: &mut [Option<Result<Value>>],
     ) -> Vec<(usize, Target)> {
         let mut failed: HashMap<usize, Error> = HashMap::new();
-        // One retry of the budget covers a node's part of the batch, which is one write.
-        let mut paid: Vec<(Place, bool)> = Vec::new();
-        for (index, place, error) in self.retries.drain(..) {
-            let granted = match paid.iter().find(|(other, _)| other.is(&place)) {
+        // A node's part of the batch is one write, so it costs one retry from the budget.
+        let mut charged: Vec<(Endpoint, bool)> = Vec::new();
+        for (index, endpoint, error) in self.retries.drain(..) {
+            let granted = match charged.iter().find(|(other, _)| other.same_as(&endpoint)) {
                 Some((_, granted)) => *granted,
                 None => {
-                    let given_up =
-                        place.node.is_down() && matches!(error, Error::Unavailable { .. });
-                    let granted = !given_up
-                        && patience.retry(&place, &requests[index], error.clone()).await.is_ok();
-                    paid.push((place, granted));
+                    let is_unreachable =
+                        endpoint.node.is_down() && matches!(error, Error::Unavailable { .. });
+                    let granted = !is_unreachable
+                        && retry_state
+                            .retry(&endpoint, &requests[index], error.clone())
+                            .await
+                            .is_ok();
+                    charged.push((endpoint, granted));
                     granted
                 }
             };
@@ -427,24 +440,24 @@ impl Round {
                 failed.insert(index, error);
             }
         }
-        let mut over = None;
+        let mut round_error = None;
         if let Some(addr) = &self.redirected {
-            over = patience.hop(addr).await.err();
-        } else if let Some(error) = self.pause.take() {
-            over = patience.wait(error).await.err();
+            round_error = retry_state.redirect(addr).await.err();
+        } else if let Some(error) = self.backoff_error.take() {
+            round_error = retry_state.backoff(error).await.err();
         }
         self.todo.sort_unstable_by_key(|(index, _)| *index);
         self.todo.retain_mut(|(index, target)| {
-            if let Some(error) = failed.remove(index).or_else(|| over.clone()) {
+            if let Some(error) = failed.remove(index).or_else(|| round_error.clone()) {
                 results[*index] = Some(Err(error));
                 return false;
             }
-            // Commands of a slot stay together, whatever each of them was told.
+            // Keep the commands of a moved slot together, even if they received different errors.
             let request = &requests[*index];
-            let asked = matches!(target, Target::At { asking: true, .. });
+            let is_asking = matches!(target, Target::Node { asking: true, .. });
             let moved = request.slot().and_then(|slot| self.moved.get(&slot));
-            if let Some(addr) = moved.filter(|_| !asked && request.route.is_none()) {
-                *target = Target::At { addr: addr.clone(), asking: false };
+            if let Some(addr) = moved.filter(|_| !is_asking && request.route.is_none()) {
+                *target = Target::Node { addr: addr.clone(), asking: false };
             }
             true
         });

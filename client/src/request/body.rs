@@ -1,4 +1,4 @@
-//! The arguments of a command, encoded as they are added.
+//! The arguments of a command, encoded as they are appended.
 
 use bytes::{BufMut, BytesMut};
 use smallvec::SmallVec;
@@ -6,16 +6,16 @@ use smallvec::SmallVec;
 use crate::slot::Slot;
 use crate::table::CommandInfo;
 
-/// Which slots the keys are in.
+/// The slots of a command's keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum KeySlot {
-    /// No key so far.
+    /// There are no keys.
     #[default]
     None,
-    /// All keys are in this one.
+    /// All keys are in this slot.
     One(Slot),
-    /// The keys are in different ones.
-    Several,
+    /// The keys are in different slots.
+    Multiple,
 }
 
 impl KeySlot {
@@ -23,13 +23,13 @@ impl KeySlot {
         *self = match *self {
             KeySlot::None => KeySlot::One(slot),
             KeySlot::One(other) if other == slot => KeySlot::One(slot),
-            _ => KeySlot::Several,
+            _ => KeySlot::Multiple,
         };
     }
 }
 
-/// The arguments as RESP bulk strings. Only the array header is missing, because their number is
-/// known late. Short commands live inline: building one allocates nothing.
+/// The arguments of a command as RESP bulk strings. The array header is added when the command is
+/// written, once the argument count is known. Short commands are stored inline and do not allocate.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Body {
     bytes: SmallVec<[u8; 128]>,
@@ -46,14 +46,14 @@ impl Body {
 
     /// Appends an argument.
     pub(crate) fn push(&mut self, arg: &[u8]) {
-        self.bytes.reserve(COUNT_LEN_MAX + arg.len() + 2);
-        with_count(b'$', arg.len(), |line| self.bytes.extend_from_slice(line));
+        self.bytes.reserve(HEADER_LEN_MAX + arg.len() + 2);
+        with_header(b'$', arg.len(), |line| self.bytes.extend_from_slice(line));
         self.bytes.extend_from_slice(arg);
         self.bytes.extend_from_slice(b"\r\n");
         self.argc += 1;
     }
 
-    /// Appends an argument that is a key.
+    /// Appends a key and records its slot.
     pub(crate) fn push_key(&mut self, key: &[u8]) {
         self.slot.add(Slot::of(key));
         self.push(key);
@@ -63,7 +63,7 @@ impl Body {
         self.argc as usize
     }
 
-    /// The arguments as they are sent, without the header.
+    /// Returns the encoded arguments without the array header.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -72,24 +72,24 @@ impl Body {
         Args(&self.bytes)
     }
 
-    /// Appends the whole command to `out`.
+    /// Appends the complete RESP frame to `out`.
     pub(crate) fn write_frame(&self, out: &mut BytesMut) {
-        out.reserve(COUNT_LEN_MAX + self.bytes.len());
-        with_count(b'*', self.argc(), |line| out.put_slice(line));
+        out.reserve(HEADER_LEN_MAX + self.bytes.len());
+        with_header(b'*', self.argc(), |line| out.put_slice(line));
         out.put_slice(&self.bytes);
     }
 }
 
-/// Bytes of a line that counts, at most.
-const COUNT_LEN_MAX: usize = 1 + 20 + 2;
+/// Maximum length of an array or bulk string header: type byte, digits and CRLF.
+const HEADER_LEN_MAX: usize = 1 + 20 + 2;
 
-/// Gives `write` the line that says how many of something follow: `sign`, the number, CR LF.
+/// Calls `write` with a RESP header: `prefix`, `count` and CRLF.
 #[inline]
-fn with_count(sign: u8, count: usize, write: impl FnOnce(&[u8])) {
+fn with_header(prefix: u8, count: usize, write: impl FnOnce(&[u8])) {
     if count < 10 {
-        return write(&[sign, b'0' + count as u8, b'\r', b'\n']);
+        return write(&[prefix, b'0' + count as u8, b'\r', b'\n']);
     }
-    let mut line = [sign; COUNT_LEN_MAX];
+    let mut line = [prefix; HEADER_LEN_MAX];
     let mut digits = itoa::Buffer::new();
     let digits = digits.format(count).as_bytes();
     let end = 1 + digits.len();
@@ -98,7 +98,7 @@ fn with_count(sign: u8, count: usize, write: impl FnOnce(&[u8])) {
     write(&line[..end + 2]);
 }
 
-/// The arguments of a [`Body`], the name's words first.
+/// An iterator over the arguments of a [`Body`], starting with the command name.
 #[derive(Debug, Clone)]
 pub(crate) struct Args<'a>(&'a [u8]);
 
@@ -120,7 +120,7 @@ mod tests {
     use crate::table::known;
 
     #[test]
-    fn a_frame_is_what_redis_cli_would_send() {
+    fn frame_is_a_resp_array_of_bulk_strings() {
         let mut body = Body::new(&known::SCRIPT_LOAD);
         body.push(b"return 1\r\n");
         let mut out = BytesMut::new();
@@ -132,13 +132,13 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_one_slot_stay_one_slot() {
+    fn key_slot_tracks_single_and_multiple_slots() {
         let mut slot = KeySlot::None;
         slot.add(Slot::of(b"{a}1"));
         slot.add(Slot::of(b"{a}2"));
         assert_eq!(slot, KeySlot::One(Slot::of(b"a")));
         slot.add(Slot::of(b"b"));
         slot.add(Slot::of(b"{a}1"));
-        assert_eq!(slot, KeySlot::Several);
+        assert_eq!(slot, KeySlot::Multiple);
     }
 }

@@ -1,4 +1,4 @@
-//! Commands as values: built, given options, awaited or put into a batch.
+//! Commands as values that can be configured, awaited or added to a batch.
 
 use std::future::IntoFuture;
 use std::marker::PhantomData;
@@ -12,7 +12,7 @@ use crate::replicas::ReadFrom;
 use crate::slot::Slot;
 use crate::value::{Arg, FromReply};
 
-/// Marks a command that belongs to no client yet; see [`crate::commands`] and [`crate::Batch`].
+/// Marks a command that is not bound to a client. See [`crate::commands`] and [`crate::Batch`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -24,7 +24,7 @@ use crate::value::{Arg, FromReply};
 #[derive(Debug, Clone, Copy)]
 pub struct Detached;
 
-/// Marks a command without options of its own.
+/// Marks a command that has no command-specific options.
 ///
 /// ```
 /// use tsubame_client::{Command, Plain, commands};
@@ -33,7 +33,7 @@ pub struct Detached;
 #[derive(Debug)]
 pub enum Plain {}
 
-/// Marks a command whose arguments are given one by one; see [`Client::cmd`].
+/// Marks a raw command, whose arguments are appended one by one. See [`Client::cmd`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -45,7 +45,7 @@ pub enum Plain {}
 #[derive(Debug)]
 pub enum RawKind {}
 
-/// Where a command goes when its keys don't say it, or against what they say.
+/// An explicit destination for a command, which overrides routing by key. See [`Command::on`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -57,29 +57,31 @@ pub enum RawKind {}
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Route {
-    /// The primary of a slot.
+    /// The primary that serves this slot.
     Slot(Slot),
-    /// A certain node.
+    /// The node with this address.
     Node(NodeAddr),
-    /// Some primary.
+    /// Any one primary.
     AnyPrimary,
-    /// Every primary; the replies are joined as the command says.
+    /// All primaries. The replies are merged according to the command's
+    /// [`ResponsePolicy`](crate::ResponsePolicy).
     AllPrimaries,
-    /// Every node; the replies are joined as the command says.
+    /// All primaries and replicas. The replies are merged according to the command's
+    /// [`ResponsePolicy`](crate::ResponsePolicy).
     AllNodes,
 }
 
-/// A command whose reply becomes a `T`. Awaiting it sends it; without that nothing happens.
+/// A command whose reply is converted to `T`. It is not sent until it is awaited.
 ///
-/// `K` says which options it has, `E` who executes it: `&Client` for commands that a client made,
-/// [`Detached`] for those of [`crate::commands`].
+/// `K` determines the available options. `E` is the executor: `&Client` for commands created by a
+/// client, or [`Detached`] for those from [`crate::commands`].
 ///
-/// Dropping the future cancels the wait, not the command: once sent, it is executed, and its reply
-/// is thrown away.
+/// Dropping the future does not cancel the command. Once queued, it may still be executed, and its
+/// reply is discarded.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
-/// let command = client.set("k", "v").ex(60).nx(); // nothing has happened yet
+/// let command = client.set("k", "v").ex(60).nx(); // not sent yet
 /// command.await?;
 /// # Ok(()) });
 /// ```
@@ -96,7 +98,8 @@ impl<T, K, E> Command<T, K, E> {
         Self { request, executor, kind: PhantomData }
     }
 
-    /// Takes the reply as a `U` instead.
+    /// Converts the reply to `U` instead of `T`. If the reply does not fit `U`, the command returns
+    /// [`Error::Convert`](crate::Error::Convert).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -107,8 +110,10 @@ impl<T, K, E> Command<T, K, E> {
         Command::new(self.request, self.executor)
     }
 
-    /// Ends in [`Error::Timeout`](crate::Error::Timeout) after `timeout`, instead of the client's
-    /// default. In a batch or a transaction the time of the whole counts, not that of a command.
+    /// Sets the timeout for this command, overriding the client's default. When it expires, the
+    /// command returns [`Error::Timeout`](crate::Error::Timeout).
+    ///
+    /// It has no effect in a batch or transaction, which has a single timeout for all its commands.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -120,7 +125,8 @@ impl<T, K, E> Command<T, K, E> {
         self
     }
 
-    /// Says that executing it twice does no harm, so it is sent again when a connection is lost.
+    /// Declares that the command is safe to execute twice, so that the client retries it if the
+    /// connection is lost before the reply arrives.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -132,7 +138,7 @@ impl<T, K, E> Command<T, K, E> {
         self
     }
 
-    /// Never sends it again when it may have been executed, even if it only reads.
+    /// Prevents a retry if the command may already have been executed, even if it is read-only.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -144,8 +150,10 @@ impl<T, K, E> Command<T, K, E> {
         self
     }
 
-    /// Says where it goes. In a batch that can be one node only; a transaction goes where its keys are,
-    /// and a command that says otherwise is [`Error::NoRoute`](crate::Error::NoRoute).
+    /// Sets the destination of the command.
+    ///
+    /// In a batch, the route must select a single node. A transaction is always routed by its keys,
+    /// and returns [`Error::NoRoute`](crate::Error::NoRoute) if any of its commands has a route.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -158,7 +166,7 @@ impl<T, K, E> Command<T, K, E> {
         self
     }
 
-    /// Says who may answer it, if it only reads; instead of the client's
+    /// Selects the nodes that may serve this command if it is read-only, overriding the client's
     /// [`read_from`](crate::ClientBuilder::read_from).
     ///
     /// ```
@@ -178,7 +186,7 @@ impl<T, K, E> Command<T, K, E> {
 }
 
 impl<T, K> Command<T, K, Detached> {
-    /// Gives it to a client to execute.
+    /// Binds the command to a client, so that it can be awaited.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -192,7 +200,7 @@ impl<T, K> Command<T, K, Detached> {
 }
 
 impl<T, E> Command<T, RawKind, E> {
-    /// Appends an argument that is a key, by which the command is routed.
+    /// Appends a key. The keys determine the node that receives the command.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

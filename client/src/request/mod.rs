@@ -1,42 +1,42 @@
-//! A request: what is sent, and what may be done with it.
+//! Requests: building commands, batches and transactions, and executing them.
 
 mod atomic;
 mod batch;
 mod body;
 mod command;
 mod fanout;
-mod follow;
 mod pending;
+mod retry;
 
 use std::time::Duration;
 
 pub use atomic::Atomic;
 #[cfg(feature = "compat-redis-rs")]
-pub(crate) use atomic::execute_as_one;
-pub(crate) use atomic::{Told, common_slot, read as read_exec, route as route_slot};
+pub(crate) use atomic::execute_transaction;
+pub(crate) use atomic::{ExecResult, common_slot, read as read_exec, route as route_slot};
 pub(crate) use batch::execute_all;
 #[cfg(feature = "compat-redis-rs")]
 pub(crate) use batch::pipeline;
 pub use batch::{Batch, Replies, Ticket};
 pub(crate) use body::{Body, KeySlot};
 pub use command::{Command, Detached, Plain, RawKind, Route};
-pub(crate) use fanout::place_of;
-pub(crate) use follow::{Patience, Step, follow_place, judge, send_and_follow};
+pub(crate) use fanout::resolve_route;
 pub use pending::Pending;
+pub(crate) use retry::{Action, RetryState, classify, run_to_completion, send_with_retries};
 
-use crate::observe::Seen;
+use crate::observe::OperationHandle;
 use crate::replicas::ReadFrom;
-use crate::router::Query;
+use crate::router::RouteQuery;
 use crate::slot::Slot;
 use crate::table::{CommandInfo, Flags, KeySpec, known, lookup};
 use crate::value::{Arg, ArgWriter};
 
-/// A command with its arguments and the caller's wishes.
+/// A command with its arguments and per-request options.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Request {
     pub(crate) info: Option<&'static CommandInfo>,
     pub(crate) body: Body,
-    /// The caller marked the keys, so the table is not asked for them.
+    /// Whether the caller marked the keys, so that the command table is not used to find them.
     keys_marked: bool,
     pub(crate) timeout: Option<Duration>,
     pub(crate) idempotent: bool,
@@ -44,20 +44,20 @@ pub(crate) struct Request {
     pub(crate) non_atomic: bool,
     pub(crate) route: Option<Route>,
     pub(crate) read_from: Option<ReadFrom>,
-    /// The operation that it is a part of, as observers see it.
-    pub(crate) seen: Seen,
+    /// The operation that this request belongs to, for tracing and metrics.
+    pub(crate) operation: OperationHandle,
 }
 
 impl Request {
     pub(crate) fn new(info: &'static CommandInfo) -> Self {
-        // Typed commands mark their keys themselves.
+        // Typed commands mark their own keys.
         Self { info: Some(info), body: Body::new(info), keys_marked: true, ..Self::default() }
     }
 
-    /// A command by name; words after a space are arguments.
+    /// Creates a request from a command name. Further whitespace-separated words become arguments.
     pub(crate) fn raw(name: &str) -> Self {
         let mut request = Self::default();
-        name.split_ascii_whitespace().for_each(|word| request.body.push(word.as_bytes()));
+        name.split_ascii_whitespace().for_each(|arg| request.body.push(arg.as_bytes()));
         request
     }
 
@@ -70,22 +70,23 @@ impl Request {
     }
 
     pub(crate) fn key_ref(&mut self, key: &(impl Arg + ?Sized)) {
-        key.write(ArgWriter::of_key(&mut self.body));
+        key.write(ArgWriter::for_key(&mut self.body));
         self.keys_marked = true;
     }
 
-    /// The arguments of a tuple.
+    /// Appends the elements of a tuple as arguments.
     pub(crate) fn parts<const N: usize>(&mut self, parts: [&dyn Arg; N]) {
         parts.iter().for_each(|part| part.write(ArgWriter::new(&mut self.body)));
     }
 
-    /// A key and the argument that belongs to it.
+    /// Appends a key and its value.
     pub(crate) fn keyed(&mut self, [key, value]: [&dyn Arg; 2]) {
         self.key_ref(key);
         self.parts([value]);
     }
 
-    /// Finds out what a raw command is. Typed ones know already.
+    /// Looks up a raw command in the command table and computes its slot. Does nothing for a typed
+    /// command.
     pub(crate) fn resolve(&mut self) {
         if self.info.is_some() {
             return;
@@ -95,28 +96,31 @@ impl Request {
         self.info = lookup(name, rest.first().copied());
         if let Some(info) = self.info.filter(|_| !self.keys_marked) {
             let mut slot = KeySlot::None;
-            let key = |at: usize| args.get(at).copied();
-            info.keys.each(args.len(), key, |at| slot.add(Slot::of(key(at).unwrap_or_default())));
+            let key = |index: usize| args.get(index).copied();
+            info.keys.for_each_key(args.len(), key, |index| {
+                slot.add(Slot::of(key(index).unwrap_or_default()))
+            });
             self.body.slot = slot;
         }
     }
 
-    /// What the router has to know. Resolves first where that was not done.
-    pub(crate) fn query(&mut self) -> Query {
+    /// Returns the input for the router, resolving the command first if necessary.
+    pub(crate) fn query(&mut self) -> RouteQuery {
         self.resolve();
-        let mut blocking = self.info.is_some_and(|info| info.flags.has(Flags::BLOCKING));
-        if blocking && self.info.is_some_and(|info| info.keys == KeySpec::Streams) {
-            // XREAD and XREADGROUP block only if they are told to.
-            blocking = self
+        let mut is_blocking = self.info.is_some_and(|info| info.flags.has(Flags::BLOCKING));
+        if is_blocking && self.info.is_some_and(|info| info.keys == KeySpec::Streams) {
+            // `XREAD` and `XREADGROUP` block only with the `BLOCK` option.
+            is_blocking = self
                 .body
                 .args()
                 .take_while(|arg| !arg.eq_ignore_ascii_case(b"streams"))
                 .any(|arg| arg.eq_ignore_ascii_case(b"block"));
         }
-        Query { info: self.info, slot: self.body.slot, blocking, channel: self.channel() }
+        RouteQuery { info: self.info, slot: self.body.slot, is_blocking, channel: self.channel() }
     }
 
-    /// The slot that the channel of a PUBLISH would have as a key. It is no reason to refuse anything.
+    /// For `PUBLISH`, returns the hash slot of the channel name. It is only a routing preference
+    /// and never causes a cross-slot error.
     pub(crate) fn channel(&self) -> Option<Slot> {
         let info = self.info.filter(|info| std::ptr::eq(*info, &known::PUBLISH));
         info.and_then(|_| self.body.args().nth(1)).map(Slot::of)
@@ -129,22 +133,23 @@ impl Request {
         }
     }
 
-    /// The keys, as far as the table knows where they are.
+    /// Returns the keys according to the command table. Empty for an unknown command.
     pub(crate) fn keys(&self) -> Vec<bytes::Bytes> {
         let args: Vec<&[u8]> = self.body.args().collect();
         let mut keys = Vec::new();
         if let Some(info) = self.info {
-            info.keys.each(
+            info.keys.for_each_key(
                 args.len(),
-                |at| args.get(at).copied(),
-                |at| keys.extend(args.get(at).map(|key| bytes::Bytes::copy_from_slice(key))),
+                |index| args.get(index).copied(),
+                |index| keys.extend(args.get(index).map(|key| bytes::Bytes::copy_from_slice(key))),
             );
         }
         keys
     }
 
-    /// Whether it may be sent again when it may have been executed.
-    pub(crate) fn repeatable(&self) -> bool {
-        !self.no_retry && (self.idempotent || self.info.is_some_and(CommandInfo::repeatable))
+    /// Returns `true` if the request may be sent again even though it may already have been
+    /// executed.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        !self.no_retry && (self.idempotent || self.info.is_some_and(CommandInfo::is_repeatable))
     }
 }

@@ -1,6 +1,6 @@
-//! Finding the keys among the arguments of a command.
+//! Locates the keys among the arguments of a command.
 
-/// Where a command's keys are. Positions count all arguments, the name being 0.
+/// The positions of a command's keys. The command name is at position 0.
 ///
 /// ```
 /// use tsubame_client::{KeySpec, lookup};
@@ -9,38 +9,40 @@
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum KeySpec {
-    /// It has none.
+    /// The command has no keys.
     None,
-    /// From `first` to `last` (negative: from the end), every `step`-th.
+    /// Every `step`-th argument from `first` to `last`, inclusive.
     Range {
-        /// Position of the first key.
+        /// The position of the first key.
         first: u8,
-        /// Position of the last key; -1 is the last argument.
+        /// The position of the last key. Negative values count from the end, so -1 is the last
+        /// argument.
         last: i8,
-        /// Distance of two keys.
+        /// The distance between two keys.
         step: u8,
     },
-    /// A number of keys at `count`, and the keys behind it; `fixed` may be one more key before it.
+    /// A key count (`numkeys`) followed by the keys, as in `EVAL`. One more key may precede the
+    /// count, as in `ZUNIONSTORE`.
     Counted {
-        /// Position of the number.
+        /// The position of the key count.
         count: u8,
-        /// Distance of two keys.
+        /// The distance between two keys.
         step: u8,
-        /// Position of a key that is not counted, 0 if there is none.
+        /// The position of a key that the count does not include, or 0 if there is none.
         fixed: u8,
     },
-    /// After the word `STREAMS`, the first half of the rest.
+    /// The first half of the arguments after `STREAMS`, as in `XREAD`.
     Streams,
 }
 
 impl KeySpec {
-    /// Calls `each` with the position of every key among `argc` arguments, of which `arg` gives
-    /// one by position. Stops quietly at nonsense, which the server will refuse.
-    pub(crate) fn each<'a>(
+    /// Calls `visit` with the position of each key. `arg` returns one of the `argc` arguments by
+    /// position. Malformed arguments are not reported, because the server will reject them.
+    pub(crate) fn for_each_key<'a>(
         self,
         argc: usize,
         arg: impl Fn(usize) -> Option<&'a [u8]>,
-        mut each: impl FnMut(usize),
+        mut visit: impl FnMut(usize),
     ) {
         match self {
             KeySpec::None => {}
@@ -52,24 +54,25 @@ impl KeySpec {
                 };
                 (usize::from(first)..=last.min(argc.saturating_sub(1)))
                     .step_by(usize::from(step.max(1)))
-                    .for_each(each);
+                    .for_each(visit);
             }
             KeySpec::Counted { count, step, fixed } => {
                 if fixed != 0 {
-                    each(usize::from(fixed));
+                    visit(usize::from(fixed));
                 }
                 let count = usize::from(count);
                 let number = arg(count)
                     .and_then(|n| std::str::from_utf8(n).ok())
                     .and_then(|n| n.parse::<usize>().ok())
                     .unwrap_or(0);
-                (count + 1..argc).step_by(usize::from(step.max(1))).take(number).for_each(each);
+                (count + 1..argc).step_by(usize::from(step.max(1))).take(number).for_each(visit);
             }
             KeySpec::Streams => {
-                let streams = (1..argc)
-                    .find(|at| arg(*at).is_some_and(|arg| arg.eq_ignore_ascii_case(b"streams")));
-                if let Some(at) = streams {
-                    (at + 1..at + 1 + (argc - at - 1) / 2).for_each(each);
+                let streams = (1..argc).find(|index| {
+                    arg(*index).is_some_and(|arg| arg.eq_ignore_ascii_case(b"streams"))
+                });
+                if let Some(index) = streams {
+                    (index + 1..index + 1 + (argc - index - 1) / 2).for_each(visit);
                 }
             }
         }
@@ -84,13 +87,17 @@ mod tests {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let info = lookup(args[0], args.get(1).copied()).expect(command);
         let mut found = Vec::new();
-        info.keys.each(args.len(), |at| args.get(at).copied(), |at| found.push(args[at]));
+        info.keys.for_each_key(
+            args.len(),
+            |index| args.get(index).copied(),
+            |index| found.push(args[index]),
+        );
         let found: Vec<&str> = found.iter().map(|key| std::str::from_utf8(key).unwrap()).collect();
         assert_eq!(found, keys, "{command}");
     }
 
     #[test]
-    fn keys_are_found() {
+    fn finds_the_keys_of_each_key_spec() {
         check("GET k", &["k"]);
         check("MSET a 1 b 2", &["a", "b"]);
         check("DEL a b c", &["a", "b", "c"]);

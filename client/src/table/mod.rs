@@ -1,7 +1,7 @@
-//! What is known of each command without asking a server: its arity, where its keys are, and how
-//! it is routed. This table is the reason why the client never sends `COMMAND`.
+//! The static command table: arity, key positions and routing policy of each command. Because of
+//! this table, the client never sends `COMMAND`.
 //!
-//! `generated.rs` is written out from `data/commands.tsv` by the test `tests/table.rs`.
+//! The test `tests/table.rs` generates `generated.rs` from `data/commands.tsv`.
 
 mod generated;
 mod keys;
@@ -9,7 +9,7 @@ mod keys;
 pub(crate) use generated::commands as known;
 pub use keys::KeySpec;
 
-/// What is known of one command or subcommand.
+/// The metadata of a command or subcommand. See [`lookup`].
 ///
 /// ```
 /// let get = tsubame_client::lookup(b"get", None).unwrap();
@@ -17,25 +17,26 @@ pub use keys::KeySpec;
 /// ```
 #[derive(Debug)]
 pub struct CommandInfo {
-    /// Name in capitals; a subcommand's is two words, as in `SCRIPT LOAD`.
+    /// The name in upper case. A subcommand has two words, as in `SCRIPT LOAD`.
     pub name: &'static str,
-    /// The words of the name as RESP bulk strings.
+    /// The words of the name, encoded as RESP bulk strings.
     pub(crate) encoded: &'static [u8],
-    /// Number of words in the name.
+    /// The number of words in the name.
     pub(crate) words: u8,
-    /// Number of arguments, the name's words included; negative: at least so many.
+    /// The number of arguments, including the words of the name. A negative value `-n` means at
+    /// least `n`.
     pub arity: i8,
-    /// Where the keys are.
+    /// The positions of the keys.
     pub keys: KeySpec,
-    /// Properties that matter to a client.
+    /// The properties that affect routing, retries and caching.
     pub flags: Flags,
-    /// Which nodes it concerns when it has no key, or keys of several slots.
+    /// The nodes that receive the command if it has no keys, or keys in several slots.
     pub request: RequestPolicy,
-    /// How the replies of several nodes become one.
+    /// How the replies of several nodes are merged.
     pub response: ResponsePolicy,
 }
 
-/// A set of properties of a command.
+/// A set of command flags.
 ///
 /// ```
 /// use tsubame_client::{Flags, lookup};
@@ -45,23 +46,24 @@ pub struct CommandInfo {
 pub struct Flags(u8);
 
 impl Flags {
-    /// No property.
+    /// The empty set.
     pub const NONE: Self = Self(0);
-    /// It never changes data, so it can be sent again when its reply was lost.
+    /// The command never modifies data, so it can be retried if its reply is lost.
     pub const READONLY: Self = Self(1);
-    /// It may change data.
+    /// The command may modify data.
     pub const WRITE: Self = Self(2);
-    /// It may wait on the server, which would hold up all others on a shared connection.
+    /// The command may block on the server, which would delay all other commands on a shared
+    /// connection.
     pub const BLOCKING: Self = Self(4);
-    /// It changes the state of its connection, so it can't be sent on a shared one.
+    /// The command changes connection state, so it cannot be sent on a shared connection.
     pub const CONNECTION: Self = Self(8);
-    /// It has the same effect when it is executed twice in a row.
+    /// Executing the command twice in a row has the same effect as executing it once.
     pub const IDEMPOTENT: Self = Self(16);
-    /// Its answer may change without a write to its keys, because it depends on the time, on chance or
-    /// on how the server keeps them. It is never cached.
+    /// The reply can change without a write to the keys, because it depends on time, randomness or
+    /// the server's internal representation. It is never cached.
     pub const CHANGING: Self = Self(32);
 
-    /// Both sets together.
+    /// Returns the union of both sets.
     ///
     /// ```
     /// use tsubame_client::Flags;
@@ -72,7 +74,7 @@ impl Flags {
         Self(self.0 | other.0)
     }
 
-    /// Whether `self` has a property of `other`.
+    /// Returns `true` if `self` contains at least one flag of `other`.
     ///
     /// ```
     /// use tsubame_client::{Flags, lookup};
@@ -83,7 +85,7 @@ impl Flags {
     }
 }
 
-/// Which nodes a command concerns when no single slot says it.
+/// The nodes that receive a command that cannot be routed by a single slot.
 ///
 /// ```
 /// use tsubame_client::{RequestPolicy, lookup};
@@ -91,19 +93,19 @@ impl Flags {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestPolicy {
-    /// One node: its slot's, or any if it has no key.
+    /// One node: the owner of the slot, or any primary if the command has no keys.
     One,
-    /// Every primary.
+    /// All primaries.
     AllShards,
-    /// Every node.
+    /// All primaries and replicas.
     AllNodes,
-    /// The nodes of its keys, each with its own keys.
+    /// The command is split by slot, and each node receives only its own keys.
     MultiShard,
-    /// It needs a logic of its own, such as a cursor.
+    /// The command needs special handling, such as a cursor per node.
     Special,
 }
 
-/// How the replies of several nodes become one.
+/// How the replies of several nodes are merged into one.
 ///
 /// ```
 /// use tsubame_client::{ResponsePolicy, lookup};
@@ -111,31 +113,34 @@ pub enum RequestPolicy {
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResponsePolicy {
-    /// Arrays are concatenated; anything else: the first.
+    /// Concatenates arrays and sets. For other types, returns the first reply.
     Default,
-    /// All must succeed.
+    /// Succeeds only if all nodes succeed, and returns the first reply.
     AllSucceeded,
-    /// One must succeed.
+    /// Returns the first successful reply, and fails only if all nodes fail.
     OneSucceeded,
-    /// Integers are added up.
+    /// Returns the sum of the integer replies.
     Sum,
-    /// The least integer.
+    /// Returns the smallest integer reply.
     Min,
-    /// Element by element, 1 if it is 1 everywhere.
+    /// Returns the element-wise logical AND of arrays of 0 and 1.
     LogicalAnd,
-    /// It needs a logic of its own.
+    /// The replies need special handling.
     Special,
 }
 
 impl CommandInfo {
-    /// Whether a command without its own `MAXLEN`-like state can be sent again after its reply was
-    /// lost.
-    pub(crate) fn repeatable(&self) -> bool {
+    /// Returns `true` if the command is read-only or idempotent, and can therefore be retried after
+    /// its reply was lost.
+    pub(crate) fn is_repeatable(&self) -> bool {
         self.flags.has(Flags::READONLY.or(Flags::IDEMPOTENT))
     }
 }
 
-/// Looks up a command by its first argument and, for containers, its second. Case does not matter.
+/// Looks up a command by name, ignoring case. Returns `None` if the command is unknown.
+///
+/// `sub` is the first argument after the name. If it is a known subcommand, the subcommand is
+/// returned.
 ///
 /// ```
 /// use tsubame_client::lookup;
@@ -145,20 +150,21 @@ impl CommandInfo {
 pub fn lookup(name: &[u8], sub: Option<&[u8]>) -> Option<&'static CommandInfo> {
     let mut upper = [0u8; 40];
     let mut len = 0;
-    let mut put = |word: &[u8]| -> Option<usize> {
+    let mut append = |word: &[u8]| -> Option<usize> {
         let part = upper.get_mut(len..len + word.len())?;
         part.copy_from_slice(word);
         part.make_ascii_uppercase();
         len += word.len();
         Some(len)
     };
-    let name_len = put(name)?;
-    let whole_len = sub.and_then(|sub| put(b" ").and_then(|_| put(sub)));
+    let name_len = append(name)?;
+    let full_len = sub.and_then(|sub| append(b" ").and_then(|_| append(sub)));
     let find = |len: usize| {
-        let at = generated::TABLE.binary_search_by(|info| info.name.as_bytes().cmp(&upper[..len]));
-        at.ok().map(|at| generated::TABLE[at])
+        let index =
+            generated::TABLE.binary_search_by(|info| info.name.as_bytes().cmp(&upper[..len]));
+        index.ok().map(|index| generated::TABLE[index])
     };
-    whole_len.and_then(find).or_else(|| find(name_len))
+    full_len.and_then(find).or_else(|| find(name_len))
 }
 
 #[cfg(test)]
@@ -166,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lookup_knows_commands_subcommands_and_nothing_else() {
+    fn lookup_finds_commands_and_subcommands() {
         let name = |name: &str, sub: Option<&str>| {
             lookup(name.as_bytes(), sub.map(str::as_bytes)).map(|info| info.name)
         };
@@ -179,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_sorted_so_that_the_search_finds_everything() {
+    fn lookup_finds_every_table_entry() {
         for info in generated::TABLE {
             let (name, sub) = match info.name.split_once(' ') {
                 Some((name, sub)) => (name, Some(sub.as_bytes())),
@@ -189,10 +195,10 @@ mod tests {
         }
     }
 
-    /// Invariant I17: whatever waits on the server or changes its connection is marked, because
-    /// the shared connections refuse by these marks.
+    /// Invariant I17: commands that block or change connection state are flagged, because the
+    /// router uses these flags to keep them off shared connections.
     #[test]
-    fn what_must_not_share_a_connection_is_marked() {
+    fn blocking_and_stateful_commands_are_flagged() {
         for name in ["BLPOP", "BZPOPMIN", "XREAD", "WAIT", "BLMOVE"] {
             assert!(lookup(name.as_bytes(), None).unwrap().flags.has(Flags::BLOCKING), "{name}");
         }

@@ -1,7 +1,7 @@
-//! The one task that asks for topologies after the first.
+//! The background task that sends all topology requests after startup.
 //!
-//! It has at most one request in flight and at most one reason to send the next; everything it is
-//! told meanwhile merges. Requests never wait for it.
+//! At most one request is in flight, and all hints that arrive in the meantime are merged into one
+//! pending refresh. Application requests never wait for this task.
 
 use std::collections::{HashMap, HashSet};
 use std::pin::Pin;
@@ -12,9 +12,9 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::gate::{Gate, Opening, REFILL};
 use super::hints::Hints;
-use super::source::{Answer, Asking, Source};
+use super::rate_limiter::{REFILL_INTERVAL, RateLimiter, Readiness};
+use super::source::{FetchFuture, FetchResult, TopologySource};
 use super::{Change, Kind, Node, Snapshot, Verdict, validate};
 use crate::addr::NodeAddr;
 use crate::observe::log;
@@ -22,81 +22,83 @@ use crate::seeds::Seeds;
 use crate::slot::Slot;
 use crate::stats::Counters;
 
-/// Where the actor's findings go; tests have their own.
-pub(crate) trait Sink: Send + Sync + 'static {
-    /// What requests are routed by now.
+/// The routing state that the actor reads and updates. Tests provide their own implementation.
+pub(crate) trait TopologySink: Send + Sync + 'static {
+    /// Returns the current snapshot.
     fn current(&self) -> Arc<Snapshot>;
-    /// Replaces it. The request that gave it began at `asked_at`.
-    fn publish(&self, snapshot: Snapshot, asked_at: Instant);
-    /// Adds what redirections taught.
-    fn learn(&self, moved: HashMap<Slot, NodeAddr>);
-    /// Whether redirections before `asked_at` taught otherwise than the current topology says.
-    fn is_contradicted(&self, asked_at: Instant) -> bool;
-    /// Whether `addr` is known to be unreachable.
+    /// Installs a snapshot from a request that started at `requested_at`.
+    fn publish(&self, snapshot: Snapshot, requested_at: Instant);
+    /// Applies the slot owners learned from `MOVED` redirections.
+    fn apply_moved(&self, moved: HashMap<Slot, NodeAddr>);
+    /// Returns `true` if a redirection received before `requested_at` contradicts the current
+    /// snapshot.
+    fn is_contradicted(&self, requested_at: Instant) -> bool;
+    /// Returns `true` if `addr` is known to be unreachable.
     fn is_down(&self, addr: &NodeAddr) -> bool;
-    /// Asks the next primary in turn how far its replicas are behind; `None` if there is none to be
-    /// asked.
-    fn look_at_replicas(&self) -> Option<Looking>;
+    /// Requests the replication lag from the next primary in round-robin order. Returns `None` if
+    /// no request could be sent.
+    fn start_lag_check(&self) -> Option<LagCheck>;
 }
 
-/// A request for the lag of a shard's replicas, and what comes of it.
-pub(crate) type Looking = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// A future that completes a lag request for one shard and records the result.
+pub(crate) type LagCheck = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-pub(crate) struct Actor {
+pub(crate) struct TopologyActor {
     pub(crate) hints: Arc<Hints>,
-    pub(crate) source: Arc<dyn Source>,
-    pub(crate) sink: Arc<dyn Sink>,
+    pub(crate) source: Arc<dyn TopologySource>,
+    pub(crate) sink: Arc<dyn TopologySink>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) seeds: Seeds,
-    pub(crate) ask_timeout: Duration,
-    /// Between spontaneous checks, ± 25 %; `None`: never.
-    pub(crate) check_every: Option<Duration>,
-    /// Whether it has to be known how far replicas are behind.
-    pub(crate) watches_lag: bool,
+    pub(crate) request_timeout: Duration,
+    /// The interval between periodic refreshes, with ±25% jitter. `None` disables them.
+    pub(crate) refresh_interval: Option<Duration>,
+    /// Whether the replication lag must be monitored.
+    pub(crate) monitors_lag: bool,
 }
 
-/// A change that one node told and others have to confirm.
-struct Confirming {
-    told: Vec<(Snapshot, Instant)>,
-    asked: HashSet<NodeAddr>,
+/// A topology change that one node reported and another must confirm.
+struct Confirmation {
+    reports: Vec<(Snapshot, Instant)>,
+    queried: HashSet<NodeAddr>,
 }
 
-/// Nodes asked in all before a destructive change is believed or dropped.
-const WITNESSES: usize = 3;
+/// Maximum number of nodes to query before a destructive change is adopted or discarded.
+const CONFIRMATION_NODES_MAX: usize = 3;
 
-/// From a request that failed to the next, if nobody gives a hint: the first time, and at most.
+/// The initial and the maximum delay before a failed request is retried, if no hint arrives
+/// earlier.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// For so long a node that gave no topology is asked only if all others gave none either.
-const FAILED_FOR: Duration = Duration::from_secs(60);
+/// For this long after a failed request, a node is queried only if all other nodes have failed too.
+const FAILURE_TTL: Duration = Duration::from_secs(60);
 
-struct Job {
-    asking: Asking,
+struct InFlightRequest {
+    future: FetchFuture,
     addr: NodeAddr,
-    began: Instant,
+    started_at: Instant,
 }
 
-impl Actor {
-    /// Works until the hints are closed.
+impl TopologyActor {
+    /// Runs until the hints are closed.
     pub(crate) async fn run(self) {
         let origin = Instant::now();
-        let mut gate = Gate::new(Duration::ZERO);
-        let mut job: Option<Job> = None;
-        let mut looking: Option<Looking> = None;
-        let mut look_at = Instant::now();
-        let mut confirming: Option<Confirming> = None;
+        let mut limiter = RateLimiter::new(Duration::ZERO);
+        let mut request: Option<InFlightRequest> = None;
+        let mut lag_check: Option<LagCheck> = None;
+        let mut next_lag_check = Instant::now();
+        let mut confirmation: Option<Confirmation> = None;
         let mut next_check = self.next_check();
         let mut seeds = self.seeds.fixed.clone();
         let mut failed: HashMap<NodeAddr, Instant> = HashMap::new();
-        // What could not be found out is asked for again, at growing distances.
+        // Failed requests are retried with exponential backoff.
         let (mut failures, mut retry_at) = (0u32, None::<Instant>);
         while !self.hints.is_closed() {
             let now = Instant::now();
             let clock = now - origin;
             let (bits, moved) = self.hints.take();
             if !moved.is_empty() {
-                self.sink.learn(moved);
+                self.sink.apply_moved(moved);
             }
             let check = next_check.is_some_and(|at| at <= now);
             if check {
@@ -108,207 +110,223 @@ impl Actor {
             }
             if bits != 0 || check || retry {
                 let nodes = self.sink.current().nodes().len();
-                gate.hint(clock, nodes, rand::rng().random());
+                limiter.schedule(clock, nodes, rand::rng().random());
             }
             let mut wake_at = [next_check, retry_at].into_iter().flatten().min();
-            if job.is_none() {
-                let may = match &confirming {
-                    Some(_) => match gate.token_at(clock) {
-                        at if at <= clock => Opening::Now,
-                        at => Opening::At(at),
+            if request.is_none() {
+                let readiness = match &confirmation {
+                    Some(_) => match limiter.next_token_at(clock) {
+                        at if at <= clock => Readiness::Now,
+                        at => Readiness::At(at),
                     },
-                    None => gate.opening(clock),
+                    None => limiter.readiness(clock),
                 };
-                match may {
-                    Opening::Now => {
+                match readiness {
+                    Readiness::Now => {
                         if self.needs_seeds(&failed) {
-                            // As rare as the requests themselves: the gate is open.
-                            match timeout(self.ask_timeout, self.seeds.list()).await {
+                            // The rate limiter allows a request, so it also limits queries to the
+                            // seed source.
+                            match timeout(self.request_timeout, self.seeds.list()).await {
                                 Ok((found, _)) if !found.is_empty() => seeds = found,
                                 _ => {}
                             }
                         }
-                        match self.pick(confirming.as_ref(), &seeds, &failed) {
-                            Some(addr) if gate.take(clock) => job = Some(self.start(addr, now)),
+                        match self.pick_node(confirmation.as_ref(), &seeds, &failed) {
+                            Some(addr) if limiter.try_acquire(clock) => {
+                                request = Some(self.start_request(addr, now))
+                            }
                             _ => {
-                                if let Some(confirming) = confirming.take() {
-                                    self.decide(confirming);
-                                    self.note_settled();
+                                if let Some(confirmation) = confirmation.take() {
+                                    self.finish_confirmation(confirmation);
+                                    self.mark_settled();
                                 }
                             }
                         }
                     }
-                    Opening::At(at) => {
+                    Readiness::At(at) => {
                         let at = origin + at;
                         wake_at = Some(wake_at.map_or(at, |other| other.min(at)));
                     }
-                    Opening::Idle => {}
+                    Readiness::Idle => {}
                 }
             }
-            if self.watches_lag && looking.is_none() {
-                // What is left of the budget, so that both together stay within it.
-                let at = look_at.max(origin + gate.spare_at(clock));
+            if self.monitors_lag && lag_check.is_none() {
+                // Lag checks use only spare tokens, so both kinds of request share one limit.
+                let at = next_lag_check.max(origin + limiter.next_spare_at(clock));
                 if at <= now {
-                    looking = self.sink.look_at_replicas();
-                    match looking {
-                        Some(_) if gate.take_spare(clock) => self.counters.lag_requests.add(1),
-                        _ => look_at = now + REFILL,
+                    lag_check = self.sink.start_lag_check();
+                    match lag_check {
+                        Some(_) if limiter.try_acquire_spare(clock) => {
+                            self.counters.lag_requests.add(1)
+                        }
+                        _ => next_lag_check = now + REFILL_INTERVAL,
                     }
                 }
-                let at = at.max(look_at);
+                let at = at.max(next_lag_check);
                 wake_at = Some(wake_at.map_or(at, |other| other.min(at)));
             }
-            let answer = tokio::select! {
+            let result = tokio::select! {
                 () = self.hints.wait() => continue,
-                answer = answer_of(&mut job) => answer,
-                () = done_with(&mut looking) => {
-                    looking = None;
+                result = wait_for_request(&mut request) => result,
+                () = wait_for_lag_check(&mut lag_check) => {
+                    lag_check = None;
                     continue;
                 }
                 () = sleep_until_some(wake_at) => continue,
             };
-            let Some(done) = job.take() else { continue };
-            let is_told = answer.is_ok();
-            failed.retain(|_, at| at.elapsed() < FAILED_FOR);
-            if is_told {
+            let Some(done) = request.take() else { continue };
+            let succeeded = result.is_ok();
+            failed.retain(|_, at| at.elapsed() < FAILURE_TTL);
+            if succeeded {
                 (failures, retry_at) = (0, None);
             } else {
                 failed.insert(done.addr.clone(), Instant::now());
-                let pause = RETRY_MAX.min(RETRY_MIN * 2u32.pow(failures.min(6)));
+                let delay = RETRY_MAX.min(RETRY_MIN * 2u32.pow(failures.min(6)));
                 failures += 1;
                 let jitter = rand::rng().random_range(0.75..=1.25);
-                retry_at = Some(Instant::now() + pause.mul_f64(jitter));
+                retry_at = Some(Instant::now() + delay.mul_f64(jitter));
             }
-            confirming = self.heard(done, answer, confirming);
-            if is_told && confirming.is_none() {
-                self.note_settled();
+            confirmation = self.handle_result(done, result, confirmation);
+            if succeeded && confirmation.is_none() {
+                self.mark_settled();
             }
         }
     }
 
-    /// Everything that was asked so far is answered: there is one request at a time.
-    fn note_settled(&self) {
-        let asked = self.counters.topology_requests.get();
-        self.counters.topology_settled.raise_to(asked);
+    /// Marks all topology requests so far as processed. This holds because they run one at a time.
+    fn mark_settled(&self) {
+        let requests = self.counters.topology_requests.get();
+        self.counters.topology_settled.update_max(requests);
     }
 
-    fn start(&self, addr: NodeAddr, now: Instant) -> Job {
+    fn start_request(&self, addr: NodeAddr, now: Instant) -> InFlightRequest {
         self.counters.topology_requests.add(1);
-        self.counters.topology_in_flight_max.raise_to(1);
-        let asking = self.source.ask(addr.clone());
-        let limit = self.ask_timeout;
-        let asking: Asking = Box::pin(async move {
-            match timeout(limit, asking).await {
-                Ok(answer) => answer,
-                Err(_) => Err("no answer in time".into()),
+        self.counters.topology_in_flight_max.update_max(1);
+        let future = self.source.fetch(addr.clone());
+        let limit = self.request_timeout;
+        let future: FetchFuture = Box::pin(async move {
+            match timeout(limit, future).await {
+                Ok(result) => result,
+                Err(_) => Err("request timed out".into()),
             }
         });
-        Job { asking, addr, began: now }
+        InFlightRequest { future, addr, started_at: now }
     }
 
-    /// Whom to ask next: a random node that is not known to be down and not asked yet; seeds when
-    /// no known node is left.
-    fn pick(
+    /// Selects the node to query: a random node that is not known to be down and was not yet
+    /// queried for this confirmation. Falls back to the seeds.
+    fn pick_node(
         &self,
-        confirming: Option<&Confirming>,
+        confirmation: Option<&Confirmation>,
         seeds: &[NodeAddr],
         failed: &HashMap<NodeAddr, Instant>,
     ) -> Option<NodeAddr> {
         let snapshot = self.sink.current();
-        let fresh = |addr: &&NodeAddr| confirming.is_none_or(|c| !c.asked.contains(addr));
+        let is_unqueried =
+            |addr: &&NodeAddr| confirmation.is_none_or(|c| !c.queried.contains(addr));
         let known: Vec<&NodeAddr> =
-            snapshot.nodes().iter().map(|node| &node.addr).filter(fresh).collect();
+            snapshot.nodes().iter().map(|node| &node.addr).filter(is_unqueried).collect();
         let up: Vec<&NodeAddr> =
-            known.iter().copied().filter(|addr| !self.is_lost(addr, failed)).collect();
-        let seeds: Vec<&NodeAddr> = seeds.iter().filter(fresh).collect();
+            known.iter().copied().filter(|addr| !self.is_unreachable(addr, failed)).collect();
+        let seeds: Vec<&NodeAddr> = seeds.iter().filter(is_unqueried).collect();
         let untried: Vec<&NodeAddr> =
             seeds.iter().copied().filter(|addr| !failed.contains_key(*addr)).collect();
         let pick = |from: &[&NodeAddr]| from.choose(&mut rand::rng()).map(|addr| (*addr).clone());
-        // With every node down, the seeds may have new addresses behind their names.
+        // If all nodes are down, the host names of the seeds may resolve to new addresses.
         if self.follows_source() {
             return pick(&seeds).or_else(|| pick(&known));
         }
         pick(&up).or_else(|| pick(&untried)).or_else(|| pick(&seeds)).or_else(|| pick(&known))
     }
 
-    /// Whether `addr` is not to be reached, as far as anybody has tried.
-    fn is_lost(&self, addr: &NodeAddr, failed: &HashMap<NodeAddr, Instant>) -> bool {
+    /// Returns `true` if a recent topology request or connection attempt to `addr` failed.
+    fn is_unreachable(&self, addr: &NodeAddr, failed: &HashMap<NodeAddr, Instant>) -> bool {
         failed.contains_key(addr) || self.sink.is_down(addr)
     }
 
-    /// A single server that a source names: the source knows which it is, the server does not.
+    /// Returns `true` for a standalone server with a seed source, such as Sentinel. In that case
+    /// only the source knows which server is current.
     fn follows_source(&self) -> bool {
         self.seeds.source.is_some() && self.sink.current().kind() == Kind::Standalone
     }
 
     fn needs_seeds(&self, failed: &HashMap<NodeAddr, Instant>) -> bool {
-        let is_lost = |node: &Node| self.is_lost(&node.addr, failed);
-        self.follows_source() || self.sink.current().nodes().iter().all(is_lost)
+        let is_unreachable = |node: &Node| self.is_unreachable(&node.addr, failed);
+        self.follows_source() || self.sink.current().nodes().iter().all(is_unreachable)
     }
 
-    /// Judges an answer. Returns what has to be confirmed now, if anything.
-    fn heard(
+    /// Validates and applies the result of a request. Returns the confirmation that is still in
+    /// progress, if any.
+    fn handle_result(
         &self,
-        job: Job,
-        answer: Answer,
-        confirming: Option<Confirming>,
-    ) -> Option<Confirming> {
+        request: InFlightRequest,
+        result: FetchResult,
+        confirmation: Option<Confirmation>,
+    ) -> Option<Confirmation> {
         let current = self.sink.current();
-        if answer.is_ok() {
+        if result.is_ok() {
             self.counters.topology_answers.add(1);
         }
-        let verdict = answer.map(|told| validate(&told, Some(&current), current.version() + 1));
-        let mut confirming = match (confirming, verdict) {
-            // A slot may have come back from where a redirection said that it went, or the node has not
-            // heard yet that it went: others know.
+        let verdict =
+            result.map(|reported| validate(&reported, Some(&current), current.version() + 1));
+        let mut confirmation = match (confirmation, verdict) {
+            // An unchanged topology needs confirmation if it contradicts a redirection. Either the
+            // slot has moved back, or this node has not yet learned that it moved.
             (None, Ok(Verdict::Accept(_, Change::Same)))
-                if !self.sink.is_contradicted(job.began) =>
+                if !self.sink.is_contradicted(request.started_at) =>
             {
                 return None;
             }
             (None, Ok(Verdict::Accept(snapshot, Change::Benign))) => {
-                self.publish(*snapshot, job.began);
+                self.publish(*snapshot, request.started_at);
                 return None;
             }
-            (waiting, Ok(Verdict::Accept(snapshot, _))) => {
-                let mut confirming = waiting
-                    .unwrap_or_else(|| Confirming { told: Vec::new(), asked: HashSet::new() });
-                confirming.told.push((*snapshot, job.began));
-                confirming
+            (pending, Ok(Verdict::Accept(snapshot, _))) => {
+                let mut confirmation = pending.unwrap_or_else(|| Confirmation {
+                    reports: Vec::new(),
+                    queried: HashSet::new(),
+                });
+                confirmation.reports.push((*snapshot, request.started_at));
+                confirmation
             }
-            (waiting, Ok(Verdict::Reject(why))) => {
-                log::topology_refused(&job.addr, why);
+            (pending, Ok(Verdict::Reject(reason))) => {
+                log::topology_refused(&request.addr, reason);
                 self.counters.topology_rejected.add(1);
-                waiting?
+                pending?
             }
-            (waiting, Err(why)) => {
-                log::topology_failed(&job.addr, &why.cause);
-                waiting?
+            (pending, Err(reason)) => {
+                log::topology_failed(&request.addr, &reason.cause);
+                pending?
             }
         };
-        confirming.asked.insert(job.addr);
-        if self.agreed(&confirming).is_some() || confirming.asked.len() >= WITNESSES {
-            self.decide(confirming);
+        confirmation.queried.insert(request.addr);
+        if self.find_agreement(&confirmation).is_some()
+            || confirmation.queried.len() >= CONFIRMATION_NODES_MAX
+        {
+            self.finish_confirmation(confirmation);
             return None;
         }
-        Some(confirming)
+        Some(confirmation)
     }
 
-    /// What two nodes told alike.
-    fn agreed(&self, confirming: &Confirming) -> Option<usize> {
-        let told = &confirming.told;
-        (0..told.len()).find(|a| told[..*a].iter().any(|(other, _)| other.same_as(&told[*a].0)))
+    /// Returns the index of a snapshot that two nodes reported.
+    fn find_agreement(&self, confirmation: &Confirmation) -> Option<usize> {
+        let reported = &confirmation.reports;
+        (0..reported.len())
+            .find(|a| reported[..*a].iter().any(|(other, _)| other.same_as(&reported[*a].0)))
     }
 
-    /// Ends a confirmation: what two nodes agree on, or what the only node says. Otherwise the old
-    /// topology stays; the next hint asks again.
-    fn decide(&self, mut confirming: Confirming) {
-        let alone = self.sink.current().nodes().len() == 1 && confirming.told.len() == 1;
-        match self.agreed(&confirming).or(alone.then_some(0)) {
-            Some(at) => {
-                let (snapshot, began) = confirming.told.swap_remove(at);
-                if !snapshot.same_as(&self.sink.current()) || self.sink.is_contradicted(began) {
-                    self.publish(snapshot, began);
+    /// Adopts the snapshot that two nodes agree on, or that the only node reported. Otherwise the
+    /// current topology stays in place until the next refresh.
+    fn finish_confirmation(&self, mut confirmation: Confirmation) {
+        let is_single_node =
+            self.sink.current().nodes().len() == 1 && confirmation.reports.len() == 1;
+        match self.find_agreement(&confirmation).or(is_single_node.then_some(0)) {
+            Some(index) => {
+                let (snapshot, started_at) = confirmation.reports.swap_remove(index);
+                if !snapshot.same_as(&self.sink.current()) || self.sink.is_contradicted(started_at)
+                {
+                    self.publish(snapshot, started_at);
                 }
             }
             None => {
@@ -318,28 +336,28 @@ impl Actor {
         }
     }
 
-    fn publish(&self, snapshot: Snapshot, asked_at: Instant) {
+    fn publish(&self, snapshot: Snapshot, requested_at: Instant) {
         log::topology_adopted(snapshot.version());
         self.counters.topology_published.add(1);
-        self.sink.publish(snapshot, asked_at);
+        self.sink.publish(snapshot, requested_at);
     }
 
     fn next_check(&self) -> Option<Instant> {
-        let every = self.check_every?;
-        Some(Instant::now() + every.mul_f64(rand::rng().random_range(0.75..=1.25)))
+        let interval = self.refresh_interval?;
+        Some(Instant::now() + interval.mul_f64(rand::rng().random_range(0.75..=1.25)))
     }
 }
 
-async fn answer_of(job: &mut Option<Job>) -> Answer {
-    match job {
-        Some(job) => job.asking.as_mut().await,
+async fn wait_for_request(request: &mut Option<InFlightRequest>) -> FetchResult {
+    match request {
+        Some(request) => request.future.as_mut().await,
         None => std::future::pending().await,
     }
 }
 
-async fn done_with(looking: &mut Option<Looking>) {
-    match looking {
-        Some(looking) => looking.as_mut().await,
+async fn wait_for_lag_check(lag_check: &mut Option<LagCheck>) {
+    match lag_check {
+        Some(lag_check) => lag_check.as_mut().await,
         None => std::future::pending().await,
     }
 }
@@ -360,7 +378,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::super::hints::Hint;
-    use super::super::{Candidate, CandidateNode, Range};
+    use super::super::{Candidate, CandidateNode, SlotRange};
     use super::*;
 
     const THIRDS: &[(u16, u16, &str)] = &[(0, 5460, "a"), (5461, 10922, "b"), (10923, 16383, "c")];
@@ -369,28 +387,32 @@ mod tests {
         let node = |id: &str| CandidateNode { id: id.into(), addr: NodeAddr::new(id, 1) };
         let ranges = ranges
             .iter()
-            .map(|(first, last, id)| Range { first: *first, last: *last, nodes: vec![node(id)] })
+            .map(|(first, last, id)| SlotRange {
+                first: *first,
+                last: *last,
+                nodes: vec![node(id)],
+            })
             .collect();
         Candidate { kind: Kind::Cluster, ranges }
     }
 
-    type Script = Box<dyn FnMut(&NodeAddr) -> (Duration, Answer) + Send>;
+    type Script = Box<dyn FnMut(&NodeAddr) -> (Duration, FetchResult) + Send>;
 
-    /// Answers by a script and notes when it was asked.
-    struct Scripted {
+    /// A source that returns scripted results and records the time of each request.
+    struct ScriptedSource {
         script: Mutex<Script>,
-        asked: Mutex<Vec<Instant>>,
+        request_times: Mutex<Vec<Instant>>,
         in_flight: Arc<AtomicUsize>,
         in_flight_max: AtomicUsize,
     }
 
-    impl Source for Scripted {
-        fn ask(&self, addr: NodeAddr) -> Asking {
-            self.asked.lock().unwrap().push(Instant::now());
+    impl TopologySource for ScriptedSource {
+        fn fetch(&self, addr: NodeAddr) -> FetchFuture {
+            self.request_times.lock().unwrap().push(Instant::now());
             let now = self.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
             self.in_flight_max.fetch_max(now, Ordering::SeqCst);
-            let (delay, answer) = (self.script.lock().unwrap())(&addr);
-            /// Counts down also when the request is given up.
+            let (delay, result) = (self.script.lock().unwrap())(&addr);
+            /// Decrements the in-flight count, even if the request is cancelled.
             struct Guard(Arc<AtomicUsize>);
             impl Drop for Guard {
                 fn drop(&mut self) {
@@ -401,94 +423,99 @@ mod tests {
             Box::pin(async move {
                 let _guard = guard;
                 tokio::time::sleep(delay).await;
-                answer
+                result
             })
         }
     }
 
-    struct Published {
+    struct RecordingSink {
         snapshot: Mutex<Arc<Snapshot>>,
-        looked: Mutex<Vec<Instant>>,
+        lag_check_times: Mutex<Vec<Instant>>,
     }
 
-    impl Sink for Published {
+    impl TopologySink for RecordingSink {
         fn current(&self) -> Arc<Snapshot> {
             self.snapshot.lock().unwrap().clone()
         }
         fn publish(&self, snapshot: Snapshot, _: Instant) {
             *self.snapshot.lock().unwrap() = Arc::new(snapshot);
         }
-        fn learn(&self, _: HashMap<Slot, NodeAddr>) {}
+        fn apply_moved(&self, _: HashMap<Slot, NodeAddr>) {}
         fn is_contradicted(&self, _: Instant) -> bool {
             false
         }
         fn is_down(&self, _: &NodeAddr) -> bool {
             false
         }
-        fn look_at_replicas(&self) -> Option<Looking> {
-            self.looked.lock().unwrap().push(Instant::now());
+        fn start_lag_check(&self) -> Option<LagCheck> {
+            self.lag_check_times.lock().unwrap().push(Instant::now());
             Some(Box::pin(tokio::time::sleep(Duration::from_millis(rand::random_range(0..900)))))
         }
     }
 
-    struct Bench {
+    struct Harness {
         hints: Arc<Hints>,
-        source: Arc<Scripted>,
-        sink: Arc<Published>,
+        source: Arc<ScriptedSource>,
+        sink: Arc<RecordingSink>,
     }
 
-    fn bench(script: impl FnMut(&NodeAddr) -> (Duration, Answer) + Send + 'static) -> Bench {
-        bench_with(false, script)
+    fn start_actor(
+        script: impl FnMut(&NodeAddr) -> (Duration, FetchResult) + Send + 'static,
+    ) -> Harness {
+        start_actor_with(false, script)
     }
 
-    fn bench_with(
-        watches_lag: bool,
-        script: impl FnMut(&NodeAddr) -> (Duration, Answer) + Send + 'static,
-    ) -> Bench {
+    fn start_actor_with(
+        monitors_lag: bool,
+        script: impl FnMut(&NodeAddr) -> (Duration, FetchResult) + Send + 'static,
+    ) -> Harness {
         let hints = Arc::new(Hints::default());
-        let source = Arc::new(Scripted {
+        let source = Arc::new(ScriptedSource {
             script: Mutex::new(Box::new(script)),
-            asked: Mutex::default(),
+            request_times: Mutex::default(),
             in_flight: Arc::default(),
             in_flight_max: AtomicUsize::new(0),
         });
         let current = Arc::new(Snapshot::new(1, &candidate(THIRDS)));
-        let sink = Arc::new(Published { snapshot: Mutex::new(current), looked: Mutex::default() });
-        let actor = Actor {
+        let sink = Arc::new(RecordingSink {
+            snapshot: Mutex::new(current),
+            lag_check_times: Mutex::default(),
+        });
+        let actor = TopologyActor {
             hints: hints.clone(),
             source: source.clone(),
             sink: sink.clone(),
             counters: Arc::default(),
             seeds: Seeds { fixed: vec![NodeAddr::new("a", 1)], ..Seeds::default() },
-            ask_timeout: Duration::from_secs(1),
-            check_every: Some(Duration::from_secs(60)),
-            watches_lag,
+            request_timeout: Duration::from_secs(1),
+            refresh_interval: Some(Duration::from_secs(60)),
+            monitors_lag,
         };
         tokio::spawn(actor.run());
-        Bench { hints, source, sink }
+        Harness { hints, source, sink }
     }
 
-    /// Invariants I1, I2 and I5 under virtual time: an hour of hints from a hundred tasks, with
-    /// answers that are good, refused, destructive, senseless or never come.
+    /// Invariants I1, I2 and I5 in virtual time. 100 tasks raise hints for an hour, and requests
+    /// return valid, destructive or invalid topologies, fail, or time out.
     #[tokio::test(start_paused = true)]
-    async fn a_storm_of_hints_asks_at_most_15_times_a_minute_and_one_at_a_time() {
+    async fn hint_storm_sends_at_most_15_requests_a_minute_one_at_a_time() {
         let seed: u64 = rand::random();
         eprintln!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
-        let bench = bench_with(true, move |_| {
+        let harness = start_actor_with(true, move |_| {
             let delay = Duration::from_millis(rng.random_range(0..2000));
-            let answer = match rng.random_range(0..5) {
+            let result = match rng.random_range(0..5) {
                 0 => Ok(candidate(THIRDS)),
                 1 => Err("NOPERM".into()),
                 2 => Ok(candidate(&[])),
                 3 => Ok(candidate(&[(0, 16383, "a")])),
                 _ => Ok(candidate(&[(0, 5000, "a"), (5001, 10922, "b"), (10923, 16383, "c")])),
             };
-            (delay, answer)
+            (delay, result)
         });
         let mut tasks = Vec::new();
         for task in 0..100u64 {
-            let hints = bench.hints.clone();
+            let hints = harness.hints.clone();
             tasks.push(tokio::spawn(async move {
                 let mut rng = StdRng::seed_from_u64(seed ^ task);
                 let end = Instant::now() + Duration::from_secs(3600);
@@ -496,7 +523,7 @@ mod tests {
                     match rng.random_range(0..3) {
                         0 => hints.raise(Hint::Unreachable),
                         1 => hints.raise(Hint::User),
-                        _ => hints.moved(Slot::of(&[task as u8]), NodeAddr::new("b", 1)),
+                        _ => hints.record_moved(Slot::of(&[task as u8]), NodeAddr::new("b", 1)),
                     }
                     tokio::time::sleep(Duration::from_millis(rng.random_range(1..5000))).await;
                 }
@@ -505,66 +532,66 @@ mod tests {
         for task in tasks {
             task.await.unwrap();
         }
-        let mut asked = bench.source.asked.lock().unwrap().clone();
-        assert!(asked.len() > 300, "it does ask: {}", asked.len());
-        // What it asks of replicas comes out of the same budget.
-        asked.extend(bench.sink.looked.lock().unwrap().iter());
-        asked.sort_unstable();
-        for (index, start) in asked.iter().enumerate() {
+        let mut requests = harness.source.request_times.lock().unwrap().clone();
+        assert!(requests.len() > 300, "too few requests: {}", requests.len());
+        // Lag checks count against the same limit.
+        requests.extend(harness.sink.lag_check_times.lock().unwrap().iter());
+        requests.sort_unstable();
+        for (index, start) in requests.iter().enumerate() {
             let end = *start + Duration::from_secs(60);
-            let within = asked[index..].iter().take_while(|at| **at < end).count();
-            assert!(within <= 15, "{within} within a minute");
+            let within = requests[index..].iter().take_while(|at| **at < end).count();
+            assert!(within <= 15, "{within} requests within a minute");
         }
-        assert_eq!(bench.source.in_flight_max.load(Ordering::SeqCst), 1);
+        assert_eq!(harness.source.in_flight_max.load(Ordering::SeqCst), 1);
     }
 
-    async fn settle(bench: &Bench) {
-        bench.hints.raise(Hint::User);
-        // Shorter than the time to the first spontaneous check.
+    async fn settle(harness: &Harness) {
+        harness.hints.raise(Hint::User);
+        // This is shorter than the time to the first periodic refresh.
         tokio::time::sleep(Duration::from_secs(40)).await;
     }
 
-    /// Invariant I7: one node's drastic word against two others is not adopted.
+    /// Invariant I7: a destructive change that only one of three nodes reports is not adopted.
     #[tokio::test(start_paused = true)]
-    async fn one_liar_is_outvoted() {
-        let bench = bench(|addr| {
-            let lie: &[_] = &[(0, 16383, "a")];
-            let told = if addr.host() == "a" { lie } else { THIRDS };
-            (Duration::from_millis(10), Ok(candidate(told)))
+    async fn single_faulty_node_is_outvoted() {
+        let harness = start_actor(|addr| {
+            let wrong: &[_] = &[(0, 16383, "a")];
+            let reported = if addr.host() == "a" { wrong } else { THIRDS };
+            (Duration::from_millis(10), Ok(candidate(reported)))
         });
         for _ in 0..20 {
-            settle(&bench).await;
+            settle(&harness).await;
         }
-        assert_eq!(bench.sink.current().shards().len(), 3);
+        assert_eq!(harness.sink.current().shards().len(), 3);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn two_that_agree_are_believed_and_a_benign_change_at_once() {
-        let all_on_a = bench(|_| (Duration::ZERO, Ok(candidate(&[(0, 16383, "a")]))));
+    async fn only_destructive_changes_need_a_second_node() {
+        let all_on_a = start_actor(|_| (Duration::ZERO, Ok(candidate(&[(0, 16383, "a")]))));
         settle(&all_on_a).await;
         assert_eq!(all_on_a.sink.current().shards().len(), 1);
-        assert_eq!(all_on_a.source.asked.lock().unwrap().len(), 2);
+        assert_eq!(all_on_a.source.request_times.lock().unwrap().len(), 2);
         let benign: &[_] = &[(0, 5000, "a"), (5001, 10922, "b"), (10923, 16383, "c")];
-        let bench = bench(move |_| (Duration::ZERO, Ok(candidate(benign))));
-        bench.hints.raise(Hint::User);
+        let harness = start_actor(move |_| (Duration::ZERO, Ok(candidate(benign))));
+        harness.hints.raise(Hint::User);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert_eq!(bench.sink.current().version(), 2);
-        assert_eq!(bench.source.asked.lock().unwrap().len(), 1);
+        assert_eq!(harness.sink.current().version(), 2);
+        assert_eq!(harness.source.request_times.lock().unwrap().len(), 1);
     }
 
-    /// The lag of replicas is asked for with what the topology leaves: a token is always kept.
+    /// Lag checks always leave one token for a topology request.
     #[tokio::test(start_paused = true)]
-    async fn lag_is_looked_at_with_spare_tokens_only() {
-        let bench = bench_with(true, |_| (Duration::ZERO, Ok(candidate(THIRDS))));
+    async fn lag_checks_use_only_spare_tokens() {
+        let harness = start_actor_with(true, |_| (Duration::ZERO, Ok(candidate(THIRDS))));
         let start = Instant::now();
         tokio::time::sleep(Duration::from_secs(600)).await;
-        let looked = bench.sink.looked.lock().unwrap().clone();
-        assert!((100..=125).contains(&looked.len()), "{}", looked.len());
-        bench.hints.raise(Hint::User);
-        let asked = || {
-            bench
+        let lag_checks = harness.sink.lag_check_times.lock().unwrap().clone();
+        assert!((100..=125).contains(&lag_checks.len()), "{}", lag_checks.len());
+        harness.hints.raise(Hint::User);
+        let requests = || {
+            harness
                 .source
-                .asked
+                .request_times
                 .lock()
                 .unwrap()
                 .iter()
@@ -572,30 +599,29 @@ mod tests {
                 .count()
         };
         tokio::time::sleep(Duration::from_millis(60)).await;
-        assert_eq!(asked(), 1, "a hint need not wait for what lag has used up");
+        assert_eq!(requests(), 1, "lag checks must not delay a refresh");
     }
 
-    /// A hint is not forgotten because nobody could answer; what nobody ever answers is asked for less
-    /// and less.
+    /// A failed refresh is retried without a new hint, at increasing intervals.
     #[tokio::test(start_paused = true)]
-    async fn what_failed_is_asked_for_again() {
-        let bench = bench(|_| (Duration::ZERO, Err("NOPERM".into())));
-        bench.hints.raise(Hint::User);
-        let asked = || bench.source.asked.lock().unwrap().len();
+    async fn failed_requests_are_retried_with_backoff() {
+        let harness = start_actor(|_| (Duration::ZERO, Err("NOPERM".into())));
+        harness.hints.raise(Hint::User);
+        let requests = || harness.source.request_times.lock().unwrap().len();
         tokio::time::sleep(Duration::from_secs(4)).await;
-        assert!(asked() >= 2, "{}", asked());
+        assert!(requests() >= 2, "{}", requests());
         tokio::time::sleep(Duration::from_secs(596)).await;
-        let early = asked();
+        let early = requests();
         tokio::time::sleep(Duration::from_secs(3600)).await;
-        assert!(asked() - early <= 60 * 2 + 10, "{} in an hour", asked() - early);
+        assert!(requests() - early <= 60 * 2 + 10, "{} requests in an hour", requests() - early);
     }
 
-    /// With nobody in trouble and nobody asking, there is one request a minute.
+    /// Without hints, the actor sends about one request per minute.
     #[tokio::test(start_paused = true)]
-    async fn silence_costs_a_check_a_minute() {
-        let bench = bench(|_| (Duration::ZERO, Ok(candidate(THIRDS))));
+    async fn idle_client_refreshes_once_a_minute() {
+        let harness = start_actor(|_| (Duration::ZERO, Ok(candidate(THIRDS))));
         tokio::time::sleep(Duration::from_secs(3600)).await;
-        let asked = bench.source.asked.lock().unwrap().len();
-        assert!((48..=80).contains(&asked), "{asked}");
+        let requests = harness.source.request_times.lock().unwrap().len();
+        assert!((48..=80).contains(&requests), "{requests}");
     }
 }

@@ -1,5 +1,5 @@
-//! What the request path may say to the topology actor: bits that merge, and MOVED facts that
-//! merge. However many requests say the same, it is said once.
+//! Hints from the request path to the topology actor. Identical hints are merged, as are `MOVED`
+//! redirections for the same slot.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -11,19 +11,19 @@ use super::SlotOverlay;
 use crate::addr::NodeAddr;
 use crate::slot::Slot;
 
-/// Why the topology may be out of date. This list is closed: no other event leads to a request.
+/// A reason why the topology may be stale. No other event on the request path triggers a refresh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Hint {
-    /// A node redirected a request for good.
+    /// A node replied with `MOVED`.
     Moved = 1,
-    /// A node that was routed to as a primary refused a write.
+    /// A presumed primary rejected a write with `READONLY`.
     ReadOnly = 2,
-    /// A slot was asked for that nobody serves.
+    /// A request used a slot that has no known owner.
     Uncovered = 4,
-    /// A node could not be reached at least twice in a row.
+    /// At least two consecutive connection attempts to a node failed.
     Unreachable = 8,
-    /// The user asked.
+    /// The application requested a refresh.
     User = 16,
 }
 
@@ -36,15 +36,15 @@ pub(crate) struct Hints {
 }
 
 impl Hints {
-    /// Says `hint`. Never waits, never asks anybody.
+    /// Raises `hint` and wakes the actor. Never blocks or performs I/O.
     pub(crate) fn raise(&self, hint: Hint) {
         if self.bits.fetch_or(hint as u8, Ordering::AcqRel) & hint as u8 == 0 {
             self.wake.notify_one();
         }
     }
 
-    /// Tells that `slot` was redirected to `addr`. A later word on the same slot replaces an earlier.
-    pub(crate) fn moved(&self, slot: Slot, addr: NodeAddr) {
+    /// Records that `slot` has moved to `addr`, replacing any earlier redirection for that slot.
+    pub(crate) fn record_moved(&self, slot: Slot, addr: NodeAddr) {
         {
             let mut moved = self.moved.lock();
             if moved.len() < SlotOverlay::<()>::LEN_MAX || moved.contains_key(&slot) {
@@ -55,7 +55,7 @@ impl Hints {
         self.wake.notify_one();
     }
 
-    /// Takes everything that was said since the last time.
+    /// Returns and clears the pending hint bits and redirections.
     pub(crate) fn take(&self) -> (u8, HashMap<Slot, NodeAddr>) {
         let bits = self.bits.swap(0, Ordering::AcqRel);
         (bits, std::mem::take(&mut *self.moved.lock()))

@@ -1,16 +1,16 @@
-//! What the client knows of the cluster, and the one task that may ask for it.
+//! The cluster topology and the task that refreshes it.
 //!
-//! Requests read an immutable [`Snapshot`]; they never ask for one. All they can do is leave a
-//! hint ([`hints`]). One task ([`actor`]) reads the hints, and a [`gate`] decides when it may ask,
-//! whatever came of the last time. What a node answers is read tolerantly ([`parse`]) and adopted
-//! only if it makes sense ([`validate`]).
+//! Requests read an immutable [`Snapshot`]. They never fetch a topology, and can only raise
+//! [`hints`]. A single task ([`actor`]) reads the hints, and a [`rate_limiter`] decides when it may
+//! send a request, regardless of earlier outcomes. Replies are parsed leniently ([`parse`]) and
+//! adopted only if they pass validation ([`validate`]).
 
 pub(crate) mod actor;
-pub(crate) mod boot;
-pub(crate) mod gate;
+pub(crate) mod bootstrap;
 pub(crate) mod hints;
 mod overlay;
 mod parse;
+pub(crate) mod rate_limiter;
 mod replication;
 mod snapshot;
 pub(crate) mod source;
@@ -18,9 +18,9 @@ mod validate;
 
 pub(crate) use overlay::SlotOverlay;
 pub(crate) use parse::{parse_sentinel, parse_slots};
-pub(crate) use replication::{ReplicaState, Replication};
+pub(crate) use replication::{ReplicaState, ReplicationInfo};
 pub(crate) use snapshot::Candidate;
 #[cfg(test)]
-pub(crate) use snapshot::{CandidateNode, Range};
+pub(crate) use snapshot::{CandidateNode, SlotRange};
 pub use snapshot::{Kind, Node, Shard, Snapshot};
 pub(crate) use validate::{Change, Verdict, validate};

@@ -1,8 +1,9 @@
-//! What MOVED redirections taught since the snapshot was made: single slots with a new owner.
+//! Slot owners learned from `MOVED` redirections since the snapshot was taken.
 
 use crate::slot::Slot;
 
-/// Slots and their owners `T`. Bounded; beyond the bound the snapshot's owner redirects us again.
+/// A bounded map from slots to their owners. When it is full, requests for further moved slots go
+/// to the owner in the snapshot, which redirects them again.
 #[derive(Debug, Clone)]
 pub(crate) struct SlotOverlay<T> {
     entries: Vec<(Slot, T)>,
@@ -15,22 +16,24 @@ impl<T> Default for SlotOverlay<T> {
 }
 
 impl<T: Clone> SlotOverlay<T> {
-    /// Most slots that are kept.
+    /// Maximum number of slots.
     pub(crate) const LEN_MAX: usize = 1024;
 
     pub(crate) fn get(&self, slot: Slot) -> Option<&T> {
-        // Almost always empty, and then this must cost nothing.
+        // Fast path: the overlay is almost always empty.
         if self.entries.is_empty() {
             return None;
         }
-        let at = self.entries.binary_search_by_key(&slot, |entry| entry.0).ok()?;
-        Some(&self.entries[at].1)
+        let index = self.entries.binary_search_by_key(&slot, |entry| entry.0).ok()?;
+        Some(&self.entries[index].1)
     }
 
     pub(crate) fn set(&mut self, slot: Slot, owner: T) {
         match self.entries.binary_search_by_key(&slot, |entry| entry.0) {
-            Ok(at) => self.entries[at].1 = owner,
-            Err(at) if self.entries.len() < Self::LEN_MAX => self.entries.insert(at, (slot, owner)),
+            Ok(index) => self.entries[index].1 = owner,
+            Err(index) if self.entries.len() < Self::LEN_MAX => {
+                self.entries.insert(index, (slot, owner))
+            }
             Err(_) => {}
         }
     }
@@ -45,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_word_counts_and_the_bound_holds() {
+    fn latest_owner_wins_and_size_is_bounded() {
         let slot = |n: usize| Slot::new(n as u16).unwrap();
         let mut overlay = SlotOverlay::default();
         for n in (0..2 * SlotOverlay::<usize>::LEN_MAX).rev() {

@@ -1,20 +1,22 @@
-//! Reads the replies that tell where nodes are: CLUSTER SLOTS, and sentinels'. Servers have lengthened it before and will again, so what is
-//! not known is ignored: one bad entry costs that entry, never the reply.
+//! Parses the replies to `CLUSTER SLOTS` and `SENTINEL GET-MASTER-ADDR-BY-NAME`.
+//!
+//! Servers have added fields to these replies before, so unknown fields are ignored. An invalid
+//! entry is skipped and does not invalidate the reply.
 
-use super::snapshot::{Candidate, CandidateNode, Kind, Range};
+use super::snapshot::{Candidate, CandidateNode, Kind, SlotRange};
 use crate::addr::NodeAddr;
 use crate::slot::SLOT_COUNT;
 use crate::value::Value;
 
-/// Reads what `asked` answered. An error only if it is no array at all.
-pub(crate) fn parse_slots(reply: &Value, asked: &NodeAddr) -> Result<Candidate, &'static str> {
+/// Parses a `CLUSTER SLOTS` reply from the node `origin`. Fails only if the reply is not an array.
+pub(crate) fn parse_slots(reply: &Value, origin: &NodeAddr) -> Result<Candidate, &'static str> {
     let Value::Array(entries) = reply else { return Err("the reply is not an array") };
-    let ranges = entries.iter().filter_map(|entry| range(entry, asked)).collect();
+    let ranges = entries.iter().filter_map(|entry| parse_range(entry, origin)).collect();
     Ok(Candidate { kind: Kind::Cluster, ranges })
 }
 
-/// `[first, last, primary, replica…, anything else…]`
-fn range(entry: &Value, asked: &NodeAddr) -> Option<Range> {
+/// Parses `[first, last, primary, replica…, unknown…]`.
+fn parse_range(entry: &Value, origin: &NodeAddr) -> Option<SlotRange> {
     let entry = entry.as_slice()?;
     let slot = |value: &Value| {
         value.as_int().and_then(|n| u16::try_from(n).ok()).filter(|n| usize::from(*n) < SLOT_COUNT)
@@ -23,21 +25,22 @@ fn range(entry: &Value, asked: &NodeAddr) -> Option<Range> {
     if first > last {
         return None;
     }
-    // Without its primary the range is worthless: the first replica is no primary.
-    let mut nodes = vec![node(entry.get(2)?, asked)?];
-    nodes.extend(entry[3..].iter().filter_map(|value| node(value, asked)));
-    Some(Range { first, last, nodes })
+    // Skip the whole range if its primary is invalid, so that a replica is not mistaken for the
+    // primary.
+    let mut nodes = vec![parse_node(entry.get(2)?, origin)?];
+    nodes.extend(entry[3..].iter().filter_map(|value| parse_node(value, origin)));
+    Some(SlotRange { first, last, nodes })
 }
 
-/// `[host, port, id, metadata, anything else…]`. No host or an empty one means the node that was
-/// asked; `?` means that the server does not know either.
-fn node(value: &Value, asked: &NodeAddr) -> Option<CandidateNode> {
+/// Parses `[host, port, id, metadata, unknown…]`. A null or empty host means the host of `origin`.
+/// The host `?` means that the address is unknown, and yields `None`.
+fn parse_node(value: &Value, origin: &NodeAddr) -> Option<CandidateNode> {
     let Value::Array(fields) = value else { return None };
     let port = fields.get(1)?.as_int().and_then(|n| u16::try_from(n).ok()).filter(|n| *n != 0)?;
     let host = match fields.first()? {
-        Value::Null => asked.host(),
+        Value::Null => origin.host(),
         other => match other.as_str()? {
-            "" => asked.host(),
+            "" => origin.host(),
             "?" => return None,
             host => host,
         },
@@ -46,11 +49,11 @@ fn node(value: &Value, asked: &NodeAddr) -> Option<CandidateNode> {
     Some(CandidateNode { id: id.into(), addr: NodeAddr::new(host, port) })
 }
 
-/// Reads a sentinel's `[host, port]`.
+/// Parses a sentinel's `[host, port]` reply.
 pub(crate) fn parse_sentinel(reply: &Value) -> Option<NodeAddr> {
     let fields = reply.as_slice()?;
     let host = fields.first()?.as_str().filter(|host| !host.is_empty())?;
-    // An address with port 0 would be a unix socket.
+    // Reject port 0, which would denote a Unix socket.
     let port = fields.get(1)?.as_int().and_then(|n| u16::try_from(n).ok()).filter(|n| *n != 0)?;
     Some(NodeAddr::new(host, port))
 }
@@ -70,11 +73,11 @@ mod tests {
         vec![host, Value::Int(port), text(id), Value::Array(vec![])]
     }
 
-    fn asked() -> NodeAddr {
+    fn origin_addr() -> NodeAddr {
         NodeAddr::new("asked", 1)
     }
 
-    fn good() -> Vec<Value> {
+    fn valid_entries() -> Vec<Value> {
         let node = |port, id| Value::Array(node_value(text("10.0.0.1"), port, id));
         vec![
             Value::Array(vec![Value::Int(0), Value::Int(99), node(1, "a"), node(2, "b")]),
@@ -83,42 +86,42 @@ mod tests {
     }
 
     #[test]
-    fn hosts_that_are_missing_mean_the_node_that_was_asked() {
+    fn missing_host_defaults_to_the_queried_node() {
         for (host, expected) in [
             (Value::Null, Some("asked")),
             (text(""), Some("asked")),
             (text("h"), Some("h")),
             (text("?"), None),
         ] {
-            let found = node(&Value::Array(node_value(host, 7, "x")), &asked());
+            let found = parse_node(&Value::Array(node_value(host, 7, "x")), &origin_addr());
             assert_eq!(found.as_ref().map(|node| node.addr.host()), expected);
         }
     }
 
     #[test]
-    fn a_bad_entry_costs_only_itself() {
-        let mut entries = good();
-        let whole = parse_slots(&Value::Array(entries.clone()), &asked()).unwrap();
+    fn invalid_entries_are_skipped() {
+        let mut entries = valid_entries();
+        let expected = parse_slots(&Value::Array(entries.clone()), &origin_addr()).unwrap();
         entries.insert(1, Value::Array(vec![Value::Int(5), Value::Int(4), Value::Null]));
         entries.push(Value::Int(3));
-        assert_eq!(parse_slots(&Value::Array(entries), &asked()).unwrap(), whole);
-        assert!(parse_slots(&Value::Null, &asked()).is_err());
+        assert_eq!(parse_slots(&Value::Array(entries), &origin_addr()).unwrap(), expected);
+        assert!(parse_slots(&Value::Null, &origin_addr()).is_err());
     }
 
-    /// Port 0 once made a unix socket of the host that a sentinel named.
+    /// Regression test: port 0 used to turn the host into a Unix socket path.
     #[test]
-    fn a_sentinel_tells_a_host_and_a_port() {
-        let read = |fields: &[&str]| {
+    fn sentinel_reply_needs_a_valid_host_and_port() {
+        let parse = |fields: &[&str]| {
             parse_sentinel(&Value::Array(fields.iter().map(|field| text(field)).collect()))
         };
-        assert_eq!(read(&["10.0.0.1", "7000"]), Some(NodeAddr::new("10.0.0.1", 7000)));
-        assert_eq!(read(&["10.0.0.1", "7000", "more"]), read(&["10.0.0.1", "7000"]));
+        assert_eq!(parse(&["10.0.0.1", "7000"]), Some(NodeAddr::new("10.0.0.1", 7000)));
+        assert_eq!(parse(&["10.0.0.1", "7000", "more"]), parse(&["10.0.0.1", "7000"]));
         for fields in [&["10.0.0.1", "0"][..], &["", "7000"], &["10.0.0.1", "70000"], &["h"], &[]] {
-            assert_eq!(read(fields), None, "{fields:?}");
+            assert_eq!(parse(fields), None, "{fields:?}");
         }
     }
 
-    fn junk() -> impl Strategy<Value = Value> {
+    fn arbitrary_value() -> impl Strategy<Value = Value> {
         let leaf = prop_oneof![
             Just(Value::Null),
             any::<i64>().prop_map(Value::Int),
@@ -135,13 +138,13 @@ mod tests {
     }
 
     proptest! {
-        /// Invariant I6: what a later server may add changes nothing.
+        /// Invariant I6: elements that a future server adds do not change the result.
         #[test]
         fn unknown_trailing_elements_change_nothing(
-            in_node in prop::collection::vec(junk(), 0..4), in_range in prop::collection::vec(junk(), 0..4),
+            in_node in prop::collection::vec(arbitrary_value(), 0..4), in_range in prop::collection::vec(arbitrary_value(), 0..4),
         ) {
-            let plain = parse_slots(&Value::Array(good()), &asked()).unwrap();
-            let mut entries = good();
+            let plain = parse_slots(&Value::Array(valid_entries()), &origin_addr()).unwrap();
+            let mut entries = valid_entries();
             for entry in &mut entries {
                 let Value::Array(entry) = entry else { unreachable!() };
                 for node in &mut entry[2..] {
@@ -150,13 +153,13 @@ mod tests {
                 }
                 entry.extend(in_range.iter().cloned());
             }
-            prop_assert_eq!(parse_slots(&Value::Array(entries), &asked()).unwrap(), plain);
+            prop_assert_eq!(parse_slots(&Value::Array(entries), &origin_addr()).unwrap(), plain);
         }
 
-        /// The parser is total, and invents no owner.
+        /// The parser never panics.
         #[test]
-        fn any_reply_is_read_without_a_panic(replies in prop::collection::vec(junk(), 0..6)) {
-            let _ = parse_slots(&Value::Array(replies), &asked());
+        fn any_reply_is_read_without_a_panic(replies in prop::collection::vec(arbitrary_value(), 0..6)) {
+            let _ = parse_slots(&Value::Array(replies), &origin_addr());
         }
     }
 }

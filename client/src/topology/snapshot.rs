@@ -1,4 +1,4 @@
-//! The immutable picture of the cluster that requests are routed by.
+//! The immutable topology snapshot that is used for routing.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -6,9 +6,9 @@ use std::sync::Arc;
 use crate::addr::NodeAddr;
 use crate::slot::{SLOT_COUNT, Slot};
 
-const NOBODY: u16 = u16::MAX;
+const UNASSIGNED: u16 = u16::MAX;
 
-/// Whether there are slots at all.
+/// The kind of deployment that the client is connected to.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -17,13 +17,13 @@ const NOBODY: u16 = u16::MAX;
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Slots are spread over shards.
+    /// A cluster, whose slots are distributed over shards.
     Cluster,
-    /// One server has every key.
+    /// A single server that holds all keys.
     Standalone,
 }
 
-/// A node, as the topology names it.
+/// A node in the topology.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -34,17 +34,17 @@ pub enum Kind {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// The node's identity, empty if the server did not say it.
+    /// The cluster node ID, or an empty string if the server did not report one.
     pub id: Arc<str>,
-    /// Where clients reach it.
+    /// The address that clients connect to.
     pub addr: NodeAddr,
-    /// Index of its shard in [`Snapshot::shards`].
+    /// The index of the node's shard in [`Snapshot::shards`].
     pub shard: usize,
-    /// Whether it is a replica.
+    /// Whether the node is a replica.
     pub replica: bool,
 }
 
-/// Nodes that hold the same slots.
+/// A primary and its replicas, which hold the same slots.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -55,19 +55,20 @@ pub struct Node {
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shard {
-    /// Index of the primary in [`Snapshot::nodes`].
+    /// The index of the primary in [`Snapshot::nodes`].
     pub primary: usize,
-    /// Indexes of the replicas.
+    /// The indexes of the replicas in [`Snapshot::nodes`].
     pub replicas: Vec<usize>,
 }
 
-/// Who serves which slot. Never changed, only replaced.
+/// An immutable map from slots to nodes. The client replaces its snapshot when the topology
+/// changes.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
 /// let topology = client.topology();
 /// let slot = tsubame_client::Slot::of(b"user:1");
-/// println!("{:?} has it", topology.primary_of(slot).map(|at| &topology.nodes()[at].addr));
+/// println!("served by {:?}", topology.primary_of(slot).map(|at| &topology.nodes()[at].addr));
 /// # Ok(()) });
 /// ```
 #[derive(Debug, Clone)]
@@ -79,16 +80,16 @@ pub struct Snapshot {
     nodes: Vec<Node>,
 }
 
-/// A topology as a node told it, not yet believed.
+/// A topology that a node reported and that has not been validated yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) kind: Kind,
-    pub(crate) ranges: Vec<Range>,
+    pub(crate) ranges: Vec<SlotRange>,
 }
 
-/// Slots `first..=last` and who holds them, the primary first.
+/// The slots `first..=last` and their nodes, starting with the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Range {
+pub(crate) struct SlotRange {
     pub(crate) first: u16,
     pub(crate) last: u16,
     pub(crate) nodes: Vec<CandidateNode>,
@@ -101,21 +102,21 @@ pub(crate) struct CandidateNode {
 }
 
 impl Candidate {
-    /// The topology of a server that is not part of a cluster.
+    /// Returns the topology of a standalone server.
     pub(crate) fn standalone(addr: NodeAddr) -> Self {
         let node = CandidateNode { id: "".into(), addr };
-        let range = Range { first: 0, last: SLOT_COUNT as u16 - 1, nodes: vec![node] };
+        let range = SlotRange { first: 0, last: SLOT_COUNT as u16 - 1, nodes: vec![node] };
         Self { kind: Kind::Standalone, ranges: vec![range] }
     }
 }
 
 impl Snapshot {
-    /// Builds the snapshot that `candidate` describes. Its ranges were validated.
+    /// Builds a snapshot from `candidate`, whose ranges must have been validated.
     pub(crate) fn new(version: u64, candidate: &Candidate) -> Self {
-        let mut this = Self {
+        let mut snapshot = Self {
             version,
             kind: candidate.kind,
-            owner: vec![NOBODY; SLOT_COUNT].into(),
+            owner: vec![UNASSIGNED; SLOT_COUNT].into(),
             shards: Vec::new(),
             nodes: Vec::new(),
         };
@@ -123,25 +124,26 @@ impl Snapshot {
         for range in &candidate.ranges {
             let Some((primary, replicas)) = range.nodes.split_first() else { continue };
             let shard = *by_primary.entry(&primary.addr).or_insert_with(|| {
-                let shard = this.shards.len();
+                let shard = snapshot.shards.len();
                 let mut add = |node: &CandidateNode, replica| {
                     let (id, addr) = (node.id.clone(), node.addr.clone());
-                    this.nodes.push(Node { id, addr, shard, replica });
-                    this.nodes.len() - 1
+                    snapshot.nodes.push(Node { id, addr, shard, replica });
+                    snapshot.nodes.len() - 1
                 };
                 let primary = add(primary, false);
                 let replicas = replicas.iter().map(|node| add(node, true)).collect();
-                this.shards.push(Shard { primary, replicas });
+                snapshot.shards.push(Shard { primary, replicas });
                 shard
             });
             for slot in range.first..=range.last {
-                this.owner[usize::from(slot)] = shard as u16;
+                snapshot.owner[usize::from(slot)] = shard as u16;
             }
         }
-        this
+        snapshot
     }
 
-    /// Counts up with every topology that the client adopted.
+    /// Returns the version of the snapshot. It starts at 1 and increases with each topology that
+    /// the client adopts.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -152,7 +154,7 @@ impl Snapshot {
         self.version
     }
 
-    /// Cluster or single server.
+    /// Returns whether this is a cluster or a standalone server.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -163,7 +165,7 @@ impl Snapshot {
         self.kind
     }
 
-    /// All shards.
+    /// Returns all shards.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -174,7 +176,7 @@ impl Snapshot {
         &self.shards
     }
 
-    /// All nodes.
+    /// Returns all primaries and replicas.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -185,7 +187,7 @@ impl Snapshot {
         &self.nodes
     }
 
-    /// The shard that holds `slot`.
+    /// Returns the shard that holds `slot`, or `None` if the slot is unassigned.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -197,7 +199,8 @@ impl Snapshot {
         self.shards.get(usize::from(self.owner[slot.index()]))
     }
 
-    /// Index of the primary that serves `slot`.
+    /// Returns the index in [`Snapshot::nodes`] of the primary that serves `slot`, or `None` if the
+    /// slot is unassigned.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -212,21 +215,22 @@ impl Snapshot {
         self.primary_of(slot).map(|node| &self.nodes[node].addr)
     }
 
-    /// The same with `to`, a replica of `from`, in its place; `None` if it is not that.
-    pub(crate) fn promoted(&self, from: &NodeAddr, to: &NodeAddr) -> Option<Self> {
+    /// Returns a copy in which the primary `from` and its replica `to` have swapped roles, or
+    /// `None` if they do not have those roles.
+    pub(crate) fn with_promotion(&self, from: &NodeAddr, to: &NodeAddr) -> Option<Self> {
         let mut new = self.clone();
         let nodes = &self.nodes;
         let shard = new.shards.iter_mut().find(|shard| nodes[shard.primary].addr == *from)?;
-        let place = shard.replicas.iter_mut().find(|at| nodes[**at].addr == *to)?;
-        std::mem::swap(place, &mut shard.primary);
-        let (primary, replica) = (shard.primary, *place);
+        let entry = shard.replicas.iter_mut().find(|index| nodes[**index].addr == *to)?;
+        std::mem::swap(entry, &mut shard.primary);
+        let (primary, replica) = (shard.primary, *entry);
         new.nodes[primary].replica = false;
         new.nodes[replica].replica = true;
         new.version += 1;
         Some(new)
     }
 
-    /// Indexes of all primaries.
+    /// Iterates over the indexes of all primaries in [`Snapshot::nodes`].
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -237,7 +241,7 @@ impl Snapshot {
         self.shards.iter().map(|shard| shard.primary)
     }
 
-    /// Number of slots that some node serves.
+    /// Returns the number of slots that have an owner.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -245,10 +249,10 @@ impl Snapshot {
     /// # Ok(()) });
     /// ```
     pub fn slots_covered(&self) -> usize {
-        self.owner.iter().filter(|owner| **owner != NOBODY).count()
+        self.owner.iter().filter(|owner| **owner != UNASSIGNED).count()
     }
 
-    /// Number of slots that another address serves in `other`.
+    /// Returns the number of slots whose primary has a different address in `other`.
     pub(crate) fn slots_changed(&self, other: &Snapshot) -> usize {
         (0..SLOT_COUNT as u16)
             .filter_map(Slot::new)
@@ -256,7 +260,7 @@ impl Snapshot {
             .count()
     }
 
-    /// Whether nodes, roles and slots are the same.
+    /// Returns `true` if the nodes, roles and slot assignments are equal. The version is ignored.
     pub(crate) fn same_as(&self, other: &Snapshot) -> bool {
         self.kind == other.kind
             && self.nodes == other.nodes

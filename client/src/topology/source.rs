@@ -1,4 +1,4 @@
-//! Asking one node for the topology, on a connection of its own.
+//! Fetches the topology from one node over a temporary connection.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,37 +9,37 @@ use tokio::io::AsyncWriteExt;
 use super::{Candidate, parse_slots};
 use crate::addr::NodeAddr;
 use crate::builder::{Config, Mode};
-use crate::net::{Connection, Failure, Purpose, dial};
-use crate::protocol::{ServerMode, next_reply, text};
+use crate::net::{ConnectOptions, Connection, NodeError, dial};
+use crate::protocol::{ServerMode, error_text, next_reply};
 use crate::request::Body;
 use crate::table::known;
 use crate::value::Value;
 
-pub(crate) type Answer = Result<Candidate, Failure>;
-pub(crate) type Asking = Pin<Box<dyn Future<Output = Answer> + Send>>;
+pub(crate) type FetchResult = Result<Candidate, NodeError>;
+pub(crate) type FetchFuture = Pin<Box<dyn Future<Output = FetchResult> + Send>>;
 
-/// Where topologies come from; tests have their own.
-pub(crate) trait Source: Send + Sync + 'static {
-    /// Asks `addr` once. The caller bounds the time.
-    fn ask(&self, addr: NodeAddr) -> Asking;
+/// A source of topologies. Tests provide their own implementation.
+pub(crate) trait TopologySource: Send + Sync + 'static {
+    /// Sends one topology request to `addr`. The caller must apply a timeout.
+    fn fetch(&self, addr: NodeAddr) -> FetchFuture;
 }
 
-/// CLUSTER SLOTS of real servers.
-pub(crate) struct SlotsSource {
+/// Fetches the topology from a server with `CLUSTER SLOTS`.
+pub(crate) struct ClusterSlotsSource {
     pub(crate) config: Arc<Config>,
 }
 
-impl Source for SlotsSource {
-    fn ask(&self, addr: NodeAddr) -> Asking {
+impl TopologySource for ClusterSlotsSource {
+    fn fetch(&self, addr: NodeAddr) -> FetchFuture {
         let config = self.config.clone();
         Box::pin(async move {
-            let Connection { mut stream, mut reader, greeting, open: _open } =
-                dial(&addr, &config, Purpose::default()).await?;
-            match (config.mode, greeting.mode) {
+            let Connection { mut stream, mut reader, hello, metrics_guard: _metrics_guard } =
+                dial(&addr, &config, ConnectOptions::default()).await?;
+            match (config.mode, hello.mode) {
                 (Mode::Standalone, _) | (Mode::Auto, ServerMode::Standalone) => {
-                    // Sentinels may still name a server that has become a replica.
-                    if greeting.replica && config.seeds.source.is_some() {
-                        return Err("it is a replica".into());
+                    // A sentinel may still report a server that has been demoted to a replica.
+                    if hello.is_replica && config.seeds.source.is_some() {
+                        return Err("the server is a replica".into());
                     }
                     return Ok(Candidate::standalone(addr));
                 }
@@ -47,11 +47,11 @@ impl Source for SlotsSource {
             }
             let mut out = bytes::BytesMut::new();
             Body::new(&known::CLUSTER_SLOTS).write_frame(&mut out);
-            stream.write_all(&out).await.map_err(text)?;
-            stream.flush().await.map_err(text)?;
+            stream.write_all(&out).await.map_err(error_text)?;
+            stream.flush().await.map_err(error_text)?;
             match next_reply(&mut stream, &mut reader).await? {
-                Value::Error(error) => Err(Failure::said(&error)),
-                reply => parse_slots(&reply, &addr).map_err(Failure::from),
+                Value::Error(error) => Err(NodeError::from_reply(&error)),
+                reply => parse_slots(&reply, &addr).map_err(NodeError::from),
             }
         })
     }

@@ -1,4 +1,4 @@
-//! Rust values as arguments of commands.
+//! Converts Rust values to command arguments.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::request::Body;
 
-/// Where [`ToArg`] writes its one argument.
+/// The destination to which [`ToArg`] writes one argument.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -31,12 +31,12 @@ impl<'a> ArgWriter<'a> {
         Self { body, is_key: false }
     }
 
-    /// What is written decides where the command goes.
-    pub(crate) fn of_key(body: &'a mut Body) -> Self {
+    /// Creates a writer for a key, whose slot determines the route of the command.
+    pub(crate) fn for_key(body: &'a mut Body) -> Self {
         Self { body, is_key: true }
     }
 
-    /// Writes the argument. Call it exactly once.
+    /// Writes the argument. An implementation of [`ToArg`] must call this exactly once.
     ///
     /// ```
     /// use tsubame_client::{ArgWriter, ToArg};
@@ -55,7 +55,8 @@ impl<'a> ArgWriter<'a> {
     }
 }
 
-/// A type that can be an argument: strings, bytes and numbers. Implement it for your own.
+/// A type that can be used as a command argument. It is implemented for strings, byte strings and
+/// numbers, and you can implement it for your own types.
 ///
 /// ```
 /// use tsubame_client::{ArgWriter, ToArg};
@@ -67,19 +68,19 @@ impl<'a> ArgWriter<'a> {
 /// }
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no argument of a command",
-    note = "arguments are strings, bytes, numbers and what implements `ToArg`",
-    note = "bytes are one argument; to list numbers that are `u8`, map them by `u16::from`"
+    message = "`{Self}` cannot be used as a command argument",
+    note = "arguments are strings, byte strings, numbers and other types that implement `ToArg`",
+    note = "a sequence of `u8` is one argument; to pass a list of numbers, map it with `u16::from`"
 )]
 pub trait ToArg {
     /// Writes `self` as one argument.
     fn write_arg(&self, out: ArgWriter<'_>);
 }
 
-/// What a command takes as one argument: all that is [`ToArg`], and `u8`.
+/// A single command argument: any type that implements [`ToArg`], or `u8`.
 ///
-/// A `u8` is a number where it stands alone. Many of them are bytes, which are one argument: so a key
-/// that is `&[u8]` is a key, and no list of numbers.
+/// A single `u8` is written as a number. A sequence of `u8` is a byte string, so `&[u8]` is one
+/// argument and not a list of numbers.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -88,8 +89,8 @@ pub trait ToArg {
 /// # Ok(()) });
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is no argument of a command",
-    note = "arguments are strings, bytes, numbers and what implements `ToArg`"
+    message = "`{Self}` cannot be used as a command argument",
+    note = "arguments are strings, byte strings, numbers and other types that implement `ToArg`"
 )]
 pub trait Arg {
     #[doc(hidden)]
@@ -168,7 +169,7 @@ integers!(i8, i16, i32, i64, isize, u16, u32, u64, usize, i128, u128);
 
 impl ToArg for f64 {
     fn write_arg(&self, out: ArgWriter<'_>) {
-        // "inf" and "-inf" are what servers read; ryu writes them as "inf" too, but not "NaN".
+        // ryu formats infinities as `inf` and `-inf`, which servers accept. They reject `NaN`.
         let mut buffer = ryu::Buffer::new();
         out.bytes(buffer.format(*self).as_bytes());
     }

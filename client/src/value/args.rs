@@ -1,11 +1,12 @@
-//! One value or many, where a command takes any number of them.
+//! Traits for parameters that accept either one value or a list.
 //!
-//! A type is a value or a list of values, and the compiler finds out which. Only bytes are both, as
-//! lists of `u8`; so `u8` is no [`ToArg`], and they are values.
+//! The compiler infers which of the two a type is. A byte string would be ambiguous, because it is
+//! also a list of `u8`. For that reason `u8` does not implement [`ToArg`], and byte strings are
+//! single values.
 
 use super::{Arg, ToArg};
 
-/// Says that a type is one value; see [`Args`]. It is never written out.
+/// Marks an argument as a single value. The compiler infers this type. See [`Args`].
 ///
 /// ```
 /// use tsubame_client::{Args, One};
@@ -15,7 +16,7 @@ use super::{Arg, ToArg};
 #[derive(Debug)]
 pub enum One {}
 
-/// Says that a type is a list of values; see [`Args`]. It is never written out.
+/// Marks an argument as a list of values. The compiler infers this type. See [`Args`].
 ///
 /// ```
 /// use tsubame_client::{Args, Many};
@@ -25,7 +26,8 @@ pub enum One {}
 #[derive(Debug)]
 pub enum Many {}
 
-/// One value, or many: an array, a `Vec`, a set, an iterator. `M` is what the compiler finds out.
+/// One argument or a list of arguments, such as an array, `Vec`, set or iterator. The compiler
+/// infers `M` as [`One`] or [`Many`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -35,9 +37,9 @@ pub enum Many {}
 /// # Ok(()) });
 /// ```
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is neither an argument of a command nor a list of them",
-    note = "arguments are strings, bytes, numbers and what implements `ToArg`",
-    note = "bytes are one argument; to list numbers that are `u8`, map them by `u16::from`"
+    message = "`{Self}` is neither a command argument nor a list of arguments",
+    note = "arguments are strings, byte strings, numbers and other types that implement `ToArg`",
+    note = "a sequence of `u8` is one argument; to pass a list of numbers, map it with `u16::from`"
 )]
 pub trait Args<M> {
     #[doc(hidden)]
@@ -56,7 +58,7 @@ impl<I: IntoIterator<Item: ToArg>> Args<Many> for I {
     }
 }
 
-/// `N` values that belong together: a tuple of them.
+/// A tuple of `N` related arguments, such as a score and a member.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -64,7 +66,7 @@ impl<I: IntoIterator<Item: ToArg>> Args<Many> for I {
 /// client.zadd("board", ada).await?;
 /// # Ok(()) });
 /// ```
-#[diagnostic::on_unimplemented(message = "`{Self}` is no tuple of {N} arguments")]
+#[diagnostic::on_unimplemented(message = "`{Self}` is not a tuple of {N} arguments")]
 pub trait Tuple<const N: usize> {
     #[doc(hidden)]
     fn parts(&self) -> [&dyn Arg; N];
@@ -88,8 +90,8 @@ impl<T: Tuple<N>, const N: usize> Tuple<N> for &T {
     }
 }
 
-/// One tuple of `N` values, or many: an array, a `Vec`, a map, an iterator. `M` is what the compiler
-/// finds out.
+/// One tuple of `N` arguments or a list of such tuples, such as an array, `Vec`, map or iterator.
+/// The compiler infers `M` as [`One`] or [`Many`].
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {

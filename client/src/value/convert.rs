@@ -1,4 +1,4 @@
-//! Replies as Rust types.
+//! Converts replies to Rust types.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher, Hash};
@@ -8,10 +8,14 @@ use bytes::Bytes;
 use super::Value;
 use crate::error::{Error, Result, ServerError};
 
-/// A type that a reply can be turned into.
+/// A type that can be created from a reply.
 ///
-/// `Option<T>` takes null as `None`; collections take arrays and sets, maps take RESP3 maps and
-/// flat arrays of pairs; numbers are also read from strings.
+/// * `Option<T>` converts null to `None`.
+/// * Collections accept arrays and sets, and convert null to an empty collection. `Vec<u8>` is an
+///   exception: it accepts a string.
+/// * Maps accept RESP3 maps, flat arrays of alternating keys and values, and arrays of pairs.
+/// * Tuples accept arrays of the same length.
+/// * Numbers are also parsed from strings.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -27,7 +31,7 @@ use crate::error::{Error, Result, ServerError};
 /// # Ok(()) });
 /// ```
 pub trait FromReply: Sized {
-    /// Converts `reply`, or says what it is instead.
+    /// Converts `reply`. Returns [`Error::Convert`] if it has the wrong type or is out of range.
     fn from_reply(reply: Value) -> Result<Self>;
 }
 
@@ -72,7 +76,7 @@ impl FromReply for Vec<u8> {
 impl FromReply for String {
     fn from_reply(reply: Value) -> Result<Self> {
         String::from_utf8(Vec::from_reply(reply)?)
-            .map_err(|_| Error::Convert { expected: "UTF-8 text", got: "other bytes".to_owned() })
+            .map_err(|_| Error::Convert { expected: "UTF-8 text", got: "invalid UTF-8".to_owned() })
     }
 }
 
@@ -132,7 +136,8 @@ impl<T: FromReply> FromReply for Option<T> {
     }
 }
 
-/// A result per element: for replies in which single elements can be errors.
+/// Captures an error reply as a value. Use it for arrays in which individual elements can be
+/// errors.
 impl<T: FromReply> FromReply for Result<T, ServerError> {
     fn from_reply(reply: Value) -> Result<Self> {
         match reply {
@@ -142,8 +147,8 @@ impl<T: FromReply> FromReply for Result<T, ServerError> {
     }
 }
 
-/// The elements of an aggregate; a map gives its pairs as arrays of two.
-fn elements(reply: Value) -> Result<Vec<Value>> {
+/// Returns the elements of an aggregate. A map yields two-element arrays, and null yields nothing.
+fn into_elements(reply: Value) -> Result<Vec<Value>> {
     match reply {
         Value::Array(items) | Value::Set(items) | Value::Push(items) => Ok(items),
         Value::Map(pairs) => Ok(pairs.into_iter().map(|(k, v)| Value::Array(vec![k, v])).collect()),
@@ -153,17 +158,17 @@ fn elements(reply: Value) -> Result<Vec<Value>> {
     }
 }
 
-/// The pairs of a map, of a flat array, or of an array of pairs.
-fn pairs(reply: Value) -> Result<Vec<(Value, Value)>> {
+/// Returns the pairs of a map, a flat array or an array of pairs.
+fn into_pairs(reply: Value) -> Result<Vec<(Value, Value)>> {
     let items = match reply {
         Value::Map(pairs) => return Ok(pairs),
-        other => elements(other)?,
+        other => into_elements(other)?,
     };
     let is_pair = |item: &Value| item.as_slice().is_some_and(|pair| pair.len() == 2);
     let mut pairs = Vec::with_capacity(items.len());
     if !items.is_empty() && items.iter().all(is_pair) {
         for item in items {
-            let mut pair = elements(item)?.into_iter();
+            let mut pair = into_elements(item)?.into_iter();
             pairs.extend(pair.next().zip(pair.next()));
         }
         return Ok(pairs);
@@ -182,19 +187,20 @@ macro_rules! collections {
     ($($t:ident: $($bound:ident)+),*) => {$(
         impl<T: FromReply $(+ $bound)+> FromReply for $t<T> {
             fn from_reply(reply: Value) -> Result<Self> {
-                elements(reply)?.into_iter().map(T::from_reply).collect()
+                into_elements(reply)?.into_iter().map(T::from_reply).collect()
             }
         }
     )*};
 }
 collections!(BTreeSet: Ord);
 
-/// Element types of which a `Vec` is read from an array; all but `u8`, whose `Vec` is a string.
+/// Implements `FromReply` for `Vec<T>` from an array. `u8` is excluded, because `Vec<u8>` is read
+/// from a string.
 macro_rules! vec_of {
     ($($t:ty),*) => {$(
         impl FromReply for Vec<$t> {
             fn from_reply(reply: Value) -> Result<Self> {
-                elements(reply)?.into_iter().map(<$t>::from_reply).collect()
+                into_elements(reply)?.into_iter().map(<$t>::from_reply).collect()
             }
         }
     )*};
@@ -203,20 +209,23 @@ vec_of!(Value, Bytes, String, Vec<u8>, bool, i8, i16, i32, i64, isize, u16, u32,
 
 impl<T: FromReply> FromReply for Vec<Option<T>> {
     fn from_reply(reply: Value) -> Result<Self> {
-        elements(reply)?.into_iter().map(Option::from_reply).collect()
+        into_elements(reply)?.into_iter().map(Option::from_reply).collect()
     }
 }
 
 impl<T: FromReply> FromReply for Vec<Result<T, ServerError>> {
     fn from_reply(reply: Value) -> Result<Self> {
-        elements(reply)?.into_iter().map(FromReply::from_reply).collect()
+        into_elements(reply)?.into_iter().map(FromReply::from_reply).collect()
     }
 }
 
-/// Pairs in the server's order.
+/// Preserves the order in which the server sent the pairs.
 impl<A: FromReply, B: FromReply> FromReply for Vec<(A, B)> {
     fn from_reply(reply: Value) -> Result<Self> {
-        pairs(reply)?.into_iter().map(|(a, b)| Ok((A::from_reply(a)?, B::from_reply(b)?))).collect()
+        into_pairs(reply)?
+            .into_iter()
+            .map(|(a, b)| Ok((A::from_reply(a)?, B::from_reply(b)?)))
+            .collect()
     }
 }
 
@@ -224,7 +233,7 @@ macro_rules! vec_of_tuples {
     ($(($($t:ident),+))*) => {$(
         impl<$($t: FromReply),+> FromReply for Vec<($($t,)+)> {
             fn from_reply(reply: Value) -> Result<Self> {
-                elements(reply)?.into_iter().map(FromReply::from_reply).collect()
+                into_elements(reply)?.into_iter().map(FromReply::from_reply).collect()
             }
         }
     )*};
@@ -233,7 +242,7 @@ vec_of_tuples!((A, B, C)(A, B, C, D));
 
 impl<T: FromReply + Eq + Hash, S: BuildHasher + Default> FromReply for HashSet<T, S> {
     fn from_reply(reply: Value) -> Result<Self> {
-        elements(reply)?.into_iter().map(T::from_reply).collect()
+        into_elements(reply)?.into_iter().map(T::from_reply).collect()
     }
 }
 
@@ -241,13 +250,19 @@ impl<K: FromReply + Eq + Hash, V: FromReply, S: BuildHasher + Default> FromReply
     for HashMap<K, V, S>
 {
     fn from_reply(reply: Value) -> Result<Self> {
-        pairs(reply)?.into_iter().map(|(k, v)| Ok((K::from_reply(k)?, V::from_reply(v)?))).collect()
+        into_pairs(reply)?
+            .into_iter()
+            .map(|(k, v)| Ok((K::from_reply(k)?, V::from_reply(v)?)))
+            .collect()
     }
 }
 
 impl<K: FromReply + Ord, V: FromReply> FromReply for BTreeMap<K, V> {
     fn from_reply(reply: Value) -> Result<Self> {
-        pairs(reply)?.into_iter().map(|(k, v)| Ok((K::from_reply(k)?, V::from_reply(v)?))).collect()
+        into_pairs(reply)?
+            .into_iter()
+            .map(|(k, v)| Ok((K::from_reply(k)?, V::from_reply(v)?)))
+            .collect()
     }
 }
 
@@ -255,7 +270,7 @@ macro_rules! tuples {
     ($(($len:literal, $($t:ident),+))*) => {$(
         impl<$($t: FromReply),+> FromReply for ($($t,)+) {
             fn from_reply(reply: Value) -> Result<Self> {
-                let items = elements(reply)?;
+                let items = into_elements(reply)?;
                 if items.len() != $len {
                     return Err(Error::Convert {
                         expected: concat!("an array of ", $len),
@@ -279,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_is_read_from_both_protocols() {
+    fn pairs_are_read_from_resp2_and_resp3_replies() {
         let resp2 = Value::Array(vec![bulk("a"), bulk("1"), bulk("b"), bulk("2")]);
         let resp3 = Value::Map(vec![(bulk("a"), Value::Int(1)), (bulk("b"), Value::Int(2))]);
         let nested = Value::Array(vec![
@@ -293,9 +308,9 @@ mod tests {
     }
 
     #[test]
-    fn a_number_out_of_range_is_an_error_and_says_so() {
+    fn out_of_range_integer_is_a_conversion_error() {
         let error = u8::from_reply(Value::Int(256)).unwrap_err();
-        assert_eq!(error.to_string(), "expected an integer (u8), the reply is an integer");
+        assert_eq!(error.to_string(), "expected an integer (u8), got an integer");
         assert_eq!(error.executed(), crate::Executed::Yes);
     }
 

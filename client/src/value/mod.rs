@@ -1,4 +1,4 @@
-//! Replies as values, and conversions to and from Rust types.
+//! Reply values, and conversions to and from Rust types.
 
 mod arg;
 mod args;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::error::ServerError;
 
-/// A reply of the server, as RESP3 types it.
+/// A RESP3 reply.
 ///
 /// ```
 /// # tsubame_client_testing::with_server(async |client| {
@@ -23,36 +23,38 @@ use crate::error::ServerError;
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Value {
-    /// No value.
+    /// A null reply, such as for a missing key.
     Null,
-    /// `:1`
+    /// A signed 64-bit integer.
     Int(i64),
-    /// `,1.5`
+    /// A floating-point number.
     Double(f64),
-    /// `#t`
+    /// A boolean.
     Bool(bool),
-    /// A status such as `OK`.
+    /// A simple string, such as `OK`.
     Simple(Bytes),
     /// A binary-safe string.
     Bulk(Bytes),
-    /// An integer of any length, in decimal.
+    /// An integer of arbitrary size, as decimal digits.
     BigNumber(Bytes),
-    /// Text with a format of three letters, such as `txt`.
+    /// A verbatim string with its three-letter format, such as `txt`.
     Verbatim([u8; 3], Bytes),
-    /// Ordered elements.
+    /// An ordered list of values.
     Array(Vec<Value>),
-    /// Pairs, in the server's order.
+    /// Key-value pairs, in the order that the server sent them.
     Map(Vec<(Value, Value)>),
-    /// Distinct elements.
+    /// A collection of distinct values.
     Set(Vec<Value>),
-    /// An out-of-band message.
+    /// An out-of-band push message.
     Push(Vec<Value>),
-    /// An error reply. At the top it becomes [`Error::Server`](crate::Error::Server); it stays a value inside an array.
+    /// An error nested in another reply. A top-level error is returned as
+    /// [`Error::Server`](crate::Error::Server) instead.
     Error(ServerError),
 }
 
 impl Value {
-    /// The bytes of a string of any kind.
+    /// Returns the bytes of a simple, bulk or verbatim string or of a big number, and otherwise
+    /// `None`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -69,7 +71,7 @@ impl Value {
         }
     }
 
-    /// The text of a string of any kind, if it is UTF-8.
+    /// Like [`Value::as_bytes`], but returns `None` if the bytes are not valid UTF-8.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -80,7 +82,7 @@ impl Value {
         std::str::from_utf8(self.as_bytes()?).ok()
     }
 
-    /// The elements of an array, set or push.
+    /// Returns the elements of an array, set or push message, and otherwise `None`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -94,7 +96,8 @@ impl Value {
         }
     }
 
-    /// An integer, also when it is written as a string.
+    /// Returns the value of an integer, or of a string that parses as an `i64`, and otherwise
+    /// `None`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -108,17 +111,17 @@ impl Value {
         }
     }
 
-    /// The kind of value, for messages; never its contents.
+    /// Describes the type of the value for error messages, without its contents.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Value::Null => "null",
             Value::Int(_) => "an integer",
             Value::Double(_) => "a double",
             Value::Bool(_) => "a boolean",
-            Value::Simple(_) => "a status",
+            Value::Simple(_) => "a simple string",
             Value::Bulk(_) => "a string",
             Value::BigNumber(_) => "a big number",
-            Value::Verbatim(..) => "verbatim text",
+            Value::Verbatim(..) => "a verbatim string",
             Value::Array(_) => "an array",
             Value::Map(_) => "a map",
             Value::Set(_) => "a set",

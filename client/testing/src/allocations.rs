@@ -1,37 +1,37 @@
-//! An allocator that counts, for programs that ask how many allocations something costs.
-#![expect(unsafe_code, reason = "a global allocator")]
+//! A global allocator that counts allocations, for tests and benchmarks.
+#![expect(unsafe_code, reason = "implements a global allocator")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The system's allocator, counting. A program has it by
-/// `#[global_allocator] static ALLOCATOR: Counting = Counting;`.
+/// Wraps the system allocator and counts allocations. Install it with `#[global_allocator] static
+/// ALLOCATOR: Counting = Counting;`.
 #[derive(Debug)]
 pub struct Counting;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
 
-/// Allocations of all threads so far; a reallocation is one.
+/// Returns the total number of allocations in all threads. A reallocation counts as one.
 pub fn count() -> u64 {
     ALLOCATIONS.load(Ordering::Relaxed)
 }
 
-// SAFETY: every call is passed on to the system's allocator unchanged.
+// SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        // SAFETY: the caller's obligations are the system allocator's.
+        // SAFETY: the caller upholds the same contract that the system allocator requires.
         unsafe { System.alloc(layout) }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: `at` came from the system's allocator with this layout.
-        unsafe { System.dealloc(at, layout) }
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
+        // SAFETY: `ptr` was allocated by the system allocator with this layout.
+        unsafe { System.dealloc(ptr, layout) }
     }
 
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        // SAFETY: `at` came from the system's allocator with this layout.
-        unsafe { System.realloc(at, layout, size) }
+        // SAFETY: `ptr` was allocated by the system allocator with this layout.
+        unsafe { System.realloc(ptr, layout, size) }
     }
 }

@@ -1,5 +1,5 @@
-//! Invariants I9 and I16 under virtual time: whatever a cluster does, every future of the client ends
-//! by its deadline, and what waits for a node stays within its bounds.
+//! Invariants I9 and I16, in virtual time: whatever the cluster does, every future of the client
+//! completes by its deadline, and the requests pending for a node are bounded.
 
 use std::fmt::Debug;
 use std::future::{Future, IntoFuture};
@@ -10,26 +10,27 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tsubame_client::{Client, Error, Result, Route, Script, Slot, commands};
 
-use crate::server::{Action, Call, Hostile};
+use crate::server::{Action, Call, MockCluster};
 
 const TIMEOUT: Duration = Duration::from_millis(700);
-/// The ticks of a connection that is not there (10 ms), the pause in telling 50 requests that they are lost
-/// (1 ms), and the timer's own resolution, which each of them and the deadline itself is rounded up to.
+/// The tolerance for deadlines: the tick of a disconnected connection (10 ms), the pause between
+/// failing groups of 50 requests (1 ms), and the timer's rounding of both and of the deadline (3
+/// ms).
 const SLACK: Duration = Duration::from_millis(10 + 1 + 3);
-/// A future that is still there then never ends.
+/// A future that is still pending after this time is considered stuck.
 const NEVER: Duration = Duration::from_secs(600);
 
-fn is_greeting(call: &Call) -> bool {
+fn is_handshake(call: &Call) -> bool {
     matches!(&*call.name, "HELLO" | "CLIENT SETINFO" | "CLIENT TRACKING" | "READONLY")
 }
 
 fn redirect(call: &Call, code: &str, ports: &[u16]) -> Action {
     let slot = Slot::of(call.args.first().map_or("", |key| key).as_bytes());
     let next = ports[(call.node + 1) % ports.len()];
-    Action::Answer(format!("-{code} {slot} 127.0.0.1:{next}\r\n").into_bytes())
+    Action::Reply(format!("-{code} {slot} 127.0.0.1:{next}\r\n").into_bytes())
 }
 
-/// What goes wrong, from some moment on and for ever.
+/// The faults to inject. Once injected, a fault is permanent.
 const FAULTS: &[&str] = &[
     "refused",
     "mute",
@@ -47,14 +48,14 @@ const FAULTS: &[&str] = &[
     "mute and ring",
 ];
 
-fn inflict(fault: &'static str, hostile: &mut Hostile) {
-    let ports = hostile.world().ports.clone();
+fn inject_fault(fault: &'static str, cluster: &mut MockCluster) {
+    let ports = cluster.state().ports.clone();
     let nodes = ports.len();
-    hostile.script(move |call| {
-        let error = |text: &str| Action::Answer(format!("-{text}\r\n").into_bytes());
+    cluster.script(move |call| {
+        let error = |text: &str| Action::Reply(format!("-{text}\r\n").into_bytes());
         match fault {
             "mute" => return Some(Action::Silence),
-            _ if is_greeting(call) => return None,
+            _ if is_handshake(call) => return None,
             _ => {}
         }
         Some(match fault {
@@ -62,7 +63,7 @@ fn inflict(fault: &'static str, hostile: &mut Hostile) {
             "drips" => Action::Drip(Duration::from_millis(300)),
             "hangs up" => Action::ExecuteAndHangUp,
             "truncates" => Action::Truncate(2),
-            "nonsense" => Action::Answer(b"nonsense\r\n".to_vec()),
+            "nonsense" => Action::Reply(b"nonsense\r\n".to_vec()),
             "loading" => error("LOADING for ever"),
             "tryagain" => error("TRYAGAIN for ever"),
             "readonly" => error("READONLY for ever"),
@@ -75,15 +76,15 @@ fn inflict(fault: &'static str, hostile: &mut Hostile) {
         })
     });
     match fault {
-        "refused" => (0..nodes).for_each(|node| hostile.stop(node)),
-        // Connections that are open don't show whether new ones are waited for.
-        "mute" => hostile.hang_up(),
+        "refused" => (0..nodes).for_each(|node| cluster.stop(node)),
+        // Close the existing connections, so that the handshake timeout is exercised.
+        "mute" => cluster.hang_up(),
         _ => {}
     }
 }
 
-type Running<'c> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'c>>;
-type Kind = (&'static str, fn(&Client) -> Running<'_>);
+type OperationFuture<'c> = Pin<Box<dyn Future<Output = Result<()>> + Send + 'c>>;
+type NamedOperation = (&'static str, fn(&Client) -> OperationFuture<'_>);
 
 macro_rules! kinds {
     ($($name:literal: |$client:ident| $body:expr,)*) => {
@@ -91,8 +92,8 @@ macro_rules! kinds {
     };
 }
 
-/// One of each kind of future that an application can await.
-const KINDS: &[Kind] = kinds! {
+/// One operation for each kind of future that an application can await.
+const OPERATIONS: &[NamedOperation] = kinds! {
     "a read": |client| client.get("k").await?,
     "a write": |client| client.incr("k").await?,
     "a raw command": |client| client.cmd("GET").key("k").await?,
@@ -131,63 +132,68 @@ const KINDS: &[Kind] = kinds! {
 async fn within<T: Debug>(limit: Duration, what: &str, call: impl IntoFuture<Output = T>) -> T {
     let start = Instant::now();
     let result = tokio::time::timeout(NEVER, call.into_future()).await;
-    let took = start.elapsed();
-    assert!(took <= limit + SLACK, "{what} took {took:?}: {result:?}");
+    let elapsed = start.elapsed();
+    assert!(elapsed <= limit + SLACK, "{what} took {elapsed:?}: {result:?}");
     result.expect("within the limit")
 }
 
 /// Invariant I16.
 #[tokio::test(start_paused = true)]
-async fn every_future_ends_by_its_deadline() {
+async fn every_future_completes_by_its_deadline() {
     let (mut late, mut succeeded) = (Vec::new(), 0);
     for fault in FAULTS {
-        for (name, call) in KINDS {
-            let mut hostile = Hostile::start(2).await;
-            let builder = hostile.builder().timeout(TIMEOUT).client_side_cache(1 << 20);
+        for (name, call) in OPERATIONS {
+            let mut cluster = MockCluster::start(2).await;
+            let builder = cluster.builder().timeout(TIMEOUT).client_side_cache(1 << 20);
             let client = builder.connect().await.unwrap();
-            // Half of the connections are open when it begins.
+            // Half of the connections are open when the fault starts.
             client.set("warm", 1).await.unwrap();
-            inflict(fault, &mut hostile);
+            inject_fault(fault, &mut cluster);
             let start = Instant::now();
             let result = tokio::time::timeout(NEVER, call(&client)).await;
-            let took = start.elapsed();
-            if took > TIMEOUT + SLACK {
-                late.push(format!("{fault}: {name} took {took:?}: {result:?}"));
+            let elapsed = start.elapsed();
+            if elapsed > TIMEOUT + SLACK {
+                late.push(format!("{fault}: {name} took {elapsed:?}: {result:?}"));
             }
             succeeded += usize::from(matches!(result, Ok(Ok(()))));
-            // Nobody imports the slot of this ring: that is the fault.
-            hostile.world().violations.retain(|_| *fault != "ask ring");
+            // This fault sends ASK to nodes that are not importing the slot, so ignore the
+            // violations.
+            cluster.state().violations.retain(|_| *fault != "ask ring");
         }
     }
     assert!(late.is_empty(), "{late:#?}");
-    // Some faults don't concern some commands.
-    let all = FAULTS.len() * KINDS.len();
-    assert!(succeeded * 3 < all, "{succeeded} of {all} succeeded: the faults do too little");
+    // Some faults do not affect some operations.
+    let all = FAULTS.len() * OPERATIONS.len();
+    assert!(
+        succeeded * 3 < all,
+        "{succeeded} of {all} succeeded: the faults have too little effect"
+    );
 }
 
-/// Invariant I16 for the first topology.
+/// Invariant I16 for the initial topology request.
 #[tokio::test(start_paused = true)]
-async fn connecting_ends_by_its_deadline() {
+async fn connect_completes_by_its_deadline() {
     for fault in
         ["refused", "mute", "silent", "drips", "hangs up", "truncates", "nonsense", "loading"]
     {
-        let mut hostile = Hostile::start(4).await;
-        inflict(fault, &mut hostile);
-        let connecting = hostile.builder().boot_timeout(TIMEOUT).connect();
+        let mut cluster = MockCluster::start(4).await;
+        inject_fault(fault, &mut cluster);
+        let connecting = cluster.builder().boot_timeout(TIMEOUT).connect();
         let error = within(TIMEOUT, fault, connecting).await.unwrap_err();
         assert!(matches!(error, Error::Topology(_)), "{fault}: {error:?}");
     }
 }
 
-/// Invariant I9: while a node answers nothing, what waits for it stays within the bounds of its
-/// connection in number and bytes, what is more is refused at once, and everything is given back.
+/// Invariant I9: while a node is unresponsive, its pending requests stay within the connection's
+/// count and byte limits. Further requests are rejected immediately, and all capacity is released
+/// afterwards.
 #[tokio::test(start_paused = true)]
-async fn a_black_hole_takes_no_more_than_its_bounds() {
+async fn requests_to_an_unresponsive_node_are_bounded() {
     const REQUESTS_MAX: usize = 200;
     const BYTES_MAX: usize = 1 << 20;
     const VALUE_BYTES: usize = 100 << 10;
-    let hostile = Hostile::start(2).await;
-    let client = hostile
+    let cluster = MockCluster::start(2).await;
+    let client = cluster
         .builder()
         .requests_per_connection_max(REQUESTS_MAX)
         .bytes_per_connection_max(BYTES_MAX)
@@ -195,11 +201,11 @@ async fn a_black_hole_takes_no_more_than_its_bounds() {
         .connect()
         .await
         .unwrap();
-    let key = |node| (0..).map(|n| format!("k{n}")).find(|key| hostile.owner(key) == node).unwrap();
+    let key = |node| (0..).map(|n| format!("k{n}")).find(|key| cluster.owner(key) == node).unwrap();
     let (key, other) = (key(0), key(1));
-    hostile.script(|call| (call.node == 0 && !is_greeting(call)).then_some(Action::Silence));
-    let waits = || {
-        let port = hostile.world().ports[0];
+    cluster.script(|call| (call.node == 0 && !is_handshake(call)).then_some(Action::Silence));
+    let pending = || {
+        let port = cluster.state().ports[0];
         let nodes = client.nodes();
         let node = nodes.iter().find(|node| node.addr.port() == port).unwrap();
         (node.requests, node.bytes)
@@ -214,13 +220,13 @@ async fn a_black_hole_takes_no_more_than_its_bounds() {
             .collect();
         let (mut requests_max, mut bytes_max) = (0, 0);
         for _ in 0..100 {
-            let (requests, bytes) = waits();
+            let (requests, bytes) = pending();
             (requests_max, bytes_max) = (requests_max.max(requests), bytes_max.max(bytes));
             within(Duration::ZERO, "the other node", client.get(&other)).await.unwrap();
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert!(requests_max <= REQUESTS_MAX, "{bound}: {requests_max} requests");
-        // One more than the bound may be there, because the last one in is not measured before.
+        // The limit can be exceeded by one request, because its size is not checked in advance.
         assert!(bytes_max <= BYTES_MAX + VALUE_BYTES + 100, "{bound}: {bytes_max} bytes");
         let is_full = match bound {
             "requests" => requests_max == REQUESTS_MAX,
@@ -237,9 +243,9 @@ async fn a_black_hole_takes_no_more_than_its_bounds() {
         }
         assert_eq!(late, requests_max, "{bound}");
         assert_eq!(overloaded + late, 10_000, "{bound}");
-        // The silent connection is replaced, and takes nothing any more.
+        // The unresponsive connection is replaced and holds no requests any more.
         tokio::time::sleep(Duration::from_secs(10)).await;
-        assert_eq!(waits(), (0, 0), "{bound}");
+        assert_eq!(pending(), (0, 0), "{bound}");
     }
     assert_eq!(client.stats().overloaded as usize, 20_000 - client.stats().timeouts as usize);
 }

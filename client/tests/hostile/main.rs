@@ -1,18 +1,19 @@
-//! The client against a cluster that lies, stalls, shortens, denies and redirects.
+//! Tests the client against a mock cluster that sends wrong or truncated replies, stalls, rejects
+//! requests and redirects.
 //!
-//! Rows of the design: H1 and H2 in `replies`, H3 to H6, H9 to H11, H14 and H15 in `topology`, H7,
-//! H12 and H13 in `redirects`, H8 and the failover in `failures`. `INVARIANTS.md` says which test
-//! holds which invariant. Whatever says how long something takes has virtual time: everything is in
-//! this process, so the clock stands still as long as anybody has anything to do.
+//! Scenarios H1 and H2 are in `replies`; H3 to H6, H9 to H11, H14 and H15 in `topology`; H7, H12
+//! and H13 in `redirects`; H8 and failover in `failures`. `INVARIANTS.md` maps invariants to tests.
+//! Tests with time limits use virtual time: everything runs in this process, so the clock only
+//! advances when all tasks are idle.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on panics")]
-#![allow(unreachable_pub, reason = "the server is written as the library that it will become")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
+#![allow(unreachable_pub, reason = "the mock server is written like a library")]
 
 mod deadlines;
 mod failures;
-mod moves;
-mod poison;
+mod malformed_replies;
 mod redirects;
 mod replies;
 mod server;
+mod slot_moves;
 mod topology;

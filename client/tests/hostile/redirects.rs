@@ -1,4 +1,4 @@
-//! Redirections, and what is sent again.
+//! Tests of redirections and retries.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,20 +8,20 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tsubame_client::{Error, Executed, NodeAddr, Route, Slot, TopologyEvent, commands};
 
-use crate::moves::until;
-use crate::server::{Action, Hostile};
+use crate::server::{Action, MockCluster};
+use crate::slot_moves::wait_for_event;
 
-/// H7: nodes that send a command in a circle are left after the limit, without a storm.
+/// H7: a redirection loop stops at the hop limit and causes no flood of requests.
 #[tokio::test(start_paused = true)]
-async fn a_ring_of_redirections_ends() {
-    let hostile = Hostile::start(3).await;
-    let client = hostile.client().await;
-    let ports = hostile.world().ports.clone();
-    hostile.script(move |call| {
+async fn redirection_loop_stops_at_the_limit() {
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client().await;
+    let ports = cluster.state().ports.clone();
+    cluster.script(move |call| {
         let slot = Slot::of(call.args.first()?.as_bytes());
         let next = ports[(call.node + 1) % 3];
         (call.name == "GET")
-            .then(|| Action::Answer(format!("-MOVED {slot} 127.0.0.1:{next}\r\n").into()))
+            .then(|| Action::Reply(format!("-MOVED {slot} 127.0.0.1:{next}\r\n").into()))
     });
     let tasks: Vec<_> = (0..50)
         .map(|n| {
@@ -33,19 +33,19 @@ async fn a_ring_of_redirections_ends() {
         let error = task.await.unwrap().unwrap_err();
         assert!(matches!(error, Error::TooManyRedirects { hops: 6, .. }), "{error:?}");
     }
-    assert!(hostile.calls("GET") <= 50 * 6);
-    assert!(hostile.calls("CLUSTER SLOTS") <= 3 + 3);
+    assert!(cluster.calls("GET") <= 50 * 6);
+    assert!(cluster.calls("CLUSTER SLOTS") <= 3 + 3);
 }
 
-/// Invariant I13: ASKING and its command are never separated, whoever else sends to that node. The
-/// server checks it at each ASKING.
+/// Invariant I13: no other command is sent between `ASKING` and its command. The mock checks this
+/// after every `ASKING`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn asking_and_its_command_stay_together() {
-    let hostile = Hostile::start(2).await;
-    let client = hostile.client().await;
+    let cluster = MockCluster::start(2).await;
+    let client = cluster.client().await;
     let slot = Slot::of(b"{moving}").get();
-    let from = hostile.world().owner[usize::from(slot)];
-    hostile.world().importing.insert(slot, 1 - from);
+    let from = cluster.state().owner[usize::from(slot)];
+    cluster.state().importing.insert(slot, 1 - from);
     let tasks: Vec<_> = (0..64)
         .map(|task| {
             let client = client.clone();
@@ -61,22 +61,26 @@ async fn asking_and_its_command_stay_together() {
     for task in tasks {
         task.await.unwrap();
     }
-    // Keys of the moving slot are created where it moves to.
+    // New keys of the migrating slot are created on the importing node.
     assert_eq!(client.stats().ask, 32 * 50);
-    let world = hostile.world();
+    let world = cluster.state();
     assert_eq!(world.executed.len(), 64 * 50);
-    assert_eq!(world.calls.get("CLUSTER SLOTS"), Some(&2), "ASK is no reason to ask for slots");
+    assert_eq!(
+        world.calls.get("CLUSTER SLOTS"),
+        Some(&2),
+        "ASK should not trigger a topology refresh"
+    );
 }
 
-/// Invariants I11 and I12: a batch that meets moved slots executes each command once, and those of
-/// a slot in their order.
+/// Invariants I11 and I12: a redirected batch executes each command once, and the commands of one
+/// slot in order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_redirected_batch_keeps_its_order_and_repeats_nothing() {
-    let hostile = Hostile::start(3).await;
-    let client = hostile.client().await;
-    // Every second slot has gone elsewhere, and one is on its way.
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client().await;
+    // Every second slot has moved, and one slot is migrating.
     {
-        let mut world = hostile.world();
+        let mut world = cluster.state();
         let moved = |(slot, owner): (usize, &usize)| (*owner + slot % 2) % 3;
         world.owner = world.owner.iter().enumerate().map(moved).collect();
         let slot = Slot::of(b"{5}").get();
@@ -90,7 +94,7 @@ async fn a_redirected_batch_keeps_its_order_and_repeats_nothing() {
     for result in batch.run().await.into_results() {
         result.unwrap();
     }
-    let world = hostile.world();
+    let world = cluster.state();
     assert_eq!(world.executed.len(), 300);
     let mut last: HashMap<String, usize> = HashMap::new();
     for call in &world.executed {
@@ -100,16 +104,16 @@ async fn a_redirected_batch_keeps_its_order_and_repeats_nothing() {
     }
 }
 
-/// C6: a write whose reply is lost is not repeated, and the error says that it may have happened; a
-/// read is repeated.
+/// A write whose reply is lost is not retried, and the error says that it may have been executed. A
+/// read is retried.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_harmless_commands_are_sent_again() {
-    let hostile = Hostile::start(1).await;
-    let client = hostile.client().await;
+async fn only_idempotent_commands_are_retried() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     client.set("n", 0).await.unwrap();
     let hang_up_once = |name: &'static str| {
         let mut done = false;
-        hostile.script(move |call| {
+        cluster.script(move |call| {
             let now = call.name == name && !std::mem::replace(&mut done, true);
             now.then_some(Action::ExecuteAndHangUp)
         });
@@ -118,33 +122,37 @@ async fn only_harmless_commands_are_sent_again() {
     let error = client.incr("n").await.unwrap_err();
     assert!(matches!(error, Error::MaybeExecuted { .. }), "{error:?}");
     assert_eq!(error.executed(), Executed::Maybe);
-    assert_eq!((hostile.calls("INCR"), hostile.world().data["n"].as_str()), (1, "1"));
+    assert_eq!((cluster.calls("INCR"), cluster.state().data["n"].as_str()), (1, "1"));
     hang_up_once("GET");
     assert_eq!(client.get("n").as_::<i64>().await.unwrap(), 1);
-    assert_eq!(hostile.calls("GET"), 2);
+    assert_eq!(cluster.calls("GET"), 2);
     hang_up_once("INCR");
-    assert_eq!(client.incr("n").idempotent().await.unwrap(), 3, "the caller took the risk");
+    assert_eq!(
+        client.incr("n").idempotent().await.unwrap(),
+        3,
+        "a command marked idempotent is retried"
+    );
     hang_up_once("GET");
     let error = client.get("n").no_retry().await.unwrap_err();
     assert_eq!(error.executed(), Executed::Maybe);
 }
 
-/// H13: states that pass are waited for, with growing pauses, and are no reason to ask for slots.
+/// H13: transient errors are retried with increasing backoff and trigger no topology refresh.
 #[tokio::test(start_paused = true)]
-async fn passing_states_are_waited_for() {
+async fn transient_errors_are_retried_with_backoff() {
     for code in ["TRYAGAIN", "LOADING", "CLUSTERDOWN", "MASTERDOWN"] {
-        let hostile = Hostile::start(1).await;
-        let client = hostile.client().await;
-        let until = Instant::now() + Duration::from_millis(400);
-        hostile.script(move |call| {
-            let answer = call.name == "INCR" && Instant::now() < until;
-            answer.then(|| Action::Answer(format!("-{code} for now\r\n").into()))
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.client().await;
+        let deadline = Instant::now() + Duration::from_millis(400);
+        cluster.script(move |call| {
+            let answer = call.name == "INCR" && Instant::now() < deadline;
+            answer.then(|| Action::Reply(format!("-{code} for now\r\n").into()))
         });
         assert_eq!(client.incr("n").await.unwrap(), 1, "{code}");
-        assert!((3..=12).contains(&hostile.calls("INCR")), "{code}: {}", hostile.calls("INCR"));
-        assert_eq!(hostile.calls("CLUSTER SLOTS"), 1, "{code}");
-        hostile.script(move |call| {
-            (call.name == "INCR").then(|| Action::Answer(format!("-{code} for ever\r\n").into()))
+        assert!((3..=12).contains(&cluster.calls("INCR")), "{code}: {}", cluster.calls("INCR"));
+        assert_eq!(cluster.calls("CLUSTER SLOTS"), 1, "{code}");
+        cluster.script(move |call| {
+            (call.name == "INCR").then(|| Action::Reply(format!("-{code} for ever\r\n").into()))
         });
         let start = Instant::now();
         let error = client.incr("n").timeout(Duration::from_millis(300)).await.unwrap_err();
@@ -153,14 +161,14 @@ async fn passing_states_are_waited_for() {
     }
 }
 
-/// H12, invariant I21: a thousand slots move one by one under load. No command fails, each moved
-/// slot costs no more MOVED than there are tasks, and the topology is asked for within the budget.
+/// H12, invariant I21: 1,000 slots move one by one under load. No command fails, each slot causes
+/// about one `MOVED` per task at most, and topology requests stay within the budget.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_slots_move_under_load() {
     const TASKS: u64 = 16;
-    let hostile = Hostile::start(3).await;
+    let cluster = MockCluster::start(3).await;
     let start = Instant::now();
-    let client = hostile.client().await;
+    let client = cluster.client().await;
     let keys: Vec<String> = {
         let mut by_slot: HashMap<u16, String> = HashMap::new();
         for n in 0.. {
@@ -193,15 +201,15 @@ async fn a_thousand_slots_move_under_load() {
         })
         .collect();
     for slot in 0..1000u16 {
-        hostile.world().importing.insert(slot, 1);
+        cluster.state().importing.insert(slot, 1);
         if slot % 8 == 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let mut world = hostile.world();
+        let mut world = cluster.state();
         world.importing.remove(&slot);
         world.owner[usize::from(slot)] = 1;
     }
-    // Every slot is used again where it is now.
+    // Keep running until every slot has been used on its new owner.
     let moved = done.load(Ordering::Relaxed);
     while done.load(Ordering::Relaxed) < moved + 1000 * TASKS {
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -212,18 +220,18 @@ async fn a_thousand_slots_move_under_load() {
     }
     let (stats, done) = (client.stats(), done.load(Ordering::Relaxed));
     assert!(stats.moved <= 1000 * (TASKS + 1), "{stats:?}");
-    let minutes = start.elapsed().as_secs() / 60 + 1; // one, unless the machine has much else to do
+    let minutes = start.elapsed().as_secs() / 60 + 1; // 1, unless the machine is overloaded
     assert!(stats.topology_requests <= 3 + 15 * minutes, "{stats:?}");
-    let sum: u64 = hostile.world().data.values().map(|value| value.parse::<u64>().unwrap()).sum();
+    let sum: u64 = cluster.state().data.values().map(|value| value.parse::<u64>().unwrap()).sum();
     assert_eq!(sum, done, "each command was executed once");
 }
 
-/// A slot that moves from a node that a scan has still to see to one that it has seen: its keys are
-/// found all the same.
+/// A scan finds the keys of a slot that moves from a node that it has not scanned yet to one that
+/// it has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scan_finds_what_moves_behind_its_back() {
-    let hostile = Hostile::start(3).await;
-    let client = hostile.client().await;
+async fn scan_finds_keys_that_move_to_a_scanned_node() {
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client().await;
     for n in 0..200 {
         client.set(format!("k{n}"), n).await.unwrap();
     }
@@ -232,24 +240,24 @@ async fn a_scan_finds_what_moves_behind_its_back() {
     for _ in 0..100 {
         found.insert(scan.next().await.unwrap().unwrap());
     }
-    // The first node is done by now; everything of the last moves to it.
-    hostile.world().owner.iter_mut().filter(|owner| **owner == 2).for_each(|owner| *owner = 0);
+    // The first node has been scanned. Move all slots of the last node to it.
+    cluster.state().owner.iter_mut().filter(|owner| **owner == 2).for_each(|owner| *owner = 0);
     while let Some(key) = scan.next().await {
         found.insert(key.unwrap());
     }
     assert_eq!(found.len(), 200);
 }
 
-/// A transaction is redirected as a whole, and MULTI never leaves a trace on the connection.
+/// A transaction is redirected as a unit and never leaves the connection inside `MULTI`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_follows_its_slot_as_a_whole() {
-    let hostile = Hostile::start(2).await;
-    let client = hostile.client().await;
+async fn transaction_is_redirected_as_a_unit() {
+    let cluster = MockCluster::start(2).await;
+    let client = cluster.client().await;
     let mut events = client.topology_events();
     let slot = Slot::of(b"{t}");
     for round in 1..=3 {
         if round == 2 {
-            let owner = &mut hostile.world().owner[usize::from(slot.get())];
+            let owner = &mut cluster.state().owner[usize::from(slot.get())];
             *owner = 1 - *owner;
         }
         let mut atomic = client.atomic();
@@ -258,40 +266,40 @@ async fn a_transaction_follows_its_slot_as_a_whole() {
         let mut replies = atomic.run().await.unwrap();
         assert_eq!((replies.take(a).unwrap(), replies.take(b).unwrap()), (round, round));
         if round == 2 {
-            // Learned by the client's own task, which runs beside this one.
-            until(
+            // The slot map is updated asynchronously by the client's background task.
+            wait_for_event(
                 &mut events,
                 |event| matches!(event, TopologyEvent::SlotsMoved(slots) if slots.contains(&slot)),
             )
             .await;
         }
     }
-    assert_eq!(hostile.calls("EXEC"), 4, "one transaction met the old owner");
+    assert_eq!(cluster.calls("EXEC"), 4, "one transaction should have been redirected");
     let mut wrong = client.atomic();
     wrong.push(commands::incr("a"));
     wrong.push(commands::incr("b"));
     assert!(matches!(wrong.run().await, Err(Error::CrossSlot)));
-    assert_eq!(hostile.calls("EXEC"), 4, "nothing is sent that can't work");
+    assert_eq!(cluster.calls("EXEC"), 4, "a cross-slot transaction should not be sent");
 }
 
-/// Where the caller says that a command goes counts wherever the command is used, or is refused
-/// before anything is sent; and what changes its connection goes on no shared one.
+/// An explicit route either applies, wherever the command is used, or is rejected before anything
+/// is sent. Commands that change connection state are never sent on a shared connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_goes_where_its_caller_says_or_nowhere() {
-    let hostile = Hostile::start(3).await;
-    let client = hostile.client().await;
+async fn explicit_route_is_honoured_or_rejected() {
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client().await;
     let nodes = Arc::new(Mutex::new(Vec::new()));
     let seen = nodes.clone();
-    hostile.script(move |call| {
+    cluster.script(move |call| {
         let answer = match call.name.as_str() {
             "ECHO" => "+x\r\n",
             "BLPOP" => "_\r\n",
             _ => return None,
         };
         seen.lock().unwrap().push(call.node);
-        Some(Action::Answer(answer.into()))
+        Some(Action::Reply(answer.into()))
     });
-    let port = |node: usize| hostile.world().ports[node];
+    let port = |node: usize| cluster.state().ports[node];
     let on = |node: usize| Route::Node(NodeAddr::new("127.0.0.1", port(node)));
     for node in 0..3 {
         let mut batch = client.batch();
@@ -315,64 +323,70 @@ async fn a_command_goes_where_its_caller_says_or_nowhere() {
         let refused = client.cmd("SELECT").arg(1).on(route).await;
         assert!(matches!(refused, Err(Error::NoRoute(_))), "{refused:?}");
     }
-    assert_eq!((hostile.calls("SELECT"), nodes.lock().unwrap().len()), (0, 0));
+    assert_eq!((cluster.calls("SELECT"), nodes.lock().unwrap().len()), (0, 0));
 }
 
-/// A command that its caller sent to a certain node goes the same way in a batch as alone: where that
-/// node says, and it stays there while it is told to wait.
+/// An explicitly routed command takes the same path inside and outside a batch. It follows
+/// redirections and stays on the new node while it retries.
 #[tokio::test(start_paused = true)]
-async fn a_redirected_command_goes_the_same_way_in_a_batch_and_alone() {
-    // (case, whether the slot is on its way, how often its new place says TRYAGAIN, nodes and ASKING)
-    type Way<'a> = &'a [(usize, bool)];
+async fn redirections_are_the_same_with_and_without_a_batch() {
+    // Each case: name, whether the slot is migrating, the number of TRYAGAIN replies from the new
+    // node, and the expected path as (node, sent after ASKING).
+    type ExpectedPath<'a> = &'a [(usize, bool)];
     let (old, new) = (0, 1);
-    let cases: [(&str, bool, u32, Way<'_>); 4] = [
+    let cases: [(&str, bool, u32, ExpectedPath<'_>); 4] = [
         ("MOVED", false, 0, &[(old, false), (new, false)]),
-        ("MOVED, and wait", false, 2, &[(old, false), (new, false), (new, false), (new, false)]),
-        ("ASK", true, 0, &[(old, false), (new, true)]),
-        // Without ASKING the new place sends it back to the old one, which asks again.
         (
-            "ASK, and wait",
+            "MOVED, then TRYAGAIN",
+            false,
+            2,
+            &[(old, false), (new, false), (new, false), (new, false)],
+        ),
+        ("ASK", true, 0, &[(old, false), (new, true)]),
+        // The retry has no ASKING, so the new node redirects to the old one, which sends ASK again.
+        (
+            "ASK, then TRYAGAIN",
             true,
             1,
             &[(old, false), (new, true), (new, false), (old, false), (new, true)],
         ),
     ];
-    for (case, moving, waits, way) in cases {
+    for (case, moving, waits, expected_path) in cases {
         for batched in [false, true] {
-            let hostile = Hostile::start(3).await;
-            let client = hostile.client().await;
+            let cluster = MockCluster::start(3).await;
+            let client = cluster.client().await;
             let slot = Slot::of(b"n").get();
-            let on = Route::Node(NodeAddr::new("127.0.0.1", hostile.world().ports[old]));
-            hostile.world().owner[usize::from(slot)] = if moving { old } else { new };
+            let on = Route::Node(NodeAddr::new("127.0.0.1", cluster.state().ports[old]));
+            cluster.state().owner[usize::from(slot)] = if moving { old } else { new };
             if moving {
-                hostile.world().importing.insert(slot, new);
+                cluster.state().importing.insert(slot, new);
             }
-            let gone = Arc::new(Mutex::new(Vec::new()));
-            let (seen, mut left) = (gone.clone(), waits);
-            hostile.script(move |call| {
+            let path = Arc::new(Mutex::new(Vec::new()));
+            let (seen, mut remaining) = (path.clone(), waits);
+            cluster.script(move |call| {
                 if call.name != "INCR" || call.args[0] != "n" {
                     return None;
                 }
                 seen.lock().unwrap().push((call.node, call.asking));
-                let waits = left > 0 && call.node == new;
-                left -= u32::from(waits);
-                waits.then(|| Action::Answer(b"-TRYAGAIN later\r\n".to_vec()))
+                let waits = remaining > 0 && call.node == new;
+                remaining -= u32::from(waits);
+                waits.then(|| Action::Reply(b"-TRYAGAIN later\r\n".to_vec()))
             });
             let result = if batched {
-                // Others of the batch, also of its slot, go where they belong.
+                // The other commands of the batch are routed normally, even those of the same slot.
                 let mut batch = client.batch();
                 batch.push(commands::incr("{n}other"));
                 let ticket = batch.push(commands::incr("n").on(on));
                 batch.push(commands::incr("elsewhere"));
                 let mut replies = batch.run().await;
                 let result = replies.take(ticket);
-                assert_eq!(hostile.world().executed.len(), 3, "{case}");
+                assert_eq!(cluster.state().executed.len(), 3, "{case}");
                 result
             } else {
                 client.incr("n").on(on).await
             };
             assert_eq!(result.unwrap(), 1, "{case}, batched: {batched}");
-            assert_eq!(*gone.lock().unwrap(), way, "{case}, batched: {batched}");
+            assert_eq!(*path.lock().unwrap(), expected_path, "{case}, batched: {batched}");
         }
     }
 }

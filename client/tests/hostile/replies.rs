@@ -1,4 +1,4 @@
-//! Replies that are late, cut, senseless or missing.
+//! Tests with late, truncated, malformed and missing replies.
 
 use std::future::IntoFuture;
 use std::sync::Arc;
@@ -8,43 +8,45 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tsubame_client::{Error, Executed};
 
-use crate::server::{Action, Hostile};
+use crate::server::{Action, MockCluster};
 
-/// Invariant I10: with replies that come late and in drops and callers that give up at random, each
-/// caller that waits gets the reply to its own request. GETRANGE returns its second argument here.
+/// Invariant I10: every caller that waits gets the reply to its own request, although replies are
+/// delayed or fragmented and other callers cancel at random. The mock's `GETRANGE` echoes its
+/// second argument.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_reply_reaches_its_own_request() {
-    let hostile = Hostile::start(2).await;
-    let client = hostile.client().await;
-    hostile.script(|call| {
+    let cluster = MockCluster::start(2).await;
+    let client = cluster.client().await;
+    cluster.script(|call| {
         if call.name != "GETRANGE" {
             return None;
         }
         match rand::random_range(0..200) {
-            0 => Some(Action::Late(Duration::from_millis(5))),
+            0 => Some(Action::Delay(Duration::from_millis(5))),
             1 => Some(Action::Drip(Duration::from_micros(200))),
             2 if rand::random_range(0..20) == 0 => Some(Action::Truncate(3)),
             _ => None,
         }
     });
-    let answered = Arc::new(AtomicU64::new(0));
+    let completed = Arc::new(AtomicU64::new(0));
     let tasks: Vec<_> = (0..64)
         .map(|task| {
-            let (client, answered) = (client.clone(), answered.clone());
+            let (client, completed) = (client.clone(), completed.clone());
             tokio::spawn(async move {
-                // How many lose their patience is the machine's affair: it goes on until both kinds
-                // have been seen.
+                // The number of timeouts depends on the machine. Continue until there are both
+                // completed and abandoned requests.
                 for n in 0..100_000 {
-                    let seen = answered.load(Ordering::Relaxed) > 500 && client.stats().orphans > 0;
+                    let seen =
+                        completed.load(Ordering::Relaxed) > 500 && client.stats().orphans > 0;
                     if n >= 150 && seen {
                         return;
                     }
                     let id = format!("{task}:{n}");
                     let call = client.getrange(format!("key{n}"), &id, 0).into_future();
-                    let patience = Duration::from_micros(rand::random_range(0..20_000));
-                    if let Ok(Ok(reply)) = tokio::time::timeout(patience, call).await {
+                    let timeout = Duration::from_micros(rand::random_range(0..20_000));
+                    if let Ok(Ok(reply)) = tokio::time::timeout(timeout, call).await {
                         assert_eq!(reply, id.as_bytes());
-                        answered.fetch_add(1, Ordering::Relaxed);
+                        completed.fetch_add(1, Ordering::Relaxed);
                     }
                 }
             })
@@ -53,51 +55,51 @@ async fn each_reply_reaches_its_own_request() {
     for task in tasks {
         task.await.unwrap();
     }
-    assert!(answered.load(Ordering::Relaxed) > 500);
+    assert!(completed.load(Ordering::Relaxed) > 500);
     assert!(client.stats().orphans > 0);
 }
 
-/// Nonsense ends in a typed error and a new connection, and the next command works.
+/// A malformed reply causes a typed error and a reconnect, and the next command succeeds.
 #[tokio::test(start_paused = true)]
-async fn nonsense_replaces_the_connection() {
+async fn malformed_reply_replaces_the_connection() {
     let nested = "*1\r\n".repeat(10_000);
-    for nonsense in
+    for malformed in
         ["hello\r\n", "$-7\r\n", "*99999999999\r\n", "$2\r\nabcd\r\n", ":1\r\n:2\r\n", &nested]
     {
-        let hostile = Hostile::start(1).await;
-        let client = hostile.client().await;
-        let (mut once, answer) = (false, nonsense.as_bytes().to_vec());
-        hostile.script(move |call| {
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.client().await;
+        let (mut once, reply_bytes) = (false, malformed.as_bytes().to_vec());
+        cluster.script(move |call| {
             let now = call.name == "INCR" && !std::mem::replace(&mut once, true);
-            now.then(|| Action::Answer(answer.clone()))
+            now.then(|| Action::Reply(reply_bytes.clone()))
         });
         match client.incr("n").await {
-            // Two replies to one request: the first is good, the second breaks the connection.
-            Ok(n) => assert!(n == 1 && nonsense.starts_with(':'), "{nonsense:?}"),
+            // Two replies to one request: the first is accepted, the second closes the connection.
+            Ok(n) => assert!(n == 1 && malformed.starts_with(':'), "{malformed:?}"),
             Err(error) => assert_eq!(error.executed(), Executed::Maybe, "{error:?}"),
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
-        assert!(client.incr("n").await.is_ok(), "{nonsense:?}");
+        assert!(client.incr("n").await.is_ok(), "{malformed:?}");
         assert_eq!(client.stats().disconnects, 1);
     }
 }
 
-/// Invariants I9 and I16: a node that never answers takes no more than its limit, requests end at
-/// their deadlines, and the other node is not concerned.
+/// Invariants I9 and I16: a node that never replies gets no more requests than the limit. They time
+/// out at their deadlines, and the other node is unaffected.
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_is_bounded_in_requests_and_time() {
-    let hostile = Hostile::start(2).await;
-    let client = hostile
+async fn unresponsive_node_is_bounded_in_requests_and_time() {
+    let cluster = MockCluster::start(2).await;
+    let client = cluster
         .builder()
         .requests_per_connection_max(100)
         .timeout(Duration::from_millis(300))
         .connect()
         .await
         .unwrap();
-    hostile.script(|call| (call.name == "GET" && call.node == 0).then_some(Action::Silence));
+    cluster.script(|call| (call.name == "GET" && call.node == 0).then_some(Action::Silence));
     let owner = |key: &str| {
         let slot = tsubame_client::Slot::of(key.as_bytes()).get();
-        hostile.world().owner[usize::from(slot)]
+        cluster.state().owner[usize::from(slot)]
     };
     let keys: Vec<String> =
         (0..).map(|n| format!("k{n}")).filter(|k| owner(k) == 0).take(500).collect();
@@ -127,39 +129,39 @@ async fn a_silent_node_is_bounded_in_requests_and_time() {
     assert!(start.elapsed() < Duration::from_millis(600), "{:?}", start.elapsed());
 }
 
-/// C10: a connection on which nothing comes any more is replaced, so later commands work.
+/// A connection that stops delivering replies is replaced, so later commands succeed.
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_fell_silent_is_replaced() {
-    let hostile = Hostile::start(1).await;
+async fn unresponsive_connection_is_replaced() {
+    let cluster = MockCluster::start(1).await;
     let client =
-        hostile.builder().unresponsive_after(Duration::from_millis(200)).connect().await.unwrap();
+        cluster.builder().unresponsive_after(Duration::from_millis(200)).connect().await.unwrap();
     let mut first = None;
-    hostile.script(move |call| {
+    cluster.script(move |call| {
         let silent = call.name == "GET" && *first.get_or_insert(call.connection) == call.connection;
         silent.then_some(Action::Silence)
     });
     let start = Instant::now();
-    assert_eq!(client.get("k").await.unwrap(), None, "a read is sent again");
+    assert_eq!(client.get("k").await.unwrap(), None, "the read should be retried");
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
 }
 
-/// H1 and H2, invariant I3: whatever a client does, it never sends COMMAND, so neither its length
-/// nor its absence can matter. The server notes a violation if one comes, and answers HELLO with
-/// more than is known.
+/// H1 and H2, invariant I3: the client never sends `COMMAND`, so neither the format of its reply
+/// nor its absence matters. The mock records a violation if it arrives, and adds unknown fields to
+/// the `HELLO` reply.
 #[tokio::test(start_paused = true)]
-async fn command_is_never_sent_whatever_is_done() {
-    let hostile = Hostile::start(3).await;
-    hostile.script(|call| match call.name.as_str() {
+async fn client_never_sends_the_command_command() {
+    let cluster = MockCluster::start(3).await;
+    cluster.script(|call| match call.name.as_str() {
         name if name.starts_with("COMMAND") => Some(Action::Silence),
         "HELLO" => {
             let text = "%4\r\n$4\r\nmode\r\n$7\r\ncluster\r\n$3\r\nnew\r\n*1\r\n*50\r\n";
             let more = ":1\r\n".repeat(50);
             let rest = "$4\r\nrole\r\n:7\r\n$1\r\nx\r\n%1\r\n_\r\n_\r\n";
-            Some(Action::Answer(format!("{text}{more}{rest}").into()))
+            Some(Action::Reply(format!("{text}{more}{rest}").into()))
         }
         _ => None,
     });
-    let client = hostile.client().await;
+    let client = cluster.client().await;
     let mut batch = client.batch();
     for n in 0..50 {
         client.set(format!("k{n}"), n).await.unwrap();
@@ -175,13 +177,13 @@ async fn command_is_never_sent_whatever_is_done() {
     client.refresh();
     tokio::time::sleep(Duration::from_millis(200)).await;
     let known = ["HELLO", "CLIENT SETINFO", "CLUSTER SLOTS"];
-    let world = hostile.world();
+    let world = cluster.state();
     let sent: u64 = world
         .calls
         .iter()
         .filter(|(name, _)| known.contains(&name.as_str()))
         .map(|(_, n)| *n)
         .sum();
-    // Per connection three greetings; per topology request one more.
+    // Three handshake commands per connection, and one more per topology request.
     assert!(sent <= 10 * 4, "{:?}", world.calls);
 }

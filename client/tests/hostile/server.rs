@@ -1,10 +1,10 @@
-//! A cluster in this process that can be told to misbehave.
+//! An in-process mock cluster with fault injection.
 //!
-//! Each node is a listening socket and a task per connection over one shared [`World`]. Left alone
-//! it behaves like a cluster of primaries that knows GET, SET, INCR, MGET, ECHO and PING. A
-//! *script* sees every command before it is answered and may have it answered otherwise: with any
-//! bytes, late, in drops, never, or by hanging up. Everything is counted and logged, so a test can
-//! say afterwards what the client did.
+//! Each node is a listener with one task per connection, and all nodes share one [`ClusterState`].
+//! By default the mock is a healthy cluster that supports a few commands, such as `GET`, `SET`,
+//! `INCR` and `PING`. A *script* sees every command first and can override the reply: with
+//! arbitrary bytes, after a delay, byte by byte, never, or by closing the connection. All commands
+//! are counted and logged, so that a test can check what the client sent.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,111 +16,112 @@ use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
 use tsubame_client::{Client, ClientBuilder, Slot};
 
-/// A command as it came.
+/// A command received by the mock.
 #[derive(Debug, Clone)]
 pub struct Call {
     /// Index of the node.
     pub node: usize,
-    /// Number of the connection, counted over all nodes.
+    /// The ID of the connection, unique across all nodes.
     pub connection: usize,
-    /// The arguments; the name in capitals, subcommands in capitals after a space.
+    /// The command name in upper case, followed by a space and the subcommand if there is one.
     pub name: String,
     pub args: Vec<String>,
-    /// It came directly after ASKING.
+    /// The command directly followed `ASKING`.
     pub asking: bool,
-    /// Its connection has said READONLY.
+    /// The connection has sent `READONLY`.
     pub readonly: bool,
 }
 
-/// What a script does with a command.
+/// How a script overrides the handling of a command.
 #[derive(Debug, Clone)]
 pub enum Action {
-    /// Answers these bytes and does not execute it.
-    Answer(Vec<u8>),
-    /// Executes and answers it after a time; what comes behind it waits too.
-    Late(Duration),
-    /// Executes it and sends the answer one byte at a time.
+    /// Replies with these bytes without executing the command.
+    Reply(Vec<u8>),
+    /// Executes the command and delays the reply. Later commands on the connection wait too.
+    Delay(Duration),
+    /// Executes the command and sends the reply one byte at a time, with this interval.
     Drip(Duration),
-    /// Executes it and hangs up instead of answering.
+    /// Executes the command and closes the connection without replying.
     ExecuteAndHangUp,
-    /// Executes it and sends only so many bytes of the answer before hanging up.
+    /// Executes the command, sends this many bytes of the reply, and closes the connection.
     Truncate(usize),
-    /// Never answers, neither this nor what comes behind it.
+    /// Never replies to this command or to later ones on the connection.
     Silence,
 }
 
 type Script = Box<dyn FnMut(&Call) -> Option<Action> + Send>;
 
-pub struct World {
+pub struct ClusterState {
     pub ports: Vec<u16>,
-    /// Which node serves each slot; the truth.
+    /// The actual owner of each slot.
     pub owner: Vec<usize>,
-    /// Slots that are being imported, by node: ASKING gives access.
+    /// The importing node of each migrating slot. It serves the slot after `ASKING`.
     pub importing: HashMap<u16, usize>,
-    /// What CLUSTER SLOTS says, by node, instead of the truth: (first, last, owner).
-    pub told: HashMap<usize, Vec<(u16, u16, usize)>>,
-    /// Raw elements appended to every node entry and every range of CLUSTER SLOTS.
-    pub lengthen: Option<String>,
+    /// Overrides a node's `CLUSTER SLOTS` reply with these (first, last, owner) ranges.
+    pub reported_slots: HashMap<usize, Vec<(u16, u16, usize)>>,
+    /// Raw RESP appended to every node entry and every range of `CLUSTER SLOTS`.
+    pub extra_elements: Option<String>,
     pub data: HashMap<String, String>,
     pub script: Option<Script>,
-    /// Executed commands in their order.
+    /// The executed commands, in order.
     pub executed: Vec<Call>,
-    /// Replicas of each node, which are nodes too; they own no slot.
+    /// The replicas of each node. They are nodes too, but own no slots.
     pub replicas: HashMap<usize, Vec<usize>>,
-    /// What primaries say of a replica: how many bytes it is behind, and for how many seconds it has
-    /// not acknowledged anything.
+    /// The lag that the primary reports for each replica, in bytes and in seconds since the last
+    /// acknowledgement.
     pub lag: HashMap<usize, (u64, u64)>,
-    /// Calls by command name.
+    /// Call counts by command name.
     pub calls: HashMap<String, u64>,
-    /// Calls by node and command name.
+    /// Call counts by node and command name.
     pub calls_at: HashMap<(usize, String), u64>,
     pub connections: usize,
-    /// What a client must never do.
+    /// Invariant violations by the client. Checked when the mock is dropped.
     pub violations: Vec<String>,
 }
 
-/// Tests that measure time have the machine to themselves, as far as this process goes.
-static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-type AloneGuard = tokio::sync::MutexGuard<'static, ()>;
+/// Serializes the tests in this process, so that they do not disturb each other's timing.
+static SERIAL_LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+type SerialGuard = tokio::sync::MutexGuard<'static, ()>;
 
-pub struct Hostile {
-    pub world: Arc<Mutex<World>>,
+pub struct MockCluster {
+    pub state: Arc<Mutex<ClusterState>>,
     nodes: Vec<JoinHandle<()>>,
-    /// Counts how often all connections were closed.
+    /// Incremented to close all connections.
     hang_up: watch::Sender<u64>,
-    /// Bytes for all connections of a node that have subscribed to something.
+    /// Push messages for the subscriber connections of a node.
     pushes: broadcast::Sender<(usize, Vec<u8>)>,
-    _alone: AloneGuard,
+    _serial: SerialGuard,
 }
 
-impl Drop for Hostile {
+impl Drop for MockCluster {
     fn drop(&mut self) {
         self.nodes.iter().for_each(JoinHandle::abort);
         if !std::thread::panicking() {
-            assert_eq!(self.world().violations, Vec::<String>::new());
+            assert_eq!(self.state().violations, Vec::<String>::new());
         }
     }
 }
 
-impl Hostile {
-    /// `n` nodes that share the slots evenly.
+impl MockCluster {
+    /// Starts `n` nodes that share the slots evenly.
     pub async fn start(n: usize) -> Self {
         Self::start_with_replicas(n, 0).await
     }
 
-    /// `n` primaries and for each of them `replicas` replicas: those of node 0 are `n`, `n + 1`, ….
+    /// Starts `n` primaries with `replicas` replicas each. The replicas of node 0 are `n`, `n + 1`
+    /// and so on.
     pub async fn start_with_replicas(n: usize, replicas: usize) -> Self {
-        let alone = ALONE.lock().await;
+        let serial = SERIAL_LOCK.lock().await;
         let mut listeners = Vec::new();
         for _ in 0..n * (1 + replicas) {
             listeners.push(TcpListener::bind("127.0.0.1:0").await.unwrap());
         }
-        let world = Arc::new(Mutex::new(World {
+        let world = Arc::new(Mutex::new(ClusterState {
             ports: listeners.iter().map(|l| l.local_addr().unwrap().port()).collect(),
             owner: (0..16384).map(|slot| slot * n / 16384).collect(),
             importing: HashMap::new(),
-            told: HashMap::new(),
-            lengthen: None,
+            reported_slots: HashMap::new(),
+            extra_elements: None,
             data: HashMap::new(),
             script: None,
             executed: Vec::new(),
@@ -143,20 +144,20 @@ impl Hostile {
                 tokio::spawn(listen(node, listener, world, hang_up.subscribe(), pushes.clone()))
             })
             .collect();
-        Self { world, nodes, hang_up, pushes, _alone: alone }
+        Self { state: world, nodes, hang_up, pushes, _serial: serial }
     }
 
-    pub fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap()
+    pub fn state(&self) -> MutexGuard<'_, ClusterState> {
+        self.state.lock().unwrap()
     }
 
     /// Installs a script.
     pub fn script(&self, script: impl FnMut(&Call) -> Option<Action> + Send + 'static) {
-        self.world().script = Some(Box::new(script));
+        self.state().script = Some(Box::new(script));
     }
 
     pub fn builder(&self) -> ClientBuilder {
-        let ports = self.world().ports.clone();
+        let ports = self.state().ports.clone();
         ports.iter().fold(Client::builder(), |builder, port| {
             builder.seed(&format!("127.0.0.1:{port}")).unwrap()
         })
@@ -166,21 +167,21 @@ impl Hostile {
         self.builder().connect().await.unwrap()
     }
 
-    /// Calls so far of a command.
+    /// Returns how often a command has been received.
     pub fn calls(&self, name: &str) -> u64 {
-        self.world().calls.get(name).copied().unwrap_or(0)
+        self.state().calls.get(name).copied().unwrap_or(0)
     }
 
-    /// Closes all connections of all nodes, which go on listening.
+    /// Closes all connections of all nodes. The nodes keep listening.
     pub fn hang_up(&self) {
         self.hang_up.send_modify(|count| *count += 1);
     }
 
-    /// Listens again on the port of a node that was stopped.
+    /// Restarts a stopped node on its previous port.
     pub async fn restart(&mut self, node: usize) {
-        let port = self.world().ports[node];
+        let port = self.state().ports[node];
         let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
-        let (world, hang_up) = (self.world.clone(), self.hang_up.subscribe());
+        let (world, hang_up) = (self.state.clone(), self.hang_up.subscribe());
         let task = listen(node, listener, world, hang_up, self.pushes.clone());
         self.nodes[node] = tokio::spawn(task);
     }
@@ -190,18 +191,18 @@ impl Hostile {
         let _ = self.pushes.send((node, bytes.into()));
     }
 
-    /// Gives a slot to a node. Nobody is told.
-    pub fn give(&self, slot: u16, node: usize) {
-        self.world().owner[usize::from(slot)] = node;
+    /// Assigns a slot to a node without notifying clients.
+    pub fn assign_slot(&self, slot: u16, node: usize) {
+        self.state().owner[usize::from(slot)] = node;
     }
 
-    /// Who has the slot of a key.
+    /// Returns the node that owns `key`.
     pub fn owner(&self, key: &str) -> usize {
-        self.world().owner[usize::from(Slot::of(key.as_bytes()).get())]
+        self.state().owner[usize::from(Slot::of(key.as_bytes()).get())]
     }
 
-    /// Moves all nodes to other ports, or back to `ports`: nobody answers at the ones before.
-    pub async fn move_house(&mut self, ports: Option<Vec<u16>>) {
+    /// Moves all nodes to `ports`, or to new free ports if it is `None`. The old ports are closed.
+    pub async fn change_ports(&mut self, ports: Option<Vec<u16>>) {
         for node in &mut self.nodes {
             node.abort();
             let _ = node.await;
@@ -209,14 +210,14 @@ impl Hostile {
         for node in 0..self.nodes.len() {
             let port = ports.as_ref().map_or(0, |ports| ports[node]);
             let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
-            self.world().ports[node] = listener.local_addr().unwrap().port();
-            let (world, hang_up) = (self.world.clone(), self.hang_up.subscribe());
+            self.state().ports[node] = listener.local_addr().unwrap().port();
+            let (world, hang_up) = (self.state.clone(), self.hang_up.subscribe());
             let task = listen(node, listener, world, hang_up, self.pushes.clone());
             self.nodes[node] = tokio::spawn(task);
         }
     }
 
-    /// Stops a node: its port refuses connections from now on.
+    /// Stops a node. Its port then refuses connections.
     pub fn stop(&mut self, node: usize) {
         self.nodes[node].abort();
     }
@@ -225,7 +226,7 @@ impl Hostile {
 async fn listen(
     node: usize,
     listener: TcpListener,
-    world: Arc<Mutex<World>>,
+    world: Arc<Mutex<ClusterState>>,
     hang_up: watch::Receiver<u64>,
     pushes: broadcast::Sender<(usize, Vec<u8>)>,
 ) {
@@ -251,32 +252,34 @@ async fn serve(
     node: usize,
     connection: usize,
     mut stream: TcpStream,
-    world: Arc<Mutex<World>>,
+    world: Arc<Mutex<ClusterState>>,
     mut pushes: broadcast::Receiver<(usize, Vec<u8>)>,
 ) {
     let _ = stream.set_nodelay(true);
     let mut buffer = Vec::new();
     let (mut asking, mut readonly, mut subscribed) = (false, false, false);
-    // Commands since MULTI, and whether one of them was refused.
+    // The commands queued since MULTI, and whether any of them was rejected.
     let mut queued: Option<(Vec<Call>, bool)> = None;
     loop {
         while let Some((args, len)) = parse(&buffer) {
             buffer.drain(..len);
-            let (name, args) = name(args);
+            let (name, args) = split_name(args);
             readonly |= name == "READONLY";
             subscribed |= name.ends_with("SUBSCRIBE");
             let call = Call { node, connection, name, args, asking, readonly };
             let (action, reply) = {
                 let mut world = world.lock().unwrap();
-                world.note(&call);
-                let transacts = call.name == "MULTI" || queued.is_some();
+                world.record(&call);
+                let in_transaction = call.name == "MULTI" || queued.is_some();
                 asking = call.name == "ASKING";
                 let mut script = world.script.take();
                 let action = script.as_mut().and_then(|script| script(&call));
                 world.script = world.script.take().or(script);
-                let executes = !matches!(action, Some(Action::Answer(_) | Action::Silence));
+                let executes = !matches!(action, Some(Action::Reply(_) | Action::Silence));
                 let reply = match executes {
-                    true if transacts => world.transact(&call, &mut queued).into_bytes(),
+                    true if in_transaction => {
+                        world.execute_in_transaction(&call, &mut queued).into_bytes()
+                    }
                     true => world.execute(&call),
                     false => Vec::new(),
                 };
@@ -284,8 +287,8 @@ async fn serve(
             };
             let sent = match action {
                 None => stream.write_all(&reply).await,
-                Some(Action::Answer(bytes)) => stream.write_all(&bytes).await,
-                Some(Action::Late(time)) => {
+                Some(Action::Reply(bytes)) => stream.write_all(&bytes).await,
+                Some(Action::Delay(time)) => {
                     tokio::time::sleep(time).await;
                     stream.write_all(&reply).await
                 }
@@ -323,7 +326,7 @@ async fn serve(
     }
 }
 
-/// One command of the request stream, and its length.
+/// Parses one command. Returns its arguments and its length, or `None` if it is incomplete.
 fn parse(buffer: &[u8]) -> Option<(Vec<String>, usize)> {
     let mut at = 0;
     let mut number = |kind: u8| -> Option<usize> {
@@ -349,7 +352,7 @@ fn parse(buffer: &[u8]) -> Option<(Vec<String>, usize)> {
     Some((args, start))
 }
 
-fn name(mut args: Vec<String>) -> (String, Vec<String>) {
+fn split_name(mut args: Vec<String>) -> (String, Vec<String>) {
     let mut name = args.remove(0).to_ascii_uppercase();
     if matches!(name.as_str(), "CLUSTER" | "CLIENT" | "COMMAND" | "SCRIPT") && !args.is_empty() {
         name = format!("{name} {}", args.remove(0).to_ascii_uppercase());
@@ -357,20 +360,21 @@ fn name(mut args: Vec<String>) -> (String, Vec<String>) {
     (name, args)
 }
 
-impl World {
-    fn note(&mut self, call: &Call) {
+impl ClusterState {
+    fn record(&mut self, call: &Call) {
         *self.calls.entry(call.name.clone()).or_default() += 1;
         *self.calls_at.entry((call.node, call.name.clone())).or_default() += 1;
         if call.name.starts_with("COMMAND") {
-            self.violations.push(format!("{call:?}: COMMAND is never to be sent"));
+            self.violations.push(format!("{call:?}: the client must never send COMMAND"));
         }
-        // Invariant I13: what follows ASKING is the command that was redirected here.
+        // Invariant I13: ASKING must be followed by the command that was redirected to this node.
         if call.asking {
             let slot = call.args.first().map(|key| Slot::of(key.as_bytes()).get());
             let importing = slot.and_then(|slot| self.importing.get(&slot));
             let owns = slot.is_some_and(|slot| self.owner[usize::from(slot)] == call.node);
             if importing != Some(&call.node) && !owns {
-                self.violations.push(format!("{call:?} follows ASKING but was not asked for"));
+                self.violations
+                    .push(format!("{call:?} follows ASKING but was not redirected to this node"));
             }
         }
     }
@@ -394,8 +398,12 @@ impl World {
         text.into_bytes()
     }
 
-    /// MULTI, what follows it, and EXEC.
-    fn transact(&mut self, call: &Call, queued: &mut Option<(Vec<Call>, bool)>) -> String {
+    /// Handles `MULTI`, the queued commands and `EXEC`.
+    fn execute_in_transaction(
+        &mut self,
+        call: &Call,
+        queued: &mut Option<(Vec<Call>, bool)>,
+    ) -> String {
         let (calls, refused) = queued.get_or_insert_default();
         match call.name.as_str() {
             "MULTI" => "+OK\r\n".to_owned(),
@@ -454,7 +462,7 @@ impl World {
                 *value = (value.parse::<i64>().unwrap() + 1).to_string();
                 format!(":{value}\r\n")
             }
-            // Returns its own argument: the reply says which request it belongs to.
+            // Echoes the argument, so that the reply identifies its request.
             "GETRANGE" => bulk(&call.args[1]),
             _ => format!("-ERR unknown command '{}'\r\n", call.name),
         }
@@ -468,7 +476,7 @@ impl World {
         }
     }
 
-    /// INFO replication of a primary.
+    /// Returns the `INFO replication` output of a primary.
     fn replication(&self, node: usize) -> String {
         let replicas = self.replicas.get(&node).cloned().unwrap_or_default();
         let mut text = format!("role:master\r\nconnected_slaves:{}\r\n", replicas.len());
@@ -481,7 +489,7 @@ impl World {
         text + "master_repl_offset:1000000\r\n"
     }
 
-    /// Two keys a page; the cursor is the number of keys that were given.
+    /// Returns two keys per page. The cursor is the number of keys returned so far.
     fn scan(&self, call: &Call) -> String {
         let owned =
             |key: &&String| self.owner[usize::from(Slot::of(key.as_bytes()).get())] == call.node;
@@ -496,15 +504,15 @@ impl World {
     }
 
     fn slots(&self, node: usize) -> String {
-        let truth;
-        let ranges = match self.told.get(&node) {
-            Some(told) => told,
+        let actual;
+        let ranges = match self.reported_slots.get(&node) {
+            Some(reported) => reported,
             None => {
-                truth = self.ranges();
-                &truth
+                actual = self.ranges();
+                &actual
             }
         };
-        let (count, more) = match &self.lengthen {
+        let (count, more) = match &self.extra_elements {
             Some(junk) => (1, junk.as_str()),
             None => (0, ""),
         };
@@ -523,7 +531,7 @@ impl World {
         text
     }
 
-    /// The truth as ranges.
+    /// Returns the actual slot ownership as (first, last, owner) ranges.
     pub fn ranges(&self) -> Vec<(u16, u16, usize)> {
         let mut ranges: Vec<(u16, u16, usize)> = Vec::new();
         for (slot, owner) in self.owner.iter().enumerate() {

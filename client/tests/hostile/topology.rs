@@ -1,4 +1,4 @@
-//! What the client asks for, and what it believes.
+//! Tests when the client requests the topology and which replies it accepts.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tsubame_client::{Client, Error, Fetching, NodeAddr, Resolver, SeedSource};
 
-use crate::server::{Action, Hostile};
+use crate::server::{Action, MockCluster};
 
-/// GETs from `tasks` tasks for `time`, at most 16 of them in a millisecond; gives successes and errors.
-/// The pauses let virtual time pass.
-pub async fn load(client: &Client, tasks: usize, time: Duration) -> (u64, u64) {
+/// Sends `GET` from `tasks` tasks for `time`, at most 16 per millisecond. Returns the numbers of
+/// successes and errors. The pauses let virtual time advance.
+pub async fn run_load(client: &Client, tasks: usize, time: Duration) -> (u64, u64) {
     let counts = Arc::new((AtomicU64::new(0), AtomicU64::new(0)));
     let workers: Vec<_> = (0..tasks)
         .map(|task| {
@@ -36,212 +36,220 @@ pub async fn load(client: &Client, tasks: usize, time: Duration) -> (u64, u64) {
     (counts.0.load(Ordering::Relaxed), counts.1.load(Ordering::Relaxed))
 }
 
-/// H3, invariant I6: a longer reply is read like the plain one.
+/// H3, invariant I6: a reply with extra elements gives the same topology as a normal one.
 #[tokio::test]
-async fn a_lengthened_topology_reply_changes_nothing() {
-    let hostile = Hostile::start(3).await;
-    let plain = hostile.client().await.topology();
+async fn extra_elements_in_cluster_slots_are_ignored() {
+    let cluster = MockCluster::start(3).await;
+    let plain = cluster.client().await.topology();
     for junk in ["$3\r\nnew\r\n", "*2\r\n:1\r\n*0\r\n", "%1\r\n$1\r\na\r\n_\r\n", "_\r\n"] {
-        hostile.world().lengthen = Some(junk.to_owned());
-        let longer = hostile.client().await.topology();
+        cluster.state().extra_elements = Some(junk.to_owned());
+        let longer = cluster.client().await.topology();
         assert_eq!(longer.nodes(), plain.nodes(), "{junk:?}");
         assert_eq!(longer.slots_covered(), 16384);
     }
 }
 
-/// H4 and H14, invariants I1, I2 and I3: with a topology that can't be had any more and half of the
-/// slots elsewhere, the client works on, and how often it asks has nothing to do with how many
-/// tasks it serves.
+/// H4 and H14, invariants I1, I2 and I3: the client keeps working when topology requests are
+/// rejected and the slots have moved. The number of topology requests does not depend on the number
+/// of tasks.
 #[tokio::test(start_paused = true)]
-async fn a_refused_topology_request_is_not_repeated_by_the_load() {
+async fn rejected_topology_requests_do_not_scale_with_load() {
     for tasks in [1, 64, 10_000] {
-        let hostile = Hostile::start(3).await;
-        let client = hostile.client().await;
-        hostile.script(|call| {
+        let cluster = MockCluster::start(3).await;
+        let client = cluster.client().await;
+        cluster.script(|call| {
             let denied = call.name == "CLUSTER SLOTS";
-            denied.then(|| Action::Answer(b"-NOPERM no cluster for you\r\n".to_vec()))
+            denied.then(|| Action::Reply(b"-NOPERM no cluster for you\r\n".to_vec()))
         });
-        hostile.world().owner.iter_mut().for_each(|owner| *owner = (*owner + 1) % 3);
-        let asked = hostile.calls("CLUSTER SLOTS");
-        let (done, failed) = load(&client, tasks, Duration::from_secs(2)).await;
+        cluster.state().owner.iter_mut().for_each(|owner| *owner = (*owner + 1) % 3);
+        let requests = cluster.calls("CLUSTER SLOTS");
+        let (done, failed) = run_load(&client, tasks, Duration::from_secs(2)).await;
         assert!(done > 100 && failed == 0, "{tasks} tasks: {done} done, {failed} failed");
-        let asked = hostile.calls("CLUSTER SLOTS") - asked;
-        assert!((1..=3).contains(&asked), "{tasks} tasks: {asked} requests");
-        // HELLO counts dials: one for each node, one for each topology request.
-        let hello = hostile.calls("HELLO");
-        assert!(hello <= 3 + 3 + asked, "{hello} connections");
+        let requests = cluster.calls("CLUSTER SLOTS") - requests;
+        assert!((1..=3).contains(&requests), "{tasks} tasks: {requests} requests");
+        // HELLO counts connections: one per node and one per topology request.
+        let hello = cluster.calls("HELLO");
+        assert!(hello <= 3 + 3 + requests, "{hello} connections");
         assert!(client.stats().topology_in_flight_max <= 3);
     }
 }
 
-/// H5: what a seed says is what the user reads, and the seeds are not stormed meanwhile.
+/// H5: the error includes the reply of each seed, and the seeds are not flooded with requests.
 #[tokio::test(start_paused = true)]
-async fn a_topology_that_can_never_be_had_fails_with_the_servers_words() {
-    let hostile = Hostile::start(2).await;
-    hostile.script(|call| {
+async fn connect_error_includes_the_seed_errors() {
+    let cluster = MockCluster::start(2).await;
+    cluster.script(|call| {
         let denied = call.name == "CLUSTER SLOTS";
-        denied.then(|| Action::Answer(b"-NOPERM no cluster for you\r\n".to_vec()))
+        denied.then(|| Action::Reply(b"-NOPERM no cluster for you\r\n".to_vec()))
     });
     let start = Instant::now();
-    let error = hostile.builder().boot_timeout(Duration::from_secs(1)).connect().await.unwrap_err();
+    let error = cluster.builder().boot_timeout(Duration::from_secs(1)).connect().await.unwrap_err();
     assert!(start.elapsed() < Duration::from_millis(2500));
     assert!(matches!(&error, Error::Topology(_)), "{error:?}");
     assert_eq!(error.to_string().matches("NOPERM no cluster for you").count(), 2, "{error}");
-    let steps = hostile.calls("CLUSTER SLOTS") / 2;
-    assert!((2..=30).contains(&steps), "{steps} steps in a second");
+    let steps = cluster.calls("CLUSTER SLOTS") / 2;
+    assert!((2..=30).contains(&steps), "{steps} attempts in one second");
 }
 
-/// A wrong port is told while its author still looks, unless he said how long to try.
+/// A wrong port is reported within a second, unless the caller sets a longer `boot_timeout`.
 #[tokio::test(start_paused = true)]
-async fn who_refuses_is_asked_for_half_a_second() {
-    let mut hostile = Hostile::start(2).await;
-    (0..2).for_each(|node| hostile.stop(node));
-    let begin = Instant::now();
-    let error = hostile.builder().connect().await.unwrap_err().to_string();
+async fn refused_connection_fails_fast_without_a_boot_timeout() {
+    let mut cluster = MockCluster::start(2).await;
+    (0..2).for_each(|node| cluster.stop(node));
+    let start = Instant::now();
+    let error = cluster.builder().connect().await.unwrap_err().to_string();
     assert!(error.contains("refused"), "{error}");
-    assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
-    let begin = Instant::now();
-    let patient = hostile.builder().boot_timeout(Duration::from_secs(8)).connect();
-    assert!(patient.await.is_err());
-    assert!(begin.elapsed() > Duration::from_secs(4), "{:?}", begin.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
+    let start = Instant::now();
+    let with_long_timeout = cluster.builder().boot_timeout(Duration::from_secs(8)).connect();
+    assert!(with_long_timeout.await.is_err());
+    assert!(start.elapsed() > Duration::from_secs(4), "{:?}", start.elapsed());
 }
 
-/// H6, invariant I7: a node that lies is not believed while the others say otherwise.
+/// H6, invariant I7: a wrong topology from one node is rejected if the other nodes disagree.
 #[tokio::test(start_paused = true)]
-async fn a_lying_node_is_not_believed() {
-    let lies: [Vec<(u16, u16, usize)>; 4] = [
+async fn wrong_topology_from_one_node_is_rejected() {
+    let wrong_topologies: [Vec<(u16, u16, usize)>; 4] = [
         vec![],
         vec![(0, 16383, 0)],
         vec![(0, 5461, 0), (5462, 8000, 1)],
         vec![(0, 9000, 0), (8000, 16383, 1)],
     ];
-    for lie in lies {
-        let hostile = Hostile::start(3).await;
-        let client = hostile.client().await;
+    for wrong_ranges in wrong_topologies {
+        let cluster = MockCluster::start(3).await;
+        let client = cluster.client().await;
         let before = client.topology();
-        // One node lies; whichever is asked first, two others tell the truth.
-        hostile.world().told.insert(0, lie.clone());
+        // One node reports wrong ranges. Whichever node is asked first, two report the right ones.
+        cluster.state().reported_slots.insert(0, wrong_ranges.clone());
         for _ in 0..3 {
             client.refresh();
-            let (_, failed) = load(&client, 4, Duration::from_millis(300)).await;
+            let (_, failed) = run_load(&client, 4, Duration::from_millis(300)).await;
             assert_eq!(failed, 0);
         }
         let after = client.topology();
-        assert_eq!((after.nodes(), after.slots_covered()), (before.nodes(), 16384), "{lie:?}");
-        assert_eq!(client.stats().moved, 0, "{lie:?}");
-        assert_eq!(client.stats().disconnects, 0, "healthy connections stay: {lie:?}");
+        assert_eq!(
+            (after.nodes(), after.slots_covered()),
+            (before.nodes(), 16384),
+            "{wrong_ranges:?}"
+        );
+        assert_eq!(client.stats().moved, 0, "{wrong_ranges:?}");
+        assert_eq!(
+            client.stats().disconnects,
+            0,
+            "healthy connections should be kept: {wrong_ranges:?}"
+        );
     }
 }
 
-/// A change that two nodes confirm is believed, however large.
+/// A change of any size is accepted if two nodes confirm it.
 #[tokio::test(start_paused = true)]
-async fn a_confirmed_change_is_believed() {
-    let hostile = Hostile::start(3).await;
-    let client = hostile.client().await;
-    hostile.world().owner.iter_mut().for_each(|owner| *owner = 2);
+async fn confirmed_topology_change_is_accepted() {
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client().await;
+    cluster.state().owner.iter_mut().for_each(|owner| *owner = 2);
     client.refresh();
     let end = Instant::now() + Duration::from_secs(5);
     while client.topology().shards().len() != 1 {
         assert!(Instant::now() < end, "{:?}", client.stats());
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    load(&client, 4, Duration::from_millis(100)).await;
+    run_load(&client, 4, Duration::from_millis(100)).await;
     assert_eq!(client.stats().moved, 0);
 }
 
-/// H11: errors of the application's own making are no reason to ask for anything.
+/// H11: application errors trigger no metadata requests.
 #[tokio::test(start_paused = true)]
-async fn application_errors_cost_no_metadata() {
-    let hostile = Hostile::start(3).await;
-    let client = hostile.client().await;
-    load(&client, 8, Duration::from_millis(100)).await;
+async fn application_errors_trigger_no_metadata_requests() {
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client().await;
+    run_load(&client, 8, Duration::from_millis(100)).await;
     let mut n = 0;
-    hostile.script(move |call| {
+    cluster.script(move |call| {
         n += 1;
         let errors = ["-WRONGTYPE x\r\n", "-ERR x\r\n", "-NOSCRIPT x\r\n", "-OOM x\r\n"];
-        (call.name == "GET").then(|| Action::Answer(errors[n % errors.len()].into()))
+        (call.name == "GET").then(|| Action::Reply(errors[n % errors.len()].into()))
     });
-    let meta = |hostile: &Hostile| -> u64 {
-        let world = hostile.world();
+    let meta = |cluster: &MockCluster| -> u64 {
+        let world = cluster.state();
         world.calls.iter().filter(|(name, _)| *name != "GET").map(|(_, calls)| *calls).sum()
     };
-    let before = meta(&hostile);
-    let (done, failed) = load(&client, 64, Duration::from_millis(500)).await;
+    let before = meta(&cluster);
+    let (done, failed) = run_load(&client, 64, Duration::from_millis(500)).await;
     assert!(done == 0 && failed > 100);
-    assert_eq!(meta(&hostile), before);
+    assert_eq!(meta(&cluster), before);
 }
 
-/// H9, invariant I14: a node that refuses connections is dialled by the schedule, not by the load,
-/// and the other nodes go on.
+/// H9, invariant I14: reconnects to a node that refuses connections follow the backoff schedule,
+/// regardless of load. The other nodes keep working.
 #[tokio::test(start_paused = true)]
-async fn a_dead_node_is_dialled_by_the_schedule() {
-    let mut hostile = Hostile::start(3).await;
+async fn reconnects_to_a_dead_node_use_backoff() {
+    let mut cluster = MockCluster::start(3).await;
     let wait = Duration::from_millis(100);
-    let client = hostile.builder().unavailable_wait(wait).connect().await.unwrap();
-    load(&client, 8, Duration::from_millis(100)).await;
-    hostile.stop(1);
+    let client = cluster.builder().unavailable_wait(wait).connect().await.unwrap();
+    run_load(&client, 8, Duration::from_millis(100)).await;
+    cluster.stop(1);
     tokio::time::sleep(Duration::from_millis(50)).await;
     let dials = client.stats().dials;
-    let (done, failed) = load(&client, 64, Duration::from_secs(2)).await;
+    let (done, failed) = run_load(&client, 64, Duration::from_secs(2)).await;
     let dials = client.stats().dials - dials;
-    // Pauses of 50, 100, 200, … ms, at least half of each: at most 8 fit into two seconds.
-    assert!((2..=8).contains(&dials), "{dials} dials");
+    // The delays are 50, 100, 200, ... ms, at least half of each, so at most 8 attempts fit in 2 s.
+    assert!((2..=8).contains(&dials), "{dials} connection attempts");
     assert!(done > 0 && failed > 0, "{done} done, {failed} failed");
     assert!(client.stats().topology_requests <= 3 + 4, "{:?}", client.stats());
 }
 
 /// H10, invariants I14 and I24: all connections are lost at once.
 #[tokio::test(start_paused = true)]
-async fn a_loss_of_all_connections_is_over_in_a_second() {
-    let hostile = Hostile::start(3).await;
-    let client = hostile.client().await;
-    load(&client, 64, Duration::from_millis(200)).await;
-    let (dials, asked) = (client.stats().dials, hostile.calls("CLUSTER SLOTS"));
+async fn client_recovers_from_losing_all_connections_within_a_second() {
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client().await;
+    run_load(&client, 64, Duration::from_millis(200)).await;
+    let (dials, requests) = (client.stats().dials, cluster.calls("CLUSTER SLOTS"));
     let load = tokio::spawn({
         let client = client.clone();
-        async move { load(&client, 64, Duration::from_secs(2)).await }
+        async move { run_load(&client, 64, Duration::from_secs(2)).await }
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
-    hostile.hang_up();
+    cluster.hang_up();
     let start = Instant::now();
     for shard in ["a", "b", "c"] {
         client.get(shard).await.unwrap();
     }
     assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
     let (done, failed) = load.await.unwrap();
-    assert!(done > 100 && failed == 0, "{done} done, {failed} failed: reads are sent again");
+    assert!(done > 100 && failed == 0, "{done} done, {failed} failed: reads should be retried");
     let dials = client.stats().dials - dials;
-    assert!((3..=6).contains(&dials), "{dials} dials for three nodes");
-    assert!(hostile.calls("CLUSTER SLOTS") - asked <= 3);
+    assert!((3..=6).contains(&dials), "{dials} connection attempts for three nodes");
+    assert!(cluster.calls("CLUSTER SLOTS") - requests <= 3);
 }
 
-/// H15: two hundred clients that start together, and that lose a node together, spread their
-/// questions over the nodes and over time.
+/// H15: 200 clients that start together and lose the same node spread their topology requests over
+/// nodes and over time.
 #[tokio::test(start_paused = true)]
-async fn many_clients_do_not_ask_the_same_node_at_the_same_time() {
+async fn clients_spread_topology_requests_over_nodes_and_time() {
     const CLIENTS: u64 = 200;
-    let mut hostile = Hostile::start(6).await;
-    let check = |hostile: &Hostile, before: &[u64], what: &str| -> Vec<u64> {
-        let world = hostile.world();
+    let mut cluster = MockCluster::start(6).await;
+    let check = |cluster: &MockCluster, before: &[u64], what: &str| -> Vec<u64> {
+        let world = cluster.state();
         let at = |node| world.calls_at.get(&(node, "CLUSTER SLOTS".to_owned())).copied();
         let now: Vec<u64> = (0..6).map(|node| at(node).unwrap_or(0)).collect();
-        let asked: Vec<u64> = now.iter().zip(before).map(|(now, before)| now - before).collect();
-        let asked_nodes = asked.iter().filter(|count| **count > 0).count() as u64;
-        let mean = asked.iter().sum::<u64>() as f64 / asked_nodes.max(1) as f64;
-        let max = *asked.iter().max().unwrap() as f64;
-        assert!(max <= 2.0 * mean, "{what}: {asked:?}");
-        assert!(asked.iter().sum::<u64>() <= 3 * CLIENTS, "{what}: {asked:?}");
+        let requests: Vec<u64> = now.iter().zip(before).map(|(now, before)| now - before).collect();
+        let queried_nodes = requests.iter().filter(|count| **count > 0).count() as u64;
+        let mean = requests.iter().sum::<u64>() as f64 / queried_nodes.max(1) as f64;
+        let max = *requests.iter().max().unwrap() as f64;
+        assert!(max <= 2.0 * mean, "{what}: {requests:?}");
+        assert!(requests.iter().sum::<u64>() <= 3 * CLIENTS, "{what}: {requests:?}");
         now
     };
     let starting: Vec<_> =
-        (0..CLIENTS).map(|_| tokio::spawn(hostile.builder().connect())).collect();
+        (0..CLIENTS).map(|_| tokio::spawn(cluster.builder().connect())).collect();
     let mut clients = Vec::new();
     for client in starting {
         clients.push(client.await.unwrap().unwrap());
     }
-    let before = check(&hostile, &[0; 6], "start");
+    let before = check(&cluster, &[0; 6], "start");
     let times: Arc<Mutex<Vec<Instant>>> = Arc::default();
-    hostile.script({
+    cluster.script({
         let times = times.clone();
         move |call| {
             if call.name == "CLUSTER SLOTS" {
@@ -250,60 +258,61 @@ async fn many_clients_do_not_ask_the_same_node_at_the_same_time() {
             None
         }
     });
-    hostile.stop(5);
+    cluster.stop(5);
     let lost = (0..).map(|n| format!("k{n}")).find(|key| {
-        hostile.world().owner[usize::from(tsubame_client::Slot::of(key.as_bytes()).get())] == 5
+        cluster.state().owner[usize::from(tsubame_client::Slot::of(key.as_bytes()).get())] == 5
     });
     let lost = lost.unwrap();
-    let asking: Vec<_> = clients
+    let pending: Vec<_> = clients
         .iter()
         .map(|client| {
             let (client, key) = (client.clone(), lost.clone());
             tokio::spawn(async move { client.get(key).timeout(Duration::from_millis(600)).await })
         })
         .collect();
-    for asking in asking {
-        asking.await.unwrap().unwrap_err();
+    for pending in pending {
+        pending.await.unwrap().unwrap_err();
     }
-    check(&hostile, &before, "loss");
+    check(&cluster, &before, "loss");
     let times = times.lock().unwrap();
     let spread = *times.iter().max().unwrap() - *times.iter().min().unwrap();
     assert!(spread >= Duration::from_millis(40), "all within {spread:?}");
 }
 
-/// Seeds that a test says.
+/// A seed source that the test controls.
 #[derive(Clone)]
-struct Told(Arc<Mutex<Result<Vec<NodeAddr>, String>>>);
+struct FakeSeedSource(Arc<Mutex<Result<Vec<NodeAddr>, String>>>);
 
-impl SeedSource for Told {
+impl SeedSource for FakeSeedSource {
     fn seeds<'a>(&'a self, _: &'a Arc<dyn Resolver>) -> Fetching<'a, Vec<NodeAddr>> {
         let seeds = self.0.lock().unwrap().clone();
         Box::pin(async move { seeds })
     }
 }
 
-/// Invariant I24: when all nodes are gone, the seeds are asked for anew; and those that were given at
-/// the beginning are there for ever, whatever a source says later.
+/// Invariant I24: when all nodes are unreachable, the seed source is queried again. The initial
+/// seeds are always kept, whatever the source returns later.
 #[tokio::test(start_paused = true)]
-async fn a_cluster_that_moved_house_is_found_through_its_seeds() {
-    let mut hostile = Hostile::start(3).await;
-    let told = Told(Arc::new(Mutex::new(Err("it knows nothing yet".to_owned()))));
-    let client = hostile.builder().seed_source(told.clone()).connect().await.unwrap();
+async fn relocated_cluster_is_found_through_its_seeds() {
+    let mut cluster = MockCluster::start(3).await;
+    let seed_source = FakeSeedSource(Arc::new(Mutex::new(Err("no seeds yet".to_owned()))));
+    let client = cluster.builder().seed_source(seed_source.clone()).connect().await.unwrap();
     client.set("k", 1).await.unwrap();
-    let first = hostile.world().ports.clone();
-    let found = async |where_to: &str| {
+    let first = cluster.state().ports.clone();
+    let wait_for_recovery = async |location: &str| {
         let start = Instant::now();
         while client.get("k").await.is_err() {
-            // A token of the gate for each of two witnesses, and pauses between dials.
-            assert!(start.elapsed() < Duration::from_secs(60), "not found {where_to}");
+            // Allows for two rate-limited topology requests (the second confirms) and reconnect
+            // backoff.
+            assert!(start.elapsed() < Duration::from_secs(60), "cluster not found {location}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    hostile.move_house(None).await;
-    let second = hostile.world().ports.clone();
+    cluster.change_ports(None).await;
+    let second = cluster.state().ports.clone();
     let addrs = second.iter().map(|port| NodeAddr::new("127.0.0.1", *port)).collect();
-    *told.0.lock().unwrap() = Ok(addrs);
-    found("where the source says").await;
+    *seed_source.0.lock().unwrap() = Ok(addrs);
+    wait_for_recovery("at the addresses from the seed source").await;
     let addrs = |ports: &[u16]| -> Vec<u16> {
         client
             .topology()
@@ -314,69 +323,74 @@ async fn a_cluster_that_moved_house_is_found_through_its_seeds() {
             .collect()
     };
     assert_eq!(addrs(&second).len(), 3);
-    *told.0.lock().unwrap() = Err("it has forgotten everything".to_owned());
-    hostile.move_house(Some(first.clone())).await;
-    found("where it was at first").await;
+    *seed_source.0.lock().unwrap() = Err("no seeds any more".to_owned());
+    cluster.change_ports(Some(first.clone())).await;
+    wait_for_recovery("at the initial addresses").await;
     assert_eq!(addrs(&first).len(), 3);
 }
 
-/// The address behind each port of `db.example`; counts what it is asked.
+/// Resolves each port of `db.example` to a local port, and counts lookups.
 #[derive(Clone, Default)]
-struct Names {
-    behind: Arc<Mutex<HashMap<u16, u16>>>,
-    asked: Arc<AtomicU64>,
+struct FakeResolver {
+    ports: Arc<Mutex<HashMap<u16, u16>>>,
+    lookups: Arc<AtomicU64>,
 }
 
-impl Names {
-    /// Port `700n` of the name stands for node `n`.
+impl FakeResolver {
+    /// Maps port `7000 + n` to node `n`.
     fn set(&self, ports: &[u16]) {
-        *self.behind.lock().unwrap() = (7000..).zip(ports.iter().copied()).collect();
+        *self.ports.lock().unwrap() = (7000..).zip(ports.iter().copied()).collect();
     }
 }
 
-impl Resolver for Names {
+impl Resolver for FakeResolver {
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> Fetching<'a, Vec<SocketAddr>> {
-        self.asked.fetch_add(1, Ordering::Relaxed);
-        let behind = self.behind.lock().unwrap().get(&port).copied();
+        self.lookups.fetch_add(1, Ordering::Relaxed);
+        let real_port = self.ports.lock().unwrap().get(&port).copied();
         Box::pin(async move {
-            let behind = behind.filter(|_| host == "db.example").ok_or("no such name")?;
-            Ok(vec![SocketAddr::from(([127, 0, 0, 1], behind))])
+            let real_port = real_port.filter(|_| host == "db.example").ok_or("no such name")?;
+            Ok(vec![SocketAddr::from(([127, 0, 0, 1], real_port))])
         })
     }
 }
 
-/// Invariant I24: a name is resolved at each dial. The nodes are known by names, seeds and CLUSTER SLOTS
-/// alike; what the names stand for changes, the topology does not.
+/// Invariant I24: host names are resolved for every connection attempt. The seeds and
+/// `CLUSTER SLOTS` both use names. Their addresses change, but the topology does not.
 #[tokio::test(start_paused = true)]
-async fn a_name_whose_address_changes_is_followed() {
-    let mut hostile = Hostile::start(2).await;
-    let names = Names::default();
-    names.set(&hostile.world().ports);
+async fn host_names_are_resolved_on_every_connect() {
+    let mut cluster = MockCluster::start(2).await;
+    let resolver = FakeResolver::default();
+    resolver.set(&cluster.state().ports);
     let node = |n: u16| format!("*3\r\n$10\r\ndb.example\r\n:{}\r\n$1\r\n{n}\r\n", 7000 + n);
     let slots =
         format!("*2\r\n*3\r\n:0\r\n:8191\r\n{}*3\r\n:8192\r\n:16383\r\n{}", node(0), node(1));
-    hostile.script(move |call| {
-        (call.name == "CLUSTER SLOTS").then(|| Action::Answer(slots.clone().into_bytes()))
+    cluster.script(move |call| {
+        (call.name == "CLUSTER SLOTS").then(|| Action::Reply(slots.clone().into_bytes()))
     });
-    let builder = Client::builder().seed("db.example:7000").unwrap().resolver(names.clone());
+    let builder = Client::builder().seed("db.example:7000").unwrap().resolver(resolver.clone());
     let client = builder.connect().await.unwrap();
     let keys: Vec<String> = (0..10).map(|n| format!("k{n}")).collect();
     for key in &keys {
         client.set(key, 1).await.unwrap();
     }
-    let (asked, version) = (names.asked.load(Ordering::Relaxed), client.topology().version());
+    let (requests, version) =
+        (resolver.lookups.load(Ordering::Relaxed), client.topology().version());
     for key in &keys {
         client.get(key).await.unwrap();
     }
-    assert_eq!(names.asked.load(Ordering::Relaxed), asked, "asked for more than dials");
-    hostile.move_house(None).await;
-    names.set(&hostile.world().ports);
+    assert_eq!(
+        resolver.lookups.load(Ordering::Relaxed),
+        requests,
+        "names should only be resolved when connecting"
+    );
+    cluster.change_ports(None).await;
+    resolver.set(&cluster.state().ports);
     let start = Instant::now();
     for key in &keys {
         while client.get(key).await.is_err() {
             assert!(start.elapsed() < Duration::from_secs(5), "{:?}", client.stats());
         }
     }
-    assert!(names.asked.load(Ordering::Relaxed) > asked);
-    assert_eq!(client.topology().version(), version, "the same nodes by the same names");
+    assert!(resolver.lookups.load(Ordering::Relaxed) > requests);
+    assert_eq!(client.topology().version(), version, "the topology should be unchanged");
 }

@@ -1,43 +1,46 @@
-//! Commands, batches, metadata, migration, messages, cancellation.
+//! Tests of commands, batches, metadata requests, slot migration, Pub/Sub and cancellation.
 
 use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
 use crate::on_both_servers;
-use crate::support::{Cluster, LONG, Server};
+use crate::support::{Cluster, MAX_WAIT, Server};
 use bytes::Bytes;
 use tsubame_client::{Client, Error, Event, Kind, Route, Script, Slot, Value, commands};
 
 on_both_servers! {
-    every_family_works_on_a_cluster_and_on_a_single_server,
+    all_command_families_work_in_cluster_and_standalone_mode,
     a_batch_over_all_slots_keeps_its_order,
     no_metadata_command_is_sent_in_steady_state,
     a_migrating_slot_is_followed,
-    messages_arrive_and_a_lost_connection_is_announced,
-    messages_arrive_in_the_order_in_which_they_were_sent,
-    dropped_commands_leave_the_replies_of_others_alone,
-    a_restarted_server_is_used_again,
+    messages_arrive_and_a_lost_connection_reports_a_gap,
+    messages_arrive_in_publish_order,
+    cancelled_commands_do_not_affect_other_replies,
+    client_reconnects_to_a_restarted_server,
 }
 
 fn b(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-async fn every_family_works_on_a_cluster_and_on_a_single_server(binary: &Path) {
+async fn all_command_families_work_in_cluster_and_standalone_mode(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
     assert_eq!(client.topology().kind(), Kind::Cluster);
-    families(&client).await;
+    check_command_families(&client).await;
     let single = Server::start(binary, &[]);
     let client = Client::connect(&format!("redis://{}/3", single.addr())).await.unwrap();
     assert_eq!(client.topology().kind(), Kind::Standalone);
-    families(&client).await;
+    check_command_families(&client).await;
     client.set("a", 1).await.unwrap();
-    assert!(single.call(&["INFO", "keyspace"]).contains("db3:"), "the database of the URL");
+    assert!(
+        single.call(&["INFO", "keyspace"]).contains("db3:"),
+        "the database in the URL should be selected"
+    );
 }
 
-async fn families(client: &Client) {
+async fn check_command_families(client: &Client) {
     // Strings.
     assert_eq!(client.set("s", "1").ex(100).await.unwrap(), Some(b("OK")));
     assert_eq!(client.set("s", "2").nx().await.unwrap(), None);
@@ -50,7 +53,7 @@ async fn families(client: &Client) {
     assert_eq!(client.incrbyfloat("f", 1.5).await.unwrap(), 1.5);
     let error = client.incr("s").await.unwrap_err();
     assert_eq!(error.code(), Some("ERR"));
-    // Many keys.
+    // Multi-key commands.
     let pairs: Vec<(String, i32)> = (0..100).map(|n| (format!("many:{n}"), n)).collect();
     client.mset(pairs.clone()).non_atomic().await.unwrap();
     let names: Vec<&String> = pairs.iter().map(|(name, _)| name).collect();
@@ -98,12 +101,12 @@ async fn families(client: &Client) {
     assert_eq!(client.script_load("return 7").await.unwrap(), Script::new("return 7").sha1());
     let known = client.script_exists([Script::new("return 7").sha1(), "0"]).await.unwrap();
     assert_eq!(known, [true, false]);
-    // Connection and all nodes.
+    // Connection commands and commands for all nodes.
     assert_eq!(client.ping().await.unwrap(), "PONG");
     assert_eq!(client.echo("hi").await.unwrap(), b("hi"));
     assert!(client.dbsize().await.unwrap() >= 8);
     assert!(client.keys("*").await.unwrap().contains(&b("counter")));
-    // Raw.
+    // Raw commands.
     let encoding: String = client.cmd("object encoding").arg("counter").as_().await.unwrap();
     assert_eq!(encoding, "int");
     client.cmd("NOSUCH").arg("x").on(Route::AnyPrimary).await.unwrap_err();
@@ -131,7 +134,7 @@ async fn a_batch_over_all_slots_keeps_its_order(binary: &Path) {
     assert_eq!(replies.take(wrong).unwrap_err().code(), Some("WRONGTYPE"));
 }
 
-/// Invariant I3: in steady state the servers see the user's commands and nothing else.
+/// Invariant I3: in steady state the servers receive only the application's commands.
 async fn no_metadata_command_is_sent_in_steady_state(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
@@ -139,7 +142,7 @@ async fn no_metadata_command_is_sent_in_steady_state(binary: &Path) {
         for n in 0..500 {
             client.set(format!("k{n}"), n).await.unwrap();
             client.get(format!("k{n}")).await.unwrap();
-            // An application's error is no reason to ask for anything.
+            // An application error must not trigger a metadata request.
             client.lpush(format!("k{n}"), ["x"]).await.unwrap_err();
         }
     };
@@ -160,8 +163,8 @@ async fn no_metadata_command_is_sent_in_steady_state(binary: &Path) {
     assert_eq!(client.stats().moved, 0);
 }
 
-/// A slot migrates key by key under load: nothing is lost, nothing fails, and the topology is not
-/// asked for more often than the gate allows.
+/// A slot migrates key by key under load. No write is lost, no command fails, and topology requests
+/// stay within the rate limit.
 async fn a_migrating_slot_is_followed(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
@@ -189,12 +192,12 @@ async fn a_migrating_slot_is_followed(binary: &Path) {
     assert!(from.call(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(to)]).starts_with("+OK"));
     let port = to.port.to_string();
     for n in 0..200 {
-        let told = from.call(&["MIGRATE", "127.0.0.1", &port, &key(n), "0", "5000"]);
-        if told.contains("unknown command") {
+        let reply = from.call(&["MIGRATE", "127.0.0.1", &port, &key(n), "0", "5000"]);
+        if reply.contains("unknown command") {
             eprintln!("skipped: the server has no MIGRATE");
             return load.await.unwrap();
         }
-        assert!(told.starts_with('+'), "{told}");
+        assert!(reply.starts_with('+'), "{reply}");
     }
     assert!(to.call(&["CLUSTER", "SETSLOT", &slot, "NODE", &id(to)]).starts_with("+OK"));
     from.call(&["CLUSTER", "SETSLOT", &slot, "NODE", &id(to)]);
@@ -206,7 +209,7 @@ async fn a_migrating_slot_is_followed(binary: &Path) {
     assert!(stats.topology_requests <= 3 + 15, "{stats:?}");
 }
 
-async fn messages_arrive_and_a_lost_connection_is_announced(binary: &Path) {
+async fn messages_arrive_and_a_lost_connection_reports_a_gap(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
     let mut plain = client.subscribe(["news", "sport"]).await.unwrap();
@@ -226,7 +229,7 @@ async fn messages_arrive_and_a_lost_connection_is_announced(binary: &Path) {
         server.call(&["CLIENT", "KILL", "TYPE", "pubsub"]);
     }
     assert!(matches!(plain.next().await, Some(Event::Gap { .. })));
-    let until = tokio::time::Instant::now() + LONG;
+    let deadline = tokio::time::Instant::now() + MAX_WAIT;
     loop {
         client.publish("news", "again").await.unwrap();
         let event = tokio::time::timeout(Duration::from_millis(100), plain.next()).await;
@@ -234,12 +237,13 @@ async fn messages_arrive_and_a_lost_connection_is_announced(binary: &Path) {
             assert_eq!(message.payload, b("again"));
             break;
         }
-        assert!(tokio::time::Instant::now() < until, "not subscribed again");
+        assert!(tokio::time::Instant::now() < deadline, "the client did not resubscribe");
     }
 }
 
-/// They used to go through changing nodes, and each node's messages take their own time to the others.
-async fn messages_arrive_in_the_order_in_which_they_were_sent(binary: &Path) {
+/// Regression test: messages used to be published through varying nodes, whose propagation delays
+/// differ.
+async fn messages_arrive_in_publish_order(binary: &Path) {
     const COUNT: usize = 600;
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
@@ -257,19 +261,19 @@ async fn messages_arrive_in_the_order_in_which_they_were_sent(binary: &Path) {
     }
     let mut got = Vec::new();
     while got.len() < COUNT {
-        match tokio::time::timeout(LONG, news.next()).await.expect("all messages arrive") {
+        match tokio::time::timeout(MAX_WAIT, news.next()).await.expect("all messages arrive") {
             Some(Event::Message(message)) => {
                 got.push(std::str::from_utf8(&message.payload).unwrap().parse::<usize>().unwrap());
             }
             other => panic!("{other:?}"),
         }
     }
-    let late = got.windows(2).filter(|pair| pair[0] > pair[1]).count();
-    assert_eq!(late, 0, "of {COUNT} messages so many came behind a later one");
+    let out_of_order = got.windows(2).filter(|pair| pair[0] > pair[1]).count();
+    assert_eq!(out_of_order, 0, "messages out of order, of {COUNT}");
 }
 
-/// Invariant I10, with real servers: cancelled commands never shift the replies of others.
-async fn dropped_commands_leave_the_replies_of_others_alone(binary: &Path) {
+/// Invariant I10 with real servers: cancelled commands never shift the replies of other commands.
+async fn cancelled_commands_do_not_affect_other_replies(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
     let tasks: Vec<_> = (0..64)
@@ -280,9 +284,9 @@ async fn dropped_commands_leave_the_replies_of_others_alone(binary: &Path) {
                     let id = format!("{task}:{n}");
                     let script = "return ARGV[1]";
                     let call = client.eval(script, [format!("k{task}")], [id.clone()]);
-                    let patience = Duration::from_micros(rand::random_range(0..3000));
+                    let timeout = Duration::from_micros(rand::random_range(0..3000));
                     let reply =
-                        tokio::time::timeout(patience, std::future::IntoFuture::into_future(call))
+                        tokio::time::timeout(timeout, std::future::IntoFuture::into_future(call))
                             .await;
                     if let Ok(reply) = reply {
                         assert_eq!(reply.unwrap(), Value::Bulk(b(&id)));
@@ -296,7 +300,7 @@ async fn dropped_commands_leave_the_replies_of_others_alone(binary: &Path) {
     }
 }
 
-async fn a_restarted_server_is_used_again(binary: &Path) {
+async fn client_reconnects_to_a_restarted_server(binary: &Path) {
     let mut server = Server::start(binary, &[]);
     let client = Client::builder()
         .seed(&server.addr())
@@ -310,17 +314,17 @@ async fn a_restarted_server_is_used_again(binary: &Path) {
     let error = client.set("a", 2).await.unwrap_err();
     assert!(error.is_retryable(), "{error}");
     let port = server.port.to_string();
-    let mut again = std::process::Command::new(binary)
+    let mut restarted = std::process::Command::new(binary)
         .args(["--port", &port, "--bind", "127.0.0.1", "--save", ""])
         .stdout(std::process::Stdio::null())
         .spawn()
         .unwrap();
-    let until = std::time::Instant::now() + LONG;
+    let deadline = std::time::Instant::now() + MAX_WAIT;
     while client.set("a", 3).await.is_err() {
-        assert!(std::time::Instant::now() < until, "not used again");
+        assert!(std::time::Instant::now() < deadline, "the client did not reconnect");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(client.get("a").as_::<i32>().await.unwrap(), 3);
-    again.kill().unwrap();
-    again.wait().unwrap();
+    restarted.kill().unwrap();
+    restarted.wait().unwrap();
 }

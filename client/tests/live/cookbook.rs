@@ -1,31 +1,31 @@
-//! The programs of `examples/`, against real clusters.
+//! Runs the programs in `examples/` against real clusters.
 
 use std::path::Path;
 
 use crate::on_both_servers;
 use crate::support::Cluster;
 
-#[allow(dead_code, unreachable_pub, reason = "it is a program, and its main is for people")]
+#[allow(dead_code, unreachable_pub, reason = "the example's main is not called here")]
 #[path = "../../examples/cache_aside.rs"]
 mod cache_aside;
-#[allow(dead_code, unreachable_pub, reason = "it is a program, and its main is for people")]
+#[allow(dead_code, unreachable_pub, reason = "the example's main is not called here")]
 #[path = "../../examples/leaderboard.rs"]
 mod leaderboard;
-#[allow(dead_code, unreachable_pub, reason = "it is a program, and its main is for people")]
+#[allow(dead_code, unreachable_pub, reason = "the example's main is not called here")]
 #[path = "../../examples/pub_sub.rs"]
 mod pub_sub;
-#[allow(dead_code, unreachable_pub, reason = "it is a program, and its main is for people")]
+#[allow(dead_code, unreachable_pub, reason = "the example's main is not called here")]
 #[path = "../../examples/queue.rs"]
 mod queue;
-#[allow(dead_code, unreachable_pub, reason = "it is a program, and its main is for people")]
+#[allow(dead_code, unreachable_pub, reason = "the example's main is not called here")]
 #[path = "../../examples/rate_limiter.rs"]
 mod rate_limiter;
 
 on_both_servers! {
-    the_programs_do_what_they_say,
+    examples_run_successfully,
 }
 
-async fn the_programs_do_what_they_say(binary: &Path) {
+async fn examples_run_successfully(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
     cache_aside::show(&client).await.unwrap();
@@ -35,9 +35,9 @@ async fn the_programs_do_what_they_say(binary: &Path) {
     rate_limiter::show(&client).await.unwrap();
 }
 
-/// Each is run above, and found from where people look.
+/// Every example is run above and is listed in the README and the guide.
 #[test]
-fn no_program_is_forgotten() {
+fn every_example_is_tested_and_documented() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (here, readme, guide) = (
         include_str!("cookbook.rs"),

@@ -8,22 +8,22 @@ use bytes::Bytes;
 use tsubame_client::{Client, Error, ReadFrom, Route, ScanOptions, Slot, Value, commands};
 
 use crate::on_both_servers;
-use crate::support::{Cluster, LONG, Server};
+use crate::support::{Cluster, MAX_WAIT, Server};
 
 on_both_servers! {
-    a_transaction_is_executed_as_one,
-    a_watched_key_that_changes_aborts,
-    a_blocking_command_holds_up_nobody,
-    a_scan_gives_every_key,
-    replicas_answer_reads_and_take_over,
-    a_cached_value_is_forgotten_when_it_changes,
+    transaction_is_atomic,
+    changed_watched_key_aborts_the_transaction,
+    blocking_command_does_not_delay_other_commands,
+    scan_returns_every_key,
+    replicas_serve_reads_and_take_over,
+    cached_value_is_invalidated_when_it_changes,
 }
 
 fn b(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-async fn a_transaction_is_executed_as_one(binary: &Path) {
+async fn transaction_is_atomic(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
     let mut atomic = client.atomic();
@@ -34,14 +34,14 @@ async fn a_transaction_is_executed_as_one(binary: &Path) {
     assert_eq!(replies.take(set).unwrap(), Some(b("OK")));
     assert_eq!(replies.take(wrong).unwrap_err().code(), Some("ERR"));
     assert_eq!(replies.take(length).unwrap(), 2);
-    // What the server does not accept keeps all of it from being executed.
+    // A command that the server rejects while queueing aborts the whole transaction.
     let mut atomic = client.atomic();
     atomic.push(commands::set("{a}3", "x"));
     atomic.push(client.cmd("NOSUCHCOMMAND").key("{a}3"));
     let error = atomic.run().await.unwrap_err();
     assert!(error.to_string().contains("unknown command"), "{error}");
     assert_eq!(client.get("{a}3").await.unwrap(), None);
-    // Others share the connection all the time and are never in the transaction.
+    // Other tasks share the connection, but their commands never end up inside the transaction.
     let tasks: Vec<_> = (0..32)
         .map(|task| {
             let client = client.clone();
@@ -66,7 +66,7 @@ async fn a_transaction_is_executed_as_one(binary: &Path) {
     assert_eq!(client.get("{a}n").as_::<i64>().await.unwrap(), 16 * 50 * 3);
 }
 
-async fn a_watched_key_that_changes_aborts(binary: &Path) {
+async fn changed_watched_key_aborts_the_transaction(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
     client.set("stock", 5).await.unwrap();
@@ -78,8 +78,8 @@ async fn a_watched_key_that_changes_aborts(binary: &Path) {
     let mut watch = client.watch(["stock"]).await.unwrap();
     let left = watch.push(commands::decr("stock"));
     assert_eq!(watch.exec().await.unwrap().take(left).unwrap(), 99);
-    assert_eq!(client.stats().exclusive_dials, 1, "the connection was used again");
-    // A watch that is dropped leaves no trace on the next user's connection.
+    assert_eq!(client.stats().exclusive_dials, 1, "the connection should be reused");
+    // A dropped watch does not affect the next user of the connection.
     drop(client.watch(["stock"]).await.unwrap());
     client.incr("stock").await.unwrap();
     let mut watch = client.watch(["other"]).await.unwrap();
@@ -87,7 +87,7 @@ async fn a_watched_key_that_changes_aborts(binary: &Path) {
     watch.exec().await.unwrap();
     let mut foreign = client.watch(["{a}"]).await.unwrap();
     assert!(matches!(foreign.run(commands::get("{b}")).await, Err(Error::CrossSlot)));
-    // Many that race: each decrement happens once.
+    // With concurrent transactions, each increment is applied exactly once.
     client.set("stock", 0).await.unwrap();
     let tasks: Vec<_> = (0..8)
         .map(|_| {
@@ -114,7 +114,7 @@ async fn a_watched_key_that_changes_aborts(binary: &Path) {
     assert_eq!(client.get("stock").as_::<i64>().await.unwrap(), 80);
 }
 
-async fn a_blocking_command_holds_up_nobody(binary: &Path) {
+async fn blocking_command_does_not_delay_other_commands(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
     let waiting = tokio::spawn({
@@ -128,20 +128,20 @@ async fn a_blocking_command_holds_up_nobody(binary: &Path) {
     assert_eq!(waiting.await.unwrap().unwrap(), Some((b("{q}b"), b("job"))));
     let start = Instant::now();
     assert_eq!(client.blocking().blpop(["{q}a"], 0.2).await.unwrap(), None);
-    // Servers count in whole milliseconds, from a time that they read one ago.
+    // Servers count whole milliseconds from a cached time, so allow a small margin.
     assert!(start.elapsed() >= Duration::from_millis(195), "{:?}", start.elapsed());
-    // On a shared connection it is refused before it is sent.
+    // On a shared connection, a blocking command is rejected before it is sent.
     assert!(matches!(client.cmd("BLPOP").arg("q").arg(0).await, Err(Error::NoRoute(_))));
-    // A future that is dropped stops the server's waiting too.
+    // Dropping the future also unblocks the client on the server.
     let blocking = client.blocking();
     let call = blocking.blpop(["{q}a"], 0);
     assert!(tokio::time::timeout(Duration::from_millis(100), call).await.is_err());
     let blocked = || {
         cluster.servers.iter().any(|s| !s.call(&["INFO", "clients"]).contains("blocked_clients:0"))
     };
-    let until = Instant::now() + LONG;
+    let deadline = Instant::now() + MAX_WAIT;
     while blocked() {
-        assert!(Instant::now() < until, "the server still waits");
+        assert!(Instant::now() < deadline, "the client is still blocked on the server");
     }
     client.rpush("{q}a", ["kept"]).await.unwrap();
     assert_eq!(client.llen("{q}a").await.unwrap(), 1);
@@ -149,7 +149,7 @@ async fn a_blocking_command_holds_up_nobody(binary: &Path) {
     assert!(matches!(timeout, Err(Error::Timeout { sent: true })), "{timeout:?}");
 }
 
-async fn a_scan_gives_every_key(binary: &Path) {
+async fn scan_returns_every_key(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let client = cluster.client().await;
     let mut batch = client.batch();
@@ -171,41 +171,45 @@ async fn a_scan_gives_every_key(binary: &Path) {
     assert_eq!(client.scan().all().await.unwrap(), [b("a")]);
 }
 
-/// Reads go to replicas when that is wished; when a primary dies, its replica's promotion is found.
-async fn replicas_answer_reads_and_take_over(binary: &Path) {
+/// Reads go to replicas if configured. When a primary fails, the client finds the promoted replica.
+async fn replicas_serve_reads_and_take_over(binary: &Path) {
     let Some(mut cluster) = Cluster::start_with_replicas(binary, 3) else {
-        return eprintln!("skipped: the server's replicas don't come up");
+        return eprintln!("skipped: the replicas did not start");
     };
     let client = cluster
         .builder()
         .read_from(ReadFrom::Replica)
-        // What each server says of its replicas is understood, or none would be read from.
+        // Exercises the lag parser: if it failed, no replica would be used.
         .replica_lag_max(1 << 20)
-        .unavailable_wait(LONG)
+        .unavailable_wait(MAX_WAIT)
         .connect()
         .await
         .unwrap();
     assert_eq!(client.topology().nodes().len(), 6);
     client.set("k", 7).await.unwrap();
-    let until = Instant::now() + LONG;
+    let deadline = Instant::now() + MAX_WAIT;
     while client.get("k").await.unwrap() != Some(b("7")) {
-        assert!(Instant::now() < until, "not replicated");
+        assert!(Instant::now() < deadline, "not replicated");
     }
-    let until = Instant::now() + LONG;
+    let deadline = Instant::now() + MAX_WAIT;
     while client.stats().replica_reads == 0 {
         client.get("k").await.unwrap();
-        assert!(Instant::now() < until, "no replica is known to be near: {:?}", client.stats());
+        assert!(
+            Instant::now() < deadline,
+            "no replica is within the lag limit: {:?}",
+            client.stats()
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(client.get("k").await.unwrap(), Some(b("7")));
-    assert_eq!(client.stats().moved, 0, "the connection to the replica said READONLY");
+    assert_eq!(client.stats().moved, 0, "the replica connection should have sent READONLY");
     let topology = client.topology();
     let shard = topology.shard_of(Slot::of(b"k")).unwrap();
     let (old, replica) = (shard.primary, shard.replicas[0]);
     let (old, replica) = (topology.nodes()[old].addr.port(), topology.nodes()[replica].addr.port());
     cluster.servers.iter_mut().find(|server| server.port == old).unwrap().kill();
-    // What is asked meanwhile waits for the promotion and is executed after it. It may reach the
-    // connection before its end does, so the risk of a repetition is taken.
+    // The command waits for the promotion. It may be written before the disconnect is detected, so
+    // it is marked idempotent to allow a retry.
     client.set("k", 8).idempotent().await.unwrap();
     let now = client.topology();
     let shard = now.shard_of(Slot::of(b"k")).unwrap();
@@ -216,13 +220,13 @@ async fn replicas_answer_reads_and_take_over(binary: &Path) {
     assert!(stats.topology_requests <= 3 + 15, "{stats:?}");
 }
 
-/// Invariant I20, with real servers: what one client was told is written is what the cache of
-/// another gives soon after.
-async fn a_cached_value_is_forgotten_when_it_changes(binary: &Path) {
+/// Invariant I20 with real servers: an acknowledged write soon becomes visible through another
+/// client's cache.
+async fn cached_value_is_invalidated_when_it_changes(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     let Some(client) = cluster.caching_client().await else { return };
     let other = cluster.client().await;
-    let cached = client.cached(100 * LONG);
+    let cached = client.cached(100 * MAX_WAIT);
     for key in ["a", "b", "c"] {
         other.set(key, 0).await.unwrap();
         assert_eq!(cached.get(key).await.unwrap(), Some(b("0")));
@@ -232,9 +236,9 @@ async fn a_cached_value_is_forgotten_when_it_changes(binary: &Path) {
     for n in 1..50 {
         for key in ["a", "b", "c"] {
             other.set(key, n).await.unwrap();
-            let until = Instant::now() + LONG;
+            let deadline = Instant::now() + MAX_WAIT;
             while cached.get(key).await.unwrap() != Some(b(&n.to_string())) {
-                assert!(Instant::now() < until, "{key} stays stale");
+                assert!(Instant::now() < deadline, "{key} stays stale");
                 tokio::task::yield_now().await;
             }
         }
@@ -246,17 +250,17 @@ async fn a_cached_value_is_forgotten_when_it_changes(binary: &Path) {
     for _ in 0..2 {
         assert_eq!(cached.get("list").await.unwrap_err().code(), Some("WRONGTYPE"));
     }
-    // Other commands that read, and one that does not.
+    // Other read commands are cached too, but writes are not.
     other.hset("h", [("f", 1)]).await.unwrap();
     assert_eq!(cached.run(commands::hget("h", "f")).await.unwrap(), Some(b("1")));
     other.del(["h"]).await.unwrap();
-    let until = Instant::now() + LONG;
+    let deadline = Instant::now() + MAX_WAIT;
     while cached.run(commands::hget("h", "f")).await.unwrap().is_some() {
-        assert!(Instant::now() < until);
+        assert!(Instant::now() < deadline);
     }
     assert_eq!(cached.run(commands::incr("n")).await.unwrap(), 1);
     assert_eq!(cached.run(commands::incr("n")).await.unwrap(), 2);
-    // What changes without a write is not kept, nor what is asked of a certain node.
+    // Replies that change without a write are not cached, nor are explicitly routed commands.
     let hits = client.stats().cache_hits;
     for _ in 0..2 {
         assert_eq!(cached.run(commands::ttl("b")).await.unwrap(), -1);
@@ -264,7 +268,7 @@ async fn a_cached_value_is_forgotten_when_it_changes(binary: &Path) {
         assert_eq!(cached.run(commands::get("b").on(anywhere)).await.unwrap(), Some(b("49")));
     }
     assert_eq!(client.stats().cache_hits, hits);
-    // A connection that is lost takes what was read on it along.
+    // Losing a connection invalidates the values that were read on it.
     let hits = client.stats().cache_hits;
     cluster.servers.iter().for_each(|server| {
         server.call(&["CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"]);
@@ -272,12 +276,12 @@ async fn a_cached_value_is_forgotten_when_it_changes(binary: &Path) {
     tokio::time::sleep(Duration::from_millis(100)).await;
     cached.get("a").await.unwrap();
     assert_eq!(client.stats().cache_hits, hits);
-    // A flush.
+    // A flush invalidates the cache.
     assert!(matches!(client.cmd("GET").arg("b").await.unwrap(), Value::Bulk(_)));
     cached.get("b").await.unwrap();
     other.flushall().await.unwrap();
-    let until = Instant::now() + LONG;
+    let deadline = Instant::now() + MAX_WAIT;
     while cached.get("b").await.unwrap().is_some() {
-        assert!(Instant::now() < until, "stale after a flush");
+        assert!(Instant::now() < deadline, "stale after a flush");
     }
 }

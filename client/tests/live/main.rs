@@ -1,15 +1,15 @@
-//! The client against real servers: a cluster of three, and a single one, of Tsubame and of Valkey.
+//! Tests the client against real Tsubame and Valkey servers, as clusters and standalone.
 
-#![allow(clippy::unwrap_used, reason = "a test that can't go on panics")]
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
+mod adapters;
 mod basics;
 mod cookbook;
-mod day_one;
-mod facades;
+mod ergonomics;
 mod features;
-mod moves;
 mod readme;
 mod security;
+mod slot_moves;
 #[path = "../support/mod.rs"]
 mod support;
 mod table;

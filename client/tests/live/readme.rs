@@ -1,4 +1,4 @@
-//! The program of README.md, against real clusters.
+//! Runs the example in README.md against real clusters.
 
 use std::path::Path;
 
@@ -8,10 +8,10 @@ use crate::on_both_servers;
 use crate::support::Cluster;
 
 on_both_servers! {
-    the_program_of_the_readme_runs,
+    readme_example_runs,
 }
 
-#[allow(clippy::print_stdout, reason = "so does the program")]
+#[allow(clippy::print_stdout, reason = "the README example prints")]
 async fn program(url: &str) -> tsubame_client::Result<()> {
     let client = Client::connect(url).await?;
     client.set("user:1", "Ada").ex(3600).await?;
@@ -25,16 +25,16 @@ async fn program(url: &str) -> tsubame_client::Result<()> {
     Ok(())
 }
 
-async fn the_program_of_the_readme_runs(binary: &Path) {
+async fn readme_example_runs(binary: &Path) {
     let cluster = Cluster::start(binary, 2);
     let addrs: Vec<String> = cluster.servers.iter().map(|server| server.addr()).collect();
     program(&format!("redis://{}", addrs.join(","))).await.unwrap();
     assert_eq!(cluster.client().await.get("visits:2").as_::<i64>().await.unwrap(), 1);
 }
 
-/// What is run above is what README.md says, but for the addresses.
+/// The code above must equal the example in README.md, except for the addresses.
 #[test]
-fn the_readme_says_what_is_run() {
+fn readme_example_matches_the_tested_code() {
     fn body<'a>(text: &'a str, function: &str) -> Vec<&'a str> {
         let after = text.lines().skip_while(|line| !line.starts_with(function)).skip(1);
         after.take_while(|line| *line != "}").collect()

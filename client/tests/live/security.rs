@@ -1,4 +1,4 @@
-//! Unix sockets, TLS, credentials and sources of seeds.
+//! Tests of Unix sockets, TLS, credentials and seed sources.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use tsubame_client::{
 
 use crate::on_both_servers;
 use crate::support::tls::terminator;
-use crate::support::{Cluster, LONG, Server};
+use crate::support::{Cluster, MAX_WAIT, Server};
 
 on_both_servers! {
-    a_unix_socket_is_as_good_as_a_port,
-    tls_carries_everything_and_trusts_nobody_else,
-    credentials_change_on_open_connections,
-    sentinels_name_the_primary,
+    client_connects_through_a_unix_socket,
+    tls_works_for_all_connections_and_verifies_certificates,
+    credentials_rotate_on_open_connections,
+    primary_is_discovered_through_sentinels,
     seeds_come_from_a_file,
 }
 
-async fn a_unix_socket_is_as_good_as_a_port(binary: &Path) {
+async fn client_connects_through_a_unix_socket(binary: &Path) {
     let path = std::env::temp_dir().join(format!("tsubame-{}.sock", rand::random::<u32>()));
     let path = path.to_str().unwrap();
     let server = Server::start(binary, &["--unixsocket", path]);
@@ -34,30 +34,32 @@ async fn a_unix_socket_is_as_good_as_a_port(binary: &Path) {
     assert_eq!(client.nodes()[0].addr, NodeAddr::unix(path));
 }
 
-/// It is tried again until the time is up, and what was wrong last is told: a busy machine may take a while to get there.
-async fn refused(builder: &ClientBuilder, why: &str) {
-    let mut patience = Duration::from_millis(300);
+/// Asserts that connecting fails with an error that contains `expected`. Retries with longer
+/// timeouts, because a busy machine may time out before it reaches that error.
+async fn assert_connect_fails(builder: &ClientBuilder, expected: &str) {
+    let mut timeout = Duration::from_millis(300);
     loop {
-        let error = builder.clone().boot_timeout(patience).connect().await.unwrap_err();
-        if error.to_string().contains(why) {
+        let error = builder.clone().boot_timeout(timeout).connect().await.unwrap_err();
+        if error.to_string().contains(expected) {
             return;
         }
-        assert!(patience < LONG, "{error}");
-        patience *= 4;
+        assert!(timeout < MAX_WAIT, "{error}");
+        timeout *= 4;
     }
 }
 
-async fn tls_carries_everything_and_trusts_nobody_else(binary: &Path) {
+async fn tls_works_for_all_connections_and_verifies_certificates(binary: &Path) {
     let server = Server::start(binary, &[]);
     let plain = server.port;
-    let behind = move || TcpStream::connect(("127.0.0.1", plain));
-    let (port, pem) = terminator("db.example", behind).await;
+    let connect_backend = move || TcpStream::connect(("127.0.0.1", plain));
+    let (port, pem) = terminator("db.example", connect_backend).await;
     let seed = format!("127.0.0.1:{port}");
     let tls = Tls::trusting(pem.as_bytes()).unwrap();
     let builder = || Client::builder().seed(&seed).unwrap();
-    // Ninety megabytes through code that is not optimised take their time.
-    let patient = builder().boot_timeout(LONG).timeout(LONG);
-    let client = patient.tls(tls.clone().server_name("db.example")).connect().await.unwrap();
+    // Transferring about 90 MB is slow in a debug build.
+    let with_long_timeout = builder().boot_timeout(MAX_WAIT).timeout(MAX_WAIT);
+    let client =
+        with_long_timeout.tls(tls.clone().server_name("db.example")).connect().await.unwrap();
     let big = "x".repeat(3_000_000);
     let tasks: Vec<_> = (0..16)
         .map(|n| {
@@ -75,17 +77,17 @@ async fn tls_carries_everything_and_trusts_nobody_else(binary: &Path) {
     let mut messages = client.subscribe(["c"]).await.unwrap();
     client.publish("c", "m").await.unwrap();
     assert!(messages.next().await.is_some());
-    // Another name, another authority.
-    refused(&builder().tls(tls), "certificate").await;
-    let (_, other) = terminator("db.example", behind).await;
+    // A wrong server name and an untrusted CA are both rejected.
+    assert_connect_fails(&builder().tls(tls), "certificate").await;
+    let (_, other) = terminator("db.example", connect_backend).await;
     let other = Tls::trusting(other.as_bytes()).unwrap().server_name("db.example");
-    refused(&builder().tls(other), "certificate").await;
+    assert_connect_fails(&builder().tls(other), "certificate").await;
 }
 
-/// First one user, and soon another.
-struct Rotating(AtomicU32);
+/// Provides short-lived credentials for one user, then credentials for another.
+struct RotatingCredentials(AtomicU32);
 
-impl CredentialsProvider for Rotating {
+impl CredentialsProvider for RotatingCredentials {
     fn fetch(&self) -> Fetching<'_, Issued> {
         let n = self.0.fetch_add(1, Ordering::SeqCst);
         let credentials = if n == 0 {
@@ -98,24 +100,24 @@ impl CredentialsProvider for Rotating {
     }
 }
 
-async fn credentials_change_on_open_connections(binary: &Path) {
+async fn credentials_rotate_on_open_connections(binary: &Path) {
     let cluster = Cluster::start(binary, 3);
     for server in &cluster.servers {
         for (user, password) in [("first", ">one"), ("second", ">two")] {
-            let told = server.call(&["ACL", "SETUSER", user, "on", password, "~*", "&*", "+@all"]);
-            if !told.starts_with("+OK") {
-                return eprintln!("skipped: the server has no ACL SETUSER: {told}");
+            let reply = server.call(&["ACL", "SETUSER", user, "on", password, "~*", "&*", "+@all"]);
+            if !reply.starts_with("+OK") {
+                return eprintln!("skipped: the server has no ACL SETUSER: {reply}");
             }
         }
         server.call(&["ACL", "SETUSER", "default", "off"]);
     }
     let client = cluster
         .builder()
-        .credentials_provider(Rotating(AtomicU32::new(0)))
+        .credentials_provider(RotatingCredentials(AtomicU32::new(0)))
         .connect()
         .await
         .unwrap();
-    let who = || client.cmd("ACL WHOAMI").on(tsubame_client::Route::AnyPrimary).as_::<String>();
+    let whoami = || client.cmd("ACL WHOAMI").on(tsubame_client::Route::AnyPrimary).as_::<String>();
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let load = tokio::spawn({
         let (client, stop) = (client.clone(), stop.clone());
@@ -127,24 +129,24 @@ async fn credentials_change_on_open_connections(binary: &Path) {
             }
         }
     });
-    assert_eq!(who().await.unwrap(), "first");
-    let until = Instant::now() + LONG;
+    assert_eq!(whoami().await.unwrap(), "first");
+    let deadline = Instant::now() + MAX_WAIT;
     while client.stats().reauthentications < 3 {
-        assert!(Instant::now() < until, "{:?}", client.stats());
+        assert!(Instant::now() < deadline, "{:?}", client.stats());
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     for _ in 0..10 {
-        assert_eq!(who().await.unwrap(), "second");
+        assert_eq!(whoami().await.unwrap(), "second");
     }
     stop.store(true, Ordering::Relaxed);
     load.await.unwrap();
-    assert_eq!(client.stats().disconnects, 0, "no connection was closed for it");
+    assert_eq!(client.stats().disconnects, 0, "rotation should not close connections");
     let wrong = cluster.builder().credentials(Credentials::new("first", "wrong"));
-    refused(&wrong, "WRONGPASS").await;
+    assert_connect_fails(&wrong, "WRONGPASS").await;
 }
 
-/// A sentinel of this process: it names whichever port it is told.
-async fn sentinel(primary: Arc<AtomicU32>) -> NodeAddr {
+/// Starts an in-process sentinel that reports the port in `primary` as the primary's.
+async fn start_fake_sentinel(primary: Arc<AtomicU32>) -> NodeAddr {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = NodeAddr::new("127.0.0.1", listener.local_addr().unwrap().port());
@@ -180,25 +182,25 @@ async fn sentinel(primary: Arc<AtomicU32>) -> NodeAddr {
     addr
 }
 
-async fn sentinels_name_the_primary(binary: &Path) {
+async fn primary_is_discovered_through_sentinels(binary: &Path) {
     let mut first = Server::start(binary, &[]);
     let second = Server::start(binary, &[]);
     let primary = Arc::new(AtomicU32::new(u32::from(first.port)));
-    // The first of the sentinels is dead.
+    // The first sentinel is unreachable.
     let dead = NodeAddr::new("127.0.0.1", 1);
-    let sentinels = vec![dead, sentinel(primary.clone()).await];
+    let sentinels = vec![dead, start_fake_sentinel(primary.clone()).await];
     let client = Client::builder()
         .seed_source(SentinelSeeds::new(sentinels, "mymaster"))
         .mode(Mode::Standalone)
-        .timeout(LONG)
-        .unavailable_wait(LONG)
+        .timeout(MAX_WAIT)
+        .unavailable_wait(MAX_WAIT)
         .connect()
         .await
         .unwrap();
     client.set("a", 1).await.unwrap();
     first.kill();
     primary.store(u32::from(second.port), Ordering::SeqCst);
-    // It may reach the connection before its end does, so the risk of a repetition is taken.
+    // The command may be written before the disconnect is detected, so allow a retry.
     assert_eq!(client.set("b", 2).idempotent().await.unwrap().as_deref(), Some(&b"OK"[..]));
     assert!(second.call(&["GET", "b"]).contains('2'));
 }
@@ -211,5 +213,5 @@ async fn seeds_come_from_a_file(binary: &Path) {
     client.set("a", 1).await.unwrap();
     std::fs::remove_file(&path).unwrap();
     let missing = Client::builder().seed_source(FileSeeds::new(&path));
-    refused(&missing, "source of seeds").await;
+    assert_connect_fails(&missing, "source of seeds").await;
 }

@@ -1,4 +1,4 @@
-//! The facts that the command table is written out from, held against what servers declare.
+//! Compares `data/commands.tsv`, the source of the command table, with what real servers report.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -9,21 +9,24 @@ use crate::on_both_servers;
 use crate::support::Server;
 
 on_both_servers! {
-    what_is_known_of_commands_is_what_the_server_declares,
+    command_data_matches_the_server,
 }
 
-/// Flags that the facts leave out do not matter to a client.
+/// The flags recorded in `commands.tsv`. The others do not matter to a client.
 const FLAGS: [&str; 6] = ["admin", "blocking", "movablekeys", "pubsub", "readonly", "write"];
 
-async fn what_is_known_of_commands_is_what_the_server_declares(binary: &Path) {
-    let facts = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/commands.tsv");
-    let facts = std::fs::read_to_string(facts).unwrap();
-    let known: HashMap<&str, &str> =
-        facts.lines().skip(1).filter_map(|line| Some((line.split('\t').next()?, line))).collect();
+async fn command_data_matches_the_server(binary: &Path) {
+    let command_data = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/commands.tsv");
+    let command_data = std::fs::read_to_string(command_data).unwrap();
+    let known: HashMap<&str, &str> = command_data
+        .lines()
+        .skip(1)
+        .filter_map(|line| Some((line.split('\t').next()?, line)))
+        .collect();
     let server = Server::start(binary, &[]);
     let builder = Client::builder().seed(&server.addr()).unwrap().mode(Mode::Standalone);
     let client = builder.connect().await.unwrap();
-    // Only here: the library itself never asks for it.
+    // Only this test sends COMMAND. The library never does.
     let declared = client.cmd("COMMAND").await.unwrap();
     let mut entries: Vec<&Value> = declared.as_slice().unwrap().iter().collect();
     let mut count = 0;

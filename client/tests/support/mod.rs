@@ -1,10 +1,11 @@
-//! Starts real servers for the tests and stops them again.
+//! Starts and stops real servers for the tests.
 //!
-//! [`tsubame`] is the server of this workspace: `TSUBAME_TEST_SERVER` if that is set, else the
-//! binary next to the test, which is built first unless it is newer than the sources. [`valkey`] is found as the
-//! examples of the documentation find it. Where a server can't be had, the test says so and passes.
+//! [`tsubame`] is the server of this workspace: `TSUBAME_TEST_SERVER` if it is set, or else the
+//! binary in the test's target directory, which is rebuilt unless it is newer than the sources.
+//! [`valkey`] is located in the same way as for the doctests. If a server is unavailable, the test
+//! is skipped with a message.
 
-#![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
+#![allow(dead_code, unreachable_pub, reason = "each test file uses only some of the helpers")]
 
 pub mod tls;
 
@@ -18,10 +19,10 @@ use std::time::{Duration, Instant, SystemTime};
 use tsubame_client::{Client, ClientBuilder, Slot};
 use tsubame_client_testing::servers::free_port;
 
-/// Longer than anything that a test waits for takes, on however busy a machine.
-pub const LONG: Duration = Duration::from_secs(60);
+/// A timeout that only a failing test reaches, even on a busy machine.
+pub const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// The server of this workspace.
+/// Returns the path of this workspace's server.
 pub fn tsubame() -> Option<PathBuf> {
     static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
     FOUND
@@ -31,34 +32,35 @@ pub fn tsubame() -> Option<PathBuf> {
         .clone()
 }
 
-/// When the newest file of a folder was changed.
-fn newest(folder: &Path) -> Option<SystemTime> {
-    let entries = std::fs::read_dir(folder).ok()?.flatten();
+/// Returns the latest modification time of any file under `dir`.
+fn latest_mtime(dir: &Path) -> Option<SystemTime> {
+    let entries = std::fs::read_dir(dir).ok()?.flatten();
     entries
         .filter_map(|entry| match entry.file_type().ok()? {
-            kind if kind.is_dir() => newest(&entry.path()),
+            kind if kind.is_dir() => latest_mtime(&entry.path()),
             _ => entry.metadata().ok()?.modified().ok(),
         })
         .max()
 }
 
-/// Builds the server with the test's own profile, unless it is up to date. Cargo alone would build
-/// it anew, because the tests of the whole workspace ask for other features of what it depends on.
+/// Builds the server with the test's profile, unless it is up to date. Cargo itself would always
+/// rebuild it, because workspace tests enable different features of its dependencies.
 fn build() -> Option<PathBuf> {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent()?;
     if !workspace.join("src/main.rs").is_file() {
         eprintln!(
-            "skipped: the server's sources are not here; set TSUBAME_TEST_SERVER to its binary"
+            "skipped: the server sources were not found; set TSUBAME_TEST_SERVER to the server \
+             binary"
         );
         return None;
     }
-    // …/target/PROFILE/deps/this-test
+    // The test executable is target/PROFILE/deps/NAME.
     let test = std::env::current_exe().unwrap();
     let profile = test.parent().unwrap().parent().unwrap();
     let name = profile.file_name().unwrap().to_str().unwrap();
     let binary = profile.join("tsubame");
     let built = binary.metadata().and_then(|it| it.modified()).ok();
-    if built.is_some() && built > newest(&workspace.join("src")) {
+    if built.is_some() && built > latest_mtime(&workspace.join("src")) {
         return Some(binary);
     }
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
@@ -71,11 +73,11 @@ fn build() -> Option<PathBuf> {
         .arg(profile.parent().unwrap())
         .status()
         .unwrap();
-    assert!(status.success(), "the server can't be built");
+    assert!(status.success(), "failed to build the server");
     Some(binary)
 }
 
-/// A Valkey server, or `None` and a line that says so.
+/// Returns the path of a Valkey server, or prints a skip message and returns `None`.
 pub fn valkey() -> Option<PathBuf> {
     let found = tsubame_client_testing::servers::valkey();
     if found.is_none() {
@@ -84,7 +86,8 @@ pub fn valkey() -> Option<PathBuf> {
     found
 }
 
-/// Makes of each async function, which takes a server binary, a test on Tsubame and one on Valkey.
+/// Generates one Tsubame test and one Valkey test for each async function, which takes the path of
+/// a server binary.
 #[macro_export]
 macro_rules! on_both_servers {
     ($($name:ident,)*) => {
@@ -111,7 +114,7 @@ macro_rules! on_both_servers {
     };
 }
 
-/// A server process; killed when it is dropped.
+/// A server process, killed on drop.
 pub struct Server {
     child: Child,
     pub port: u16,
@@ -141,20 +144,20 @@ impl Server {
                 .stderr(Stdio::null())
                 .spawn()
                 .unwrap();
-            let until = Instant::now() + LONG;
-            while Instant::now() < until {
+            let deadline = Instant::now() + MAX_WAIT;
+            while Instant::now() < deadline {
                 if TcpStream::connect(("127.0.0.1", port)).is_ok() {
                     return Server { child, port, dir };
                 }
                 if child.try_wait().unwrap().is_some() {
-                    break; // the port was taken meanwhile
+                    break; // another process took the port
                 }
                 std::thread::sleep(Duration::from_millis(20));
             }
             let _ = child.kill();
             let _ = child.wait();
         }
-        panic!("{} does not start", binary.display());
+        panic!("failed to start {}", binary.display());
     }
 
     pub fn addr(&self) -> String {
@@ -165,11 +168,11 @@ impl Server {
         self.child.id()
     }
 
-    /// One command by hand; the raw reply.
+    /// Sends one command on a new connection and returns the raw reply.
     pub fn call(&self, args: &[&str]) -> String {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        // A server that hangs is killed by nobody else.
-        stream.set_read_timeout(Some(LONG)).unwrap();
+        // Time out, so that a hung server is killed when the test ends.
+        stream.set_read_timeout(Some(MAX_WAIT)).unwrap();
         let mut request = format!("*{}\r\n", args.len());
         for arg in args {
             request.push_str(&format!("${}\r\n{arg}\r\n", arg.len()));
@@ -191,7 +194,8 @@ impl Server {
         let _ = self.child.wait();
     }
 
-    /// Calls of commands whose name begins with one of `prefixes`, by INFO commandstats.
+    /// Returns the total calls in `INFO commandstats` of commands whose name starts with one of
+    /// `prefixes`.
     pub fn calls(&self, prefixes: &[&str]) -> u64 {
         let stats = self.call(&["INFO", "commandstats"]);
         stats
@@ -203,7 +207,7 @@ impl Server {
     }
 }
 
-/// Where a reply of RESP2 ends, once all of it is there.
+/// Returns the length of the RESP2 reply at the start of `bytes`, or `None` if it is incomplete.
 fn reply_end(bytes: &[u8]) -> Option<usize> {
     let line = bytes.windows(2).position(|pair| pair == b"\r\n")? + 2;
     let count: i64 = std::str::from_utf8(&bytes[1..line - 2]).ok()?.parse().unwrap_or(-1);
@@ -224,7 +228,7 @@ impl Drop for Server {
     }
 }
 
-/// A cluster of `n` primaries.
+/// A cluster of real servers.
 pub struct Cluster {
     pub servers: Vec<Server>,
 }
@@ -242,20 +246,20 @@ impl Cluster {
                 server.call(&["CLUSTER", "MEET", "127.0.0.1", &other.port.to_string()]);
             }
         }
-        let until = Instant::now() + LONG;
+        let deadline = Instant::now() + MAX_WAIT;
         let complete = |server: &Server| {
             server.call(&["CLUSTER", "INFO"]).contains("cluster_state:ok")
                 && server.call(&["CLUSTER", "NODES"]).matches("connected").count() == n
                 && server.call(&["CLUSTER", "SLOTS"]).matches("127.0.0.1").count() == n
         };
         while !servers.iter().all(complete) {
-            assert!(Instant::now() < until, "the cluster does not form");
+            assert!(Instant::now() < deadline, "the cluster did not form");
             std::thread::sleep(Duration::from_millis(100));
         }
         Cluster { servers }
     }
 
-    /// A cluster of `n` primaries with a replica each; `None` if the server can't replicate.
+    /// Starts `n` primaries with one replica each. Returns `None` if replication cannot be set up.
     pub fn start_with_replicas(binary: &Path, n: usize) -> Option<Cluster> {
         let mut cluster = Cluster::start(binary, n);
         let flags = ["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"];
@@ -264,16 +268,16 @@ impl Cluster {
         for replica in &replicas {
             replica.call(&["CLUSTER", "MEET", "127.0.0.1", &first]);
         }
-        let until = Instant::now() + LONG;
+        let deadline = Instant::now() + MAX_WAIT;
         for (replica, primary) in replicas.iter().zip(&cluster.servers) {
             let id = primary.call(&["CLUSTER", "MYID"]).lines().nth(1)?.to_owned();
             loop {
-                let told = replica.call(&["CLUSTER", "REPLICATE", &id]);
-                if told.starts_with("+OK") {
+                let reply = replica.call(&["CLUSTER", "REPLICATE", &id]);
+                if reply.starts_with("+OK") {
                     break;
                 }
-                if !told.to_lowercase().contains("unknown node") || Instant::now() > until {
-                    eprintln!("CLUSTER REPLICATE: {told}");
+                if !reply.to_lowercase().contains("unknown node") || Instant::now() > deadline {
+                    eprintln!("CLUSTER REPLICATE: {reply}");
                     return None;
                 }
                 std::thread::sleep(Duration::from_millis(100));
@@ -284,10 +288,10 @@ impl Cluster {
         };
         let synced =
             |server: &Server| server.call(&["INFO", "replication"]).contains("link_status:up");
-        // A client may ask any of them.
+        // A client may get the topology from any node, including a replica.
         let ready = |replica: &Server| complete(replica) && synced(replica);
         while !cluster.servers.iter().all(complete) || !replicas.iter().all(ready) {
-            if Instant::now() > until {
+            if Instant::now() > deadline {
                 return None;
             }
             std::thread::sleep(Duration::from_millis(100));
@@ -297,46 +301,46 @@ impl Cluster {
     }
 
     pub fn builder(&self) -> ClientBuilder {
-        // A busy machine may take longer than an application would wait.
-        let patient = Client::builder().timeout(LONG);
-        self.servers.iter().fold(patient, |builder, server| builder.seed(&server.addr()).unwrap())
+        // The default timeout may be too short on a busy machine.
+        let base = Client::builder().timeout(MAX_WAIT);
+        self.servers.iter().fold(base, |builder, server| builder.seed(&server.addr()).unwrap())
     }
 
     pub async fn client(&self) -> Client {
         self.builder().connect().await.unwrap()
     }
 
-    /// A client with a cache; `None` where the servers can't keep it coherent.
+    /// Returns a client with a client-side cache, or `None` if the server lacks `CLIENT TRACKING`.
     pub async fn caching_client(&self) -> Option<Client> {
-        let told = self.servers[0].call(&["CLIENT", "TRACKING", "OFF"]);
-        if !told.starts_with("+OK") {
-            eprintln!("skipped: the server has no CLIENT TRACKING: {told}");
+        let reply = self.servers[0].call(&["CLIENT", "TRACKING", "OFF"]);
+        if !reply.starts_with("+OK") {
+            eprintln!("skipped: the server has no CLIENT TRACKING: {reply}");
             return None;
         }
         Some(self.builder().client_side_cache(1 << 20).connect().await.unwrap())
     }
 
-    /// Gives `slot`, in which are `keys`, from one server to another, in the old way: key by key. An
-    /// error if the servers can't.
+    /// Migrates `slot` and its `keys` between two servers with `CLUSTER SETSLOT` and `MIGRATE`.
+    /// Returns an error if a command fails.
     pub fn move_slot(&self, slot: Slot, from: u16, to: u16, keys: &[&str]) -> Result<(), String> {
         let id =
             |port| self.server(port).call(&["CLUSTER", "MYID"]).lines().nth(1).map(str::to_owned);
         let (from_id, to_id) = (id(from).ok_or("no id")?, id(to).ok_or("no id")?);
         let slot = slot.to_string();
-        let tell = |port, args: &[&str]| match self.server(port).call(args) {
+        let run = |port, args: &[&str]| match self.server(port).call(args) {
             reply if reply.starts_with('+') => Ok(()),
             reply => Err(format!("{args:?}: {reply}")),
         };
-        tell(to, &["CLUSTER", "SETSLOT", &slot, "IMPORTING", &from_id])?;
-        tell(from, &["CLUSTER", "SETSLOT", &slot, "MIGRATING", &to_id])?;
+        run(to, &["CLUSTER", "SETSLOT", &slot, "IMPORTING", &from_id])?;
+        run(from, &["CLUSTER", "SETSLOT", &slot, "MIGRATING", &to_id])?;
         for key in keys {
-            tell(from, &["MIGRATE", "127.0.0.1", &to.to_string(), key, "0", "60000"])?;
+            run(from, &["MIGRATE", "127.0.0.1", &to.to_string(), key, "0", "60000"])?;
         }
-        tell(to, &["CLUSTER", "SETSLOT", &slot, "NODE", &to_id])?;
-        tell(from, &["CLUSTER", "SETSLOT", &slot, "NODE", &to_id])
+        run(to, &["CLUSTER", "SETSLOT", &slot, "NODE", &to_id])?;
+        run(from, &["CLUSTER", "SETSLOT", &slot, "NODE", &to_id])
     }
 
-    /// Says to all servers again whose `slot` is.
+    /// Tells all servers again that the server on port `owner` owns `slot`.
     pub fn settle(&self, slot: Slot, owner: u16) {
         let id = self.server(owner).call(&["CLUSTER", "MYID"]);
         let (slot, id) = (slot.to_string(), id.lines().nth(1).unwrap());

@@ -1,6 +1,6 @@
-//! TLS in front of servers that do not speak it.
+//! A TLS proxy for servers that listen in plain text.
 
-#![allow(clippy::unwrap_used, unreachable_pub, reason = "part of tests of two crates")]
+#![allow(clippy::unwrap_used, unreachable_pub, reason = "test helper shared by two crates")]
 
 use std::io;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
-/// Takes TLS connections with a certificate for `name` and passes their bytes on to what `connect`
-/// gives. Tells the port, and the certificate as PEM.
+/// Accepts TLS connections with a self-signed certificate for `name` and forwards them to the
+/// streams that `connect` opens. Returns the port and the certificate as PEM.
 pub async fn terminator<S, F>(
     name: &str,
     connect: impl Fn() -> F + Send + Sync + 'static,
@@ -21,14 +21,14 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Future<Output = io::Result<S>> + Send + 'static,
 {
-    let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
-    let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+    let certified = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+    let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
     let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key)
+        .with_single_cert(vec![certified.cert.der().clone()], key)
         .unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -43,5 +43,5 @@ where
             });
         }
     });
-    (port, made.cert.pem())
+    (port, certified.cert.pem())
 }

@@ -1,9 +1,9 @@
 use std::sync::LazyLock;
 
 use super::*;
-use crate::acl::catalog::{Catalog, Listed};
-use crate::acl::demand::{ChannelUse, DatabaseUse, KeyUse, Reason};
-use crate::acl::rule::whole_rules;
+use crate::acl::access::{ChannelAccess, DatabaseAccess, DenialReason, KeyAccess};
+use crate::acl::catalog::{Catalog, CatalogEntry};
+use crate::acl::rule::merge_selector_args;
 
 const HASH_OF_X: &str = "#2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881";
 
@@ -12,15 +12,16 @@ const WRITE: u32 = 2;
 const SLOW: u32 = 4;
 
 static CATALOG: LazyLock<Catalog> = LazyLock::new(|| {
-    let listed = |name: &str, categories, parent| Listed { name: name.into(), categories, parent };
+    let entry =
+        |name: &str, categories, parent| CatalogEntry { name: name.into(), categories, parent };
     Catalog::new(
         vec![
-            listed("get", READ, None),
-            listed("set", WRITE, None),
-            listed("config", SLOW, None),
-            listed("config|get", SLOW, Some(2)),
-            listed("config|set", WRITE, Some(2)),
-            listed("select", 0, None),
+            entry("get", READ, None),
+            entry("set", WRITE, None),
+            entry("config", SLOW, None),
+            entry("config|get", SLOW, Some(2)),
+            entry("config|set", WRITE, Some(2)),
+            entry("select", 0, None),
         ],
         vec![("read", READ), ("write", WRITE), ("slow", SLOW)],
     )
@@ -32,30 +33,30 @@ const CONFIG_GET: usize = 3;
 const CONFIG_SET: usize = 4;
 const SELECT: usize = 5;
 
-pub(in crate::acl) fn terms() -> Terms<'static> {
-    Terms { catalog: &CATALOG, all_channels: false }
+pub(in crate::acl) fn rule_context() -> RuleContext<'static> {
+    RuleContext { catalog: &CATALOG, all_channels: false }
 }
 
 pub(in crate::acl) fn parse(rules: &str) -> Result<User, (usize, RuleError)> {
-    let words: Vec<&[u8]> = rules.split_ascii_whitespace().map(str::as_bytes).collect();
-    let rules = whole_rules(&words).map_err(|at| (at, RuleError::Unmatched))?;
-    let mut user = User::fresh(b"bob", terms());
-    user.apply_all(&rules, terms()).map(|()| user)
+    let tokens: Vec<&[u8]> = rules.split_ascii_whitespace().map(str::as_bytes).collect();
+    let rules = merge_selector_args(&tokens).map_err(|at| (at, RuleError::UnmatchedParenthesis))?;
+    let mut user = User::new(b"bob", rule_context());
+    user.apply_all(&rules, rule_context()).map(|()| user)
 }
 
 #[track_caller]
-fn check_passwords(rules: &str, accepted: &[&str], refused: &[&str]) {
-    let user = parse(rules).expect("the rules are right");
+fn check_passwords(rules: &str, accepted: &[&str], rejected: &[&str]) {
+    let user = parse(rules).expect("valid rules");
     for password in accepted {
-        assert!(user.accepts(password.as_bytes()), "{rules}: {password}");
+        assert!(user.accepts_password(password.as_bytes()), "{rules}: {password}");
     }
-    for password in refused {
-        assert!(!user.accepts(password.as_bytes()), "{rules}: {password}");
+    for password in rejected {
+        assert!(!user.accepts_password(password.as_bytes()), "{rules}: {password}");
     }
 }
 
 #[test]
-fn passwords_are_added_and_removed_in_the_order_of_the_rules() {
+fn password_rules_apply_in_order() {
     check_passwords("on", &[], &["", "x"]);
     check_passwords("on nopass", &["", "x"], &[]);
     check_passwords("ON NoPass off", &[], &["", "x"]);
@@ -70,7 +71,7 @@ fn passwords_are_added_and_removed_in_the_order_of_the_rules() {
 }
 
 #[test]
-fn rules_are_written_as_valkey_writes_them() {
+fn rules_are_formatted_like_valkey() {
     for (rules, written) in [
         ("on nopass ~* &* +@all", "on nopass ~* &* +@all"),
         ("off >x", &*format!("off {HASH_OF_X} resetchannels -@all")),
@@ -98,13 +99,13 @@ fn rules_are_written_as_valkey_writes_them() {
         ("on (~a) clearselectors ()", "on resetchannels -@all (resetchannels -@all)"),
         ("on skip-sanitize-payload", "on resetchannels -@all"),
     ] {
-        let line = parse(rules).expect("right").describe();
+        let line = parse(rules).expect("valid rules").describe();
         assert_eq!(String::from_utf8_lossy(&line), format!("bob {written}"), "{rules}");
     }
 }
 
 #[test]
-fn wrong_rules_are_told_by_place_and_reason() {
+fn invalid_rules_report_index_and_reason() {
     for (rules, at, error) in [
         ("on blah", 1, RuleError::Syntax),
         ("#zz", 0, RuleError::BadHash),
@@ -125,8 +126,8 @@ fn wrong_rules_are_told_by_place_and_reason() {
         ("-select|0", 0, RuleError::UnknownCommand),
         ("on (~a blah)", 1, RuleError::Syntax),
         ("on (on)", 1, RuleError::Syntax),
-        ("on ~a (+get ~b", 2, RuleError::Unmatched),
-        ("on ~a) (", 2, RuleError::Unmatched),
+        ("on ~a (+get ~b", 2, RuleError::UnmatchedParenthesis),
+        ("on ~a) (", 2, RuleError::UnmatchedParenthesis),
         ("db=1,,2", 0, RuleError::Syntax),
         ("db=1.5", 0, RuleError::Syntax),
         ("db=-1", 0, RuleError::DatabaseOutOfRange),
@@ -136,69 +137,71 @@ fn wrong_rules_are_told_by_place_and_reason() {
     }
 }
 
-/// A call of a command on a key that is read.
-fn reading(command: usize, key: &'static str) -> Demand<'static> {
-    let key = KeyUse { at: 1, name: key.as_bytes(), reads: true, writes: false };
-    Demand { command, keys: [key].into_iter().collect(), ..Demand::default() }
+/// Returns a request to read one key with `command`.
+fn read_request(command: usize, key: &'static str) -> AccessRequest<'static> {
+    let key = KeyAccess { arg_index: 1, name: key.as_bytes(), reads: true, writes: false };
+    AccessRequest { command, keys: [key].into_iter().collect(), ..AccessRequest::default() }
 }
 
 #[track_caller]
-fn check(rules: &str, demand: &Demand<'_>, expected: Result<(), (Reason, usize)>) {
-    let decided = parse(rules).expect("the rules are right").check(demand);
-    assert_eq!(decided.map_err(|denial| (denial.reason, denial.at)), expected, "{rules}");
+fn check(rules: &str, request: &AccessRequest<'_>, expected: Result<(), (DenialReason, usize)>) {
+    let result = parse(rules).expect("valid rules").check(request);
+    assert_eq!(result.map_err(|denial| (denial.reason, denial.arg_index)), expected, "{rules}");
 }
 
 #[test]
-fn commands_are_given_and_taken_in_the_order_of_the_rules() {
+fn command_rules_apply_in_order() {
     let calls = |rules: &str| {
-        let user = parse(rules).expect("the rules are right");
-        let may = |command| user.check(&Demand { command, ..Demand::default() }).is_ok();
-        [GET, SET, CONFIG_GET, CONFIG_SET].map(may)
+        let user = parse(rules).expect("valid rules");
+        let is_allowed =
+            |command| user.check(&AccessRequest { command, ..AccessRequest::default() }).is_ok();
+        [GET, SET, CONFIG_GET, CONFIG_SET].map(is_allowed)
     };
     assert_eq!(calls("+@all"), [true; 4]);
     assert_eq!(calls("+@all -@write"), [true, false, true, false]);
     assert_eq!(calls("+@write +config|get"), [false, true, true, true]);
-    // A category takes a command with all its subcommands, whatever these are in.
+    // Denying a category also denies all subcommands of its commands, whatever their own
+    // categories.
     assert_eq!(calls("+@all -@slow"), [true, true, false, false]);
     assert_eq!(calls("+config -config|set"), [false, false, true, false]);
     assert_eq!(calls("+@all nocommands"), [false; 4]);
-    let select = |arg: &'static str| Demand {
+    let select = |arg: &'static str| AccessRequest {
         command: SELECT,
         first_arg: Some(arg.as_bytes()),
-        ..Demand::default()
+        ..AccessRequest::default()
     };
     check("+select|a", &select("A"), Ok(()));
-    check("+select|a", &select("b"), Err((Reason::Command, 0)));
-    check("+select|a -select", &select("a"), Err((Reason::Command, 0)));
-    let open = Demand { command: SELECT, is_open: true, ..Demand::default() };
+    check("+select|a", &select("b"), Err((DenialReason::Command, 0)));
+    check("+select|a -select", &select("a"), Err((DenialReason::Command, 0)));
+    let open = AccessRequest { command: SELECT, is_no_auth: true, ..AccessRequest::default() };
     check("-@all", &open, Ok(()));
 }
 
 #[test]
-fn one_selector_has_to_give_all_that_is_wanted() {
-    let get = |key| reading(GET, key);
+fn one_selector_must_allow_the_whole_request() {
+    let get = |key| read_request(GET, key);
     check("+get %R~a*", &get("ab"), Ok(()));
-    check("+get %W~a*", &get("ab"), Err((Reason::Key, 1)));
-    check("+get ~b", &get("ab"), Err((Reason::Key, 1)));
-    check("+get (~ab)", &get("ab"), Err((Reason::Key, 1)));
+    check("+get %W~a*", &get("ab"), Err((DenialReason::Key, 1)));
+    check("+get ~b", &get("ab"), Err((DenialReason::Key, 1)));
+    check("+get (~ab)", &get("ab"), Err((DenialReason::Key, 1)));
     check("-get (~* +get)", &get("ab"), Ok(()));
-    check("~ab (~x +set)", &get("ab"), Err((Reason::Command, 0)));
+    check("~ab (~x +set)", &get("ab"), Err((DenialReason::Command, 0)));
     check("+get ~ab db=1", &get("ab"), Ok(()));
-    let mut demand = get("ab");
-    demand.databases.push(DatabaseUse { number: 0, at: 0 });
-    check("+get ~ab db=1", &demand, Err((Reason::Database, 0)));
-    check("+get ~ab db=1 (-@all)", &demand, Err((Reason::Command, 0)));
-    let mut demand = Demand::default();
+    let mut request = get("ab");
+    request.databases.push(DatabaseAccess { number: 0, arg_index: 0 });
+    check("+get ~ab db=1", &request, Err((DenialReason::Database, 0)));
+    check("+get ~ab db=1 (-@all)", &request, Err((DenialReason::Command, 0)));
+    let mut request = AccessRequest::default();
     for (at, name, is_pattern) in [(1, b"news.a", false), (2, b"news.*", true)] {
-        demand.channels.push(ChannelUse { at, name, is_pattern });
+        request.channels.push(ChannelAccess { arg_index: at, name, is_pattern });
     }
-    check("+get &news.*", &demand, Ok(()));
-    check("+get &news.a &n*", &demand, Err((Reason::Channel, 2)));
-    check("+get", &demand, Err((Reason::Channel, 1)));
+    check("+get &news.*", &request, Ok(()));
+    check("+get &news.a &n*", &request, Err((DenialReason::Channel, 2)));
+    check("+get", &request, Err((DenialReason::Channel, 1)));
 }
 
 #[test]
-fn whoever_lacks_nothing_has_all_rights() {
+fn user_with_all_permissions_is_unrestricted() {
     for (rules, expected) in [
         ("~* &* +@all", true),
         ("~* &* +@all -get +get", true),
@@ -208,12 +211,12 @@ fn whoever_lacks_nothing_has_all_rights() {
         ("~* &* +@all db=1", false),
         ("~a (~* &* +@all)", true),
     ] {
-        assert_eq!(parse(rules).expect("right").has_all_rights(), expected, "{rules}");
+        assert_eq!(parse(rules).expect("valid rules").is_unrestricted(), expected, "{rules}");
     }
 }
 
 #[test]
-fn sort_may_read_what_its_elements_name_if_all_keys_may_be_read() {
+fn sort_patterns_require_read_access_to_all_keys() {
     for (rules, expected) in [
         ("+get ~a", false),
         ("+get ~a %W~*", false),
@@ -221,7 +224,11 @@ fn sort_may_read_what_its_elements_name_if_all_keys_may_be_read() {
         ("+get ~a %R~*", true),
         ("+get ~*", true),
     ] {
-        let user = parse(rules).expect("right");
-        assert_eq!(user.may_read_all_keys(&reading(GET, "a")), expected, "{rules}");
+        let user = parse(rules).expect("valid rules");
+        assert_eq!(
+            user.allows_with_all_keys_readable(&read_request(GET, "a")),
+            expected,
+            "{rules}"
+        );
     }
 }

@@ -1,7 +1,8 @@
-//! The text that metrics are told in: OpenMetrics 1.0, or the older format of Prometheus.
+//! Writes metrics in the OpenMetrics 1.0 format or the older Prometheus text format.
 //!
-//! Dashboards ask for names, so a sample has the same one in both. OpenMetrics wants counters to end in `_total` and quantiles
-//! to be shares of one; a family that has neither is `unknown` there.
+//! Dashboards query by name, so a sample has the same name in both formats. OpenMetrics requires
+//! counters to end in `_total` and quantiles to be between 0 and 1. A family that violates these
+//! rules has the type `unknown` in that format.
 
 use std::fmt::{Display, Write as _};
 
@@ -21,28 +22,28 @@ impl Format {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum MetricType {
     Counter,
     Gauge,
     Histogram,
-    /// Its quantiles.
+    /// The quantiles of a summary.
     Summary,
-    /// Its sums, or its counts, which come after them.
+    /// The `_sum` or `_count` samples of a summary, which follow its quantiles.
     PartOfSummary,
 }
 
-/// A text that grows by families of samples.
+/// Builds the response text, one metric family at a time.
 pub(super) struct Exposition {
     text: String,
     format: Format,
 }
 
-/// Samples that belong together. Without any it leaves no trace.
+/// A metric family. Nothing is written if it has no samples.
 pub(super) struct Family<'a> {
-    to: &'a mut Exposition,
+    exposition: &'a mut Exposition,
     name: &'a str,
-    /// What comes before the first sample.
-    head: Option<String>,
+    /// The `HELP` and `TYPE` lines, written before the first sample.
+    header: Option<String>,
 }
 
 impl Exposition {
@@ -53,41 +54,45 @@ impl Exposition {
     pub(super) fn family<'a>(
         &'a mut self,
         name: &'a str,
-        kind: Kind,
+        kind: MetricType,
         help: impl Display,
     ) -> Family<'a> {
-        let is_open = self.format == Format::OpenMetrics;
-        let (family, word) = match (kind, name.strip_suffix("_total")) {
-            (Kind::Counter, Some(family)) if is_open => (family, "counter"),
-            (Kind::Counter | Kind::Summary | Kind::PartOfSummary, _) if is_open => {
+        let is_openmetrics = self.format == Format::OpenMetrics;
+        let (family, type_name) = match (kind, name.strip_suffix("_total")) {
+            (MetricType::Counter, Some(family)) if is_openmetrics => (family, "counter"),
+            (MetricType::Counter | MetricType::Summary | MetricType::PartOfSummary, _)
+                if is_openmetrics =>
+            {
                 (name, "unknown")
             }
-            (Kind::Counter, _) => (name, "counter"),
-            (Kind::Gauge, _) => (name, "gauge"),
-            (Kind::Histogram, _) => (name, "histogram"),
-            (Kind::Summary, _) => (name, "summary"),
-            (Kind::PartOfSummary, _) => return Family { to: self, name, head: None },
+            (MetricType::Counter, _) => (name, "counter"),
+            (MetricType::Gauge, _) => (name, "gauge"),
+            (MetricType::Histogram, _) => (name, "histogram"),
+            (MetricType::Summary, _) => (name, "summary"),
+            (MetricType::PartOfSummary, _) => {
+                return Family { exposition: self, name, header: None };
+            }
         };
-        let head = format!("# HELP {family} {help}\n# TYPE {family} {word}\n");
-        Family { to: self, name, head: Some(head) }
+        let header = format!("# HELP {family} {help}\n# TYPE {family} {type_name}\n");
+        Family { exposition: self, name, header: Some(header) }
     }
 
-    /// A family of one sample without labels.
+    /// Writes a family with one sample and no labels.
     pub(super) fn single(
         &mut self,
         name: &str,
-        kind: Kind,
+        kind: MetricType,
         help: impl Display,
         value: impl Display,
     ) {
         self.family(name, kind, help).sample(&[], value);
     }
 
-    /// The label of a histogram's bucket.
-    pub(super) fn bound(&self, most: u64) -> String {
+    /// Formats the `le` label of a histogram bucket.
+    pub(super) fn bucket_bound(&self, upper: u64) -> String {
         match self.format {
-            Format::OpenMetrics => format!("{most}.0"),
-            Format::Prometheus => most.to_string(),
+            Format::OpenMetrics => format!("{upper}.0"),
+            Format::Prometheus => upper.to_string(),
         }
     }
 
@@ -101,21 +106,26 @@ impl Exposition {
 
 impl Family<'_> {
     pub(super) fn sample(&mut self, labels: &[(&str, &str)], value: impl Display) {
-        self.part("", labels, value);
+        self.suffixed_sample("", labels, value);
     }
 
-    /// A sample of a family that has several for the same labels.
-    pub(super) fn part(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
-        let text = &mut self.to.text;
-        text.push_str(&self.head.take().unwrap_or_default());
+    /// Writes a sample whose name has a suffix, such as `_bucket` or `_sum`.
+    pub(super) fn suffixed_sample(
+        &mut self,
+        suffix: &str,
+        labels: &[(&str, &str)],
+        value: impl Display,
+    ) {
+        let text = &mut self.exposition.text;
+        text.push_str(&self.header.take().unwrap_or_default());
         text.push_str(self.name);
         text.push_str(suffix);
-        let mut before = '{';
+        let mut separator = '{';
         for (label, value) in labels {
             let value = value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
             // Writing to a string does not fail, here and below.
-            let _ = write!(text, "{before}{label}=\"{value}\"");
-            before = ',';
+            let _ = write!(text, "{separator}{label}=\"{value}\"");
+            separator = ',';
         }
         let end = if labels.is_empty() { "" } else { "}" };
         let _ = writeln!(text, "{end} {value}");
@@ -128,12 +138,12 @@ mod tests {
 
     fn write(format: Format) -> String {
         let mut page = Exposition::new(format);
-        page.single("calls_total", Kind::Counter, "Calls.", 1);
-        page.single("errors", Kind::Counter, "Errors.", 2);
-        page.family("none", Kind::Gauge, "Nothing.");
-        let mut took = page.family("took", Kind::Summary, "Durations.");
+        page.single("calls_total", MetricType::Counter, "Calls.", 1);
+        page.single("errors", MetricType::Counter, "Errors.", 2);
+        page.family("none", MetricType::Gauge, "Nothing.");
+        let mut took = page.family("took", MetricType::Summary, "Durations.");
         took.sample(&[("quantile", "50"), ("of", "a\\\"\n")], 3.5);
-        page.family("took_sum", Kind::PartOfSummary, "Durations.").sample(&[("of", "b")], 7);
+        page.family("took_sum", MetricType::PartOfSummary, "Durations.").sample(&[("of", "b")], 7);
         page.finish()
     }
 

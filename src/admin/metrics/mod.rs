@@ -1,12 +1,13 @@
-//! `/metrics`, for Prometheus and everything that reads its format.
+//! `/metrics`, in the Prometheus and OpenMetrics formats.
 //!
-//! Names, types and labels are those of redis_exporter, so that dashboards and alerts made for it work unchanged; what it does not
-//! know is called `tsubame_…`. As it does, we make them from the text of INFO, so the two cannot disagree. Only the keys are in
-//! shards: a core that has a moment counts them, and while none has, the last counts are told.
+//! Names, types and labels match redis_exporter, so existing dashboards and alerts work unchanged.
+//! Additional metrics start with `tsubame_`. As in redis_exporter, values are derived from the text
+//! of `INFO`, so the two always agree. Only the key counts need the shards. A worker computes them
+//! on request, and the previous counts are reported if it is busy.
 
 mod exposition;
 mod names;
-mod page;
+mod render;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,27 +20,28 @@ use axum::response::{IntoResponse, Response};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::auth::Login;
 use super::buffer::Buffer;
-use super::login::Login;
 use super::service::Peer;
-use super::{Admin, link};
-use crate::commands::server::Counts;
-use crate::dispatch::Work;
+use super::{AdminServer, loopback};
+use crate::commands::server::KeyspaceCounts;
+use crate::dispatch::Task;
 use crate::server::Server;
 use crate::session::Message;
 use crate::shard::ShardSet;
 use exposition::Format;
 
-/// How long a scrape waits for the cores. The whole answer is to be there within 10 ms.
-const PATIENCE: Duration = Duration::from_millis(2);
+/// How long a scrape waits for a worker to count the keys. The whole response should take less than
+/// 10 ms.
+const KEY_COUNT_TIMEOUT: Duration = Duration::from_millis(2);
 
 pub(super) async fn metrics(
-    State(admin): State<Arc<Admin>>,
+    State(admin): State<Arc<AdminServer>>,
     login: Login,
     Extension(peer): Extension<Arc<Peer>>,
     headers: HeaderMap,
 ) -> Response {
-    if !login.may(&admin.server, &["INFO"]) {
+    if !login.can_run(&admin.server, &["INFO"]) {
         return (StatusCode::FORBIDDEN, "this user may not call INFO\n").into_response();
     }
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
@@ -47,47 +49,52 @@ pub(super) async fn metrics(
         true => Format::OpenMetrics,
         false => Format::Prometheus,
     };
-    let counts = admin.keys.count(&admin.server).await;
-    let text = page::write(&admin.server, counts.as_deref(), format);
+    let counts = admin.key_counts.refresh(&admin.server).await;
+    let text = render::render(&admin.server, counts.as_deref(), format);
     // Never refused: monitoring must work while other requests fill the buffers.
     let mut body = Buffer::new(&admin.server, text.len());
     body.push_unlimited(text.len(), std::iter::once(text.as_bytes()));
     body.into_response(format.content_type(), &peer)
 }
 
-/// What is known of the keys.
+/// The most recent key counts.
 #[derive(Default)]
-pub(super) struct Keys {
-    counts: watch::Sender<Option<Arc<Counts>>>,
-    /// A core is at it, or will be.
-    is_asked: Arc<AtomicBool>,
+pub(super) struct KeyCountCache {
+    counts: watch::Sender<Option<Arc<KeyspaceCounts>>>,
+    /// A count has been requested and has not finished.
+    is_pending: Arc<AtomicBool>,
 }
 
-impl Keys {
-    /// Has the keys counted. If the cores are busy the answer is what was counted last; `None`: nothing yet.
-    async fn count(&self, server: &Server) -> Option<Arc<Counts>> {
+impl KeyCountCache {
+    /// Requests a new count and waits briefly for it. Returns the latest counts, or `None` if no
+    /// count has finished yet.
+    async fn refresh(&self, server: &Server) -> Option<Arc<KeyspaceCounts>> {
         let mut counts = self.counts.subscribe();
-        if !self.is_asked.swap(true, Ordering::Relaxed) {
-            let work = count(self.counts.clone(), self.is_asked.clone());
-            server.post(link::idlest_core(server), Message::Work(work));
+        if !self.is_pending.swap(true, Ordering::Relaxed) {
+            let task = count_keys_task(self.counts.clone(), self.is_pending.clone());
+            server.post(loopback::least_loaded_worker(server), Message::Task(task));
         }
-        let _ = timeout(PATIENCE, counts.changed()).await;
+        let _ = timeout(KEY_COUNT_TIMEOUT, counts.changed()).await;
         counts.borrow().clone()
     }
 }
 
-/// Counts shard after shard: with all of them held at once, others would have to wait for a scrape.
-fn count(tell: watch::Sender<Option<Arc<Counts>>>, is_asked: Arc<AtomicBool>) -> Work {
-    let (mut counts, mut next) = (Counts::default(), 0);
-    Work::new(move |core| {
-        while next < core.server.store.shards.count() {
+/// Returns a task that counts the keys one shard at a time, so that a scrape does not block
+/// clients.
+fn count_keys_task(
+    sender: watch::Sender<Option<Arc<KeyspaceCounts>>>,
+    is_pending: Arc<AtomicBool>,
+) -> Task {
+    let (mut counts, mut next) = (KeyspaceCounts::default(), 0);
+    Task::new(move |executor| {
+        while next < executor.server.store.shards.count() {
             let mut set = ShardSet::EMPTY;
             set.insert(next);
-            core.with_shards(&set, |core| counts.add(&core.keyspace(0), next))?;
+            executor.with_shards(&set, |executor| counts.add(&executor.keyspace(0), next))?;
             next += 1;
         }
-        is_asked.store(false, Ordering::Relaxed);
-        tell.send_replace(Some(Arc::new(std::mem::take(&mut counts))));
+        is_pending.store(false, Ordering::Relaxed);
+        sender.send_replace(Some(Arc::new(std::mem::take(&mut counts))));
         Ok(())
     })
 }

@@ -1,6 +1,7 @@
-//! Which field of INFO is which metric. The names are those of redis_exporter 1.99, for the dashboards and alerts that are made for it.
+//! Maps `INFO` fields to metric names. The names match redis_exporter 1.99, for compatibility with
+//! existing dashboards and alerts.
 
-/// Values that go up and down, and some that only grow: redis_exporter has them so.
+/// Gauges. Some only increase, but redis_exporter declares them as gauges.
 pub(super) static GAUGES: &[(&str, &str)] = &[
     ("process_id", "redis_process_id"),
     ("uptime_in_seconds", "redis_uptime_in_seconds"),
@@ -49,7 +50,7 @@ pub(super) static GAUGES: &[(&str, &str)] = &[
     ("allocator_rss_ratio", "redis_allocator_rss_ratio"),
     ("allocator_rss_bytes", "redis_allocator_rss_bytes"),
     ("mem_fragmentation_ratio", "redis_mem_fragmentation_ratio"),
-    // As older versions of redis_exporter had it, and dashboards still do.
+    // The name in older versions of redis_exporter, which dashboards still use.
     ("mem_fragmentation_ratio", "redis_memory_fragmentation_ratio"),
     ("mem_fragmentation_bytes", "redis_mem_fragmentation_bytes"),
     ("mem_not_counted_for_evict", "redis_mem_not_counted_for_eviction_bytes"),
@@ -104,7 +105,7 @@ pub(super) static GAUGES: &[(&str, &str)] = &[
     ("pubsub_channels", "redis_pubsub_channels"),
     ("pubsub_patterns", "redis_pubsub_patterns"),
     ("pubsubshard_channels", "redis_pubsubshard_channels"),
-    // Always 0, whatever the unit: nothing is forked.
+    // Always 0 because the server never forks, so no unit conversion is needed.
     ("latest_fork_usec", "redis_latest_fork_seconds"),
     ("migrate_cached_sockets", "redis_migrate_cached_sockets_total"),
     ("slave_expires_tracked_keys", "redis_slave_expires_tracked_keys"),
@@ -131,7 +132,7 @@ pub(super) static GAUGES: &[(&str, &str)] = &[
     ("engines_total_memory_overhead", "redis_scripting_engines_memory_overhead_bytes"),
 ];
 
-/// Values that grow.
+/// Monotonic counters.
 pub(super) static COUNTERS: &[(&str, &str)] = &[
     ("total_connections_received", "redis_connections_received_total"),
     ("total_commands_processed", "redis_commands_processed_total"),

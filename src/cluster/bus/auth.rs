@@ -17,7 +17,7 @@ use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The largest payload of a record, and so the most that is buffered before it is verified.
+/// Maximum payload of a record. This bounds the data that is buffered before verification.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 64 << 10;
 
 /// The first bytes of an authenticated connection. An unauthenticated one starts with `RCmb`.
@@ -43,18 +43,18 @@ impl AuthPolicy {
         Self { is_required: is_required && !keys.is_empty(), keys }
     }
 
-    /// Whether this node can authenticate connections.
+    /// Returns `true` if this node can authenticate connections.
     pub fn is_enabled(&self) -> bool {
         !self.keys.is_empty()
     }
 
-    /// Whether this node refuses unauthenticated connections.
+    /// Returns `true` if this node rejects unauthenticated connections.
     pub fn is_required(&self) -> bool {
         self.is_required
     }
 }
 
-/// Why a connection was not authenticated, or no longer is.
+/// An authentication failure, during or after the handshake.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AuthError {
     #[error("the peer does not use cluster-bus-secret")]
@@ -98,11 +98,11 @@ pub(super) async fn initiate(
     policy: &AuthPolicy,
 ) -> Result<Session, AuthError> {
     let handshake = async {
-        let ours = send_hello(stream).await?;
+        let our_nonce = send_hello(stream).await?;
         if read_array(stream).await? != MAGIC {
             return Err(AuthError::NotOffered);
         }
-        let nonces = [ours, read_array(stream).await?];
+        let nonces = [our_nonce, read_array(stream).await?];
         let mut outgoing = Direction::new(Role::Initiator, nonces);
         let mut incoming = Direction::new(Role::Responder, nonces);
         stream.write_all(&outgoing.seal(policy, &[])).await?;
@@ -140,17 +140,17 @@ pub(super) struct Record {
 impl Record {
     /// Reads a record whose payload is no longer than `payload_max`.
     pub(super) async fn read(
-        from: &mut (impl AsyncRead + Unpin),
+        reader: &mut (impl AsyncRead + Unpin),
         payload_max: usize,
     ) -> Result<Self, AuthError> {
-        let header: [u8; HEADER_BYTES] = read_array(from).await?;
+        let header: [u8; HEADER_BYTES] = read_array(reader).await?;
         let [len @ .., tags] = header;
         let (payload_len, tags) = (u32::from_be_bytes(len) as usize, usize::from(tags));
         if payload_len > payload_max || tags > TAGS_MAX {
             return Err(AuthError::Malformed);
         }
         let mut body = vec![0; payload_len + tags * TAG_BYTES];
-        from.read_exact(&mut body).await?;
+        reader.read_exact(&mut body).await?;
         Ok(Self { header, body, payload_len })
     }
 }
@@ -203,19 +203,19 @@ impl Direction {
 }
 
 /// Sends a fresh nonce and returns it.
-async fn send_hello(to: &mut (impl AsyncWrite + Unpin)) -> io::Result<[u8; NONCE_BYTES]> {
+async fn send_hello(writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<[u8; NONCE_BYTES]> {
     let mut nonce = [0; NONCE_BYTES];
     let filled = SystemRandom::new().fill(&mut nonce);
     filled.map_err(|_| io::Error::other("the system's random number generator failed"))?;
-    to.write_all(&[&MAGIC[..], &nonce].concat()).await?;
+    writer.write_all(&[&MAGIC[..], &nonce].concat()).await?;
     Ok(nonce)
 }
 
 pub(super) async fn read_array<const N: usize>(
-    from: &mut (impl AsyncRead + Unpin),
+    reader: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    from.read_exact(&mut bytes).await?;
+    reader.read_exact(&mut bytes).await?;
     Ok(bytes)
 }
 
@@ -233,7 +233,7 @@ mod tests {
         tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(future)
     }
 
-    /// Whether the initiator and the responder complete the handshake.
+    /// Returns whether the initiator and the responder complete the handshake.
     fn handshake(initiator: [&str; 2], responder: [&str; 2]) -> (bool, bool) {
         let (mut near, mut far) = tokio::io::duplex(1024);
         let initiator = async move { initiate(&mut near, &policy(initiator)).await.is_ok() };
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn the_handshake_needs_one_common_secret() {
+    fn handshake_needs_one_common_secret() {
         assert_eq!(handshake(["a", ""], ["a", ""]), (true, true));
         assert_eq!(handshake(["b", "a"], ["a", ""]), (true, true));
         assert_eq!(handshake(["a", ""], ["b", "a"]), (true, true));
@@ -260,17 +260,17 @@ mod tests {
     }
 
     #[test]
-    fn an_initiator_rejects_the_echo_of_its_own_handshake() {
+    fn initiator_rejects_an_echo_of_its_own_handshake() {
         let (mut near, far) = tokio::io::duplex(1024);
-        let (mut from, mut to) = tokio::io::split(far);
+        let (mut reader, mut writer) = tokio::io::split(far);
         let initiator = async move { initiate(&mut near, &policy(["a", ""])).await };
         let (result, _) =
-            block_on(async { tokio::join!(initiator, tokio::io::copy(&mut from, &mut to)) });
+            block_on(async { tokio::join!(initiator, tokio::io::copy(&mut reader, &mut writer)) });
         assert!(matches!(result, Err(AuthError::BadTag)));
     }
 
     #[test]
-    fn a_record_is_valid_once_and_only_in_its_place() {
+    fn replayed_reordered_or_modified_record_is_rejected() {
         let mut sender = Direction::new(Role::Initiator, NONCES);
         let first = sender.seal(&policy(["a", ""]), b"one");
         let second = sender.seal(&policy(["a", ""]), b"two");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_record_is_refused_by_its_header() {
+    fn oversized_record_is_rejected_by_its_header() {
         for header in [[0, 1, 0, 1, 1], [0, 0, 0, 0, 3]] {
             let result = open(&mut Direction::new(Role::Initiator, NONCES), &header);
             assert!(matches!(result, Err(AuthError::Malformed)), "{header:?}");

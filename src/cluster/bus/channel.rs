@@ -1,6 +1,6 @@
 //! The byte stream of a bus connection, after its TLS and authentication handshakes.
 //!
-//! Hides from the link whether bytes travel bare or in authenticated records.
+//! Hides from the link whether the bytes are sent directly or in authenticated records.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::auth::{self, AuthError, AuthPolicy, Direction, PAYLOAD_BYTES_MAX, Record, Session};
 use crate::net::Stream;
-use crate::sys::steady_ms;
+use crate::sys::monotonic_ms;
 
 /// Peers retry several times a second, so failures are logged as warnings only this often.
 const WARNING_INTERVAL_MS: u64 = 10_000;
@@ -43,7 +43,7 @@ impl Channel {
                 Ok(established) => session = Some(established),
                 Err(error) if current.is_required() => return Err(error),
                 Err(error) => {
-                    log_failure(peer_of(&stream), &error);
+                    log_failure(peer_addr(&stream), &error);
                     stream = connect().await?;
                 }
             }
@@ -51,7 +51,7 @@ impl Channel {
         Ok(Self { stream, session, prefix: Vec::new(), policy })
     }
 
-    /// Authenticates the peer of an inbound connection as far as the policy demands.
+    /// Authenticates the peer of an inbound connection as the policy requires.
     pub(super) async fn accept(mut stream: Stream, policy: PolicyWatch) -> Result<Self, AuthError> {
         let current = policy.borrow().clone();
         let (mut session, mut prefix) = (None, Vec::new());
@@ -66,11 +66,11 @@ impl Channel {
     }
 
     pub(super) fn peer(&self) -> Option<SocketAddr> {
-        peer_of(&self.stream)
+        peer_addr(&self.stream)
     }
 
     /// Completes when authentication becomes required, unless this channel is authenticated.
-    pub(super) fn forbidden(&self) -> impl Future<Output = ()> + use<> {
+    pub(super) fn wait_until_forbidden(&self) -> impl Future<Output = ()> + use<> {
         let (mut policy, is_authenticated) = (self.policy.clone(), self.session.is_some());
         async move {
             if is_authenticated || policy.wait_for(|policy| policy.is_required()).await.is_err() {
@@ -82,17 +82,17 @@ impl Channel {
     pub(super) fn split(self) -> (Reader, Writer) {
         let (from, to) = tokio::io::split(self.stream);
         let (incoming, outgoing) = self.session.map(|it| (it.incoming, it.outgoing)).unzip();
-        // Records need a buffer to be read with one system call; bare messages are read exactly.
+        // A buffer lets a record be read with one system call. Plain messages are read unbuffered.
         let from = BufReader::with_capacity(if incoming.is_some() { 4096 } else { 1 }, from);
         let (buffer, policy) = (self.prefix, self.policy);
-        let reader = Reader { from, incoming, buffer, consumed: 0, policy: policy.clone() };
-        (reader, Writer { to, outgoing, policy })
+        let reader = Reader { stream: from, incoming, buffer, consumed: 0, policy: policy.clone() };
+        (reader, Writer { stream: to, outgoing, policy })
     }
 }
 
 /// The receiving half of a [`Channel`].
 pub(super) struct Reader {
-    from: BufReader<ReadHalf<Stream>>,
+    stream: BufReader<ReadHalf<Stream>>,
     incoming: Option<Direction>,
     /// The payload of the last record, or the prefix of an unauthenticated connection.
     buffer: Vec<u8>,
@@ -115,9 +115,9 @@ impl Reader {
             }
             (self.buffer, self.consumed) = (Vec::new(), 0);
             if let Some(incoming) = &mut self.incoming {
-                let record = Record::read(&mut self.from, PAYLOAD_BYTES_MAX).await?;
+                let record = Record::read(&mut self.stream, PAYLOAD_BYTES_MAX).await?;
                 self.buffer = incoming.open(&self.policy.borrow(), record)?;
-            } else if (&mut self.from).take(missing as u64).read_to_end(bytes).await? < missing {
+            } else if (&mut self.stream).take(missing as u64).read_to_end(bytes).await? < missing {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
         }
@@ -126,17 +126,17 @@ impl Reader {
 
 /// The sending half of a [`Channel`].
 pub(super) struct Writer {
-    to: WriteHalf<Stream>,
+    stream: WriteHalf<Stream>,
     outgoing: Option<Direction>,
     policy: PolicyWatch,
 }
 
 impl Writer {
     pub(super) async fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let Some(outgoing) = &mut self.outgoing else { return self.to.write_all(bytes).await };
+        let Some(outgoing) = &mut self.outgoing else { return self.stream.write_all(bytes).await };
         for payload in bytes.chunks(PAYLOAD_BYTES_MAX) {
             let record = outgoing.seal(&self.policy.borrow(), payload);
-            self.to.write_all(&record).await?;
+            self.stream.write_all(&record).await?;
         }
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Writer {
 pub(super) fn log_failure(peer: Option<impl std::fmt::Display>, error: &AuthError) {
     static NEXT_WARNING_MS: AtomicU64 = AtomicU64::new(0);
     let peer = peer.map_or_else(|| "an unknown address".to_owned(), |peer| peer.to_string());
-    let now = steady_ms();
+    let now = monotonic_ms();
     if matches!(error, AuthError::Io(_)) || now < NEXT_WARNING_MS.load(Ordering::Relaxed) {
         tracing::debug!("Cluster bus connection with {peer} failed: {error}");
     } else {
@@ -155,6 +155,6 @@ pub(super) fn log_failure(peer: Option<impl std::fmt::Display>, error: &AuthErro
     }
 }
 
-fn peer_of(stream: &Stream) -> Option<SocketAddr> {
+fn peer_addr(stream: &Stream) -> Option<SocketAddr> {
     stream.tcp().and_then(|tcp| tcp.peer_addr().ok())
 }

@@ -1,4 +1,4 @@
-//! One connection of the bus: a task that reads whole messages and writes what it is handed.
+//! The task of one bus connection. It reads complete messages and writes queued ones.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -15,57 +15,60 @@ use super::auth::AuthError;
 use super::channel::{Channel, PolicyWatch, Reader, log_failure};
 use crate::cluster::handle::ClusterHandle;
 use crate::cluster::message::{
-    DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, kind_of,
+    DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, peek_type,
 };
 use crate::cluster::node::LinkId;
 use crate::net::Stream;
-use crate::tls::Context;
+use crate::tls::TlsContext;
 
-/// Who has not told a known node's name sends nothing longer than this.
-const STRANGER_MESSAGE_MAX: usize = 1 << 20;
+/// Maximum message size on a link that is not yet associated with a node.
+const UNKNOWN_PEER_MESSAGE_MAX: usize = 1 << 20;
 
-/// Why a connection ends.
+/// The reason why a connection was closed.
 #[derive(Debug, thiserror::Error)]
 enum LinkError {
     #[error("connection closed")]
     Closed,
     #[error(transparent)]
     Channel(#[from] AuthError),
-    #[error("authentication is required now")]
+    #[error("authentication is now required")]
     Unauthenticated,
     #[error("Bad message length or signature received on the Cluster bus: {0}")]
     Frame(#[from] FrameError),
-    #[error("Message not understood on the Cluster bus: {0}")]
+    #[error("Invalid message received on the Cluster bus: {0}")]
     Decode(#[from] DecodeError),
     #[error("Message of {0} bytes from an unknown node on the Cluster bus")]
-    StrangerTooLong(usize),
+    UnknownPeerMessageTooLong(usize),
 }
 
-/// At about this length messages are sent, though more of them wait.
+/// A batch is written once it reaches this size, even if more messages are queued.
 const BATCH_BYTES: usize = 64 << 10;
 
-/// What a connection is to send. Heartbeats and votes go before what clients publish, of which there may be more
-/// than the other end can take.
-pub(super) struct Inbox {
+/// The outgoing messages of a connection. Heartbeats and votes (`urgent`) have priority over
+/// published messages (`bulk`), which may be produced faster than the peer reads them.
+pub(super) struct SendQueue {
     pub(super) urgent: UnboundedReceiver<Arc<[u8]>>,
     pub(super) bulk: UnboundedReceiver<Arc<[u8]>>,
-    /// Hears what becomes of the rest.
+    /// Used to count the published messages that are dropped with the connection.
     pub(super) handle: Arc<ClusterHandle>,
 }
 
-impl Drop for Inbox {
+impl Drop for SendQueue {
     fn drop(&mut self) {
         let count = self.bulk.len() as u64;
         if count > 0 {
-            tracing::warn!("{count} published messages are lost with their connection");
-            self.handle.note(|cluster, _| cluster.published_in_vain(count));
+            tracing::warn!(
+                "Dropped {count} published messages because their cluster link was closed"
+            );
+            self.handle.with_deferred_save(|cluster, _| cluster.record_dropped_publishes(count));
         }
     }
 }
 
-impl Inbox {
-    /// Replaces `batch` by the next messages, once there are any. `false`: there will be none.
-    async fn gather(&mut self, batch: &mut Vec<u8>) -> bool {
+impl SendQueue {
+    /// Waits for messages and replaces the contents of `batch` with them. Returns `false` if the
+    /// queue is closed.
+    async fn next_batch(&mut self, batch: &mut Vec<u8>) -> bool {
         batch.clear();
         let first = tokio::select! {
             biased;
@@ -88,20 +91,20 @@ pub(super) struct Target {
     pub(super) port: u16,
     pub(super) source: Option<IpAddr>,
     pub(super) timeout: Duration,
-    /// What the connection is encrypted with, if it is.
-    pub(super) tls: io::Result<Option<Arc<Context>>>,
+    /// The TLS context, or `None` if the bus does not use TLS.
+    pub(super) tls: io::Result<Option<Arc<TlsContext>>>,
     pub(super) policy: PolicyWatch,
 }
 
-/// Connects, and then serves.
+/// Opens an outbound connection and serves it.
 pub(super) async fn connect(
     link: LinkId,
     target: Target,
     events: Sender<Event>,
     handle: Arc<ClusterHandle>,
-    inbox: Inbox,
+    send_queue: SendQueue,
 ) {
-    let opening = Channel::open(|| open(&target), target.policy.clone());
+    let opening = Channel::open(|| open_stream(&target), target.policy.clone());
     let channel = match timeout(target.timeout, opening).await {
         Ok(channel) => channel,
         Err(elapsed) => Err(AuthError::Io(elapsed.into())),
@@ -115,22 +118,22 @@ pub(super) async fn connect(
             } else {
                 log_failure(Some(format!("{ip}:{port}")), &error);
             }
-            // The loop has ended if nobody listens.
+            // Sending fails only after the bus loop has ended.
             let _ = events.send(Event::Closed(link)).await;
             return;
         }
     };
     if events.send(Event::Connected(link)).await.is_ok() {
-        serve(link, channel, events, handle, inbox).await;
+        serve(link, channel, events, handle, send_queue).await;
     }
 }
 
-async fn open(target: &Target) -> io::Result<Stream> {
+async fn open_stream(target: &Target) -> io::Result<Stream> {
     let tls = target.tls.as_ref().map_err(|error| io::Error::other(error.to_string()))?.clone();
     let name = (target.ip.as_str(), target.port);
     let address = match target.ip.parse::<IpAddr>() {
         Ok(ip) => SocketAddr::new(ip, target.port),
-        // An announced host name; the resolver has a thread of its own.
+        // An announced hostname. It is resolved on another thread.
         Err(_) => tokio::net::lookup_host(name)
             .await?
             .next()
@@ -141,9 +144,9 @@ async fn open(target: &Target) -> io::Result<Stream> {
         socket.bind(SocketAddr::new(source, 0))?;
     }
     let socket = socket.connect(address).await?;
-    // Small messages that are waited for; nothing is lost if it cannot be set.
+    // Bus messages are small and latency-sensitive. A failure here is harmless.
     let _ = socket.set_nodelay(true);
-    Stream::calling(socket, &target.ip, tls).await
+    Stream::connect(socket, &target.ip, tls).await
 }
 
 /// Reads and writes until the connection ends or the task is aborted.
@@ -152,16 +155,16 @@ pub(super) async fn serve(
     channel: Channel,
     events: Sender<Event>,
     handle: Arc<ClusterHandle>,
-    mut inbox: Inbox,
+    mut send_queue: SendQueue,
 ) {
-    let (peer, forbidden) = (channel.peer(), channel.forbidden());
-    let queued = handle.with(|cluster, _| cluster.queued(link)).unwrap_or_default();
+    let (peer, forbidden) = (channel.peer(), channel.wait_until_forbidden());
+    let queued = handle.with(|cluster, _| cluster.queued_bytes(link)).unwrap_or_default();
     let (mut reader, mut writer) = channel.split();
     let write = async {
         let mut batch = Vec::new();
-        while inbox.gather(&mut batch).await {
+        while send_queue.next_batch(&mut batch).await {
             let written = writer.write_all(&batch).await;
-            handle.note_room(queued.fetch_sub(batch.len(), Ordering::Relaxed) - batch.len());
+            handle.record_drained(queued.fetch_sub(batch.len(), Ordering::Relaxed) - batch.len());
             written.map_err(AuthError::Io)?;
         }
         Err::<(), LinkError>(LinkError::Closed)
@@ -177,30 +180,31 @@ pub(super) async fn serve(
     };
     let transfer = async {
         tokio::select! {
-            ended = read => ended,
-            ended = write => ended,
+            result = read => result,
+            result = write => result,
         }
     };
-    let ended = tokio::select! {
+    let result = tokio::select! {
         biased;
         () = forbidden => Err(LinkError::Unauthenticated),
-        ended = transfer => ended,
+        result = transfer => result,
     };
-    if let Err(error) = ended {
+    if let Err(error) = result {
         match (&error, peer) {
             (LinkError::Channel(error), _) => log_failure(peer, error),
             (LinkError::Closed | LinkError::Unauthenticated, _) => {
-                tracing::debug!(?link, "Cluster link ended: {error}");
+                tracing::debug!(?link, "Cluster link closed: {error}");
             }
-            (_, Some(peer)) => tracing::warn!("{error} (from {peer}); the link is closed"),
-            (_, None) => tracing::warn!("{error}; the link is closed"),
+            (_, Some(peer)) => tracing::warn!("{error} (from {peer}); closing the link"),
+            (_, None) => tracing::warn!("{error}; closing the link"),
         }
     }
-    // The loop has ended if nobody listens.
+    // Sending fails only after the bus loop has ended.
     let _ = events.send(Event::Closed(link)).await;
 }
 
-/// The next message and its length, `None` if it is to be passed over.
+/// Reads the next message and returns it with its length. The message is `None` if it could not be
+/// decoded and should be skipped.
 async fn read_message(
     link: LinkId,
     reader: &mut Reader,
@@ -210,22 +214,22 @@ async fn read_message(
     reader.fill(&mut bytes, LIGHT_HEADER_LEN).await?;
     let start = *bytes.first_chunk().expect("the header was read");
     let len = frame_len(&start)?;
-    let is_stranger =
+    let is_unknown_peer =
         || handle.with(|cluster, _| cluster.link(link).is_none_or(|link| link.node.is_none()));
-    if len > STRANGER_MESSAGE_MAX && is_stranger() {
-        return Err(LinkError::StrangerTooLong(len));
+    if len > UNKNOWN_PEER_MESSAGE_MAX && is_unknown_peer() {
+        return Err(LinkError::UnknownPeerMessageTooLong(len));
     }
     reader.fill(&mut bytes, len).await?;
     match Message::decode(&bytes) {
         Ok(message) => Ok((len, Some(message))),
         Err(error) => {
-            let kind = kind_of(&start);
-            handle.with(|cluster, _| cluster.received_nonsense(kind, len));
-            if is_stranger() {
+            let kind = peek_type(&start);
+            handle.with(|cluster, _| cluster.on_invalid_message(kind, len));
+            if is_unknown_peer() {
                 return Err(error.into());
             }
-            // A later version may say more than we understand.
-            tracing::warn!(?link, "Message not understood on the Cluster bus: {error}");
+            // A known node may run a newer version with messages that this one cannot decode.
+            tracing::warn!(?link, "Invalid message received on the Cluster bus: {error}");
             Ok((len, None))
         }
     }

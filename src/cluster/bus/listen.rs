@@ -7,8 +7,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 const BACKLOG: i32 = 511;
 
-/// Binds the bus port on every address of the directive `bind`. One that begins with `-` may be
-/// missing on this machine.
+/// Binds the bus port on every address of the `bind` directive. An address that starts with `-` is
+/// skipped if it is unavailable.
 pub fn bind(
     addresses: impl IntoIterator<Item = impl AsRef<str>>,
     port: u16,
@@ -22,15 +22,15 @@ pub fn bind(
         };
         match bind_one(name, port) {
             Ok(listener) => listeners.push(listener),
-            Err(error) if optional && is_missing(&error) => {}
+            Err(error) if optional && is_address_unavailable(&error) => {}
             Err(error) => return Err(error),
         }
     }
     Ok(listeners)
 }
 
-/// The machine does not have the address or does not know its family.
-fn is_missing(error: &io::Error) -> bool {
+/// Returns `true` if the host does not have the address or does not support its family.
+fn is_address_unavailable(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let missing = [Errno::ADDRNOTAVAIL, Errno::AFNOSUPPORT, Errno::PROTONOSUPPORT];
     error

@@ -1,9 +1,11 @@
-//! The thread of the cluster bus: sockets, timers and `nodes.conf` around the state machine.
+//! The cluster bus thread, which runs the state machine and owns its sockets, timers and
+//! `nodes.conf`.
 //!
-//! One thread with a runtime of its own. Every connection has a task that reads whole messages and
-//! writes what it is handed; one loop feeds the state machine and does what it asks for. No command
-//! runs here and the loop waits for nothing but the disk, so heartbeats go out however busy the
-//! cores are. The disk it must wait for: what was promised to others has to be safe first.
+//! The thread has its own Tokio runtime. Each connection has a task that reads complete messages
+//! and writes queued ones. One loop feeds events to the state machine and performs its outputs.
+//!
+//! No commands run here, so heartbeats are sent however busy the workers are. The loop waits only
+//! for the disk, because a state change must be saved before it is announced.
 
 mod auth;
 mod channel;
@@ -32,58 +34,60 @@ use super::handle::ClusterHandle;
 use super::message::Message;
 use super::node::LinkId;
 use super::settings::{ClusterSettings, Millis};
-use super::state::{Engine, Output, TICK};
+use super::state::{Output, ReplState, TICK};
 use crate::net::Stream;
-use crate::tls::Context;
+use crate::tls::TlsContext;
 
-/// Messages and connections that may wait for the loop; then their tasks wait.
+/// Capacity of the event queue. Connection tasks wait when it is full.
 const EVENTS_MAX: usize = 1024;
-/// At most so many are handled before something is sent.
+/// Maximum number of events that are handled before outputs are performed.
 const EVENTS_PER_ROUND: usize = 256;
-/// Inbound connections per listener that may be in their handshake. Beyond that the oldest is closed.
+/// Inbound connections per listener that may be in their handshake. Beyond that the oldest is
+/// closed.
 const HANDSHAKES_MAX: usize = 256;
-/// A disk that cannot be written is complained of this often.
-const SAVE_COMPLAINT_INTERVAL: Duration = Duration::from_secs(30);
+/// Minimum interval between warnings about a failed save.
+const SAVE_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What the bus needs from the server, and tells it.
+/// The interface from the bus to the rest of the server.
 pub trait BusHost: Send + Sync + 'static {
-    /// The settings as they are now; asked for at every tick.
+    /// Returns the current settings. Called at every tick.
     fn settings(&self) -> ClusterSettings;
 
-    /// What new connections of the bus are encrypted with, if they are.
-    fn tls(&self) -> io::Result<Option<Arc<Context>>>;
+    /// Returns the TLS context for new bus connections, or `None` if the bus does not use TLS.
+    fn tls(&self) -> io::Result<Option<Arc<TlsContext>>>;
 
-    /// How connections of the bus are authenticated.
+    /// Returns the authentication policy for bus connections.
     fn auth_policy(&self) -> PolicyWatch;
 
-    /// `cluster-config-save-behavior best-effort`: go on when `nodes.conf` cannot be written.
-    fn goes_on_without_saving(&self) -> bool;
+    /// Returns `true` if a failure to write `nodes.conf` is not fatal
+    /// (`cluster-config-save-behavior best-effort`).
+    fn is_save_best_effort(&self) -> bool;
 
-    /// Whether clients have not been served for a node timeout, and that not for work.
-    fn stands_still(&self) -> bool;
+    /// Returns `true` if a worker has been stalled, rather than busy, for a node timeout.
+    fn is_stalled(&self) -> bool;
 
-    /// The engine's part in replication.
-    fn engine(&self) -> Engine;
+    /// Returns the replication state of the server.
+    fn repl_state(&self) -> ReplState;
 
-    /// Another node published; deliver to our subscribers.
-    fn published(&self, sharded: bool, channel: &[u8], message: &[u8]);
+    /// Delivers a message that was published on another node to local subscribers.
+    fn deliver_published(&self, sharded: bool, channel: &[u8], message: &[u8]);
 
-    /// There is room again for what clients publish.
-    fn publishers_go_on(&self);
+    /// Wakes the publishers that were waiting because of backpressure.
+    fn resume_publishers(&self);
 
-    /// These slots are served elsewhere now; drop their keys.
+    /// Called when another shard has taken these slots. Their keys must be deleted.
     fn slots_lost(&self, slots: &SlotSet);
 
-    /// These slots have another owner, or none.
+    /// Called when these slots have changed owner or become unassigned.
     fn slots_moved(&self, slots: &SlotSet);
 
-    /// Whom the engine is to follow may have changed: see [`super::state::Cluster::role`].
+    /// Called when the replication role may have changed. See [`super::state::Cluster::role`].
     fn role_changed(&self);
 
-    /// Hold writes back, for so long at the most, and say when that is so.
-    fn hold_writes(&self, most: Millis);
+    /// Pauses writes for at most `timeout_ms`, and notifies the state machine once they are paused.
+    fn pause_writes(&self, timeout_ms: Millis);
 
-    fn release_writes(&self);
+    fn resume_writes(&self);
 }
 
 enum Event {
@@ -93,7 +97,7 @@ enum Event {
     Closed(LinkId),
 }
 
-/// Starts the thread. `listeners` come from [`bind`]; `source` is `bind-source-addr`.
+/// Starts the bus thread. `listeners` come from [`bind`], and `source` is `bind-source-addr`.
 pub fn start(
     handle: Arc<ClusterHandle>,
     host: Arc<dyn BusHost>,
@@ -108,7 +112,7 @@ pub fn start(
         };
         match listening {
             Ok(listeners) => runtime.block_on(Bus::new(handle, host, source).run(listeners)),
-            Err(error) => tracing::error!("The cluster bus cannot listen: {error}"),
+            Err(error) => tracing::error!("Failed to listen on the cluster bus: {error}"),
         }
     })
 }
@@ -118,12 +122,12 @@ struct Bus {
     host: Arc<dyn BusHost>,
     source: Option<IpAddr>,
     links: HashMap<LinkId, OpenLink>,
-    events: mpsc::Sender<Event>,
-    inbox: mpsc::Receiver<Event>,
-    save_complained: Option<tokio::time::Instant>,
+    event_tx: mpsc::Sender<Event>,
+    event_rx: mpsc::Receiver<Event>,
+    last_save_warning: Option<tokio::time::Instant>,
 }
 
-/// The task of a connection ends when this goes.
+/// The send queues of a connection. Dropping this aborts the connection's task.
 struct OpenLink {
     urgent: mpsc::UnboundedSender<Arc<[u8]>>,
     bulk: mpsc::UnboundedSender<Arc<[u8]>>,
@@ -140,12 +144,20 @@ impl Bus {
     fn new(handle: Arc<ClusterHandle>, host: Arc<dyn BusHost>, source: Option<IpAddr>) -> Bus {
         let (events, inbox) = mpsc::channel(EVENTS_MAX);
         let links = HashMap::new();
-        Bus { handle, host, source, links, events, inbox, save_complained: None }
+        Bus {
+            handle,
+            host,
+            source,
+            links,
+            event_tx: events,
+            event_rx: inbox,
+            last_save_warning: None,
+        }
     }
 
     async fn run(mut self, listeners: Vec<tokio::net::TcpListener>) {
         for listener in listeners {
-            tokio::spawn(accept(listener, self.host.clone(), self.events.clone()));
+            tokio::spawn(accept(listener, self.host.clone(), self.event_tx.clone()));
         }
         let mut ticks = interval(Duration::from_millis(TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -155,70 +167,75 @@ impl Bus {
             let mut ticked = false;
             tokio::select! {
                 _ = ticks.tick() => {
-                    self.await_cores().await;
+                    self.wait_while_stalled().await;
                     ticked = true;
                 }
-                _ = self.inbox.recv_many(&mut events, EVENTS_PER_ROUND) => {}
-                () = handle.woken() => {}
+                _ = self.event_rx.recv_many(&mut events, EVENTS_PER_ROUND) => {}
+                () = handle.wait_for_wakeup() => {}
             }
-            self.round(events, ticked).await;
+            self.run_round(events, ticked).await;
         }
         tracing::info!("Saving the cluster configuration file before exiting.");
         if let Err(error) = handle.save(true) {
-            tracing::warn!("The cluster configuration file could not be saved: {error}");
+            tracing::warn!("Failed to save the cluster configuration file: {error}");
         }
     }
 
-    /// While nobody is served here nothing is said either, so that the others see it.
-    async fn await_cores(&self) {
-        if !self.host.stands_still() {
+    /// Suspends the bus while the workers are stalled, so that the other nodes detect the failure.
+    async fn wait_while_stalled(&self) {
+        if !self.host.is_stalled() {
             return;
         }
-        tracing::warn!("The event loops stand still. So does the cluster bus, until they go on.");
-        while self.host.stands_still() && !self.handle.is_stopping() {
+        tracing::warn!("A worker is stalled. Suspending the cluster bus until it recovers.");
+        while self.host.is_stalled() && !self.handle.is_stopping() {
             tokio::time::sleep(Duration::from_millis(TICK)).await;
         }
-        tracing::warn!("The event loops go on.");
+        tracing::warn!("The workers have recovered. Resuming the cluster bus.");
     }
 
-    /// Feeds the state machine and does what it wants.
-    async fn round(&mut self, events: Vec<Event>, ticked: bool) {
+    /// Feeds events to the state machine and performs its outputs.
+    async fn run_round(&mut self, events: Vec<Event>, ticked: bool) {
         let handle = self.handle.clone();
         let host = &self.host;
-        let engine = self.host.engine();
+        let repl_state = self.host.repl_state();
         let mut accepted = Vec::new();
         let outputs = handle.with_outputs(|cluster, now| {
-            cluster.set_engine(engine);
+            cluster.set_repl_state(repl_state);
             for event in events {
                 match event {
                     Event::Accepted { channel, peer, local } => {
-                        let link = cluster.accepted(now, plain_ip(peer.ip()), plain_ip(local.ip()));
+                        let link = cluster.on_accepted(
+                            now,
+                            canonical_ip(peer.ip()),
+                            canonical_ip(local.ip()),
+                        );
                         accepted.push((link, *channel));
                     }
-                    Event::Connected(link) => cluster.connected(now, link),
+                    Event::Connected(link) => cluster.on_connected(now, link),
                     Event::Message { link, len, message } => {
-                        cluster.received(now, link, len, &message);
+                        cluster.on_message(now, link, len, &message);
                     }
-                    Event::Closed(link) => cluster.closed(now, link),
+                    Event::Closed(link) => cluster.on_closed(now, link),
                 }
             }
             if ticked {
-                // Read here, so that nothing older comes after what CONFIG SET has set.
+                // Read the settings under the lock, so that stale values cannot overwrite a CONFIG
+                // SET.
                 cluster.set_settings(Arc::new(host.settings()));
                 cluster.tick(now);
             }
         });
         for (link, channel) in accepted {
-            self.open(link, |events, handle, inbox| {
-                tokio::spawn(link::serve(link, channel, events, handle, inbox)).abort_handle()
+            self.open_link(link, |events, handle, send_queue| {
+                tokio::spawn(link::serve(link, channel, events, handle, send_queue)).abort_handle()
             });
         }
         for output in outputs {
             self.perform(output).await;
         }
         self.links.retain(|_, link| !link.task.is_finished());
-        if handle.end_crowd() {
-            self.host.publishers_go_on();
+        if handle.try_clear_backpressure() {
+            self.host.resume_publishers();
         }
     }
 
@@ -228,9 +245,10 @@ impl Bus {
             Output::Connect { link, ip, port } => {
                 let (source, timeout) = (self.source, connect_timeout(&*self.host));
                 let (tls, policy) = (self.host.tls(), self.host.auth_policy());
-                self.open(link, |events, handle, inbox| {
+                self.open_link(link, |events, handle, send_queue| {
                     let target = link::Target { ip, port, source, timeout, tls, policy };
-                    tokio::spawn(link::connect(link, target, events, handle, inbox)).abort_handle()
+                    tokio::spawn(link::connect(link, target, events, handle, send_queue))
+                        .abort_handle()
                 });
             }
             Output::Close { link } => {
@@ -239,31 +257,31 @@ impl Bus {
             Output::Send { link, is_bulk, bytes } => {
                 if let Some(link) = self.links.get(&link) {
                     let queue = if is_bulk { &link.bulk } else { &link.urgent };
-                    // A task that has just ended tells so itself.
+                    // Sending fails if the task has just ended. The task reports that itself.
                     let _ = queue.send(bytes);
                 }
             }
             Output::Publish { sharded, channel, message } => {
-                self.host.published(sharded, &channel, &message);
+                self.host.deliver_published(sharded, &channel, &message);
             }
             Output::SlotsLost(slots) => self.host.slots_lost(&slots),
             Output::SlotsMoved(slots) => self.host.slots_moved(&slots),
-            Output::Role => self.host.role_changed(),
-            Output::HoldWrites { most } => self.host.hold_writes(most),
-            Output::ReleaseWrites => self.host.release_writes(),
+            Output::RoleChanged => self.host.role_changed(),
+            Output::PauseWrites { timeout_ms } => self.host.pause_writes(timeout_ms),
+            Output::ResumeWrites => self.host.resume_writes(),
         }
     }
 
-    fn open(
+    fn open_link(
         &mut self,
         link: LinkId,
-        spawn: impl FnOnce(mpsc::Sender<Event>, Arc<ClusterHandle>, link::Inbox) -> AbortHandle,
+        spawn: impl FnOnce(mpsc::Sender<Event>, Arc<ClusterHandle>, link::SendQueue) -> AbortHandle,
     ) {
-        let (urgent, from_urgent) = mpsc::unbounded_channel();
-        let (bulk, from_bulk) = mpsc::unbounded_channel();
+        let (urgent, urgent_rx) = mpsc::unbounded_channel();
+        let (bulk, bulk_rx) = mpsc::unbounded_channel();
         let handle = self.handle.clone();
-        let inbox = link::Inbox { urgent: from_urgent, bulk: from_bulk, handle };
-        let task = spawn(self.events.clone(), self.handle.clone(), inbox);
+        let send_queue = link::SendQueue { urgent: urgent_rx, bulk: bulk_rx, handle };
+        let task = spawn(self.event_tx.clone(), self.handle.clone(), send_queue);
         self.links.insert(link, OpenLink { urgent, bulk, task });
     }
 
@@ -275,23 +293,23 @@ impl Bus {
             Ok(Err(error)) => error,
             Err(error) => io::Error::other(error),
         };
-        if !self.host.goes_on_without_saving() {
+        if !self.host.is_save_best_effort() {
             tracing::error!("Fatal: can't update cluster config file: {error}");
             std::process::exit(1);
         }
         let now = tokio::time::Instant::now();
-        if self.save_complained.is_none_or(|last| now - last > SAVE_COMPLAINT_INTERVAL) {
+        if self.last_save_warning.is_none_or(|last| now - last > SAVE_WARNING_INTERVAL) {
             tracing::warn!(
                 "Cluster config updated even though writing the cluster config file to disk \
                  failed: {error}"
             );
-            self.save_complained = Some(now);
+            self.last_save_warning = Some(now);
         }
     }
 }
 
-/// IPv4 addresses that come in over an IPv6 socket are written as IPv4.
-fn plain_ip(ip: IpAddr) -> String {
+/// Formats an IP address, converting an IPv4-mapped IPv6 address to IPv4.
+fn canonical_ip(ip: IpAddr) -> String {
     ip.to_canonical().to_string()
 }
 
@@ -332,7 +350,7 @@ async fn accept(
                 tokio::task::yield_now().await;
             }
             Err(error) => {
-                // Most likely no descriptor is free; the next try would fail at once again.
+                // Probably out of file descriptors. An immediate retry would fail again.
                 tracing::warn!("Error accepting cluster node: {error}");
                 tokio::time::sleep(Duration::from_millis(TICK)).await;
             }
@@ -344,10 +362,10 @@ async fn handshake(
     socket: tokio::net::TcpStream,
     host: &dyn BusHost,
 ) -> Result<Channel, AuthError> {
-    // Only latency depends on it.
+    // A failure only affects latency.
     let _ = socket.set_nodelay(true);
     let handshakes = async {
-        let stream = Stream::called_by_node(socket, host.tls()?).await?;
+        let stream = Stream::accept_node(socket, host.tls()?).await?;
         Channel::accept(stream, host.auth_policy()).await
     };
     timeout(connect_timeout(host), handshakes).await.map_err(io::Error::from)?

@@ -1,40 +1,39 @@
-//! Bytes to messages.
+//! Decodes bus messages.
 
 use super::{
-    Beat, Body, Extension, GOSSIP_LEN, Gossip, HEADER_LEN, Header, IP_LEN, Kind, LIGHT,
-    LIGHT_HEADER_LEN, Message, MessageFlags, NodeFlags, Ports, SIGNATURE, VERSION,
+    Body, Extension, GOSSIP_LEN, Gossip, HEADER_LEN, Header, HeartbeatKind, IP_LEN, LIGHT,
+    LIGHT_HEADER_LEN, Message, MessageFlags, MessageType, NodeFlags, Ports, SIGNATURE, VERSION,
 };
 use crate::cluster::{NodeId, SlotSet};
 
-/// Bytes of one UPDATE body: the epoch, the node and its slots.
+/// Size of an UPDATE body: the epoch, the node ID and the slots.
 const UPDATE_LEN: usize = 8 + NodeId::LEN + SlotSet::BYTES;
-/// Bytes of a MODULE body in front of the payload.
+/// Size of a MODULE body without its payload.
 const MODULE_LEN: usize = 13;
-/// What the extensions of one ping may take. They are a few hundred bytes; a node that forgot a
-/// thousand others sends 56 KiB.
+/// Maximum total size of the extensions of one ping. They normally take a few hundred bytes, or 56
+/// KiB on a node that has forgotten a thousand others.
 const EXTENSIONS_LEN_MAX: usize = 1 << 20;
-/// Nothing that can be published is longer: twice the greatest bulk string, and its lengths.
+/// Maximum size of a message with a payload: two bulk strings of maximum size, plus the headers.
 const PAYLOAD_LEN_MAX: usize = (1 << 30) + HEADER_LEN + MODULE_LEN;
 
-/// Why the first bytes cannot begin a message. The stream cannot be followed after that, so the
-/// link must go.
+/// An invalid message prefix. The next message boundary is unknown, so the link must be closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     #[error("bad signature")]
     Signature,
-    #[error("impossible length {len} for a message of type {kind}")]
+    #[error("invalid length {len} for a message of type {kind}")]
     Length { kind: u16, len: u32 },
 }
 
-/// Why a message of the right length was not understood.
+/// An error in decoding a complete frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("protocol version {0}")]
+    #[error("unsupported protocol version {0}")]
     Version(u16),
-    #[error("messages of type {0} have no light header")]
-    NoLightForm(u16),
+    #[error("message type {0} does not support the light header")]
+    LightHeaderUnsupported(u16),
     #[error("{kind} message of {len} bytes where {expected} were expected")]
     Length { kind: &'static str, len: usize, expected: usize },
     #[error("{kind} message with gossip count {count} that exceeds its length {len}")]
@@ -43,59 +42,61 @@ pub enum DecodeError {
     ExtensionOverrun { kind: &'static str, len: usize },
     #[error("{kind} message with an extension of {len} bytes, not a multiple of 8")]
     ExtensionPadding { kind: &'static str, len: usize },
-    #[error("a node id with other characters than lowercase letters and digits")]
+    #[error("node ID contains characters other than lowercase letters and digits")]
     NodeId,
-    #[error("an address that is not plain text")]
+    #[error("address is unterminated or contains invalid characters")]
     Address,
 }
 
-fn wire_kind_of(start: &[u8; LIGHT_HEADER_LEN]) -> u16 {
-    u16::from_be_bytes(start[12..14].try_into().expect("two bytes"))
+fn peek_wire_type(prefix: &[u8; LIGHT_HEADER_LEN]) -> u16 {
+    u16::from_be_bytes(prefix[12..14].try_into().expect("two bytes"))
 }
 
-/// Of which kind the message is that begins with `start`, if there is such a kind.
-pub fn kind_of(start: &[u8; LIGHT_HEADER_LEN]) -> Option<Kind> {
-    Kind::from_wire(wire_kind_of(start) & !LIGHT)
+/// Returns the type of the message that starts with `prefix`, or `None` if it is unknown.
+pub fn peek_type(prefix: &[u8; LIGHT_HEADER_LEN]) -> Option<MessageType> {
+    MessageType::from_wire(peek_wire_type(prefix) & !LIGHT)
 }
 
-/// How long the message is that begins with `start` (at least [`LIGHT_HEADER_LEN`] bytes).
+/// Returns the length of the message that starts with `prefix`.
 ///
-/// Besides the signature this checks the length against the most that a message of this type can
-/// have, so that a reader never waits for, and buffers, what cannot be valid.
-pub fn frame_len(start: &[u8; LIGHT_HEADER_LEN]) -> Result<usize, FrameError> {
-    if &start[..4] != SIGNATURE {
+/// Validates the signature and checks the length against the limits for the message type, so that a
+/// reader never waits for or buffers a message that cannot be valid.
+pub fn frame_len(prefix: &[u8; LIGHT_HEADER_LEN]) -> Result<usize, FrameError> {
+    if &prefix[..4] != SIGNATURE {
         return Err(FrameError::Signature);
     }
-    let len = u32::from_be_bytes(start[4..8].try_into().expect("four bytes"));
-    let wire_kind = wire_kind_of(start);
-    let gossip_count = u16::from_be_bytes(start[14..16].try_into().expect("two bytes"));
-    let least = if wire_kind & LIGHT != 0 { LIGHT_HEADER_LEN } else { HEADER_LEN };
-    let most = match kind_of(start) {
-        Some(Kind::Ping | Kind::Pong | Kind::Meet) => {
+    let len = u32::from_be_bytes(prefix[4..8].try_into().expect("four bytes"));
+    let wire_kind = peek_wire_type(prefix);
+    let gossip_count = u16::from_be_bytes(prefix[14..16].try_into().expect("two bytes"));
+    let min_len = if wire_kind & LIGHT != 0 { LIGHT_HEADER_LEN } else { HEADER_LEN };
+    let max_len = match peek_type(prefix) {
+        Some(MessageType::Ping | MessageType::Pong | MessageType::Meet) => {
             HEADER_LEN + gossip_count as usize * GOSSIP_LEN + EXTENSIONS_LEN_MAX
         }
-        Some(Kind::Publish | Kind::PublishShard | Kind::Module) => PAYLOAD_LEN_MAX,
+        Some(MessageType::Publish | MessageType::PublishShard | MessageType::Module) => {
+            PAYLOAD_LEN_MAX
+        }
         _ => HEADER_LEN + EXTENSIONS_LEN_MAX,
     };
-    if (len as usize) < least || len as usize > most {
+    if (len as usize) < min_len || len as usize > max_len {
         return Err(FrameError::Length { kind: wire_kind, len });
     }
     Ok(len as usize)
 }
 
 impl Message {
-    /// Reads one whole message. `bytes` must be as long as [`frame_len`] said.
+    /// Decodes one complete message. `bytes` must have the length returned by [`frame_len`].
     pub fn decode(bytes: &[u8]) -> Result<Message, DecodeError> {
-        let start = bytes.first_chunk().ok_or(FrameError::Length { kind: 0, len: 0 })?;
-        let len = frame_len(start)?;
+        let prefix = bytes.first_chunk().ok_or(FrameError::Length { kind: 0, len: 0 })?;
+        let len = frame_len(prefix)?;
         let mut input = Input { bytes };
         let _signature_and_length = input.take::<8>();
         let version = input.u16();
         let port = input.u16();
         let wire_kind = input.u16();
         let gossip_count = input.u16();
-        let kind = Kind::from_wire(wire_kind & !LIGHT);
-        let name = kind.map_or("unknown", Kind::name);
+        let kind = MessageType::from_wire(wire_kind & !LIGHT);
+        let name = kind.map_or("unknown", MessageType::name);
         if len != bytes.len() {
             return Err(DecodeError::Length { kind: name, len: bytes.len(), expected: len });
         }
@@ -103,11 +104,11 @@ impl Message {
             return Err(DecodeError::Version(version));
         }
         if wire_kind & LIGHT != 0 {
-            let kind = kind.filter(|kind| kind.has_light_form());
-            let kind = kind.ok_or(DecodeError::NoLightForm(wire_kind & !LIGHT))?;
-            return Ok(Message { header: None, body: payload(kind, input, len)? });
+            let kind = kind.filter(|kind| kind.supports_light_header());
+            let kind = kind.ok_or(DecodeError::LightHeaderUnsupported(wire_kind & !LIGHT))?;
+            return Ok(Message { header: None, body: decode_payload(kind, input, len)? });
         }
-        let header = header(&mut input, port)?;
+        let header = decode_header(&mut input, port)?;
         let Some(kind) = kind else {
             return Ok(Message {
                 header: Some(Box::new(header.0)),
@@ -124,31 +125,35 @@ impl Message {
             }
         };
         let body = match kind {
-            Kind::Ping | Kind::Pong | Kind::Meet => {
+            MessageType::Ping | MessageType::Pong | MessageType::Meet => {
                 let with_extensions = header.message_flags.any(MessageFlags::EXTENSIONS);
                 let extension_count = if with_extensions { extension_count } else { 0 };
-                beat(kind, input, len, gossip_count, extension_count)?
+                decode_heartbeat(kind, input, len, gossip_count, extension_count)?
             }
-            Kind::Fail if input.bytes.len() == NodeId::LEN => Body::Fail { node: input.node_id()? },
-            Kind::Fail => fixed(NodeId::LEN, Body::Unknown(wire_kind))?,
-            Kind::Update if input.bytes.len() == UPDATE_LEN => {
+            MessageType::Fail if input.bytes.len() == NodeId::LEN => {
+                Body::Fail { node: input.node_id()? }
+            }
+            MessageType::Fail => fixed(NodeId::LEN, Body::Unknown(wire_kind))?,
+            MessageType::Update if input.bytes.len() == UPDATE_LEN => {
                 let config_epoch = input.u64();
                 let node = input.node_id()?;
                 Body::Update { node, config_epoch, slots: SlotSet::from_bytes(&input.take()) }
             }
-            Kind::Update => fixed(UPDATE_LEN, Body::Unknown(wire_kind))?,
-            Kind::FailoverAuthRequest => fixed(0, Body::FailoverAuthRequest)?,
-            Kind::FailoverAuthAck => fixed(0, Body::FailoverAuthAck)?,
-            Kind::MfStart => fixed(0, Body::MfStart)?,
-            Kind::Publish | Kind::PublishShard | Kind::Module => payload(kind, input, len)?,
+            MessageType::Update => fixed(UPDATE_LEN, Body::Unknown(wire_kind))?,
+            MessageType::FailoverAuthRequest => fixed(0, Body::FailoverAuthRequest)?,
+            MessageType::FailoverAuthAck => fixed(0, Body::FailoverAuthAck)?,
+            MessageType::MfStart => fixed(0, Body::MfStart)?,
+            MessageType::Publish | MessageType::PublishShard | MessageType::Module => {
+                decode_payload(kind, input, len)?
+            }
         };
         Ok(Message { header: Some(Box::new(header)), body })
     }
 }
 
-/// The header after its first 16 bytes, and how many extensions it announces. The caller has
-/// checked that there is a full header.
-fn header(input: &mut Input<'_>, port: u16) -> Result<(Header, u16), DecodeError> {
+/// Decodes the header after its first 16 bytes and returns it with the extension count. The caller
+/// has checked that a full header is present.
+fn decode_header(input: &mut Input<'_>, port: u16) -> Result<(Header, u16), DecodeError> {
     let current_epoch = input.u64();
     let config_epoch = input.u64();
     let repl_offset = input.u64();
@@ -159,7 +164,7 @@ fn header(input: &mut Input<'_>, port: u16) -> Result<(Header, u16), DecodeError
         [0, ..] => None,
         primary => Some(NodeId::parse(&primary).ok_or(DecodeError::NodeId)?),
     };
-    let ip = address(&input.take::<IP_LEN>())?;
+    let ip = decode_address(&input.take::<IP_LEN>())?;
     let extension_count = input.u16();
     let _unused = input.take::<30>();
     let secondary = input.u16();
@@ -182,8 +187,8 @@ fn header(input: &mut Input<'_>, port: u16) -> Result<(Header, u16), DecodeError
     Ok((header, extension_count))
 }
 
-fn beat(
-    kind: Kind,
+fn decode_heartbeat(
+    kind: MessageType,
     mut input: Input<'_>,
     len: usize,
     gossip_count: u16,
@@ -199,7 +204,7 @@ fn beat(
         let id: [u8; NodeId::LEN] = input.take();
         let ping_sent = input.u32();
         let pong_received = input.u32();
-        let ip = address(&input.take::<IP_LEN>())?;
+        let ip = decode_address(&input.take::<IP_LEN>())?;
         let port = input.u16();
         let bus = input.u16();
         let flags = NodeFlags(input.u16());
@@ -218,21 +223,21 @@ fn beat(
     }
     let mut extensions = Vec::new();
     for _ in 0..extension_count {
-        extensions.push(extension(name, &mut input, len)?);
+        extensions.push(decode_extension(name, &mut input, len)?);
     }
     if !input.bytes.is_empty() {
         return Err(DecodeError::Length { kind: name, len, expected: len - input.bytes.len() });
     }
-    let beat = match kind {
-        Kind::Ping => Beat::Ping,
-        Kind::Pong => Beat::Pong,
-        _ => Beat::Meet,
+    let heartbeat_kind = match kind {
+        MessageType::Ping => HeartbeatKind::Ping,
+        MessageType::Pong => HeartbeatKind::Pong,
+        _ => HeartbeatKind::Meet,
     };
-    Ok(Body::Beat { beat, gossip, invalid_gossip, extensions })
+    Ok(Body::Heartbeat { heartbeat_kind, gossip, invalid_gossip, extensions })
 }
 
-/// One extension: its length (these 8 bytes included), type, padding, data.
-fn extension(
+/// Decodes one extension: length (including this 8-byte prefix), type, padding and data.
+fn decode_extension(
     name: &'static str,
     input: &mut Input<'_>,
     message_len: usize,
@@ -252,7 +257,7 @@ fn extension(
         return Err(overrun);
     };
     input.bytes = rest;
-    let text = || plain_text(data);
+    let text = || decode_text(data);
     let id = || data.first_chunk::<{ NodeId::LEN }>().and_then(|id| NodeId::parse(id));
     let port = || data.first_chunk().map(|port| u16::from_be_bytes(*port));
     let known = match kind {
@@ -274,53 +279,57 @@ fn extension(
     Ok(known.unwrap_or_else(|| Extension::Unknown { kind, data: data.to_vec() }))
 }
 
-/// The body of the messages that carry somebody's bytes, with either header.
-fn payload(kind: Kind, mut input: Input<'_>, len: usize) -> Result<Body, DecodeError> {
+/// Decodes the body of a PUBLISH, PUBLISHSHARD or MODULE message, with either kind of header.
+fn decode_payload(
+    kind: MessageType,
+    mut input: Input<'_>,
+    len: usize,
+) -> Result<Body, DecodeError> {
     let header_len = len - input.bytes.len();
-    let too_short = |expected: usize| DecodeError::Length { kind: kind.name(), len, expected };
-    if kind == Kind::Module {
+    let length_error = |expected: usize| DecodeError::Length { kind: kind.name(), len, expected };
+    if kind == MessageType::Module {
         if input.bytes.len() < MODULE_LEN {
-            return Err(too_short(header_len + MODULE_LEN));
+            return Err(length_error(header_len + MODULE_LEN));
         }
         let id = input.u64();
         let payload_len = input.u32() as usize;
         let [module_kind] = input.take();
         if input.bytes.len() != payload_len {
-            return Err(too_short(header_len + MODULE_LEN + payload_len));
+            return Err(length_error(header_len + MODULE_LEN + payload_len));
         }
         return Ok(Body::Module { id, kind: module_kind, payload: input.bytes.to_vec() });
     }
     if input.bytes.len() < 8 {
-        return Err(too_short(header_len + 8));
+        return Err(length_error(header_len + 8));
     }
     let channel_len = input.u32() as usize;
     let message_len = input.u32() as usize;
     if input.bytes.len() != channel_len + message_len {
-        return Err(too_short(header_len + 8 + channel_len + message_len));
+        return Err(length_error(header_len + 8 + channel_len + message_len));
     }
     let (channel, message) = input.bytes.split_at(channel_len);
     Ok(Body::Publish {
-        sharded: kind == Kind::PublishShard,
+        sharded: kind == MessageType::PublishShard,
         channel: channel.to_vec(),
         message: message.to_vec(),
     })
 }
 
-/// An address field: text up to the first zero.
-fn address(field: &[u8; IP_LEN]) -> Result<String, DecodeError> {
-    plain_text(field).ok_or(DecodeError::Address)
+/// Decodes a NUL-terminated address field.
+fn decode_address(field: &[u8; IP_LEN]) -> Result<String, DecodeError> {
+    decode_text(field).ok_or(DecodeError::Address)
 }
 
-/// Zero-terminated text that can stand in `nodes.conf` and in CLUSTER NODES: no control
-/// characters, spaces, commas or quotes.
-fn plain_text(field: &[u8]) -> Option<String> {
+/// Decodes NUL-terminated text that is safe to put in `nodes.conf` and CLUSTER NODES: printable
+/// ASCII without spaces, commas, quotes or backslashes.
+fn decode_text(field: &[u8]) -> Option<String> {
     let text = &field[..field.iter().position(|&byte| byte == 0)?];
     let plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'"' | b'\'' | b'\\');
     let text = text.iter().all(plain).then_some(text)?;
     std::str::from_utf8(text).ok().map(str::to_owned)
 }
 
-/// What is left to read. The readers of fixed width are called after the length was checked.
+/// The remaining input. Callers check the length before they use the fixed-width readers.
 struct Input<'a> {
     bytes: &'a [u8],
 }

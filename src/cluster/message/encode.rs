@@ -1,16 +1,17 @@
-//! Messages to bytes.
+//! Encodes bus messages.
 
 use super::{
-    Beat, Body, Extension, Gossip, Header, IP_LEN, LIGHT, Message, MessageFlags, SIGNATURE, VERSION,
+    Body, Extension, Gossip, Header, HeartbeatKind, IP_LEN, LIGHT, Message, MessageFlags,
+    SIGNATURE, VERSION,
 };
 use crate::cluster::NodeId;
 
 impl Message {
-    /// The bytes of the message. Text longer than its field is cut.
+    /// Returns the wire format of the message. Text that is longer than its field is truncated.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(super::HEADER_LEN + 256);
         let (gossip, extensions): (&[Gossip], &[Extension]) = match &self.body {
-            Body::Beat { gossip, extensions, .. } => (gossip, extensions),
+            Body::Heartbeat { gossip, extensions, .. } => (gossip, extensions),
             _ => (&[], &[]),
         };
         let kind = match (&self.body, self.body.kind()) {
@@ -18,7 +19,7 @@ impl Message {
             (_, kind) => kind.expect("only an unknown body has no kind") as u16,
         };
         out.extend_from_slice(SIGNATURE);
-        out.extend_from_slice(&[0; 4]); // the length, known at the end
+        out.extend_from_slice(&[0; 4]); // Length, filled in below.
         out.extend_from_slice(&VERSION.to_be_bytes());
         match &self.header {
             Some(header) => {
@@ -63,7 +64,12 @@ fn put_header(out: &mut Vec<u8>, header: &Header, extension_count: u16) {
 
 fn put_body(out: &mut Vec<u8>, body: &Body) {
     match body {
-        Body::Beat { beat: Beat::Ping | Beat::Pong | Beat::Meet, gossip, extensions, .. } => {
+        Body::Heartbeat {
+            heartbeat_kind: HeartbeatKind::Ping | HeartbeatKind::Pong | HeartbeatKind::Meet,
+            gossip,
+            extensions,
+            ..
+        } => {
             for entry in gossip {
                 out.extend_from_slice(entry.node.as_bytes());
                 out.extend_from_slice(&entry.ping_sent.to_be_bytes());
@@ -101,7 +107,8 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
     }
 }
 
-/// Length (these 8 bytes and the padding included), type, two unused bytes, data, padding to 8.
+/// Appends an extension: length (including this 8-byte prefix and the padding), type, two unused
+/// bytes, data, and padding to a multiple of 8 bytes.
 fn put_extension(out: &mut Vec<u8>, extension: &Extension) {
     let start = out.len();
     out.extend_from_slice(&[0; 8]);

@@ -1,4 +1,4 @@
-//! The messages of the cluster bus and their bytes (protocol version 1).
+//! Cluster bus messages and their wire format (protocol version 1).
 //!
 //! ```text
 //! 0     4       8    10    12    14    16        24       32      40      80
@@ -11,39 +11,39 @@
 //! +----------+-------+------+---------+------+------+------+------+-------+------
 //! ```
 //!
-//! All integers are big-endian. PUBLISH, PUBLISHSHARD and MODULE also come with a *light* header:
-//! the first 16 bytes alone, `type` having its top bit set.
+//! All integers are big-endian. PUBLISH, PUBLISHSHARD and MODULE can also have a *light* header,
+//! which consists of the first 16 bytes with the top bit of `type` set.
 //!
-//! Decoding is total: whatever the bytes, the answer is a value or an error, and no length is
-//! believed before it is checked. What a value *means* is decided in [`super::state`].
+//! Decoding never panics, and every length is validated before it is used. Messages are interpreted
+//! in [`super::state`].
 
 mod decode;
 mod encode;
 #[cfg(test)]
 mod tests;
 
-pub use decode::{DecodeError, FrameError, frame_len, kind_of};
+pub use decode::{DecodeError, FrameError, frame_len, peek_type};
 
 use super::{NodeId, SlotSet};
 
-/// Bytes of a full header.
+/// Size of a full header in bytes.
 pub const HEADER_LEN: usize = 2256;
-/// Bytes of a light header, which is also what must be read to know how long a message is.
+/// Size of a light header in bytes. This prefix is enough to determine the length of any message.
 pub const LIGHT_HEADER_LEN: usize = 16;
-/// Bytes of one entry of the gossip section.
+/// Size of a gossip entry in bytes.
 pub const GOSSIP_LEN: usize = 104;
 
 const SIGNATURE: &[u8; 4] = b"RCmb";
 const VERSION: u16 = 1;
-/// Set in `type` where the header is the light one.
+/// Set in `type` if the header is light.
 const LIGHT: u16 = 0x8000;
-/// The width of an address field, its terminating zero included.
+/// Size of an address field, including the terminating NUL.
 const IP_LEN: usize = 46;
 
-/// What a message is about. The numbers are those on the wire.
+/// The type of a message. The discriminants are the wire values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u16)]
-pub enum Kind {
+pub enum MessageType {
     Ping = 0,
     Pong = 1,
     Meet = 2,
@@ -57,81 +57,81 @@ pub enum Kind {
     PublishShard = 10,
 }
 
-impl Kind {
+impl MessageType {
     pub const COUNT: usize = 11;
 
-    pub const ALL: [Kind; Kind::COUNT] = [
-        Kind::Ping,
-        Kind::Pong,
-        Kind::Meet,
-        Kind::Fail,
-        Kind::Publish,
-        Kind::FailoverAuthRequest,
-        Kind::FailoverAuthAck,
-        Kind::Update,
-        Kind::MfStart,
-        Kind::Module,
-        Kind::PublishShard,
+    pub const ALL: [MessageType; MessageType::COUNT] = [
+        MessageType::Ping,
+        MessageType::Pong,
+        MessageType::Meet,
+        MessageType::Fail,
+        MessageType::Publish,
+        MessageType::FailoverAuthRequest,
+        MessageType::FailoverAuthAck,
+        MessageType::Update,
+        MessageType::MfStart,
+        MessageType::Module,
+        MessageType::PublishShard,
     ];
 
-    fn from_wire(kind: u16) -> Option<Kind> {
-        Kind::ALL.get(kind as usize).copied()
+    fn from_wire(kind: u16) -> Option<MessageType> {
+        MessageType::ALL.get(kind as usize).copied()
     }
 
-    /// The name in CLUSTER INFO and in the log.
+    /// Returns the name used in CLUSTER INFO and in the log.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Ping => "ping",
-            Kind::Pong => "pong",
-            Kind::Meet => "meet",
-            Kind::Fail => "fail",
-            Kind::Publish => "publish",
-            Kind::FailoverAuthRequest => "auth-req",
-            Kind::FailoverAuthAck => "auth-ack",
-            Kind::Update => "update",
-            Kind::MfStart => "mfstart",
-            Kind::Module => "module",
-            Kind::PublishShard => "publishshard",
+            MessageType::Ping => "ping",
+            MessageType::Pong => "pong",
+            MessageType::Meet => "meet",
+            MessageType::Fail => "fail",
+            MessageType::Publish => "publish",
+            MessageType::FailoverAuthRequest => "auth-req",
+            MessageType::FailoverAuthAck => "auth-ack",
+            MessageType::Update => "update",
+            MessageType::MfStart => "mfstart",
+            MessageType::Module => "module",
+            MessageType::PublishShard => "publishshard",
         }
     }
 
-    fn has_light_form(self) -> bool {
-        matches!(self, Kind::Publish | Kind::PublishShard | Kind::Module)
+    fn supports_light_header(self) -> bool {
+        matches!(self, MessageType::Publish | MessageType::PublishShard | MessageType::Module)
     }
 }
 
-/// Flags of a node, as the header and gossip carry them.
+/// Node flags, as encoded in the header and in gossip entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NodeFlags(pub u16);
 
 impl NodeFlags {
     pub const PRIMARY: NodeFlags = NodeFlags(1);
     pub const REPLICA: NodeFlags = NodeFlags(1 << 1);
-    /// This node could not reach it: perhaps failing.
+    /// Possibly failing: this node cannot reach it.
     pub const PFAIL: NodeFlags = NodeFlags(1 << 2);
-    /// A majority of primaries could not reach it.
+    /// Failed: a majority of the primaries cannot reach it.
     pub const FAIL: NodeFlags = NodeFlags(1 << 3);
     pub const MYSELF: NodeFlags = NodeFlags(1 << 4);
-    /// Not yet known by its own id.
+    /// The handshake is not complete, so its real ID is unknown.
     pub const HANDSHAKE: NodeFlags = NodeFlags(1 << 5);
     pub const NOADDR: NodeFlags = NodeFlags(1 << 6);
-    /// To be sent MEET until it answers.
+    /// Send it MEET instead of PING until it replies.
     pub const MEET: NodeFlags = NodeFlags(1 << 7);
-    /// A primary that replicas of others may move to.
+    /// A primary that is a valid target for replica migration.
     pub const MIGRATE_TO: NodeFlags = NodeFlags(1 << 8);
     pub const NOFAILOVER: NodeFlags = NodeFlags(1 << 9);
     pub const EXTENSIONS: NodeFlags = NodeFlags(1 << 10);
     pub const LIGHT_PUBLISH: NodeFlags = NodeFlags(1 << 11);
-    /// Understands light MODULE messages, and a second MEET from a node that it knows.
+    /// Supports light MODULE messages, and a repeated MEET from a known node.
     pub const LIGHT_MODULE: NodeFlags = NodeFlags(1 << 12);
-    /// A replica that holds its own primary for failed.
+    /// A replica that considers its own primary failed.
     pub const MY_PRIMARY_FAIL: NodeFlags = NodeFlags(1 << 13);
 
     pub const fn or(self, other: NodeFlags) -> NodeFlags {
         NodeFlags(self.0 | other.0)
     }
 
-    /// Whether any of `flags` is set.
+    /// Returns `true` if any of `flags` is set.
     pub const fn any(self, flags: NodeFlags) -> bool {
         self.0 & flags.0 != 0
     }
@@ -145,28 +145,28 @@ impl NodeFlags {
     }
 }
 
-/// The part that every full message begins with: the sender about itself.
+/// The header of a full message, which describes the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Header {
     pub sender: NodeId,
     pub current_epoch: u64,
-    /// Of the sender, or of its primary if it is a replica.
+    /// The config epoch of the sender, or of its primary if it is a replica.
     pub config_epoch: u64,
     pub repl_offset: u64,
-    /// Served by the sender, or by its primary if it is a replica.
+    /// The slots of the sender, or of its primary if it is a replica.
     pub slots: SlotSet,
     pub replica_of: Option<NodeId>,
-    /// Empty unless announced; the receiver then takes the address of the connection.
+    /// The announced IP address. If empty, the receiver uses the peer address of the connection.
     pub ip: String,
     pub ports: Ports,
     pub flags: NodeFlags,
-    /// Whether the cluster is in the state `ok` as the sender sees it.
+    /// Whether the sender considers the cluster state `ok`.
     pub cluster_ok: bool,
     pub message_flags: MessageFlags,
 }
 
-/// Where a node listens, as the wire has it: `port` is the TLS port where the bus uses TLS, and
-/// `secondary` is the other one.
+/// The ports of a node in wire format. `port` is the TLS port if the bus uses TLS, and `secondary`
+/// is the other client port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Ports {
     pub port: u16,
@@ -174,19 +174,19 @@ pub struct Ports {
     pub bus: u16,
 }
 
-/// The first of the three flag bytes that end the header; the others are unused.
+/// The first of the three flag bytes at the end of the header. The other two are unused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MessageFlags(pub u8);
 
 impl MessageFlags {
     /// The primary has paused its clients for a manual failover.
     pub const PAUSED: MessageFlags = MessageFlags(1);
-    /// A vote is asked for although the primary is up.
+    /// Requests a vote even though the primary has not failed.
     pub const FORCE_ACK: MessageFlags = MessageFlags(1 << 1);
-    /// The sender understands ping extensions, whether or not there are any here.
+    /// The sender supports ping extensions, even if this message has none.
     pub const EXTENSIONS: MessageFlags = MessageFlags(1 << 2);
-    /// The sender still reads the data that it starts with, so that its offset says nothing. The peers do not know this
-    /// flag, and heed no others than theirs.
+    /// The sender is loading its data at startup, so its offset is meaningless. A Tsubame
+    /// extension: Redis and Valkey ignore unknown flags.
     pub const LOADING: MessageFlags = MessageFlags(1 << 7);
     /// The sender is a restarted primary that does not serve until it knows that no replica has
     /// more data. A Tsubame extension, like `LOADING`.
@@ -203,7 +203,7 @@ impl MessageFlags {
     }
 }
 
-/// One entry of the gossip section: what the sender holds of another node. Times are in seconds.
+/// A gossip entry: the sender's view of another node. Times are Unix times in seconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gossip {
     pub node: NodeId,
@@ -214,12 +214,12 @@ pub struct Gossip {
     pub flags: NodeFlags,
 }
 
-/// Something more that a ping says of its sender.
+/// A ping extension, with additional information about the sender.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Extension {
     Hostname(String),
     HumanNodename(String),
-    /// The sender was told to forget `node` and remembers that for `ttl` seconds more.
+    /// The sender has forgotten `node` and keeps it blacklisted for `ttl` more seconds.
     ForgottenNode {
         node: NodeId,
         ttl: u64,
@@ -230,16 +230,16 @@ pub enum Extension {
     ClientPort(u16),
     ClientTlsPort(u16),
     AvailabilityZone(String),
-    /// A type this version does not know, or one whose text it will not take.
+    /// An extension of an unknown type or with invalid data.
     Unknown {
         kind: u16,
         data: Vec<u8>,
     },
 }
 
-/// PING, PONG and MEET carry the same things.
+/// The type of a heartbeat. PING, PONG and MEET have the same body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Beat {
+pub enum HeartbeatKind {
     Ping,
     Pong,
     Meet,
@@ -247,10 +247,11 @@ pub enum Beat {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
-    Beat {
-        beat: Beat,
+    Heartbeat {
+        heartbeat_kind: HeartbeatKind,
         gossip: Vec<Gossip>,
-        /// Gossip entries whose id was none: the sender's memory is damaged, so `gossip` is empty.
+        /// Number of entries with an invalid ID. If nonzero, the sender's state is considered
+        /// corrupted and `gossip` is empty.
         invalid_gossip: u16,
         extensions: Vec<Extension>,
     },
@@ -275,35 +276,40 @@ pub enum Body {
         kind: u8,
         payload: Vec<u8>,
     },
-    /// A message of a later version.
+    /// A message type from a newer version.
     Unknown(u16),
 }
 
 impl Body {
-    /// A heartbeat without gossip.
-    pub fn beat(beat: Beat) -> Body {
-        Body::Beat { beat, gossip: Vec::new(), invalid_gossip: 0, extensions: Vec::new() }
+    /// Returns a heartbeat without gossip or extensions.
+    pub fn heartbeat(heartbeat_kind: HeartbeatKind) -> Body {
+        Body::Heartbeat {
+            heartbeat_kind,
+            gossip: Vec::new(),
+            invalid_gossip: 0,
+            extensions: Vec::new(),
+        }
     }
 
-    pub fn kind(&self) -> Option<Kind> {
+    pub fn kind(&self) -> Option<MessageType> {
         Some(match self {
-            Body::Beat { beat: Beat::Ping, .. } => Kind::Ping,
-            Body::Beat { beat: Beat::Pong, .. } => Kind::Pong,
-            Body::Beat { beat: Beat::Meet, .. } => Kind::Meet,
-            Body::Fail { .. } => Kind::Fail,
-            Body::Publish { sharded: false, .. } => Kind::Publish,
-            Body::Publish { sharded: true, .. } => Kind::PublishShard,
-            Body::FailoverAuthRequest => Kind::FailoverAuthRequest,
-            Body::FailoverAuthAck => Kind::FailoverAuthAck,
-            Body::Update { .. } => Kind::Update,
-            Body::MfStart => Kind::MfStart,
-            Body::Module { .. } => Kind::Module,
+            Body::Heartbeat { heartbeat_kind: HeartbeatKind::Ping, .. } => MessageType::Ping,
+            Body::Heartbeat { heartbeat_kind: HeartbeatKind::Pong, .. } => MessageType::Pong,
+            Body::Heartbeat { heartbeat_kind: HeartbeatKind::Meet, .. } => MessageType::Meet,
+            Body::Fail { .. } => MessageType::Fail,
+            Body::Publish { sharded: false, .. } => MessageType::Publish,
+            Body::Publish { sharded: true, .. } => MessageType::PublishShard,
+            Body::FailoverAuthRequest => MessageType::FailoverAuthRequest,
+            Body::FailoverAuthAck => MessageType::FailoverAuthAck,
+            Body::Update { .. } => MessageType::Update,
+            Body::MfStart => MessageType::MfStart,
+            Body::Module { .. } => MessageType::Module,
             Body::Unknown(_) => return None,
         })
     }
 }
 
-/// A message of the bus. Without a header it is a light one.
+/// A bus message. `header` is `None` for a light message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     pub header: Option<Box<Header>>,

@@ -1,22 +1,22 @@
-//! The codec against itself, against garbage, and against packets that a Valkey 9.1.2 sent.
+//! Codec tests: round trips, invalid input, and packets captured from Valkey 9.1.2.
 
 use proptest::prelude::*;
 
 use super::*;
 
 fn id(text: &str) -> NodeId {
-    NodeId::parse(text.as_bytes()).expect("a test id")
+    NodeId::parse(text.as_bytes()).expect("valid test ID")
 }
 
-/// Decodes a captured packet and expects the encoder to give the same bytes again.
+/// Decodes a captured packet and checks that encoding it produces the same bytes.
 fn check_captured(bytes: &[u8]) -> Message {
-    let message = Message::decode(bytes).expect("a packet that Valkey sent");
+    let message = Message::decode(bytes).expect("valid Valkey packet");
     assert!(message.encode() == bytes, "encoding differs from the capture");
     message
 }
 
 #[test]
-fn a_ping_of_valkey_with_all_its_extensions_reads_and_writes_back() {
+fn valkey_ping_with_all_extensions_round_trips() {
     let message = check_captured(include_bytes!("captured/ping_with_extensions.bin"));
     let header = message.header.expect("a full header");
     assert_eq!(header.sender, id("009ef2a9e49a03e24d07d60477e5973054a5140b"));
@@ -26,7 +26,12 @@ fn a_ping_of_valkey_with_all_its_extensions_reads_and_writes_back() {
     assert_eq!(header.ports, Ports { port: 27001, secondary: 0, bus: 37001 });
     assert!(header.flags.any(NodeFlags::PRIMARY) && header.flags.any(NodeFlags::LIGHT_PUBLISH));
     assert!(!header.cluster_ok);
-    let Body::Beat { beat: Beat::Ping, gossip, invalid_gossip: 0, extensions } = message.body
+    let Body::Heartbeat {
+        heartbeat_kind: HeartbeatKind::Ping,
+        gossip,
+        invalid_gossip: 0,
+        extensions,
+    } = message.body
     else {
         panic!("not a ping: {:?}", message.body);
     };
@@ -53,14 +58,14 @@ fn a_ping_of_valkey_with_all_its_extensions_reads_and_writes_back() {
 }
 
 #[test]
-fn pong_meet_fail_and_light_publish_of_valkey_read_and_write_back() {
+fn valkey_pong_meet_fail_and_light_publish_round_trip() {
     let pong = check_captured(include_bytes!("captured/pong.bin"));
-    assert_eq!(pong.body.kind(), Some(Kind::Pong));
+    assert_eq!(pong.body.kind(), Some(MessageType::Pong));
 
-    // A first MEET goes to a node that is not yet known to understand extensions: none are sent,
-    // but the flag says that they are welcome.
+    // A first MEET has no extensions, because the receiver may not support them. The flag says that
+    // the sender does.
     let meet = check_captured(include_bytes!("captured/meet.bin"));
-    assert_eq!(meet.body, Body::beat(Beat::Meet));
+    assert_eq!(meet.body, Body::heartbeat(HeartbeatKind::Meet));
     let flags = meet.header.expect("a full header").message_flags;
     assert_eq!(flags, MessageFlags::EXTENSIONS);
 
@@ -77,53 +82,54 @@ fn captured_ping() -> Vec<u8> {
     include_bytes!("captured/ping_with_extensions.bin").to_vec()
 }
 
-/// The captured ping with the bytes at `offset` replaced must be refused.
+/// Overwrites the captured ping at `offset` and checks that decoding fails as expected.
 #[track_caller]
-fn check_refused(offset: usize, bytes: &[u8], why: impl Fn(&DecodeError) -> bool) {
+fn check_rejected(offset: usize, bytes: &[u8], is_expected: impl Fn(&DecodeError) -> bool) {
     let mut packet = captured_ping();
     packet[offset..offset + bytes.len()].copy_from_slice(bytes);
-    let error = Message::decode(&packet).expect_err("a damaged packet");
-    assert!(why(&error), "refused for another reason: {error}");
+    let error = Message::decode(&packet).expect_err("corrupted packet");
+    assert!(is_expected(&error), "unexpected error: {error}");
 }
 
 #[test]
-fn damaged_packets_are_refused_for_the_right_reason() {
+fn corrupted_packets_fail_with_the_right_error() {
     use DecodeError::*;
-    check_refused(0, b"RCmc", |e| matches!(e, Frame(FrameError::Signature)));
-    check_refused(4, &100u32.to_be_bytes(), |e| matches!(e, Frame(FrameError::Length { .. })));
-    check_refused(4, &2600u32.to_be_bytes(), |e| matches!(e, Length { .. }));
-    check_refused(8, &2u16.to_be_bytes(), |e| matches!(e, Version(2)));
-    check_refused(12, &0x8000u16.to_be_bytes(), |e| matches!(e, NoLightForm(0)));
-    check_refused(12, &3u16.to_be_bytes(), |e| matches!(e, Length { expected: 2296, .. }));
-    check_refused(14, &9u16.to_be_bytes(), |e| matches!(e, GossipOverrun { count: 9, .. }));
-    check_refused(14, &2u16.to_be_bytes(), |e| {
+    check_rejected(0, b"RCmc", |e| matches!(e, Frame(FrameError::Signature)));
+    check_rejected(4, &100u32.to_be_bytes(), |e| matches!(e, Frame(FrameError::Length { .. })));
+    check_rejected(4, &2600u32.to_be_bytes(), |e| matches!(e, Length { .. }));
+    check_rejected(8, &2u16.to_be_bytes(), |e| matches!(e, Version(2)));
+    check_rejected(12, &0x8000u16.to_be_bytes(), |e| matches!(e, LightHeaderUnsupported(0)));
+    check_rejected(12, &3u16.to_be_bytes(), |e| matches!(e, Length { expected: 2296, .. }));
+    check_rejected(14, &9u16.to_be_bytes(), |e| matches!(e, GossipOverrun { count: 9, .. }));
+    check_rejected(14, &2u16.to_be_bytes(), |e| {
         matches!(e, Address | ExtensionOverrun { .. } | ExtensionPadding { .. })
     });
-    check_refused(40, b"X", |e| matches!(e, NodeId));
-    check_refused(2128, b"X", |e| matches!(e, NodeId));
-    check_refused(2168, b"a b\0", |e| matches!(e, Address));
-    check_refused(2214, &10u16.to_be_bytes(), |e| matches!(e, ExtensionOverrun { .. }));
-    check_refused(2214, &8u16.to_be_bytes(), |e| matches!(e, Length { expected: 2544, .. }));
-    check_refused(2360, &23u32.to_be_bytes(), |e| matches!(e, ExtensionPadding { len: 23, .. }));
-    check_refused(2360, &0u32.to_be_bytes(), |e| matches!(e, ExtensionOverrun { .. }));
-    check_refused(2360, &(u32::MAX - 7).to_be_bytes(), |e| matches!(e, ExtensionOverrun { .. }));
+    check_rejected(40, b"X", |e| matches!(e, NodeId));
+    check_rejected(2128, b"X", |e| matches!(e, NodeId));
+    check_rejected(2168, b"a b\0", |e| matches!(e, Address));
+    check_rejected(2214, &10u16.to_be_bytes(), |e| matches!(e, ExtensionOverrun { .. }));
+    check_rejected(2214, &8u16.to_be_bytes(), |e| matches!(e, Length { expected: 2544, .. }));
+    check_rejected(2360, &23u32.to_be_bytes(), |e| matches!(e, ExtensionPadding { len: 23, .. }));
+    check_rejected(2360, &0u32.to_be_bytes(), |e| matches!(e, ExtensionOverrun { .. }));
+    check_rejected(2360, &(u32::MAX - 7).to_be_bytes(), |e| matches!(e, ExtensionOverrun { .. }));
 }
 
 #[test]
-fn gossip_with_a_damaged_id_is_counted_and_dropped() {
+fn gossip_with_an_invalid_id_is_counted_and_dropped() {
     let mut packet = captured_ping();
     packet[2256] = b'?';
-    let Body::Beat { gossip, invalid_gossip, .. } = Message::decode(&packet).unwrap().body else {
+    let Body::Heartbeat { gossip, invalid_gossip, .. } = Message::decode(&packet).unwrap().body
+    else {
         panic!("not a ping");
     };
     assert_eq!((gossip.len(), invalid_gossip), (0, 1));
 }
 
 #[test]
-fn an_extension_with_text_that_nodes_conf_cannot_hold_is_set_aside() {
+fn extension_with_unsafe_text_is_decoded_as_unknown() {
     let mut packet = captured_ping();
     packet[2368] = b',';
-    let Body::Beat { extensions, .. } = Message::decode(&packet).unwrap().body else {
+    let Body::Heartbeat { extensions, .. } = Message::decode(&packet).unwrap().body else {
         panic!("not a ping");
     };
     assert!(matches!(&extensions[0], Extension::Unknown { kind: 0, .. }));
@@ -131,7 +137,7 @@ fn an_extension_with_text_that_nodes_conf_cannot_hold_is_set_aside() {
 }
 
 #[test]
-fn lengths_that_no_message_can_have_are_refused_before_they_are_buffered() {
+fn invalid_length_is_rejected_before_buffering() {
     let mut start = *b"RCmb\0\0\x08\xd0\0\x01\0\0\0\0\0\0";
     assert_eq!(frame_len(&start), Ok(HEADER_LEN));
     start[4..8].copy_from_slice(&u32::MAX.to_be_bytes());
@@ -232,12 +238,12 @@ fn any_payload() -> impl Strategy<Value = Body> {
 fn any_body() -> impl Strategy<Value = Body> {
     prop_oneof![
         4 => (
-            prop_oneof![Just(Beat::Ping), Just(Beat::Pong), Just(Beat::Meet)],
+            prop_oneof![Just(HeartbeatKind::Ping), Just(HeartbeatKind::Pong), Just(HeartbeatKind::Meet)],
             proptest::collection::vec(any_gossip(), 0..5),
             proptest::collection::vec(any_extension(), 0..5),
         )
-            .prop_map(|(beat, gossip, extensions)| {
-                Body::Beat { beat, gossip, invalid_gossip: 0, extensions }
+            .prop_map(|(heartbeat_kind, gossip, extensions)| {
+                Body::Heartbeat { heartbeat_kind, gossip, invalid_gossip: 0, extensions }
             }),
         1 => any_id().prop_map(|node| Body::Fail { node }),
         1 => any_payload(),
@@ -265,17 +271,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_written_is_read_back(message in any_message()) {
+    fn messages_round_trip(message in any_message()) {
         let bytes = message.encode();
         let start = bytes.first_chunk().expect("at least a light header");
         prop_assert_eq!(frame_len(start), Ok(bytes.len()));
         prop_assert_eq!(Message::decode(&bytes), Ok(message));
     }
 
-    /// No damage panics, and what is still accepted is written no longer than it was (an early zero
-    /// shortens a text) and read back as it was.
+    /// Corruption never causes a panic. A message that is still accepted round-trips, and its
+    /// encoding is not longer than the input (an early NUL shortens a text).
     #[test]
-    fn damaged_messages_are_refused_or_read(
+    fn corrupted_messages_do_not_panic(
         message in any_message(),
         damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
         cut in proptest::option::of(any::<prop::sample::Index>()),
@@ -290,7 +296,7 @@ proptest! {
         }
         if let Ok(message) = Message::decode(&bytes) {
             let lost =
-                matches!(message.body, Body::Beat { invalid_gossip: 1.., .. } | Body::Unknown(_));
+                matches!(message.body, Body::Heartbeat { invalid_gossip: 1.., .. } | Body::Unknown(_));
             let written = message.encode();
             prop_assert!(written.len() <= bytes.len());
             prop_assert!(lost || Message::decode(&written) == Ok(message));
@@ -298,7 +304,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_refused(bytes in proptest::collection::vec(any::<u8>(), 0..4000)) {
+    fn garbage_is_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..4000)) {
         prop_assert!(Message::decode(&bytes).is_err());
     }
 }

@@ -1,15 +1,15 @@
-//! What operators order with CLUSTER commands.
+//! The state changes behind the administrative CLUSTER subcommands and slot migration.
 
 use std::net::IpAddr;
 
-use super::{Cluster, Promise};
+use super::{Cluster, SlotHandoff};
 use crate::cluster::NodeId;
 use crate::cluster::message::NodeFlags;
 use crate::cluster::node::{Address, NodeKey};
 use crate::cluster::settings::{EndpointType, Millis};
 use crate::cluster::{SLOTS, SlotSet};
 
-/// Why an order is refused, in the words of Valkey 9.1.
+/// The error reply to an administrative command. The messages match Valkey 9.1 unless noted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
     #[error("ERR Slot {0} is already busy")]
@@ -17,36 +17,39 @@ pub enum AdminError {
     #[error("ERR Slot {0} is already unassigned")]
     SlotUnassigned(u16),
     #[error("ERR Slot {0} specified multiple times")]
-    SlotTwice(u16),
+    DuplicateSlot(u16),
     #[error("ERR Unknown node {0}")]
     UnknownNode(String),
     #[error("ERR I don't know about node {0}")]
-    DontKnowNode(String),
+    UnknownSlotPeer(String),
     #[error("ERR I tried hard but I can't forget myself...")]
     ForgetMyself,
     #[error("ERR Can't forget my master!")]
     ForgetMyPrimary,
     #[error("ERR Please use SETSLOT only with masters.")]
     SetSlotOnReplica,
-    /// Valkey lets a replica have slots of its own, which nobody else ever hears of.
+    /// Not in Valkey, which lets a replica add slots that no other node ever learns about.
     #[error("ERR Please add slots only to masters.")]
     AddSlotsToReplica,
     #[error("ERR I'm not the owner of hash slot {0}")]
     NotOwner(u16),
-    /// Valkey gives slots away whose keys only its replicas have.
+    /// Not in Valkey, which gives away slots even if only the replicas have their keys.
     #[error("ERR This node has restarted and a replica may have more data. Try again soon.")]
-    AwaitsSuccessor,
-    /// Valkey has it take back what its replica has taken over, without the keys.
+    Recovering,
+    /// Not in Valkey, where the node would take back the slots from its promoted replica, without
+    /// their keys.
     #[error(
-        "ERR This node has just started, or was cut off, and may have been replaced. Try again soon."
+        "ERR This node has just started or rejoined the majority, and may have been replaced. Try \
+         again soon."
     )]
     MayBeReplaced,
-    /// The same, until the others are back or an operator says that they never will be.
+    /// Like `MayBeReplaced`, but lasts until the majority returns or an operator forgets the dead
+    /// nodes.
     #[error(
-        "ERR This node hears no majority of the primaries, and may have been replaced. Use CLUSTER FORGET for those \
-         that are gone for good."
+        "ERR This node cannot reach a majority of the primaries and may have been replaced. Use \
+         CLUSTER FORGET to remove nodes that are permanently down."
     )]
-    CutOff,
+    NoMajority,
     #[error("ERR I'm already the owner of hash slot {0}")]
     AlreadyOwner(u16),
     #[error("ERR Target node is not a master")]
@@ -63,7 +66,7 @@ pub enum AdminError {
     #[error(
         "ERR The user can assign a config epoch only when the node does not know any other node."
     )]
-    EpochOfMember,
+    EpochWithKnownNodes,
     #[error("ERR Node config epoch is already non-zero")]
     EpochAlreadySet,
     #[error("ERR The specified node is not a master")]
@@ -79,14 +82,14 @@ pub enum AdminError {
     #[error("ERR To set a master the node must be empty and without assigned slots.")]
     ReplicateNotEmpty,
     #[error("ERR You should send CLUSTER FAILOVER to a replica")]
-    FailoverOfPrimary,
+    FailoverOnPrimary,
     #[error("ERR I'm a replica but my master is unknown to me")]
     PrimaryUnknown,
     #[error("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE")]
     PrimaryDown,
 }
 
-/// What CLUSTER SETSLOT orders.
+/// The action of a CLUSTER SETSLOT command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SetSlot<'a> {
     Migrating(&'a [u8]),
@@ -96,28 +99,28 @@ pub enum SetSlot<'a> {
 }
 
 impl Cluster {
-    /// Looks a node up by what a client calls it.
-    pub fn find_named(&self, id: &[u8]) -> Result<NodeKey, AdminError> {
+    /// Looks up a node by an ID that a client supplied.
+    pub fn lookup_node(&self, id: &[u8]) -> Result<NodeKey, AdminError> {
         let key = NodeId::parse(id).and_then(|id| self.find(&id));
         key.ok_or_else(|| AdminError::UnknownNode(String::from_utf8_lossy(id).into_owned()))
     }
 
-    /// Starts a handshake with whoever listens there.
+    /// CLUSTER MEET: starts a handshake with the given address, unless one is in progress.
     pub fn meet(&mut self, now: Millis, ip: IpAddr, port: u16, bus_port: u16) {
         self.now = now;
         let ip = ip.to_string();
         let tls = self.settings.tls_cluster;
-        let under_way = self.nodes.values().any(|node| {
+        let in_progress = self.nodes.values().any(|node| {
             let known_port = if tls { node.address.tls_port } else { node.address.port };
-            node.is(NodeFlags::HANDSHAKE)
+            node.has_flag(NodeFlags::HANDSHAKE)
                 && node.address.ip == ip
                 && (known_port, node.address.bus_port) == (port, bus_port)
         });
-        if under_way {
+        if in_progress {
             return;
         }
         let (plain, tls_port) = if tls { (0, port) } else { (port, 0) };
-        let mut node = self.new_handshake(NodeFlags::MEET);
+        let mut node = self.new_handshake_node(NodeFlags::MEET);
         node.address = Address { ip, port: plain, tls_port, bus_port };
         let key = self.insert_node(node);
         self.connect(key);
@@ -127,12 +130,12 @@ impl Cluster {
         self.now = now;
         let known = NodeId::parse(id);
         let Some(key) = known.and_then(|id| self.find(&id)) else {
-            // Another node may have told us to forget it since.
+            // The node may already have been forgotten through gossip.
             let forgotten = known.is_some_and(|id| self.is_blacklisted(&id));
             let unknown = || AdminError::UnknownNode(String::from_utf8_lossy(id).into_owned());
             return if forgotten { Ok(()) } else { Err(unknown()) };
         };
-        if self.is_me(key) {
+        if self.is_myself(key) {
             return Err(AdminError::ForgetMyself);
         }
         if self.myself().replica_of == Some(key) {
@@ -143,8 +146,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether this node may take all of these slots: a primary, each unassigned and given once.
-    pub fn check_takeable(
+    /// Checks that this node is a primary and that all slots are unassigned and distinct.
+    pub fn check_add_slots(
         &self,
         slots: impl IntoIterator<Item = u16>,
     ) -> Result<SlotSet, AdminError> {
@@ -157,14 +160,14 @@ impl Cluster {
                 return Err(AdminError::SlotBusy(slot));
             }
             if !taken.insert(slot) {
-                return Err(AdminError::SlotTwice(slot));
+                return Err(AdminError::DuplicateSlot(slot));
             }
         }
         Ok(taken)
     }
 
-    /// Whether all of these slots are assigned, and given once.
-    pub fn check_droppable(
+    /// Checks that all slots are assigned and distinct.
+    pub fn check_del_slots(
         &self,
         slots: impl IntoIterator<Item = u16>,
     ) -> Result<SlotSet, AdminError> {
@@ -174,15 +177,16 @@ impl Cluster {
                 return Err(AdminError::SlotUnassigned(slot));
             }
             if !dropped.insert(slot) {
-                return Err(AdminError::SlotTwice(slot));
+                return Err(AdminError::DuplicateSlot(slot));
             }
         }
         Ok(dropped)
     }
 
-    /// Takes unassigned slots. All or none; the first problem in the order given is reported.
-    pub fn take_slots(&mut self, slots: impl IntoIterator<Item = u16>) -> Result<(), AdminError> {
-        let taken = self.check_takeable(slots)?;
+    /// CLUSTER ADDSLOTS: assigns all slots to this node, or none if there is an error. The first
+    /// error in argument order is returned.
+    pub fn add_slots(&mut self, slots: impl IntoIterator<Item = u16>) -> Result<(), AdminError> {
+        let taken = self.check_add_slots(slots)?;
         for slot in taken.iter() {
             self.importing.remove(&slot);
             self.add_slot(self.myself, slot);
@@ -191,9 +195,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Unassigns slots, whoever has them, as far as this node is concerned.
-    pub fn drop_slots(&mut self, slots: impl IntoIterator<Item = u16>) -> Result<(), AdminError> {
-        let dropped = self.check_droppable(slots)?;
+    /// CLUSTER DELSLOTS: unassigns slots in this node's view, regardless of their owner.
+    pub fn del_slots(&mut self, slots: impl IntoIterator<Item = u16>) -> Result<(), AdminError> {
+        let dropped = self.check_del_slots(slots)?;
         for slot in dropped.iter() {
             self.importing.remove(&slot);
             self.delete_slot(slot);
@@ -202,7 +206,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// CLUSTER FLUSHSLOTS.
+    /// CLUSTER FLUSHSLOTS: unassigns all slots of this node.
     pub fn flush_slots(&mut self, has_keys: bool) -> Result<(), AdminError> {
         if has_keys {
             return Err(AdminError::FlushSlotsWithKeys);
@@ -212,39 +216,42 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes slots from who serves them, who has agreed, and has all know it soon.
-    pub fn take_over(&mut self, slots: impl IntoIterator<Item = u16>) {
-        // The others believe the claim only if it comes with the greatest epoch.
+    /// Takes slots whose owner has agreed to hand them over, and broadcasts the claim.
+    pub fn claim_slots(&mut self, slots: impl IntoIterator<Item = u16>) {
+        // Other nodes accept the claim only if it has the highest epoch.
         self.bump_epoch();
-        let (me, until) = (self.myself, self.now + self.settings.manual_failover_timeout);
+        let (me, deadline) = (self.myself, self.now + self.settings.manual_failover_timeout);
         for slot in slots {
             let source = self.owner(slot);
             self.delete_slot(slot);
             self.add_slot(me, slot);
-            let promise = source.map(|source| Promise { source, until, offset: None });
-            self.promised.extend(promise.map(|promise| (slot, promise)));
+            let handoff = source.map(|source| SlotHandoff { source, deadline, offset: None });
+            self.handoffs.extend(handoff.map(|handoff| (slot, handoff)));
         }
-        self.save(true);
+        self.request_save(true);
         self.slots_changed();
-        self.todo.broadcast_pong = true;
+        self.deferred.broadcast_pong = true;
     }
 
-    /// These slots may go to another node: what that claims is meant so.
-    pub fn let_go(&mut self, slots: impl IntoIterator<Item = u16>) {
+    /// Allows another node to take these slots. Its claim will no longer be treated as stale.
+    pub fn grant_slots(&mut self, slots: impl IntoIterator<Item = u16>) {
         for slot in slots {
-            self.promised.remove(&slot);
+            self.handoffs.remove(&slot);
             self.granted.insert(slot);
         }
     }
 
-    /// Whether none of these slots has yet to be taken. They may have come back since.
-    pub fn have_gone(&self, mut slots: impl Iterator<Item = u16>) -> bool {
+    /// Returns `true` if none of these slots is still granted and waiting to be taken. They may
+    /// have come back since.
+    pub fn grants_completed(&self, mut slots: impl Iterator<Item = u16>) -> bool {
         slots.all(|slot| !self.granted.contains(slot))
     }
 
-    /// This node has keys of these slots. Takes those that nobody serves, and answers those whose keys are to go, since
-    /// another shard serves them and they are not on their way here.
-    pub fn settle_populated(&mut self, populated: impl IntoIterator<Item = u16>) -> SlotSet {
+    /// Reconciles slot ownership with the slots that contain keys.
+    ///
+    /// Takes those that are unassigned. Returns those whose keys must be deleted, because another
+    /// shard owns them and they are not being imported.
+    pub fn verify_slots_with_data(&mut self, populated: impl IntoIterator<Item = u16>) -> SlotSet {
         let (me, mut foreign) = (self.myself, SlotSet::new());
         let populated: Vec<u16> = populated.into_iter().collect();
         let primary = Some(self.primary_of(me));
@@ -274,62 +281,69 @@ impl Cluster {
         foreign
     }
 
-    /// Our primary serves slots of `source` from now on. If it dies before others hear of that, this node takes them.
-    /// `offset` is where its log says so.
-    pub fn primary_took(
+    /// Records that our primary has taken `slots` from `source`, as logged at `offset`. If the
+    /// primary fails before it announces them, this replica claims them on promotion.
+    pub fn record_primary_handoff(
         &mut self,
         source: &NodeId,
         slots: impl IntoIterator<Item = u16>,
         offset: u64,
     ) {
         let Some(source) = self.find(source).filter(|_| self.myself().is_replica()) else { return };
-        let until = self.now + self.settings.manual_failover_timeout;
+        let deadline = self.now + self.settings.manual_failover_timeout;
         for slot in slots {
             if self.owner(slot) == Some(source) {
-                self.note_promise(slot, Promise { source, until, offset: Some(offset) });
+                self.record_handoff(slot, SlotHandoff { source, deadline, offset: Some(offset) });
             }
         }
     }
 
-    /// Whether that is news: our primary may have said since that it does not serve the slot any more.
-    fn note_promise(&mut self, slot: u16, promise: Promise) -> bool {
-        let said = self.myself().replica_of.map_or(0, |primary| self.node(primary).repl_offset);
-        let is_news = promise.offset.is_none_or(|taken| said < taken);
-        if is_news {
-            self.promised.insert(slot, promise);
+    /// Records a handoff unless the primary has sent a heartbeat with a later offset, which
+    /// supersedes it. Returns `true` if it was recorded.
+    fn record_handoff(&mut self, slot: u16, handoff: SlotHandoff) -> bool {
+        let announced_offset =
+            self.myself().replica_of.map_or(0, |primary| self.node(primary).repl_offset);
+        let is_current =
+            handoff.offset.is_none_or(|handoff_offset| announced_offset < handoff_offset);
+        if is_current {
+            self.handoffs.insert(slot, handoff);
         }
-        is_news
+        is_current
     }
 
-    /// Our primary serves `slots`, with its log at `offset`: what it took before and has not now has gone on.
-    pub(super) fn check_promises(&mut self, offset: u64, slots: &SlotSet) {
-        self.promised.retain(|slot, promise| {
-            promise.offset.is_none_or(|taken| offset < taken) || slots.contains(*slot)
+    /// Drops the handoffs of slots that have moved on, given that our primary claims `slots` at
+    /// replication offset `offset`.
+    pub(super) fn prune_handoffs(&mut self, offset: u64, slots: &SlotSet) {
+        self.handoffs.retain(|slot, handoff| {
+            handoff.offset.is_none_or(|handoff_offset| offset < handoff_offset)
+                || slots.contains(*slot)
         });
     }
 
-    /// This node leads in place of a primary that had taken slots of which the others do not know.
-    pub(super) fn keep_promises(&mut self) {
+    /// On promotion, claims the slots that the former primary had taken but not yet announced.
+    pub(super) fn claim_pending_handoffs(&mut self) {
         let me = self.myself;
-        for (slot, promise) in std::mem::take(&mut self.promised) {
-            if self.now > promise.until {
+        for (slot, handoff) in std::mem::take(&mut self.handoffs) {
+            if self.now > handoff.deadline {
                 continue;
             }
             self.importing.remove(&slot);
             self.delete_slot(slot);
             self.add_slot(me, slot);
-            self.promised.insert(slot, Promise { offset: None, ..promise });
+            self.handoffs.insert(slot, SlotHandoff { offset: None, ..handoff });
         }
     }
 
-    /// Our primary says by its log, at `offset`, that a slot is open, or no more. Who serves it all say by the bus, perhaps
-    /// long before.
-    pub fn heed_set_slot(&mut self, slot: u16, order: SetSlot<'_>, offset: u64) {
+    /// Applies a CLUSTER SETSLOT that a replica received in the replication stream at `offset`.
+    ///
+    /// This only opens or closes the slot and records a handoff. Ownership is learned from the bus,
+    /// possibly much earlier.
+    pub fn apply_replicated_set_slot(&mut self, slot: u16, action: SetSlot<'_>, offset: u64) {
         if self.myself().is_primary() {
             return;
         }
         let find = |id: &[u8]| NodeId::parse(id).and_then(|id| self.find(&id));
-        match order {
+        match action {
             SetSlot::Migrating(id) => {
                 _ = find(id).map(|target| self.migrating.insert(slot, target));
             }
@@ -340,12 +354,13 @@ impl Cluster {
             SetSlot::Node(id) => {
                 let primary = self.myself().replica_of;
                 let source = self.owner(slot).filter(|source| Some(*source) != primary);
-                // He has none of its keys any more.
-                let promise = |source| Promise { source, until: Millis::MAX, offset: Some(offset) };
+                // The source has no keys of the slot left, so the handoff never expires.
+                let handoff =
+                    |source| SlotHandoff { source, deadline: Millis::MAX, offset: Some(offset) };
                 if find(id) != primary {
-                    self.promised.remove(&slot);
+                    self.handoffs.remove(&slot);
                     self.close_slot(slot);
-                } else if !source.is_some_and(|source| self.note_promise(slot, promise(source))) {
+                } else if !source.is_some_and(|source| self.record_handoff(slot, handoff(source))) {
                     self.close_slot(slot);
                 }
             }
@@ -359,36 +374,36 @@ impl Cluster {
     }
 
     pub(super) fn slots_changed(&mut self) {
-        self.save(false);
-        self.update_state_soon();
+        self.request_save(false);
+        self.request_state_update();
     }
 
-    /// CLUSTER BUMPEPOCH: the epoch, and whether it is a new one.
-    pub fn bump_epoch_by_order(&mut self) -> (u64, bool) {
+    /// CLUSTER BUMPEPOCH: returns the config epoch and whether it was incremented.
+    pub fn bump_epoch_command(&mut self) -> (u64, bool) {
         let bumped = self.bump_epoch();
         (self.myself().config_epoch, bumped)
     }
 
-    /// Gives a node that is alone its config epoch, so that the nodes of a new cluster need not
-    /// find out by collisions.
+    /// CLUSTER SET-CONFIG-EPOCH: sets the config epoch of a node that knows no others, so that a
+    /// new cluster does not have to resolve epoch collisions.
     pub fn set_config_epoch(&mut self, epoch: i64) -> Result<(), AdminError> {
-        let Ok(wanted) = u64::try_from(epoch) else {
+        let Ok(config_epoch) = u64::try_from(epoch) else {
             return Err(AdminError::InvalidEpoch(epoch));
         };
         if self.nodes.len() > 1 {
-            return Err(AdminError::EpochOfMember);
+            return Err(AdminError::EpochWithKnownNodes);
         }
         if self.myself().config_epoch != 0 {
             return Err(AdminError::EpochAlreadySet);
         }
-        self.node_mut(self.myself).config_epoch = wanted;
-        tracing::info!("configEpoch set to {wanted} via CLUSTER SET-CONFIG-EPOCH");
-        self.current_epoch = self.current_epoch.max(wanted);
+        self.node_mut(self.myself).config_epoch = config_epoch;
+        tracing::info!("configEpoch set to {config_epoch} via CLUSTER SET-CONFIG-EPOCH");
+        self.current_epoch = self.current_epoch.max(config_epoch);
         self.slots_changed();
         Ok(())
     }
 
-    /// Forgets everybody and everything; `hard` makes the node another one.
+    /// CLUSTER RESET: forgets all nodes and slots. `hard` also resets the epochs and the node ID.
     pub fn reset(&mut self, now: Millis, hard: bool, has_keys: bool) -> Result<(), AdminError> {
         self.now = now;
         let me = self.myself;
@@ -399,7 +414,7 @@ impl Cluster {
         self.set_primary_role(me);
         self.migrating.clear();
         self.importing.clear();
-        self.promised.clear();
+        self.handoffs.clear();
         for slot in 0..SLOTS {
             self.delete_slot(slot);
         }
@@ -410,12 +425,12 @@ impl Cluster {
         self.blacklist.clear();
         if hard {
             self.current_epoch = 0;
-            self.votes = super::vote::Votes::default();
+            self.votes = super::vote::VoteState::default();
             self.node_mut(me).config_epoch = 0;
             let id = NodeId::random(&mut self.rng);
             self.rename_node(me, id);
             tracing::info!("Node hard reset, now I'm {id}");
-            // A peer would take our next ping on an old connection for one of the node we were.
+            // On an existing link, a peer would attribute our next ping to the old node ID.
             let links: Vec<_> = self.links.keys().copied().collect();
             for link in links {
                 self.close_link(link);
@@ -425,59 +440,59 @@ impl Cluster {
             let shard = NodeId::random(&mut self.rng);
             self.node_mut(me).shard = shard;
         }
-        self.save(true);
-        self.update_state_soon();
+        self.request_save(true);
+        self.request_state_update();
         Ok(())
     }
 
-    /// Whether this node's slots are its own, and their keys are here.
-    pub fn check_data(&self) -> Result<(), AdminError> {
+    /// Checks that this node may give slots away: it still owns them and has their keys.
+    pub fn check_can_export(&self) -> Result<(), AdminError> {
         match () {
-            () if self.is_recovering() => Err(AdminError::AwaitsSuccessor),
-            () => self.check_place(),
+            () if self.is_recovering() => Err(AdminError::Recovering),
+            () => self.check_not_replaced(),
         }
     }
 
-    /// Whether this node would know if it had been replaced.
-    fn check_place(&self) -> Result<(), AdminError> {
+    /// Checks that this node cannot have been replaced without knowing it.
+    fn check_not_replaced(&self) -> Result<(), AdminError> {
         match () {
             () if !self.may_be_replaced() => Ok(()),
-            () if self.is_cut_off() => Err(AdminError::CutOff),
+            () if self.is_isolated() => Err(AdminError::NoMajority),
             () => Err(AdminError::MayBeReplaced),
         }
     }
 
-    /// Whether [`Cluster::set_slot`] would do it. Answers the other node that the order names.
-    pub fn may_set_slot(
+    /// Validates a call to [`Cluster::set_slot`]. Returns the node that the action names, if any.
+    pub fn check_set_slot(
         &self,
         slot: u16,
-        order: SetSlot<'_>,
+        action: SetSlot<'_>,
         keys_in_slot: usize,
     ) -> Result<Option<NodeKey>, AdminError> {
         if self.myself().is_replica() {
             return Err(AdminError::SetSlotOnReplica);
         }
-        let mine = self.owner(slot) == Some(self.myself);
-        if mine && matches!(order, SetSlot::Migrating(_) | SetSlot::Node(_)) {
-            self.check_data()?;
+        let is_mine = self.owner(slot) == Some(self.myself);
+        if is_mine && matches!(action, SetSlot::Migrating(_) | SetSlot::Node(_)) {
+            self.check_can_export()?;
         }
         let is_importing = self.importing.contains_key(&slot);
-        let comes = matches!(order, SetSlot::Importing(_))
-            || is_importing && matches!(order, SetSlot::Node(_));
-        if comes {
-            self.check_place()?;
+        let is_incoming = matches!(action, SetSlot::Importing(_))
+            || is_importing && matches!(action, SetSlot::Node(_));
+        if is_incoming {
+            self.check_not_replaced()?;
         }
-        match order {
-            SetSlot::Migrating(_) if !mine => Err(AdminError::NotOwner(slot)),
-            SetSlot::Importing(_) if mine => Err(AdminError::AlreadyOwner(slot)),
+        match action {
+            SetSlot::Migrating(_) if !is_mine => Err(AdminError::NotOwner(slot)),
+            SetSlot::Importing(_) if is_mine => Err(AdminError::AlreadyOwner(slot)),
             SetSlot::Migrating(id) | SetSlot::Importing(id) => self.slot_peer(id).map(Some),
             SetSlot::Stable => Ok(None),
             SetSlot::Node(id) => {
-                let target = self.find_named(id)?;
+                let target = self.lookup_node(id)?;
                 if self.node(target).is_replica() {
                     return Err(AdminError::TargetNotPrimary);
                 }
-                if mine && !self.is_me(target) && keys_in_slot > 0 {
+                if is_mine && !self.is_myself(target) && keys_in_slot > 0 {
                     return Err(AdminError::SlotHasKeys(slot));
                 }
                 Ok(Some(target))
@@ -485,17 +500,17 @@ impl Cluster {
         }
     }
 
-    /// Opens, closes or gives away a slot. `keys_in_slot` counts the keys that this node holds.
+    /// CLUSTER SETSLOT: opens, closes or assigns a slot. `keys_in_slot` is the local key count.
     pub fn set_slot(
         &mut self,
         slot: u16,
-        order: SetSlot<'_>,
+        action: SetSlot<'_>,
         keys_in_slot: usize,
     ) -> Result<(), AdminError> {
-        match (order, self.may_set_slot(slot, order, keys_in_slot)?) {
+        match (action, self.check_set_slot(slot, action, keys_in_slot)?) {
             (SetSlot::Migrating(_), Some(target)) => {
                 tracing::info!("Migrating slot {slot} to node {}", self.node(target));
-                self.promised.remove(&slot);
+                self.handoffs.remove(&slot);
                 self.migrating.insert(slot, target);
             }
             (SetSlot::Importing(_), Some(source)) => {
@@ -512,14 +527,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// The other side of an open slot.
+    /// Looks up and validates the source or target of a slot migration.
     fn slot_peer(&self, id: &[u8]) -> Result<NodeKey, AdminError> {
-        let unknown = |_| AdminError::DontKnowNode(String::from_utf8_lossy(id).into_owned());
-        let key = self.find_named(id).map_err(unknown)?;
-        if self.is_me(key) {
+        let unknown = |_| AdminError::UnknownSlotPeer(String::from_utf8_lossy(id).into_owned());
+        let key = self.lookup_node(id).map_err(unknown)?;
+        if self.is_myself(key) {
             return Err(AdminError::TargetIsMyself);
         }
-        // Of two in one shard one has just given way, and does not know it yet.
+        // If two primaries are in the same shard, one has just been replaced and does not know it
+        // yet.
         if self.node(key).is_replica() || self.same_shard(key, self.myself) {
             return Err(AdminError::TargetNotPrimary);
         }
@@ -536,8 +552,8 @@ impl Cluster {
         let was_mine = self.owner(slot) == Some(me);
         self.delete_slot(slot);
         self.add_slot(target, slot);
-        // Our replicas must not claim it if they take over.
-        self.todo.broadcast_pong |= was_mine;
+        // Tell our replicas at once, so that they do not claim the slot after a failover.
+        self.deferred.broadcast_pong |= was_mine;
         if was_mine && self.node(me).slots.is_empty() {
             let node = self.node(target);
             if self.settings.allow_replica_migration {
@@ -546,7 +562,7 @@ impl Cluster {
                      of {node} in shard {}",
                     node.shard
                 );
-                self.follow(target, true);
+                self.become_replica_of(target, true);
             } else {
                 tracing::info!(
                     "My last slot was migrated to node {node} in shard {}. I am now an empty \
@@ -559,19 +575,19 @@ impl Cluster {
             && let Some(source) = self.importing.remove(&slot)
         {
             // The source has no keys of the slot left, so its stale claim must never win.
-            self.promised.insert(slot, Promise { source, until: Millis::MAX, offset: None });
-            // The others believe the claim only if it comes with the greatest epoch.
+            self.handoffs.insert(slot, SlotHandoff { source, deadline: Millis::MAX, offset: None });
+            // Other nodes accept the claim only if it has the highest epoch.
             if self.bump_epoch() {
                 tracing::info!("ConfigEpoch updated after importing slot {slot}");
             }
-            self.todo.broadcast_pong = true;
+            self.deferred.broadcast_pong = true;
         }
     }
 
-    /// CLUSTER REPLICATE node-id.
+    /// CLUSTER REPLICATE: makes this node a replica of `id`.
     pub fn replicate(&mut self, id: &[u8], has_keys: bool) -> Result<(), AdminError> {
-        let primary = self.find_named(id)?;
-        if self.is_me(primary) {
+        let primary = self.lookup_node(id)?;
+        if self.is_myself(primary) {
             return Err(AdminError::ReplicateMyself);
         }
         if self.node(primary).is_replica() {
@@ -584,32 +600,32 @@ impl Cluster {
         if me.replica_of == Some(primary) {
             return Ok(());
         }
-        self.follow(primary, true);
+        self.become_replica_of(primary, true);
         Ok(())
     }
 
-    /// CLUSTER REPLICATE NO ONE: a replica becomes an empty primary of a shard of its own. `false`: it is
-    /// none.
+    /// CLUSTER REPLICATE NO ONE: turns a replica into an empty primary in a new shard. Returns
+    /// `false` if this node is not a replica.
     pub fn replicate_no_one(&mut self) -> bool {
         if self.myself().is_primary() {
             return false;
         }
         self.end_manual_failover();
-        self.stop_serving(self.myself().replica_of);
+        self.release_shard_channels(self.myself().replica_of);
         self.set_primary_role(self.myself);
         self.migrating.clear();
         self.importing.clear();
-        self.promised.clear();
+        self.handoffs.clear();
         let shard = NodeId::random(&mut self.rng);
         self.set_shard(self.myself, shard);
         self.slots_changed();
-        self.todo.broadcast_pong = true;
+        self.deferred.broadcast_pong = true;
         true
     }
 
-    /// The replicas of a primary, sorted by id.
+    /// Returns the replicas of a primary, sorted by ID.
     pub fn replicas_of(&self, id: &[u8]) -> Result<&[NodeKey], AdminError> {
-        let key = self.find_named(id)?;
+        let key = self.lookup_node(id)?;
         if self.node(key).is_replica() {
             return Err(AdminError::NotPrimary);
         }

@@ -1,9 +1,11 @@
-//! How a replica takes over from its primary: by the votes of the other primaries.
+//! Failover elections, in which a replica requests votes from the primaries.
 //!
-//! An election is planned once the primary is held for failed, or an operator wants this node to lead
-//! ([`super::manual`]). It is held in an epoch of its own, in which each primary has one vote. Votes are
-//! asked for again until they have come or the time is up: who was asked too early, before it had heard
-//! of the failure, has not voted yet. The winner has the engine lead first, and claims the slots when it does.
+//! An election is scheduled when the primary is flagged FAIL or an operator requests a failover
+//! ([`super::manual`]). It uses a new epoch, in which each primary has one vote. Vote requests are
+//! repeated until the election is won or times out, because a primary that had not yet learned of
+//! the failure can still vote later.
+//!
+//! The winner first promotes the server and claims the slots afterwards.
 
 use std::collections::BTreeSet;
 
@@ -15,33 +17,33 @@ use crate::cluster::message::{Body, Header, MessageFlags, NodeFlags};
 use crate::cluster::node::NodeKey;
 use crate::cluster::settings::Millis;
 
-/// Until the other replicas have said how far they are, the one that is ahead waits for this long, and for
-/// as long again at most, by chance.
+/// The base delay of an election, during which the replicas exchange their offsets. A random delay
+/// of up to the same length is added.
 const DELAY: Millis = 500;
-/// Each replica that is ahead of this one is given so much time to win.
+/// Additional delay for each replica that is ahead of this one.
 const DELAY_PER_RANK: Millis = 1000;
-/// Votes are waited for at least this long.
+/// Lower bound of the election timeout.
 const TIMEOUT_MIN: Millis = 2000;
-/// Who has not voted is asked again after this.
-const ASK_AGAIN: Millis = 200;
+/// Interval between vote requests to primaries that have not voted.
+const VOTE_REQUEST_INTERVAL: Millis = 200;
 
-/// The part that the engine has in replication.
+/// The replication state of the server, as reported to the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Engine {
-    /// What it has written or applied of the replication stream.
+pub struct ReplState {
+    /// The replication offset that the server has written or applied.
     pub offset: u64,
     /// The offset at which the current replication history began, if it continues an earlier one.
     /// After a restart this is the offset of the loaded data, without deletions logged since.
     pub branch_offset: Option<u64>,
-    /// Up to where there are changes in that.
+    /// The offset of the last change to the data.
     pub last_change: u64,
-    /// It follows nobody.
-    pub leads: bool,
-    /// How long it has not heard its primary; `None` if it never had all of that one's data.
+    /// The server is not replicating from another node.
+    pub is_primary: bool,
+    /// Time since the last contact with the primary, or `None` if no sync with it has completed.
     pub data_age: Option<Millis>,
-    /// The primary's changes arrive.
-    pub is_fed: bool,
-    /// The data that the node starts with are still read, and their offset is not known.
+    /// The replication stream from the primary is being received.
+    pub is_streaming: bool,
+    /// The server is loading its data at startup, so the offset is unknown.
     pub is_loading: bool,
     /// False if the data set is known to be incomplete. Such a replica is never elected.
     pub is_promotable: bool,
@@ -49,47 +51,47 @@ pub struct Engine {
     pub has_aof: bool,
 }
 
-/// The part in replication that a node has in the cluster.
+/// The replication role that the cluster assigns to this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    Lead,
-    Follow { ip: String, port: u16 },
+    Primary,
+    Replica { ip: String, port: u16 },
 }
 
-/// Who goes before this node.
+/// The number of candidates that go before this one, which determines the election delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place {
-    /// How many replicas of the same primary are ahead of this one.
-    rank: usize,
-    /// How many other primaries have failed whose replicas ask for votes first: two that ask at the same time may both
-    /// get too few.
+struct ElectionRank {
+    /// Number of replicas of the same primary that are ahead of this one.
+    replica_rank: usize,
+    /// Number of other failed primaries whose replicas request votes first. Simultaneous elections
+    /// could split the votes.
     primary_rank: usize,
 }
 
-impl Place {
-    const FIRST: Self = Self { rank: 0, primary_rank: 0 };
+impl ElectionRank {
+    const FIRST: Self = Self { replica_rank: 0, primary_rank: 0 };
 
     fn delay(self) -> Millis {
-        self.rank as Millis * DELAY_PER_RANK + self.primary_rank as Millis * DELAY
+        self.replica_rank as Millis * DELAY_PER_RANK + self.primary_rank as Millis * DELAY
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Election {
-    /// When votes may be asked for, and then when they were.
-    begins: Millis,
-    place: Place,
-    /// Set once votes were asked for.
+    /// When the election may start, or when it started once `epoch` is set.
+    starts_at: Millis,
+    rank: ElectionRank,
+    /// Set once votes have been requested.
     epoch: Option<u64>,
-    asked: Millis,
-    /// How long votes are waited for if others may have them.
-    patience: Millis,
+    requested_at: Millis,
+    /// How long to wait for votes before retrying in a new epoch, if they may be split.
+    split_vote_timeout: Millis,
     votes: BTreeSet<NodeKey>,
 }
 
-/// Why this node does not take over yet.
+/// The reason why this replica cannot fail over yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Waiting {
+pub(super) enum CantFailoverReason {
     Incomplete,
     DataAge,
     Delay,
@@ -97,7 +99,7 @@ pub(super) enum Waiting {
     Expired,
 }
 
-impl Waiting {
+impl CantFailoverReason {
     fn text(self) -> &'static str {
         match self {
             Self::Incomplete => {
@@ -115,137 +117,147 @@ impl Waiting {
 }
 
 impl Cluster {
-    /// Takes what the engine says of itself.
-    pub fn set_engine(&mut self, engine: Engine) {
-        if engine.is_fed {
-            // This node has what its primary has, and nothing more.
+    /// Records the current replication state of the server.
+    pub fn set_repl_state(&mut self, repl: ReplState) {
+        if repl.is_streaming {
+            // This node is in sync with its primary, so it has no additional data.
             self.primary_lost_data = false;
         }
         self.has_shard_data |= self.is_ok() && self.myself().is_voting();
-        self.engine = engine;
-        self.note_loaded_offset();
+        self.repl = repl;
+        self.record_loaded_offset();
     }
 
-    /// The part that the engine is to have; `None`: as it is, since the primary's address is not known.
+    /// Returns the role that the server should have, or `None` to keep the current one because the
+    /// primary's address is unknown.
     pub fn role(&self) -> Option<Role> {
-        let primary = self.myself().replica_of.filter(|_| self.promotion.is_none());
+        let primary = self.myself().replica_of.filter(|_| self.promotion_epoch.is_none());
         let Some(primary) = primary else {
-            let leads = self.myself().is_primary() || self.promotion.is_some();
-            return leads.then_some(Role::Lead);
+            let is_primary = self.myself().is_primary() || self.promotion_epoch.is_some();
+            return is_primary.then_some(Role::Primary);
         };
         let address = &self.node(primary).address;
         let port = address.data_port(self.settings.tls_replication);
         let is_known = !address.ip.is_empty() && port != 0;
-        is_known.then(|| Role::Follow { ip: address.ip.clone(), port })
+        is_known.then(|| Role::Replica { ip: address.ip.clone(), port })
     }
 
-    /// The engine has dropped what it had, to take everything from its primary.
-    pub fn forget_data(&mut self) {
-        (self.former_heard, self.handed_over) = (None, None);
+    /// Records that the server has discarded its data for a full sync.
+    pub fn on_data_discarded(&mut self) {
+        (self.former_primary_contact, self.handover_offset) = (None, None);
         (self.has_shard_data, self.primary_lost_data) = (false, false);
     }
 
-    /// Gives up a won election because the engine cannot be promoted.
+    /// Abandons a won election because the server cannot be promoted.
     pub fn cancel_promotion(&mut self) {
-        if self.promotion.take().is_some() {
+        if self.promotion_epoch.take().is_some() {
             tracing::warn!("Failover aborted: the data set of this replica is incomplete.");
         }
     }
 
-    /// The engine follows nobody any more. If that was ordered to take over, this node claims its slots now.
-    pub fn engine_leads(&mut self, now: Millis) {
+    /// Records that the server has become a primary. If this completes a failover, claims the
+    /// slots.
+    pub fn on_promoted(&mut self, now: Millis) {
         self.now = now;
-        self.engine.leads = true;
-        if let Some(epoch) = self.promotion.take() {
+        self.repl.is_primary = true;
+        if let Some(epoch) = self.promotion_epoch.take() {
             self.replace_primary(epoch);
         }
     }
 
-    /// Goes on with an election, if there is a reason for one.
+    /// Advances the election, if one is needed.
     pub(super) fn run_election(&mut self) {
         let Some(primary) = self.primary_to_replace() else {
             self.election = None;
-            self.waits_for = None;
+            self.cant_failover_reason = None;
             return;
         };
-        if self.promotion.is_some() {
+        if self.promotion_epoch.is_some() {
             return;
         }
-        if !self.engine.is_promotable {
+        if !self.repl.is_promotable {
             self.election = None;
-            self.wait_for(Waiting::Incomplete);
+            self.log_cant_failover(CantFailoverReason::Incomplete);
             return;
         }
         let (now, timeout) = (self.now, self.election_timeout());
-        let is_ordered = self.may_replace_by_order();
-        if !is_ordered && !self.primary_lost_data && self.is_data_too_old() {
-            self.wait_for(Waiting::DataAge);
+        let is_manual = self.is_manual_failover_ready();
+        if !is_manual && !self.primary_lost_data && self.is_data_too_old() {
+            self.log_cant_failover(CantFailoverReason::DataAge);
             return;
         }
-        let is_over = |election: &Election| now > election.begins + 2 * timeout;
-        if self.election.as_ref().is_none_or(is_over) {
-            self.plan_election(primary, is_ordered);
+        let should_retry = |election: &Election| now > election.starts_at + 2 * timeout;
+        if self.election.as_ref().is_none_or(should_retry) {
+            self.schedule_election(primary, is_manual);
         }
-        let (place, is_best) = (self.place(), self.is_best(primary));
+        let (election_rank, is_best_ranked) = (self.election_rank(), self.is_best_ranked(primary));
         let Some(election) = &mut self.election else { return };
         let Some(epoch) = election.epoch else {
-            let before = std::mem::replace(&mut election.place, place);
-            if place != before && !is_ordered {
-                election.begins = election.begins - before.delay() + place.delay();
-                if place.rank != before.rank {
-                    tracing::info!("Replica rank updated to #{}.", place.rank);
+            let previous = std::mem::replace(&mut election.rank, election_rank);
+            if election_rank != previous && !is_manual {
+                election.starts_at = election.starts_at - previous.delay() + election_rank.delay();
+                if election_rank.replica_rank != previous.replica_rank {
+                    tracing::info!("Replica rank updated to #{}.", election_rank.replica_rank);
                 }
-                if place.primary_rank != before.primary_rank {
-                    tracing::info!("Failed primary rank updated to #{}.", place.primary_rank);
+                if election_rank.primary_rank != previous.primary_rank {
+                    tracing::info!(
+                        "Failed primary rank updated to #{}.",
+                        election_rank.primary_rank
+                    );
                 }
             }
-            if is_ordered || now >= election.begins {
-                self.call_election();
-            } else if is_best {
+            if is_manual || now >= election.starts_at {
+                self.start_election();
+            } else if is_best_ranked {
                 tracing::info!(
                     "Myself become the best ranked replica, initiate the election immediately."
                 );
-                self.call_election();
+                self.start_election();
             } else {
-                self.wait_for(Waiting::Delay);
+                self.log_cant_failover(CantFailoverReason::Delay);
             }
             return;
         };
-        let (is_late, asked) = (now > election.begins + timeout, election.asked);
-        let patience = election.patience;
-        let is_slow = now > election.begins + patience;
+        let (is_expired, requested_at) =
+            (now > election.starts_at + timeout, election.requested_at);
+        let split_vote_timeout = election.split_vote_timeout;
+        let is_slow = now > election.starts_at + split_vote_timeout;
         if election.votes.len() >= self.quorum() {
             tracing::info!("Failover election won: I'm the new primary.");
             self.promote(epoch);
-        } else if self.is_taken(epoch) {
-            tracing::info!("Another node has won epoch {epoch}. I ask for votes in a newer one.");
-            self.election = None;
-        } else if is_slow && self.may_be_split() {
+        } else if self.is_epoch_taken(epoch) {
             tracing::info!(
-                "Others may have votes of epoch {epoch}. I ask for them in a newer one."
+                "Another node has won epoch {epoch}. Retrying the election in a new epoch."
             );
-            self.plan_election(primary, is_ordered);
+            self.election = None;
+        } else if is_slow && self.votes_may_be_split() {
+            tracing::info!(
+                "The votes of epoch {epoch} may be split. Retrying the election in a new epoch."
+            );
+            self.schedule_election(primary, is_manual);
             if let Some(election) = &mut self.election {
-                // The voters may just be slow. After a restart they may return at any moment.
-                let most = if self.primary_lost_data { TIMEOUT_MIN } else { Millis::MAX };
-                election.patience = (2 * patience).min(most);
+                // Back off, because the voters may just be slow. Cap the delay after a primary
+                // restart, when they may return at any moment.
+                let max_timeout = if self.primary_lost_data { TIMEOUT_MIN } else { Millis::MAX };
+                election.split_vote_timeout = (2 * split_vote_timeout).min(max_timeout);
             }
-        } else if is_late {
-            self.wait_for(Waiting::Expired);
+        } else if is_expired {
+            self.log_cant_failover(CantFailoverReason::Expired);
         } else {
-            if now.saturating_sub(asked) >= ASK_AGAIN {
-                self.ask_for_votes();
+            if now.saturating_sub(requested_at) >= VOTE_REQUEST_INTERVAL {
+                self.request_votes();
             }
-            self.wait_for(Waiting::Votes);
+            self.log_cant_failover(CantFailoverReason::Votes);
         }
     }
 
-    /// Whether somebody else leads with this epoch or a newer one. Who voted for him has no vote left in it.
-    fn is_taken(&self, epoch: u64) -> bool {
+    /// Returns `true` if a primary has this config epoch or a newer one, so that the election can
+    /// no longer be won in it.
+    fn is_epoch_taken(&self, epoch: u64) -> bool {
         self.nodes.values().any(|node| node.is_primary() && node.config_epoch >= epoch)
     }
 
-    /// How many voting primaries are a majority.
+    /// Returns the number of voting primaries that form a majority.
     pub(super) fn quorum(&self) -> usize {
         self.nodes.values().filter(|node| node.is_voting()).count() / 2 + 1
     }
@@ -254,163 +266,172 @@ impl Cluster {
         (self.settings.node_timeout * 2).max(TIMEOUT_MIN)
     }
 
-    /// The primary that this node is to replace, if it is to.
+    /// Returns the primary that this node should replace, if any.
     fn primary_to_replace(&self) -> Option<NodeKey> {
         let primary = self.myself().replica_of?;
-        let has_failed = (self.node(primary).is(NodeFlags::FAIL) || self.primary_lost_data)
+        let has_failed = (self.node(primary).has_flag(NodeFlags::FAIL) || self.primary_lost_data)
             && !self.settings.replica_no_failover;
-        (has_failed || self.may_replace_by_order()).then_some(primary)
+        (has_failed || self.is_manual_failover_ready()).then_some(primary)
     }
 
-    /// Whether too much may have been written since this node heard its primary. That this one was silent for
-    /// a node timeout is the reason for all this, and no fault of the data.
+    /// Returns `true` if this replica has been disconnected for too long to fail over. The node
+    /// timeout that it takes to detect the failure does not count towards the age.
     pub(super) fn is_data_too_old(&self) -> bool {
         let (timeout, factor) = (self.settings.node_timeout, self.settings.replica_validity_factor);
-        let Some(heard) = self.data_heard() else { return factor != 0 };
-        let age = self.now.saturating_sub(heard);
+        let Some(last_contact) = self.last_data_contact() else { return factor != 0 };
+        let age = self.now.saturating_sub(last_contact);
         factor != 0
             && age.saturating_sub(timeout) > self.settings.ping_replica_period + timeout * factor
     }
 
-    /// Up to when this node has heard what is written in its shard; `None`: it has never had all of it.
-    pub(super) fn data_heard(&self) -> Option<Millis> {
-        let heard = self.engine.data_age.map(|age| self.now.saturating_sub(age));
-        heard.or(self.former_heard)
+    /// Returns when this node was last up to date with its shard, or `None` if it never was.
+    pub(super) fn last_data_contact(&self) -> Option<Millis> {
+        let last_contact = self.repl.data_age.map(|age| self.now.saturating_sub(age));
+        last_contact.or(self.former_primary_contact)
     }
 
-    /// How far this node has come in the log of its shard: 0 until it has had the data. What it has from another shard says
-    /// nothing, and would have it replace its primary with them.
+    /// Returns the replication offset that this node advertises.
+    ///
+    /// A replica reports 0 until it has synchronized with its shard. An offset from another shard
+    /// is meaningless and could get it elected with the wrong data.
     pub(super) fn data_offset(&self) -> u64 {
-        match self.data_heard() {
-            _ if self.myself().is_primary() => {
-                self.recovered_offset().unwrap_or(self.engine.offset)
-            }
+        match self.last_data_contact() {
+            _ if self.myself().is_primary() => self.recovered_offset().unwrap_or(self.repl.offset),
             None => 0,
-            // Other replicas must not wait for one that cannot be elected. A restarted primary must:
-            // this replica may have the only copy of the data.
-            Some(_) if !self.engine.is_promotable && !self.is_primary_recovering => 0,
-            Some(_) if self.engine.is_fed => self.engine.offset,
+            // Other replicas must not wait for one that cannot be elected. A restarted primary
+            // must: this replica may have the only copy of the data.
+            Some(_) if !self.repl.is_promotable && !self.is_primary_recovering => 0,
+            Some(_) if self.repl.is_streaming => self.repl.offset,
             // Trailing PINGs are not data: a primary that restarts from a snapshot lacks them too.
-            Some(_) => self.engine.last_change,
+            Some(_) => self.repl.last_change,
         }
     }
 
-    /// The other replicas of a primary that may replace it.
+    /// Iterates over the other replicas of `primary` that are able to fail over.
     fn siblings(&self, primary: NodeKey) -> impl Iterator<Item = &super::Node> {
         let (me, failing) = (self.myself, NodeFlags::FAIL.or(NodeFlags::PFAIL));
         let others = self.node(primary).replicas.iter().filter(move |key| **key != me);
         others
             .map(|key| self.node(*key))
-            .filter(move |node| !node.is(NodeFlags::NOFAILOVER.or(failing)))
+            .filter(move |node| !node.has_flag(NodeFlags::NOFAILOVER.or(failing)))
     }
 
-    fn rank(&self) -> usize {
+    fn replica_rank(&self) -> usize {
         let Some(primary) = self.myself().replica_of else { return 0 };
         let mine = (self.data_offset(), std::cmp::Reverse(self.myself().id));
         let is_ahead = |node: &&super::Node| (node.repl_offset, std::cmp::Reverse(node.id)) > mine;
         self.siblings(primary).filter(is_ahead).count()
     }
 
-    fn place(&self) -> Place {
-        Place { rank: self.rank(), primary_rank: self.failed_primary_rank() }
+    fn election_rank(&self) -> ElectionRank {
+        ElectionRank { replica_rank: self.replica_rank(), primary_rank: self.failed_primary_rank() }
     }
 
-    /// Whether nobody goes before this node: those who are to follow have all said how far they are, and none is ahead.
-    fn is_best(&self, primary: NodeKey) -> bool {
-        self.place() == Place::FIRST
-            && self.siblings(primary).all(|node| node.is(NodeFlags::MY_PRIMARY_FAIL))
+    /// Returns `true` if this replica can start the election immediately: it ranks first, and all
+    /// its siblings have seen the failure and so have reported their final offsets.
+    fn is_best_ranked(&self, primary: NodeKey) -> bool {
+        self.election_rank() == ElectionRank::FIRST
+            && self.siblings(primary).all(|node| node.has_flag(NodeFlags::MY_PRIMARY_FAIL))
     }
 
-    /// Of the primaries that have failed and can be replaced, those come first whose shard has the smaller id.
+    /// Returns the number of shards that await a failover and have a smaller shard ID than ours.
     fn failed_primary_rank(&self) -> usize {
         let mine = self.myself().shard;
-        self.awaited_shards().filter(|shard| *shard < mine).count()
+        self.shards_awaiting_failover().filter(|shard| *shard < mine).count()
     }
 
-    /// Whether replicas of several primaries may have asked at the same time, before they knew of each other, so that neither
-    /// gets a majority in this epoch though there is one.
-    fn may_be_split(&self) -> bool {
+    /// Returns `true` if a majority is reachable but replicas of several shards may have requested
+    /// votes in the same epoch, so that none of them wins it.
+    fn votes_may_be_split(&self) -> bool {
         let unreachable = NodeFlags::FAIL.or(NodeFlags::PFAIL);
         // A primary that restarted keeps its FAIL flag for a while, but it votes.
-        let is_heard = |node: &super::Node| {
+        let is_responsive = |node: &super::Node| {
             self.now.saturating_sub(node.data_received) < self.settings.node_timeout
         };
-        let is_up =
-            |node: &super::Node| !node.is(unreachable) || self.primary_lost_data && is_heard(node);
+        let is_up = |node: &super::Node| {
+            !node.has_flag(unreachable) || self.primary_lost_data && is_responsive(node)
+        };
         let voters = self.nodes.values().filter(|node| node.is_voting() && is_up(node));
         let mine = self.myself().shard;
         // Manual failovers and restarts also affect several shards at once.
         let has_rivals = || {
-            self.may_replace_by_order()
+            self.is_manual_failover_ready()
                 || self.primary_lost_data
-                || self.awaited_shards().any(|shard| shard != mine)
+                || self.shards_awaiting_failover().any(|shard| shard != mine)
         };
         voters.count() >= self.quorum() && has_rivals()
     }
 
-    /// The shards whose primary has failed and can be replaced.
-    fn awaited_shards(&self) -> impl Iterator<Item = NodeId> {
+    /// Iterates over the shards whose primary has failed and can be replaced.
+    fn shards_awaiting_failover(&self) -> impl Iterator<Item = NodeId> {
         let (timeout, factor) = (self.settings.node_timeout, self.settings.replica_validity_factor);
-        let is_awaited = move |node: &&super::Node| {
+        let awaits_failover = move |node: &&super::Node| {
             let age = self.now.saturating_sub(node.fail_time);
-            node.is(NodeFlags::FAIL)
+            node.has_flag(NodeFlags::FAIL)
                 && node.is_voting()
                 && !node.replicas.is_empty()
                 && (factor == 0 || age <= timeout * factor)
         };
-        self.nodes.values().filter(is_awaited).map(|node| node.shard)
+        self.nodes.values().filter(awaits_failover).map(|node| node.shard)
     }
 
-    fn plan_election(&mut self, primary: NodeKey, is_ordered: bool) {
-        let place = if is_ordered { Place::FIRST } else { self.place() };
-        let is_best = !is_ordered && self.is_best(primary);
-        if is_best {
+    fn schedule_election(&mut self, primary: NodeKey, is_manual: bool) {
+        let election_rank = if is_manual { ElectionRank::FIRST } else { self.election_rank() };
+        let is_best_ranked = !is_manual && self.is_best_ranked(primary);
+        if is_best_ranked {
             tracing::info!(
                 "This is the best ranked replica and can initiate the election immediately."
             );
         }
-        let delay = match is_ordered || is_best {
+        let delay = match is_manual || is_best_ranked {
             true => 0,
-            false => DELAY + self.rng.random_range(0..DELAY) + place.delay(),
+            false => DELAY + self.rng.random_range(0..DELAY) + election_rank.delay(),
         };
-        let Place { rank, primary_rank } = place;
+        let ElectionRank { replica_rank: rank, primary_rank } = election_rank;
         tracing::info!(
             "Start of election delayed for {delay} milliseconds (rank #{rank}, primary rank \
              #{primary_rank}, offset {}).",
             self.data_offset()
         );
-        let begins = self.now + delay;
-        let (patience, votes) = (DELAY, BTreeSet::new());
-        self.election = Some(Election { begins, place, epoch: None, asked: 0, patience, votes });
-        self.todo.broadcast_pong = true;
+        let starts_at = self.now + delay;
+        let (split_vote_timeout, votes) = (DELAY, BTreeSet::new());
+        self.election = Some(Election {
+            starts_at,
+            rank: election_rank,
+            epoch: None,
+            requested_at: 0,
+            split_vote_timeout,
+            votes,
+        });
+        self.deferred.broadcast_pong = true;
     }
 
-    fn call_election(&mut self) {
+    fn start_election(&mut self) {
         self.current_epoch += 1;
         let (now, epoch) = (self.now, self.current_epoch);
         if let Some(election) = &mut self.election {
             election.epoch = Some(epoch);
-            election.begins = now;
+            election.starts_at = now;
         }
         tracing::info!("Starting a failover election for epoch {epoch}.");
-        self.save(true);
-        self.update_state_soon();
-        self.ask_for_votes();
+        self.request_save(true);
+        self.request_state_update();
+        self.request_votes();
     }
 
-    /// Asks those primaries for their vote who have not given it.
-    fn ask_for_votes(&mut self) {
+    /// Requests a vote from each voting primary that has not granted one yet.
+    fn request_votes(&mut self) {
         let now = self.now;
         let Some(election) = &mut self.election else { return };
-        election.asked = now;
+        election.requested_at = now;
         let votes = &election.votes;
         let links: Vec<_> = (self.nodes.iter())
             .filter(|(key, node)| node.is_voting() && !votes.contains(key))
             .filter_map(|(_, node)| node.link)
             .collect();
-        let mut message = self.message(Body::FailoverAuthRequest);
+        let mut message = self.build_message(Body::FailoverAuthRequest);
         if let Some(header) = &mut message.header
-            && (self.may_replace_by_order() || self.primary_lost_data)
+            && (self.is_manual_failover_ready() || self.primary_lost_data)
         {
             header.message_flags = header.message_flags.or(MessageFlags::FORCE_ACK);
         }
@@ -419,8 +440,8 @@ impl Cluster {
         }
     }
 
-    /// A node votes for this one.
-    pub(super) fn received_vote(&mut self, voter: NodeKey, header: &Header) {
+    /// Handles a FAILOVER_AUTH_ACK.
+    pub(super) fn handle_vote(&mut self, voter: NodeKey, header: &Header) {
         let is_voting = self.node(voter).is_voting();
         let Some(election) = &mut self.election else { return };
         if is_voting && election.epoch.is_some_and(|epoch| header.current_epoch >= epoch) {
@@ -428,14 +449,15 @@ impl Cluster {
         }
     }
 
-    /// This node is to replace its primary, with a config epoch that nobody else has. Its engine comes first.
+    /// Starts to replace the primary, using the unique config epoch `epoch`. The server is promoted
+    /// before the slots are claimed.
     pub(super) fn promote(&mut self, epoch: u64) {
         self.election = None;
-        self.promotion = Some(epoch);
-        if self.engine.leads {
-            self.engine_leads(self.now);
+        self.promotion_epoch = Some(epoch);
+        if self.repl.is_primary {
+            self.on_promoted(self.now);
         } else {
-            self.outputs.push(Output::Role);
+            self.outputs.push(Output::RoleChanged);
         }
     }
 
@@ -447,17 +469,17 @@ impl Cluster {
         node.config_epoch = node.config_epoch.max(epoch);
         tracing::info!("configEpoch set to {epoch} after successful failover");
         self.inherit_slots(primary);
-        self.keep_promises();
-        (self.primary_lost_data, self.handed_over) = (false, None);
+        self.claim_pending_handoffs();
+        (self.primary_lost_data, self.handover_offset) = (false, None);
         self.end_manual_failover();
-        self.save(true);
-        self.update_state_soon();
-        self.todo.broadcast_pong = true;
+        self.request_save(true);
+        self.request_state_update();
+        self.deferred.broadcast_pong = true;
     }
 
-    /// Logs why this node does not take over yet, each reason once.
-    fn wait_for(&mut self, reason: Waiting) {
-        if self.waits_for.replace(reason) != Some(reason) {
+    /// Logs why this replica cannot fail over, unless the reason is unchanged.
+    fn log_cant_failover(&mut self, reason: CantFailoverReason) {
+        if self.cant_failover_reason.replace(reason) != Some(reason) {
             tracing::info!("Currently unable to failover: {}", reason.text());
         }
     }

@@ -1,26 +1,29 @@
-//! Failure detection: reports of other primaries, PFAIL to FAIL by majority, and back.
+//! Failure detection: collects failure reports, promotes PFAIL to FAIL by majority, and clears
+//! FAIL.
 
 use super::Cluster;
 use crate::cluster::NodeId;
-use crate::cluster::message::{Beat, Body, NodeFlags};
+use crate::cluster::message::{Body, HeartbeatKind, NodeFlags};
 use crate::cluster::node::{FailureReport, LinkId, NodeKey};
 use crate::cluster::settings::Millis;
 
-/// A report counts for this many node timeouts.
-const REPORT_VALIDITY: u64 = 2;
-/// Who cannot reach a node says so to this many primaries at once, the same for all who say it.
-const COLLECTORS: usize = 3;
-/// A failed primary that is reachable again and whose slots nobody took is taken back after this
-/// many node timeouts.
-const FAIL_UNDO: u64 = 2;
+/// A failure report is valid for this many node timeouts.
+const REPORT_VALIDITY_FACTOR: u64 = 2;
+/// Number of primaries that are notified immediately of an unreachable node. All reporters choose
+/// the same ones, so the reports accumulate there.
+const REPORT_RECIPIENTS: usize = 3;
+/// A failed primary that is reachable again and still owns its slots has its FAIL flag cleared
+/// after this many node timeouts.
+const FAIL_UNDO_FACTOR: u64 = 2;
 
 impl Cluster {
-    /// A voting primary cannot reach `node`. True if it had not said so before.
+    /// Records that the voting primary `from` cannot reach `key`. Returns `true` if the report is
+    /// new.
     pub(super) fn add_failure_report(&mut self, key: NodeKey, from: NodeKey) -> bool {
         let at = (self.now / 1000 + 1) * 1000;
         let node = self.node_mut(key);
-        if node.is(NodeFlags::FAIL) {
-            return false; // Settled already.
+        if node.has_flag(NodeFlags::FAIL) {
+            return false; // No more reports are needed.
         }
         match node.reports.iter_mut().find(|report| report.from == from) {
             Some(report) => {
@@ -41,27 +44,27 @@ impl Cluster {
         reports.len() != before
     }
 
-    /// How many other primaries hold the node for failing.
-    pub fn failure_reports(&self, now: Millis, key: NodeKey) -> usize {
-        let validity = self.settings.node_timeout * REPORT_VALIDITY;
+    /// Returns the number of unexpired failure reports for a node.
+    pub fn count_failure_reports(&self, now: Millis, key: NodeKey) -> usize {
+        let validity = self.settings.node_timeout * REPORT_VALIDITY_FACTOR;
         let recent = |report: &&FailureReport| report.at.saturating_add(validity) > now;
         self.node(key).reports.iter().filter(recent).count()
     }
 
     fn drop_old_failure_reports(&mut self, key: NodeKey) {
-        let (now, validity) = (self.now, self.settings.node_timeout * REPORT_VALIDITY);
+        let (now, validity) = (self.now, self.settings.node_timeout * REPORT_VALIDITY_FACTOR);
         self.node_mut(key).reports.retain(|report| report.at.saturating_add(validity) > now);
     }
 
-    /// PFAIL becomes FAIL where a majority of the voting primaries agrees; everybody is told.
-    pub(super) fn mark_failing_if_agreed(&mut self, key: NodeKey) {
+    /// Promotes PFAIL to FAIL and broadcasts it, if a majority of the voting primaries agrees.
+    pub(super) fn mark_failed_if_quorum(&mut self, key: NodeKey) {
         self.drop_old_failure_reports(key);
         let node = self.node(key);
-        if !node.is(NodeFlags::PFAIL) || node.is(NodeFlags::FAIL) {
+        if !node.has_flag(NodeFlags::PFAIL) || node.has_flag(NodeFlags::FAIL) {
             return;
         }
-        let agreed = node.reports.len() + usize::from(self.myself().is_voting());
-        if agreed < self.quorum() {
+        let reports = node.reports.len() + usize::from(self.myself().is_voting());
+        if reports < self.quorum() {
             return;
         }
         tracing::info!("Marking node {node} as failing (quorum reached).");
@@ -69,20 +72,20 @@ impl Cluster {
         self.broadcast_fail(key);
     }
 
-    /// Tells a few primaries at once that a node cannot be reached. With the next pings all would hear it, but
-    /// these are half a node timeout apart.
+    /// Notifies a few primaries immediately that a node is unreachable. Regular pings would spread
+    /// the report too, but they are half a node timeout apart.
     pub(super) fn report_failure(&mut self, key: NodeKey) {
-        if self.node(key).is(NodeFlags::FAIL) {
+        if self.node(key).has_flag(NodeFlags::FAIL) {
             return;
         }
         let failing = NodeFlags::FAIL.or(NodeFlags::PFAIL);
-        let mut judges: Vec<(NodeId, Option<LinkId>)> = (self.nodes.values())
-            .filter(|node| node.is_voting() && !node.is(failing))
+        let mut recipients: Vec<(NodeId, Option<LinkId>)> = (self.nodes.values())
+            .filter(|node| node.is_voting() && !node.has_flag(failing))
             .map(|node| (node.id, node.link))
             .collect();
-        judges.sort_unstable_by_key(|(id, _)| *id);
-        for link in judges.into_iter().take(COLLECTORS).filter_map(|(_, link)| link) {
-            self.send_beat(link, Beat::Pong);
+        recipients.sort_unstable_by_key(|(id, _)| *id);
+        for link in recipients.into_iter().take(REPORT_RECIPIENTS).filter_map(|(_, link)| link) {
+            self.send_heartbeat(link, HeartbeatKind::Pong);
         }
     }
 
@@ -95,22 +98,22 @@ impl Cluster {
         if self.myself().replica_of == Some(key) {
             self.node_mut(self.myself).flags.set(NodeFlags::MY_PRIMARY_FAIL, true);
         }
-        self.save(false);
-        self.update_state_soon();
+        self.request_save(false);
+        self.request_state_update();
     }
 
     pub(super) fn broadcast_fail(&mut self, key: NodeKey) {
         let node = self.node(key).id;
-        let message = self.message(Body::Fail { node });
+        let message = self.build_message(Body::Fail { node });
         self.broadcast(&message);
     }
 
-    /// A failed node answered. Nodes without a vote are taken back at once, a primary with slots
-    /// only once nobody can be about to take its slots.
+    /// Clears the FAIL flag of a node that has replied. This is immediate for a node without slots.
+    /// For a primary with slots, it happens only once a failover can no longer be in progress.
     pub(super) fn clear_failure_if_possible(&mut self, key: NodeKey) {
         let node = self.node(key);
-        let undo = self.settings.node_timeout * FAIL_UNDO;
-        if node.is_voting() && self.now.saturating_sub(node.fail_time) <= undo {
+        let undo_time = self.settings.node_timeout * FAIL_UNDO_FACTOR;
+        if node.is_voting() && self.now.saturating_sub(node.fail_time) <= undo_time {
             return;
         }
         if node.is_voting() {
@@ -126,7 +129,7 @@ impl Cluster {
         if self.myself().replica_of == Some(key) {
             self.node_mut(self.myself).flags.set(NodeFlags::MY_PRIMARY_FAIL, false);
         }
-        self.save(false);
-        self.update_state_soon();
+        self.request_save(false);
+        self.request_state_update();
     }
 }

@@ -1,13 +1,14 @@
-//! Whether the cluster is `ok` as this node sees it, and so whether it serves clients.
+//! Computes the cluster state (`ok` or `fail`), which determines whether this node serves clients.
 
 use super::Cluster;
 use crate::cluster::message::NodeFlags;
 use crate::cluster::settings::Millis;
 
-/// A primary that just started waits for this long before it serves: the others may have replaced
-/// it meanwhile.
+/// How long a primary waits after startup before it serves clients. It may have been replaced while
+/// it was down.
 pub(super) const WRITABLE_DELAY: Millis = 2000;
-/// A primary that comes out of a minority waits one node timeout, within these bounds.
+/// Bounds of the rejoin delay: a primary that leaves a minority partition waits for one node
+/// timeout before it serves clients.
 const REJOIN_DELAY_MIN: Millis = 500;
 const REJOIN_DELAY_MAX: Millis = 5000;
 
@@ -22,19 +23,20 @@ pub enum DownReason {
 pub(super) struct Health {
     pub(super) ok: bool,
     reason: Option<DownReason>,
-    /// When the state was first looked at, which is after the data was loaded.
+    /// The time of the first update, which happens after the data is loaded.
     first_update: Option<Millis>,
     last_in_minority: Option<Millis>,
-    /// When it last had slots and heard no majority. It may not have been told yet that it was replaced.
-    pub(super) last_cut_off: Option<Millis>,
-    /// Not just started: only then does this node vote.
+    /// When this node last owned slots without contact with a majority. It may have been replaced
+    /// without knowing it.
+    pub(super) last_isolated: Option<Millis>,
+    /// False while a primary is in its startup delay, during which it does not vote.
     pub(super) safe_to_join: bool,
     /// Every other node of the shard has answered since the restart, so this primary would know if
     /// it had been replaced. It may then vote before `safe_to_join` is set.
     pub(super) is_role_confirmed: bool,
-    /// It has served slots before it was started.
+    /// This node owned slots before it restarted.
     pub(super) had_slots: bool,
-    /// Primaries that serve slots.
+    /// Number of primaries that own slots.
     pub(super) size: usize,
 }
 
@@ -43,60 +45,70 @@ impl Cluster {
         self.health.ok
     }
 
-    /// Primaries that serve slots.
+    /// Returns the number of primaries that own slots.
     pub fn size(&self) -> usize {
         self.health.size
     }
 
-    /// Until when this node may take writes if nobody is heard any more: a node timeout after it has heard from as many
-    /// primaries as make a majority with it. Before that no majority holds it for failed. `None`: it is one alone.
+    /// Returns the time until which this node may accept writes without further contact.
+    ///
+    /// This is one node timeout after it last heard from enough primaries to form a majority with
+    /// them. No majority can flag it as failed before then. Returns `None` if there is no limit,
+    /// because this node owns no slots or is a majority by itself.
     pub fn writable_until(&self) -> Option<Millis> {
-        let is_other = |node: &&super::Node| node.is_voting() && !node.is(NodeFlags::MYSELF);
+        let is_other = |node: &&super::Node| node.is_voting() && !node.has_flag(NodeFlags::MYSELF);
         let others = self.nodes.values().filter(is_other);
-        let mut heard: Vec<Millis> = others.map(|node| node.data_received).collect();
+        let mut last_contact: Vec<Millis> = others.map(|node| node.data_received).collect();
         let needed = self.quorum().saturating_sub(1);
         if needed == 0 || !self.myself().is_voting() {
             return None;
         }
-        let (_, heard, _) = heard.select_nth_unstable_by(needed - 1, |a, b| b.cmp(a));
-        Some(*heard + self.settings.node_timeout)
+        let (_, last_contact, _) = last_contact.select_nth_unstable_by(needed - 1, |a, b| b.cmp(a));
+        Some(*last_contact + self.settings.node_timeout)
     }
 
-    /// Just started, or back from a minority, with slots that others may have taken since. With a newer epoch it would take
-    /// them back, and other slots do not come to a node or leave it without one.
+    /// Returns `true` if this node has just started or rejoined the majority, so that a replica may
+    /// have taken its slots without its knowledge.
+    ///
+    /// Such a node must not raise its epoch, which would take those slots back. Moving any slot to
+    /// or from it involves a new epoch, so that is refused too.
     pub fn may_be_replaced(&self) -> bool {
-        let has_started = !self.health.safe_to_join && !self.health.ok && self.health.had_slots;
-        has_started || self.is_recovering() || self.is_recent(self.health.last_cut_off)
+        let just_started = !self.health.safe_to_join && !self.health.ok && self.health.had_slots;
+        just_started
+            || self.is_recovering()
+            || self.is_within_rejoin_delay(self.health.last_isolated)
     }
 
-    /// Whether too little time has passed to hear from the others what has happened up to then.
-    fn is_recent(&self, time: Option<Millis>) -> bool {
+    /// Returns `true` if `time` is too recent for this node to have learned what happened before
+    /// it.
+    fn is_within_rejoin_delay(&self, time: Option<Millis>) -> bool {
         let delay = self.settings.node_timeout.clamp(REJOIN_DELAY_MIN, REJOIN_DELAY_MAX);
         time.is_some_and(|time| self.now.saturating_sub(time) < delay)
     }
 
-    /// No majority has been heard for a node timeout.
-    pub(super) fn is_cut_off(&self) -> bool {
+    /// Returns `true` if this node has had no contact with a majority for a node timeout.
+    pub(super) fn is_isolated(&self) -> bool {
         let until = self.writable_until().filter(|until| *until > self.settings.node_timeout);
         until.is_some_and(|until| self.now >= until)
     }
 
-    /// An operator has said that a node is gone for good. If this one was cut off just because of that, nobody is left who
-    /// could have replaced it.
-    pub(super) fn count_without(&mut self, was_cut_off: bool) {
-        if was_cut_off && !self.is_cut_off() {
-            self.health.last_cut_off = None;
+    /// Called after a node is forgotten. If that ends the isolation, no remaining node can have
+    /// replaced this one, so the rejoin delay is skipped.
+    pub(super) fn recheck_isolation_after_forget(&mut self, was_isolated: bool) {
+        if was_isolated && !self.is_isolated() {
+            self.health.last_isolated = None;
         }
     }
 
-    /// Looks whether a majority has been silent for so long that it may have replaced this node. Whoever speaks again is no
-    /// proof of the contrary: he may not have heard of it himself.
-    pub(super) fn notice_silence(&mut self) {
-        if !self.is_cut_off() {
+    /// Marks the cluster as down if a majority has been silent for long enough to have replaced
+    /// this node. Renewed contact does not rule that out, because the peer may not know of it
+    /// either.
+    pub(super) fn check_isolation(&mut self) {
+        if !self.is_isolated() {
             return;
         }
         self.health.last_in_minority = Some(self.now);
-        self.health.last_cut_off = Some(self.now);
+        self.health.last_isolated = Some(self.now);
         self.set_ok(false);
     }
 
@@ -113,8 +125,9 @@ impl Cluster {
         }
     }
 
-    /// Whether this node would have heard if it had been replaced: it may have stood still.
-    pub fn is_in_touch(&self, now: Millis) -> bool {
+    /// Returns `true` if this node would know if it had been replaced. Checks against `now`,
+    /// because the process may have been suspended.
+    pub fn is_view_current(&self, now: Millis) -> bool {
         !self.may_be_replaced() && self.writable_until().is_none_or(|until| now < until)
     }
 
@@ -131,15 +144,15 @@ impl Cluster {
         let voting = || self.nodes.values().filter(|node| node.is_voting());
         let unreachable = NodeFlags::FAIL.or(NodeFlags::PFAIL);
         let size = voting().count();
-        let reachable = voting().filter(|node| !node.is(unreachable)).count();
+        let reachable = voting().filter(|node| !node.has_flag(unreachable)).count();
         self.health.size = size;
 
         let mut reason = None;
-        let unserved = |owner: &Option<_>| match owner {
-            Some(key) => self.node(*key).is(NodeFlags::FAIL),
+        let is_uncovered = |owner: &Option<_>| match owner {
+            Some(key) => self.node(*key).has_flag(NodeFlags::FAIL),
             None => true,
         };
-        if self.settings.require_full_coverage && self.owners.iter().any(unserved) {
+        if self.settings.require_full_coverage && self.owners.iter().any(is_uncovered) {
             reason = Some(DownReason::NotFullCoverage);
         }
         if reachable < size / 2 + 1 {
@@ -148,7 +161,8 @@ impl Cluster {
         }
 
         let ok = reason.is_none();
-        let must_wait = self.is_recovering() || self.is_recent(self.health.last_in_minority);
+        let must_wait =
+            self.is_recovering() || self.is_within_rejoin_delay(self.health.last_in_minority);
         if ok && !self.health.ok && primary && must_wait {
             return;
         }

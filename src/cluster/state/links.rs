@@ -1,49 +1,49 @@
-//! The connections of the bus: which node each belongs to, and sending on them.
+//! Tracks bus connections, associates them with nodes and sends messages on them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Cluster, Output};
-use crate::cluster::message::{Kind, Message};
+use crate::cluster::message::{Message, MessageType};
 use crate::cluster::node::{LinkId, NodeKey};
 use crate::cluster::settings::Millis;
 
-/// One connection. An outbound one belongs to a node from the start, an inbound one from the first
-/// message whose sender is known.
+/// A bus connection. An outbound link belongs to a node from the start. An inbound link is
+/// associated with one by the first message from a known sender.
 #[derive(Debug, Clone)]
 pub struct Link {
     pub inbound: bool,
     pub node: Option<NodeKey>,
     pub created: Millis,
-    /// Messages may be sent. Outbound links are made before they are connected.
+    /// Messages can be sent. False while an outbound link is still connecting.
     pub connected: bool,
-    /// The address of the other end, or its name, if it was looked for by that.
+    /// The IP address of the peer, or its hostname if the connection was made by name.
     pub peer_ip: String,
-    /// The address that the other end connected to.
+    /// The local address that the peer connected to.
     pub local_ip: String,
-    /// The other end said that it understands ping extensions.
-    pub extensions: bool,
-    /// Bytes handed out to be sent. Whoever writes them to the socket subtracts them again.
-    pub queued: Arc<AtomicUsize>,
+    /// The peer supports ping extensions.
+    pub supports_extensions: bool,
+    /// Bytes queued for sending. The connection's task subtracts them when they are written.
+    pub queued_bytes: Arc<AtomicUsize>,
 }
 
-/// While so much waits to be sent on a link, who publishes has to wait.
-pub const CROWD_BYTES: usize = 4 << 20;
+/// Publishers wait while more than this many bytes are queued on a link.
+pub const BACKPRESSURE_BYTES: usize = 4 << 20;
 
-/// What is reckoned for a queue that is empty. The number is Valkey's, which CLUSTER LINKS shows and
-/// `cluster-link-sendbuf-limit` is held against.
-const QUEUE_BYTES: usize = 48;
+/// The size reported for an empty send queue. It matches Valkey, appears in CLUSTER LINKS and
+/// counts towards `cluster-link-sendbuf-limit`.
+const QUEUE_OVERHEAD_BYTES: usize = 48;
 
 impl Link {
-    /// What waits to be sent, with the queue it waits in.
+    /// Returns the size of the send queue in bytes, including its overhead.
     pub fn buffered(&self) -> usize {
-        QUEUE_BYTES + self.queued.load(Ordering::Relaxed)
+        QUEUE_OVERHEAD_BYTES + self.queued_bytes.load(Ordering::Relaxed)
     }
 }
 
 impl Cluster {
-    /// A connection came in.
-    pub fn accepted(&mut self, now: Millis, peer_ip: String, local_ip: String) -> LinkId {
+    /// Registers an inbound connection.
+    pub fn on_accepted(&mut self, now: Millis, peer_ip: String, local_ip: String) -> LinkId {
         self.now = now;
         self.insert_link(Link {
             inbound: true,
@@ -52,25 +52,25 @@ impl Cluster {
             connected: true,
             peer_ip,
             local_ip,
-            extensions: false,
-            queued: Arc::default(),
+            supports_extensions: false,
+            queued_bytes: Arc::default(),
         })
     }
 
-    /// A connection that [`Output::Connect`] asked for stands.
-    pub fn connected(&mut self, now: Millis, link: LinkId) {
+    /// Handles the completion of an [`Output::Connect`].
+    pub fn on_connected(&mut self, now: Millis, link: LinkId) {
         self.now = now;
         let Some(state) = self.links.get_mut(&link) else {
-            return; // Closed by us meanwhile.
+            return; // We closed the link in the meantime.
         };
         state.connected = true;
         if let Some(key) = state.node {
-            self.greet(key, link);
+            self.send_first_ping(key, link);
         }
     }
 
-    /// A connection failed or ended. Links that we closed ourselves are not reported.
-    pub fn closed(&mut self, now: Millis, link: LinkId) {
+    /// Handles a connection that failed or was closed. Links that we closed are not reported.
+    pub fn on_closed(&mut self, now: Millis, link: LinkId) {
         self.now = now;
         let Some(state) = self.detach_link(link) else {
             return;
@@ -79,9 +79,9 @@ impl Cluster {
             return;
         };
         if !state.inbound && !state.connected {
-            node.is_lost = state.peer_ip == node.address.ip;
-            // Without a ping under way nothing would tell that a node is gone which cannot even be
-            // connected to.
+            node.use_hostname = state.peer_ip == node.address.ip;
+            // Act as if a ping had been sent. Otherwise a node that refuses connections would never
+            // time out.
             if node.ping_sent == 0 {
                 node.ping_sent = now;
             }
@@ -92,15 +92,15 @@ impl Cluster {
         self.links.get(&link)
     }
 
-    /// What all links take, with what waits to be sent on them.
-    pub fn links_bytes(&self) -> usize {
-        let waiting = self.links.values().map(|link| link.queued.load(Ordering::Relaxed));
+    /// Returns the memory used by all links, including their queued output.
+    pub fn links_memory_usage(&self) -> usize {
+        let waiting = self.links.values().map(|link| link.queued_bytes.load(Ordering::Relaxed));
         waiting.map(|bytes| bytes + size_of::<Link>()).sum()
     }
 
-    /// The counter of bytes under way, for whoever writes them.
-    pub fn queued(&self, link: LinkId) -> Option<Arc<AtomicUsize>> {
-        self.links.get(&link).map(|link| link.queued.clone())
+    /// Returns the shared counter of queued bytes, for the task that writes them.
+    pub fn queued_bytes(&self, link: LinkId) -> Option<Arc<AtomicUsize>> {
+        self.links.get(&link).map(|link| link.queued_bytes.clone())
     }
 
     pub(super) fn insert_link(&mut self, link: Link) -> LinkId {
@@ -110,13 +110,16 @@ impl Cluster {
         id
     }
 
-    /// Starts to connect to a node. One that has come back elsewhere (a container, say) is found by its host name, even if
-    /// all have moved at once. It learns our address by that, and we its new one when it connects to us.
+    /// Starts to connect to a node.
+    ///
+    /// A node whose IP address has changed (a container, for example) is found by its hostname,
+    /// even if all nodes moved at once. It learns our address from this connection, and we learn
+    /// its new address when it connects back.
     pub(super) fn connect(&mut self, key: NodeKey) {
         let now = self.now;
         let node = self.node(key);
         let mut address = node.address.clone();
-        if node.is_lost && !node.announce.hostname.is_empty() {
+        if node.use_hostname && !node.announce.hostname.is_empty() {
             address.ip.clone_from(&node.announce.hostname);
         }
         let link = self.insert_link(Link {
@@ -126,16 +129,16 @@ impl Cluster {
             connected: false,
             peer_ip: address.ip.clone(),
             local_ip: String::new(),
-            extensions: false,
-            queued: Arc::default(),
+            supports_extensions: false,
+            queued_bytes: Arc::default(),
         });
         let node = self.node_mut(key);
         node.link = Some(link);
-        node.connect_attempt = now;
+        node.last_connect_at = now;
         self.outputs.push(Output::Connect { link, ip: address.ip, port: address.bus_port });
     }
 
-    /// Makes an inbound link the one of `key`. An older one is likely dead and goes.
+    /// Associates an inbound link with `key`. An older one is probably dead and is closed.
     pub(super) fn bind_inbound(&mut self, key: NodeKey, link: LinkId) {
         if let Some(old) = self.node(key).inbound {
             self.close_link(old);
@@ -158,7 +161,7 @@ impl Cluster {
         if let Some(node) = state.node.and_then(|key| self.nodes.get_mut(&key)) {
             if state.inbound {
                 node.inbound = None;
-                node.inbound_lost = now;
+                node.inbound_closed_at = now;
             } else {
                 node.link = None;
             }
@@ -166,17 +169,17 @@ impl Cluster {
         Some(state)
     }
 
-    /// Closes links whose peer does not read what we send.
+    /// Closes links whose send queue exceeds `cluster-link-sendbuf-limit`.
     pub(super) fn close_links_over_limit(&mut self) {
-        let most = self.settings.link_buffer_max;
-        if most == 0 {
+        let limit = self.settings.link_buffer_max;
+        if limit == 0 {
             return;
         }
-        let over: Vec<LinkId> = (self.links.iter())
-            .filter(|(_, link)| link.buffered() > most)
+        let over_limit: Vec<LinkId> = (self.links.iter())
+            .filter(|(_, link)| link.buffered() > limit)
             .map(|(id, _)| *id)
             .collect();
-        for link in over {
+        for link in over_limit {
             tracing::warn!(?link, "Freeing cluster link due to exceeding send buffer memory limit");
             self.stats.links_over_limit += 1;
             self.close_link(link);
@@ -187,24 +190,29 @@ impl Cluster {
         self.send_bytes(link, message.body.kind(), &message.encode().into());
     }
 
-    /// Sends on a link that may be gone or not connected yet; then nothing is sent.
-    pub(super) fn send_bytes(&mut self, link: LinkId, kind: Option<Kind>, bytes: &Arc<[u8]>) {
+    /// Queues an encoded message. Does nothing if the link is closed or not connected yet.
+    pub(super) fn send_bytes(
+        &mut self,
+        link: LinkId,
+        kind: Option<MessageType>,
+        bytes: &Arc<[u8]>,
+    ) {
         let Some(state) = self.links.get(&link).filter(|link| link.connected) else {
             return;
         };
-        state.queued.fetch_add(bytes.len(), Ordering::Relaxed);
+        state.queued_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         if let Some(kind) = kind {
             self.stats.sent[kind as usize] += 1;
         }
         self.stats.bytes_sent.add(kind, bytes.len());
-        let is_bulk = matches!(kind, Some(Kind::Publish | Kind::PublishShard));
+        let is_bulk = matches!(kind, Some(MessageType::Publish | MessageType::PublishShard));
         self.outputs.push(Output::Send { link, is_bulk, bytes: bytes.clone() });
     }
 
-    /// Sends to every node that is more than a handshake.
+    /// Sends a message to all nodes that have completed the handshake.
     pub(super) fn broadcast(&mut self, message: &Message) {
         let bytes: Arc<[u8]> = message.encode().into();
-        for link in self.peers() {
+        for link in self.peer_links() {
             self.send_bytes(link, message.body.kind(), &bytes);
         }
     }

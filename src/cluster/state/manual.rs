@@ -1,80 +1,91 @@
-//! Failovers that an operator orders while the primary is well: nothing that was acknowledged is lost.
+//! Manual failover (CLUSTER FAILOVER), which loses no acknowledged writes.
 //!
-//! The replica asks its primary to hold writes back. That one does, and says how far its log has come; the
-//! replica follows it to there and then has itself elected. If that does not come about in time, all goes on
-//! as before. `FORCE` does without the primary, `TAKEOVER` also without the votes.
+//! The replica asks its primary to pause writes. The primary does so and reports its replication
+//! offset. The replica catches up to that offset and then starts an election. After a timeout, the
+//! failover is aborted and writes resume. `FORCE` skips the coordination with the primary, and
+//! `TAKEOVER` also skips the election.
 
 use super::{AdminError, Cluster, Output};
-use crate::cluster::message::{Beat, Body, Header, MessageFlags, NodeFlags};
+use crate::cluster::message::{Body, Header, HeartbeatKind, MessageFlags, NodeFlags};
 use crate::cluster::node::NodeKey;
 use crate::cluster::settings::Millis;
 
-/// Writes are held back for so many times as long as the failover may take: the replica may have been elected in the last
-/// moment, and what clients write here before that is heard of the new primary never gets. Valkey's go on at once.
+/// Writes are paused for this multiple of the failover timeout. The replica may win at the last
+/// moment, and writes accepted before this node learns of that would be lost. Valkey resumes them
+/// immediately.
 const PAUSE_FACTOR: Millis = 2;
 
-/// How often a primary is asked that does not answer: who has just started may have no connection to it yet.
-const ASK_AGAIN: Millis = 500;
+/// Interval between MFSTART requests. A replica that has just started may not be connected to its
+/// primary yet.
+const MFSTART_RETRY_INTERVAL: Millis = 500;
 
-/// What CLUSTER FAILOVER asks for.
+/// The variant of CLUSTER FAILOVER.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailoverOrder {
-    Agreed,
+pub enum FailoverMode {
+    Coordinated,
     Force,
-    /// As `Force`, by the primary, which is about to end.
-    Inherit,
+    /// Like `Force`, but requested by a primary that is shutting down.
+    PrimaryShutdown,
     Takeover,
 }
 
-/// This node's part in such a failover.
+/// A manual failover in progress, on the replica or on the primary.
 #[derive(Debug)]
 pub(super) struct ManualFailover {
-    /// When it is given up.
-    until: Millis,
-    part: Part,
+    /// When the failover times out.
+    deadline: Millis,
+    state: ManualFailoverState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Part {
-    /// To take over, once the primary has said how far its log is, for which it was last asked then.
-    WaitsForOffset { asked: Millis },
-    /// To take over, once this node has come as far.
-    Catches(u64),
-    /// To take over now.
+enum ManualFailoverState {
+    /// Replica: waiting for the primary's offset, which was last requested at `requested_at`.
+    WaitingForOffset { requested_at: Millis },
+    /// Replica: catching up to this offset.
+    CatchingUp(u64),
+    /// Replica: ready to start the election.
     Ready,
-    /// To give way to a replica. Writes are held back since the log was so long.
-    GivesWay { to: NodeKey, paused_at: Option<u64> },
+    /// Primary: handing over to the replica `to`. `paused_offset` is set once writes are paused.
+    HandingOver { to: NodeKey, paused_offset: Option<u64> },
 }
 
 impl Cluster {
-    /// CLUSTER FAILOVER, which is for replicas.
-    pub fn fail_over(&mut self, now: Millis, order: FailoverOrder) -> Result<(), AdminError> {
+    /// CLUSTER FAILOVER: starts a manual failover on a replica.
+    pub fn start_manual_failover(
+        &mut self,
+        now: Millis,
+        mode: FailoverMode,
+    ) -> Result<(), AdminError> {
         self.now = now;
         if self.myself().is_primary() {
-            return Err(AdminError::FailoverOfPrimary);
+            return Err(AdminError::FailoverOnPrimary);
         }
         let primary = self.myself().replica_of.ok_or(AdminError::PrimaryUnknown)?;
         let node = self.node(primary);
-        let is_up = !node.is(NodeFlags::FAIL) && node.link.is_some();
-        if order == FailoverOrder::Agreed && !is_up {
+        let is_up = !node.has_flag(NodeFlags::FAIL) && node.link.is_some();
+        if mode == FailoverMode::Coordinated && !is_up {
             return Err(AdminError::PrimaryDown);
         }
         self.end_manual_failover();
         self.election = None;
-        let part = match order {
-            FailoverOrder::Agreed => Part::WaitsForOffset { asked: now },
-            _ => Part::Ready,
-        };
-        let until = now + self.settings.manual_failover_timeout;
-        self.manual_failover = Some(ManualFailover { until, part });
-        match order {
-            FailoverOrder::Agreed => {
-                tracing::info!("Manual failover user request accepted.");
-                self.ask_for_pause();
+        let state = match mode {
+            FailoverMode::Coordinated => {
+                ManualFailoverState::WaitingForOffset { requested_at: now }
             }
-            FailoverOrder::Force => tracing::info!("Forced failover user request accepted."),
-            FailoverOrder::Inherit => tracing::info!("Forced failover primary request accepted."),
-            FailoverOrder::Takeover => {
+            _ => ManualFailoverState::Ready,
+        };
+        let deadline = now + self.settings.manual_failover_timeout;
+        self.manual_failover = Some(ManualFailover { deadline, state });
+        match mode {
+            FailoverMode::Coordinated => {
+                tracing::info!("Manual failover user request accepted.");
+                self.send_mf_start();
+            }
+            FailoverMode::Force => tracing::info!("Forced failover user request accepted."),
+            FailoverMode::PrimaryShutdown => {
+                tracing::info!("Forced failover primary request accepted.")
+            }
+            FailoverMode::Takeover => {
                 tracing::info!("Taking over the primary (user request).");
                 self.current_epoch = self.max_epoch() + 1;
                 self.promote(self.current_epoch);
@@ -83,77 +94,85 @@ impl Cluster {
         Ok(())
     }
 
-    fn ask_for_pause(&mut self) {
+    fn send_mf_start(&mut self) {
         let primary = self.myself().replica_of;
         if let Some(link) = primary.and_then(|primary| self.node(primary).link) {
-            let message = self.message(Body::MfStart);
+            let message = self.build_message(Body::MfStart);
             self.send(link, &message);
         }
     }
 
-    /// Whether this node is to be elected though its primary is well.
-    pub(super) fn may_replace_by_order(&self) -> bool {
-        self.manual_failover.as_ref().is_some_and(|failover| failover.part == Part::Ready)
+    /// Returns `true` if a manual failover allows an election although the primary has not failed.
+    pub(super) fn is_manual_failover_ready(&self) -> bool {
+        self.manual_failover
+            .as_ref()
+            .is_some_and(|failover| failover.state == ManualFailoverState::Ready)
     }
 
-    /// One of this node's replicas wants to take over.
-    pub(super) fn received_mf_start(&mut self, replica: NodeKey) {
+    /// Handles an MFSTART from one of this node's replicas.
+    pub(super) fn handle_mf_start(&mut self, replica: NodeKey) {
         if self.node(replica).replica_of != Some(self.myself) {
             return;
         }
-        let part = self.manual_failover.as_ref().map(|failover| failover.part);
-        // Whoever asks again has not heard the answer; writes are held back all the time.
-        if !matches!(part, Some(Part::GivesWay { to, .. }) if to == replica) {
+        let state = self.manual_failover.as_ref().map(|failover| failover.state);
+        // A repeated request means that the replica missed the reply. Keep writes paused.
+        if !matches!(state, Some(ManualFailoverState::HandingOver { to, .. }) if to == replica) {
             self.end_manual_failover();
         }
         tracing::info!("Manual failover requested by replica {}.", self.node(replica));
-        let most = self.settings.manual_failover_timeout * PAUSE_FACTOR;
-        let part = Part::GivesWay { to: replica, paused_at: None };
-        self.manual_failover = Some(ManualFailover { until: self.now + most, part });
-        self.outputs.push(Output::HoldWrites { most });
+        let timeout_ms = self.settings.manual_failover_timeout * PAUSE_FACTOR;
+        let state = ManualFailoverState::HandingOver { to: replica, paused_offset: None };
+        self.manual_failover = Some(ManualFailover { deadline: self.now + timeout_ms, state });
+        self.outputs.push(Output::PauseWrites { timeout_ms });
     }
 
-    /// The engine holds writes back; its log ends at `offset`.
-    pub fn writes_are_held(&mut self, now: Millis, offset: u64) {
+    /// Records that the server has paused writes at replication offset `offset`.
+    pub fn on_writes_paused(&mut self, now: Millis, offset: u64) {
         self.now = now;
-        self.engine.offset = offset;
-        let Some(ManualFailover { part: Part::GivesWay { to, paused_at }, .. }) =
-            &mut self.manual_failover
+        self.repl.offset = offset;
+        let Some(ManualFailover {
+            state: ManualFailoverState::HandingOver { to, paused_offset },
+            ..
+        }) = &mut self.manual_failover
         else {
             return;
         };
-        *paused_at = Some(offset);
+        *paused_offset = Some(offset);
         let to = *to;
-        self.tell_paused(to);
+        self.send_paused_offset(to);
     }
 
-    /// Whether messages are to say that writes are held back at the offset that they name.
+    /// Returns `true` if outgoing messages should have the PAUSED flag.
     pub(super) fn has_paused(&self) -> bool {
-        let part = self.manual_failover.as_ref().map(|failover| failover.part);
-        matches!(part, Some(Part::GivesWay { paused_at: Some(_), .. }))
+        let state = self.manual_failover.as_ref().map(|failover| failover.state);
+        matches!(state, Some(ManualFailoverState::HandingOver { paused_offset: Some(_), .. }))
     }
 
-    /// How long the log was that `successor` had to have before it could take over from this node, if that has gone in
-    /// an orderly way: it has said that it had all. Others may have held this node for failed meanwhile, and elected it
-    /// with less.
-    pub(super) fn handed_over_to(&self, successor: NodeKey) -> Option<u64> {
-        let said = self.node(successor).repl_offset;
-        match self.manual_failover.as_ref()?.part {
-            Part::GivesWay { to, paused_at } if to == successor && self.is_ok() => {
-                paused_at.filter(|offset| said >= *offset)
+    /// Returns the offset at which writes were paused, if this node handed over to `successor`
+    /// cleanly and `successor` has reported reaching that offset.
+    ///
+    /// Returns `None` otherwise. The cluster may have flagged this node as failed in the meantime
+    /// and elected the successor with less data.
+    pub(super) fn handover_offset_for(&self, successor: NodeKey) -> Option<u64> {
+        let reported_offset = self.node(successor).repl_offset;
+        match self.manual_failover.as_ref()?.state {
+            ManualFailoverState::HandingOver { to, paused_offset }
+                if to == successor && self.is_ok() =>
+            {
+                paused_offset.filter(|offset| reported_offset >= *offset)
             }
             _ => None,
         }
     }
 
-    fn tell_paused(&mut self, replica: NodeKey) {
+    fn send_paused_offset(&mut self, replica: NodeKey) {
         if let Some(link) = self.node(replica).link {
-            self.send_beat(link, Beat::Ping);
+            self.send_heartbeat(link, HeartbeatKind::Ping);
         }
     }
 
-    /// Every message of a primary that holds writes back says how far its log is.
-    pub(super) fn note_paused_primary(&mut self, sender: NodeKey, header: &Header) {
+    /// Records the offset that our primary reports in every message while its writes are paused.
+    pub(super) fn record_paused_offset(&mut self, sender: NodeKey, header: &Header) {
         let is_paused = header.message_flags.any(MessageFlags::PAUSED);
         if !is_paused || self.myself().replica_of != Some(sender) {
             return;
@@ -161,50 +180,54 @@ impl Cluster {
         let (Some(failover), offset) = (&mut self.manual_failover, header.repl_offset) else {
             return;
         };
-        let is_news = match failover.part {
-            Part::WaitsForOffset { .. } => true,
-            // What is no write still goes into the log: that slots begin to move, say. This node may be past the first word.
-            Part::Catches(said) => offset > said,
-            Part::Ready | Part::GivesWay { .. } => false,
+        let is_newer = match failover.state {
+            ManualFailoverState::WaitingForOffset { .. } => true,
+            // The log can still grow while writes are paused, for example when a slot migration
+            // starts. This node may already be past the first reported offset.
+            ManualFailoverState::CatchingUp(reported_offset) => offset > reported_offset,
+            ManualFailoverState::Ready | ManualFailoverState::HandingOver { .. } => false,
         };
-        if is_news {
+        if is_newer {
             tracing::info!(
                 "Received replication offset for paused primary manual failover: {offset}"
             );
-            failover.part = Part::Catches(offset);
+            failover.state = ManualFailoverState::CatchingUp(offset);
         }
     }
 
-    /// Notices that this node has caught up with its primary, or that the time is over.
-    pub(super) fn watch_manual_failover(&mut self) {
-        let (now, offset) = (self.now, self.engine.offset);
+    /// Checks whether the failover has timed out or the replica has caught up, and repeats MFSTART
+    /// if needed.
+    pub(super) fn check_manual_failover(&mut self) {
+        let (now, offset) = (self.now, self.repl.offset);
         let Some(failover) = &mut self.manual_failover else { return };
-        if now > failover.until {
+        if now > failover.deadline {
             tracing::warn!("Manual failover timed out.");
             self.end_manual_failover();
-        } else if failover.part == Part::Catches(offset) {
+        } else if failover.state == ManualFailoverState::CatchingUp(offset) {
             tracing::info!("All primary replication stream processed, manual failover can start.");
-            failover.part = Part::Ready;
-        } else if let Part::WaitsForOffset { asked } = &mut failover.part
-            && now - *asked >= ASK_AGAIN
+            failover.state = ManualFailoverState::Ready;
+        } else if let ManualFailoverState::WaitingForOffset { requested_at } = &mut failover.state
+            && now - *requested_at >= MFSTART_RETRY_INTERVAL
         {
-            *asked = now;
-            self.ask_for_pause();
+            *requested_at = now;
+            self.send_mf_start();
         }
     }
 
-    /// A ping may be lost, and with it the word that writes are held back.
-    pub(super) fn remind_of_pause(&mut self) {
-        let part = self.manual_failover.as_ref().map(|failover| failover.part);
-        if let Some(Part::GivesWay { to, paused_at: Some(_) }) = part {
-            self.tell_paused(to);
+    /// Repeats the paused offset to the replica, because a ping may be lost.
+    pub(super) fn resend_paused_offset(&mut self) {
+        let state = self.manual_failover.as_ref().map(|failover| failover.state);
+        if let Some(ManualFailoverState::HandingOver { to, paused_offset: Some(_) }) = state {
+            self.send_paused_offset(to);
         }
     }
 
     pub(super) fn end_manual_failover(&mut self) {
         let ended = self.manual_failover.take();
-        if ended.is_some_and(|failover| matches!(failover.part, Part::GivesWay { .. })) {
-            self.outputs.push(Output::ReleaseWrites);
+        if ended.is_some_and(|failover| {
+            matches!(failover.state, ManualFailoverState::HandingOver { .. })
+        }) {
+            self.outputs.push(Output::ResumeWrites);
         }
     }
 }

@@ -1,19 +1,21 @@
-//! The cluster as this node sees it: a state machine without sockets, clocks or files.
+//! The cluster protocol as a state machine without sockets, clocks or files.
 //!
-//! Somebody else keeps the connections and calls in with what happened and when: a link was
-//! [accepted](Cluster::accepted), [connected](Cluster::connected) or [closed](Cluster::closed), a
-//! [message](Cluster::received) came, a tenth of a second passed ([`Cluster::tick`]), an operator
-//! gave a command (`admin`). After one or several of these, [`Cluster::flush`] brings the state up
-//! to date and hands out what is to be done, in order: save the configuration before any message
-//! that tells others of it. Time is told by a clock that nobody sets; what others read of times is the wall's. Randomness comes from the seed given at the start, so a run can be
-//! repeated.
+//! The caller owns the connections and reports each event with the current time: a link was
+//! [accepted](Cluster::on_accepted), [connected](Cluster::on_connected) or
+//! [closed](Cluster::on_closed), a [message](Cluster::on_message) arrived, 100 ms passed
+//! ([`Cluster::tick`]), or an operator ran a command (`admin`). After one or more events,
+//! [`Cluster::flush`] updates the state and returns the outputs to perform, in order. The
+//! configuration is saved before any message announces it.
+//!
+//! Time is monotonic, and is converted to wall-clock time only for output. All randomness comes
+//! from the initial seed, so runs are reproducible.
 //!
 //! # Invariants
-//! - `owners[slot] == Some(key)` exactly where `nodes[key].slots` contains `slot`.
-//! - `by_id` has one entry per node; the ids are those in `nodes`.
-//! - A link with a node is that node's `link` (outbound) or `inbound`, and the reverse.
-//! - `replica_of` of a node names a node of the table, whose `replicas` names it.
-//! - A node that owns slots is a primary in our eyes.
+//! - `owners[slot] == Some(key)` if and only if `nodes[key].slots` contains `slot`.
+//! - `by_id` has one entry per node, with the ID stored in `nodes`.
+//! - A link refers to a node if and only if it is that node's `link` (outbound) or `inbound`.
+//! - A node's `replica_of` refers to a node in the table, whose `replicas` contains that node.
+//! - A node that owns slots is flagged as a primary.
 
 mod admin;
 mod cron;
@@ -43,10 +45,10 @@ use rand::{SeedableRng, rngs::StdRng};
 
 pub use admin::{AdminError, SetSlot};
 pub use cron::TICK;
-pub use election::{Engine, Role};
+pub use election::{ReplState, Role};
 pub use health::DownReason;
-pub use links::{CROWD_BYTES, Link};
-pub use manual::FailoverOrder;
+pub use links::{BACKPRESSURE_BYTES, Link};
+pub use manual::FailoverMode;
 pub use stats::BusStats;
 
 use super::message::NodeFlags;
@@ -54,10 +56,10 @@ use super::node::{LinkId, Node, NodeKey};
 use super::settings::{ClusterSettings, Millis};
 use super::{NodeId, SLOTS, SlotSet};
 
-/// What the caller of the state machine has to do, in this order.
+/// An action for the caller of the state machine. Outputs must be performed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
-    /// Write [`Cluster::nodes_conf`] to disk before anything that follows.
+    /// Write [`Cluster::nodes_conf`] to disk before performing any later output.
     Save {
         fsync: bool,
     },
@@ -69,94 +71,97 @@ pub enum Output {
     Close {
         link: LinkId,
     },
-    /// Bytes are shared: a broadcast encodes once. What clients publish is `bulk`, and never keeps anything else
-    /// waiting.
+    /// Send an encoded message. The bytes are shared, so a broadcast is encoded once. `is_bulk`
+    /// marks published messages, which have lower priority than all others.
     Send {
         link: LinkId,
         is_bulk: bool,
         bytes: Arc<[u8]>,
     },
-    /// Deliver to the subscribers of this node.
+    /// Deliver a published message to local subscribers.
     Publish {
         sharded: bool,
         channel: Vec<u8>,
         message: Vec<u8>,
     },
-    /// These slots of our shard went to another: keys still in them are to be deleted.
+    /// Another shard has taken these slots from ours. Their remaining keys must be deleted.
     SlotsLost(SlotSet),
-    /// These slots have another owner, or none: who listens to their shard channels is to be told.
+    /// These slots have changed owner or become unassigned. Subscribers to their shard channels
+    /// must be notified.
     SlotsMoved(SlotSet),
-    /// The engine has to follow somebody else, or nobody: see [`Cluster::role`].
-    Role,
-    /// The engine is to hold writes back, for so long at the most, and to say when it does:
-    /// [`Cluster::writes_are_held`].
-    HoldWrites {
-        most: Millis,
+    /// The server must apply the replication role returned by [`Cluster::role`].
+    RoleChanged,
+    /// Pause writes for at most `timeout_ms`, then call [`Cluster::on_writes_paused`].
+    PauseWrites {
+        timeout_ms: Millis,
     },
-    ReleaseWrites,
+    ResumeWrites,
 }
 
-/// The wall clock and the other one may differ by so much more or less than before without anybody having set it.
-const WALL_TOLERANCE: Millis = 20;
+/// Changes in the offset between the wall clock and the monotonic clock up to this are ignored.
+const WALL_CLOCK_TOLERANCE: Millis = 20;
 
-/// What has to be done before the caller goes back to sleep.
+/// Work that is deferred to the next [`Cluster::flush`].
 #[derive(Debug, Default)]
-struct Todo {
+struct DeferredActions {
     update_state: bool,
     save: bool,
     fsync: bool,
     broadcast_pong: bool,
 }
 
-/// A slot that its owner has agreed to give away.
+/// A slot that its previous owner, `source`, has agreed to hand over to this shard.
 #[derive(Debug, Clone, Copy)]
-struct Promise {
+struct SlotHandoff {
     source: NodeKey,
-    /// Until when he waits for somebody to serve it.
-    until: Millis,
-    /// Where the log says so that this node follows. It may come late, when the slot has gone on.
+    /// Until when the source waits for the new owner to claim the slot.
+    deadline: Millis,
+    /// On a replica, the offset at which the primary logged the handoff. The record may arrive
+    /// late, after the slot has moved again.
     offset: Option<u64>,
 }
 
+/// This node's view of the cluster. See the module documentation.
 pub struct Cluster {
     settings: Arc<ClusterSettings>,
     rng: StdRng,
     now: Millis,
-    /// How far the wall clock is ahead of `now`.
-    wall_ahead: i64,
+    /// Wall-clock time minus monotonic time.
+    wall_clock_offset: i64,
     nodes: BTreeMap<NodeKey, Node>,
     by_id: HashMap<NodeId, NodeKey>,
     next_key: u32,
     myself: NodeKey,
-    /// Who serves each slot.
+    /// The owner of each slot.
     owners: Vec<Option<NodeKey>>,
-    /// Slots whose owner has stopped to claim them: a new owner is about to show up, and nobody
-    /// may be told of the old one.
+    /// Slots that their owner no longer claims. A new owner is about to announce itself, so the old
+    /// one must not be advertised to other nodes.
     unclaimed: SlotSet,
     /// Slots whose owner has changed since the last flush.
     moved: SlotSet,
     migrating: BTreeMap<u16, NodeKey>,
     importing: BTreeMap<u16, NodeKey>,
-    /// Since when the source of a slot that is open here has stopped to claim it.
-    given_up: BTreeMap<u16, Millis>,
-    /// Slots that this node or its primary has taken while the cluster may not know it yet.
-    promised: BTreeMap<u16, Promise>,
-    /// Slots that another shard may take at any moment, and has not yet.
+    /// For each importing slot that its source no longer claims, when this was first seen.
+    import_unclaimed_since: BTreeMap<u16, Millis>,
+    /// Slots that this node or its primary has taken, but the cluster may not know that yet.
+    handoffs: BTreeMap<u16, SlotHandoff>,
+    /// Slots that another shard has been allowed to take and has not taken yet.
     granted: SlotSet,
     current_epoch: u64,
-    votes: vote::Votes,
+    votes: vote::VoteState,
     health: health::Health,
     links: BTreeMap<LinkId, Link>,
     next_link: u64,
-    /// Forgotten nodes, and the second until which gossip does not bring them back.
+    /// Forgotten nodes, and the time in seconds until which gossip about them is ignored.
     blacklist: BTreeMap<NodeId, u64>,
     stats: BusStats,
     faults: faults::Faults,
-    /// When a former primary of this shard was last heard, if the engine has had all of its data.
-    former_heard: Option<Millis>,
-    /// The log that our primary had when this node gave way to it, as long as nothing has come from it.
-    handed_over: Option<u64>,
-    engine: Engine,
+    /// The last contact with a former primary of this shard, if this node had all of its data.
+    former_primary_contact: Option<Millis>,
+    /// The offset at which this node handed over to its current primary in a manual failover. Used
+    /// until data arrives from that primary.
+    handover_offset: Option<u64>,
+    repl: ReplState,
     election: Option<election::Election>,
     /// Set while this primary has restarted and may have less data than a replica.
     recovery: Option<restart::Recovery>,
@@ -166,25 +171,27 @@ pub struct Cluster {
     primary_lost_data: bool,
     /// Our primary reported the cluster state `ok` in its last message.
     is_primary_serving: bool,
-    /// Our primary has restarted, and waits to learn whether a replica has more data.
+    /// Our primary has restarted and is waiting to learn whether a replica has more data.
     is_primary_recovering: bool,
-    /// The engine holds keys of this shard, of whatever age.
+    /// The server holds keys of this shard, however old.
     has_shard_data: bool,
-    /// The epoch in which this node takes over, once its engine leads.
-    promotion: Option<u64>,
-    /// What was last logged to keep this node from taking over.
-    waits_for: Option<election::Waiting>,
+    /// The config epoch with which this node claims its primary's slots once the server is
+    /// promoted.
+    promotion_epoch: Option<u64>,
+    /// The last logged reason why this node cannot fail over.
+    cant_failover_reason: Option<election::CantFailoverReason>,
     manual_failover: Option<manual::ManualFailover>,
     ticks: u64,
     pings_sent: u64,
-    todo: Todo,
+    deferred: DeferredActions,
     outputs: Vec<Output>,
-    /// Grows whenever something changed that clients are told about.
+    /// Incremented on every change that is visible to clients.
     version: u64,
 }
 
 impl Cluster {
-    /// A node that knows nobody yet. `seed` feeds all its random choices, its id included.
+    /// Creates a new node that knows no other nodes. `seed` determines all random choices,
+    /// including the node ID.
     pub fn new(settings: Arc<ClusterSettings>, seed: u64, now: Millis) -> Cluster {
         let mut cluster = Cluster::empty(settings, seed, now);
         let id = NodeId::random(&mut cluster.rng);
@@ -192,18 +199,18 @@ impl Cluster {
         let myself = Node::new(id, shard, NodeFlags::MYSELF.or(NodeFlags::PRIMARY), now);
         cluster.myself = cluster.insert_node(myself);
         tracing::info!("No cluster configuration found, I'm {id}");
-        cluster.announce_settings(None);
-        cluster.save(true);
+        cluster.apply_announce_settings(None);
+        cluster.request_save(true);
         cluster
     }
 
-    /// No nodes at all, which no caller outside may see.
+    /// Creates a state without any nodes. The caller must add this node before exposing it.
     fn empty(settings: Arc<ClusterSettings>, seed: u64, now: Millis) -> Cluster {
         Cluster {
             settings,
             rng: StdRng::seed_from_u64(seed),
             now,
-            wall_ahead: 0,
+            wall_clock_offset: 0,
             nodes: BTreeMap::new(),
             by_id: HashMap::new(),
             next_key: 0,
@@ -213,26 +220,26 @@ impl Cluster {
             moved: SlotSet::new(),
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
-            given_up: BTreeMap::new(),
-            promised: BTreeMap::new(),
+            import_unclaimed_since: BTreeMap::new(),
+            handoffs: BTreeMap::new(),
             granted: SlotSet::new(),
             current_epoch: 0,
-            votes: vote::Votes::default(),
+            votes: vote::VoteState::default(),
             health: health::Health::default(),
             links: BTreeMap::new(),
             next_link: 0,
             blacklist: BTreeMap::new(),
             stats: BusStats::default(),
             faults: faults::Faults::default(),
-            former_heard: None,
-            handed_over: None,
-            engine: Engine {
+            former_primary_contact: None,
+            handover_offset: None,
+            repl: ReplState {
                 branch_offset: None,
                 offset: 0,
                 last_change: 0,
-                leads: true,
+                is_primary: true,
                 data_age: None,
-                is_fed: false,
+                is_streaming: false,
                 is_loading: false,
                 is_promotable: true,
                 has_aof: false,
@@ -244,29 +251,29 @@ impl Cluster {
             is_primary_serving: false,
             is_primary_recovering: false,
             has_shard_data: false,
-            promotion: None,
-            waits_for: None,
+            promotion_epoch: None,
+            cant_failover_reason: None,
             manual_failover: None,
             ticks: 0,
             pings_sent: 0,
-            todo: Todo::default(),
+            deferred: DeferredActions::default(),
             outputs: Vec::new(),
             version: 0,
         }
     }
 
-    /// Takes what the wall clock shows at `now`.
+    /// Records the wall-clock time that corresponds to the monotonic time `now`.
     pub fn set_wall_clock(&mut self, now: Millis, wall: Millis) {
-        let ahead = wall as i64 - now as i64;
-        // That two clocks are not read at once is no difference.
-        if ahead.abs_diff(self.wall_ahead) > WALL_TOLERANCE {
-            self.wall_ahead = ahead;
+        let offset = wall as i64 - now as i64;
+        // Ignore the jitter that comes from reading the two clocks one after the other.
+        if offset.abs_diff(self.wall_clock_offset) > WALL_CLOCK_TOLERANCE {
+            self.wall_clock_offset = offset;
         }
     }
 
-    /// What the wall clock showed at a time; 0, which is no time, stays that.
-    pub fn on_wall(&self, at: Millis) -> Millis {
-        if at == 0 { 0 } else { at.saturating_add_signed(self.wall_ahead) }
+    /// Converts a monotonic time to wall-clock time. 0 means "never" and is returned unchanged.
+    pub fn to_wall_time(&self, at: Millis) -> Millis {
+        if at == 0 { 0 } else { at.saturating_add_signed(self.wall_clock_offset) }
     }
 
     pub fn settings(&self) -> &Arc<ClusterSettings> {
@@ -281,15 +288,17 @@ impl Cluster {
         self.myself
     }
 
-    /// The nodes in the order in which they came to be known.
+    /// Iterates over the nodes in the order in which they were discovered.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeKey, &Node)> {
         self.nodes.iter().map(|(key, node)| (*key, node))
     }
 
+    /// Returns the node for `key`.
+    ///
     /// # Panics
     /// If the node was deleted.
     pub fn node(&self, key: NodeKey) -> &Node {
-        self.nodes.get(&key).expect("keys of deleted nodes are not kept")
+        self.nodes.get(&key).expect("node key refers to a deleted node")
     }
 
     pub fn find(&self, id: &NodeId) -> Option<NodeKey> {
@@ -300,12 +309,12 @@ impl Cluster {
         self.owners[slot as usize]
     }
 
-    /// The slots being handed over, and to whom.
+    /// Returns the migrating slots and their targets.
     pub fn migrating(&self) -> &BTreeMap<u16, NodeKey> {
         &self.migrating
     }
 
-    /// The slots being taken over, and from whom.
+    /// Returns the importing slots and their sources.
     pub fn importing(&self) -> &BTreeMap<u16, NodeKey> {
         &self.importing
     }
@@ -322,39 +331,39 @@ impl Cluster {
         self.stats = BusStats::default();
     }
 
-    /// See the field.
+    /// Returns a counter that is incremented on every change that is visible to clients.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// The config epoch of a node, or of its primary if it is a replica.
+    /// Returns the config epoch of a node, or of its primary if it is a replica.
     pub fn epoch_of(&self, key: NodeKey) -> u64 {
         let node = self.node(key);
         node.replica_of.map_or(node.config_epoch, |primary| self.node(primary).config_epoch)
     }
 
-    /// The node at the top of the chain of primaries that begins at `key`.
+    /// Returns the node at the top of the replication chain that starts at `key`.
     pub fn primary_of(&self, key: NodeKey) -> NodeKey {
         let mut top = key;
         while let Some(primary) = self.node(top).replica_of {
             top = primary;
             if top == key {
-                break; // Two nodes that each follow the other, for a moment of a failover.
+                break; // During a failover, two nodes can briefly replicate each other.
             }
         }
         top
     }
 
-    /// The offset of a node, this one included.
+    /// Returns the replication offset of a node, which may be this one.
     pub fn repl_offset_of(&self, key: NodeKey) -> u64 {
         if key == self.myself { self.data_offset() } else { self.node(key).repl_offset }
     }
 
     fn node_mut(&mut self, key: NodeKey) -> &mut Node {
-        self.nodes.get_mut(&key).expect("keys of deleted nodes are not kept")
+        self.nodes.get_mut(&key).expect("node key refers to a deleted node")
     }
 
-    fn is_me(&self, key: NodeKey) -> bool {
+    fn is_myself(&self, key: NodeKey) -> bool {
         key == self.myself
     }
 
@@ -362,33 +371,32 @@ impl Cluster {
         self.node(a).shard == self.node(b).shard
     }
 
-    fn save(&mut self, fsync: bool) {
-        self.todo.save = true;
-        self.todo.fsync |= fsync;
+    fn request_save(&mut self, fsync: bool) {
+        self.deferred.save = true;
+        self.deferred.fsync |= fsync;
         self.version += 1;
     }
 
-    fn update_state_soon(&mut self) {
-        self.todo.update_state = true;
+    fn request_state_update(&mut self) {
+        self.deferred.update_state = true;
     }
 
-    /// Brings the state up to date after the inputs since the last call and returns what is to be
-    /// done.
+    /// Runs the deferred work and returns the outputs produced since the last call.
     pub fn flush(&mut self, now: Millis) -> Vec<Output> {
         self.now = now;
         self.check_recovery();
-        self.watch_manual_failover();
+        self.check_manual_failover();
         self.run_election();
-        if std::mem::take(&mut self.todo.update_state) {
+        if std::mem::take(&mut self.deferred.update_state) {
             self.update_health();
         }
-        if std::mem::take(&mut self.todo.broadcast_pong) {
+        if std::mem::take(&mut self.deferred.broadcast_pong) {
             self.broadcast_pong();
         }
-        let todo = std::mem::take(&mut self.todo);
+        let deferred = std::mem::take(&mut self.deferred);
         let mut outputs = Vec::with_capacity(self.outputs.len() + 1);
-        if todo.save {
-            outputs.push(Output::Save { fsync: todo.fsync });
+        if deferred.save {
+            outputs.push(Output::Save { fsync: deferred.fsync });
         }
         outputs.append(&mut self.outputs);
         if !self.moved.is_empty() {
@@ -397,21 +405,21 @@ impl Cluster {
         outputs
     }
 
-    /// Takes settings that may have changed.
+    /// Applies the settings if they have changed.
     pub fn set_settings(&mut self, settings: Arc<ClusterSettings>) {
         if *settings == *self.settings {
             return;
         }
-        let before = std::mem::replace(&mut self.settings, settings);
-        self.announce_settings(Some(&before));
-        self.update_state_soon();
+        let previous = std::mem::replace(&mut self.settings, settings);
+        self.apply_announce_settings(Some(&previous));
+        self.request_state_update();
     }
 
-    /// Makes what this node says of itself follow the settings.
-    fn announce_settings(&mut self, before: Option<&ClusterSettings>) {
+    /// Updates this node's own address and flags from the settings.
+    fn apply_announce_settings(&mut self, previous: Option<&ClusterSettings>) {
         let settings = self.settings.clone();
         let announce = &settings.announce;
-        let or = |announced: u16, real: u16| if announced != 0 { announced } else { real };
+        let or = |announced: u16, actual: u16| if announced != 0 { announced } else { actual };
         let me = self.node_mut(self.myself);
         me.address.port = or(announce.port, settings.port);
         me.address.tls_port = or(announce.tls_port, settings.tls_port);
@@ -419,12 +427,12 @@ impl Cluster {
         me.announce = announce.client.clone();
         if !announce.ip.is_empty() {
             me.address.ip.clone_from(&announce.ip);
-        } else if before.is_some_and(|before| !before.announce.ip.is_empty()) {
-            me.address.ip.clear(); // The next ping or MEET finds it out.
+        } else if previous.is_some_and(|previous| !previous.announce.ip.is_empty()) {
+            me.address.ip.clear(); // Learned again from the next PING or MEET.
         }
-        let understood = NodeFlags::EXTENSIONS.or(NodeFlags::LIGHT_PUBLISH);
-        me.flags.set(understood.or(NodeFlags::LIGHT_MODULE), true);
+        let supported = NodeFlags::EXTENSIONS.or(NodeFlags::LIGHT_PUBLISH);
+        me.flags.set(supported.or(NodeFlags::LIGHT_MODULE), true);
         me.flags.set(NodeFlags::NOFAILOVER, settings.replica_no_failover);
-        self.save(false);
+        self.request_save(false);
     }
 }

@@ -1,4 +1,5 @@
-//! The table of nodes: adding, deleting, renaming; who replicates whom; shards; the blacklist.
+//! The node table: adding, deleting and renaming nodes, replication roles, shard IDs and the
+//! blacklist.
 
 use super::{Cluster, Output};
 use crate::cluster::NodeId;
@@ -6,35 +7,38 @@ use crate::cluster::message::NodeFlags;
 use crate::cluster::node::{LinkId, Node, NodeKey};
 
 impl Cluster {
+    /// Adds a node to the table.
+    ///
     /// # Panics
-    /// If there is a node of this id.
+    /// If a node with the same ID exists.
     pub(super) fn insert_node(&mut self, node: Node) -> NodeKey {
         self.next_key += 1;
         let key = NodeKey(self.next_key);
-        let clash = self.by_id.insert(node.id, key);
-        assert!(clash.is_none(), "two nodes with the id {}", node.id);
+        let duplicate = self.by_id.insert(node.id, key);
+        assert!(duplicate.is_none(), "duplicate node ID {}", node.id);
         self.nodes.insert(key, node);
         key
     }
 
-    /// A node of an id known from elsewhere; its shard is not known yet, so it gets one of its own.
+    /// Creates a node with a known ID. It gets a random shard ID until the real one is learned.
     pub(super) fn new_node(&mut self, id: NodeId, flags: NodeFlags) -> Node {
         let shard = NodeId::random(&mut self.rng);
         Node::new(id, shard, flags, self.now)
     }
 
-    /// A node known by its address only. Its id is made up until it tells its own.
-    pub(super) fn new_handshake(&mut self, flags: NodeFlags) -> Node {
+    /// Creates a node that is known only by its address. It has a random ID until the handshake
+    /// ends.
+    pub(super) fn new_handshake_node(&mut self, flags: NodeFlags) -> Node {
         let id = NodeId::random(&mut self.rng);
         self.new_node(id, flags.or(NodeFlags::HANDSHAKE))
     }
 
     pub(super) fn delete_node(&mut self, key: NodeKey) {
-        assert!(!self.is_me(key), "a node does not delete itself");
+        assert!(!self.is_myself(key), "cannot delete the local node");
         self.delete_all_slots_of(key);
         self.importing.retain(|_, source| *source != key);
         self.migrating.retain(|_, target| *target != key);
-        self.promised.retain(|_, promise| promise.source != key);
+        self.handoffs.retain(|_, promise| promise.source != key);
         for node in self.nodes.values_mut() {
             node.reports.retain(|report| report.from != key);
         }
@@ -50,16 +54,16 @@ impl Cluster {
         for link in links.into_iter().flatten() {
             self.close_link(link);
         }
-        let node = self.nodes.remove(&key).expect("it was there above");
+        let node = self.nodes.remove(&key).expect("node exists");
         self.by_id.remove(&node.id);
     }
 
-    /// The end of a handshake: the node has told its id.
+    /// Changes the ID of a node, at the end of a handshake or on a hard reset.
     pub(super) fn rename_node(&mut self, key: NodeKey, id: NodeId) {
         let old = std::mem::replace(&mut self.node_mut(key).id, id);
         self.by_id.remove(&old);
-        let clash = self.by_id.insert(id, key);
-        assert!(clash.is_none(), "two nodes with the id {id}");
+        let duplicate = self.by_id.insert(id, key);
+        assert!(duplicate.is_none(), "duplicate node ID {id}");
     }
 
     pub(super) fn add_replica(&mut self, primary: NodeKey, replica: NodeKey) {
@@ -83,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// A node that we held for a replica is a primary now.
+    /// Turns a node into a primary, unless it is one already.
     pub(super) fn set_primary_role(&mut self, key: NodeKey) {
         let node = self.node(key);
         if node.is_primary() {
@@ -92,23 +96,23 @@ impl Cluster {
         tracing::info!("Reconfiguring node {node} as primary for shard {}", node.shard);
         if let Some(primary) = node.replica_of {
             self.remove_replica(primary, key);
-            if !self.is_me(key) {
+            if !self.is_myself(key) {
                 self.node_mut(key).flags.set(NodeFlags::MIGRATE_TO, true);
             }
         }
         let node = self.node_mut(key);
         node.flags.set(NodeFlags::REPLICA, false);
         node.flags.set(NodeFlags::PRIMARY, true);
-        if self.is_me(key) {
-            self.outputs.push(Output::Role);
+        if self.is_myself(key) {
+            self.outputs.push(Output::RoleChanged);
         }
-        self.save(false);
-        self.update_state_soon();
+        self.request_save(false);
+        self.request_state_update();
     }
 
-    /// This node becomes a replica of `primary`. It must have no slots.
-    pub(super) fn follow(&mut self, primary: NodeKey, close_slots: bool) {
-        assert!(!self.is_me(primary) && self.myself().slots.is_empty());
+    /// Makes this node a replica of `primary`. This node must own no slots.
+    pub(super) fn become_replica_of(&mut self, primary: NodeKey, close_slots: bool) {
+        assert!(!self.is_myself(primary) && self.myself().slots.is_empty());
         let me = self.myself;
         let old = self.node(me).replica_of;
         if let Some(old) = old {
@@ -121,89 +125,94 @@ impl Cluster {
             self.migrating.clear();
             self.importing.clear();
         }
-        self.promised.clear();
+        self.handoffs.clear();
         self.add_replica(primary, me);
         let shard = self.node(primary).shard;
-        // In the same shard the data are the same, so they are worth something even before this primary is linked.
-        let is_at_home = self.node(me).shard == shard;
-        if !is_at_home {
-            self.stop_serving(old);
+        // Within the same shard, the existing data stays valid even before the new primary is
+        // connected.
+        let is_same_shard = self.node(me).shard == shard;
+        if !is_same_shard {
+            self.release_shard_channels(old);
         }
-        self.handed_over = self.handed_over_to(primary);
-        self.former_heard = match self.handed_over {
+        self.handover_offset = self.handover_offset_for(primary);
+        self.former_primary_contact = match self.handover_offset {
             Some(_) => Some(self.now),
-            None => self.data_heard().filter(|_| is_at_home),
+            None => self.last_data_contact().filter(|_| is_same_shard),
         };
-        self.engine.data_age = None;
+        self.repl.data_age = None;
         self.set_shard(me, shard);
-        (self.promotion, self.primary_lost_data) = (None, false);
+        (self.promotion_epoch, self.primary_lost_data) = (None, false);
         self.is_primary_recovering = false;
-        self.has_shard_data &= is_at_home;
-        self.health.last_cut_off = None; // It has heard.
+        self.has_shard_data &= is_same_shard;
+        self.health.last_isolated = None; // This node now knows its successor.
         self.election = None;
         self.end_manual_failover();
-        self.outputs.push(Output::Role);
-        self.save(true);
-        self.update_state_soon();
-        self.todo.broadcast_pong = true;
+        self.outputs.push(Output::RoleChanged);
+        self.request_save(true);
+        self.request_state_update();
+        self.deferred.broadcast_pong = true;
     }
 
-    /// This node is no replica of `old` any more, so who listens here to channels in its slots hears nothing more.
-    pub(super) fn stop_serving(&mut self, old: Option<NodeKey>) {
+    /// Reports the slots of the former primary `old` as moved, because local subscribers to their
+    /// shard channels will receive no more messages.
+    pub(super) fn release_shard_channels(&mut self, old: Option<NodeKey>) {
         if let Some(old) = old {
             let slots = self.node(old).slots.clone();
             self.moved.insert_all(&slots);
         }
     }
 
-    /// The address of a node has changed: if this one follows it, the engine has to.
-    pub(super) fn check_role(&mut self, moved: NodeKey) {
-        if self.myself().replica_of == Some(moved) {
-            self.outputs.push(Output::Role);
+    /// Makes the server reconnect if the node whose address changed is our primary.
+    pub(super) fn on_address_changed(&mut self, key: NodeKey) {
+        if self.myself().replica_of == Some(key) {
+            self.outputs.push(Output::RoleChanged);
         }
     }
 
-    /// Takes what a node says of its shard. A replica is in the shard of its primary, whatever it
-    /// says, and takes the replicas that we know along.
+    /// Applies the shard ID that a node announces. It is rejected for a replica whose primary has a
+    /// different one. If the node is our primary, this node adopts the ID too.
     pub(super) fn set_shard(&mut self, key: NodeKey, shard: NodeId) {
         let node = self.node(key);
         if node.is_replica() && self.node(self.primary_of(key)).shard != shard {
-            tracing::info!("Shard id {shard} of node {node} is not that of its primary: rejected");
+            tracing::info!(
+                "Rejecting shard ID {shard} of node {node}: it differs from the shard \
+                ID of its primary"
+            );
             return;
         }
         if node.shard != shard {
             self.node_mut(key).shard = shard;
-            self.save(false);
+            self.request_save(false);
         }
         let me = self.myself;
         if self.node(me).replica_of == Some(key) && self.node(me).shard != shard {
             self.node_mut(me).shard = shard;
-            self.save(true);
+            self.request_save(true);
         }
     }
 
-    /// The connected links to everybody that is more than a handshake.
-    pub(super) fn peers(&self) -> Vec<LinkId> {
+    /// Returns the outbound links of all other nodes that have completed the handshake.
+    pub(super) fn peer_links(&self) -> Vec<LinkId> {
         (self.nodes.values())
-            .filter(|node| !node.is(NodeFlags::MYSELF.or(NodeFlags::HANDSHAKE)))
+            .filter(|node| !node.has_flag(NodeFlags::MYSELF.or(NodeFlags::HANDSHAKE)))
             .filter_map(|node| node.link)
             .collect()
     }
 
-    pub(super) fn seconds(&self) -> u64 {
+    pub(super) fn now_seconds(&self) -> u64 {
         self.now / 1000
     }
 
-    /// Forgets a node and does not take it back from gossip for `ttl` seconds.
+    /// Deletes a node and ignores gossip about it for `ttl` seconds.
     pub(super) fn forget_node(&mut self, key: NodeKey, ttl: u64) {
         self.drop_expired_blacklist();
         let id = self.node(key).id;
-        self.blacklist.insert(id, self.seconds().saturating_add(ttl));
-        let was_cut_off = self.is_cut_off();
+        self.blacklist.insert(id, self.now_seconds().saturating_add(ttl));
+        let was_cut_off = self.is_isolated();
         self.delete_node(key);
-        self.count_without(was_cut_off);
-        self.update_state_soon();
-        self.save(false);
+        self.recheck_isolation_after_forget(was_cut_off);
+        self.request_state_update();
+        self.request_save(false);
     }
 
     pub(super) fn is_blacklisted(&mut self, id: &NodeId) -> bool {
@@ -212,7 +221,7 @@ impl Cluster {
     }
 
     pub(super) fn drop_expired_blacklist(&mut self) {
-        let now = self.seconds();
+        let now = self.now_seconds();
         self.blacklist.retain(|_, expire| *expire >= now);
     }
 }

@@ -1,30 +1,29 @@
-//! Replicas move to where they are missed: a primary whose last replica has gone gets one from the shard
-//! that has most.
+//! Replica migration: an orphaned primary receives a replica from the shard that has the most.
 
 use super::Cluster;
 use crate::cluster::message::NodeFlags;
 use crate::cluster::node::NodeKey;
 use crate::cluster::settings::Millis;
 
-/// A primary has to be without a replica for so long: after a failover its replicas take a while to say whom
-/// they follow now.
-const DELAY: Millis = 5000;
+/// How long a primary must be orphaned before a replica migrates to it. After a failover, its
+/// replicas need some time to announce their new primary.
+const MIGRATION_DELAY: Millis = 5000;
 
 impl Cluster {
-    /// Follows a primary that has lost its replicas, if it is this node's turn.
-    pub(super) fn help_orphans(&mut self) {
+    /// Tracks orphaned primaries, and migrates this replica to one if it is the chosen candidate.
+    pub(super) fn handle_replica_migration(&mut self) {
         let now = self.now;
         let keys: Vec<NodeKey> = self.nodes.keys().copied().collect();
-        let mut most = 0;
+        let mut max_replicas = 0;
         let mut orphan: Option<(NodeKey, Millis)> = None;
         for key in keys {
-            let replicas = self.working_replicas(key);
-            most = most.max(replicas);
+            let replicas = self.count_working_replicas(key);
+            max_replicas = max_replicas.max(replicas);
             let node = self.node_mut(key);
             let is_orphan = replicas == 0
                 && node.is_primary()
-                && node.is(NodeFlags::MIGRATE_TO)
-                && !node.is(NodeFlags::FAIL);
+                && node.has_flag(NodeFlags::MIGRATE_TO)
+                && !node.has_flag(NodeFlags::FAIL);
             node.orphan_since = is_orphan.then(|| node.orphan_since.unwrap_or(now));
             if let Some(since) = node.orphan_since
                 && orphan.is_none()
@@ -34,30 +33,31 @@ impl Cluster {
             }
         }
         let Some((orphan, since)) = orphan else { return };
-        if now.saturating_sub(since) <= DELAY || !self.may_leave(most) {
+        if now.saturating_sub(since) <= MIGRATION_DELAY || !self.should_migrate(max_replicas) {
             return;
         }
         tracing::info!("Migrating to orphaned primary {}", self.node(orphan));
-        self.follow(orphan, true);
+        self.become_replica_of(orphan, true);
     }
 
-    /// Whether this node can be spared, and is the one to go: of the replicas of those primaries that have
-    /// `most`, the one with the smallest id.
-    fn may_leave(&self, most: usize) -> bool {
+    /// Returns `true` if our primary can spare this replica, and it has the smallest ID among the
+    /// replicas of all primaries with `max_replicas` working replicas.
+    fn should_migrate(&self, max_replicas: usize) -> bool {
         let Some(primary) = self.myself().replica_of else { return false };
         let settings = &self.settings;
-        let can_be_spared = self.working_replicas(primary) > settings.migration_barrier;
+        let can_be_spared = self.count_working_replicas(primary) > settings.migration_barrier;
         if !self.is_ok() || !settings.allow_replica_migration || !can_be_spared {
             return false;
         }
-        let with_most = self.nodes.keys().filter(|key| self.working_replicas(**key) == most);
-        let candidates = with_most.flat_map(|key| &self.node(*key).replicas);
+        let largest_primaries =
+            self.nodes.keys().filter(|key| self.count_working_replicas(**key) == max_replicas);
+        let candidates = largest_primaries.flat_map(|key| &self.node(*key).replicas);
         candidates.map(|key| self.node(*key).id).min() == Some(self.myself().id)
     }
 
-    fn working_replicas(&self, primary: NodeKey) -> usize {
+    fn count_working_replicas(&self, primary: NodeKey) -> usize {
         let failing = NodeFlags::FAIL.or(NodeFlags::PFAIL);
         let replicas = &self.node(primary).replicas;
-        replicas.iter().filter(|key| !self.node(**key).is(failing)).count()
+        replicas.iter().filter(|key| !self.node(**key).has_flag(failing)).count()
     }
 }

@@ -1,4 +1,4 @@
-//! The state as `nodes.conf` keeps it.
+//! Converts between the cluster state and `nodes.conf`.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::cluster::nodes_conf::{NodesConf, OpenSlot, SavedNode};
 use crate::cluster::settings::{ClusterSettings, Millis};
 
 impl Cluster {
-    /// A node that was here before. `conf` names exactly one node as this one.
+    /// Restores the state from `conf`, in which exactly one node must have the `myself` flag.
     pub fn load(
         conf: &NodesConf,
         settings: Arc<ClusterSettings>,
@@ -28,14 +28,14 @@ impl Cluster {
         for saved in &conf.nodes {
             cluster.load_relations(saved);
         }
-        // A file changed by hand may lack this.
+        // In a file that was edited by hand, the current epoch may be lower than a config epoch.
         cluster.current_epoch = cluster.max_epoch();
-        cluster.votes = cluster.votes_before(conf.last_vote_epoch);
+        cluster.votes = cluster.restore_votes(conf.last_vote_epoch);
         cluster.health.had_slots = !cluster.myself().slots.is_empty();
-        cluster.engine.is_loading = true; // Until the engine reports otherwise.
-        cluster.begin_recovery(conf);
+        cluster.repl.is_loading = true; // Until the server reports otherwise.
+        cluster.start_recovery(conf);
         tracing::info!("Node configuration loaded, I'm {}", cluster.myself().id);
-        cluster.announce_settings(None);
+        cluster.apply_announce_settings(None);
         cluster
     }
 
@@ -57,19 +57,19 @@ impl Cluster {
         key
     }
 
-    /// Whom a node replicates, and the slots that are open, once all nodes are there.
+    /// Restores the primary and the open slots of a node. Called after all nodes are loaded.
     fn load_relations(&mut self, saved: &SavedNode) {
-        let key = self.find(&saved.id).expect("it was just loaded");
+        let key = self.find(&saved.id).expect("node was just loaded");
         if let Some(primary) = saved.replica_of.filter(|primary| *primary != saved.id) {
             let primary = self.find_or_add(primary);
             self.add_replica(primary, key);
             let shard = self.node(primary).shard;
             self.node_mut(key).shard = shard;
         }
-        self.open_all(&saved.open);
+        self.load_open_slots(&saved.open_slots);
     }
 
-    fn open_all(&mut self, open: &[OpenSlot]) {
+    fn load_open_slots(&mut self, open: &[OpenSlot]) {
         for OpenSlot { slot, peer, importing } in open {
             let peer = self.find_or_add(*peer);
             let open = if *importing { &mut self.importing } else { &mut self.migrating };
@@ -77,14 +77,14 @@ impl Cluster {
         }
     }
 
-    /// Our primary says by its snapshot which slots are open there.
-    pub fn heed_open_slots(&mut self, open: &[OpenSlot]) {
+    /// On a replica, replaces the open slots with those in the primary's snapshot.
+    pub fn apply_primary_open_slots(&mut self, open: &[OpenSlot]) {
         if self.myself().is_primary() {
             return;
         }
         self.importing.clear();
         self.migrating.clear();
-        self.open_all(open);
+        self.load_open_slots(open);
         self.slots_changed();
     }
 
@@ -98,11 +98,11 @@ impl Cluster {
         }
     }
 
-    /// What goes into the file: everything but handshakes.
+    /// Returns the state to save. Nodes in handshake are omitted.
     pub fn nodes_conf(&self) -> NodesConf {
         let nodes = (self.nodes())
-            .filter(|(_, node)| !node.is(NodeFlags::HANDSHAKE))
-            .map(|(key, node)| self.saved(key, node))
+            .filter(|(_, node)| !node.has_flag(NodeFlags::HANDSHAKE))
+            .map(|(key, node)| self.to_saved_node(key, node))
             .collect();
         let (current_epoch, last_vote_epoch) = (self.current_epoch, self.votes.last_epoch());
         let shutdown_offset = self.shutdown_offset;
@@ -110,7 +110,7 @@ impl Cluster {
         NodesConf { nodes, current_epoch, last_vote_epoch, shutdown_offset, recovery_offset }
     }
 
-    fn saved(&self, key: NodeKey, node: &Node) -> SavedNode {
+    fn to_saved_node(&self, key: NodeKey, node: &Node) -> SavedNode {
         SavedNode {
             id: node.id,
             shard: Some(node.shard),
@@ -118,16 +118,16 @@ impl Cluster {
             announce: node.announce.clone(),
             flags: node.flags,
             replica_of: node.replica_of.map(|primary| self.node(primary).id),
-            ping_sent: self.on_wall(node.ping_sent),
-            pong_received: self.on_wall(node.pong_received),
+            ping_sent: self.to_wall_time(node.ping_sent),
+            pong_received: self.to_wall_time(node.pong_received),
             config_epoch: self.epoch_of(key),
             connected: node.link.is_some() || key == self.my_key(),
             slots: node.slots.clone(),
-            open: if key == self.my_key() { self.open_slots() } else { Vec::new() },
+            open_slots: if key == self.my_key() { self.open_slots() } else { Vec::new() },
         }
     }
 
-    /// The slots being moved, in their order.
+    /// Returns the importing and migrating slots, sorted by slot.
     pub fn open_slots(&self) -> Vec<OpenSlot> {
         let open = |importing: bool| {
             move |(slot, key): (&u16, &NodeKey)| OpenSlot {

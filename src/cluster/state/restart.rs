@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::Cluster;
 use super::health::WRITABLE_DELAY;
-use crate::cluster::message::{Beat, Header, MessageFlags, NodeFlags};
+use crate::cluster::message::{Header, HeartbeatKind, MessageFlags, NodeFlags};
 use crate::cluster::node::{LinkId, Node, NodeKey};
 use crate::cluster::nodes_conf::NodesConf;
 use crate::cluster::settings::Millis;
@@ -24,7 +24,7 @@ pub(super) struct Recovery {
     /// When loading finished, and the replication offset of the loaded data.
     loaded: Option<(Millis, u64)>,
     /// Nodes that answered a ping sent after loading finished.
-    answered: BTreeSet<NodeKey>,
+    replied: BTreeSet<NodeKey>,
     /// Nodes that had already failed before the restart.
     failed_before: BTreeSet<NodeKey>,
     /// The replication offset at the last shutdown, or `None` after a crash.
@@ -39,22 +39,22 @@ pub(super) struct Recovery {
 
 /// The primary's side.
 impl Cluster {
-    /// Whether this primary restarted and may have less data than one of its replicas.
+    /// Returns `true` if this primary restarted and may have less data than one of its replicas.
     pub fn is_recovering(&self) -> bool {
         self.recovery.is_some()
     }
 
     /// Called once, after `nodes.conf` is loaded.
-    pub(super) fn begin_recovery(&mut self, conf: &NodesConf) {
+    pub(super) fn start_recovery(&mut self, conf: &NodesConf) {
         let &NodesConf { shutdown_offset, recovery_offset, .. } = conf;
         if shutdown_offset.is_some() {
             // The offset is valid for this start only, so remove it from the file.
-            self.save(true);
+            self.request_save(true);
         }
         if !self.myself().is_voting() || self.shard_peers().next().is_none() {
             return;
         }
-        let failed = self.shard_peers().filter(|(_, node)| node.is(NodeFlags::FAIL));
+        let failed = self.shard_peers().filter(|(_, node)| node.has_flag(NodeFlags::FAIL));
         let failed_before = failed.map(|(key, _)| key).collect();
         self.recovery = Some(Recovery {
             failed_before,
@@ -69,28 +69,28 @@ impl Cluster {
         // A recovering primary may be behind its replicas.
         if self.myself().is_voting() && !self.is_recovering() {
             self.shutdown_offset = Some(offset);
-            self.save(true);
+            self.request_save(true);
         }
     }
 
-    /// Records the offset of the loaded data as soon as the engine knows it.
-    pub(super) fn note_loaded_offset(&mut self) {
-        if let Some(recovery) = self.recovery.as_mut().filter(|_| !self.engine.is_loading)
+    /// Records the offset of the loaded data as soon as the server knows it.
+    pub(super) fn record_loaded_offset(&mut self) {
+        if let Some(recovery) = self.recovery.as_mut().filter(|_| !self.repl.is_loading)
             && recovery.loaded.is_none()
         {
-            let offset = self.engine.branch_offset.unwrap_or(self.engine.offset);
+            let offset = self.repl.branch_offset.unwrap_or(self.repl.offset);
             let offset = offset.min(recovery.recovery_offset.unwrap_or(u64::MAX));
             (recovery.loaded, recovery.recovery_offset) = (Some((self.now, offset)), Some(offset));
-            self.save(true);
+            self.request_save(true);
         }
     }
 
-    /// The offset of the loaded data, while this node is recovering.
+    /// Returns the offset of the loaded data, while this node is recovering.
     pub(super) fn recovered_offset(&self) -> Option<u64> {
         Some(self.recovery.as_ref()?.loaded?.1)
     }
 
-    /// The flags that announce the recovery in bus messages.
+    /// Returns the flags that announce the recovery in bus messages.
     pub(super) fn recovery_flags(&self) -> Option<MessageFlags> {
         Some(match self.recovery.as_ref()?.loaded {
             None => MessageFlags::LOADING,
@@ -100,13 +100,13 @@ impl Cluster {
     }
 
     /// Records a PONG. The peer saw our offset before it replied, so its own offset is comparable.
-    pub(super) fn note_recovery_answer(&mut self, peer: NodeKey, header: &Header) {
+    pub(super) fn record_recovery_pong(&mut self, peer: NodeKey, header: &Header) {
         let ping_sent = self.node(peer).ping_sent;
         let Some(recovery) = &mut self.recovery else { return };
         if header.message_flags.any(MessageFlags::LOADING) {
-            recovery.answered.remove(&peer);
+            recovery.replied.remove(&peer);
         } else if recovery.loaded.is_some_and(|(at, _)| ping_sent > at) {
-            recovery.answered.insert(peer);
+            recovery.replied.insert(peer);
         }
     }
 
@@ -117,7 +117,7 @@ impl Cluster {
         }
         let idle = self.shard_peers().filter(|(_, node)| node.ping_sent == 0);
         for link in idle.filter_map(|(_, node)| node.link).collect::<Vec<_>>() {
-            self.send_beat(link, Beat::Ping);
+            self.send_heartbeat(link, HeartbeatKind::Ping);
         }
     }
 
@@ -126,34 +126,34 @@ impl Cluster {
         let Some(recovery) = &self.recovery else { return };
         if !self.myself().is_voting() {
             self.recovery = None;
-            self.save(true);
+            self.request_save(true);
             return;
         }
         let Some((loaded_at, offset)) = recovery.loaded else { return };
         let elapsed = self.now.saturating_sub(loaded_at);
         // A snapshot that was taken before a crash may lack any number of replicated writes.
-        let has_all_writes = self.engine.has_aof && !self.restarted_empty()
+        let has_all_writes = self.repl.has_aof && !self.restarted_empty()
             || recovery.shutdown_offset.is_some_and(|end| offset >= end && end > 0);
-        let (mut is_behind, mut is_waiting, mut all_answered) = (false, false, true);
+        let (mut is_behind, mut is_waiting, mut all_replied) = (false, false, true);
         for (key, node) in self.shard_peers() {
-            if recovery.answered.contains(&key) {
+            if recovery.replied.contains(&key) {
                 is_behind |= node.repl_offset > offset;
                 continue;
             }
-            all_answered = false;
+            all_replied = false;
             // A primary that loaded all of its writes does not depend on an unreachable replica.
             let is_skipped = recovery.failed_before.contains(&key)
-                || node.is(NodeFlags::NOADDR)
-                || has_all_writes && node.is(NodeFlags::FAIL.or(NodeFlags::PFAIL));
+                || node.has_flag(NodeFlags::NOADDR)
+                || has_all_writes && node.has_flag(NodeFlags::FAIL.or(NodeFlags::PFAIL));
             is_waiting |= !is_skipped || elapsed < WRITABLE_DELAY;
         }
-        self.health.is_role_confirmed |= all_answered;
+        self.health.is_role_confirmed |= all_replied;
         if is_behind {
             self.report_own_failure();
         } else if !is_waiting {
             self.recovery = None;
-            self.save(true);
-            self.update_state_soon();
+            self.request_save(true);
+            self.request_state_update();
         } else if elapsed > self.settings.node_timeout
             && let Some(recovery) = &mut self.recovery
             && !std::mem::replace(&mut recovery.has_logged_wait, true)
@@ -184,38 +184,35 @@ impl Cluster {
         self.recovered_offset() == Some(0) && !self.has_shard_data
     }
 
-    /// The replicas of this node, including former primaries that do not follow it yet.
+    /// Iterates over the replicas of this node, including former primaries that do not replicate it
+    /// yet.
     fn shard_peers(&self) -> impl Iterator<Item = (NodeKey, &Node)> {
         self.nodes().filter(|(key, node)| {
-            !self.is_me(*key) && self.same_shard(*key, self.myself) && node.slots.is_empty()
+            !self.is_myself(*key) && self.same_shard(*key, self.myself) && node.slots.is_empty()
         })
     }
 }
 
 /// The replica's side.
 impl Cluster {
-    /// Whether this replica must refuse a full sync at `offset` because it has more data than its
-    /// primary. `last_change` is the offset of the last write that it received from that primary.
-    pub fn has_more_than_primary(
+    /// Returns `true` if this replica must refuse a full sync at `offset` because it has more data
+    /// than its primary. `last_change` is the offset of the last write that it received from that
+    /// primary.
+    pub fn is_ahead_of_primary(
         &mut self,
         now: Millis,
         offset: u64,
         last_change: Option<u64>,
     ) -> bool {
         self.now = now;
-        if last_change.or(self.handed_over).is_some_and(|own| offset < own) {
-            self.note_primary_behind();
+        if last_change.or(self.handover_offset).is_some_and(|own| offset < own) {
+            self.mark_primary_behind();
         }
         self.primary_lost_data
     }
 
     /// Compares the offset in a message from our primary with our own.
-    pub(super) fn note_offset_of_primary(
-        &mut self,
-        sender: NodeKey,
-        link: LinkId,
-        header: &Header,
-    ) {
+    pub(super) fn check_primary_offset(&mut self, sender: NodeKey, link: LinkId, header: &Header) {
         let (flags, offset) = (header.message_flags, header.repl_offset);
         if self.myself().replica_of != Some(sender) || flags.any(MessageFlags::LOADING) {
             return;
@@ -225,18 +222,20 @@ impl Cluster {
         if self.primary_lost_data && self.is_data_obsolete() {
             (self.primary_lost_data, self.election) = (false, None);
         }
-        if self.engine.is_fed || self.engine.is_loading {
+        if self.repl.is_streaming || self.repl.is_loading {
             return;
         }
         if flags.any(MessageFlags::RECOVERING) {
-            if flags.any(MessageFlags::EMPTY) && self.has_shard_data && self.data_heard().is_none()
+            if flags.any(MessageFlags::EMPTY)
+                && self.has_shard_data
+                && self.last_data_contact().is_none()
             {
                 // Data of unknown age, from our own files for example, is better than none.
-                self.former_heard = Some(self.now);
+                self.former_primary_contact = Some(self.now);
             }
             // The same comparison as on the primary, so that it never waits in vain.
             if offset < self.data_offset() {
-                self.note_primary_behind();
+                self.mark_primary_behind();
             } else {
                 self.primary_lost_data = false;
             }
@@ -244,10 +243,10 @@ impl Cluster {
         }
         // Redis and Valkey do not announce a restart. A lower offset shows it, unless the message
         // is an old one: the connection must be newer than the last data that we received.
-        let own = self.engine.data_age.map(|_| self.engine.last_change).or(self.handed_over);
-        let (Some(own), Some(heard)) = (own, self.data_heard()) else { return };
-        if offset < own && self.links.get(&link).is_some_and(|link| link.created > heard) {
-            self.note_primary_behind();
+        let own = self.repl.data_age.map(|_| self.repl.last_change).or(self.handover_offset);
+        let (Some(own), Some(last_contact)) = (own, self.last_data_contact()) else { return };
+        if offset < own && self.links.get(&link).is_some_and(|link| link.created > last_contact) {
+            self.mark_primary_behind();
         }
     }
 
@@ -256,7 +255,7 @@ impl Cluster {
         self.is_primary_serving && !self.is_primary_recovering && self.is_data_too_old()
     }
 
-    fn note_primary_behind(&mut self) {
+    fn mark_primary_behind(&mut self) {
         if self.primary_lost_data || self.myself().is_primary() || self.is_data_obsolete() {
             return;
         }

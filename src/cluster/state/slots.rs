@@ -1,27 +1,27 @@
-//! Who serves which slot, and what happens when somebody claims slots with a newer epoch.
+//! Slot ownership and config epochs. The claim with the higher epoch wins.
 
 use super::{Cluster, Output, TICK};
-use crate::cluster::message::{Beat, NodeFlags};
+use crate::cluster::message::{HeartbeatKind, NodeFlags};
 use crate::cluster::node::{Node, NodeKey};
 use crate::cluster::settings::Millis;
 use crate::cluster::{NodeId, SLOTS, SlotSet};
 
 impl Cluster {
-    /// Gives an unassigned slot to a node; false if it was assigned.
+    /// Assigns an unassigned slot to a node. Returns `false` if the slot already has an owner.
     pub(super) fn add_slot(&mut self, key: NodeKey, slot: u16) -> bool {
         if self.owners[slot as usize].is_some() {
             return false;
         }
         self.owners[slot as usize] = Some(key);
         self.unclaimed.remove(slot);
-        self.promised.remove(&slot);
+        self.handoffs.remove(&slot);
         let with_replicas = |node: &super::Node| !node.replicas.is_empty();
         let migration_target =
             self.node(key).slots.is_empty() && self.nodes.values().any(with_replicas);
         let node = self.node_mut(key);
         node.slots.insert(slot);
-        // With its first slot a primary becomes one that replicas may come to, but not in a
-        // cluster that has no replicas at all.
+        // With its first slot, a primary becomes a target for replica migration, unless the cluster
+        // has no replicas at all.
         if migration_target {
             node.flags.set(NodeFlags::MIGRATE_TO, true);
         }
@@ -29,7 +29,7 @@ impl Cluster {
         true
     }
 
-    /// Makes a slot unassigned; false if it was.
+    /// Unassigns a slot. Returns `false` if it had no owner.
     pub(super) fn delete_slot(&mut self, slot: u16) -> bool {
         let Some(owner) = self.owners[slot as usize].take() else {
             return false;
@@ -49,13 +49,13 @@ impl Cluster {
         slots.len()
     }
 
-    /// Nobody serves the slot, or its owner has stopped to claim it.
+    /// Returns `true` if the slot has no owner or its owner no longer claims it.
     pub(super) fn is_unclaimed(&self, slot: u16) -> bool {
         self.owners[slot as usize].is_none() || self.unclaimed.contains(slot)
     }
 
-    /// This node leads in place of `primary`, whose slots it takes: not those that went elsewhere, though nobody may have
-    /// heard of their new owner yet.
+    /// Takes the slots of `primary` after a failover, except those that it had given up, even if
+    /// their new owner is not known yet.
     pub(super) fn inherit_slots(&mut self, primary: NodeKey) {
         for slot in self.node(primary).slots.clone().iter() {
             if self.unclaimed.contains(slot) {
@@ -65,7 +65,8 @@ impl Cluster {
         self.move_slots(primary, self.myself);
     }
 
-    /// Everything that `from` has goes to `to`, after a failover in their shard.
+    /// Moves all slots of `from` to `to` after a failover in their shard, and retargets open slots.
+    /// Returns the number of slots moved.
     pub(super) fn move_slots(&mut self, from: NodeKey, to: NodeKey) -> usize {
         let slots = self.node(from).slots.clone();
         for slot in slots.iter() {
@@ -77,7 +78,7 @@ impl Cluster {
                 *other = to;
             }
         }
-        // What was to go to this node, or to come from it, is where it belongs.
+        // A migration to or from this node itself has nothing left to do.
         let me = self.myself;
         self.importing.retain(|_, other| *other != me);
         self.migrating.retain(|_, other| *other != me);
@@ -85,12 +86,13 @@ impl Cluster {
     }
 
     pub(super) fn max_epoch(&self) -> u64 {
-        let greatest = self.nodes.values().map(|node| node.config_epoch).max().unwrap_or(0);
-        greatest.max(self.current_epoch)
+        let highest = self.nodes.values().map(|node| node.config_epoch).max().unwrap_or(0);
+        highest.max(self.current_epoch)
     }
 
-    /// Takes a new config epoch without asking anybody, unless ours is the greatest already. Two
-    /// nodes may so come to the same epoch; [`Cluster::resolve_epoch_collision`] parts them.
+    /// Takes a new config epoch without consensus, unless ours is already the highest. Returns
+    /// `true` if it changed. If two nodes end up with the same epoch,
+    /// [`Cluster::resolve_epoch_collision`] separates them.
     pub(super) fn bump_epoch(&mut self) -> bool {
         let mine = self.myself().config_epoch;
         if mine != 0 && mine == self.max_epoch() {
@@ -105,8 +107,8 @@ impl Cluster {
         self.current_epoch += 1;
         let epoch = self.current_epoch;
         self.node_mut(self.myself).config_epoch = epoch;
-        self.save(true);
-        self.todo.broadcast_pong = true;
+        self.request_save(true);
+        self.deferred.broadcast_pong = true;
     }
 
     /// Returns whether this node may resume serving `slots`, which it granted to `target` over a
@@ -120,42 +122,44 @@ impl Cluster {
         closed_at: Millis,
     ) -> bool {
         self.now = now;
-        if self.have_gone(slots) {
+        if self.grants_completed(slots) {
             return false;
         }
         let Some(target) = self.find(target) else { return true };
-        if self.myself().is_replica() || !self.is_in_touch(now) {
+        if self.myself().is_replica() || !self.is_view_current(now) {
             return true; // This node accepts no writes anyway.
         }
         // A node that knows of the target's claim answers a ping with an UPDATE.
-        let has_answered = |node: &Node| node.data_received > closed_at + TICK;
-        let asked = self.nodes().filter(|(key, node)| *key == target || node.is_voting());
-        let silent = asked.filter(|(_, node)| !has_answered(node) && node.ping_sent == 0);
+        let has_replied = |node: &Node| node.data_received > closed_at + TICK;
+        let witnesses = self.nodes().filter(|(key, node)| *key == target || node.is_voting());
+        let silent = witnesses.filter(|(_, node)| !has_replied(node) && node.ping_sent == 0);
         for link in silent.filter_map(|(_, node)| node.link).collect::<Vec<_>>() {
-            self.send_beat(link, Beat::Ping);
+            self.send_heartbeat(link, HeartbeatKind::Ping);
         }
-        if !self.node(target).is(NodeFlags::FAIL.or(NodeFlags::PFAIL)) {
-            return has_answered(self.node(target));
+        if !self.node(target).has_flag(NodeFlags::FAIL.or(NodeFlags::PFAIL)) {
+            return has_replied(self.node(target));
         }
-        let is_up =
-            |node: &Node| !node.is(NodeFlags::MYSELF.or(NodeFlags::FAIL).or(NodeFlags::PFAIL));
-        if self.nodes.values().any(|node| node.is_voting() && is_up(node) && !has_answered(node)) {
+        let is_up = |node: &Node| {
+            !node.has_flag(NodeFlags::MYSELF.or(NodeFlags::FAIL).or(NodeFlags::PFAIL))
+        };
+        if self.nodes.values().any(|node| node.is_voting() && is_up(node) && !has_replied(node)) {
             return false;
         }
-        // The target may have claimed the slots unheard, in the next epoch. Outbid that claim.
+        // The target may have claimed the slots in the next epoch without any node hearing of it.
+        // Skip that epoch, so that our claim wins.
         self.current_epoch += 1;
         self.take_next_epoch();
         true
     }
 
-    /// Of two primaries with one config epoch the one with the smaller id takes a new one.
+    /// If two primaries have the same config epoch, the one with the smaller ID takes a new one.
     pub(super) fn resolve_epoch_collision(&mut self, sender: NodeKey) {
         let (me, other) = (self.myself(), self.node(sender));
         if other.config_epoch != me.config_epoch || !other.is_primary() || !me.is_primary() {
             return;
         }
         if self.may_be_replaced() {
-            return; // They meet again.
+            return; // A later heartbeat detects the collision again.
         }
         if other.id <= me.id {
             return;
@@ -166,8 +170,8 @@ impl Cluster {
         tracing::info!("configEpoch collision with node {name}. configEpoch set to {epoch}");
     }
 
-    /// `sender` claims to serve exactly `claimed`, with `epoch`. Takes every slot over that nobody
-    /// claims with an epoch as great.
+    /// Applies the claim of `sender` that it owns exactly `claimed` at `epoch`. It gets every slot
+    /// that no other node claims with an equal or higher epoch.
     pub(super) fn update_slots(&mut self, sender: NodeKey, epoch: u64, claimed: &SlotSet) {
         let me = self.myself;
         if sender == me {
@@ -179,18 +183,19 @@ impl Cluster {
         let same_shard = self.same_shard(sender, me);
         let (mut lost, mut taken_from_primary) = (SlotSet::new(), 0u16);
         let mut moved: Vec<(u16, u16, NodeKey)> = Vec::new();
-        let mut is_outbid = false;
+        let mut needs_higher_epoch = false;
         let importing = &self.importing;
-        self.given_up.retain(|slot, _| {
+        self.import_unclaimed_since.retain(|slot, _| {
             importing.get(slot).is_some_and(|source| *source != sender || !claimed.contains(*slot))
         });
-        // Who led the shard of `sender`, and how many of its slots that one takes over.
+        // The former primary of the sender's shard, and the number of slots that it loses to the
+        // sender.
         let mut taken_over: Option<(NodeKey, u16)> = None;
 
         for slot in 0..SLOTS {
             let owner = self.owners[slot as usize];
             if !claimed.contains(slot) {
-                self.slot_not_claimed(sender, epoch, slot);
+                self.handle_unclaimed_slot(sender, epoch, slot);
                 continue;
             }
             if owner == Some(sender) {
@@ -201,9 +206,10 @@ impl Cluster {
             if !newer && !self.is_unclaimed(slot) {
                 continue;
             }
-            // In our own shard he takes over from us.
-            if owner == Some(me) && !same_shard && self.has_promised(slot, sender) {
-                is_outbid = true;
+            // Keep a slot that the sender has just handed to us. A claim from our own shard is a
+            // failover instead.
+            if owner == Some(me) && !same_shard && self.is_handed_off_by(slot, sender) {
+                needs_higher_epoch = true;
                 continue;
             }
             match owner {
@@ -223,18 +229,18 @@ impl Cluster {
                     self.granted.remove(slot);
                 }
             }
-            self.settle_open_slot(sender, slot, same_shard);
+            self.update_open_slot(sender, slot, same_shard);
             self.delete_slot(slot);
             self.add_slot(sender, slot);
-            self.save(true);
-            self.update_state_soon();
+            self.request_save(true);
+            self.request_state_update();
         }
-        if is_outbid {
+        if needs_higher_epoch {
             self.current_epoch = self.current_epoch.max(epoch);
             self.take_next_epoch();
             let node = self.node(sender);
             tracing::info!(
-                "Node {node} has yet to hear that its slots are here. configEpoch set to {}",
+                "Node {node} still claims slots that it handed to this node. configEpoch set to {}",
                 self.current_epoch
             );
         }
@@ -251,23 +257,23 @@ impl Cluster {
         }
         self.adjust_role(sender, epoch, claimed, taken_from_primary > 0, same_shard);
         if !lost.is_empty() {
-            // Our replicas must not claim them again if they take over.
-            self.todo.broadcast_pong |= self.myself().is_primary();
+            // Tell our replicas at once, so that they do not claim the slots after a failover.
+            self.deferred.broadcast_pong |= self.myself().is_primary();
             self.outputs.push(Output::SlotsLost(lost));
         }
     }
 
-    /// Whether `source` gave a slot to this node a moment ago, and does not claim it in earnest: it may have got a newer
-    /// epoch meanwhile, for another reason.
-    fn has_promised(&self, slot: u16, source: NodeKey) -> bool {
-        let promise = self.promised.get(&slot);
-        promise.is_some_and(|promise| promise.source == source && self.now <= promise.until)
+    /// Returns `true` if `source` has recently handed `slot` to this node. Its claim is then stale
+    /// even with a higher epoch, which it may have taken for an unrelated reason.
+    fn is_handed_off_by(&self, slot: u16, source: NodeKey) -> bool {
+        let handoff = self.handoffs.get(&slot);
+        handoff.is_some_and(|handoff| handoff.source == source && self.now <= handoff.deadline)
     }
 
-    /// A slot that was open here goes to `sender`.
-    fn settle_open_slot(&mut self, sender: NodeKey, slot: u16, same_shard: bool) {
-        // Another shard's claim is an operator's deed and ends the migration. Within our shard it
-        // is a failover, after which the migration goes on.
+    /// Updates the importing or migrating state of a slot that `sender` is taking.
+    fn update_open_slot(&mut self, sender: NodeKey, slot: u16, same_shard: bool) {
+        // A claim from another shard comes from an operator's action and ends the migration. A
+        // claim from our shard is a failover, after which the migration continues.
         if !same_shard && self.migrating.remove(&slot).is_some() {
             tracing::info!("Slot {slot} is no longer being migrated");
         }
@@ -287,13 +293,13 @@ impl Cluster {
         }
     }
 
-    /// `sender` does not claim `slot`.
-    fn slot_not_claimed(&mut self, sender: NodeKey, epoch: u64, slot: u16) {
-        if self.owners[slot as usize] == Some(self.myself) && self.has_promised(slot, sender) {
-            self.promised.remove(&slot); // It has heard of it.
+    /// Handles a slot that `sender` does not claim.
+    fn handle_unclaimed_slot(&mut self, sender: NodeKey, epoch: u64, slot: u16) {
+        if self.owners[slot as usize] == Some(self.myself) && self.is_handed_off_by(slot, sender) {
+            self.handoffs.remove(&slot); // The source has learned of the handoff.
         }
         if self.owners[slot as usize] == Some(sender) && epoch >= self.node(sender).config_epoch {
-            // It stays bound, so that clients get a redirection more instead of an error.
+            // Keep the slot assigned, so that clients get one more redirect instead of an error.
             self.unclaimed.insert(slot);
         }
         if let Some(&target) = self.migrating.get(&slot).filter(|target| **target != sender) {
@@ -307,17 +313,17 @@ impl Cluster {
                     node.shard
                 );
                 self.migrating.insert(slot, sender);
-                self.save(true);
+                self.request_save(true);
             }
         }
-        // The source gave the slot away, but the node that was to take it (perhaps this one before
-        // it took over its shard) did not finish. Or that was given up long ago, and somebody else has taken it: he
-        // is heard of within a node timeout.
+        // The source gave up the slot, but the target (possibly our former primary) did not finish
+        // the import, so finish it here. Wait for a node timeout first: the import may have been
+        // abandoned long ago, and another node that took the slot announces it within that time.
         if self.myself().is_primary()
             && self.importing.get(&slot) == Some(&sender)
             && !self.may_be_replaced()
         {
-            let since = *self.given_up.entry(slot).or_insert(self.now);
+            let since = *self.import_unclaimed_since.entry(slot).or_insert(self.now);
             if self.now.saturating_sub(since) < self.settings.node_timeout {
                 return;
             }
@@ -327,13 +333,13 @@ impl Cluster {
                 self.delete_slot(slot);
                 self.add_slot(self.myself, slot);
                 self.bump_epoch();
-                self.save(true);
-                self.update_state_soon();
+                self.request_save(true);
+                self.request_state_update();
             }
         }
     }
 
-    /// After slots moved to `sender`: perhaps our shard has none left, and we follow it.
+    /// Makes this node a replica of `sender` if our primary has lost its last slot to it.
     fn adjust_role(
         &mut self,
         sender: NodeKey,
@@ -361,7 +367,7 @@ impl Cluster {
             tracing::info!(
                 "Configuration change detected. Reconfiguring myself as a replica of node {node}"
             );
-            self.follow(sender, !same_shard);
+            self.become_replica_of(sender, !same_shard);
         } else if self.node(me).is_primary() && !same_shard {
             tracing::info!(
                 "My last slot was migrated to node {node} in shard {}. I am now an empty primary.",

@@ -1,55 +1,56 @@
-//! Votes for replicas of other primaries that want to take over.
+//! The voter's side of a failover election.
 
 use super::Cluster;
 use crate::cluster::message::{Body, Header, MessageFlags, NodeFlags};
 use crate::cluster::node::NodeKey;
 use crate::cluster::settings::Millis;
 
-/// The votes that this node has given.
+/// The last vote of this node.
 #[derive(Debug, Default)]
-pub(super) struct Votes {
-    /// The last epoch in which it has voted, and for whom; that is not known after a start.
+pub(super) struct VoteState {
+    /// The last epoch in which this node voted. `candidate` is not saved, so it is `None` after a
+    /// restart.
     epoch: u64,
-    to: Option<NodeKey>,
-    /// In which epochs it has voted is not known: until then it does not, since elections from before its start are
-    /// under way.
+    candidate: Option<NodeKey>,
+    /// Set if the last vote epoch is unknown. This node does not vote until that time, when any
+    /// election from before its restart has ended.
     unknown_until: Option<Millis>,
 }
 
-impl Votes {
-    /// `None` if it is not known.
+impl VoteState {
+    /// Returns the last vote epoch, or `None` if it is unknown.
     pub(super) fn last_epoch(&self) -> Option<u64> {
         self.unknown_until.is_none().then_some(self.epoch)
     }
 }
 
 impl Cluster {
-    /// The votes of a node that starts again, whose file says when it has voted last, or does not.
-    pub(super) fn votes_before(&self, last_epoch: Option<u64>) -> Votes {
+    /// Restores the vote state from the `lastVoteEpoch` in `nodes.conf`, which may be missing.
+    pub(super) fn restore_votes(&self, last_epoch: Option<u64>) -> VoteState {
         let until = self.now + self.election_timeout();
         let unknown_until = last_epoch.is_none().then_some(until);
-        Votes { epoch: last_epoch.unwrap_or(0), to: None, unknown_until }
+        VoteState { epoch: last_epoch.unwrap_or(0), candidate: None, unknown_until }
     }
 
-    /// Ends the time in which nobody knows how this node has voted: not in an epoch that begins now.
-    pub(super) fn settle_votes(&mut self) {
+    /// Allows voting again once the holdoff has expired, starting with the next epoch.
+    pub(super) fn check_vote_holdoff(&mut self) {
         if self.votes.unknown_until.is_some_and(|until| self.now > until) {
-            self.votes = Votes { epoch: self.current_epoch, ..Votes::default() };
-            self.save(true);
+            self.votes = VoteState { epoch: self.current_epoch, ..VoteState::default() };
+            self.request_save(true);
         }
     }
 
-    /// `replica` asks for our vote. One vote is given in an epoch, and only for a replica of a
-    /// failed primary whose slots nobody holds with a newer epoch.
-    pub(super) fn vote(&mut self, replica: NodeKey, request: &Header) {
+    /// Handles a FAILOVER_AUTH_REQUEST. A node grants one vote per epoch, and only to a replica of
+    /// a failed primary whose slots no other node owns with a higher epoch.
+    pub(super) fn handle_vote_request(&mut self, replica: NodeKey, request: &Header) {
         if !self.myself().is_voting() {
             return;
         }
-        if self.votes.epoch == request.current_epoch && self.votes.to == Some(replica) {
-            self.send_vote(replica); // It did not get it.
+        if self.votes.epoch == request.current_epoch && self.votes.candidate == Some(replica) {
+            self.send_vote(replica); // The replica did not receive our vote.
             return;
         }
-        if let Err(reason) = self.may_vote(replica, request) {
+        if let Err(reason) = self.check_vote_request(replica, request) {
             let node = self.node(replica);
             tracing::warn!("Failover auth denied to {node}: {reason}");
             return;
@@ -61,12 +62,12 @@ impl Cluster {
         });
         if let Some((slot, owner)) = newer {
             let node = self.node(replica);
-            tracing::warn!("Failover auth denied to {node}: its claim of slot {slot} is outdated");
+            tracing::warn!("Failover auth denied to {node}: its claim to slot {slot} is stale");
             self.send_update(replica, owner);
             return;
         }
-        (self.votes.epoch, self.votes.to) = (self.current_epoch, Some(replica));
-        self.save(true);
+        (self.votes.epoch, self.votes.candidate) = (self.current_epoch, Some(replica));
+        self.request_save(true);
         self.send_vote(replica);
         let node = self.node(replica);
         tracing::info!("Failover auth granted to {node} for epoch {}", self.current_epoch);
@@ -74,12 +75,12 @@ impl Cluster {
 
     fn send_vote(&mut self, replica: NodeKey) {
         if let Some(link) = self.node(replica).link {
-            let message = self.message(Body::FailoverAuthAck);
+            let message = self.build_message(Body::FailoverAuthAck);
             self.send(link, &message);
         }
     }
 
-    fn may_vote(&self, replica: NodeKey, request: &Header) -> Result<(), &'static str> {
+    fn check_vote_request(&self, replica: NodeKey, request: &Header) -> Result<(), &'static str> {
         let node = self.node(replica);
         let forced = request.message_flags.any(MessageFlags::FORCE_ACK);
         if !self.health.safe_to_join && !self.health.is_role_confirmed {
@@ -89,7 +90,7 @@ impl Cluster {
             return Err("its epoch is older than ours");
         }
         if self.votes.unknown_until.is_some() {
-            return Err("I don't know in which epochs I have voted");
+            return Err("the last vote epoch of this node is unknown");
         }
         if self.votes.epoch == self.current_epoch {
             return Err("already voted for this epoch");
@@ -99,8 +100,8 @@ impl Cluster {
         }
         match node.replica_of {
             None => Err("I don't know its primary"),
-            Some(primary) if self.is_me(primary) && self.is_recovering() => Ok(()),
-            Some(primary) if !self.node(primary).is(NodeFlags::FAIL) && !forced => {
+            Some(primary) if self.is_myself(primary) && self.is_recovering() => Ok(()),
+            Some(primary) if !self.node(primary).has_flag(NodeFlags::FAIL) && !forced => {
                 Err("its primary is up")
             }
             Some(_) => Ok(()),

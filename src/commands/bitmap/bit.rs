@@ -1,6 +1,6 @@
-//! Commands on one bit: GETBIT, SETBIT.
+//! Single-bit commands: `GETBIT` and `SETBIT`.
 
-use super::bit_offset_arg;
+use super::parse_bit_offset;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -10,7 +10,7 @@ use crate::protocol::Args;
 
 static GETBIT: CommandSpec = CommandSpec {
     name: "getbit",
-    summary: "Answers a bit of the string that a key holds.",
+    summary: "Returns the bit at an offset in a string.",
     since: "2.2.0",
     complexity: "O(1)",
     group: Group::Bitmap,
@@ -25,7 +25,8 @@ static GETBIT: CommandSpec = CommandSpec {
 
 static SETBIT: CommandSpec = CommandSpec {
     name: "setbit",
-    summary: "Sets a bit of the string that a key holds, which grows as far as that, and answers what it was.",
+    summary: "Sets or clears the bit at an offset in a string, growing the string if necessary, \
+        and returns the old bit.",
     since: "2.2.0",
     complexity: "O(1)",
     group: Group::Bitmap,
@@ -38,36 +39,36 @@ static SETBIT: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// Where a bit is: its byte, and its place in that.
-fn place_of(offset: u64) -> (usize, u8) {
+/// Returns the byte index and the mask of a bit offset.
+fn byte_and_mask(offset: u64) -> (usize, u8) {
     ((offset / 8) as usize, 0x80 >> (offset % 8))
 }
 
 fn getbit(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (at, bit) = place_of(bit_offset_arg(cx, args.at(2))?);
+    let (byte_index, mask) = byte_and_mask(parse_bit_offset(cx, args.at(2))?);
     let key = cx.ks.key(args.at(1));
-    let is_set = cx
-        .ks
-        .read_string(&key)?
-        .is_some_and(|value| value.with(|bytes| bytes.get(at).is_some_and(|byte| byte & bit != 0)));
+    let is_set = cx.ks.read_string(&key)?.is_some_and(|value| {
+        value.with(|bytes| bytes.get(byte_index).is_some_and(|byte| byte & mask != 0))
+    });
     cx.reply.int(i64::from(is_set));
     Ok(())
 }
 
 fn setbit(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (at, bit) = place_of(bit_offset_arg(cx, args.at(2))?);
-    let wanted = match args.at(3) {
+    let (byte_index, mask) = byte_and_mask(parse_bit_offset(cx, args.at(2))?);
+    let new_bit = match args.at(3) {
         b"0" => false,
         b"1" => true,
         _ => return Err(CommandError::err("bit is not an integer or out of range")),
     };
     let key = cx.ks.key(args.at(1));
-    let (was_set, has_grown) = cx.ks.change_string(&key, std::iter::once(at..at + 1), |bytes| {
-        let old = bytes[at];
-        bytes[at] = if wanted { old | bit } else { old & !bit };
-        old & bit != 0
-    })?;
-    if has_grown || was_set != wanted {
+    let (was_set, has_grown) =
+        cx.ks.modify_string(&key, std::iter::once(byte_index..byte_index + 1), |bytes| {
+            let old = bytes[byte_index];
+            bytes[byte_index] = if new_bit { old | mask } else { old & !mask };
+            old & mask != 0
+        })?;
+    if has_grown || was_set != new_bit {
         cx.ks.changed(&key, NotifyClass::STRING, "setbit", 1);
     }
     cx.reply.int(i64::from(was_set));

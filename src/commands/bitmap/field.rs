@@ -1,8 +1,8 @@
-//! Commands on integers of any width within a string: BITFIELD, BITFIELD_RO.
+//! `BITFIELD` and `BITFIELD_RO`, which access integers of arbitrary width within a string.
 
 use smallvec::SmallVec;
 
-use super::bit_offset;
+use super::check_bit_offset;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -13,7 +13,7 @@ use crate::types::bitfield::{FieldType, Overflow};
 
 static BITFIELD: CommandSpec = CommandSpec {
     name: "bitfield",
-    summary: "Reads and changes integers of any width within the string that a key holds.",
+    summary: "Reads and modifies integer fields of arbitrary width in a string.",
     since: "3.2.0",
     complexity: "O(1) for each subcommand specified",
     group: Group::Bitmap,
@@ -22,7 +22,7 @@ static BITFIELD: CommandSpec = CommandSpec {
     acl: Acl::BITMAP,
     keys: &[KeySpec::at(1)
         .with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE).or(KeyFlags::VARIABLE_FLAGS))
-        .note("With `GET` alone the key is only read.")],
+        .with_notes("The key is only read if all operations are `GET`.")],
     key_flags: Some(key_flags),
     args: &[
         Arg::key("key"),
@@ -37,9 +37,9 @@ static BITFIELD: CommandSpec = CommandSpec {
                         Arg::one_of(
                             "overflow-block",
                             &[
-                                Arg::word("wrap", "WRAP"),
-                                Arg::word("sat", "SAT"),
-                                Arg::word("fail", "FAIL"),
+                                Arg::pure_token("wrap", "WRAP"),
+                                Arg::pure_token("sat", "SAT"),
+                                Arg::pure_token("fail", "FAIL"),
                             ],
                         )
                         .token("OVERFLOW")
@@ -80,7 +80,7 @@ static BITFIELD: CommandSpec = CommandSpec {
 
 static BITFIELD_RO: CommandSpec = CommandSpec {
     name: "bitfield_ro",
-    summary: "Reads integers of any width within the string that a key holds.",
+    summary: "Reads integer fields of arbitrary width from a string.",
     since: "6.0.0",
     complexity: "O(1) for each subcommand specified",
     group: Group::Bitmap,
@@ -100,14 +100,15 @@ static BITFIELD_RO: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// What is done to the key: nothing but reading if all that can be told is GET.
+/// Returns read-only flags if the arguments consist only of `GET` and `OVERFLOW`, and write flags
+/// otherwise.
 fn key_flags(args: &Args<'_>) -> KeyFlags {
     let mut index = 2;
     while index < args.len() {
-        let left = args.len() - index - 1;
-        index += if args.is(index, "get") && left >= 2 {
+        let remaining = args.len() - index - 1;
+        index += if args.is(index, "get") && remaining >= 2 {
             3
-        } else if args.is(index, "overflow") && left >= 1 {
+        } else if args.is(index, "overflow") && remaining >= 1 {
             2
         } else {
             return KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE);
@@ -123,22 +124,22 @@ enum Action {
     Increment(i64),
 }
 
-/// One thing that is asked for.
+/// One parsed `GET`, `SET` or `INCRBY` subcommand.
 #[derive(Debug, Clone, Copy)]
-struct Operation {
+struct FieldOp {
     action: Action,
     field: FieldType,
     offset: u64,
     overflow: Overflow,
 }
 
-type Operations = SmallVec<[Operation; 4]>;
+type FieldOps = SmallVec<[FieldOp; 4]>;
 
-fn parse(cx: &Cx<'_>, args: &Args<'_>) -> Result<Operations, CommandError> {
-    let (mut operations, mut overflow, mut index) = (Operations::new(), Overflow::Wrap, 2);
+fn parse_operations(cx: &Cx<'_>, args: &Args<'_>) -> Result<FieldOps, CommandError> {
+    let (mut operations, mut overflow, mut index) = (FieldOps::new(), Overflow::Wrap, 2);
     while index < args.len() {
-        let left = args.len() - index - 1;
-        if args.is(index, "overflow") && left >= 1 {
+        let remaining = args.len() - index - 1;
+        if args.is(index, "overflow") && remaining >= 1 {
             overflow = match args.at(index + 1).to_ascii_lowercase().as_slice() {
                 b"wrap" => Overflow::Wrap,
                 b"sat" => Overflow::Saturate,
@@ -150,30 +151,30 @@ fn parse(cx: &Cx<'_>, args: &Args<'_>) -> Result<Operations, CommandError> {
         }
         let (is_get, is_set) = (args.is(index, "get"), args.is(index, "set"));
         let operands = if is_get { 2 } else { 3 };
-        if !(is_get || is_set || args.is(index, "incrby")) || left < operands {
+        if !(is_get || is_set || args.is(index, "incrby")) || remaining < operands {
             return Err(CommandError::Syntax);
         }
-        let field = field_type(args.at(index + 1))?;
-        let offset = field_offset(cx, args.at(index + 2), field)?;
+        let field = parse_field_type(args.at(index + 1))?;
+        let offset = parse_field_offset(cx, args.at(index + 2), field)?;
         let action = match (is_get, is_set) {
             (true, _) => Action::Get,
             (_, true) => Action::Set(int_arg(args, index + 3)?),
             _ => Action::Increment(int_arg(args, index + 3)?),
         };
-        operations.push(Operation { action, field, offset, overflow });
+        operations.push(FieldOp { action, field, offset, overflow });
         index += 1 + operands;
     }
     Ok(operations)
 }
 
-/// `i1` to `i64`, `u1` to `u63`.
-fn field_type(text: &[u8]) -> Result<FieldType, CommandError> {
-    let parts = match text {
+/// Parses a field type: `i1` to `i64`, or `u1` to `u63`.
+fn parse_field_type(text: &[u8]) -> Result<FieldType, CommandError> {
+    let parsed = match text {
         [b'i', bits @ ..] => Some((true, 64, bits)),
         [b'u', bits @ ..] => Some((false, 63, bits)),
         _ => None,
     };
-    parts
+    parsed
         .and_then(|(is_signed, max, bits)| {
             let bits = parse_i64(bits).filter(|bits| (1..=max).contains(bits))?;
             Some(FieldType { is_signed, bits: bits as u32 })
@@ -183,37 +184,38 @@ fn field_type(text: &[u8]) -> Result<FieldType, CommandError> {
         ))
 }
 
-/// The number of a bit, or with `#` that of a field among fields of the same width.
-fn field_offset(cx: &Cx<'_>, text: &[u8], field: FieldType) -> Result<u64, CommandError> {
+/// Parses a bit offset. With a `#` prefix, the number is multiplied by the width of the field.
+fn parse_field_offset(cx: &Cx<'_>, text: &[u8], field: FieldType) -> Result<u64, CommandError> {
     let offset = match text {
         [b'#', index @ ..] => {
             parse_i64(index).and_then(|index| index.checked_mul(i64::from(field.bits)))
         }
         _ => parse_i64(text),
     };
-    bit_offset(cx, offset)
+    check_bit_offset(cx, offset)
 }
 
-impl Operation {
-    /// Reads, and so does not change the string.
+impl FieldOp {
+    /// Replies with the value of the field.
     fn read(self, bytes: &[u8], reply: &mut Reply<'_>) {
         reply.int(self.field.read(bytes, self.offset));
     }
 
-    /// Answers whether the field was written, and whether that changed it.
-    fn run(self, bytes: &mut [u8], reply: &mut Reply<'_>) -> (bool, bool) {
+    /// Executes the operation and writes its reply. Returns whether the field was written, and
+    /// whether its value changed.
+    fn execute(self, bytes: &mut [u8], reply: &mut Reply<'_>) -> (bool, bool) {
         let old = self.field.read(bytes, self.offset);
-        let wanted = match self.action {
+        let requested = match self.action {
             Action::Get => {
                 self.read(bytes, reply);
                 return (false, false);
             }
             Action::Set(value) if self.field.is_signed => i128::from(value),
-            // A negative one is a very large one here.
+            // For an unsigned field, a negative value is reinterpreted as a large positive one.
             Action::Set(value) => i128::from(value as u64),
-            Action::Increment(by) => i128::from(old) + i128::from(by),
+            Action::Increment(increment) => i128::from(old) + i128::from(increment),
         };
-        let Some(new) = self.field.fit(wanted, self.overflow) else {
+        let Some(new) = self.field.apply_overflow(requested, self.overflow) else {
             reply.null();
             return (false, false);
         };
@@ -224,27 +226,27 @@ impl Operation {
 }
 
 fn bitfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let operations = parse(cx, args)?;
+    let operations = parse_operations(cx, args)?;
     let writes = operations.iter().filter(|operation| !matches!(operation.action, Action::Get));
-    let parts = writes.map(|write| {
+    let ranges = writes.map(|write| {
         let end = write.offset + u64::from(write.field.bits);
         (write.offset / 8) as usize..end.div_ceil(8) as usize
     });
-    if parts.clone().next().is_none() {
-        return answer(cx, args, &operations);
+    if ranges.clone().next().is_none() {
+        return read_fields(cx, args, &operations);
     }
     let key = cx.ks.key(args.at(1));
-    let (mut written, mut different) = (0, 0);
+    let (mut written, mut changed) = (0, 0);
     let reply = &mut cx.reply;
-    let ((), has_grown) = cx.ks.change_string(&key, parts, |bytes| {
+    let ((), has_grown) = cx.ks.modify_string(&key, ranges, |bytes| {
         reply.array(operations.len());
         for operation in &operations {
-            let (is_written, is_different) = operation.run(bytes, reply);
+            let (is_written, is_changed) = operation.execute(bytes, reply);
             written += usize::from(is_written);
-            different += usize::from(is_different);
+            changed += usize::from(is_changed);
         }
     })?;
-    let changes = if has_grown { written } else { different };
+    let changes = if has_grown { written } else { changed };
     if changes > 0 {
         cx.ks.changed(&key, NotifyClass::STRING, "setbit", changes);
     }
@@ -252,15 +254,15 @@ fn bitfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn bitfield_ro(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let operations = parse(cx, args)?;
+    let operations = parse_operations(cx, args)?;
     if operations.iter().any(|operation| !matches!(operation.action, Action::Get)) {
         return Err(CommandError::err("BITFIELD_RO only supports the GET subcommand"));
     }
-    answer(cx, args, &operations)
+    read_fields(cx, args, &operations)
 }
 
-/// Reads fields, of which a missing key has zeros.
-fn answer(cx: &mut Cx<'_>, args: &Args<'_>, operations: &[Operation]) -> CommandResult {
+/// Replies to operations that are all `GET`. A missing key reads as zeros.
+fn read_fields(cx: &mut Cx<'_>, args: &Args<'_>, operations: &[FieldOp]) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let value = cx.ks.read_string(&key)?;
     let reply = &mut cx.reply;

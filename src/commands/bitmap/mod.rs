@@ -1,7 +1,7 @@
-//! Commands on the bits of strings.
+//! Bitmap commands, which operate on the bits of a string.
 
 mod bit;
-mod combine;
+mod bitop;
 mod field;
 mod range;
 
@@ -9,10 +9,11 @@ use super::{CommandError, CommandSpec, Cx};
 use crate::protocol::parse_i64;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
-    &[bit::COMMANDS, combine::COMMANDS, field::COMMANDS, range::COMMANDS];
+    &[bit::COMMANDS, bitop::COMMANDS, field::COMMANDS, range::COMMANDS];
 
-/// The number of a bit, in a string that may be as long as `proto-max-bulk-len` says.
-fn bit_offset(cx: &Cx<'_>, offset: Option<i64>) -> Result<u64, CommandError> {
+/// Validates a bit offset against `proto-max-bulk-len`. `None` stands for an argument that failed
+/// to parse.
+fn check_bit_offset(cx: &Cx<'_>, offset: Option<i64>) -> Result<u64, CommandError> {
     let max = cx.server.config.proto_max_bulk_len.get();
     offset
         .filter(|offset| offset / 8 < max)
@@ -20,6 +21,6 @@ fn bit_offset(cx: &Cx<'_>, offset: Option<i64>) -> Result<u64, CommandError> {
         .ok_or(CommandError::err("bit offset is not an integer or out of range"))
 }
 
-fn bit_offset_arg(cx: &Cx<'_>, text: &[u8]) -> Result<u64, CommandError> {
-    bit_offset(cx, parse_i64(text))
+fn parse_bit_offset(cx: &Cx<'_>, text: &[u8]) -> Result<u64, CommandError> {
+    check_bit_offset(cx, parse_i64(text))
 }

@@ -1,8 +1,8 @@
-//! Commands that look through a range of bits: BITCOUNT, BITPOS.
+//! Commands that scan a range of bits: `BITCOUNT` and `BITPOS`.
 
 use std::ops::Range;
 
-use crate::commands::weight::{BYTES, TRIED, weigh};
+use crate::commands::cost::{BYTES_PER_STEP, PROBE_STEPS, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
     int_arg,
@@ -12,7 +12,7 @@ use crate::types::bits;
 
 static BITCOUNT: CommandSpec = CommandSpec {
     name: "bitcount",
-    summary: "Counts the bits that are one in the string that a key holds, or in a part of it.",
+    summary: "Counts the set bits in a string or in a range of it.",
     since: "2.6.0",
     complexity: "O(N)",
     group: Group::Bitmap,
@@ -21,14 +21,14 @@ static BITCOUNT: CommandSpec = CommandSpec {
     acl: Acl::BITMAP,
     keys: &[KeySpec::at(1).read_only()],
     args: &[Arg::key("key"), RANGE],
-    history: &[("7.0.0", "New option `BYTE|BIT`."), ("8.0.0", "`end` may be left out.")],
+    history: &[("7.0.0", "New option `BYTE|BIT`."), ("8.0.0", "`end` is optional.")],
     run: Run::OnShard(bitcount),
     ..CommandSpec::DEFAULT
 };
 
 static BITPOS: CommandSpec = CommandSpec {
     name: "bitpos",
-    summary: "Finds the first bit that is one, or zero, in the string that a key holds, or in a part of it.",
+    summary: "Returns the position of the first 1 or 0 bit in a string or in a range of it.",
     since: "2.8.7",
     complexity: "O(N)",
     group: Group::Bitmap,
@@ -50,9 +50,12 @@ const RANGE: Arg = Arg::block(
             "end-unit-block",
             &[
                 Arg::integer("end"),
-                Arg::one_of("unit", &[Arg::word("byte", "BYTE"), Arg::word("bit", "BIT")])
-                    .optional()
-                    .since("7.0.0"),
+                Arg::one_of(
+                    "unit",
+                    &[Arg::pure_token("byte", "BYTE"), Arg::pure_token("bit", "BIT")],
+                )
+                .optional()
+                .since("7.0.0"),
             ],
         )
         .optional(),
@@ -60,16 +63,17 @@ const RANGE: Arg = Arg::block(
 )
 .optional();
 
-/// `[start [end [BYTE|BIT]]]`, both ends included and negative from the end.
+/// The arguments `[start [end [BYTE|BIT]]]`. Both ends are inclusive, and negative indexes count
+/// from the end.
 #[derive(Debug, Clone, Copy)]
-struct Part {
+struct RangeArgs {
     start: i64,
     end: Option<i64>,
-    /// What is counted so: 8 bits, or 1.
+    /// Bits per index unit: 8 for `BYTE`, 1 for `BIT`.
     unit_bits: i64,
 }
 
-impl Part {
+impl RangeArgs {
     fn parse(args: &Args<'_>) -> Result<Self, CommandError> {
         if args.len() > 3 {
             return Err(CommandError::Syntax);
@@ -84,12 +88,12 @@ impl Part {
         Ok(Self { start, end, unit_bits })
     }
 
-    /// The bits of a string of so many bytes that are meant.
-    fn of(self, len: usize) -> Range<u64> {
+    /// Returns the selected bit range in a string of `len` bytes.
+    fn to_bit_range(self, len: usize) -> Range<u64> {
         let len = len as i64 * 8 / self.unit_bits;
-        let from_start = |at: i64| if at < 0 { (at + len).max(0) } else { at };
+        let resolve_index = |at: i64| if at < 0 { (at + len).max(0) } else { at };
         let (start, end) =
-            (from_start(self.start), from_start(self.end.unwrap_or(-1)).min(len - 1));
+            (resolve_index(self.start), resolve_index(self.end.unwrap_or(-1)).min(len - 1));
         if start > end {
             return 0..0;
         }
@@ -97,47 +101,52 @@ impl Part {
     }
 }
 
-/// Steps that it takes to go through these bits.
-fn steps(bits: &Range<u64>) -> usize {
-    ((bits.end - bits.start) / 8) as usize / BYTES
+/// Returns the estimated cost of scanning these bits.
+fn scan_cost(bits: &Range<u64>) -> usize {
+    ((bits.end - bits.start) / 8) as usize / BYTES_PER_STEP
 }
 
 fn bitcount(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let part = Part::parse(&args.from(2))?;
+    let range_args = RangeArgs::parse(&args.from(2))?;
     let key = cx.ks.key(args.at(1));
     let value = cx.ks.read_string(&key)?;
-    weigh(value.map_or(0, |value| steps(&part.of(value.len()))), cx.can_go_apart)?;
-    // Also where both ends lie before the string, and would both become its start.
-    let is_backwards = part.start < 0 && part.end.is_some_and(|end| end < part.start);
-    let count = value
-        .filter(|_| !is_backwards)
-        .map_or(0, |value| value.with(|bytes| bits::count(bytes, part.of(bytes.len()))));
+    offload_if_expensive(
+        value.map_or(0, |value| scan_cost(&range_args.to_bit_range(value.len()))),
+        cx.can_offload,
+    )?;
+    // A reversed range is empty even if both ends are before the string and would be clamped to its
+    // start.
+    let is_backwards =
+        range_args.start < 0 && range_args.end.is_some_and(|end| end < range_args.start);
+    let count = value.filter(|_| !is_backwards).map_or(0, |value| {
+        value.with(|bytes| bits::count(bytes, range_args.to_bit_range(bytes.len())))
+    });
     cx.reply.int(count as i64);
     Ok(())
 }
 
 fn bitpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let wanted = match int_arg(args, 2)? {
+    let target_bit = match int_arg(args, 2)? {
         0 => false,
         1 => true,
         _ => return Err(CommandError::err("The bit argument must be 1 or 0.")),
     };
-    let part = Part::parse(&args.from(3))?;
+    let range_args = RangeArgs::parse(&args.from(3))?;
     let key = cx.ks.key(args.at(1));
     let Some(value) = cx.ks.read_string(&key)? else {
-        // As if there were zeros without end.
-        cx.reply.int(if wanted { -1 } else { 0 });
+        // A missing key is treated as an infinite string of zeros.
+        cx.reply.int(if target_bit { -1 } else { 0 });
         return Ok(());
     };
-    let range = part.of(value.len());
-    let near = range.end.min(range.start + (TRIED * BYTES * 8) as u64);
-    let find = |range| value.with(|bytes| bits::find(bytes, range, wanted));
-    let mut found = find(range.start..near);
+    let range = range_args.to_bit_range(value.len());
+    let prefix_end = range.end.min(range.start + (PROBE_STEPS * BYTES_PER_STEP * 8) as u64);
+    let find = |range| value.with(|bytes| bits::find(bytes, range, target_bit));
+    let mut found = find(range.start..prefix_end);
     if found.is_none() {
-        weigh(steps(&range), cx.can_go_apart)?;
-        let is_open = part.end.is_none() && !range.is_empty();
-        // Without an end the string is continued by zeros.
-        found = find(near..range.end).or((!wanted && is_open).then_some(range.end));
+        offload_if_expensive(scan_cost(&range), cx.can_offload)?;
+        let is_open_ended = range_args.end.is_none() && !range.is_empty();
+        // Without an explicit end, the string is treated as padded with zeros.
+        found = find(prefix_end..range.end).or((!target_bit && is_open_ended).then_some(range.end));
     }
     cx.reply.int(found.map_or(-1, |at| at as i64));
     Ok(())

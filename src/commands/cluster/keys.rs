@@ -1,10 +1,11 @@
-//! CLUSTER subcommands about the keys of a slot.
+//! CLUSTER subcommands that operate on the keys of a slot.
 
 use super::{cluster, keys_in_slot, slot_arg, slot_len};
 use crate::cluster::SLOTS;
-use crate::cluster::slot_stats::{Metric, SlotUsage, rank};
+use crate::cluster::slot_stats::{Metric, SlotUsage, sort_by_metric};
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Flow, Group, Run, int_arg,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
+    int_arg,
 };
 use crate::keyspace::{Key, Keyspace, key_slot};
 use crate::protocol::{Args, parse_i64};
@@ -14,33 +15,33 @@ use crate::types::table::Table;
 
 pub(super) static CLUSTER_KEYSLOT: CommandSpec = CommandSpec {
     name: "keyslot",
-    summary: "Tells the slot of a key.",
+    summary: "Computes the hash slot of a key.",
     since: "3.0.0",
     complexity: "O(N) where N is the number of bytes in the key",
     group: Group::Cluster,
     arity: Arity::Exactly(3),
     flags: Flags::STALE,
     args: &[Arg::string("key")],
-    run: Run::Local(key_slot_of),
+    run: Run::Local(keyslot),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_COUNTKEYSINSLOT: CommandSpec = CommandSpec {
     name: "countkeysinslot",
-    summary: "Counts the keys of a slot.",
+    summary: "Counts the keys in a hash slot.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(3),
     flags: Flags::STALE,
     args: &[Arg::integer("slot")],
-    run: Run::Flow(count_keys_in_slot),
+    run: Run::Manual(count_keys_in_slot),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_GETKEYSINSLOT: CommandSpec = CommandSpec {
     name: "getkeysinslot",
-    summary: "Lists keys of a slot.",
+    summary: "Lists keys in a hash slot.",
     since: "3.0.0",
     complexity: "O(N) where N is the number of requested keys",
     group: Group::Cluster,
@@ -48,13 +49,13 @@ pub(super) static CLUSTER_GETKEYSINSLOT: CommandSpec = CommandSpec {
     flags: Flags::STALE,
     args: &[Arg::integer("slot"), Arg::integer("count")],
     tips: &["nondeterministic_output"],
-    run: Run::Flow(get_keys_in_slot),
+    run: Run::Manual(get_keys_in_slot),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_FLUSHSLOT: CommandSpec = CommandSpec {
     name: "flushslot",
-    summary: "Deletes the keys of a slot.",
+    summary: "Deletes all keys in a hash slot.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of keys in the target slot",
     group: Group::Cluster,
@@ -63,16 +64,19 @@ pub(super) static CLUSTER_FLUSHSLOT: CommandSpec = CommandSpec {
     acl: Acl::KEYSPACE,
     args: &[
         Arg::integer("slot"),
-        Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")])
-            .optional(),
+        Arg::one_of(
+            "flush-type",
+            &[Arg::pure_token("async", "ASYNC"), Arg::pure_token("sync", "SYNC")],
+        )
+        .optional(),
     ],
-    run: Run::Flow(flush_slot),
+    run: Run::Manual(flush_slot),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_SLOT_STATS: CommandSpec = CommandSpec {
     name: "slot-stats",
-    summary: "Shows what slots of this shard cost.",
+    summary: "Reports usage statistics for the slots of this shard.",
     since: "8.0.0",
     complexity: "O(N) where N is the total number of slots based on arguments. O(N*log(N)) with ORDERBY subcommand.",
     group: Group::Cluster,
@@ -88,30 +92,33 @@ pub(super) static CLUSTER_SLOT_STATS: CommandSpec = CommandSpec {
                 &[
                     Arg::string("metric"),
                     Arg::integer("limit").token("LIMIT").optional(),
-                    Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")])
-                        .optional(),
+                    Arg::one_of(
+                        "order",
+                        &[Arg::pure_token("asc", "ASC"), Arg::pure_token("desc", "DESC")],
+                    )
+                    .optional(),
                 ],
             )
             .token("ORDERBY"),
         ],
     )],
     tips: &["nondeterministic_output", "request_policy:all_shards"],
-    run: Run::Flow(slot_stats),
+    run: Run::Manual(slot_stats),
     ..CommandSpec::DEFAULT
 };
 
-fn key_slot_of(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+fn keyslot(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cluster(cx.server)?;
     cx.reply.int(key_slot(args.at(2)).into());
     Ok(())
 }
 
-fn count_keys_in_slot(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+fn count_keys_in_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     cluster(flow.server)?;
     let slot = u16::try_from(int_arg(args, 2)?).ok().filter(|slot| *slot < SLOTS);
     let slot = slot.ok_or(CommandError::err("Invalid slot"))?;
     let shard = flow.server.store.shards.of_slot(slot);
-    let count = flow.with_shard(shard, |ks| match ks.store.leftovers.has(slot) {
+    let count = flow.with_shard(shard, |ks| match ks.store.pending_deletion.contains(slot) {
         true => 0,
         false => slot_len(ks, ks.db, slot),
     })?;
@@ -119,50 +126,50 @@ fn count_keys_in_slot(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn get_keys_in_slot(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+fn get_keys_in_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     cluster(flow.server)?;
-    let (slot, most) = (int_arg(args, 2)?, int_arg(args, 3)?);
+    let (slot, max_keys) = (int_arg(args, 2)?, int_arg(args, 3)?);
     let slot = u16::try_from(slot).ok().filter(|slot| *slot < SLOTS);
-    let (Some(slot), Ok(most)) = (slot, usize::try_from(most)) else {
+    let (Some(slot), Ok(max_keys)) = (slot, usize::try_from(max_keys)) else {
         return Err(CommandError::err("Invalid slot or number of keys"));
     };
     let shard = flow.server.store.shards.of_slot(slot);
-    let names: Vec<Vec<u8>> = flow.with_shard(shard, |ks| {
+    let keys: Vec<Vec<u8>> = flow.with_shard(shard, |ks| {
         let table = ks.shard(shard).db(ks.db).slot_table(slot);
-        let table = table.filter(|_| !ks.store.leftovers.has(slot));
+        let table = table.filter(|_| !ks.store.pending_deletion.contains(slot));
         table
             .into_iter()
             .flat_map(Table::iter)
-            .take(most)
+            .take(max_keys)
             .map(|entry| entry.key().to_vec())
             .collect()
     })?;
-    flow.reply.array(names.len());
-    names.iter().for_each(|name| flow.reply.bulk(name));
+    flow.reply.array(keys.len());
+    keys.iter().for_each(|key| flow.reply.bulk(key));
     Ok(())
 }
 
-fn flush_slot(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+fn flush_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     cluster(flow.server)?;
     let slot = slot_arg(args, 2)?;
-    // Big values are always freed elsewhere, so both words mean the same.
+    // Large values are always freed in the background, so ASYNC and SYNC are equivalent.
     match args.get(3) {
         None => {}
-        Some(_) if args.len() > 4 => return Err(CommandError::misused(args)),
+        Some(_) if args.len() > 4 => return Err(CommandError::subcommand_syntax(args)),
         Some(_) if args.is(3, "async") || args.is(3, "sync") => {}
         Some(_) => return Err(CommandError::Syntax),
     }
     let shard = flow.server.store.shards.of_slot(slot);
-    // Heavy commands would bring back what they have of it.
+    // Take the barrier: an offloaded command would otherwise reattach its entries of this slot.
     let server = flow.server;
-    flow.with_gate(|ks| {
-        server.migration.slots.note_flush_of(|flushed| flushed == slot);
+    flow.with_barrier(|ks| {
+        server.migration.slots.record_slot_flush(|flushed| flushed == slot);
         for db in 0..ks.store.databases() {
             let Some(table) = ks.shard(shard).db(db).slot_table(slot) else { continue };
-            let names: Vec<Vec<u8>> = table.iter().map(|entry| entry.key().to_vec()).collect();
-            let mut ks = ks.nested(db);
-            for name in &names {
-                ks.delete(&Key::new(name));
+            let keys: Vec<Vec<u8>> = table.iter().map(|entry| entry.key().to_vec()).collect();
+            let mut ks = ks.with_db(db);
+            for key in &keys {
+                ks.delete(&Key::new(key));
             }
         }
     })?;
@@ -170,45 +177,46 @@ fn flush_slot(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// SLOTSRANGE first last, or ORDERBY metric [LIMIT n] [ASC|DESC].
-enum Wanted {
+/// The filter of CLUSTER SLOT-STATS: `SLOTSRANGE first last` or
+/// `ORDERBY metric [LIMIT n] [ASC|DESC]`.
+enum SlotStatsFilter {
     Range(u16, u16),
-    Order { by: Metric, limit: usize, descending: bool },
+    OrderBy { metric: Metric, limit: usize, descending: bool },
 }
 
-fn slot_stats(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+fn slot_stats(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let server = flow.server;
     let cluster = cluster(server)?;
-    let costs = server.config.cluster_slot_stats_enabled.get();
-    let wanted = parse_slot_stats(args, costs)?;
-    let (first, last) = match wanted {
-        Wanted::Range(first, last) => (first, last),
-        Wanted::Order { .. } => (0, SLOTS - 1),
+    let is_enabled = server.config.cluster_slot_stats_enabled.get();
+    let filter = parse_slot_stats(args, is_enabled)?;
+    let (first, last) = match filter {
+        SlotStatsFilter::Range(first, last) => (first, last),
+        SlotStatsFilter::OrderBy { .. } => (0, SLOTS - 1),
     };
     let slots: Vec<u16> = {
         let map = cluster.map();
-        (first..=last).filter(|slot| map.is_of_my_shard(*slot)).collect()
+        (first..=last).filter(|slot| map.is_owned_by_my_shard(*slot)).collect()
     };
     let mut shards = ShardSet::EMPTY;
     for slot in &slots {
         shards.insert(server.store.shards.of_slot(*slot));
     }
-    let mut found: Vec<(u16, SlotUsage)> = flow.with_shards(&shards, |ks| {
-        slots.iter().map(|slot| (*slot, usage_of(server, ks, *slot))).collect()
+    let mut results: Vec<(u16, SlotUsage)> = flow.with_shards(&shards, |ks| {
+        slots.iter().map(|slot| (*slot, slot_usage(server, ks, *slot))).collect()
     })?;
-    if let Wanted::Order { by, limit, descending } = wanted {
-        rank(&mut found, by, descending);
-        found.truncate(limit);
+    if let SlotStatsFilter::OrderBy { metric, limit, descending } = filter {
+        sort_by_metric(&mut results, metric, descending);
+        results.truncate(limit);
     }
     let reply = &mut flow.reply;
-    reply.array(found.len());
-    for (slot, usage) in found {
+    reply.array(results.len());
+    for (slot, usage) in results {
         reply.array(2);
         reply.int(slot.into());
-        reply.map(if costs { 4 } else { 1 });
+        reply.map(if is_enabled { 4 } else { 1 });
         reply.bulk_str("key-count");
         reply.int(usage.key_count as i64);
-        if costs {
+        if is_enabled {
             reply.bulk_str("cpu-usec");
             reply.int(usage.cpu_usec as i64);
             reply.bulk_str("network-bytes-in");
@@ -220,8 +228,8 @@ fn slot_stats(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The counters of all cores for a slot, and its keys.
-fn usage_of(server: &Server, ks: &Keyspace<'_>, slot: u16) -> SlotUsage {
+/// Returns the key count of a slot and its counters, summed over all workers.
+fn slot_usage(server: &Server, ks: &Keyspace<'_>, slot: u16) -> SlotUsage {
     let mut usage = SlotUsage { key_count: keys_in_slot(ks, slot) as u64, ..SlotUsage::default() };
     let mut ticks = 0;
     for counter in server.stats.iter().filter_map(|stats| stats.slots.get(slot)) {
@@ -233,7 +241,7 @@ fn usage_of(server: &Server, ks: &Keyspace<'_>, slot: u16) -> SlotUsage {
     usage
 }
 
-fn parse_slot_stats(args: &Args<'_>, costs: bool) -> Result<Wanted, CommandError> {
+fn parse_slot_stats(args: &Args<'_>, is_enabled: bool) -> Result<SlotStatsFilter, CommandError> {
     if args.len() == 5 && args.is(2, "slotsrange") {
         let (first, last) = (slot_arg(args, 3)?, slot_arg(args, 4)?);
         if first > last {
@@ -241,17 +249,17 @@ fn parse_slot_stats(args: &Args<'_>, costs: bool) -> Result<Wanted, CommandError
                 "Start slot number {first} is greater than end slot number {last}"
             )));
         }
-        return Ok(Wanted::Range(first, last));
+        return Ok(SlotStatsFilter::Range(first, last));
     }
     if !args.is(2, "orderby") {
-        return Err(CommandError::misused(args));
+        return Err(CommandError::subcommand_syntax(args));
     }
-    let by = Metric::parse(args.at(3), costs)
+    let metric = Metric::parse(args.at(3), is_enabled)
         .ok_or(CommandError::err("Unrecognized sort metric for ORDERBY."))?;
     let (mut limit, mut descending) = (None, None);
     let mut index = 4;
     while index < args.len() {
-        let again = if args.is(index, "limit") && index + 1 < args.len() {
+        let is_duplicate = if args.is(index, "limit") && index + 1 < args.len() {
             index += 1;
             let value = parse_i64(args.at(index)).filter(|limit| (1..=16384).contains(limit));
             let value = value.ok_or(CommandError::err(
@@ -265,11 +273,11 @@ fn parse_slot_stats(args: &Args<'_>, costs: bool) -> Result<Wanted, CommandError
         } else {
             return Err(CommandError::Syntax);
         };
-        if again {
+        if is_duplicate {
             return Err(CommandError::err("Multiple filters of the same type are disallowed."));
         }
         index += 1;
     }
     let (limit, descending) = (limit.unwrap_or(SLOTS.into()), descending.unwrap_or(true));
-    Ok(Wanted::Order { by, limit, descending })
+    Ok(SlotStatsFilter::OrderBy { metric, limit, descending })
 }

@@ -1,20 +1,21 @@
-//! CLUSTER subcommands about nodes: MEET, FORGET, RESET, REPLICATE, FAILOVER, the config epoch.
+//! CLUSTER subcommands that manage nodes: MEET, FORGET, RESET, REPLICATE, FAILOVER and the config
+//! epoch commands.
 
 use std::net::IpAddr;
 
 use super::{cluster, has_keys};
 use crate::cluster::settings::BUS_PORT_OFFSET;
-use crate::cluster::state::{AdminError, FailoverOrder};
+use crate::cluster::state::{AdminError, FailoverMode};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
-use crate::persistence::Obstacle;
+use crate::persistence::RejectReason;
 use crate::protocol::{Args, parse_i64};
 use crate::session::ClientFlags;
 
 pub(super) static CLUSTER_MEET: CommandSpec = CommandSpec {
     name: "meet",
-    summary: "Makes acquaintance with another node.",
+    summary: "Starts a handshake that adds another node to the cluster.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -25,14 +26,14 @@ pub(super) static CLUSTER_MEET: CommandSpec = CommandSpec {
         Arg::integer("port"),
         Arg::integer("cluster-bus-port").optional().since("4.0.0"),
     ],
-    history: &[("4.0.0", "The port of the cluster bus can be given.")],
+    history: &[("4.0.0", "The cluster bus port can be specified.")],
     run: Run::Local(meet),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_FORGET: CommandSpec = CommandSpec {
     name: "forget",
-    summary: "Removes a node from this node's view.",
+    summary: "Removes a node from this node's view of the cluster.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -45,21 +46,24 @@ pub(super) static CLUSTER_FORGET: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_RESET: CommandSpec = CommandSpec {
     name: "reset",
-    summary: "Makes a fresh node of this one.",
+    summary: "Clears the cluster state of this node.",
     since: "3.0.0",
     complexity: "O(N) where N is the number of known nodes. The command may execute a FLUSHALL as a side effect.",
     group: Group::Cluster,
     arity: Arity::AtLeast(2),
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
-    args: &[Arg::one_of("reset-type", &[Arg::word("hard", "HARD"), Arg::word("soft", "SOFT")])
-        .optional()],
-    run: Run::Gated(reset),
+    args: &[Arg::one_of(
+        "reset-type",
+        &[Arg::pure_token("hard", "HARD"), Arg::pure_token("soft", "SOFT")],
+    )
+    .optional()],
+    run: Run::Exclusive(reset),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_REPLICATE: CommandSpec = CommandSpec {
     name: "replicate",
-    summary: "Makes this node a replica of another, or of none.",
+    summary: "Makes this node a replica of a primary, or stops replicating.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -69,17 +73,18 @@ pub(super) static CLUSTER_REPLICATE: CommandSpec = CommandSpec {
         "args",
         &[
             Arg::string("node-id"),
-            Arg::block("no-one", &[Arg::word("no", "NO"), Arg::word("one", "ONE")]).since("9.0.0"),
+            Arg::block("no-one", &[Arg::pure_token("no", "NO"), Arg::pure_token("one", "ONE")])
+                .since("9.0.0"),
         ],
     )],
-    history: &[("9.0.0", "`NO ONE` takes a replica away from its primary.")],
-    run: Run::Gated(replicate),
+    history: &[("9.0.0", "`NO ONE` detaches a replica from its primary.")],
+    run: Run::Exclusive(replicate),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_FAILOVER: CommandSpec = CommandSpec {
     name: "failover",
-    summary: "Makes a replica take over from its primary.",
+    summary: "Promotes this replica in a manual failover.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -87,16 +92,16 @@ pub(super) static CLUSTER_FAILOVER: CommandSpec = CommandSpec {
     flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
     args: &[Arg::one_of(
         "options",
-        &[Arg::word("force", "FORCE"), Arg::word("takeover", "TAKEOVER")],
+        &[Arg::pure_token("force", "FORCE"), Arg::pure_token("takeover", "TAKEOVER")],
     )
     .optional()],
-    run: Run::Gated(failover),
+    run: Run::Exclusive(failover),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_SET_CONFIG_EPOCH: CommandSpec = CommandSpec {
     name: "set-config-epoch",
-    summary: "Sets the config epoch of a fresh node.",
+    summary: "Assigns the initial config epoch of a new node.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -109,7 +114,7 @@ pub(super) static CLUSTER_SET_CONFIG_EPOCH: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_BUMPEPOCH: CommandSpec = CommandSpec {
     name: "bumpepoch",
-    summary: "Gives this node a newer config epoch than all others.",
+    summary: "Gives this node the highest config epoch in the cluster.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -134,7 +139,7 @@ pub(super) static CLUSTER_SAVECONFIG: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_COUNT_FAILURE_REPORTS: CommandSpec = CommandSpec {
     name: "count-failure-reports",
-    summary: "Counts the nodes that hold a node for failing.",
+    summary: "Counts the failure reports for a node.",
     since: "3.0.0",
     complexity: "O(N) where N is the number of failure reports",
     group: Group::Cluster,
@@ -142,7 +147,10 @@ pub(super) static CLUSTER_COUNT_FAILURE_REPORTS: CommandSpec = CommandSpec {
     flags: Flags::ADMIN.or(Flags::STALE),
     args: &[Arg::string("node-id")],
     tips: &["nondeterministic_output"],
-    history: &[("9.0.0", "Reports about a node that has failed already are not counted.")],
+    history: &[(
+        "9.0.0",
+        "Reports about a node that is already flagged as failed are not counted.",
+    )],
     run: Run::Local(count_failure_reports),
     ..CommandSpec::DEFAULT
 };
@@ -150,20 +158,20 @@ pub(super) static CLUSTER_COUNT_FAILURE_REPORTS: CommandSpec = CommandSpec {
 fn meet(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let cluster = cluster(cx.server)?;
     if args.len() > 5 {
-        return Err(CommandError::misused(args));
+        return Err(CommandError::subcommand_syntax(args));
     }
     let text = |index: usize| String::from_utf8_lossy(args.at(index)).into_owned();
-    let number = |index: usize, what: &str| {
-        let refused =
-            || CommandError::text(format!("Invalid {what} port specified: {}", text(index)));
-        parse_i64(args.at(index)).ok_or_else(refused)
+    let number = |index: usize, kind: &str| {
+        let invalid =
+            || CommandError::text(format!("Invalid {kind} port specified: {}", text(index)));
+        parse_i64(args.at(index)).ok_or_else(invalid)
     };
     let in_range = |port: i64| u16::try_from(port).ok().filter(|port| *port > 0);
-    let given = number(3, "base")?;
-    let port = in_range(given).ok_or(CommandError::err("Port number is out of range"))?;
+    let base_port = number(3, "base")?;
+    let port = in_range(base_port).ok_or(CommandError::err("Port number is out of range"))?;
     let bus_port = match args.get(4) {
         Some(_) => number(4, "bus")?,
-        None => given + i64::from(BUS_PORT_OFFSET),
+        None => base_port + i64::from(BUS_PORT_OFFSET),
     };
     let bus_port =
         in_range(bus_port).ok_or(CommandError::err("Cluster bus port number is out of range"))?;
@@ -186,7 +194,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let cluster = cluster(cx.server)?;
     let hard = match args.get(2) {
         None => false,
-        Some(_) if args.len() > 3 => return Err(CommandError::misused(args)),
+        Some(_) if args.len() > 3 => return Err(CommandError::subcommand_syntax(args)),
         Some(_) if args.is(2, "hard") => true,
         Some(_) if args.is(2, "soft") => false,
         Some(_) => return Err(CommandError::Syntax),
@@ -196,16 +204,16 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         let was_replica = cluster.myself().is_replica();
         cluster.reset(now, hard, has_keys).map(|()| was_replica)
     })?;
-    cx.server.take_cluster_role(&mut cx.ks.effects.log);
+    cx.server.apply_cluster_role(&mut cx.ks.effects.log);
     if was_replica {
-        empty(cx);
+        flush_all_databases(cx);
     }
     cx.reply.ok();
     Ok(())
 }
 
-/// What a replica has is its primary's: it goes when the node leaves its shard.
-fn empty(cx: &mut Cx<'_>) {
+/// Deletes all data. A replica that leaves its shard must not keep its primary's keys.
+fn flush_all_databases(cx: &mut Cx<'_>) {
     (0..cx.server.store.databases()).for_each(|db| cx.ks.flush(db, false));
 }
 
@@ -214,50 +222,51 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 3 {
         let no_one = args.len() == 4 && args.is(2, "no") && args.is(3, "one");
         if !no_one {
-            return Err(CommandError::misused(args));
+            return Err(CommandError::subcommand_syntax(args));
         }
         if cluster.with(|cluster, _| cluster.replicate_no_one()) {
-            cx.server.take_cluster_role(&mut cx.ks.effects.log);
-            empty(cx);
+            cx.server.apply_cluster_role(&mut cx.ks.effects.log);
+            flush_all_databases(cx);
         }
         cx.reply.ok();
         return Ok(());
     }
     let has_keys = has_keys(cx);
     cluster.with(|cluster, _| cluster.replicate(args.at(2), has_keys))?;
-    cx.server.take_cluster_role(&mut cx.ks.effects.log);
+    cx.server.apply_cluster_role(&mut cx.ks.effects.log);
     cx.reply.ok();
     Ok(())
 }
 
 fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let cluster = cluster(cx.server)?;
-    // A primary that is about to end has one of its replicas take over, which it names to all of them. What a file has of
-    // that is past.
-    let is_logged = cx.client.flags.has(ClientFlags::LOG);
-    let is_named = args.len() == 5 && args.is(3, "replicaid") && is_logged;
-    let is_past = || cx.server.persistence.refuses(Obstacle::Loading);
-    if is_named
-        && (is_past()
+    // A primary that is shutting down names its successor in the replication stream, which all
+    // replicas receive. The command is ignored if it is replayed from a file.
+    let is_replicated = cx.client.flags.has(ClientFlags::REPLAY);
+    let names_replica = args.len() == 5 && args.is(3, "replicaid") && is_replicated;
+    let is_loading = || cx.server.persistence.is_rejecting(RejectReason::Loading);
+    if names_replica
+        && (is_loading()
             || cluster.with(|cluster, _| cluster.myself().id.to_string()).as_bytes() != args.at(4))
     {
         cx.reply.ok();
         return Ok(());
     }
-    let mut order = if is_named { FailoverOrder::Inherit } else { FailoverOrder::Agreed };
-    // Of several words the strongest counts.
-    for index in 2..if is_named { 2 } else { args.len() } {
-        order = match () {
-            () if args.is(index, "takeover") => FailoverOrder::Takeover,
+    let mut mode =
+        if names_replica { FailoverMode::PrimaryShutdown } else { FailoverMode::Coordinated };
+    // TAKEOVER has precedence over FORCE.
+    for index in 2..if names_replica { 2 } else { args.len() } {
+        mode = match () {
+            () if args.is(index, "takeover") => FailoverMode::Takeover,
             () if !args.is(index, "force") => return Err(CommandError::Syntax),
-            () if order == FailoverOrder::Agreed => FailoverOrder::Force,
-            () => order,
+            () if mode == FailoverMode::Coordinated => FailoverMode::Force,
+            () => mode,
         };
     }
     cx.server.check_promotable()?;
-    cluster.with(|cluster, now| cluster.fail_over(now, order))?;
-    // With TAKEOVER it leads from now on.
-    cx.server.take_cluster_role(&mut cx.ks.effects.log);
+    cluster.with(|cluster, now| cluster.start_manual_failover(now, mode))?;
+    // With TAKEOVER, the node becomes a primary immediately.
+    cx.server.apply_cluster_role(&mut cx.ks.effects.log);
     cx.reply.ok();
     Ok(())
 }
@@ -271,14 +280,14 @@ fn set_config_epoch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn bump_epoch(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let (epoch, bumped) = cluster(cx.server)?.with(|cluster, _| cluster.bump_epoch_by_order());
-    let word = if bumped { "BUMPED" } else { "STILL" };
-    cx.reply.simple(&format!("{word} {epoch}"));
+    let (epoch, bumped) = cluster(cx.server)?.with(|cluster, _| cluster.bump_epoch_command());
+    let status = if bumped { "BUMPED" } else { "STILL" };
+    cx.reply.simple(&format!("{status} {epoch}"));
     Ok(())
 }
 
 fn save_config(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    // The one command that waits for the disk: that is what was asked for.
+    // Blocking on fsync is the purpose of this command.
     cluster(cx.server)?.save(true).map_err(|error| {
         CommandError::text(format!("error saving the cluster node config: {error}"))
     })?;
@@ -288,8 +297,8 @@ fn save_config(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 fn count_failure_reports(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let count = cluster(cx.server)?.with(|cluster, now| {
-        let key = cluster.find_named(args.at(2))?;
-        Ok::<_, AdminError>(cluster.failure_reports(now, key))
+        let key = cluster.lookup_node(args.at(2))?;
+        Ok::<_, AdminError>(cluster.count_failure_reports(now, key))
     })?;
     cx.reply.len_int(count);
     Ok(())

@@ -1,4 +1,5 @@
-//! CLUSTER MIGRATESLOTS and what belongs to it: slots that change their node at one moment.
+//! Commands for atomic slot migration: CLUSTER MIGRATESLOTS, GETSLOTMIGRATIONS,
+//! CANCELSLOTMIGRATIONS and SYNCSLOTS.
 
 use std::sync::Arc;
 
@@ -8,38 +9,40 @@ use crate::cluster::{ClusterHandle, NodeId, SlotSet};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::migration::slots::{DUPLICATE_IMPORT, Ranges, RedisImport, SlotMove, Stage};
-use crate::protocol::{Args, parse_i64, shown};
+use crate::migration::slots::{
+    DUPLICATE_IMPORT, MigrationState, RedisImport, SlotMigration, SlotRanges,
+};
+use crate::protocol::{Args, escape_arg, parse_i64};
 use crate::server::Server;
 use crate::session::ClientFlags;
 
 pub(super) static CLUSTER_CANCELSLOTMIGRATIONS: CommandSpec = CommandSpec {
     name: "cancelslotmigrations",
-    summary: "Has the slots stay that are on their way to other nodes.",
+    summary: "Cancels the outgoing slot migrations of this node.",
     since: "9.0.0",
     complexity: "O(N), where N is the number of slot migration operations being cancelled.",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
     flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING).or(Flags::ALL_DBS),
-    run: Run::Local(cancel),
+    run: Run::Local(cancel_slot_migrations),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_GETSLOTMIGRATIONS: CommandSpec = CommandSpec {
     name: "getslotmigrations",
-    summary: "Tells of slots that are on their way, or were lately.",
+    summary: "Lists active and recent slot migrations.",
     since: "9.0.0",
     complexity: "O(N), where N is the number of active slot import and export jobs.",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
     flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
-    run: Run::Local(list),
+    run: Run::Local(get_slot_migrations),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_MIGRATESLOTS: CommandSpec = CommandSpec {
     name: "migrateslots",
-    summary: "Gives slots of this node to others, with all their keys.",
+    summary: "Atomically migrates slots and their keys to other nodes.",
     since: "9.0.0",
     complexity: "O(N) where N is the total number of the slots between all start slot and end slot arguments.",
     group: Group::Cluster,
@@ -48,101 +51,102 @@ pub(super) static CLUSTER_MIGRATESLOTS: CommandSpec = CommandSpec {
     args: &[Arg::block(
         "migration-group",
         &[
-            Arg::word("slotsrange-token", "SLOTSRANGE"),
+            Arg::pure_token("slotsrange-token", "SLOTSRANGE"),
             Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple(),
-            Arg::word("node-token", "NODE"),
+            Arg::pure_token("node-token", "NODE"),
             Arg::string("node-id"),
         ],
     )
     .multiple()],
-    run: Run::Local(migrate),
+    run: Run::Local(migrate_slots),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_SYNCSLOTS: CommandSpec = CommandSpec {
     name: "syncslots",
-    summary: "What nodes say to each other while slots move.",
+    summary: "Internal command that nodes exchange during a slot migration.",
     since: "9.0.0",
     complexity: "Depends on subcommand.",
     group: Group::Cluster,
     arity: Arity::AtLeast(3),
     flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
     is_system: true,
-    run: Run::Local(sync),
+    run: Run::Local(sync_slots),
     ..CommandSpec::DEFAULT
 };
 
-fn cancel(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
+fn cancel_slot_migrations(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cluster(cx.server)?;
-    if !cx.server.migration.slots.cancel() {
+    if !cx.server.migration.slots.cancel_exports() {
         return Err(CommandError::err("No migrations ongoing"));
     }
     cx.reply.ok();
     Ok(())
 }
 
-fn list(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
+fn get_slot_migrations(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cluster(cx.server)?;
-    let moves = cx.server.migration.slots.list(cx.server.slot_moves_max());
+    let migrations = cx.server.migration.slots.list(cx.server.slot_migration_log_len_max());
     let (reply, log_end) = (&mut cx.reply, cx.server.oplog.end());
-    reply.array(moves.len());
-    for one in moves {
+    reply.array(migrations.len());
+    for migration in migrations {
         let ranges: Vec<String> =
-            one.ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect();
-        let progress = one.progress();
-        let texts = [
-            ("name", one.name.as_str()),
-            ("operation", if one.is_import { "IMPORT" } else { "EXPORT" }),
+            migration.ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect();
+        let progress = migration.progress();
+        let fields = [
+            ("name", migration.name.as_str()),
+            ("operation", if migration.is_import { "IMPORT" } else { "EXPORT" }),
             ("slot_ranges", &ranges.join(" ")),
-            ("target_node", one.target.as_str()),
-            ("source_node", one.source.as_str()),
+            ("target_node", migration.target.as_str()),
+            ("source_node", migration.source.as_str()),
         ];
-        // A replica does not say between whom.
-        let texts = if one.is_followed { &texts[..3] } else { &texts };
-        reply.map(texts.len() + 7);
-        for (name, text) in texts {
+        // A replica does not report the source and the target.
+        let fields = if migration.is_on_primary { &fields[..3] } else { &fields };
+        reply.map(fields.len() + 7);
+        for (name, text) in fields {
             reply.bulk_str(name);
             reply.bulk_str(text);
         }
         for (name, seconds) in [
-            ("create_time", one.began_s),
-            ("last_update_time", progress.changed_s),
-            ("last_ack_time", progress.acked_s),
+            ("create_time", migration.started_s),
+            ("last_update_time", progress.last_update_s),
+            ("last_ack_time", progress.last_ack_s),
         ] {
             reply.bulk_str(name);
             reply.int(seconds as i64);
         }
         reply.bulk_str("state");
-        reply.bulk_str(progress.stage.name());
+        reply.bulk_str(progress.state.name());
         reply.bulk_str("message");
         reply.bulk_str(&progress.message);
-        // Nothing is copied on write.
+        // There is no fork, so there is no copy-on-write memory.
         reply.bulk_str("cow_size");
         reply.int(0);
         reply.bulk_str("remaining_repl_size");
-        reply.int(progress.left_bytes(log_end) as i64);
+        reply.int(progress.remaining_bytes(log_end) as i64);
     }
     Ok(())
 }
 
-/// Whether slots can move at all now.
+/// Checks that this node is a primary without importing or migrating slots.
 fn check_role(cluster: &Cluster) -> CommandResult {
-    let refusal = match () {
+    let message = match () {
         () if cluster.myself().is_replica() => "Slot migration can only be used on primary nodes.",
         () if !cluster.importing().is_empty() => "Slots are being manually imported",
         () if !cluster.migrating().is_empty() => "Slots are being manually migrated",
         () => return Ok(()),
     };
-    Err(CommandError::err(refusal))
+    Err(CommandError::err(message))
 }
 
-/// The ranges from `index` on, which is then behind them, and the node that serves them all.
-fn ranges(
+/// Parses slot ranges starting at `index` and advances it past them. Returns the ranges and the
+/// node that owns all of them.
+fn parse_ranges(
     cluster: &Cluster,
     args: &Args<'_>,
     index: &mut usize,
-) -> Result<(Ranges, NodeId), CommandError> {
-    let (mut ranges, mut owner) = (Ranges::new(), None);
+) -> Result<(SlotRanges, NodeId), CommandError> {
+    let (mut ranges, mut owner) = (SlotRanges::new(), None);
     while args.get(*index).and_then(parse_i64).is_some() {
         let first = slot_arg(args, *index)?;
         if *index + 1 >= args.len() {
@@ -155,10 +159,10 @@ fn ranges(
             )));
         }
         for slot in first..=last {
-            let serves = cluster
+            let slot_owner = cluster
                 .owner(slot)
                 .ok_or_else(|| CommandError::text(format!("Slot {slot} has no node served.")))?;
-            if *owner.get_or_insert(serves) != serves {
+            if *owner.get_or_insert(slot_owner) != slot_owner {
                 return Err(CommandError::err("Requested slots span multiple shards"));
             }
         }
@@ -176,30 +180,30 @@ fn ranges(
     }
 }
 
-fn migrate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let moves = &cx.server.migration.slots;
+fn migrate_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let migrations = &cx.server.migration.slots;
     cluster(cx.server)?.with(|cluster, _| {
         check_role(cluster)?;
-        cluster.check_data()?;
-        let (mut wanted, mut index) = (Vec::<SlotMove>::new(), 2);
+        cluster.check_can_export()?;
+        let (mut requested, mut index) = (Vec::<SlotMigration>::new(), 2);
         while index < args.len() {
-            // `valkey-cli --cluster-use-atomic-slot-migration` (9.1) sends the word with its NUL.
+            // `valkey-cli --cluster-use-atomic-slot-migration` (9.1) includes the trailing NUL.
             if !args.is(index, "slotsrange") && !args.is(index, "slotsrange\0") {
                 return Err(CommandError::Syntax);
             }
             index += 1;
-            let (ranges, owner) = ranges(cluster, args, &mut index)?;
+            let (ranges, owner) = parse_ranges(cluster, args, &mut index)?;
             let me = cluster.myself().id;
             if owner != me {
                 return Err(CommandError::err("Slots are not served by this node."));
             }
             let mut slots = ranges.iter().flat_map(|(first, last)| *first..=*last);
-            let has_gone = |slot| cluster.have_gone(std::iter::once(slot));
-            if let Some(slot) = slots.find(|slot| moves.is_leaving(*slot, has_gone)) {
+            let is_taken = |slot| cluster.grants_completed(std::iter::once(slot));
+            if let Some(slot) = slots.find(|slot| migrations.is_exporting(*slot, is_taken)) {
                 return Err(CommandError::text(format!("I am already migrating slot {slot}.")));
             }
             let overlaps = |(a, b): &(u16, u16)| {
-                wanted.iter().flat_map(|other| &other.ranges).any(|(c, d)| b >= c && a <= d)
+                requested.iter().flat_map(|other| &other.ranges).any(|(c, d)| b >= c && a <= d)
             };
             if ranges.iter().any(overlaps) {
                 return Err(CommandError::err("Slot ranges in migrations overlap"));
@@ -209,65 +213,74 @@ fn migrate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             }
             let name = args.at(index + 1);
             if name.len() != NodeId::LEN {
-                let name = shown(name);
+                let name = escape_arg(name);
                 return Err(CommandError::text(format!("Invalid node name: {name}")));
             }
             let known = NodeId::parse(name).filter(|id| cluster.find(id).is_some());
-            let target = known
-                .ok_or_else(|| CommandError::text(format!("Unknown node name: {}", shown(name))))?;
+            let target = known.ok_or_else(|| {
+                CommandError::text(format!("Unknown node name: {}", escape_arg(name)))
+            })?;
             if target == me {
                 return Err(CommandError::err("Target node can not be this node."));
             }
             index += 2;
             let name = NodeId::random(&mut rand::rng());
-            wanted.push(SlotMove::new(name, false, ranges, (me, target)));
+            requested.push(SlotMigration::new(name, false, ranges, (me, target)));
         }
         // Registered under the cluster lock, so that a concurrent command sees these jobs.
-        wanted.into_iter().for_each(|one| cx.server.give_slots(one));
+        requested.into_iter().for_each(|one| cx.server.start_slot_export(one));
         Ok(())
     })?;
     cx.reply.ok();
     Ok(())
 }
 
-/// Follows an import of our primary, as reported in the replication stream by Valkey or Redis. A
-/// primary follows the imports in its own AOF, to end those that a restart has interrupted.
-fn heed(cx: &mut Cx<'_>, args: &Args<'_>) -> Option<()> {
+/// Tracks an import of our primary, as reported in the replication stream by Valkey or Redis. A
+/// primary tracks the imports in its own AOF, to end those that a restart has interrupted.
+fn apply_logged_import(cx: &mut Cx<'_>, args: &Args<'_>) -> Option<()> {
     let server = cx.server;
-    let cluster = server.cluster.as_ref().filter(|_| server.follows_imports())?;
-    let after = |word: &str| {
-        let at = (3..args.len()).find(|index| args.is(*index, word))?;
+    let cluster = server.cluster.as_ref().filter(|_| server.tracks_imports())?;
+    let value_after = |token: &str| {
+        let at = (3..args.len()).find(|index| args.is(*index, token))?;
         args.get(at + 1).map(|value| (at + 1, value))
     };
     if args.is(2, "conf") {
-        let RedisImport { name, source, stage, ranges } = RedisImport::parse(after("asm-task")?.1)?;
-        if stage != Stage::OnPrimary {
+        let RedisImport { name, source, state: stage, ranges } =
+            RedisImport::parse(value_after("asm-task")?.1)?;
+        if stage != MigrationState::OnPrimary {
             end_import(server, cluster, &name, stage, b"");
         } else {
-            begin_import(server, cluster, name, source, ranges);
+            start_import(server, cluster, name, source, ranges);
         }
     } else if args.is(2, "establish") {
-        let (source, (first, _)) = (NodeId::parse(after("source")?.1)?, after("slotsrange")?);
+        let (source, (first, _)) =
+            (NodeId::parse(value_after("source")?.1)?, value_after("slotsrange")?);
         let slot = |index: usize| args.get(index).and_then(|_| slot_arg(args, index).ok());
         let ranges = (first..).step_by(2).map_while(|at| Some((slot(at)?, slot(at + 1)?)));
-        begin_import(server, cluster, NodeId::parse(after("name")?.1)?, source, ranges.collect());
+        start_import(
+            server,
+            cluster,
+            NodeId::parse(value_after("name")?.1)?,
+            source,
+            ranges.collect(),
+        );
     } else if args.is(2, "finish") {
-        let (name, state) = (NodeId::parse(after("name")?.1)?, after("state")?.1);
-        let message = after("message").map_or(&b""[..], |it| it.1);
-        end_import(server, cluster, &name, Stage::from_logged(state), message);
+        let (name, state) = (NodeId::parse(value_after("name")?.1)?, value_after("state")?.1);
+        let message = value_after("message").map_or(&b""[..], |it| it.1);
+        end_import(server, cluster, &name, MigrationState::from_finish_name(state), message);
     }
     Some(())
 }
 
-fn begin_import(
+fn start_import(
     server: &Server,
     cluster: &ClusterHandle,
     name: NodeId,
     source: NodeId,
-    ranges: Ranges,
+    ranges: SlotRanges,
 ) {
-    let moves = &server.migration.slots;
-    let open = moves.arriving();
+    let migrations = &server.migration.slots;
+    let open = migrations.active_imports();
     // A snapshot may announce an import before the stream does. Redis also repeats its records.
     if open.iter().any(|open| open.name == name) {
         return;
@@ -275,47 +288,58 @@ fn begin_import(
     let map = cluster.map();
     // An AOF rewrite gives the name of the job in place of the source, which owns the slots.
     let owner = ranges.first().and_then(|(first, _)| map.owner(*first)).filter(|_| source == name);
-    let new = SlotMove::followed(name, ranges, (*owner.unwrap_or(&source), *map.my_id()));
+    let new = SlotMigration::on_primary(name, ranges, (*owner.unwrap_or(&source), *map.my_id()));
     let slots: SlotSet = new.slots().collect();
-    // A primary imports a slot once at a time, so it has lost track of these.
+    // A primary never has two imports of the same slot, so it has lost track of the older one.
     for stale in open.iter().filter(|open| open.slots().any(|slot| slots.contains(slot))) {
-        moves.end_followed(&stale.name, Stage::Failed, b"Superseded by a later import");
+        migrations.finish_primary_import(
+            &stale.name,
+            MigrationState::Failed,
+            b"Superseded by a later import",
+        );
     }
     // The primary has already deleted any old keys of these slots.
-    new.slots().for_each(|slot| _ = cluster.take_leftover(slot));
-    server.note_slot_move(Arc::new(new));
+    new.slots().for_each(|slot| _ = cluster.take_pending_deletion(slot));
+    server.register_slot_migration(Arc::new(new));
 }
 
 fn end_import(
     server: &Server,
     cluster: &ClusterHandle,
     name: &NodeId,
-    stage: Stage,
+    stage: MigrationState,
     message: &[u8],
 ) {
-    let Some(ended) = server.migration.slots.end_followed(name, stage, message) else { return };
-    if stage != Stage::Done && server.replication.is_replica() {
+    let Some(ended) = server.migration.slots.finish_primary_import(name, stage, message) else {
+        return;
+    };
+    if stage != MigrationState::Success && server.replication.is_replica() {
         // Redis deletes the partial import only afterwards. If this replica is promoted in between,
         // it must delete the keys itself.
         let map = cluster.map();
-        cluster.add_leftovers(&ended.slots().filter(|slot| !map.is_of_my_shard(*slot)).collect());
-    } else if stage == Stage::Done && !server.persistence.repeats_the_past() {
+        cluster.add_pending_deletions(
+            &ended.slots().filter(|slot| !map.is_owned_by_my_shard(*slot)).collect(),
+        );
+    } else if stage == MigrationState::Success && !server.persistence.is_replaying() {
         let offset = server.oplog.end();
-        cluster.note(|cluster, _| cluster.primary_took(&ended.source, ended.slots(), offset));
+        cluster.with_deferred_save(|cluster, _| {
+            cluster.record_primary_handoff(&ended.source, ended.slots(), offset)
+        });
     }
-    server.hide_arriving_slots();
+    server.hide_importing_slots();
 }
 
-/// The first word that another node says; the rest it says elsewhere, once its connection has left the event loop.
-fn sync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if cx.client.flags.has(ClientFlags::LOG) {
-        // What is no news of a beginning or an end is between the two nodes.
-        _ = heed(cx, args);
+/// CLUSTER SYNCSLOTS. Handles ESTABLISH, the first command from the source node. The connection
+/// then leaves the event loop, and the migration code handles the remaining commands.
+fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    if cx.client.flags.has(ClientFlags::REPLAY) {
+        // Only the start and the end of an import matter here. Other records are ignored.
+        _ = apply_logged_import(cx, args);
         return Ok(());
     }
     let cluster = cluster(cx.server)?;
     if !args.is(2, "establish") {
-        let word = String::from_utf8_lossy(args.at(2)).to_uppercase();
+        let token = String::from_utf8_lossy(args.at(2)).to_uppercase();
         let is_known = [
             "SNAPSHOT-EOF",
             "REQUEST-PAUSE",
@@ -324,52 +348,52 @@ fn sync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             "FAILOVER-GRANTED",
             "ACK",
         ];
-        return Err(match is_known.contains(&word.as_str()) {
+        return Err(match is_known.contains(&token.as_str()) {
             true => CommandError::text(format!(
-                "CLUSTER SYNCSLOTS {word} should only be used by slot migration clients"
+                "CLUSTER SYNCSLOTS {token} should only be used by slot migration clients"
             )),
             false => CommandError::Syntax,
         });
     }
-    let moves = &cx.server.migration.slots;
+    let migrations = &cx.server.migration.slots;
     let job = cluster.with(|cluster, now| {
         check_role(cluster)?;
-        let (mut source, mut name, mut wanted) = (None, None, None);
+        let (mut source, mut name, mut slot_ranges) = (None, None, None);
         let mut index = 3;
         while index < args.len() {
-            if args.is(index, "slotsrange") && wanted.is_none() {
+            if args.is(index, "slotsrange") && slot_ranges.is_none() {
                 index += 1;
-                wanted = Some(ranges(cluster, args, &mut index)?);
+                slot_ranges = Some(parse_ranges(cluster, args, &mut index)?);
                 continue;
             }
             let id = args.get(index + 1).and_then(NodeId::parse).ok_or(CommandError::Syntax)?;
-            let place = match () {
+            let field = match () {
                 () if args.is(index, "source") => &mut source,
                 () if args.is(index, "name") => &mut name,
                 () => return Err(CommandError::Syntax),
             };
-            if place.replace(id).is_some() {
+            if field.replace(id).is_some() {
                 return Err(CommandError::Syntax);
             }
             index += 2;
         }
-        let (Some(source), Some(name), Some((ranges, owner))) = (source, name, wanted) else {
+        let (Some(source), Some(name), Some((ranges, owner))) = (source, name, slot_ranges) else {
             return Err(CommandError::Syntax);
         };
         let me = cluster.myself().id;
         let mut slots = ranges.iter().flat_map(|(first, last)| *first..=*last);
-        let refusal = match () {
+        let message = match () {
             () if cluster.find(&source).is_none() => "Target node does not know the source node",
             () if source == me => "Source node is target node itself",
-            () if slots.any(|slot| moves.is_moving(slot, true)) => DUPLICATE_IMPORT,
-            () if owner != source || !cluster.is_in_touch(now) => {
+            () if slots.any(|slot| migrations.is_migrating(slot, true)) => DUPLICATE_IMPORT,
+            () if owner != source || !cluster.is_view_current(now) => {
                 "Target node does not agree about current slot ownership"
             }
-            () => return Ok(SlotMove::new(name, true, ranges, (source, me))),
+            () => return Ok(SlotMigration::new(name, true, ranges, (source, me))),
         };
-        Err(CommandError::err(refusal))
+        Err(CommandError::err(message))
     })?;
-    cx.client.slots_to_take = Some(Arc::new(job));
+    cx.client.slot_import = Some(Arc::new(job));
     cx.client.set_flag(ClientFlags::REPLICA, true);
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Commands of the cluster: CLUSTER and its subcommands, ASKING, READONLY, READWRITE.
+//! Cluster commands: CLUSTER and its subcommands, CLUSTERSCAN, TRIMSLOTS, ASKING, READONLY and
+//! READWRITE.
 
 mod keys;
 mod membership;
@@ -6,13 +7,13 @@ mod migration;
 mod scan;
 mod session;
 mod slots;
-mod slots_replies;
+mod slots_cache;
 mod topology;
 mod trim;
 
-pub use slots_replies::SlotsReplies;
+pub use slots_cache::SlotsReplyCache;
 
-use crate::cluster::slot_map::Viewer;
+use crate::cluster::slot_map::AddressKind;
 use crate::cluster::state::AdminError;
 use crate::cluster::{ClusterHandle, SLOTS};
 use crate::commands::{Arity, CommandError, CommandSpec, Cx, Group, Run};
@@ -21,14 +22,14 @@ use crate::protocol::{Args, parse_i64};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags};
 
-/// What CLUSTER INFO answers.
+/// Returns the text of CLUSTER INFO.
 pub(in crate::commands) fn info_text(cluster: &ClusterHandle) -> String {
     topology::info_text(cluster)
 }
 
 static CLUSTER: CommandSpec = CommandSpec {
     name: "cluster",
-    summary: "A container for commands about the cluster.",
+    summary: "Groups the subcommands that inspect and manage the cluster.",
     since: "3.0.0",
     complexity: "Depends on subcommand.",
     group: Group::Cluster,
@@ -80,7 +81,7 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] =
 
 impl From<AdminError> for CommandError {
     fn from(error: AdminError) -> Self {
-        CommandError::Line(error.to_string())
+        CommandError::Raw(error.to_string())
     }
 }
 
@@ -89,26 +90,26 @@ fn cluster(server: &Server) -> Result<&ClusterHandle, CommandError> {
     server.cluster.as_deref().ok_or(disabled)
 }
 
-/// In which form a client wants addresses.
-pub(crate) fn viewer(client: &Client) -> Viewer {
-    Viewer {
+/// Returns the kind of addresses that should be reported to a client.
+pub(crate) fn address_kind(client: &Client) -> AddressKind {
+    AddressKind {
         tls: client.info.flags().has(ClientFlags::TLS),
         ipv6: client.info.addr.starts_with('['),
     }
 }
 
-/// Whether any database holds a key that is shown; the gate is closed.
+/// Returns `true` if any database has a visible key. The caller holds the barrier.
 fn has_keys(cx: &Cx<'_>) -> bool {
-    (0..cx.server.store.databases()).any(|db| cx.ks.shown_len(db) > 0)
+    (0..cx.server.store.databases()).any(|db| cx.ks.visible_len(db) > 0)
 }
 
-/// Counts the keys of a slot in a database; its shard is held, here and below.
+/// Counts the keys of a slot in one database. The caller holds the latch of the slot's shard.
 fn slot_len(ks: &Keyspace<'_>, db: u16, slot: u16) -> usize {
     let shard = ks.shard(ks.store.shards.of_slot(slot));
     shard.db(db).slot_table(slot).map_or(0, |table| table.len())
 }
 
-/// Counts the keys of a slot over all databases.
+/// Counts the keys of a slot in all databases. The caller holds the latch of the slot's shard.
 fn keys_in_slot(ks: &Keyspace<'_>, slot: u16) -> usize {
     (0..ks.store.databases()).map(|db| slot_len(ks, db, slot)).sum()
 }

@@ -1,22 +1,23 @@
-//! CLUSTERSCAN: going through the keys of a whole cluster with one cursor.
+//! CLUSTERSCAN: iterates over the keys of the whole cluster with one cursor.
 //!
-//! A cursor is `fingerprint-{tag}-position`. The tag lies in the slot where to go on, so clients route
-//! the cursor like a key, and so do the gates here. A position means something only to a process that
-//! hashes as the one that gave it out; the fingerprint tells, and others begin at the slot's start.
+//! A cursor has the form `fingerprint-{tag}-position`. The tag hashes to the slot at which the scan
+//! continues, so clients and the admission checks route the cursor like a key. A position is valid
+//! only in a process with the same hash seed, which the fingerprint identifies. Other processes
+//! restart at the beginning of the slot.
 //!
-//! A call goes through the slots that this shard serves in a row, and no further: the cursor it
-//! answers then leads to the slot behind them, whoever serves it.
+//! A call scans at most the consecutive slots that this shard owns. The returned cursor then points
+//! to the next slot, which belongs to another shard.
 
 use std::ops::Range;
 use std::sync::OnceLock;
 
 use super::{cluster, slot_arg, slot_len};
 use crate::cluster::SLOTS;
-use crate::commands::generic::{ScanOptions, collect, pattern_slot};
+use crate::commands::generic::{ScanOptions, pattern_slot, scan_tables};
 use crate::commands::scan_args;
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Flow, Group, KeyFlags,
-    KeySpec, Run,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, KeyFlags, KeySpec,
+    ManualCx, Run,
 };
 use crate::keyspace::key_slot;
 use crate::protocol::Args;
@@ -24,7 +25,7 @@ use crate::types::table::hash_bytes;
 
 static CLUSTERSCAN: CommandSpec = CommandSpec {
     name: "clusterscan",
-    summary: "Lists the keys of the cluster, a part with each call.",
+    summary: "Incrementally lists the keys of the whole cluster.",
     since: "9.1.0",
     complexity: "O(N) where N is the number of elements returned.",
     group: Group::Cluster,
@@ -40,31 +41,31 @@ static CLUSTERSCAN: CommandSpec = CommandSpec {
         Arg::integer("slot").token("SLOT").optional(),
     ],
     tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
-    run: Run::Flow(clusterscan),
+    run: Run::Manual(clusterscan),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&CLUSTERSCAN];
 
-/// Where a scan goes on.
+/// The point at which a scan continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Place {
+struct ScanCursor {
     slot: u16,
-    /// 0 is the slot's start.
+    /// The position within the slot; 0 is its start.
     position: u64,
-    /// The slot's start, whoever serves it.
-    is_of_anybody: bool,
+    /// The cursor points to the start of the slot and is valid on any node.
+    is_portable: bool,
 }
 
-impl Place {
+impl ScanCursor {
     fn start_of(slot: u16) -> Self {
-        Self { slot, position: 0, is_of_anybody: true }
+        Self { slot, position: 0, is_portable: true }
     }
 
-    fn cursor(self) -> String {
-        let tag = &tags()[usize::from(self.slot)];
+    fn encode(self) -> String {
+        let tag = &slot_tags()[usize::from(self.slot)];
         let Self { position, .. } = self;
-        if self.is_of_anybody {
+        if self.is_portable {
             format!("0-{{{tag}}}-{position}")
         } else {
             format!("{}-{{{tag}}}-{position}", fingerprint())
@@ -72,44 +73,48 @@ impl Place {
     }
 }
 
-/// Says how this process hashes, and so which positions it understands; never `0`.
+/// Returns an identifier of this process's hash seed, on which positions depend. It is never `0`.
 fn fingerprint() -> String {
     format!("{:08x}", hash_bytes(b"fingerprint") >> 32)
 }
 
-/// `None` is the beginning of all.
-fn parse_cursor(text: &[u8]) -> Result<Option<Place>, CommandError> {
+/// Parses a cursor. Returns `None` for `0`, which starts a new scan.
+fn parse_cursor(text: &[u8]) -> Result<Option<ScanCursor>, CommandError> {
     if text == b"0" {
         return Ok(None);
     }
     let invalid = CommandError::err("Invalid cursor");
     let mut parts = text.split(|byte| *byte == b'-');
-    let (Some(from), Some(tag), Some(position), None) =
+    let (Some(cursor_fingerprint), Some(tag), Some(position), None) =
         (parts.next(), parts.next(), parts.next(), parts.next())
     else {
         return Err(invalid);
     };
-    let position = scan_args::cursor(position).map_err(|_| invalid)?;
-    let place = Place::start_of(key_slot(tag));
-    let is_ours = from == fingerprint().as_bytes();
-    Ok(Some(if is_ours { Place { position, is_of_anybody: false, ..place } } else { place }))
+    let position = scan_args::parse_cursor(position).map_err(|_| invalid)?;
+    let scan_cursor = ScanCursor::start_of(key_slot(tag));
+    let is_ours = cursor_fingerprint == fingerprint().as_bytes();
+    Ok(Some(if is_ours {
+        ScanCursor { position, is_portable: false, ..scan_cursor }
+    } else {
+        scan_cursor
+    }))
 }
 
-/// Of each slot the shortest tag that lies in it, the first in the order of the digits, the small and
-/// the capital letters. Valkey's table has the same.
-fn tags() -> &'static [String] {
+/// Returns the shortest hash tag for each slot. Ties are broken in the order digits, lowercase
+/// letters, uppercase letters. The table is identical to Valkey's.
+fn slot_tags() -> &'static [String] {
     const LETTERS: &[u8; 62] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     static TAGS: OnceLock<Vec<String>> = OnceLock::new();
     TAGS.get_or_init(|| {
-        let mut tags = vec![String::new(); usize::from(SLOTS)];
-        let mut missing = tags.len();
+        let mut tags_by_slot = vec![String::new(); usize::from(SLOTS)];
+        let mut missing = tags_by_slot.len();
         let mut shorter = vec![String::new()];
         while missing > 0 {
             let mut longer = Vec::with_capacity(shorter.len() * LETTERS.len());
             for (start, letter) in shorter.iter().flat_map(|s| LETTERS.iter().map(move |l| (s, l)))
             {
                 let tag = format!("{start}{}", char::from(*letter));
-                let known = &mut tags[usize::from(key_slot(tag.as_bytes()))];
+                let known = &mut tags_by_slot[usize::from(key_slot(tag.as_bytes()))];
                 if known.is_empty() {
                     known.clone_from(&tag);
                     missing -= 1;
@@ -118,11 +123,11 @@ fn tags() -> &'static [String] {
             }
             shorter = longer;
         }
-        tags
+        tags_by_slot
     })
 }
 
-fn clusterscan(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+fn clusterscan(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let cluster = cluster(flow.server)?;
     let mut only_slot = None;
     let options = ScanOptions::parse_with(args, 2, |index| {
@@ -136,45 +141,58 @@ fn clusterscan(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
         Ok(2)
     })?;
     let start = parse_cursor(args.at(1))?;
-    if let (Some(place), Some(slot)) = (start, only_slot)
-        && place.slot != slot
+    if let (Some(scan_cursor), Some(slot)) = (start, only_slot)
+        && scan_cursor.slot != slot
     {
         return Err(CommandError::err("Cursor slot mismatch with SLOT argument"));
     }
     let match_slot = options.pattern.and_then(pattern_slot);
-    let is_nowhere = matches!((only_slot, match_slot), (Some(one), Some(other)) if one != other);
+    let is_contradictory =
+        matches!((only_slot, match_slot), (Some(one), Some(other)) if one != other);
     let only_slot = only_slot.or(match_slot);
-    let at = start.map_or(0, |place| place.slot);
-    if is_nowhere || only_slot.is_some_and(|slot| slot < at) {
-        return answer(flow, None, &[]);
+    let current_slot = start.map_or(0, |scan_cursor| scan_cursor.slot);
+    if is_contradictory || only_slot.is_some_and(|slot| slot < current_slot) {
+        return reply_with_keys(flow, None, &[]);
     }
-    let first = only_slot.unwrap_or(at);
-    let Some(place) = start.filter(|place| place.slot == first) else {
-        return answer(flow, Some(Place::start_of(first)), &[]);
+    let first = only_slot.unwrap_or(current_slot);
+    let Some(scan_cursor) = start.filter(|scan_cursor| scan_cursor.slot == first) else {
+        return reply_with_keys(flow, Some(ScanCursor::start_of(first)), &[]);
     };
-    // Behind the last slot to go through.
+    // The exclusive end of the slots to scan.
     let end = match only_slot {
         Some(slot) => slot + 1,
         None => {
             let map = cluster.map();
-            (first..SLOTS).find(|slot| !map.is_of_my_shard(*slot)).unwrap_or(SLOTS).max(first + 1)
+            (first..SLOTS)
+                .find(|slot| !map.is_owned_by_my_shard(*slot))
+                .unwrap_or(SLOTS)
+                .max(first + 1)
         }
     };
-    let mut found = Vec::new();
-    let (slot, position) =
-        collect(flow, usize::from(first)..usize::from(end), place.position, &options, &mut found)?;
-    let slot = if position == 0 { first_with_keys(flow, slot..usize::from(end))? } else { slot };
+    let mut keys = Vec::new();
+    let (slot, position) = scan_tables(
+        flow,
+        usize::from(first)..usize::from(end),
+        scan_cursor.position,
+        &options,
+        &mut keys,
+    )?;
+    let slot =
+        if position == 0 { first_nonempty_slot(flow, slot..usize::from(end))? } else { slot };
     let next = if slot < usize::from(end) {
-        Some(Place { slot: slot as u16, position, is_of_anybody: false })
+        Some(ScanCursor { slot: slot as u16, position, is_portable: false })
     } else {
-        let is_more = only_slot.is_none() && end < SLOTS;
-        is_more.then_some(Place::start_of(end))
+        let has_more = only_slot.is_none() && end < SLOTS;
+        has_more.then_some(ScanCursor::start_of(end))
     };
-    answer(flow, next, &found)
+    reply_with_keys(flow, next, &keys)
 }
 
-/// The first slot that is not empty, or behind the last.
-fn first_with_keys(flow: &mut Flow<'_>, slots: Range<usize>) -> Result<usize, CommandError> {
+/// Returns the first slot in `slots` that has keys, or `slots.end` if there is none.
+fn first_nonempty_slot(
+    flow: &mut ManualCx<'_>,
+    slots: Range<usize>,
+) -> Result<usize, CommandError> {
     let end = slots.end;
     for slot in slots {
         let slot = slot as u16;
@@ -186,13 +204,17 @@ fn first_with_keys(flow: &mut Flow<'_>, slots: Range<usize>) -> Result<usize, Co
     Ok(end)
 }
 
-fn answer(flow: &mut Flow<'_>, next: Option<Place>, found: &[Vec<u8>]) -> CommandResult {
-    let cursor = next.map_or_else(|| "0".to_owned(), Place::cursor);
+fn reply_with_keys(
+    flow: &mut ManualCx<'_>,
+    next: Option<ScanCursor>,
+    keys: &[Vec<u8>],
+) -> CommandResult {
+    let cursor = next.map_or_else(|| "0".to_owned(), ScanCursor::encode);
     let reply = &mut flow.reply;
     reply.array(2);
     reply.bulk_str(&cursor);
-    reply.array(found.len());
-    found.iter().for_each(|name| reply.bulk(name));
+    reply.array(keys.len());
+    keys.iter().for_each(|name| reply.bulk(name));
     Ok(())
 }
 
@@ -201,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_slot_has_the_tag_that_valkey_gives_it() {
+    fn slot_tags_match_valkey() {
         for (slot, tag) in [
             (0, "06S"),
             (1, "Qi"),
@@ -213,23 +235,23 @@ mod tests {
             (8500, "543"),
             (16383, "6ZJ"),
         ] {
-            assert_eq!(tags()[slot], tag);
+            assert_eq!(slot_tags()[slot], tag);
         }
-        for (slot, tag) in tags().iter().enumerate() {
+        for (slot, tag) in slot_tags().iter().enumerate() {
             assert_eq!(usize::from(key_slot(tag.as_bytes())), slot);
         }
     }
 
     #[test]
-    fn cursors_are_read_as_loosely_as_valkey_does() {
-        let slot_0 = Some(Some(Place::start_of(0)));
+    fn cursor_parsing_is_as_lenient_as_in_valkey() {
+        let slot_0 = Some(Some(ScanCursor::start_of(0)));
         for (text, expected) in [
             ("0", Some(None)),
             ("0-{06S}-0", slot_0),
             ("x-{06S}-77", slot_0),
             ("-x{06S}y-+0", slot_0),
             ("--0", slot_0),
-            ("0-foo-0", Some(Some(Place::start_of(12182)))),
+            ("0-foo-0", Some(Some(ScanCursor::start_of(12182)))),
             ("00", None),
             ("", None),
             ("0-{06S}-", None),
@@ -240,7 +262,7 @@ mod tests {
         ] {
             assert_eq!(parse_cursor(text.as_bytes()).ok(), expected, "{text:?}");
         }
-        let ours = Place { slot: 1, position: 5, is_of_anybody: false };
-        assert_eq!(parse_cursor(ours.cursor().as_bytes()), Ok(Some(ours)));
+        let ours = ScanCursor { slot: 1, position: 5, is_portable: false };
+        assert_eq!(parse_cursor(ours.encode().as_bytes()), Ok(Some(ours)));
     }
 }

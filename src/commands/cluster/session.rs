@@ -1,4 +1,4 @@
-//! What a client says of itself in a cluster: ASKING, READONLY, READWRITE.
+//! Commands that set the cluster flags of a client: ASKING, READONLY and READWRITE.
 
 use super::cluster;
 use crate::commands::{Acl, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run};
@@ -7,7 +7,7 @@ use crate::session::ClientFlags;
 
 static ASKING: CommandSpec = CommandSpec {
     name: "asking",
-    summary: "Lets the next command in for a slot that is being taken over.",
+    summary: "Allows the next command to access a slot that is being imported.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -20,7 +20,7 @@ static ASKING: CommandSpec = CommandSpec {
 
 static READONLY: CommandSpec = CommandSpec {
     name: "readonly",
-    summary: "Lets a client read from a replica.",
+    summary: "Allows this connection to read from a cluster replica.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -33,7 +33,7 @@ static READONLY: CommandSpec = CommandSpec {
 
 static READWRITE: CommandSpec = CommandSpec {
     name: "readwrite",
-    summary: "Ends what READONLY began.",
+    summary: "Turns off READONLY mode for this connection.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,

@@ -1,4 +1,4 @@
-//! CLUSTER subcommands that say who serves which slot.
+//! CLUSTER subcommands that change slot ownership.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -6,45 +6,45 @@ use std::time::Duration;
 use super::{cluster, has_keys, keys_in_slot, slot_arg};
 use crate::cluster::state::{AdminError, SetSlot};
 use crate::commands::{
-    Arg, Arity, Awaited, CommandError, CommandResult, CommandSpec, Cx, Flags, Flow, Group, LogGoal,
-    Run,
+    Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, PendingReply,
+    Run, WaitTarget,
 };
 use crate::keyspace::Keyspace;
 use crate::protocol::{Args, parse_i64};
 use crate::server::Server;
 
-/// How long CLUSTER SETSLOT waits for replicas, unless it is told.
-const TIMEOUT_MS: u64 = 2000;
+/// How long CLUSTER SETSLOT waits for replicas if no TIMEOUT is given.
+const DEFAULT_TIMEOUT_MS: u64 = 2000;
 
 pub(super) static CLUSTER_ADDSLOTS: CommandSpec = CommandSpec {
     name: "addslots",
-    summary: "Takes unassigned slots for this node.",
+    summary: "Assigns unassigned slots to this node.",
     since: "3.0.0",
     complexity: "O(N) where N is the total number of hash slot arguments",
     group: Group::Cluster,
     arity: Arity::AtLeast(3),
     flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
     args: &[Arg::integer("slot").multiple()],
-    run: Run::Gated(add_slots),
+    run: Run::Exclusive(add_slots),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_ADDSLOTSRANGE: CommandSpec = CommandSpec {
     name: "addslotsrange",
-    summary: "Takes unassigned ranges of slots for this node.",
+    summary: "Assigns unassigned slot ranges to this node.",
     since: "7.0.0",
     complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
     group: Group::Cluster,
     arity: Arity::AtLeast(4),
     flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
     args: &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()],
-    run: Run::Gated(add_slots_range),
+    run: Run::Exclusive(add_slots_range),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_DELSLOTS: CommandSpec = CommandSpec {
     name: "delslots",
-    summary: "Forgets who serves slots.",
+    summary: "Marks slots as unassigned in this node's view.",
     since: "3.0.0",
     complexity: "O(N) where N is the total number of hash slot arguments",
     group: Group::Cluster,
@@ -57,7 +57,7 @@ pub(super) static CLUSTER_DELSLOTS: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_DELSLOTSRANGE: CommandSpec = CommandSpec {
     name: "delslotsrange",
-    summary: "Forgets who serves ranges of slots.",
+    summary: "Marks slot ranges as unassigned in this node's view.",
     since: "7.0.0",
     complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
     group: Group::Cluster,
@@ -70,19 +70,19 @@ pub(super) static CLUSTER_DELSLOTSRANGE: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_FLUSHSLOTS: CommandSpec = CommandSpec {
     name: "flushslots",
-    summary: "Gives up all slots of this node.",
+    summary: "Unassigns all slots of this node.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
     flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
-    run: Run::Gated(flush_slots),
+    run: Run::Exclusive(flush_slots),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_SETSLOT: CommandSpec = CommandSpec {
     name: "setslot",
-    summary: "Opens, closes or assigns a slot.",
+    summary: "Changes the owner or the migration state of a slot.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -96,73 +96,74 @@ pub(super) static CLUSTER_SETSLOT: CommandSpec = CommandSpec {
                 Arg::string("importing").token("IMPORTING").display("node-id"),
                 Arg::string("migrating").token("MIGRATING").display("node-id"),
                 Arg::string("node").token("NODE").display("node-id"),
-                Arg::word("stable", "STABLE"),
+                Arg::pure_token("stable", "STABLE"),
             ],
         ),
         Arg::integer("timeout").token("TIMEOUT").optional().since("8.0.0"),
     ],
     history: &[("8.0.0", "New option `TIMEOUT`.")],
-    run: Run::Flow(set_slot),
+    run: Run::Manual(set_slot),
     ..CommandSpec::DEFAULT
 };
 
 fn add_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    change_slots(cx, &slots_of(args)?, None, true)
+    change_slots(cx, &parse_slots(args)?, None, true)
 }
 
 fn del_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    change_slots(cx, &slots_of(args)?, None, false)
+    change_slots(cx, &parse_slots(args)?, None, false)
 }
 
 fn add_slots_range(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (slots, wrong) = ranges_of(args, "addslotsrange")?;
-    change_slots(cx, &slots, wrong, true)
+    let (slots, parse_error) = parse_ranges(args, "addslotsrange")?;
+    change_slots(cx, &slots, parse_error, true)
 }
 
 fn del_slots_range(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (slots, wrong) = ranges_of(args, "delslotsrange")?;
-    change_slots(cx, &slots, wrong, false)
+    let (slots, parse_error) = parse_ranges(args, "delslotsrange")?;
+    change_slots(cx, &slots, parse_error, false)
 }
 
-/// `wrong` is what is wrong with the arguments behind those slots: told if nothing is wrong with them.
+/// Adds or deletes `slots`. `parse_error` is an error in the arguments after those slots, and is
+/// returned only if the slots themselves are valid.
 fn change_slots(
     cx: &mut Cx<'_>,
     slots: &[u16],
-    wrong: Option<CommandError>,
+    parse_error: Option<CommandError>,
     add: bool,
 ) -> CommandResult {
     cluster(cx.server)?.with(|cluster, _| {
         let all = slots.iter().copied();
-        match wrong {
-            Some(wrong) => {
+        match parse_error {
+            Some(parse_error) => {
                 if add {
-                    cluster.check_takeable(all)?;
+                    cluster.check_add_slots(all)?;
                 } else {
-                    cluster.check_droppable(all)?;
+                    cluster.check_del_slots(all)?;
                 }
-                Err(wrong)
+                Err(parse_error)
             }
-            None if add => Ok(cluster.take_slots(all)?),
-            None => Ok(cluster.drop_slots(all)?),
+            None if add => Ok(cluster.add_slots(all)?),
+            None => Ok(cluster.del_slots(all)?),
         }
     })?;
     if add {
-        slots.iter().for_each(|slot| drop_leftover(cx.server, &mut cx.ks, *slot));
+        slots.iter().for_each(|slot| delete_stale_keys(cx.server, &mut cx.ks, *slot));
     }
-    for core in &cx.server.stats {
-        slots.iter().for_each(|slot| core.slots.reset_slot(*slot));
+    for worker_stats in &cx.server.stats {
+        slots.iter().for_each(|slot| worker_stats.slots.reset_slot(*slot));
     }
     cx.reply.ok();
     Ok(())
 }
 
-fn slots_of(args: &Args<'_>) -> Result<Vec<u16>, CommandError> {
+fn parse_slots(args: &Args<'_>) -> Result<Vec<u16>, CommandError> {
     (2..args.len()).map(|index| slot_arg(args, index)).collect()
 }
 
-/// The slots of the ranges up to the first that is none, and what is wrong with that: Valkey looks at
-/// the slots of a range before it reads the next.
-fn ranges_of(
+/// Returns the slots of all ranges before the first invalid one, and the error for that range. This
+/// keeps the error precedence of Valkey, which validates each range before it parses the next.
+fn parse_ranges(
     args: &Args<'_>,
     name: &str,
 ) -> Result<(Vec<u16>, Option<CommandError>), CommandError> {
@@ -173,7 +174,7 @@ fn ranges_of(
     for index in (2..args.len()).step_by(2) {
         match range_arg(args, index) {
             Ok(range) => slots.extend(range),
-            Err(wrong) => return Ok((slots, Some(wrong))),
+            Err(parse_error) => return Ok((slots, Some(parse_error))),
         }
     }
     Ok((slots, None))
@@ -197,14 +198,15 @@ fn flush_slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The shard of the slot is held, so that no key comes in between the count and the assignment.
-fn set_slot(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+/// CLUSTER SETSLOT. Runs under the barrier, so that no key is added between counting the keys and
+/// assigning the slot.
+fn set_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let cluster = cluster(flow.server)?;
     if !flow.is_replay && cluster.with(|cluster, _| cluster.myself().is_replica()) {
         return Err(AdminError::SetSlotOnReplica.into());
     }
     let slot = slot_arg(args, 2)?;
-    let (order, options) = match args.get(4) {
+    let (action, options_start) = match args.get(4) {
         Some(id) if args.is(3, "migrating") => (SetSlot::Migrating(id), 5),
         Some(id) if args.is(3, "importing") => (SetSlot::Importing(id), 5),
         Some(id) if args.is(3, "node") => (SetSlot::Node(id), 5),
@@ -215,35 +217,37 @@ fn set_slot(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
             ));
         }
     };
-    let timeout_ms = timeout_ms_arg(args, options)?;
+    let timeout_ms = timeout_ms_arg(args, options_start)?;
     let server = flow.server;
     if flow.is_replay {
-        if server.replication.is_replica() && !server.persistence.repeats_the_past() {
+        if server.replication.is_replica() && !server.persistence.is_replaying() {
             let offset = server.oplog.end();
-            cluster.note(|cluster, _| cluster.heed_set_slot(slot, order, offset));
+            cluster.with_deferred_save(|cluster, _| {
+                cluster.apply_replicated_set_slot(slot, action, offset)
+            });
         }
         return Ok(());
     }
-    // Which of both has moved a slot could not be told.
-    let moves = &server.migration.slots;
+    // With an atomic migration in progress, it would be unclear which mechanism moved a slot.
+    let migrations = &server.migration.slots;
     match () {
-        () if moves.are_any_moving(true) => {
+        () if migrations.is_any_running(true) => {
             return Err(CommandError::err("Slot import in progress."));
         }
-        () if moves.are_any_moving(false) => {
+        () if migrations.is_any_running(false) => {
             return Err(CommandError::err("Slot export in progress."));
         }
         () => {}
     }
-    let is_told = tell_replicas_first(flow, args, (slot, order), timeout_ms)?;
-    // Not while a heavy command has values of the slot: it would bring them back to one that is not ours any more.
-    flow.with_gate(|ks| {
+    let is_replicated = replicate_first(flow, args, (slot, action), timeout_ms)?;
+    // Wait for offloaded commands: they would reattach entries to a slot that we no longer own.
+    flow.with_barrier(|ks| {
         let keys = keys_in_slot(ks, slot);
-        let result = cluster.with(|cluster, _| cluster.set_slot(slot, order, keys));
-        drop_leftover(server, ks, slot);
-        if result.is_ok() && !is_told {
-            // A replica that takes over goes on with it.
-            ks.effects.log.note_change();
+        let result = cluster.with(|cluster, _| cluster.set_slot(slot, action, keys));
+        delete_stale_keys(server, ks, slot);
+        if result.is_ok() && !is_replicated {
+            // Propagate the command, so that a promoted replica can continue the migration.
+            ks.effects.log.mark_dirty();
         }
         result
     })??;
@@ -251,60 +255,63 @@ fn set_slot(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Has replicas know of the order before anybody else does: if this node dies, one of them goes on with it. `false`: there
-/// are none, or the client cannot wait for them.
-fn tell_replicas_first(
-    flow: &mut Flow<'_>,
+/// Propagates the command and waits for the replicas before it is applied, so that a replica can
+/// continue the migration if this node fails. Returns `false` if there are no replicas or the
+/// client cannot block.
+fn replicate_first(
+    flow: &mut ManualCx<'_>,
     args: &Args<'_>,
-    (slot, order): (u16, SetSlot<'_>),
+    (slot, action): (u16, SetSlot<'_>),
     timeout_ms: u64,
 ) -> Result<bool, CommandError> {
-    let (server, core) = (flow.server, flow.core);
-    let has_begun = match &flow.awaited {
+    let (server, worker) = (flow.server, flow.worker);
+    let has_started = match &flow.pending_reply {
         None => return Ok(false),
-        Some(awaited) => awaited.is_some(),
+        Some(pending_reply) => pending_reply.is_some(),
     };
-    let replicas = server.replication.replicas_at(0, false);
-    if !has_begun && replicas == 0 {
+    let replicas = server.replication.count_acked(0, false);
+    if !has_started && replicas == 0 {
         return Ok(false);
     }
-    if !has_begun {
+    if !has_started {
         let cluster = cluster(server)?;
-        flow.with_gate(|ks| {
+        flow.with_barrier(|ks| {
             let keys = keys_in_slot(ks, slot);
-            cluster.with(|cluster, _| cluster.may_set_slot(slot, order, keys))?;
+            cluster.with(|cluster, _| cluster.check_set_slot(slot, action, keys))?;
             ks.effects.log.push(ks.db, args.iter());
-            ks.effects.log.end_unit();
+            ks.effects.log.end_transaction();
             Ok::<(), CommandError>(())
         })??;
     }
-    let awaited = flow.awaited.as_deref_mut().expect("looked at above");
-    Awaited::get(awaited, core, |ending| {
-        let goal = LogGoal { offset: server.oplog.end(), replicas: replicas as u64, local: None };
-        server.replication.await_replicas(goal, Duration::from_millis(timeout_ms), ending);
+    let pending_reply = flow.pending_reply.as_deref_mut().expect("checked above");
+    PendingReply::start_or_poll(pending_reply, worker, |completion| {
+        let goal =
+            WaitTarget { offset: server.oplog.end(), replicas: replicas as u64, local: None };
+        server.replication.wait_for_replicas(goal, Duration::from_millis(timeout_ms), completion);
         Ok(())
     })?;
     Ok(true)
 }
 
-/// What is left of a slot that was lost lately must not be met again where it comes back.
-fn drop_leftover(server: &Server, ks: &mut Keyspace<'_>, slot: u16) {
-    if server.cluster.as_ref().is_some_and(|cluster| cluster.take_leftover(slot)) {
+/// Deletes keys that remain from when this node lost the slot, so that they do not reappear when it
+/// returns.
+fn delete_stale_keys(server: &Server, ks: &mut Keyspace<'_>, slot: u16) {
+    if server.cluster.as_ref().is_some_and(|cluster| cluster.take_pending_deletion(slot)) {
         ks.drop_slot(slot);
     }
 }
 
-/// How long replicas are waited for.
-fn timeout_ms_arg(args: &Args<'_>, options: usize) -> Result<u64, CommandError> {
-    let mut timeout_ms = TIMEOUT_MS;
-    for index in (options..args.len()).filter(|index| args.is(*index, "timeout")) {
+/// Parses the TIMEOUT option, which limits the wait for replicas.
+fn timeout_ms_arg(args: &Args<'_>, options_start: usize) -> Result<u64, CommandError> {
+    let mut timeout_ms = DEFAULT_TIMEOUT_MS;
+    for index in (options_start..args.len()).filter(|index| args.is(*index, "timeout")) {
         let value = args.get(index + 1).ok_or(CommandError::err("Missing timeout value"))?;
         match parse_i64(value) {
             None => {
                 return Err(CommandError::err("timeout is not an integer or out of range"));
             }
             Some(..0) => return Err(CommandError::err("timeout is negative")),
-            // As long as it takes.
+            // No timeout.
             Some(0) => timeout_ms = u64::MAX,
             Some(millis) => timeout_ms = millis as u64,
         }

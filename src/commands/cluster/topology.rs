@@ -1,6 +1,6 @@
-//! CLUSTER subcommands that show the cluster.
+//! CLUSTER subcommands that report the topology and state of the cluster.
 
-use super::{cluster, viewer};
+use super::{address_kind, cluster};
 use crate::cluster::describe::{self, LinkInfo, Shard, ShardNode};
 use crate::cluster::state::AdminError;
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run};
@@ -8,7 +8,7 @@ use crate::protocol::{Args, Reply};
 
 pub(super) static CLUSTER_INFO: CommandSpec = CommandSpec {
     name: "info",
-    summary: "Shows the state of the cluster.",
+    summary: "Reports the state and statistics of the cluster.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -21,7 +21,7 @@ pub(super) static CLUSTER_INFO: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_NODES: CommandSpec = CommandSpec {
     name: "nodes",
-    summary: "Lists the nodes as this one knows them.",
+    summary: "Lists all nodes known to this node.",
     since: "3.0.0",
     complexity: "O(N) where N is the total number of Cluster nodes",
     group: Group::Cluster,
@@ -34,7 +34,7 @@ pub(super) static CLUSTER_NODES: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_SLOTS: CommandSpec = CommandSpec {
     name: "slots",
-    summary: "Lists ranges of slots with their nodes.",
+    summary: "Lists slot ranges and the nodes that serve them.",
     since: "3.0.0",
     complexity: "O(N) where N is the total number of Cluster nodes",
     group: Group::Cluster,
@@ -42,9 +42,9 @@ pub(super) static CLUSTER_SLOTS: CommandSpec = CommandSpec {
     flags: Flags::LOADING.or(Flags::STALE),
     tips: &["nondeterministic_output"],
     history: &[
-        ("4.0.0", "Nodes come with their ids."),
-        ("7.0.0", "Nodes come with a map of further addresses."),
-        ("9.1.0", "That map has the `availability-zone`."),
+        ("4.0.0", "The reply includes node IDs."),
+        ("7.0.0", "Each node has a map of additional addresses."),
+        ("9.1.0", "The map of each node includes `availability-zone`."),
     ],
     run: Run::Local(slots),
     ..CommandSpec::DEFAULT
@@ -59,14 +59,14 @@ pub(super) static CLUSTER_SHARDS: CommandSpec = CommandSpec {
     arity: Arity::Exactly(2),
     flags: Flags::LOADING.or(Flags::STALE),
     tips: &["nondeterministic_output"],
-    history: &[("9.1.0", "Shards have an `id`, nodes an `availability-zone`.")],
+    history: &[("9.1.0", "Each shard includes its `id`, and each node its `availability-zone`.")],
     run: Run::Local(shards),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLUSTER_LINKS: CommandSpec = CommandSpec {
     name: "links",
-    summary: "Lists the connections of the bus.",
+    summary: "Lists the cluster bus connections of this node.",
     since: "7.0.0",
     complexity: "O(N) where N is the total number of Cluster nodes",
     group: Group::Cluster,
@@ -109,7 +109,7 @@ pub(super) static CLUSTER_SLAVES: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_MYID: CommandSpec = CommandSpec {
     name: "myid",
-    summary: "Tells the id of this node.",
+    summary: "Returns this node's ID.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -121,7 +121,7 @@ pub(super) static CLUSTER_MYID: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_MYSHARDID: CommandSpec = CommandSpec {
     name: "myshardid",
-    summary: "Tells the id of this node's shard.",
+    summary: "Returns this node's shard ID.",
     since: "7.2.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -134,7 +134,7 @@ pub(super) static CLUSTER_MYSHARDID: CommandSpec = CommandSpec {
 
 pub(super) static CLUSTER_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Describes the CLUSTER subcommands.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Cluster,
@@ -155,8 +155,8 @@ fn info(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn nodes(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let viewer = viewer(cx.client);
-    let text = cluster(cx.server)?.with(|cluster, _| describe::nodes(cluster, viewer));
+    let kind = address_kind(cx.client);
+    let text = cluster(cx.server)?.with(|cluster, _| describe::nodes(cluster, kind));
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
@@ -174,11 +174,11 @@ fn my_shard_id(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn replicas(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let viewer = viewer(cx.client);
+    let kind = address_kind(cx.client);
     let lines = cluster(cx.server)?.with(|cluster, _| {
         let replicas = cluster.replicas_of(args.at(2))?.iter();
         let lines: Vec<String> =
-            replicas.map(|key| describe::node_line(cluster, *key, viewer)).collect();
+            replicas.map(|key| describe::node_line(cluster, *key, kind)).collect();
         Ok::<_, AdminError>(lines)
     })?;
     cx.reply.array(lines.len());
@@ -189,19 +189,19 @@ fn replicas(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let (viewer, protocol) = (viewer(cx.client), cx.reply.version());
-    let replies = &cx.server.slots_replies;
+    let (kind, protocol) = (address_kind(cx.client), cx.reply.version());
+    let cache = &cx.server.slots_replies;
     let reply = cluster(cx.server)?.with(|cluster, _| {
-        let shards = describe::slot_shards(cluster, viewer);
-        replies.get(cluster, protocol, shards)
+        let shards = describe::slot_shards(cluster, kind);
+        cache.get(cluster, protocol, shards)
     });
     cx.reply.shared_raw(&reply);
     Ok(())
 }
 
 fn shards(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let viewer = viewer(cx.client);
-    let shards = cluster(cx.server)?.with(|cluster, _| describe::shards(cluster, viewer));
+    let kind = address_kind(cx.client);
+    let shards = cluster(cx.server)?.with(|cluster, _| describe::shards(cluster, kind));
     cx.reply.array(shards.len());
     for Shard { id, slots, nodes } in shards {
         cx.reply.map(3);
@@ -214,7 +214,7 @@ fn shards(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         cx.reply.bulk_str("nodes");
         cx.reply.array(nodes.len());
         for node in &nodes {
-            shard_node(&mut cx.reply, node);
+            write_shard_node(&mut cx.reply, node);
         }
         cx.reply.bulk_str("id");
         cx.reply.bulk(id.as_bytes());
@@ -222,14 +222,14 @@ fn shards(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn shard_node(reply: &mut Reply<'_>, node: &ShardNode) {
+fn write_shard_node(reply: &mut Reply<'_>, node: &ShardNode) {
     let optional = [
         node.port.is_some(),
         node.tls_port.is_some(),
         node.hostname.is_some(),
         node.availability_zone.is_some(),
     ];
-    reply.map(6 + optional.into_iter().filter(|there| *there).count());
+    reply.map(6 + optional.into_iter().filter(|is_present| *is_present).count());
     let text = |reply: &mut Reply<'_>, name: &str, value: &str| {
         reply.bulk_str(name);
         reply.bulk_str(value);
@@ -281,68 +281,68 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.help(&[
         "CLUSTER <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "ADDSLOTS <slot> [<slot> ...]",
-        "    Take unassigned slots for this node.",
+        "    Assign unassigned slots to this node.",
         "ADDSLOTSRANGE <first slot> <last slot> [<first slot> <last slot> ...]",
-        "    Take unassigned ranges of slots for this node.",
+        "    Assign unassigned slot ranges to this node.",
         "BUMPEPOCH",
-        "    Give this node a newer config epoch than all others.",
+        "    Give this node the highest config epoch in the cluster.",
         "COUNT-FAILURE-REPORTS <node-id>",
-        "    Count the nodes that hold <node-id> for failing.",
+        "    Count the failure reports for <node-id>.",
         "COUNTKEYSINSLOT <slot>",
-        "    Count the keys of <slot>.",
+        "    Count the keys in <slot>.",
         "DELSLOTS <slot> [<slot> ...]",
-        "    Forget who serves the slots.",
+        "    Mark the slots as unassigned in this node's view.",
         "DELSLOTSRANGE <first slot> <last slot> [<first slot> <last slot> ...]",
-        "    Forget who serves the ranges of slots.",
+        "    Mark the slot ranges as unassigned in this node's view.",
         "FAILOVER [FORCE|TAKEOVER]",
-        "    Make this replica take over from its primary.",
+        "    Promote this replica in a manual failover.",
         "FLUSHSLOT <slot> [ASYNC|SYNC]",
-        "    Delete the keys of <slot>.",
+        "    Delete all keys in <slot>.",
         "FLUSHSLOTS",
-        "    Give up all slots of this node.",
+        "    Unassign all slots of this node.",
         "FORGET <node-id>",
         "    Remove a node from this node's view.",
         "GETKEYSINSLOT <slot> <count>",
-        "    List up to <count> keys of <slot>.",
+        "    List up to <count> keys in <slot>.",
         "INFO",
-        "    Show the state of the cluster.",
+        "    Report the state and statistics of the cluster.",
         "KEYSLOT <key>",
-        "    Tell the slot of <key>.",
+        "    Compute the hash slot of <key>.",
         "LINKS",
-        "    List the connections of the bus.",
+        "    List the cluster bus connections of this node.",
         "MEET <ip> <port> [<bus-port>]",
-        "    Make acquaintance with another node.",
+        "    Start a handshake that adds another node to the cluster.",
         "MYID",
-        "    Tell the id of this node.",
+        "    Return this node's ID.",
         "MYSHARDID",
-        "    Tell the id of this node's shard.",
+        "    Return this node's shard ID.",
         "NODES",
-        "    List the nodes as this one knows them, a line each:",
+        "    List all known nodes, one per line:",
         "    <id> <ip:port@bus-port[,hostname]> <flags> <primary> <pings> <pongs> <epoch> <link> <slot> ...",
         "REPLICAS <node-id>",
         "    List the replicas of <node-id>.",
         "REPLICATE (<node-id>|NO ONE)",
-        "    Make this node a replica of <node-id>, or of none.",
+        "    Make this node a replica of <node-id>, or stop replicating.",
         "RESET [HARD|SOFT]",
-        "    Make a fresh node of this one (default: soft).",
+        "    Clear the cluster state of this node (default: soft).",
         "SAVECONFIG",
         "    Write the cluster configuration to disk.",
         "SET-CONFIG-EPOCH <epoch>",
-        "    Set the config epoch of a fresh node.",
+        "    Assign the initial config epoch of a new node.",
         "MIGRATESLOTS SLOTSRANGE <first> <last> [<first> <last> ...] NODE <node-id> [SLOTSRANGE ...]",
-        "    Give slots to other nodes, with their keys, at one moment.",
+        "    Atomically migrate slots and their keys to other nodes.",
         "CANCELSLOTMIGRATIONS",
-        "    Have the slots stay that are on their way to other nodes.",
+        "    Cancel the outgoing slot migrations of this node.",
         "GETSLOTMIGRATIONS",
-        "    Tell of slots that are on their way, or were lately.",
+        "    List active and recent slot migrations.",
         "SETSLOT <slot> (IMPORTING <node-id>|MIGRATING <node-id>|STABLE|NODE <node-id>)",
-        "    Open, close or assign <slot>.",
+        "    Change the owner or the migration state of <slot>.",
         "SHARDS",
         "    List shards with their slots and nodes.",
         "SLOT-STATS (SLOTSRANGE <first slot> <last slot>|ORDERBY <metric> [LIMIT <limit>] [ASC|DESC])",
-        "    Show what slots of this shard cost.",
+        "    Report usage statistics for the slots of this shard.",
         "SLOTS",
-        "    List ranges of slots with their nodes.",
+        "    List slot ranges and the nodes that serve them.",
         "HELP",
         "    Print this help.",
     ]);

@@ -1,4 +1,4 @@
-//! TRIMSLOTS, by which Redis 8.4+ deletes the keys of slots that left it or failed to arrive.
+//! TRIMSLOTS, which Redis 8.4+ uses to delete the keys of exported slots and of failed imports.
 
 use super::{cluster, slot_arg};
 use crate::cluster::SlotSet;
@@ -25,7 +25,7 @@ static TRIMSLOTS: CommandSpec = CommandSpec {
         ],
     )
     .token("RANGES")],
-    run: Run::Gated(trim_slots),
+    run: Run::Exclusive(trim_slots),
     ..CommandSpec::DEFAULT
 };
 
@@ -34,16 +34,18 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&TRIMSLOTS];
 fn trim_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     // The replication stream and the AOF describe the past, so current ownership does not matter.
     // A standalone server can also replicate a cluster node or load its AOF.
-    let is_replay = cx.client.flags.has(ClientFlags::LOG);
+    let is_replay = cx.client.flags.has(ClientFlags::REPLAY);
     let map = if is_replay { None } else { Some(cluster(cx.server)?.map()) };
     let slots = parse_ranges(args)?;
-    if let Some(slot) = map.and_then(|map| slots.iter().find(|slot| map.is_of_my_shard(*slot))) {
+    if let Some(slot) =
+        map.and_then(|map| slots.iter().find(|slot| map.is_owned_by_my_shard(*slot)))
+    {
         return Err(CommandError::text(format!("the slot {slot} is served by this node")));
     }
-    cx.server.migration.slots.note_flush_of(|slot| slots.contains(slot));
+    cx.server.migration.slots.record_slot_flush(|slot| slots.contains(slot));
     cx.ks.delete_slots(|slot| slots.contains(slot));
     if let Some(cluster) = &cx.server.cluster {
-        slots.iter().for_each(|slot| _ = cluster.take_leftover(slot));
+        slots.iter().for_each(|slot| _ = cluster.take_pending_deletion(slot));
     }
     cx.reply.ok();
     Ok(())

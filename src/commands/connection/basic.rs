@@ -11,7 +11,7 @@ use crate::session::ClientFlags;
 
 static ECHO: CommandSpec = CommandSpec {
     name: "echo",
-    summary: "Answers what it is given.",
+    summary: "Replies with the given message.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -25,7 +25,7 @@ static ECHO: CommandSpec = CommandSpec {
 
 static PING: CommandSpec = CommandSpec {
     name: "ping",
-    summary: "Answers PONG, or what it is given.",
+    summary: "Tests the connection. Replies with PONG or the given message.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -34,7 +34,7 @@ static PING: CommandSpec = CommandSpec {
     acl: Acl::CONNECTION,
     args: &[Arg::string("message").optional()],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    runs_subscribed: true,
+    allowed_when_subscribed: true,
     run: Run::Local(ping),
     ..CommandSpec::DEFAULT
 };
@@ -53,7 +53,7 @@ static QUIT: CommandSpec = CommandSpec {
         .or(Flags::NO_AUTH)
         .or(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
-    runs_subscribed: true,
+    allowed_when_subscribed: true,
     runs_in_multi: true,
     run: Run::Local(quit),
     ..CommandSpec::DEFAULT
@@ -61,7 +61,7 @@ static QUIT: CommandSpec = CommandSpec {
 
 static RESET: CommandSpec = CommandSpec {
     name: "reset",
-    summary: "Brings the connection back to the state of a new one.",
+    summary: "Restores the connection to its initial state.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -73,7 +73,7 @@ static RESET: CommandSpec = CommandSpec {
         .or(Flags::NO_AUTH)
         .or(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
-    runs_subscribed: true,
+    allowed_when_subscribed: true,
     runs_in_multi: true,
     run: Run::Local(reset),
     ..CommandSpec::DEFAULT
@@ -81,7 +81,7 @@ static RESET: CommandSpec = CommandSpec {
 
 static SELECT: CommandSpec = CommandSpec {
     name: "select",
-    summary: "Changes the database of the connection.",
+    summary: "Switches the connection to another database.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -116,16 +116,17 @@ fn ping(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn quit(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    // Whoever has seen the reply finds nobody who listens, though another core closes the connection a little later.
-    pubsub::forget(cx.server, cx.client);
+    // Unsubscribe now, so that the client is no longer counted as a subscriber once the reply is
+    // visible. The connection itself closes slightly later.
+    pubsub::unsubscribe_all(cx.server, cx.client);
     cx.client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
     cx.reply.ok();
     Ok(())
 }
 
 fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    transactions::discard_all(cx.client);
-    pubsub::forget(cx.server, cx.client);
+    transactions::discard_transaction(cx.client);
+    pubsub::unsubscribe_all(cx.server, cx.client);
     super::end_tracking(cx.server, cx.client);
     if cx.client.flags.has(ClientFlags::MONITOR) {
         cx.server.monitors.remove(cx.client.conn);
@@ -137,21 +138,21 @@ fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         | ClientFlags::NO_TOUCH.0
         | ClientFlags::IMPORT_SOURCE.0;
     cx.client.set_flag(ClientFlags(cleared), false);
-    // Its own reply is skipped after CLIENT REPLY SKIP, as any other.
+    // After CLIENT REPLY SKIP, the reply to RESET is skipped like any other.
     cx.client.set_flag(ClientFlags::REPLY_OFF, false);
     cx.client.select(0);
     cx.client.set_resp(RespVersion::Resp2);
     cx.reply.set_version(RespVersion::Resp2);
     cx.client.info.names.lock().name.clear();
-    cx.client.log_in(cx.server.users.default_account());
-    cx.client.set_flag(ClientFlags::UNAUTHENTICATED, !cx.server.users.is_open());
+    cx.client.set_user(cx.server.users.default_account());
+    cx.client.set_flag(ClientFlags::UNAUTHENTICATED, !cx.server.users.allows_anonymous());
     cx.reply.simple("RESET");
     Ok(())
 }
 
 fn select(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let db = db_arg(args, 1)?;
-    let Some(db) = cx.server.store.choose(db) else {
+    let Some(db) = cx.server.store.select_db(db) else {
         return Err(CommandError::err("DB index is out of range"));
     };
     cx.client.select(db);

@@ -1,18 +1,18 @@
 //! HELLO and AUTH.
 
-use crate::acl::{Context, DEFAULT_USER, Refusal, RefusedFor};
+use crate::acl::{DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
     describe_client,
 };
 use crate::config::{TSUBAME_VERSION, VALKEY_VERSION};
-use crate::protocol::{Args, Reply, RespVersion, parse_i64, shown};
+use crate::protocol::{Args, Reply, RespVersion, escape_arg, parse_i64};
 use crate::server::Server;
 use crate::session::ClientFlags;
 
 static AUTH: CommandSpec = CommandSpec {
     name: "auth",
-    summary: "Proves who the client is.",
+    summary: "Logs the connection in with a password and an optional username.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of passwords defined for the user",
     group: Group::Connection,
@@ -25,14 +25,15 @@ static AUTH: CommandSpec = CommandSpec {
         .or(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::string("username").optional().since("6.0.0"), Arg::string("password")],
-    history: &[("6.0.0", "A user can be named.")],
+    history: &[("6.0.0", "Accepts an optional username.")],
     run: Run::Local(auth),
     ..CommandSpec::DEFAULT
 };
 
 static HELLO: CommandSpec = CommandSpec {
     name: "hello",
-    summary: "Agrees on a protocol version and says what the server is; authenticates and names the connection on the way.",
+    summary: "Negotiates the protocol version and returns server properties. Can also \
+        authenticate and set the client name.",
     since: "6.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -56,8 +57,12 @@ static HELLO: CommandSpec = CommandSpec {
     )
     .optional()],
     history: &[
-        ("8.1.0", "The reply has `availability_zone` where the directive of that name is set."),
-        ("6.2.0", "Without a version, the connection stays as it is and is described."),
+        ("8.1.0", "The reply includes `availability_zone` if that setting is configured."),
+        (
+            "6.2.0",
+            "The protocol version is optional. Without it, the current connection \
+            properties are returned.",
+        ),
     ],
     run: Run::Local(hello),
     ..CommandSpec::DEFAULT
@@ -69,7 +74,7 @@ fn auth(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (user, password) = match (args.at(1), args.get(2)) {
         (user, Some(password)) => (user, password),
         (password, None) => {
-            if cx.server.users.default_needs_no_password() {
+            if cx.server.users.is_default_nopass() {
                 return Err(CommandError::err(
                     "AUTH <password> called without any password configured for the default \
                      user. Are you sure your configuration is correct?",
@@ -83,38 +88,43 @@ fn auth(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Checks a password; the client is the user from then on.
-fn authenticate(cx: &mut Cx<'_>, word: &[u8], user: &[u8], password: &[u8]) -> CommandResult {
-    let Some(account) = cx.server.users.log_in(user, password) else {
-        log_failure(cx, user, word);
+/// Verifies the password and, on success, authenticates the client as `user`.
+fn authenticate(
+    cx: &mut Cx<'_>,
+    command_name: &[u8],
+    user: &[u8],
+    password: &[u8],
+) -> CommandResult {
+    let Some(account) = cx.server.users.authenticate(user, password) else {
+        log_auth_failure(cx, user, command_name);
         return Err(CommandError::WrongPass);
     };
-    cx.client.log_in(account);
+    cx.client.set_user(account);
     cx.client.set_flag(ClientFlags::UNAUTHENTICATED, false);
     Ok(())
 }
 
-/// Has ACL LOG tell of a login that failed, by the word that the client has used.
-fn log_failure(cx: &Cx<'_>, user: &[u8], word: &[u8]) {
+/// Records a failed authentication in the ACL log, under the command name that the client sent.
+fn log_auth_failure(cx: &Cx<'_>, user: &[u8], command_name: &[u8]) {
     let in_transaction = cx.client.flags.has(ClientFlags::MULTI);
-    let refusal = Refusal {
-        refused: RefusedFor::Auth,
-        context: if in_transaction { Context::Multi } else { Context::Toplevel },
-        object: word.to_vec(),
+    let denial = DenialEvent {
+        kind: DenialKind::Auth,
+        context: if in_transaction { DenialContext::Multi } else { DenialContext::Toplevel },
+        object: command_name.to_vec(),
         user: user.to_vec(),
         client: describe_client(cx.server, &cx.client.info, cx.ks.now_ms),
         at_ms: cx.ks.now_ms,
     };
-    cx.server.users.log.add(refusal, cx.server.config.acllog_max_len.get() as usize);
+    cx.server.users.log.add(denial, cx.server.config.acllog_max_len.get() as usize);
 }
 
-/// Whether a name is fit for CLIENT LIST: no blanks, no line ends.
-pub(crate) fn is_clean_name(name: &[u8]) -> bool {
-    listed(name).iter().all(|byte| (b'!'..=b'~').contains(byte))
+/// Returns `true` if the name can appear in CLIENT LIST: printable ASCII without spaces.
+pub(crate) fn is_valid_client_name(name: &[u8]) -> bool {
+    truncate_at_nul(name).iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
-/// What CLIENT LIST shows of a name: up to a NUL, where names end for Valkey.
-pub(super) fn listed(name: &[u8]) -> &[u8] {
+/// Returns the part of a name before the first NUL, which is all that Valkey shows in CLIENT LIST.
+pub(super) fn truncate_at_nul(name: &[u8]) -> &[u8] {
     name.split(|&byte| byte == 0).next().unwrap_or_default()
 }
 
@@ -129,26 +139,26 @@ fn hello(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             _ => return Err(CommandError::NoProto),
         });
     }
-    let (mut login, mut name) = (None, None);
+    let (mut credentials, mut name) = (None, None);
     let mut index = 2;
     while index < args.len() {
-        let more = args.len() - 1 - index;
-        if args.is(index, "auth") && more >= 2 {
-            login = Some((args.at(index + 1), args.at(index + 2)));
+        let remaining = args.len() - 1 - index;
+        if args.is(index, "auth") && remaining >= 2 {
+            credentials = Some((args.at(index + 1), args.at(index + 2)));
             index += 3;
-        } else if args.is(index, "setname") && more >= 1 {
+        } else if args.is(index, "setname") && remaining >= 1 {
             name = Some(args.at(index + 1));
             index += 2;
         } else {
-            let option = shown(args.at(index));
+            let option = escape_arg(args.at(index));
             return Err(CommandError::text(format!("Syntax error in HELLO option '{option}'")));
         }
     }
-    if let Some((user, password)) = login {
+    if let Some((user, password)) = credentials {
         authenticate(cx, args.at(0), user, password)?;
     }
-    if cx.server.is_stranger(cx.client) {
-        return Err(CommandError::Line(
+    if cx.server.is_unauthenticated(cx.client) {
+        return Err(CommandError::Raw(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
              HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and \
              select the RESP protocol version at the same time"
@@ -156,7 +166,7 @@ fn hello(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         ));
     }
     if let Some(name) = name {
-        if !is_clean_name(name) {
+        if !is_valid_client_name(name) {
             return Err(CommandError::err(
                 "Client names cannot contain spaces, newlines or special characters.",
             ));
@@ -167,12 +177,13 @@ fn hello(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.client.set_resp(version);
         cx.reply.set_version(version);
     }
-    describe(&mut cx.reply, cx.server, cx.client.id);
+    write_hello_reply(&mut cx.reply, cx.server, cx.client.id);
     Ok(())
 }
 
-/// The reply of HELLO. Our own name is among the modules: an added field is what broke clients.
-fn describe(reply: &mut Reply<'_>, server: &Server, id: u64) {
+/// Writes the reply to HELLO. Tsubame identifies itself in the module list, because additional
+/// fields have broken clients.
+fn write_hello_reply(reply: &mut Reply<'_>, server: &Server, id: u64) {
     let mode = if server.is_cluster { "cluster" } else { "standalone" };
     let zone = server.config.availability_zone.get();
     reply.map(if zone.is_empty() { 7 } else { 8 });
@@ -198,11 +209,11 @@ fn describe(reply: &mut Reply<'_>, server: &Server, id: u64) {
         reply.bulk(&zone);
     }
     reply.bulk_str("modules");
-    modules(reply);
+    write_modules(reply);
 }
 
-/// What HELLO and MODULE LIST say of modules: our own name.
-pub(in crate::commands) fn modules(reply: &mut Reply<'_>) {
+/// Writes the module list for HELLO and MODULE LIST. Its only entry is Tsubame itself.
+pub(in crate::commands) fn write_modules(reply: &mut Reply<'_>) {
     reply.array(1);
     reply.map(4);
     reply.bulk_str("name");
@@ -215,7 +226,7 @@ pub(in crate::commands) fn modules(reply: &mut Reply<'_>) {
     reply.array(0);
 }
 
-/// Our version as one number: 1.2.3 is 10203.
+/// Returns the Tsubame version as an integer: 1.2.3 is 10203.
 fn version_number() -> i64 {
     let digits = TSUBAME_VERSION.split('.').map(|part| part.parse().unwrap_or(0));
     digits.fold(0, |number: i64, part: i64| number * 100 + part)

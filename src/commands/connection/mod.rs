@@ -1,4 +1,4 @@
-//! Commands about the connection itself.
+//! Connection management commands.
 
 mod basic;
 mod client;
@@ -7,7 +7,7 @@ mod hello;
 use super::CommandSpec;
 
 pub(crate) use client::{describe_client, end_tracking};
-pub(super) use hello::modules;
+pub(super) use hello::write_modules;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
     &[basic::COMMANDS, client::COMMANDS, hello::COMMANDS];

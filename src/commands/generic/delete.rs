@@ -3,12 +3,12 @@
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::keyspace::{Expired, KeyRef};
+use crate::keyspace::{ExpiryPolicy, KeyRef};
 use crate::protocol::Args;
 
 static DEL: CommandSpec = CommandSpec {
     name: "del",
-    summary: "Deletes keys.",
+    summary: "Deletes the given keys.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys that will be removed. When a key to remove holds a value other than a string, the individual complexity for this key is O(M) where M is the number of elements in the list, set, sorted set or hash. Removing a single key that holds a string value is O(1).",
     group: Group::Generic,
@@ -24,7 +24,7 @@ static DEL: CommandSpec = CommandSpec {
 
 static UNLINK: CommandSpec = CommandSpec {
     name: "unlink",
-    summary: "Deletes keys; what takes long is freed in the background.",
+    summary: "Deletes the given keys and frees large values in the background.",
     since: "4.0.0",
     complexity: "O(1) for each key removed regardless of its size. Then the command does O(N) work in a different thread in order to reclaim memory, where N is the number of allocations the deleted objects where composed of.",
     group: Group::Generic,
@@ -40,7 +40,7 @@ static UNLINK: CommandSpec = CommandSpec {
 
 static EXISTS: CommandSpec = CommandSpec {
     name: "exists",
-    summary: "Counts those of the keys that are there.",
+    summary: "Returns how many of the given keys exist.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys to check.",
     group: Group::Generic,
@@ -50,14 +50,14 @@ static EXISTS: CommandSpec = CommandSpec {
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::RO)],
     args: &[Arg::key("key").multiple()],
     tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
-    history: &[("3.0.3", "Takes several keys.")],
+    history: &[("3.0.3", "Accepts multiple keys.")],
     run: Run::OnShard(exists),
     ..CommandSpec::DEFAULT
 };
 
 static TOUCH: CommandSpec = CommandSpec {
     name: "touch",
-    summary: "Counts those of the keys that are there, and marks them as used.",
+    summary: "Updates the access time of the given keys and returns how many exist.",
     since: "3.2.1",
     complexity: "O(N) where N is the number of keys that will be touched.",
     group: Group::Generic,
@@ -73,7 +73,7 @@ static TOUCH: CommandSpec = CommandSpec {
 
 static TYPE: CommandSpec = CommandSpec {
     name: "type",
-    summary: "Answers the type of the value that a key holds.",
+    summary: "Returns the type of a key's value.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -87,12 +87,12 @@ static TYPE: CommandSpec = CommandSpec {
 };
 
 fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    // Expired keys that stay are there to be deleted, for whomever.
-    let all_count = cx.ks.expired != Expired::Goes;
+    // Where expired keys are retained instead of removed on access, DEL must still delete them.
+    let includes_expired = cx.ks.expiry_policy != ExpiryPolicy::Delete;
     let mut deleted = 0;
     for name in args.from(1).iter() {
         let key = cx.ks.key(name);
-        deleted += usize::from((all_count || cx.ks.exists(&key)) && cx.ks.delete(&key));
+        deleted += usize::from((includes_expired || cx.ks.exists(&key)) && cx.ks.delete(&key));
     }
     cx.reply.len_int(deleted);
     Ok(())
@@ -109,7 +109,7 @@ fn exists(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn touch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    cx.ks.no_touch = false; // CLIENT NO-TOUCH is about every other command
+    cx.ks.no_touch = false; // TOUCH ignores CLIENT NO-TOUCH.
     let mut found = 0;
     for name in args.from(1).iter() {
         let key = cx.ks.key(name);

@@ -1,15 +1,16 @@
-//! EXPIRE, TTL, PERSIST and their kin.
+//! Commands that set, read or remove the expiry time of a key: EXPIRE, TTL, PERSIST and their
+//! variants.
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
 use crate::keyspace::{KeyRef, NotifyClass};
-use crate::protocol::{Args, shown};
+use crate::protocol::{Args, escape_arg};
 
 static EXPIRE: CommandSpec = CommandSpec {
     name: "expire",
-    summary: "Sets when a key expires, in seconds from now.",
+    summary: "Sets a key's time to live in seconds.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -23,10 +24,10 @@ static EXPIRE: CommandSpec = CommandSpec {
         Arg::one_of(
             "condition",
             &[
-                Arg::word("nx", "NX"),
-                Arg::word("xx", "XX"),
-                Arg::word("gt", "GT"),
-                Arg::word("lt", "LT"),
+                Arg::pure_token("nx", "NX"),
+                Arg::pure_token("xx", "XX"),
+                Arg::pure_token("gt", "GT"),
+                Arg::pure_token("lt", "LT"),
             ],
         )
         .optional()
@@ -39,7 +40,7 @@ static EXPIRE: CommandSpec = CommandSpec {
 
 static EXPIREAT: CommandSpec = CommandSpec {
     name: "expireat",
-    summary: "Sets when a key expires, in Unix seconds.",
+    summary: "Sets a key's expiry as a Unix time in seconds.",
     since: "1.2.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -53,10 +54,10 @@ static EXPIREAT: CommandSpec = CommandSpec {
         Arg::one_of(
             "condition",
             &[
-                Arg::word("nx", "NX"),
-                Arg::word("xx", "XX"),
-                Arg::word("gt", "GT"),
-                Arg::word("lt", "LT"),
+                Arg::pure_token("nx", "NX"),
+                Arg::pure_token("xx", "XX"),
+                Arg::pure_token("gt", "GT"),
+                Arg::pure_token("lt", "LT"),
             ],
         )
         .optional()
@@ -69,7 +70,7 @@ static EXPIREAT: CommandSpec = CommandSpec {
 
 static PEXPIRE: CommandSpec = CommandSpec {
     name: "pexpire",
-    summary: "Sets when a key expires, in milliseconds from now.",
+    summary: "Sets a key's time to live in milliseconds.",
     since: "2.6.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -83,10 +84,10 @@ static PEXPIRE: CommandSpec = CommandSpec {
         Arg::one_of(
             "condition",
             &[
-                Arg::word("nx", "NX"),
-                Arg::word("xx", "XX"),
-                Arg::word("gt", "GT"),
-                Arg::word("lt", "LT"),
+                Arg::pure_token("nx", "NX"),
+                Arg::pure_token("xx", "XX"),
+                Arg::pure_token("gt", "GT"),
+                Arg::pure_token("lt", "LT"),
             ],
         )
         .optional()
@@ -99,7 +100,7 @@ static PEXPIRE: CommandSpec = CommandSpec {
 
 static PEXPIREAT: CommandSpec = CommandSpec {
     name: "pexpireat",
-    summary: "Sets when a key expires, in Unix milliseconds.",
+    summary: "Sets a key's expiry as a Unix time in milliseconds.",
     since: "2.6.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -113,10 +114,10 @@ static PEXPIREAT: CommandSpec = CommandSpec {
         Arg::one_of(
             "condition",
             &[
-                Arg::word("nx", "NX"),
-                Arg::word("xx", "XX"),
-                Arg::word("gt", "GT"),
-                Arg::word("lt", "LT"),
+                Arg::pure_token("nx", "NX"),
+                Arg::pure_token("xx", "XX"),
+                Arg::pure_token("gt", "GT"),
+                Arg::pure_token("lt", "LT"),
             ],
         )
         .optional()
@@ -129,7 +130,7 @@ static PEXPIREAT: CommandSpec = CommandSpec {
 
 static TTL: CommandSpec = CommandSpec {
     name: "ttl",
-    summary: "Answers in how many seconds a key expires.",
+    summary: "Returns a key's remaining time to live in seconds.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -139,14 +140,14 @@ static TTL: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).read_only()],
     args: &[Arg::key("key")],
     tips: &["nondeterministic_output"],
-    history: &[("2.8.0", "A key that does not exist is told by -2.")],
+    history: &[("2.8.0", "Returns -2 if the key does not exist.")],
     run: Run::OnShard(ttl),
     ..CommandSpec::DEFAULT
 };
 
 static PTTL: CommandSpec = CommandSpec {
     name: "pttl",
-    summary: "Answers in how many milliseconds a key expires.",
+    summary: "Returns a key's remaining time to live in milliseconds.",
     since: "2.6.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -156,14 +157,14 @@ static PTTL: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).read_only()],
     args: &[Arg::key("key")],
     tips: &["nondeterministic_output"],
-    history: &[("2.8.0", "A key that does not exist is told by -2.")],
+    history: &[("2.8.0", "Returns -2 if the key does not exist.")],
     run: Run::OnShard(pttl),
     ..CommandSpec::DEFAULT
 };
 
 static EXPIRETIME: CommandSpec = CommandSpec {
     name: "expiretime",
-    summary: "Answers when a key expires, in Unix seconds.",
+    summary: "Returns a key's expiry as a Unix time in seconds.",
     since: "7.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -178,7 +179,7 @@ static EXPIRETIME: CommandSpec = CommandSpec {
 
 static PEXPIRETIME: CommandSpec = CommandSpec {
     name: "pexpiretime",
-    summary: "Answers when a key expires, in Unix milliseconds.",
+    summary: "Returns a key's expiry as a Unix time in milliseconds.",
     since: "7.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -193,7 +194,7 @@ static PEXPIRETIME: CommandSpec = CommandSpec {
 
 static PERSIST: CommandSpec = CommandSpec {
     name: "persist",
-    summary: "Takes the expiry off a key.",
+    summary: "Removes a key's expiry.",
     since: "2.2.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -206,30 +207,30 @@ static PERSIST: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// What a time argument counts, and from when.
+/// The unit of a time argument, and whether it is a Unix time or relative to now.
 #[derive(Clone, Copy)]
-struct Unit {
+struct TimeFormat {
     millis: bool,
     absolute: bool,
 }
 
 fn expire(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    expire_in(cx, args, Unit { millis: false, absolute: false })
+    expire_generic(cx, args, TimeFormat { millis: false, absolute: false })
 }
 
 fn expireat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    expire_in(cx, args, Unit { millis: false, absolute: true })
+    expire_generic(cx, args, TimeFormat { millis: false, absolute: true })
 }
 
 fn pexpire(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    expire_in(cx, args, Unit { millis: true, absolute: false })
+    expire_generic(cx, args, TimeFormat { millis: true, absolute: false })
 }
 
 fn pexpireat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    expire_in(cx, args, Unit { millis: true, absolute: true })
+    expire_generic(cx, args, TimeFormat { millis: true, absolute: true })
 }
 
-/// When an expiry is set at all.
+/// The NX, XX, GT and LT options.
 #[derive(Default)]
 struct Conditions {
     nx: bool,
@@ -240,32 +241,33 @@ struct Conditions {
 
 impl Conditions {
     fn parse(args: &Args<'_>) -> Result<Self, CommandError> {
-        let mut found = Self::default();
-        for word in args.from(3).iter() {
-            match word.to_ascii_lowercase().as_slice() {
-                b"nx" => found.nx = true,
-                b"xx" => found.xx = true,
-                b"gt" => found.gt = true,
-                b"lt" => found.lt = true,
+        let mut conditions = Self::default();
+        for arg in args.from(3).iter() {
+            match arg.to_ascii_lowercase().as_slice() {
+                b"nx" => conditions.nx = true,
+                b"xx" => conditions.xx = true,
+                b"gt" => conditions.gt = true,
+                b"lt" => conditions.lt = true,
                 _ => {
-                    let word = shown(word);
-                    return Err(CommandError::text(format!("Unsupported option {word}")));
+                    let arg = escape_arg(arg);
+                    return Err(CommandError::text(format!("Unsupported option {arg}")));
                 }
             }
         }
-        if found.nx && (found.xx || found.gt || found.lt) {
+        if conditions.nx && (conditions.xx || conditions.gt || conditions.lt) {
             return Err(CommandError::err(
                 "NX and XX, GT or LT options at the same time are not compatible",
             ));
         }
-        if found.gt && found.lt {
+        if conditions.gt && conditions.lt {
             return Err(CommandError::err("GT and LT options at the same time are not compatible"));
         }
-        Ok(found)
+        Ok(conditions)
     }
 
-    /// No expiry counts as the latest of all.
-    fn hold(&self, old: Option<u64>, new: i64) -> bool {
+    /// Returns `true` if the expiry time may change from `old` to `new`. No expiry counts as
+    /// infinitely late.
+    fn allow(&self, old: Option<u64>, new: i64) -> bool {
         let old = old.map(|at| at as i64);
         !(self.nx && old.is_some()
             || self.xx && old.is_none()
@@ -274,76 +276,81 @@ impl Conditions {
     }
 }
 
-fn expire_in(cx: &mut Cx<'_>, args: &Args<'_>, unit: Unit) -> CommandResult {
+fn expire_generic(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> CommandResult {
     let conditions = Conditions::parse(args)?;
     let value = int_arg(args, 2)?;
-    let at = deadline(value, unit, cx.ks.now_ms).ok_or_else(|| {
+    let expires_at_ms = to_expiry_ms(value, format, cx.ks.now_ms).ok_or_else(|| {
         CommandError::text(format!("invalid expire time in '{}' command", cx.spec.name))
     })?;
     let key = cx.ks.key(args.at(1));
-    if !cx.ks.touch(&key).is_some_and(|found| conditions.hold(found.deadline(), at)) {
+    if !cx
+        .ks
+        .touch(&key)
+        .is_some_and(|found| conditions.allow(found.expires_at_ms(), expires_at_ms))
+    {
         cx.reply.int(0);
         return Ok(());
     }
-    // What is before 1970 is as long past as its first millisecond.
-    let at = at.max(1) as u64;
-    if cx.ks.is_past(at) {
-        cx.ks.expire_at_once(&key);
+    // Clamp times at or before the epoch to 1 ms, which is equally in the past.
+    let expires_at_ms = expires_at_ms.max(1) as u64;
+    if cx.ks.is_already_expired(expires_at_ms) {
+        cx.ks.expire_now(&key);
     } else {
-        cx.ks.set_deadline(&key, Some(at));
+        cx.ks.set_expiry(&key, Some(expires_at_ms));
         cx.ks.changed(&key, NotifyClass::GENERIC, "expire", 1);
         let conditions = args.from(3);
-        cx.ks.travels_as(|words| {
-            words.word("PEXPIREAT").word(key.bytes).number(at).words(conditions.iter())
+        cx.ks.propagate_as(|cmd| {
+            cmd.arg("PEXPIREAT").arg(key.bytes).number(expires_at_ms).args(conditions.iter())
         });
     }
     cx.reply.int(1);
     Ok(())
 }
 
-/// The argument in Unix milliseconds; `None` if it does not fit.
-fn deadline(value: i64, unit: Unit, now_ms: u64) -> Option<i64> {
-    let millis = if unit.millis { value } else { value.checked_mul(1000)? };
-    if unit.absolute { Some(millis) } else { millis.checked_add(now_ms as i64) }
+/// Converts a time argument to Unix milliseconds. Returns `None` on overflow.
+fn to_expiry_ms(value: i64, format: TimeFormat, now_ms: u64) -> Option<i64> {
+    let millis = if format.millis { value } else { value.checked_mul(1000)? };
+    if format.absolute { Some(millis) } else { millis.checked_add(now_ms as i64) }
 }
 
 fn ttl(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    tell(cx, args, |at, now| (at.saturating_sub(now) + 500) / 1000)
+    reply_expiry(cx, args, |at, now| (at.saturating_sub(now) + 500) / 1000)
 }
 
 fn pttl(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    tell(cx, args, |at, now| at.saturating_sub(now))
+    reply_expiry(cx, args, |at, now| at.saturating_sub(now))
 }
 
 fn expiretime(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    tell(cx, args, |at, _| at.saturating_add(500) / 1000)
+    reply_expiry(cx, args, |at, _| at.saturating_add(500) / 1000)
 }
 
 fn pexpiretime(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    tell(cx, args, |at, _| at)
+    reply_expiry(cx, args, |at, _| at)
 }
 
-/// Answers -2 for no key, -1 for no expiry, else what `show` makes of deadline and now.
-fn tell(cx: &mut Cx<'_>, args: &Args<'_>, show: fn(u64, u64) -> u64) -> CommandResult {
+/// Replies with -2 if the key does not exist, -1 if it has no expiry, and otherwise
+/// `convert(expires_at_ms, now_ms)`.
+fn reply_expiry(cx: &mut Cx<'_>, args: &Args<'_>, convert: fn(u64, u64) -> u64) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let now_ms = cx.ks.now_ms;
-    // Asking for the expiry is no use of the key.
-    let answer = match cx.ks.inspect(&key, true) {
+    // Reading the expiry time does not count as an access to the key.
+    let result = match cx.ks.inspect(&key, true) {
         None => -2,
-        Some(found) => found.deadline().map_or(-1, |at| show(at, now_ms) as i64),
+        Some(found) => found.expires_at_ms().map_or(-1, |at| convert(at, now_ms) as i64),
     };
-    cx.reply.int(answer);
+    cx.reply.int(result);
     Ok(())
 }
 
 fn persist(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let had = cx.ks.touch(&key).and_then(KeyRef::deadline).is_some();
-    if had {
-        cx.ks.set_deadline(&key, None);
+    let had_expiry = cx.ks.touch(&key).and_then(KeyRef::expires_at_ms).is_some();
+    if had_expiry {
+        cx.ks.set_expiry(&key, None);
         cx.ks.changed(&key, NotifyClass::GENERIC, "persist", 1);
     }
-    cx.reply.int(i64::from(had));
+    cx.reply.int(i64::from(had_expiry));
     Ok(())
 }
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::commands::{
-    Acl, Arg, Arity, Awaited, CommandError, CommandResult, CommandSpec, Find, Flags, Flow, Group,
-    KeyFlags, KeyPosition, KeyPositions, KeySpec, Run, int_arg,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, FindKeys, Flags, Group, KeyFlags,
+    KeyPosition, KeyPositions, KeySpec, ManualCx, PendingReply, Run, int_arg,
 };
 use crate::keyspace::{Key, Keyspace};
-use crate::migration::{Shipment, Target};
+use crate::migration::{MigrateBatch, MigrateTarget};
 use crate::oplog::write_command;
 use crate::protocol::Args;
 use crate::rdb;
@@ -15,11 +15,11 @@ use crate::server::Server;
 use crate::shard::ShardSet;
 use crate::types::SharedBytes;
 
-const TAKEN: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
+const KEY_FLAGS: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
 
 static MIGRATE: CommandSpec = CommandSpec {
     name: "migrate",
-    summary: "Moves keys to another server, or copies them there.",
+    summary: "Moves or copies keys to another server.",
     since: "2.6.0",
     complexity: "This command actually executes a DUMP+DEL in the source instance, and a RESTORE in the target instance. See the pages of these commands for time complexity. Also an O(N) data transfer between the two instances is performed.",
     group: Group::Generic,
@@ -27,19 +27,19 @@ static MIGRATE: CommandSpec = CommandSpec {
     flags: Flags::WRITE,
     acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
     keys: &[
-        KeySpec::at(3).with(TAKEN),
-        KeySpec::behind("KEYS", -2, Find::Range { last: -1, step: 1, limit: 0 })
-            .with(TAKEN.or(KeyFlags::INCOMPLETE)),
+        KeySpec::at(3).with(KEY_FLAGS),
+        KeySpec::after_keyword("KEYS", -2, FindKeys::Range { last: -1, step: 1, limit: 0 })
+            .with(KEY_FLAGS.or(KeyFlags::INCOMPLETE)),
     ],
     find_keys: Some(find_keys),
     args: &[
         Arg::string("host"),
         Arg::integer("port"),
-        Arg::one_of("key-selector", &[Arg::key("key"), Arg::word("empty-string", "")]),
+        Arg::one_of("key-selector", &[Arg::key("key"), Arg::pure_token("empty-string", "")]),
         Arg::integer("destination-db"),
         Arg::integer("timeout"),
-        Arg::word("copy", "COPY").optional().since("3.0.0"),
-        Arg::word("replace", "REPLACE").optional().since("3.0.0"),
+        Arg::pure_token("copy", "COPY").optional().since("3.0.0"),
+        Arg::pure_token("replace", "REPLACE").optional().since("3.0.0"),
         Arg::one_of(
             "authentication",
             &[
@@ -65,37 +65,37 @@ static MIGRATE: CommandSpec = CommandSpec {
         ("4.0.7", "New option `AUTH`."),
         ("6.0.0", "New option `AUTH2`."),
     ],
-    sends_keys: true,
-    run: Run::Flow(migrate),
+    migrates_keys: true,
+    run: Run::Manual(migrate),
     ..CommandSpec::DEFAULT
 };
 
-/// What stands behind the timeout.
+/// The options that follow the timeout.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Options {
-    stays: bool,
-    replaces: bool,
-    /// Where the arguments of AUTH lie.
-    login: std::ops::Range<usize>,
-    /// The index of the first key behind KEYS.
+struct MigrateOptions {
+    is_copy: bool,
+    replace: bool,
+    /// The indexes of the AUTH or AUTH2 arguments.
+    auth_args: std::ops::Range<usize>,
+    /// The index of the first key after KEYS.
     keys_at: Option<usize>,
 }
 
-impl Options {
+impl MigrateOptions {
     fn parse(args: &Args<'_>) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut index = 6;
         while index < args.len() {
-            let behind = args.len() - index - 1;
+            let remaining = args.len() - index - 1;
             if args.is(index, "copy") {
-                options.stays = true;
+                options.is_copy = true;
             } else if args.is(index, "replace") {
-                options.replaces = true;
-            } else if args.is(index, "auth") && behind >= 1 {
-                options.login = index + 1..index + 2;
+                options.replace = true;
+            } else if args.is(index, "auth") && remaining >= 1 {
+                options.auth_args = index + 1..index + 2;
                 index += 1;
-            } else if args.is(index, "auth2") && behind >= 2 {
-                options.login = index + 1..index + 3;
+            } else if args.is(index, "auth2") && remaining >= 2 {
+                options.auth_args = index + 1..index + 3;
                 index += 2;
             } else if args.is(index, "keys") {
                 if !args.at(3).is_empty() {
@@ -113,13 +113,14 @@ impl Options {
         Ok(options)
     }
 
-    /// The indexes of the keys.
+    /// Returns the indexes of the keys.
     fn keys(&self, args: &Args<'_>) -> std::ops::Range<usize> {
         self.keys_at.map_or(3..4, |first| first..args.len())
     }
 }
 
-/// Also of a command whose options are wrong: who may not touch the keys is told that first, as by the peers.
+/// Finds the keys even if the options are invalid, so that an ACL error takes precedence over a
+/// syntax error, as in Valkey and Redis.
 fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
     let (mut keys, mut index) = (3..4, 6);
     while index + 1 < args.len() {
@@ -133,97 +134,97 @@ fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
             () => 1,
         };
     }
-    let is_known = keys.start == 3 || args.at(3).is_empty();
-    is_known.then(|| keys.map(|index| KeyPosition { index, flags: TAKEN }).collect())
+    let is_valid = keys.start == 3 || args.at(3).is_empty();
+    is_valid.then(|| keys.map(|index| KeyPosition { index, flags: KEY_FLAGS }).collect())
 }
 
-fn migrate(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
-    let options = Options::parse(args)?;
-    let patience_ms = match int_arg(args, 5)? {
+fn migrate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let options = MigrateOptions::parse(args)?;
+    let timeout_ms = match int_arg(args, 5)? {
         ..=0 => 1000,
         millis => millis as u64,
     };
     let to_db = int_arg(args, 4)?;
-    let Some(awaited) = &flow.awaited else {
-        if !is_any_there(flow, args, &options)? {
-            flow.reply.simple("NOKEY");
+    let Some(pending_reply) = &cx.pending_reply else {
+        if !any_key_exists(cx, args, &options)? {
+            cx.reply.simple("NOKEY");
             return Ok(());
         }
-        // It would have to hold all that the transaction or script holds until another server answers.
+        // The transaction or script would have to keep all its locks until the target replies.
         return Err(CommandError::err("MIGRATE is not possible in a transaction or a script"));
     };
-    let mut shipment = None;
-    if awaited.is_none() {
+    let mut batch = None;
+    if pending_reply.is_none() {
         let port = std::str::from_utf8(args.at(2)).ok().and_then(|port| port.parse().ok());
         let host = String::from_utf8_lossy(args.at(1)).into_owned();
-        let mut login = Vec::new();
-        if !options.login.is_empty() {
-            let words: Vec<&[u8]> = options.login.clone().map(|index| args.at(index)).collect();
-            write_command(&mut login, [&[&b"AUTH"[..]], &words[..]].concat().into_iter());
+        let mut auth = Vec::new();
+        if !options.auth_args.is_empty() {
+            let parts: Vec<&[u8]> = options.auth_args.clone().map(|index| args.at(index)).collect();
+            write_command(&mut auth, [&[&b"AUTH"[..]], &parts[..]].concat().into_iter());
         }
-        let packed = pack(flow, args, &options)?;
-        let Some((keys, requests)) = packed else {
-            flow.reply.simple("NOKEY");
+        let serialized = serialize_and_lock(cx, args, &options)?;
+        let Some((keys, requests)) = serialized else {
+            cx.reply.simple("NOKEY");
             return Ok(());
         };
-        shipment = Some(Shipment {
-            target: Target { host, port: port.unwrap_or(0) },
-            login,
-            to_db,
-            patience: Duration::from_millis(patience_ms),
-            from_db: flow.db,
+        batch = Some(MigrateBatch {
+            target: MigrateTarget { host, port: port.unwrap_or(0) },
+            auth_command: auth,
+            target_db: to_db,
+            timeout: Duration::from_millis(timeout_ms),
+            source_db: cx.db,
             keys,
             requests: SharedBytes::temporary(requests),
-            stays: options.stays,
+            is_copy: options.is_copy,
         });
     }
-    let (server, core) = (flow.server, flow.core);
-    let awaited = flow.awaited.as_deref_mut().expect("looked at above");
-    Awaited::get(awaited, core, |ending| {
-        if let Some(shipment) = shipment {
-            server.send_keys(core, shipment, ending);
+    let (server, worker) = (cx.server, cx.worker);
+    let pending_reply = cx.pending_reply.as_deref_mut().expect("checked above");
+    PendingReply::start_or_poll(pending_reply, worker, |completion| {
+        if let Some(batch) = batch {
+            server.migrate_keys(worker, batch, completion);
         }
         Ok(())
     })?;
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }
 
 fn keys_and_shards<'a>(
-    flow: &Flow<'_>,
+    cx: &ManualCx<'_>,
     args: &'a Args<'_>,
-    options: &Options,
+    options: &MigrateOptions,
 ) -> (Vec<Key<'a>>, ShardSet) {
     let keys: Vec<Key<'a>> = options.keys(args).map(|index| Key::new(args.at(index))).collect();
     let mut shards = ShardSet::EMPTY;
-    keys.iter().for_each(|key| shards.insert(flow.server.store.shards.of_slot(key.slot)));
+    keys.iter().for_each(|key| shards.insert(cx.server.store.shards.of_slot(key.slot)));
     (keys, shards)
 }
 
-fn is_any_there(
-    flow: &mut Flow<'_>,
+fn any_key_exists(
+    cx: &mut ManualCx<'_>,
     args: &Args<'_>,
-    options: &Options,
+    options: &MigrateOptions,
 ) -> Result<bool, CommandError> {
-    let (keys, shards) = keys_and_shards(flow, args, options);
-    flow.with_shards(&shards, |ks| keys.iter().any(|key| ks.read_entry(key).is_some()))
+    let (keys, shards) = keys_and_shards(cx, args, options);
+    cx.with_shards(&shards, |ks| keys.iter().any(|key| ks.read_entry(key).is_some()))
 }
 
-/// Keys, and what makes another server have them.
-type Packed = (Vec<Box<[u8]>>, Vec<u8>);
+/// The key names, and the RESTORE commands that recreate them on the target.
+type SerializedKeys = (Vec<Box<[u8]>>, Vec<u8>);
 
-/// Writes out the keys that are there, and marks them as leaving. `None` if there are none.
-fn pack(
-    flow: &mut Flow<'_>,
+/// Serializes the keys that exist and locks them for the migration. Returns `None` if none exists.
+fn serialize_and_lock(
+    cx: &mut ManualCx<'_>,
     args: &Args<'_>,
-    options: &Options,
-) -> Result<Option<Packed>, CommandError> {
-    let server = flow.server;
-    let (names, shards) = keys_and_shards(flow, args, options);
-    flow.with_shards(&shards, |ks| {
+    options: &MigrateOptions,
+) -> Result<Option<SerializedKeys>, CommandError> {
+    let server = cx.server;
+    let (names, shards) = keys_and_shards(cx, args, options);
+    cx.with_shards(&shards, |ks| {
         let (mut keys, mut requests, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
         for key in &names {
-            if write_restore(server, ks, key, options.replaces, &mut requests)? {
+            if write_restore(server, ks, key, options.replace, &mut requests)? {
                 keys.push(key.bytes.into());
                 hashes.push(key.hash);
             }
@@ -231,29 +232,29 @@ fn pack(
         if keys.is_empty() {
             return Ok(None);
         }
-        server.store.leaving.mark(hashes);
+        server.store.lock_table.lock(hashes);
         Ok(Some((keys, requests)))
     })?
 }
 
-/// Writes the RESTORE that makes a key anew. `false`: it is not there.
+/// Appends the RESTORE command for a key to `out`. Returns `false` if the key does not exist.
 fn write_restore(
     server: &Server,
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,
-    replaces: bool,
+    replace: bool,
     out: &mut Vec<u8>,
 ) -> Result<bool, CommandError> {
     let now_ms = ks.now_ms;
     let Some(found) = ks.read_entry(key) else { return Ok(false) };
-    let ttl_ms = found.deadline().map_or(0, |at| at.saturating_sub(now_ms).max(1));
-    // In the form that `rdb-format` names: so it can be one that an older server reads.
+    let ttl_ms = found.expires_at_ms().map_or(0, |at| at.saturating_sub(now_ms).max(1));
+    // Use the format set by `rdb-format`, so that an older target can read the payload.
     let payload = rdb::dump(&server.rdb_encoder(), found.value())
         .map_err(|error| CommandError::text(error.to_string()))?;
     let name: &[u8] = if server.is_cluster { b"RESTORE-ASKING" } else { b"RESTORE" };
     let mut digits = itoa::Buffer::new();
-    let words = [name, key.bytes, digits.format(ttl_ms).as_bytes(), &payload, b"REPLACE"];
-    write_command(out, words[..4 + usize::from(replaces)].iter().copied());
+    let parts = [name, key.bytes, digits.format(ttl_ms).as_bytes(), &payload, b"REPLACE"];
+    write_command(out, parts[..4 + usize::from(replace)].iter().copied());
     Ok(true)
 }
 
@@ -265,10 +266,10 @@ mod tests {
     use crate::protocol::OwnedArgs;
 
     #[test]
-    fn the_keys_are_those_behind_the_word_or_the_one_before_the_options() {
+    fn finds_the_single_key_or_the_keys_after_the_keyword() {
         let keys = |line: &str| {
-            let words = line.split(' ').map(|word| if word == "-" { "" } else { word });
-            let args = OwnedArgs::of(words.map(str::as_bytes));
+            let parts = line.split(' ').map(|word| if word == "-" { "" } else { word });
+            let args = OwnedArgs::from_slices(parts.map(str::as_bytes));
             let found = find_keys(&args.view())?;
             Some(found.iter().map(|key| key.index).collect::<Vec<_>>())
         };

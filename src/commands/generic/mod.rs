@@ -1,10 +1,10 @@
-//! Commands on keys of any type.
+//! Commands that work on keys of any type.
 
 mod delete;
+mod dump;
 mod expire;
 mod migrate;
 mod object;
-mod payload;
 mod rename;
 mod scan;
 mod sort;
@@ -12,14 +12,14 @@ mod wait;
 
 use super::CommandSpec;
 pub(crate) use object::encoding_of;
-pub(super) use scan::{ScanOptions, collect, pattern_slot};
+pub(super) use scan::{ScanOptions, pattern_slot, scan_tables};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     delete::COMMANDS,
     expire::COMMANDS,
     migrate::COMMANDS,
     object::COMMANDS,
-    payload::COMMANDS,
+    dump::COMMANDS,
     rename::COMMANDS,
     scan::COMMANDS,
     sort::COMMANDS,

@@ -1,4 +1,4 @@
-//! OBJECT: how a value is represented and used.
+//! OBJECT: inspects the encoding and access statistics of a value.
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -9,7 +9,7 @@ use crate::protocol::Args;
 
 static OBJECT: CommandSpec = CommandSpec {
     name: "object",
-    summary: "Tells about the inside of values.",
+    summary: "Groups the subcommands that inspect values.",
     since: "2.2.3",
     complexity: "Depends on subcommand.",
     group: Group::Generic,
@@ -27,7 +27,7 @@ static OBJECT: CommandSpec = CommandSpec {
 
 static OBJECT_ENCODING: CommandSpec = CommandSpec {
     name: "encoding",
-    summary: "Answers how a value is represented.",
+    summary: "Returns the encoding of a key's value.",
     since: "2.2.3",
     complexity: "O(1)",
     group: Group::Generic,
@@ -43,7 +43,7 @@ static OBJECT_ENCODING: CommandSpec = CommandSpec {
 
 static OBJECT_FREQ: CommandSpec = CommandSpec {
     name: "freq",
-    summary: "Answers how often a key was used lately, on a logarithmic scale.",
+    summary: "Returns a key's logarithmic LFU counter.",
     since: "4.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -59,7 +59,7 @@ static OBJECT_FREQ: CommandSpec = CommandSpec {
 
 static OBJECT_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Describes the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -72,7 +72,7 @@ static OBJECT_HELP: CommandSpec = CommandSpec {
 
 static OBJECT_IDLETIME: CommandSpec = CommandSpec {
     name: "idletime",
-    summary: "Answers how many seconds ago a key was used.",
+    summary: "Returns the seconds since a key was last accessed.",
     since: "2.2.3",
     complexity: "O(1)",
     group: Group::Generic,
@@ -88,7 +88,7 @@ static OBJECT_IDLETIME: CommandSpec = CommandSpec {
 
 static OBJECT_REFCOUNT: CommandSpec = CommandSpec {
     name: "refcount",
-    summary: "Answers how many references there are to a value.",
+    summary: "Returns the reference count of a key's value, which is always 1.",
     since: "2.2.3",
     complexity: "O(1)",
     group: Group::Generic,
@@ -102,17 +102,18 @@ static OBJECT_REFCOUNT: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// The encoding of a value, as OBJECT ENCODING and DEBUG OBJECT name it.
+/// Returns the encoding name of a value, for OBJECT ENCODING and DEBUG OBJECT.
 pub(crate) fn encoding_of(found: KeyRef<'_>) -> &'static str {
     match found.value() {
         ValueRef::Int(_) => "int",
         ValueRef::Bytes(bytes) => {
-            // Where the peers embed key and value in one object of at most 128 bytes.
+            // Report `embstr` where Valkey would embed the key and value in one object of up to 128
+            // bytes.
             let key_len = found.key_bytes().len();
             let header = if key_len < 32 { 15 } else { 17 };
-            let deadline = if found.deadline().is_some() { 8 } else { 0 };
-            let is_embedded = header + deadline + key_len + bytes.len() <= 128;
-            if is_embedded && !found.is_touched() { "embstr" } else { "raw" }
+            let expiry_bytes = if found.expires_at_ms().is_some() { 8 } else { 0 };
+            let is_embedded = header + expiry_bytes + key_len + bytes.len() <= 128;
+            if is_embedded && !found.is_raw_encoded() { "embstr" } else { "raw" }
         }
         ValueRef::Obj(obj) => match obj {
             Obj::Int(_) => "int",
@@ -182,13 +183,13 @@ fn object_help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.help(&[
         "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "ENCODING <key>",
-        "    Tell how the value of a <key> is represented inside the server.",
+        "    Return the encoding of the value of <key>.",
         "FREQ <key>",
-        "    Tell how often a <key> was used lately, on a logarithmic scale.",
+        "    Return the logarithmic LFU counter of <key>.",
         "IDLETIME <key>",
-        "    Tell how many seconds ago a <key> was used.",
+        "    Return the seconds since <key> was last accessed.",
         "REFCOUNT <key>",
-        "    Count the references to the value of a <key>.",
+        "    Return the reference count of the value of <key>.",
         "HELP",
         "    Print this help.",
     ]);

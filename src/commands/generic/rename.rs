@@ -2,7 +2,7 @@
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::commands::weight::{to_copy, weigh};
+use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, db_arg,
@@ -12,7 +12,7 @@ use crate::protocol::Args;
 
 static RENAME: CommandSpec = CommandSpec {
     name: "rename",
-    summary: "Gives a key another name, in place of whatever had that name.",
+    summary: "Renames a key, replacing any key with the new name.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -30,7 +30,7 @@ static RENAME: CommandSpec = CommandSpec {
 
 static RENAMENX: CommandSpec = CommandSpec {
     name: "renamenx",
-    summary: "Gives a key another name if nothing has that name.",
+    summary: "Renames a key unless the new name exists.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -42,7 +42,7 @@ static RENAMENX: CommandSpec = CommandSpec {
         KeySpec::at(2).with(KeyFlags::OW.or(KeyFlags::INSERT)),
     ],
     args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
-    history: &[("3.2.0", "Both names may be the same.")],
+    history: &[("3.2.0", "The old and new names may be equal.")],
     run: Run::OnShard(renamenx),
     ..CommandSpec::DEFAULT
 };
@@ -61,9 +61,9 @@ static COPY: CommandSpec = CommandSpec {
         Arg::key("source"),
         Arg::key("destination").key_spec(1),
         Arg::integer("destination-db").token("DB").optional(),
-        Arg::word("replace", "REPLACE").optional(),
+        Arg::pure_token("replace", "REPLACE").optional(),
     ],
-    find_databases: Some(copied_to),
+    find_databases: Some(find_copy_databases),
     run: Run::OnShard(copy),
     ..CommandSpec::DEFAULT
 };
@@ -84,9 +84,9 @@ static MOVE: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// What stands behind each `DB`. The last one counts, but who may not use another must not name it. Nothing, if there is
-/// something else: then it is not run.
-fn copied_to(args: &Args<'_>) -> SmallVec<[usize; 2]> {
+/// Returns the positions of all `DB` arguments of COPY. Only the last one takes effect, but each
+/// requires ACL permission. Returns none on a syntax error, because the command then fails.
+fn find_copy_databases(args: &Args<'_>) -> SmallVec<[usize; 2]> {
     let (mut found, mut index) = (SmallVec::new(), 3);
     while index < args.len() {
         if args.is(index, "db") && index + 1 < args.len() {
@@ -101,19 +101,19 @@ fn copied_to(args: &Args<'_>) -> SmallVec<[usize; 2]> {
 }
 
 fn rename(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if change_name(cx, args, true)? {
+    if rename_generic(cx, args, true)? {
         cx.reply.ok();
     }
     Ok(())
 }
 
 fn renamenx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let done = change_name(cx, args, false)?;
-    cx.reply.int(i64::from(done));
+    let is_renamed = rename_generic(cx, args, false)?;
+    cx.reply.int(i64::from(is_renamed));
     Ok(())
 }
 
-fn change_name(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<bool, CommandError> {
+fn rename_generic(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<bool, CommandError> {
     let (from, to) = (cx.ks.key(args.at(1)), cx.ks.key(args.at(2)));
     if cx.ks.touch(&from).is_none() {
         return Err(CommandError::NoSuchKey);
@@ -124,8 +124,8 @@ fn change_name(cx: &mut Cx<'_>, args: &Args<'_>, replace: bool) -> Result<bool, 
     if cx.ks.touch(&to).is_some() && !replace {
         return Ok(false);
     }
-    cx.ks.clear(&to);
-    cx.ks.relocate(&from, cx.ks.db, &to);
+    cx.ks.remove_silently(&to);
+    cx.ks.move_entry(&from, cx.ks.db, &to);
     cx.ks.changed(&from, NotifyClass::GENERIC, "rename_from", 0);
     cx.ks.changed(&to, NotifyClass::GENERIC, "rename_to", 1);
     Ok(true)
@@ -139,7 +139,7 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             replace = true;
         } else if args.is(index, "db") && index + 1 < args.len() {
             index += 1;
-            db = database(cx, db_arg(args, index)?)?;
+            db = checked_db(cx, db_arg(args, index)?)?;
         } else {
             return Err(CommandError::Syntax);
         }
@@ -147,18 +147,18 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let (from, to) = (cx.ks.key(args.at(1)), cx.ks.key(args.at(2)));
     if from.bytes == to.bytes && db == cx.ks.db {
-        return Err(same());
+        return Err(same_object_error());
     }
-    if cx.ks.read_entry(&from).is_none() || cx.ks.nested(db).touch(&to).is_some() && !replace {
+    if cx.ks.read_entry(&from).is_none() || cx.ks.with_db(db).touch(&to).is_some() && !replace {
         cx.reply.int(0);
         return Ok(());
     }
-    let found = cx.ks.peek(&from).expect("it was just read");
-    // What it is told to travel with is one database only.
-    weigh(to_copy(found), cx.can_go_apart && db == cx.client.db)?;
-    let entry = found.duplicate(to.bytes, found.deadline());
-    let mut target = cx.ks.nested(db);
-    target.clear(&to);
+    let found = cx.ks.peek(&from).expect("the key was just read");
+    // Offloading is limited to keys in the client's selected database.
+    offload_if_expensive(copy_steps(found), cx.can_offload && db == cx.client.db)?;
+    let entry = found.duplicate(to.bytes, found.expires_at_ms());
+    let mut target = cx.ks.with_db(db);
+    target.remove_silently(&to);
     target.insert_entry(&to, entry);
     target.changed(&to, NotifyClass::GENERIC, "copy_to", 1);
     cx.reply.int(1);
@@ -166,30 +166,30 @@ fn copy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn move_key(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let db = database(cx, db_arg(args, 2)?)?;
+    let db = checked_db(cx, db_arg(args, 2)?)?;
     if db == cx.ks.db {
-        return Err(same());
+        return Err(same_object_error());
     }
     let key = cx.ks.key(args.at(1));
-    let moved = cx.ks.touch(&key).is_some() && cx.ks.nested(db).touch(&key).is_none();
+    let moved = cx.ks.touch(&key).is_some() && cx.ks.with_db(db).touch(&key).is_none();
     if moved {
-        transfer(cx, &key, db);
+        move_to_db(cx, &key, db);
     }
     cx.reply.int(i64::from(moved));
     Ok(())
 }
 
-fn transfer(cx: &mut Cx<'_>, key: &Key<'_>, db: u16) {
-    cx.ks.relocate(key, db, key);
+fn move_to_db(cx: &mut Cx<'_>, key: &Key<'_>, db: u16) {
+    cx.ks.move_entry(key, db, key);
     cx.ks.changed(key, NotifyClass::GENERIC, "move_from", 0);
-    cx.ks.nested(db).changed(key, NotifyClass::GENERIC, "move_to", 1);
+    cx.ks.with_db(db).changed(key, NotifyClass::GENERIC, "move_to", 1);
 }
 
-fn database(cx: &Cx<'_>, number: i64) -> Result<u16, CommandError> {
-    cx.server.store.choose(number).ok_or(CommandError::err("DB index is out of range"))
+fn checked_db(cx: &Cx<'_>, number: i64) -> Result<u16, CommandError> {
+    cx.server.store.select_db(number).ok_or(CommandError::err("DB index is out of range"))
 }
 
-fn same() -> CommandError {
+fn same_object_error() -> CommandError {
     CommandError::err("source and destination objects are the same")
 }
 

@@ -1,14 +1,15 @@
-//! SCAN, KEYS and RANDOMKEY: going through the keys of a database.
+//! SCAN, KEYS and RANDOMKEY: iterate over or sample the keys of a database.
 
 use crate::cluster::SlotSet;
+use crate::commands::cost::offload_if_expensive;
 use crate::commands::scan_args;
-use crate::commands::weight::weigh;
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Flow, Group, Run, int_arg,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
+    int_arg,
 };
 use crate::glob;
-use crate::keyspace::{Entry, Expired, Key, Keyspace, key_slot};
-use crate::protocol::{Args, shown};
+use crate::keyspace::{Entry, ExpiryPolicy, Key, Keyspace, key_slot};
+use crate::protocol::{Args, escape_arg};
 use crate::shard::{SLOTS, ShardSet};
 use crate::types::table::{PAGE_CURSOR_BITS, Table};
 use rand::Rng;
@@ -16,7 +17,7 @@ use std::ops::Range;
 
 static KEYS: CommandSpec = CommandSpec {
     name: "keys",
-    summary: "Lists the keys that match a pattern.",
+    summary: "Returns every key that matches a glob-style pattern.",
     since: "1.0.0",
     complexity: "O(N) with N being the number of keys in the database, under the assumption that the key names in the database and the given pattern have limited length.",
     group: Group::Generic,
@@ -25,13 +26,13 @@ static KEYS: CommandSpec = CommandSpec {
     acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
     args: &[Arg::pattern("pattern")],
     tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-    run: Run::Gated(keys),
+    run: Run::Exclusive(keys),
     ..CommandSpec::DEFAULT
 };
 
 static RANDOMKEY: CommandSpec = CommandSpec {
     name: "randomkey",
-    summary: "Answers a random key.",
+    summary: "Returns a random key from the selected database.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -39,13 +40,13 @@ static RANDOMKEY: CommandSpec = CommandSpec {
     flags: Flags::READONLY,
     acl: Acl::KEYSPACE,
     tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
-    run: Run::Flow(randomkey),
+    run: Run::Manual(randomkey),
     ..CommandSpec::DEFAULT
 };
 
 static SCAN: CommandSpec = CommandSpec {
     name: "scan",
-    summary: "Lists the keys of the database, a part with each call.",
+    summary: "Iterates over the keys of the selected database with a cursor.",
     since: "2.8.0",
     complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection.",
     group: Group::Generic,
@@ -60,11 +61,11 @@ static SCAN: CommandSpec = CommandSpec {
     ],
     tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
     history: &[("6.0.0", "New option `TYPE`.")],
-    run: Run::Flow(scan),
+    run: Run::Manual(scan),
     ..CommandSpec::DEFAULT
 };
 
-/// A larger COUNT is one of so many, which take some milliseconds: others wait for each call.
+/// The cap on COUNT. A call of this size takes a few milliseconds and delays other clients.
 const COUNT_MAX: usize = 20_000;
 
 /// The low bits of a SCAN cursor are a position in a table. The bits above are the table's number.
@@ -73,71 +74,71 @@ const POSITION_BITS: u32 = PAGE_CURSOR_BITS;
 // A cursor must survive conversion to a double, and Lua's formatting with 14 digits.
 const _: () = assert!((SLOTS as u64) << POSITION_BITS <= 10u64.pow(14));
 
-/// Expired keys that RANDOMKEY meets, where they are kept, before it looks no further.
-const KEPT_MET_MAX: u32 = 100;
+/// The number of expired keys after which RANDOMKEY stops sampling, when it may not delete them.
+const EXPIRED_TRIES_MAX: u32 = 100;
 
 /// The options of SCAN. Those of HSCAN, SSCAN and ZSCAN are in `commands::scan_args`.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::commands) struct ScanOptions<'a> {
     pub(in crate::commands) pattern: Option<&'a [u8]>,
     count: usize,
-    /// The name of a type that exists.
+    /// The TYPE filter, which is a valid type name.
     kind: Option<&'static str>,
 }
 
 impl<'a> ScanOptions<'a> {
-    /// Reads the options from `index` on.
+    /// Parses the options starting at `index`.
     fn parse(args: &Args<'a>, index: usize) -> Result<Self, CommandError> {
         Self::parse_with(args, index, |_| Err(CommandError::Syntax))
     }
 
-    /// As [`ScanOptions::parse`]; an option that SCAN does not have goes to `other`, which answers how
-    /// many arguments it takes.
+    /// Like [`ScanOptions::parse`], but passes the index of an unknown option to `parse_other`,
+    /// which returns the number of arguments that it consumed.
     pub(in crate::commands) fn parse_with(
         args: &Args<'a>,
         mut index: usize,
-        mut other: impl FnMut(usize) -> Result<usize, CommandError>,
+        mut parse_other: impl FnMut(usize) -> Result<usize, CommandError>,
     ) -> Result<Self, CommandError> {
-        let mut found = Self { pattern: None, count: 10, kind: None };
+        let mut options = Self { pattern: None, count: 10, kind: None };
         while index < args.len() {
             let has_more = index + 1 < args.len();
             if args.is(index, "count") && has_more {
                 let count = int_arg(args, index + 1)?;
                 let count = usize::try_from(count).ok().filter(|n| *n > 0);
-                found.count = count.ok_or(CommandError::Syntax)?.min(COUNT_MAX);
+                options.count = count.ok_or(CommandError::Syntax)?.min(COUNT_MAX);
                 index += 2;
             } else if args.is(index, "match") && has_more {
-                // "*" matches everything: not looking is faster.
-                found.pattern = Some(args.at(index + 1)).filter(|pattern| *pattern != b"*");
+                // `*` matches everything, so skip matching.
+                options.pattern = Some(args.at(index + 1)).filter(|pattern| *pattern != b"*");
                 index += 2;
             } else if args.is(index, "type") && has_more {
-                found.kind = Some(type_named(args.at(index + 1))?);
+                options.kind = Some(parse_type_name(args.at(index + 1))?);
                 index += 2;
             } else {
-                index += other(index)?;
+                index += parse_other(index)?;
             }
         }
-        Ok(found)
+        Ok(options)
     }
 
-    fn wants(&self, name: &[u8]) -> bool {
+    fn matches(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, name))
     }
 }
 
 const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
-fn type_named(name: &[u8]) -> Result<&'static str, CommandError> {
+fn parse_type_name(name: &[u8]) -> Result<&'static str, CommandError> {
     let lower = name.to_ascii_lowercase();
     let known = TYPES.iter().find(|known| known.as_bytes() == lower).copied();
-    known.ok_or_else(|| CommandError::text(format!("unknown type name '{}'", shown(name))))
+    known.ok_or_else(|| CommandError::text(format!("unknown type name '{}'", escape_arg(name))))
 }
 
-fn scan(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
-    let cursor = scan_args::cursor(args.at(1))?;
+fn scan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let cursor = scan_args::parse_cursor(args.at(1))?;
     let options = ScanOptions::parse(args, 2)?;
-    let store = &flow.server.store;
-    // A pattern with a hash tag lies in one slot, and so do all keys that match it.
+    let store = &cx.server.store;
+    // All keys that match a pattern with a literal hash tag are in one slot.
     let only_slot = options.pattern.and_then(pattern_slot).filter(|_| store.is_per_slot());
     let tables = if store.is_per_slot() { SLOTS } else { store.shards.count() };
     let mut table = (cursor >> POSITION_BITS) as usize;
@@ -145,17 +146,17 @@ fn scan(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
     if let Some(slot) = only_slot.filter(|slot| usize::from(*slot) > table) {
         (table, position) = (usize::from(slot), 0);
     }
-    // All that match lie in one table, which may be behind us.
+    // All matches are in one table, which the cursor may already have passed.
     let end = match only_slot.map(usize::from) {
         Some(slot) if slot < table => table,
         Some(slot) => slot + 1,
         None => tables,
     };
     let mut found = Vec::new();
-    (table, position) = collect(flow, table..end, position, &options, &mut found)?;
+    (table, position) = scan_tables(cx, table..end, position, &options, &mut found)?;
     let is_done = table >= end;
     let cursor = if is_done { 0 } else { (table as u64) << POSITION_BITS | position };
-    let reply = &mut flow.reply;
+    let reply = &mut cx.reply;
     reply.array(2);
     reply.bulk_str(&cursor.to_string());
     reply.array(found.len());
@@ -165,34 +166,38 @@ fn scan(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Visits about as many keys as wanted in some tables, from a position in the first on; answers table
-/// and position where to go on, behind the last table if nothing is left.
-pub(in crate::commands) fn collect(
-    flow: &mut Flow<'_>,
+/// Visits about `options.count` keys in `tables`, starting at `position` in the first one. Returns
+/// the table and position to resume at. The table is `tables.end` if the scan is complete.
+pub(in crate::commands) fn scan_tables(
+    cx: &mut ManualCx<'_>,
     tables: Range<usize>,
     mut position: u64,
     options: &ScanOptions<'_>,
     found: &mut Vec<Vec<u8>>,
 ) -> Result<(usize, u64), CommandError> {
     let Range { start: mut table, end } = tables;
-    let (mut seen, mut filled) = (0, FilledSlots::default());
-    while table < end && seen < options.count {
-        if flow.server.store.is_per_slot() && position == 0 && !filled.has(flow, table as u16)? {
+    let (mut visited, mut non_empty) = (0, NonEmptySlots::default());
+    while table < end && visited < options.count {
+        if cx.server.store.is_per_slot()
+            && position == 0
+            && !non_empty.contains(cx, table as u16)?
+        {
             table += 1;
             continue;
         }
-        let next = scan_table(flow, table, position, options.count - seen, |entry, horizon_ms| {
-            seen += 1;
-            let fits = options.kind.is_none_or(|kind| entry.kind().name() == kind);
-            if !fits || !options.wants(entry.key_bytes()) {
-                return Visit::Pass;
-            }
-            if entry.deadline().is_some_and(|at| at <= horizon_ms) {
-                return Visit::Expire;
-            }
-            found.push(entry.key_bytes().to_vec());
-            Visit::Pass
-        })?;
+        let next =
+            scan_table(cx, table, position, options.count - visited, |entry, expiry_cutoff_ms| {
+                visited += 1;
+                let has_type = options.kind.is_none_or(|kind| entry.kind().name() == kind);
+                if !has_type || !options.matches(entry.key_bytes()) {
+                    return VisitAction::Keep;
+                }
+                if entry.expires_at_ms().is_some_and(|at| at <= expiry_cutoff_ms) {
+                    return VisitAction::Expire;
+                }
+                found.push(entry.key_bytes().to_vec());
+                VisitAction::Keep
+            })?;
         position = next;
         if next == 0 {
             table += 1;
@@ -201,89 +206,92 @@ pub(in crate::commands) fn collect(
     Ok((table, position))
 }
 
-/// Slots with keys, as they were when one of their shard was first asked for: most of a small cluster's are empty.
+/// Caches which slots have keys, as of the first query for their shard. Most slots are empty in a
+/// small dataset.
 #[derive(Default)]
-struct FilledSlots {
-    looked_at: ShardSet,
+struct NonEmptySlots {
+    checked_shards: ShardSet,
     slots: SlotSet,
 }
 
-impl FilledSlots {
-    fn has(&mut self, flow: &mut Flow<'_>, slot: u16) -> Result<bool, CommandError> {
-        let shards = &flow.server.store.shards;
+impl NonEmptySlots {
+    fn contains(&mut self, cx: &mut ManualCx<'_>, slot: u16) -> Result<bool, CommandError> {
+        let shards = &cx.server.store.shards;
         let (shard, count) = (shards.of_slot(slot), shards.count());
-        if !self.looked_at.contains(shard) {
+        if !self.checked_shards.contains(shard) {
             let slots = &mut self.slots;
-            flow.with_shard(shard, |ks| {
+            cx.with_shard(shard, |ks| {
                 let db = ks.shard(shard).db(ks.db);
                 let all = if db.is_empty() { 0..0 } else { shard..SLOTS };
                 let has_keys = |slot: &u16| db.slot_table(*slot).is_some_and(|t| !t.is_empty());
-                let of_shard = all.step_by(count).map(|slot| slot as u16);
-                of_shard.filter(has_keys).for_each(|slot| _ = slots.insert(slot));
+                let shard_slots = all.step_by(count).map(|slot| slot as u16);
+                shard_slots.filter(has_keys).for_each(|slot| _ = slots.insert(slot));
             })?;
-            self.looked_at.insert(shard);
+            self.checked_shards.insert(shard);
         }
         Ok(self.slots.contains(slot))
     }
 }
 
-/// What becomes of a visited entry.
+/// What to do with a visited entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Visit {
-    Pass,
-    /// Its time has come: it is removed after the visit.
+enum VisitAction {
+    Keep,
+    /// The entry has expired and is removed after the visit.
     Expire,
 }
 
-/// Visits some entries of one table; answers where to go on in it, 0 at its end.
+/// Visits about `budget` entries of one table. Returns the position to resume at, or 0 at the end
+/// of the table.
 fn scan_table(
-    flow: &mut Flow<'_>,
+    cx: &mut ManualCx<'_>,
     table: usize,
     position: u64,
     budget: usize,
-    mut visit: impl FnMut(&Entry, u64) -> Visit,
+    mut visit: impl FnMut(&Entry, u64) -> VisitAction,
 ) -> Result<u64, CommandError> {
-    let store = &flow.server.store;
+    let store = &cx.server.store;
     let (shard, slot) = if store.is_per_slot() {
         (store.shards.of_slot(table as u16), Some(table as u16))
     } else {
         (table, None)
     };
-    flow.with_shard(shard, |ks| {
-        let horizon_ms = ks.horizon_ms();
+    cx.with_shard(shard, |ks| {
+        let expiry_cutoff_ms = ks.expiry_cutoff_ms();
         let db = ks.shard(shard).db(ks.db);
         let table = match slot {
-            Some(slot) if ks.store.hides(slot) => None,
+            Some(slot) if ks.store.is_slot_hidden(slot) => None,
             Some(slot) => db.slot_table(slot),
             None => db.table(0),
         };
         let Some(table) = table else { return 0 };
-        let (mut position, mut seen) = (position, 0);
+        let (mut position, mut visited) = (position, 0);
         let mut expired = Vec::new();
         loop {
             position = table.scan_page(position, |entry| {
-                seen += 1;
-                if visit(entry, horizon_ms) == Visit::Expire {
+                visited += 1;
+                if visit(entry, expiry_cutoff_ms) == VisitAction::Expire {
                     expired.push(entry.key_bytes().to_vec());
                 }
             });
-            if position == 0 || seen >= budget {
+            if position == 0 || visited >= budget {
                 break;
             }
         }
-        if ks.expired == Expired::Goes {
-            expired.iter().for_each(|name| expire(ks, name));
+        if ks.expiry_policy == ExpiryPolicy::Delete {
+            expired.iter().for_each(|name| remove_expired(ks, name));
         }
         position
     })
 }
 
-/// The slot that all matches of a pattern lie in, if its hash tag has no wildcard, or all of it.
+/// Returns the slot of all keys that match `pattern`, if the pattern has no wildcard at all or none
+/// before the end of its hash tag.
 pub(in crate::commands) fn pattern_slot(pattern: &[u8]) -> Option<u16> {
     let wildcard = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
-    let plain = &pattern[..wildcard.unwrap_or(pattern.len())];
-    let tag = plain.iter().position(|byte| *byte == b'{').and_then(|open| {
-        let rest = &plain[open + 1..];
+    let literal_prefix = &pattern[..wildcard.unwrap_or(pattern.len())];
+    let tag = literal_prefix.iter().position(|byte| *byte == b'{').and_then(|open| {
+        let rest = &literal_prefix[open + 1..];
         rest.iter().position(|byte| *byte == b'}').map(|len| &rest[..len])
     });
     match tag {
@@ -294,14 +302,14 @@ pub(in crate::commands) fn pattern_slot(pattern: &[u8]) -> Option<u16> {
 
 fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let pattern = args.at(1);
-    weigh(cx.ks.db_len(cx.ks.db), cx.can_go_apart)?;
+    offload_if_expensive(cx.ks.db_len(cx.ks.db), cx.can_offload)?;
     let len_max = cx.reply_len_max();
-    let mark = cx.reply.begin();
+    let mark = cx.reply.defer_len();
     let mut count = 0;
     for shard in 0..cx.server.store.shards.count() {
-        for table in tables(&cx.ks, shard) {
+        for table in visible_tables(&cx.ks, shard) {
             for entry in table.iter() {
-                let is_live = entry.deadline().is_none_or(|at| at > cx.ks.horizon_ms());
+                let is_live = entry.expires_at_ms().is_none_or(|at| at > cx.ks.expiry_cutoff_ms());
                 if is_live && (pattern == b"*" || glob::matches(pattern, entry.key_bytes())) {
                     cx.reply.bulk(entry.key_bytes());
                     count += 1;
@@ -316,9 +324,9 @@ fn keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn randomkey(flow: &mut Flow<'_>, _args: &Args<'_>) -> CommandResult {
-    let name = flow.with_names(pick)?;
-    let reply = &mut flow.reply;
+fn randomkey(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
+    let name = cx.with_key_names(random_live_key)?;
+    let reply = &mut cx.reply;
     match name {
         Some(name) => reply.bulk(&name),
         None => reply.null(),
@@ -326,53 +334,55 @@ fn randomkey(flow: &mut Flow<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// A key that has not expired, each as likely as any other. Those that have are removed when met, but
-/// where they are kept: when none but them was met, it is a key that never expires, or, as in
-/// Valkey 9.1, one that has expired.
-fn pick(ks: &mut Keyspace<'_>) -> Option<Vec<u8>> {
+/// Returns a uniformly random key that has not expired, and removes the expired keys that it
+/// samples.
+///
+/// If expired keys may not be removed and sampling finds only such keys, returns a key without
+/// expiry or, failing that, an expired key as Valkey 9.1 does.
+fn random_live_key(ks: &mut Keyspace<'_>) -> Option<Vec<u8>> {
     let mut rng = rand::rng();
-    let mut kept = 0;
+    let mut expired_tries = 0;
     loop {
-        let (name, is_live) = pick_any(ks, &mut rng)?;
+        let (name, is_live) = random_key(ks, &mut rng)?;
         if is_live {
             return Some(name);
         }
-        if ks.expired == Expired::Goes {
-            expire(ks, &name);
+        if ks.expiry_policy == ExpiryPolicy::Delete {
+            remove_expired(ks, &name);
             continue;
         }
-        kept += 1;
-        if kept == KEPT_MET_MAX {
-            return pick_persistent(ks).or(Some(name));
+        expired_tries += 1;
+        if expired_tries == EXPIRED_TRIES_MAX {
+            return find_persistent_key(ks).or(Some(name));
         }
     }
 }
 
-/// Some key that never expires.
-fn pick_persistent(ks: &Keyspace<'_>) -> Option<Vec<u8>> {
+/// Returns any key that has no expiry.
+fn find_persistent_key(ks: &Keyspace<'_>) -> Option<Vec<u8>> {
     if ks.db_expires(ks.db) >= ks.db_len(ks.db) {
         return None;
     }
-    all_tables(ks)
+    all_visible_tables(ks)
         .flat_map(|table| table.iter())
-        .find(|entry| entry.deadline().is_none())
+        .find(|entry| entry.expires_at_ms().is_none())
         .map(|entry| entry.key_bytes().to_vec())
 }
 
-/// Any key, and whether it is still alive.
-fn pick_any(ks: &Keyspace<'_>, rng: &mut impl Rng) -> Option<(Vec<u8>, bool)> {
-    let total = match ks.store.hides_any() {
-        true => all_tables(ks).map(Table::len).sum(),
+/// Returns a random key, and `true` if it has not expired.
+fn random_key(ks: &Keyspace<'_>, rng: &mut impl Rng) -> Option<(Vec<u8>, bool)> {
+    let total = match ks.store.has_hidden_slots() {
+        true => all_visible_tables(ks).map(Table::len).sum(),
         false => ks.db_len(ks.db),
     };
     if total == 0 {
         return None;
     }
     let mut rank = rng.random_range(0..total);
-    for table in all_tables(ks) {
+    for table in all_visible_tables(ks) {
         if rank < table.len() {
             let entry = table.random(rng)?;
-            let is_live = entry.deadline().is_none_or(|at| at > ks.horizon_ms());
+            let is_live = entry.expires_at_ms().is_none_or(|at| at > ks.expiry_cutoff_ms());
             return Some((entry.key_bytes().to_vec(), is_live));
         }
         rank -= table.len();
@@ -380,21 +390,24 @@ fn pick_any(ks: &Keyspace<'_>, rng: &mut impl Rng) -> Option<(Vec<u8>, bool)> {
     None
 }
 
-/// Removes a key that has expired, whose shard is held.
-fn expire(ks: &mut Keyspace<'_>, name: &[u8]) {
+/// Removes an expired key. The caller must hold the latch of its shard.
+fn remove_expired(ks: &mut Keyspace<'_>, name: &[u8]) {
     ks.peek(&Key::new(name));
 }
 
-/// The tables of the database in a shard, but for those whose keys are shown to nobody.
-fn tables<'a>(ks: &'a Keyspace<'_>, shard: usize) -> impl Iterator<Item = &'a Table<Entry>> {
+/// Returns the tables of the selected database in a shard, except those of hidden slots.
+fn visible_tables<'a>(
+    ks: &'a Keyspace<'_>,
+    shard: usize,
+) -> impl Iterator<Item = &'a Table<Entry>> {
     let tables = ks.shard(shard).db(ks.db).tables().iter().enumerate();
     let store = ks.store;
-    tables.filter(move |(id, _)| !store.hides_table(shard, *id)).map(|(_, table)| table)
+    tables.filter(move |(id, _)| !store.is_table_hidden(shard, *id)).map(|(_, table)| table)
 }
 
-/// Those of all shards, which are held.
-fn all_tables<'a>(ks: &'a Keyspace<'_>) -> impl Iterator<Item = &'a Table<Entry>> {
-    (0..ks.store.shards.count()).flat_map(move |shard| tables(ks, shard))
+/// Returns the visible tables of all shards. The caller must hold all shards.
+fn all_visible_tables<'a>(ks: &'a Keyspace<'_>) -> impl Iterator<Item = &'a Table<Entry>> {
+    (0..ks.store.shards.count()).flat_map(move |shard| visible_tables(ks, shard))
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&KEYS, &RANDOMKEY, &SCAN];

@@ -1,9 +1,9 @@
 //! SORT and SORT_RO.
 //!
-//! Texts are compared byte by byte: up to their first NUL, as the peers' C locale does it, or as a whole
-//! where the result is stored, so that it is the same everywhere.
+//! Strings are compared bytewise up to their first NUL, as Valkey and Redis do in the C locale.
+//! With STORE they are compared in full, so that the result is the same on every server.
 //!
-//! What `BY` and `GET` look at is found out on the way: see [`Cx::reach`].
+//! The keys that `BY` and `GET` read are discovered during execution. See [`Cx::extend_lock_set`].
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -12,8 +12,8 @@ use smallvec::SmallVec;
 
 use super::pattern_slot;
 use crate::commands::access::may_read_all_keys;
+use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::list::{bulk_value, node_limit};
-use crate::commands::weight::{MADE, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags,
     KeyPosition, KeyPositions, KeySpec, Run, int_arg,
@@ -28,9 +28,10 @@ use crate::types::zset::order_key;
 
 const COMPLEXITY: &str = "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).";
 
-const SORTED: KeySpec = KeySpec::at(1).read_only();
-const LOOKED_AT: KeySpec =
-    KeySpec::unknown().read_only().note("What `BY` and `GET` look at depends on the elements.");
+const SOURCE_KEY: KeySpec = KeySpec::at(1).read_only();
+const PATTERN_KEYS: KeySpec = KeySpec::unknown()
+    .read_only()
+    .with_notes("The keys that `BY` and `GET` read depend on the elements.");
 
 const KEY: Arg = Arg::key("key");
 const BY: Arg = Arg::pattern("by-pattern").display("pattern").key_spec(1).token("BY").optional();
@@ -44,12 +45,13 @@ const GET: Arg = Arg::pattern("get-pattern")
     .multiple()
     .multiple_token();
 const ORDER: Arg =
-    Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional();
-const SORTING: Arg = Arg::word("sorting", "ALPHA").optional();
+    Arg::one_of("order", &[Arg::pure_token("asc", "ASC"), Arg::pure_token("desc", "DESC")])
+        .optional();
+const SORTING: Arg = Arg::pure_token("sorting", "ALPHA").optional();
 
 static SORT: CommandSpec = CommandSpec {
     name: "sort",
-    summary: "Sorts the elements of a list, a set or a sorted set, and may store them.",
+    summary: "Sorts a list, set or sorted set, and returns or stores the result.",
     since: "1.0.0",
     complexity: COMPLEXITY,
     group: Group::Generic,
@@ -57,11 +59,11 @@ static SORT: CommandSpec = CommandSpec {
     flags: Flags::WRITE.or(Flags::DENYOOM),
     acl: Acl::SET.or(Acl::SORTEDSET).or(Acl::LIST).or(Acl::DANGEROUS),
     keys: &[
-        SORTED,
-        LOOKED_AT,
+        SOURCE_KEY,
+        PATTERN_KEYS,
         KeySpec::unknown()
             .with(KeyFlags::OW.or(KeyFlags::UPDATE))
-            .note("`STORE` may stand anywhere among the options."),
+            .with_notes("`STORE` may appear anywhere among the options."),
     ],
     find_keys: Some(find_keys),
     args: &[
@@ -73,28 +75,29 @@ static SORT: CommandSpec = CommandSpec {
         SORTING,
         Arg::key("destination").key_spec(2).token("STORE").optional(),
     ],
-    run: Run::Reaching(sort),
+    run: Run::Extending(sort),
     ..CommandSpec::DEFAULT
 };
 
 static SORT_RO: CommandSpec = CommandSpec {
     name: "sort_ro",
-    summary: "Answers the sorted elements of a list, a set or a sorted set.",
+    summary: "Sorts a list, set or sorted set and returns the result. Read-only variant of SORT.",
     since: "7.0.0",
     complexity: COMPLEXITY,
     group: Group::Generic,
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY,
     acl: Acl::SET.or(Acl::SORTEDSET).or(Acl::LIST).or(Acl::DANGEROUS),
-    keys: &[SORTED, LOOKED_AT],
+    keys: &[SOURCE_KEY, PATTERN_KEYS],
     args: &[KEY, BY, LIMIT, GET, ORDER, SORTING],
-    run: Run::Reaching(sort),
+    run: Run::Extending(sort),
     ..CommandSpec::DEFAULT
 };
 
-/// The key to sort, and the one behind the last `STORE` that is no other option's argument.
+/// Returns the source key and the destination of the last `STORE` that is not the argument of
+/// another option.
 fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
-    let (mut index, mut stored) = (2, None);
+    let (mut index, mut destination) = (2, None);
     while index < args.len() {
         if args.is(index, "limit") {
             index += 2;
@@ -102,52 +105,54 @@ fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
             index += 1;
         } else if args.is(index, "store") && index + 1 < args.len() {
             index += 1;
-            stored = Some(index);
+            destination = Some(index);
         }
         index += 1;
     }
     let sorted = KeyPosition { index: 1, flags: KeyFlags::RO.or(KeyFlags::ACCESS) };
     let flags = KeyFlags::OW.or(KeyFlags::UPDATE);
-    let stored = stored.map(|index| KeyPosition { index, flags });
-    Some([sorted].into_iter().chain(stored).collect())
+    let destination = destination.map(|index| KeyPosition { index, flags });
+    Some([sorted].into_iter().chain(destination).collect())
 }
 
-/// What `BY` or `GET` names beside each element.
+/// A `BY` or `GET` pattern, which maps each element to a value.
 #[derive(Debug, Clone, Copy)]
 enum Pattern<'a> {
     /// `#`: the element itself.
     Element,
-    /// Without an asterisk it names nothing.
-    Nothing,
-    /// The key that has the element in place of the asterisk, or a field of the hash there.
-    Key { before: &'a [u8], behind: &'a [u8], field: Option<&'a [u8]> },
+    /// A pattern without `*`, which refers to no key.
+    Constant,
+    /// The key formed by replacing `*` with the element, or a field of the hash at that key.
+    Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
 }
 
 impl<'a> Pattern<'a> {
-    /// The peers look for `#`, `*` and `->` up to a NUL, and take the rest as it is.
+    /// Parses a pattern. Like Valkey and Redis, searches for `#`, `*` and `->` only up to the first
+    /// NUL and takes the rest literally.
     fn parse(text: &'a [u8]) -> Self {
-        let seen = before_nul(text);
-        let Some(star) = memchr::memchr(b'*', seen) else {
-            return if seen == b"#" { Self::Element } else { Self::Nothing };
+        let searched = before_nul(text);
+        let Some(star) = memchr::memchr(b'*', searched) else {
+            return if searched == b"#" { Self::Element } else { Self::Constant };
         };
-        let arrow = seen[star + 1..].windows(2).position(|two| two == b"->");
-        let arrow = arrow.map(|at| star + 1 + at).filter(|at| at + 2 < seen.len());
+        let arrow = searched[star + 1..].windows(2).position(|two| two == b"->");
+        let arrow = arrow.map(|at| star + 1 + at).filter(|at| at + 2 < searched.len());
         Self::Key {
-            before: &text[..star],
-            behind: &text[star + 1..arrow.unwrap_or(text.len())],
+            prefix: &text[..star],
+            suffix: &text[star + 1..arrow.unwrap_or(text.len())],
             field: arrow.map(|at| &text[at + 2..]),
         }
     }
 
-    /// Puts the key that belongs to an element into `name`, if there is one.
-    fn name(&self, element: &[u8], name: &mut Vec<u8>) -> bool {
-        let Self::Key { before, behind, .. } = self else { return false };
+    /// Writes the key name for `element` into `name`. Returns `false` if the pattern refers to no
+    /// key.
+    fn key_for(&self, element: &[u8], name: &mut Vec<u8>) -> bool {
+        let Self::Key { prefix, suffix, .. } = self else { return false };
         name.clear();
-        [before, element, behind].iter().for_each(|part| name.extend_from_slice(part));
+        [prefix, element, suffix].iter().for_each(|part| name.extend_from_slice(part));
         true
     }
 
-    /// What is found for an element.
+    /// Returns the value that the pattern yields for `element`.
     fn look_up<'r>(
         &self,
         ks: &'r mut Keyspace<'_>,
@@ -157,13 +162,13 @@ impl<'a> Pattern<'a> {
         if matches!(self, Self::Element) {
             return Some(StrRef::Bytes(element));
         }
-        if !self.name(element, name) {
+        if !self.key_for(element, name) {
             return None;
         }
-        let (key, horizon_ms) = (ks.key(name), ks.horizon_ms());
+        let (key, expiry_cutoff_ms) = (ks.key(name), ks.expiry_cutoff_ms());
         let found = ks.read_entry(&key)?;
         let Self::Key { field: Some(field), .. } = self else { return found.string().ok() };
-        let value = found.typed::<Hash>().ok()?.get(field, horizon_ms)?;
+        let value = found.typed::<Hash>().ok()?.get(field, expiry_cutoff_ms)?;
         Some(match value {
             Value::Str(bytes) => StrRef::Bytes(bytes),
             Value::Int(int) => StrRef::Int(int),
@@ -171,12 +176,12 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// What is asked for.
+/// The parsed options of SORT.
 #[derive(Debug, Default)]
-struct Request<'a> {
+struct SortOptions<'a> {
     is_descending: bool,
-    by_text: bool,
-    /// The elements stay in the order that they have.
+    is_alpha: bool,
+    /// Whether to skip sorting, as `BY` with a constant pattern requests.
     is_unsorted: bool,
     by: Option<Pattern<'a>>,
     limit: Option<(i64, i64)>,
@@ -184,51 +189,51 @@ struct Request<'a> {
     store: Option<&'a [u8]>,
 }
 
-impl<'a> Request<'a> {
+impl<'a> SortOptions<'a> {
     fn parse(cx: &Cx<'_>, args: &Args<'a>) -> Result<Self, CommandError> {
-        let mut request = Self::default();
+        let mut options = Self::default();
         let mut index = 2;
         while index < args.len() {
-            let left = args.len() - index - 1;
+            let remaining = args.len() - index - 1;
             if args.is(index, "asc") {
-                request.is_descending = false;
+                options.is_descending = false;
             } else if args.is(index, "desc") {
-                request.is_descending = true;
+                options.is_descending = true;
             } else if args.is(index, "alpha") {
-                request.by_text = true;
-            } else if args.is(index, "limit") && left >= 2 {
-                request.limit = Some((int_arg(args, index + 1)?, int_arg(args, index + 2)?));
+                options.is_alpha = true;
+            } else if args.is(index, "limit") && remaining >= 2 {
+                options.limit = Some((int_arg(args, index + 1)?, int_arg(args, index + 2)?));
                 index += 2;
-            } else if args.is(index, "store") && left >= 1 && cx.spec.flags.has(Flags::WRITE) {
-                request.store = Some(args.at(index + 1));
+            } else if args.is(index, "store") && remaining >= 1 && cx.spec.flags.has(Flags::WRITE) {
+                options.store = Some(args.at(index + 1));
                 index += 1;
-            } else if args.is(index, "by") && left >= 1 {
+            } else if args.is(index, "by") && remaining >= 1 {
                 let pattern = Pattern::parse(args.at(index + 1));
                 if matches!(pattern, Pattern::Key { .. }) {
                     check_slot(cx, args, index)?;
-                    check_rights(cx, args, index)?;
-                    request.by = Some(pattern);
+                    check_permissions(cx, args, index)?;
+                    options.by = Some(pattern);
                 } else {
-                    request.is_unsorted = true;
+                    options.is_unsorted = true;
                 }
                 index += 1;
-            } else if args.is(index, "get") && left >= 1 {
+            } else if args.is(index, "get") && remaining >= 1 {
                 let pattern = Pattern::parse(args.at(index + 1));
                 if !matches!(pattern, Pattern::Element) {
                     check_slot(cx, args, index)?;
                 }
-                check_rights(cx, args, index)?;
-                request.get.push(pattern);
+                check_permissions(cx, args, index)?;
+                options.get.push(pattern);
                 index += 1;
             } else {
                 return Err(CommandError::Syntax);
             }
             index += 1;
         }
-        Ok(request)
+        Ok(options)
     }
 
-    /// Which of `len` elements are wanted.
+    /// Returns the range that LIMIT selects from `len` elements.
     fn range(&self, len: usize) -> Range<usize> {
         let Some((start, count)) = self.limit else { return 0..len };
         let start = usize::try_from(start).unwrap_or(0).min(len);
@@ -236,27 +241,27 @@ impl<'a> Request<'a> {
         start..start.saturating_add(count).min(len)
     }
 
-    /// A text, as far as it is compared.
-    fn compared<'t>(&self, text: &'t [u8]) -> &'t [u8] {
+    /// Returns the part of a string that takes part in comparisons.
+    fn collation_bytes<'t>(&self, text: &'t [u8]) -> &'t [u8] {
         if self.store.is_some() { text } else { before_nul(text) }
     }
 
-    /// Puts the elements that are wanted in order, by what they are.
+    /// Sorts the elements by their own value and returns those in `range`.
     fn sort(
         &self,
         elements: &[Value<'_>],
         range: Range<usize>,
-    ) -> Result<Vec<Place>, CommandError> {
-        let mut places = Vec::with_capacity(elements.len());
+    ) -> Result<Vec<SortItem>, CommandError> {
+        let mut items = Vec::with_capacity(elements.len());
         for (index, element) in elements.iter().enumerate() {
-            let rank = if self.by_text {
-                rank_of_text(self.compared(element.bytes(&mut itoa::Buffer::new())))
+            let sort_key = if self.is_alpha {
+                text_sort_key(self.collation_bytes(element.bytes(&mut itoa::Buffer::new())))
             } else {
-                order_key(number_of(*element).ok_or(NOT_NUMBERS)?)
+                order_key(to_number(*element).ok_or(INVALID_SCORE)?)
             };
-            places.push(Place { rank, index });
+            items.push(SortItem { sort_key, index });
         }
-        Ok(self.arrange(places, range, |a, b| self.compare(elements[a], elements[b])))
+        Ok(self.sort_range(items, range, |a, b| self.compare(elements[a], elements[b])))
     }
 
     fn compare(&self, a: Value<'_>, b: Value<'_>) -> Ordering {
@@ -267,77 +272,76 @@ impl<'a> Request<'a> {
         }
         let (mut a_digits, mut b_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
         let (a, b) = (a.bytes(&mut a_digits), b.bytes(&mut b_digits));
-        // Numbers that are equal have an order all the same: that of their texts.
-        if self.by_text { self.compared(a).cmp(self.compared(b)) } else { a.cmp(b) }
+        // Equal numbers are ordered by their string form.
+        if self.is_alpha { self.collation_bytes(a).cmp(self.collation_bytes(b)) } else { a.cmp(b) }
     }
 
-    /// Sorts by ranks, then by `compare`, and answers what lies in the range. What is the same stays in its
-    /// order.
-    fn arrange(
+    /// Sorts by sort key, then by `compare`, and returns the items in `range`. The sort is stable.
+    fn sort_range(
         &self,
-        mut places: Vec<Place>,
+        mut items: Vec<SortItem>,
         range: Range<usize>,
         compare: impl Fn(usize, usize) -> Ordering,
-    ) -> Vec<Place> {
+    ) -> Vec<SortItem> {
         if range.is_empty() {
             return Vec::new();
         }
         if self.is_descending {
-            places.iter_mut().for_each(|place| place.rank = !place.rank);
+            items.iter_mut().for_each(|item| item.sort_key = !item.sort_key);
         }
-        let order = |a: &Place, b: &Place| {
-            a.rank.cmp(&b.rank).then_with(|| {
+        let order = |a: &SortItem, b: &SortItem| {
+            a.sort_key.cmp(&b.sort_key).then_with(|| {
                 let order = compare(a.index, b.index);
                 let order = if self.is_descending { order.reverse() } else { order };
                 order.then(a.index.cmp(&b.index))
             })
         };
-        // What nobody wants needs no order.
-        if range.end < places.len() {
-            places.select_nth_unstable_by(range.end, order);
-            places.truncate(range.end);
+        // Partition first, so that only the requested range has to be sorted.
+        if range.end < items.len() {
+            items.select_nth_unstable_by(range.end, order);
+            items.truncate(range.end);
         }
         if range.start > 0 {
-            places.select_nth_unstable_by(range.start, order);
-            places.drain(..range.start);
+            items.select_nth_unstable_by(range.start, order);
+            items.drain(..range.start);
         }
-        places.sort_unstable_by(order);
-        places
+        items.sort_unstable_by(order);
+        items
     }
 }
 
-/// An element on its way to its place.
+/// An element being sorted.
 #[derive(Debug, Clone, Copy)]
-struct Place {
-    /// What it is sorted by, or the beginning of that.
-    rank: u64,
-    /// Where it was.
+struct SortItem {
+    /// The numeric score or the string prefix, encoded to compare as an integer.
+    sort_key: u64,
+    /// The original index of the element.
     index: usize,
 }
 
-const NOT_NUMBERS: CommandError =
+const INVALID_SCORE: CommandError =
     CommandError::err("One or more scores can't be converted into double");
 
 fn before_nul(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
 }
 
-/// The first bytes, as a number that sorts like them.
-fn rank_of_text(text: &[u8]) -> u64 {
+/// Returns the first eight bytes as an integer that sorts in the same order.
+fn text_sort_key(text: &[u8]) -> u64 {
     let mut first = [0; 8];
     let len = text.len().min(8);
     first[..len].copy_from_slice(&text[..len]);
     u64::from_be_bytes(first)
 }
 
-fn number_of(value: Value<'_>) -> Option<f64> {
+fn to_number(value: Value<'_>) -> Option<f64> {
     match value {
         Value::Int(int) => Some(int as f64),
         Value::Str(text) => parse_double(before_nul(text)),
     }
 }
 
-/// In a cluster: refuses a pattern whose keys may lie in other slots than the key to sort.
+/// In cluster mode, rejects a pattern whose keys may be in a different slot than the source key.
 fn check_slot(cx: &Cx<'_>, args: &Args<'_>, option: usize) -> CommandResult {
     if !cx.server.is_cluster
         || pattern_slot(args.at(option + 1)) == Some(cx.ks.key(args.at(1)).slot)
@@ -351,9 +355,10 @@ fn check_slot(cx: &Cx<'_>, args: &Args<'_>, option: usize) -> CommandResult {
     )))
 }
 
-/// Refuses an option whose keys nobody can tell beforehand to who may not read all keys.
-fn check_rights(cx: &Cx<'_>, args: &Args<'_>, option: usize) -> CommandResult {
-    if cx.client.is_free() || may_read_all_keys(cx, args) {
+/// Rejects a `BY` or `GET` option unless the client may read all keys, because its keys are not
+/// known in advance.
+fn check_permissions(cx: &Cx<'_>, args: &Args<'_>, option: usize) -> CommandResult {
+    if cx.client.is_unrestricted() || may_read_all_keys(cx, args) {
         return Ok(());
     }
     let option = if args.is(option, "by") { "BY" } else { "GET" };
@@ -362,7 +367,7 @@ fn check_rights(cx: &Cx<'_>, args: &Args<'_>, option: usize) -> CommandResult {
     )))
 }
 
-/// The elements of a value in its own order, all of them or only a range.
+/// Returns the elements in `range`, in the collection's own order or its reverse.
 fn elements_of<'a>(obj: &'a Obj, range: Range<usize>, is_reversed: bool) -> Vec<Value<'a>> {
     let count = range.len();
     let mut elements = Vec::with_capacity(count);
@@ -371,7 +376,7 @@ fn elements_of<'a>(obj: &'a Obj, range: Range<usize>, is_reversed: bool) -> Vec<
     }
     match obj {
         Obj::List(list) if is_reversed => {
-            elements.extend(list.iter_back_from(list.len() - 1 - range.start).take(count));
+            elements.extend(list.iter_rev_from(list.len() - 1 - range.start).take(count));
         }
         Obj::List(list) => elements.extend(list.iter_from(range.start).take(count)),
         Obj::Zset(set) if is_reversed => {
@@ -380,13 +385,13 @@ fn elements_of<'a>(obj: &'a Obj, range: Range<usize>, is_reversed: bool) -> Vec<
         }
         Obj::Zset(set) => elements.extend(set.iter(range).map(|(member, _)| member)),
         Obj::Set(set) => elements.extend(set.iter().skip(range.start).take(count)),
-        _ => unreachable!("only these are sorted"),
+        _ => unreachable!("only lists, sets and sorted sets can be sorted"),
     }
     elements
 }
 
 fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let mut request = Request::parse(cx, args)?;
+    let mut options = SortOptions::parse(cx, args)?;
     let (key, limit, is_script) = (cx.ks.key(args.at(1)), node_limit(cx), cx.ks.is_script);
     let found = match cx.ks.read_entry(&key).map(|found| found.obj()) {
         None => None,
@@ -399,30 +404,34 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Some(Obj::Zset(set)) => set.len(),
         _ => 0,
     };
-    if request.is_unsorted
+    if options.is_unsorted
         && matches!(found, Some(Obj::Set(_)))
-        && (request.store.is_some() || is_script)
+        && (options.store.is_some() || is_script)
     {
-        // What a set's order leaves behind would differ from server to server.
-        (request.is_unsorted, request.by_text, request.by) = (false, true, None);
+        // The iteration order of a set differs between servers, so sort to make the result
+        // deterministic.
+        (options.is_unsorted, options.is_alpha, options.by) = (false, true, None);
     }
-    let reaches = !request.get.is_empty() || request.by.is_some() && !request.is_unsorted;
-    let range = request.range(len);
-    if !reaches {
-        weigh(if request.is_unsorted { range.end } else { len * MADE }, cx.can_go_apart)?;
+    let reads_other_keys = !options.get.is_empty() || options.by.is_some() && !options.is_unsorted;
+    let range = options.range(len);
+    if !reads_other_keys {
+        offload_if_expensive(
+            if options.is_unsorted { range.end } else { len * STEPS_PER_UPDATE },
+            cx.can_offload,
+        )?;
     }
     let (wanted, is_reversed) =
-        if request.is_unsorted { (range.clone(), request.is_descending) } else { (0..len, false) };
+        if options.is_unsorted { (range.clone(), options.is_descending) } else { (0..len, false) };
     let elements = found.map_or_else(Vec::new, |obj| elements_of(obj, wanted, is_reversed));
-    if reaches {
-        let elements = Texts::of(&elements);
-        return sort_beside_others(cx, &request, &elements, range);
+    if reads_other_keys {
+        let elements = StringBuffer::from_values(&elements);
+        return sort_with_lookups(cx, &options, &elements, range);
     }
-    let places = if request.is_unsorted { None } else { Some(request.sort(&elements, range)?) };
-    let places = places.as_deref();
-    let count = places.map_or(elements.len(), <[Place]>::len);
-    let sorted = (0..count).map(|at| elements[places.map_or(at, |places| places[at].index)]);
-    let Some(name) = request.store else {
+    let items = if options.is_unsorted { None } else { Some(options.sort(&elements, range)?) };
+    let items = items.as_deref();
+    let count = items.map_or(elements.len(), <[SortItem]>::len);
+    let sorted = (0..count).map(|at| elements[items.map_or(at, |items| items[at].index)]);
+    let Some(name) = options.store else {
         cx.reply.array(count);
         sorted.for_each(|element| bulk_value(&mut cx.reply, element));
         return Ok(());
@@ -431,32 +440,35 @@ fn sort(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     for element in sorted {
         list.push(End::Tail, [element.bytes(&mut itoa::Buffer::new())], limit);
     }
-    store(cx, name, list)
+    store_result(cx, name, list)
 }
 
-/// Goes on where other keys are looked at, for which the elements had to leave their own.
-fn sort_beside_others(
+/// Completes a SORT that reads other keys. The elements have been copied, so that the source is no
+/// longer borrowed.
+fn sort_with_lookups(
     cx: &mut Cx<'_>,
-    request: &Request<'_>,
-    elements: &Texts,
+    options: &SortOptions<'_>,
+    elements: &StringBuffer,
     range: Range<usize>,
 ) -> CommandResult {
-    let unsorted = |range: Range<usize>| range.map(|index| Place { rank: 0, index }).collect();
-    let places: Vec<Place> = match &request.by {
-        _ if request.is_unsorted => unsorted(0..elements.len()),
-        Some(pattern) => sort_by_others(cx, request, pattern, elements, range)?,
+    let unsorted =
+        |range: Range<usize>| range.map(|index| SortItem { sort_key: 0, index }).collect();
+    let items: Vec<SortItem> = match &options.by {
+        _ if options.is_unsorted => unsorted(0..elements.len()),
+        Some(pattern) => sort_by_pattern(cx, options, pattern, elements, range)?,
         None => {
             let values: Vec<_> = elements.iter().map(Value::Str).collect();
-            request.sort(&values, range)?
+            options.sort(&values, range)?
         }
     };
-    let get = if request.get.is_empty() { &[Pattern::Element][..] } else { &request.get };
+    let get = if options.get.is_empty() { &[Pattern::Element][..] } else { &options.get };
     let mut name = Vec::new();
-    let chosen = || places.iter().map(|place| elements.at(place.index));
-    reach(cx, get, chosen())?;
-    let Some(stored) = request.store else {
-        cx.reply.array(places.len() * get.len());
-        for (element, pattern) in chosen().flat_map(|element| get.iter().map(move |p| (element, p)))
+    let selected = || items.iter().map(|item| elements.at(item.index));
+    lock_pattern_keys(cx, get, selected())?;
+    let Some(destination) = options.store else {
+        cx.reply.array(items.len() * get.len());
+        for (element, pattern) in
+            selected().flat_map(|element| get.iter().map(move |p| (element, p)))
         {
             match pattern.look_up(&mut cx.ks, element, &mut name) {
                 Some(value) => Cx::bulk_str_ref(&mut cx.reply, value),
@@ -466,75 +478,76 @@ fn sort_beside_others(
         return Ok(());
     };
     let (mut list, limit) = (List::new(), node_limit(cx));
-    for (element, pattern) in chosen().flat_map(|element| get.iter().map(move |p| (element, p))) {
+    for (element, pattern) in selected().flat_map(|element| get.iter().map(move |p| (element, p))) {
         let value = pattern.look_up(&mut cx.ks, element, &mut name).unwrap_or(StrRef::Bytes(b""));
         value.with(|text| list.push(End::Tail, [text], limit));
     }
-    store(cx, stored, list)
+    store_result(cx, destination, list)
 }
 
-/// Puts the elements that are wanted in order, by what a pattern names beside them.
-fn sort_by_others(
+/// Sorts the elements by the values of a `BY` pattern and returns those in `range`.
+fn sort_by_pattern(
     cx: &mut Cx<'_>,
-    request: &Request<'_>,
+    options: &SortOptions<'_>,
     pattern: &Pattern<'_>,
-    elements: &Texts,
+    elements: &StringBuffer,
     range: Range<usize>,
-) -> Result<Vec<Place>, CommandError> {
-    reach(cx, std::slice::from_ref(pattern), elements.iter())?;
-    let mut places = Vec::with_capacity(elements.len());
-    let (mut texts, mut name, mut are_numbers) = (Texts::default(), Vec::new(), true);
+) -> Result<Vec<SortItem>, CommandError> {
+    lock_pattern_keys(cx, std::slice::from_ref(pattern), elements.iter())?;
+    let mut items = Vec::with_capacity(elements.len());
+    let (mut texts, mut name, mut are_numbers) = (StringBuffer::default(), Vec::new(), true);
     for (index, element) in elements.iter().enumerate() {
         let value = pattern.look_up(&mut cx.ks, element, &mut name);
-        let rank = if request.by_text {
-            // One byte more than nothing, before which comes what is not there.
+        let sort_key = if options.is_alpha {
+            // Prefix existing values with one byte, so that a missing value sorts before an empty
+            // string.
             texts.push(|out| {
                 let Some(value) = value else { return };
                 out.push(1);
-                value.with(|text| out.extend_from_slice(request.compared(text)));
+                value.with(|text| out.extend_from_slice(options.collation_bytes(text)));
             });
-            rank_of_text(texts.at(index))
+            text_sort_key(texts.at(index))
         } else {
             let number = match value {
                 None => Some(0.0),
                 Some(StrRef::Int(int)) => Some(int as f64),
-                Some(text) => text.with(|text| number_of(Value::Str(text))),
+                Some(text) => text.with(|text| to_number(Value::Str(text))),
             };
             are_numbers &= number.is_some();
             order_key(number.unwrap_or_default())
         };
-        places.push(Place { rank, index });
+        items.push(SortItem { sort_key, index });
     }
     if !are_numbers {
-        return Err(NOT_NUMBERS);
+        return Err(INVALID_SCORE);
     }
-    let values = if request.by_text { &texts } else { elements };
-    Ok(request.arrange(places, range, |a, b| values.at(a).cmp(values.at(b))))
+    let values = if options.is_alpha { &texts } else { elements };
+    Ok(options.sort_range(items, range, |a, b| values.at(a).cmp(values.at(b))))
 }
 
-/// Has what the patterns name beside the elements within reach.
-fn reach<'e>(
+/// Extends the lock set with the keys that the patterns form from the elements.
+fn lock_pattern_keys<'e>(
     cx: &mut Cx<'_>,
     patterns: &[Pattern<'_>],
     elements: impl Iterator<Item = &'e [u8]>,
 ) -> CommandResult {
-    cx.reach(|need| {
+    cx.extend_lock_set(|add_key| {
         let mut name = Vec::new();
         for element in elements {
             for pattern in patterns {
-                if pattern.name(element, &mut name) {
-                    need(&name);
+                if pattern.key_for(element, &mut name) {
+                    add_key(&name);
                 }
             }
         }
     })
 }
 
-/// Puts the result under a key, whatever was there; an empty one deletes it.
-fn store(cx: &mut Cx<'_>, name: &[u8], mut list: List) -> CommandResult {
+/// Stores the result, replacing any existing value. An empty result deletes the key.
+fn store_result(cx: &mut Cx<'_>, name: &[u8], mut list: List) -> CommandResult {
     let (key, len) = (cx.ks.key(name), list.len());
     if len > 0 {
-        list.settle(node_limit(cx));
+        list.choose_encoding(node_limit(cx));
         cx.ks.set_obj(&key, Obj::List(list));
         cx.ks.changed(&key, NotifyClass::LIST, "sortstore", len);
     } else {
@@ -544,16 +557,16 @@ fn store(cx: &mut Cx<'_>, name: &[u8], mut list: List) -> CommandResult {
     Ok(())
 }
 
-/// Texts in one buffer.
+/// A list of strings stored in one buffer.
 #[derive(Debug, Default)]
-struct Texts {
+struct StringBuffer {
     bytes: Vec<u8>,
-    /// Where each of them ends.
+    /// The end offset of each string.
     ends: Vec<usize>,
 }
 
-impl Texts {
-    fn of(values: &[Value<'_>]) -> Self {
+impl StringBuffer {
+    fn from_values(values: &[Value<'_>]) -> Self {
         let mut texts = Self::default();
         texts.ends.reserve(values.len());
         values.iter().for_each(|value| texts.push(|out| value.append_to(out)));

@@ -1,16 +1,16 @@
 //! WAIT and WAITAOF.
 
-use crate::commands::timeout::deadline_ms_arg;
+use crate::commands::timeout::parse_timeout_ms;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
-use crate::commands::{LogGoal, TimeoutReply};
+use crate::commands::{TimeoutReply, WaitTarget};
 use crate::keyspace::BlockedKind;
 use crate::protocol::Args;
 
 static WAIT: CommandSpec = CommandSpec {
     name: "wait",
-    summary: "Waits until replicas have acknowledged the writes of the connection.",
+    summary: "Blocks until enough replicas have acknowledged this connection's writes.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -25,7 +25,8 @@ static WAIT: CommandSpec = CommandSpec {
 
 static WAITAOF: CommandSpec = CommandSpec {
     name: "waitaof",
-    summary: "Waits until the writes of the connection are in the append-only files.",
+    summary: "Blocks until this connection's writes are fsynced to the local AOF or to those of \
+        replicas.",
     since: "7.2.0",
     complexity: "O(1)",
     group: Group::Generic,
@@ -46,20 +47,25 @@ fn wait(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         ));
     }
     let replicas = int_arg(args, 1)?;
-    let deadline_ms = deadline_ms_arg(cx, args.at(2))?;
-    let goal = LogGoal { offset: cx.client.logged, replicas: replicas.max(0) as u64, local: None };
-    await_log(cx, goal, deadline_ms)
+    let deadline_ms = parse_timeout_ms(cx, args.at(2))?;
+    let target = WaitTarget {
+        offset: cx.client.write_offset,
+        replicas: replicas.max(0) as u64,
+        local: None,
+    };
+    wait_for_acks(cx, target, deadline_ms)
 }
 
-/// Answers when the log has come far enough, or the time is up.
-fn await_log(cx: &mut Cx<'_>, goal: LogGoal, deadline_ms: Option<u64>) -> CommandResult {
-    if goal.is_reached(cx.server)? {
-        goal.write(cx.server, &mut cx.reply);
+/// Replies immediately if the target is reached. Otherwise blocks until it is, or until the
+/// deadline.
+fn wait_for_acks(cx: &mut Cx<'_>, target: WaitTarget, deadline_ms: Option<u64>) -> CommandResult {
+    if target.is_reached(cx.server)? {
+        target.write_reply(cx.server, &mut cx.reply);
     } else {
-        if goal.replicas > 0 {
-            cx.server.replication.ask_how_far();
+        if target.replicas > 0 {
+            cx.server.replication.request_acks();
         }
-        cx.block([], BlockedKind::None, deadline_ms, TimeoutReply::Progress(goal));
+        cx.block([], BlockedKind::None, deadline_ms, TimeoutReply::Progress(target));
     }
     Ok(())
 }
@@ -73,15 +79,15 @@ fn waitaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if replicas < 0 {
         return Err(CommandError::NotPositive);
     }
-    let deadline_ms = deadline_ms_arg(cx, args.at(3))?;
+    let deadline_ms = parse_timeout_ms(cx, args.at(3))?;
     if cx.server.replication.is_replica() {
         return Err(CommandError::err(
             "WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and \
              are not propagated.",
         ));
     }
-    let (offset, replicas) = (cx.client.logged, replicas as u64);
-    await_log(cx, LogGoal { offset, replicas, local: Some(local == 1) }, deadline_ms)
+    let (offset, replicas) = (cx.client.write_offset, replicas as u64);
+    wait_for_acks(cx, WaitTarget { offset, replicas, local: Some(local == 1) }, deadline_ms)
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&WAIT, &WAITAOF];

@@ -1,6 +1,6 @@
-//! GEOADD.
+//! `GEOADD`.
 
-use super::place;
+use super::parse_point;
 use crate::commands::sorted_set::{AddRequest, add_entries};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -11,7 +11,7 @@ use crate::types::zset::AddFlags;
 
 static GEOADD: CommandSpec = CommandSpec {
     name: "geoadd",
-    summary: "Adds members with their places, or changes the places of members.",
+    summary: "Adds members with their coordinates to a geospatial index, or updates existing members.",
     since: "3.2.0",
     complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
     group: Group::Geo,
@@ -21,10 +21,10 @@ static GEOADD: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
-        Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")])
+        Arg::one_of("condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])
             .optional()
             .since("6.2.0"),
-        Arg::word("change", "CH").optional().since("6.2.0"),
+        Arg::pure_token("change", "CH").optional().since("6.2.0"),
         Arg::block(
             "data",
             &[Arg::double("longitude"), Arg::double("latitude"), Arg::string("member")],
@@ -54,9 +54,9 @@ fn geoadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let entries = (0..members.len())
         .step_by(3)
-        .map(|at| Ok((place(&members, at)?.score(), members.at(at + 2))))
+        .map(|at| Ok((parse_point(&members, at)?.score(), members.at(at + 2))))
         .collect::<Result<_, CommandError>>()?;
-    add_entries(cx, args, AddRequest { flags, count_changes, entries, before_places: Some(index) })
+    add_entries(cx, args, AddRequest { flags, count_changes, entries, geo_items_at: Some(index) })
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&GEOADD];

@@ -1,160 +1,176 @@
-//! Where a search is to look, as its arguments say it.
+//! Parses the search area of a geospatial query.
 
-use super::{place, unit};
+use super::{parse_point, parse_unit};
 use crate::commands::{CommandError, CommandResult};
-use crate::protocol::{Args, parse_i64, shown};
+use crate::protocol::{Args, escape_arg, parse_i64};
 use crate::types::double::parse_double;
-use crate::types::geo::{Area, Place, Shape};
+use crate::types::geo::{GeoPoint, SearchArea, Shape};
 use crate::types::zset::Zset;
 
-/// How the centre was said.
+/// How the center of the search was specified.
 #[derive(Debug, Clone, Copy)]
-enum Centre {
-    Place(Place),
-    /// A member; where it is can only be told if there is a sorted set.
-    Member(Option<Place>),
+enum Center {
+    Point(GeoPoint),
+    /// A member. Its position is `None` if the key does not exist.
+    Member(Option<GeoPoint>),
 }
 
-/// What has been said of the area until now.
+/// The area arguments that have been parsed so far.
 #[derive(Debug)]
-pub(super) struct Wanted {
-    centre: Option<Centre>,
+pub(super) struct AreaArgs {
+    center: Option<Center>,
     shape: Option<Shape>,
-    /// Metres in the unit in which distances are said and answered.
+    /// Length in meters of the unit for distances in the arguments and the reply.
     pub unit_m: f64,
 }
 
-impl Wanted {
+impl AreaArgs {
     pub(super) fn new() -> Self {
-        Self { centre: None, shape: None, unit_m: 1.0 }
+        Self { center: None, shape: None, unit_m: 1.0 }
     }
 
-    /// `longitude latitude`.
-    pub(super) fn take_place(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
-        self.centre = Some(Centre::Place(place(args, index)?));
+    /// Parses `longitude latitude`.
+    pub(super) fn parse_center_point(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
+        self.center = Some(Center::Point(parse_point(args, index)?));
         Ok(())
     }
 
-    /// `member`.
-    pub(super) fn take_member(&mut self, member: &[u8], set: Option<&Zset>) -> CommandResult {
-        let place_in = |set: &Zset| {
-            let missing = || format!("member {} does not exist", shown(member));
-            set.score(member).map(Place::of_score).ok_or_else(|| CommandError::text(missing()))
+    /// Uses the position of `member` as the center.
+    pub(super) fn parse_center_member(
+        &mut self,
+        member: &[u8],
+        set: Option<&Zset>,
+    ) -> CommandResult {
+        let point_in = |set: &Zset| {
+            let missing = || format!("member {} does not exist", escape_arg(member));
+            set.score(member).map(GeoPoint::from_score).ok_or_else(|| CommandError::text(missing()))
         };
-        self.centre = Some(Centre::Member(set.map(place_in).transpose()?));
+        self.center = Some(Center::Member(set.map(point_in).transpose()?));
         Ok(())
     }
 
-    /// `radius unit`.
-    pub(super) fn take_circle(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
-        let radius = number(args, index, "need numeric radius")?;
+    /// Parses `radius unit`.
+    pub(super) fn parse_circle(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
+        let radius = parse_number(args, index, "need numeric radius")?;
         if radius < 0.0 {
             return Err(CommandError::err("radius cannot be negative"));
         }
-        self.unit_m = unit(args.at(index + 1))?;
+        self.unit_m = parse_unit(args.at(index + 1))?;
         self.shape = Some(Shape::Circle { radius: radius * self.unit_m });
         Ok(())
     }
 
-    /// `width height unit`.
-    fn take_rectangle(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
-        let width = number(args, index, "need numeric width")?;
-        let height = number(args, index + 1, "need numeric height")?;
+    /// Parses `width height unit`.
+    fn parse_rectangle(&mut self, args: &Args<'_>, index: usize) -> CommandResult {
+        let width = parse_number(args, index, "need numeric width")?;
+        let height = parse_number(args, index + 1, "need numeric height")?;
         if width < 0.0 || height < 0.0 {
             return Err(CommandError::err("height or width cannot be negative"));
         }
-        self.unit_m = unit(args.at(index + 2))?;
+        self.unit_m = parse_unit(args.at(index + 2))?;
         let (width, height) = (width * self.unit_m, height * self.unit_m);
         self.shape = Some(Shape::Rectangle { width, height });
         Ok(())
     }
 
-    /// `corners longitude latitude [longitude latitude ...]`; answers how many arguments these are.
-    fn take_polygon(&mut self, args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
-        let corners = parse_i64(args.at(index))
-            .and_then(|corners| i32::try_from(corners).ok())
+    /// Parses `num-vertices longitude latitude [longitude latitude ...]` and returns the number of
+    /// arguments consumed.
+    fn parse_polygon(&mut self, args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
+        let vertices = parse_i64(args.at(index))
+            .and_then(|vertices| i32::try_from(vertices).ok())
             .ok_or(CommandError::err("invalid number of vertices"))?;
-        let possible = (args.len() - index - 1) / 2;
-        let Some(corners) =
-            usize::try_from(corners).ok().filter(|corners| (3..=possible).contains(corners))
+        let available = (args.len() - index - 1) / 2;
+        let Some(vertices) =
+            usize::try_from(vertices).ok().filter(|vertices| (3..=available).contains(vertices))
         else {
             return Err(CommandError::err("GEOSEARCH BYPOLYGON must have at least 3 vertices"));
         };
-        let places = (0..corners).map(|corner| place(args, index + 1 + 2 * corner));
-        self.shape = Some(Shape::Polygon(places.collect::<Result<_, _>>()?));
+        let points = (0..vertices).map(|vertex| parse_point(args, index + 1 + 2 * vertex));
+        self.shape = Some(Shape::Polygon(points.collect::<Result<_, _>>()?));
         self.unit_m = 1.0;
-        Ok(1 + 2 * corners)
+        Ok(1 + 2 * vertices)
     }
 
-    /// Takes the option at `index`, if it is about the area, and answers how many arguments it has with its
-    /// name. A thing may be said again in the same way, but not in another.
-    pub(super) fn take_option(
+    /// Parses the option at `index` and returns the number of arguments consumed, including its
+    /// name. Returns `None` if it is not an area option, or if it conflicts with an earlier one. An
+    /// option may be repeated.
+    pub(super) fn parse_option(
         &mut self,
         args: &Args<'_>,
         index: usize,
         set: Option<&Zset>,
     ) -> Result<Option<usize>, CommandError> {
-        let (left, at) = (args.len() - index - 1, index + 1);
+        let (remaining, at) = (args.len() - index - 1, index + 1);
         let is_polygon = matches!(self.shape, Some(Shape::Polygon(_)));
-        let taken = match args.at(index).to_ascii_lowercase().as_slice() {
-            b"frommember" if left >= 1 && !is_polygon && !self.is_around_place() => {
-                self.take_member(args.at(at), set)?;
+        let consumed = match args.at(index).to_ascii_lowercase().as_slice() {
+            b"frommember" if remaining >= 1 && !is_polygon && !self.has_center_point() => {
+                self.parse_center_member(args.at(at), set)?;
                 2
             }
-            b"fromlonlat" if left >= 2 && !is_polygon && !self.is_around_member() => {
-                self.take_place(args, at)?;
+            b"fromlonlat" if remaining >= 2 && !is_polygon && !self.has_center_member() => {
+                self.parse_center_point(args, at)?;
                 3
             }
-            b"byradius" if left >= 2 && matches!(self.shape, None | Some(Shape::Circle { .. })) => {
-                self.take_circle(args, at)?;
+            b"byradius"
+                if remaining >= 2 && matches!(self.shape, None | Some(Shape::Circle { .. })) =>
+            {
+                self.parse_circle(args, at)?;
                 3
             }
-            b"bybox" if left >= 3 && matches!(self.shape, None | Some(Shape::Rectangle { .. })) => {
-                self.take_rectangle(args, at)?;
+            b"bybox"
+                if remaining >= 3 && matches!(self.shape, None | Some(Shape::Rectangle { .. })) =>
+            {
+                self.parse_rectangle(args, at)?;
                 4
             }
             b"bypolygon"
-                if left >= 2 && (self.shape.is_none() || is_polygon) && self.centre.is_none() =>
+                if remaining >= 2
+                    && (self.shape.is_none() || is_polygon)
+                    && self.center.is_none() =>
             {
-                1 + self.take_polygon(args, at)?
+                1 + self.parse_polygon(args, at)?
             }
             _ => return Ok(None),
         };
-        Ok(Some(taken))
+        Ok(Some(consumed))
     }
 
-    fn is_around_place(&self) -> bool {
-        matches!(self.centre, Some(Centre::Place(_)))
+    fn has_center_point(&self) -> bool {
+        matches!(self.center, Some(Center::Point(_)))
     }
 
-    fn is_around_member(&self) -> bool {
-        matches!(self.centre, Some(Centre::Member(_)))
+    fn has_center_member(&self) -> bool {
+        matches!(self.center, Some(Center::Member(_)))
     }
 
-    /// Whether all was said that the options have to say.
-    pub(super) fn check(&self, command: &[u8]) -> CommandResult {
-        let missing = match (&self.centre, &self.shape) {
+    /// Returns an error if the center or the shape is missing.
+    pub(super) fn check_complete(&self, command: &[u8]) -> CommandResult {
+        let missing = match (&self.center, &self.shape) {
             (_, Some(Shape::Polygon(_))) | (Some(_), Some(_)) => return Ok(()),
             (None, _) => "FROMMEMBER or FROMLONLAT",
             (Some(_), None) => "BYRADIUS, BYBOX and BYPOLYGON",
         };
-        let command = shown(command);
+        let command = escape_arg(command);
         let text = format!("exactly one of {missing} can be specified for {command}");
         Err(CommandError::text(text))
     }
 
-    /// The area, unless there is no sorted set that could tell where its centre is.
-    pub(super) fn area(self) -> Option<Area> {
-        match (self.centre, self.shape?) {
-            (_, Shape::Polygon(corners)) => Some(Area::polygon(corners)),
-            (Some(Centre::Place(centre) | Centre::Member(Some(centre))), shape) => {
-                Some(Area::around(centre, shape))
+    /// Returns the area, or `None` if the center is a member of a key that does not exist.
+    pub(super) fn into_area(self) -> Option<SearchArea> {
+        match (self.center, self.shape?) {
+            (_, Shape::Polygon(vertices)) => Some(SearchArea::polygon(vertices)),
+            (Some(Center::Point(center) | Center::Member(Some(center))), shape) => {
+                Some(SearchArea::new(center, shape))
             }
             _ => None,
         }
     }
 }
 
-fn number(args: &Args<'_>, index: usize, refusal: &'static str) -> Result<f64, CommandError> {
-    parse_double(args.at(index)).ok_or(CommandError::err(refusal))
+fn parse_number(
+    args: &Args<'_>,
+    index: usize,
+    error_message: &'static str,
+) -> Result<f64, CommandError> {
+    parse_double(args.at(index)).ok_or(CommandError::err(error_message))
 }

@@ -1,4 +1,4 @@
-//! Commands on places, which are the scores of a sorted set.
+//! Geospatial commands. Coordinates are stored as the scores of a sorted set.
 
 mod add;
 mod area;
@@ -10,7 +10,7 @@ mod search;
 use super::{Arg, CommandError, CommandSpec};
 use crate::protocol::{Args, Reply};
 use crate::types::double::parse_double;
-use crate::types::geo::Place;
+use crate::types::geo::GeoPoint;
 use crate::types::long_double::LongDouble;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
@@ -18,11 +18,16 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] =
 
 const UNIT: Arg = Arg::one_of(
     "unit",
-    &[Arg::word("m", "M"), Arg::word("km", "KM"), Arg::word("ft", "FT"), Arg::word("mi", "MI")],
+    &[
+        Arg::pure_token("m", "M"),
+        Arg::pure_token("km", "KM"),
+        Arg::pure_token("ft", "FT"),
+        Arg::pure_token("mi", "MI"),
+    ],
 );
 
-/// Metres in a unit.
-fn unit(text: &[u8]) -> Result<f64, CommandError> {
+/// Parses a distance unit and returns its length in meters.
+fn parse_unit(text: &[u8]) -> Result<f64, CommandError> {
     match text.to_ascii_lowercase().as_slice() {
         b"m" => Ok(1.0),
         b"km" => Ok(1000.0),
@@ -32,26 +37,26 @@ fn unit(text: &[u8]) -> Result<f64, CommandError> {
     }
 }
 
-/// The place that the arguments at `index` and behind it name.
-fn place(args: &Args<'_>, index: usize) -> Result<Place, CommandError> {
+/// Parses the longitude and latitude at `index` and `index + 1`.
+fn parse_point(args: &Args<'_>, index: usize) -> Result<GeoPoint, CommandError> {
     let degrees = |at| parse_double(args.at(at)).ok_or(CommandError::NotFloat);
-    let place = Place { longitude: degrees(index)?, latitude: degrees(index + 1)? };
-    if !place.is_valid() {
-        let Place { longitude, latitude } = place;
+    let point = GeoPoint { longitude: degrees(index)?, latitude: degrees(index + 1)? };
+    if !point.is_valid() {
+        let GeoPoint { longitude, latitude } = point;
         let text = format!("invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
         return Err(CommandError::text(text));
     }
-    Ok(place)
+    Ok(point)
 }
 
-fn write_place(reply: &mut Reply<'_>, place: Place) {
+fn write_point(reply: &mut Reply<'_>, point: GeoPoint) {
     reply.array(2);
-    for degrees in [place.longitude, place.latitude] {
+    for degrees in [point.longitude, point.latitude] {
         reply.double_text(LongDouble::from_f64(degrees).to_text().as_bytes());
     }
 }
 
-/// A distance with four digits behind the point, which is text in RESP3, too.
+/// Writes a distance with four decimal places. It is a bulk string even in RESP3.
 fn write_distance(reply: &mut Reply<'_>, distance: f64) {
     let scaled = (distance * 10_000.0).round_ties_even() as u64;
     reply.bulk_str(&format!("{}.{:04}", scaled / 10_000, scaled % 10_000));

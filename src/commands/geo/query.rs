@@ -1,74 +1,76 @@
-//! A search for places: what GEOSEARCH and GEORADIUS have in common.
+//! The search that the `GEOSEARCH` and `GEORADIUS` commands share.
 
 use std::cmp::Ordering;
 
 use smallvec::SmallVec;
 
-use super::area::Wanted;
-use super::{write_distance, write_place};
+use super::area::AreaArgs;
+use super::{write_distance, write_point};
+use crate::commands::cost::{PROBE_STEPS, offload_if_expensive};
 use crate::commands::sorted_set::{limits, write_member};
-use crate::commands::weight::{TRIED, weigh};
 use crate::commands::{CommandError, CommandResult, Cx, int_arg};
 use crate::keyspace::{NotifyClass, Obj};
 use crate::protocol::{Args, Reply};
-use crate::types::geo::{Area, Place};
+use crate::types::geo::{GeoPoint, SearchArea};
 use crate::types::listpack::Value;
 use crate::types::zset::{Limits, ScoreBound, Zset};
 
-/// How a command says where to look.
+/// The syntax in which a command specifies its search area.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum SearchForm {
     /// `longitude latitude radius unit`.
-    AroundPlace,
+    Radius,
     /// `member radius unit`.
-    AroundMember,
-    /// By options. Who stores names the destination before the source.
-    ByOptions,
+    RadiusByMember,
+    /// Named options. In `GEOSEARCHSTORE`, the destination key precedes the source key.
+    GeoSearch,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Order {
-    Nearest,
-    Farthest,
+enum SortOrder {
+    Ascending,
+    Descending,
 }
 
-/// What is wanted of the members that are found.
+/// The options that control the result of a search.
 #[derive(Debug, Default)]
-struct Options<'a> {
+struct SearchOptions<'a> {
     with_distance: bool,
-    with_score: bool,
-    with_place: bool,
-    order: Option<Order>,
+    with_hash: bool,
+    with_coord: bool,
+    order: Option<SortOrder>,
     count: Option<usize>,
-    /// The first that are found will do.
+    /// Stops at the first `count` matches instead of finding the nearest.
     any: bool,
     store: Option<&'a [u8]>,
-    /// What is stored are distances.
+    /// Stores distances instead of geohash scores.
     store_distances: bool,
 }
 
-impl<'a> Options<'a> {
-    /// Takes the option at `index`, if it is one of these, and answers how many arguments it has with its
-    /// name.
-    fn take(
+impl<'a> SearchOptions<'a> {
+    /// Parses the option at `index` and returns the number of arguments consumed, including its
+    /// name. Returns `None` if it is not a result option.
+    fn parse_option(
         &mut self,
         args: &Args<'a>,
         index: usize,
-        (form, may_store): (Form, bool),
+        (form, can_store): (SearchForm, bool),
     ) -> Result<Option<usize>, CommandError> {
         let has_value = index + 1 < args.len();
-        let word = args.at(index).to_ascii_lowercase();
-        match word.as_slice() {
+        let option = args.at(index).to_ascii_lowercase();
+        match option.as_slice() {
             b"withdist" => self.with_distance = true,
-            b"withhash" => self.with_score = true,
-            b"withcoord" => self.with_place = true,
+            b"withhash" => self.with_hash = true,
+            b"withcoord" => self.with_coord = true,
             b"any" => self.any = true,
-            b"asc" => self.order = Some(Order::Nearest),
-            b"desc" => self.order = Some(Order::Farthest),
-            b"storedist" if may_store && form == Form::ByOptions => self.store_distances = true,
-            b"store" | b"storedist" if may_store && has_value && form != Form::ByOptions => {
+            b"asc" => self.order = Some(SortOrder::Ascending),
+            b"desc" => self.order = Some(SortOrder::Descending),
+            b"storedist" if can_store && form == SearchForm::GeoSearch => {
+                self.store_distances = true
+            }
+            b"store" | b"storedist" if can_store && has_value && form != SearchForm::GeoSearch => {
                 self.store = Some(args.at(index + 1));
-                self.store_distances = word == b"storedist";
+                self.store_distances = option == b"storedist";
                 return Ok(Some(2));
             }
             b"count" if has_value => {
@@ -84,43 +86,46 @@ impl<'a> Options<'a> {
         Ok(Some(1))
     }
 
-    /// The members of the area, as many as are wanted and in the order that is.
+    /// Returns the members within the area, sorted and limited as requested.
     fn find<'s>(
         &self,
         set: &'s Zset,
-        area: &Area,
-        can_wait: bool,
-    ) -> Result<Vec<Found<'s>>, CommandError> {
-        let frame = area.frame();
-        let enough = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
+        area: &SearchArea,
+        can_offload: bool,
+    ) -> Result<Vec<GeoMatch<'s>>, CommandError> {
+        let bounding_box = area.bounding_box();
+        let limit = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
         let ranks =
             |(from, to)| set.score_range(ScoreBound::inclusive(from), ScoreBound::exclusive(to));
-        let cells: SmallVec<[_; 9]> = area.scores().map(ranks).collect();
+        let cells: SmallVec<[_; 9]> = area.score_ranges().map(ranks).collect();
         let mut found = Vec::new();
-        for (tried, (member, score)) in
+        for (examined, (member, score)) in
             cells.iter().flat_map(|cell| set.iter(cell.clone())).enumerate()
         {
-            if tried == TRIED {
-                weigh(cells.iter().map(|cell| cell.len()).sum::<usize>() / 2, can_wait)?;
+            if examined == PROBE_STEPS {
+                offload_if_expensive(
+                    cells.iter().map(|cell| cell.len()).sum::<usize>() / 2,
+                    can_offload,
+                )?;
             }
-            if !frame.may_hold(score) {
+            if !bounding_box.may_contain(score) {
                 continue;
             }
-            let place = Place::of_score(score);
-            let Some(distance) = area.distance_within(place) else { continue };
-            found.push(Found { member, score, place, distance, rank: 0 });
-            if found.len() == enough {
+            let point = GeoPoint::from_score(score);
+            let Some(distance) = area.distance_within(point) else { continue };
+            found.push(GeoMatch { member, score, point, distance, sequence: 0 });
+            if found.len() == limit {
                 break;
             }
         }
         let count = self.count.unwrap_or(usize::MAX);
-        // A count means the nearest ones, unless any will do.
-        let implied = self.count.filter(|_| !self.any).map(|_| Order::Nearest);
+        // `COUNT` without `ANY` implies ascending order.
+        let implied = self.count.filter(|_| !self.any).map(|_| SortOrder::Ascending);
         if let Some(order) = self.order.or(implied) {
-            found.iter_mut().enumerate().for_each(|(rank, found)| found.rank = rank);
-            let compare = |a: &Found<'_>, b: &Found<'_>| a.compare(b, order);
+            found.iter_mut().enumerate().for_each(|(sequence, found)| found.sequence = sequence);
+            let compare = |a: &GeoMatch<'_>, b: &GeoMatch<'_>| a.compare(b, order);
             if count < found.len() {
-                // The others need not be sorted.
+                // Select the first `count` matches, so that the rest need not be sorted.
                 found.select_nth_unstable_by(count - 1, compare);
                 found.truncate(count);
             }
@@ -130,9 +135,9 @@ impl<'a> Options<'a> {
         Ok(found)
     }
 
-    fn write(&self, reply: &mut Reply<'_>, found: &[Found<'_>], unit_m: f64) {
-        let details = [self.with_distance, self.with_score, self.with_place];
-        let details = details.into_iter().filter(|is_wanted| *is_wanted).count();
+    fn write_reply(&self, reply: &mut Reply<'_>, found: &[GeoMatch<'_>], unit_m: f64) {
+        let details = [self.with_distance, self.with_hash, self.with_coord];
+        let details = details.into_iter().filter(|is_requested| *is_requested).count();
         reply.array(found.len());
         for found in found {
             if details > 0 {
@@ -142,18 +147,18 @@ impl<'a> Options<'a> {
             if self.with_distance {
                 write_distance(reply, found.distance / unit_m);
             }
-            if self.with_score {
+            if self.with_hash {
                 reply.int(found.score as i64);
             }
-            if self.with_place {
-                write_place(reply, found.place);
+            if self.with_coord {
+                write_point(reply, found.point);
             }
         }
     }
 
-    fn collect(&self, found: &[Found<'_>], unit_m: f64, limits: Limits) -> Zset {
+    fn to_zset(&self, found: &[GeoMatch<'_>], unit_m: f64, limits: Limits) -> Zset {
         let longest = found.iter().map(|found| found.member.len()).max().unwrap_or(0);
-        let mut result = Zset::with_expected(found.len(), longest, limits);
+        let mut result = Zset::with_size_hint(found.len(), longest, limits);
         for found in found {
             let distance = found.distance / unit_m;
             let score = if self.store_distances { distance } else { found.score };
@@ -163,70 +168,69 @@ impl<'a> Options<'a> {
     }
 }
 
-/// A member that lies in the area.
+/// A member that is within the search area.
 #[derive(Debug)]
-struct Found<'s> {
+struct GeoMatch<'s> {
     member: Value<'s>,
     score: f64,
-    place: Place,
-    /// Metres from the centre.
+    point: GeoPoint,
+    /// Distance from the center in meters.
     distance: f64,
-    /// When it was found: of equal distances the first stays the first.
-    rank: usize,
+    /// Order of discovery. It breaks ties between equal distances, which makes the sort stable.
+    sequence: usize,
 }
 
-impl Found<'_> {
-    fn compare(&self, other: &Self, order: Order) -> Ordering {
+impl GeoMatch<'_> {
+    fn compare(&self, other: &Self, order: SortOrder) -> Ordering {
         let by_distance = self.distance.total_cmp(&other.distance);
         let by_distance = match order {
-            Order::Nearest => by_distance,
-            Order::Farthest => by_distance.reverse(),
+            SortOrder::Ascending => by_distance,
+            SortOrder::Descending => by_distance.reverse(),
         };
-        by_distance.then(self.rank.cmp(&other.rank))
+        by_distance.then(self.sequence.cmp(&other.sequence))
     }
 }
 
-/// Runs a command that searches. Its errors come in the peers' order: the sorted set is looked at first, and a
-/// member while the options are read.
-pub(super) fn search(cx: &mut Cx<'_>, args: &Args<'_>, form: Form) -> CommandResult {
-    let (may_store, limits) = (cx.spec.is_write(), limits(cx));
-    let source = if may_store && form == Form::ByOptions { 2 } else { 1 };
+/// Executes a search command. Errors are reported in the same order as in Redis and Valkey: the
+/// type of the key is checked first, and a center member is looked up while the options are parsed.
+pub(super) fn search(cx: &mut Cx<'_>, args: &Args<'_>, form: SearchForm) -> CommandResult {
+    let (can_store, limits) = (cx.spec.is_write(), limits(cx));
+    let source = if can_store && form == SearchForm::GeoSearch { 2 } else { 1 };
     let key = cx.ks.key(args.at(source));
     let set = cx.ks.read::<Zset>(&key)?;
-    let (mut wanted, mut options) = (Wanted::new(), Options::default());
+    let (mut area_args, mut options) = (AreaArgs::new(), SearchOptions::default());
     let mut index = match form {
-        Form::AroundPlace => {
-            wanted.take_place(args, 2)?;
-            wanted.take_circle(args, 4)?;
+        SearchForm::Radius => {
+            area_args.parse_center_point(args, 2)?;
+            area_args.parse_circle(args, 4)?;
             6
         }
-        Form::AroundMember => {
-            // Without a sorted set nobody looks at the radius.
+        SearchForm::RadiusByMember => {
+            // The radius is not validated if the key does not exist.
             if set.is_some() {
-                wanted.take_member(args.at(2), set)?;
-                wanted.take_circle(args, 3)?;
+                area_args.parse_center_member(args.at(2), set)?;
+                area_args.parse_circle(args, 3)?;
             }
             5
         }
-        Form::ByOptions => {
+        SearchForm::GeoSearch => {
             options.store = (source == 2).then(|| args.at(1));
             source + 1
         }
     };
     while index < args.len() {
-        index += match options.take(args, index, (form, may_store))? {
-            Some(taken) => taken,
-            None if form == Form::ByOptions => {
-                wanted.take_option(args, index, set)?.ok_or(CommandError::Syntax)?
+        index += match options.parse_option(args, index, (form, can_store))? {
+            Some(consumed) => consumed,
+            None if form == SearchForm::GeoSearch => {
+                area_args.parse_option(args, index, set)?.ok_or(CommandError::Syntax)?
             }
             None => return Err(CommandError::Syntax),
         };
     }
-    if options.store.is_some()
-        && (options.with_distance || options.with_score || options.with_place)
+    if options.store.is_some() && (options.with_distance || options.with_hash || options.with_coord)
     {
         return Err(CommandError::err(match form {
-            Form::ByOptions => {
+            SearchForm::GeoSearch => {
                 "GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             }
             _ => {
@@ -234,25 +238,25 @@ pub(super) fn search(cx: &mut Cx<'_>, args: &Args<'_>, form: Form) -> CommandRes
             }
         }));
     }
-    if form == Form::ByOptions {
-        wanted.check(args.at(0))?;
+    if form == SearchForm::GeoSearch {
+        area_args.check_complete(args.at(0))?;
     }
     if options.any && options.count.is_none() {
         return Err(CommandError::err("the ANY argument requires COUNT argument"));
     }
-    let unit_m = wanted.unit_m;
-    let found = match (set, wanted.area()) {
-        (Some(set), Some(area)) => options.find(set, &area, cx.can_go_apart)?,
+    let unit_m = area_args.unit_m;
+    let found = match (set, area_args.into_area()) {
+        (Some(set), Some(area)) => options.find(set, &area, cx.can_offload)?,
         _ => Vec::new(),
     };
     let Some(destination) = options.store else {
-        options.write(&mut cx.reply, &found, unit_m);
+        options.write_reply(&mut cx.reply, &found, unit_m);
         return Ok(());
     };
-    let (result, len) = (options.collect(&found, unit_m, limits), found.len());
+    let (result, len) = (options.to_zset(&found, unit_m, limits), found.len());
     let destination = cx.ks.key(destination);
     if len > 0 {
-        let event = if form == Form::ByOptions { "geosearchstore" } else { "georadiusstore" };
+        let event = if form == SearchForm::GeoSearch { "geosearchstore" } else { "georadiusstore" };
         cx.ks.set_obj(&destination, Obj::Zset(result));
         cx.ks.changed(&destination, NotifyClass::ZSET, event, len);
     } else {

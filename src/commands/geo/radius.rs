@@ -1,31 +1,32 @@
-//! GEORADIUS and its kin, which GEOSEARCH has replaced.
+//! `GEORADIUS` and its variants, which `GEOSEARCH` supersedes.
 
 use super::UNIT;
-use super::query::{Form, search};
+use super::query::{SearchForm, search};
 use crate::commands::{
-    Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Find, Flags, Group, KeyFlags, KeyPosition,
+    Acl, Arg, Arity, CommandResult, CommandSpec, Cx, FindKeys, Flags, Group, KeyFlags, KeyPosition,
     KeyPositions, KeySpec, Run,
 };
 use crate::protocol::Args;
 
 const COMPLEXITY: &str = "O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.";
 const HISTORY: &[(&str, &str)] =
-    &[("6.2.0", "New option `ANY`."), ("7.0.0", "Units may be written in upper case.")];
+    &[("6.2.0", "New option `ANY`."), ("7.0.0", "Units may be uppercase.")];
 
-const STORED: KeyFlags = KeyFlags::OW.or(KeyFlags::UPDATE);
-/// The same, as it is declared.
-const MAY_BE_STORED: KeyFlags = STORED.or(KeyFlags::VARIABLE_FLAGS);
-const NEXT: Find = Find::Range { last: 0, step: 1, limit: 0 };
+const DESTINATION_FLAGS: KeyFlags = KeyFlags::OW.or(KeyFlags::UPDATE);
+/// The destination flags as declared in the key specs.
+const DESTINATION_SPEC_FLAGS: KeyFlags = DESTINATION_FLAGS.or(KeyFlags::VARIABLE_FLAGS);
+const NEXT_ARG: FindKeys = FindKeys::Range { last: 0, step: 1, limit: 0 };
 
 const WITH: [Arg; 3] = [
-    Arg::word("withcoord", "WITHCOORD").optional(),
-    Arg::word("withdist", "WITHDIST").optional(),
-    Arg::word("withhash", "WITHHASH").optional(),
+    Arg::pure_token("withcoord", "WITHCOORD").optional(),
+    Arg::pure_token("withdist", "WITHDIST").optional(),
+    Arg::pure_token("withhash", "WITHHASH").optional(),
 ];
 const COUNT: Arg = Arg::integer("count").token("COUNT");
-const ANY: Arg = Arg::word("any", "ANY").optional();
+const ANY: Arg = Arg::pure_token("any", "ANY").optional();
 const ORDER: Arg =
-    Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional();
+    Arg::one_of("order", &[Arg::pure_token("asc", "ASC"), Arg::pure_token("desc", "DESC")])
+        .optional();
 const STORE: Arg = Arg::one_of(
     "store",
     &[
@@ -37,7 +38,7 @@ const STORE: Arg = Arg::one_of(
 
 static GEORADIUS: CommandSpec = CommandSpec {
     name: "georadius",
-    summary: "Answers the members around a place, or stores them.",
+    summary: "Returns or stores the members within a radius of a point.",
     since: "3.2.0",
     complexity: COMPLEXITY,
     group: Group::Geo,
@@ -46,8 +47,8 @@ static GEORADIUS: CommandSpec = CommandSpec {
     acl: Acl::GEO,
     keys: &[
         KeySpec::at(1).read_only(),
-        KeySpec::behind("STORE", 6, NEXT).with(MAY_BE_STORED),
-        KeySpec::behind("STOREDIST", 6, NEXT).with(MAY_BE_STORED),
+        KeySpec::after_keyword("STORE", 6, NEXT_ARG).with(DESTINATION_SPEC_FLAGS),
+        KeySpec::after_keyword("STOREDIST", 6, NEXT_ARG).with(DESTINATION_SPEC_FLAGS),
     ],
     find_keys: Some(find_keys),
     args: &[
@@ -70,7 +71,7 @@ static GEORADIUS: CommandSpec = CommandSpec {
 
 static GEORADIUS_RO: CommandSpec = CommandSpec {
     name: "georadius_ro",
-    summary: "Answers the members around a place.",
+    summary: "Returns the members within a radius of a point.",
     since: "3.2.10",
     complexity: COMPLEXITY,
     group: Group::Geo,
@@ -97,7 +98,7 @@ static GEORADIUS_RO: CommandSpec = CommandSpec {
 
 static GEORADIUSBYMEMBER: CommandSpec = CommandSpec {
     name: "georadiusbymember",
-    summary: "Answers the members around another one, or stores them.",
+    summary: "Returns or stores the members within a radius of another member.",
     since: "3.2.0",
     complexity: COMPLEXITY,
     group: Group::Geo,
@@ -106,8 +107,8 @@ static GEORADIUSBYMEMBER: CommandSpec = CommandSpec {
     acl: Acl::GEO,
     keys: &[
         KeySpec::at(1).read_only(),
-        KeySpec::behind("STORE", 5, NEXT).with(MAY_BE_STORED),
-        KeySpec::behind("STOREDIST", 5, NEXT).with(MAY_BE_STORED),
+        KeySpec::after_keyword("STORE", 5, NEXT_ARG).with(DESTINATION_SPEC_FLAGS),
+        KeySpec::after_keyword("STOREDIST", 5, NEXT_ARG).with(DESTINATION_SPEC_FLAGS),
     ],
     find_keys: Some(find_keys),
     args: &[
@@ -129,7 +130,7 @@ static GEORADIUSBYMEMBER: CommandSpec = CommandSpec {
 
 static GEORADIUSBYMEMBER_RO: CommandSpec = CommandSpec {
     name: "georadiusbymember_ro",
-    summary: "Answers the members around another one.",
+    summary: "Returns the members within a radius of another member.",
     since: "3.2.10",
     complexity: COMPLEXITY,
     group: Group::Geo,
@@ -153,29 +154,29 @@ static GEORADIUSBYMEMBER_RO: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// The sorted set, and where the result goes: behind the last `STORE` or `STOREDIST`. The key specs would find the
-/// first of each.
+/// Returns the source key and the destination, which follows the last `STORE` or `STOREDIST`. The
+/// key specs would find the first occurrence of each instead.
 fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
     let source = KeyPosition { index: 1, flags: KeyFlags::RO.or(KeyFlags::ACCESS) };
-    let (mut keys, mut index, mut stored) = (KeyPositions::new(), 5, None);
+    let (mut keys, mut index, mut destination) = (KeyPositions::new(), 5, None);
     while index + 1 < args.len() {
         if args.is(index, "store") || args.is(index, "storedist") {
             index += 1;
-            stored = Some(KeyPosition { index, flags: STORED });
+            destination = Some(KeyPosition { index, flags: DESTINATION_FLAGS });
         }
         index += 1;
     }
     keys.push(source);
-    keys.extend(stored);
+    keys.extend(destination);
     Some(keys)
 }
 
 fn georadius(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    search(cx, args, Form::AroundPlace)
+    search(cx, args, SearchForm::Radius)
 }
 
 fn georadiusbymember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    search(cx, args, Form::AroundMember)
+    search(cx, args, SearchForm::RadiusByMember)
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] =
@@ -186,10 +187,11 @@ mod tests {
     use super::*;
     use crate::protocol::OwnedArgs;
 
-    /// Its shard is the one that is held: a search that stored elsewhere would write what others hold.
+    /// Only the shard of the reported destination is latched, so it must be the key that the
+    /// command writes.
     #[test]
-    fn the_last_destination_is_the_one_that_counts() {
-        for (line, stored) in [
+    fn find_keys_returns_the_last_destination() {
+        for (line, destination) in [
             ("GEORADIUS g 1 1 1 m", None),
             ("GEORADIUS g 1 1 1 m STORE a", Some(7)),
             ("GEORADIUS g 1 1 1 m STORE a WITHDIST store b", Some(10)),
@@ -197,10 +199,10 @@ mod tests {
             ("GEORADIUSBYMEMBER g x 1 m STOREDIST a", Some(6)),
             ("GEORADIUSBYMEMBER g x 1 m STOREDIST", None),
         ] {
-            let args = OwnedArgs::of(line.as_bytes().split(|byte| *byte == b' '));
-            let keys = find_keys(&args.view()).expect("they are always known");
+            let args = OwnedArgs::from_slices(line.as_bytes().split(|byte| *byte == b' '));
+            let keys = find_keys(&args.view()).expect("the keys can always be determined");
             let found: Vec<usize> = keys.iter().map(|key| key.index).collect();
-            assert_eq!(found, [1].into_iter().chain(stored).collect::<Vec<_>>(), "{line}");
+            assert_eq!(found, [1].into_iter().chain(destination).collect::<Vec<_>>(), "{line}");
         }
     }
 }

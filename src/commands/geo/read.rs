@@ -1,16 +1,16 @@
-//! Commands that look members up: GEODIST, GEOHASH, GEOPOS.
+//! Commands that look up members: `GEODIST`, `GEOHASH` and `GEOPOS`.
 
-use super::{UNIT, unit, write_distance, write_place};
+use super::{UNIT, parse_unit, write_distance, write_point};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
 use crate::protocol::{Args, Reply};
-use crate::types::geo::Place;
+use crate::types::geo::GeoPoint;
 use crate::types::zset::Zset;
 
 static GEODIST: CommandSpec = CommandSpec {
     name: "geodist",
-    summary: "Answers the distance between two members.",
+    summary: "Returns the distance between two members.",
     since: "3.2.0",
     complexity: "O(1)",
     group: Group::Geo,
@@ -25,7 +25,7 @@ static GEODIST: CommandSpec = CommandSpec {
 
 static GEOHASH: CommandSpec = CommandSpec {
     name: "geohash",
-    summary: "Answers the places of members as geohashes.",
+    summary: "Returns the positions of members as geohash strings.",
     since: "3.2.0",
     complexity: "O(1) for each member requested.",
     group: Group::Geo,
@@ -40,7 +40,7 @@ static GEOHASH: CommandSpec = CommandSpec {
 
 static GEOPOS: CommandSpec = CommandSpec {
     name: "geopos",
-    summary: "Answers the places of members.",
+    summary: "Returns the coordinates of members.",
     since: "3.2.0",
     complexity: "O(1) for each member requested.",
     group: Group::Geo,
@@ -54,47 +54,48 @@ static GEOPOS: CommandSpec = CommandSpec {
 };
 
 fn geodist(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let metres = match args.len() {
+    let unit_m = match args.len() {
         4 => 1.0,
-        5 => unit(args.at(4))?,
+        5 => parse_unit(args.at(4))?,
         _ => return Err(CommandError::Syntax),
     };
     let key = cx.ks.key(args.at(1));
     let set = cx.ks.read::<Zset>(&key)?;
-    let place = |index| Some(Place::of_score(set?.score(args.at(index))?));
-    match place(2).zip(place(3)) {
-        Some((one, other)) => write_distance(&mut cx.reply, one.distance(other) / metres),
+    let point_at = |index| Some(GeoPoint::from_score(set?.score(args.at(index))?));
+    match point_at(2).zip(point_at(3)) {
+        Some((from, to)) => write_distance(&mut cx.reply, from.distance(to) / unit_m),
         None => cx.reply.null(),
     }
     Ok(())
 }
 
 fn geohash(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    write_each(cx, args, |reply, place| match place {
-        Some(place) => reply.bulk(&place.geohash()),
+    reply_per_member(cx, args, |reply, point| match point {
+        Some(point) => reply.bulk(&point.geohash()),
         None => reply.null(),
     })
 }
 
 fn geopos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    write_each(cx, args, |reply, place| match place {
-        Some(place) => write_place(reply, place),
+    reply_per_member(cx, args, |reply, point| match point {
+        Some(point) => write_point(reply, point),
         None => reply.null_array(),
     })
 }
 
-/// Answers an array of what `write` makes of each member's place.
-fn write_each(
+/// Replies with an array that has one element per member, written by `write`. A missing member is
+/// passed as `None`.
+fn reply_per_member(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    write: impl Fn(&mut Reply<'_>, Option<Place>),
+    write: impl Fn(&mut Reply<'_>, Option<GeoPoint>),
 ) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let set = cx.ks.read::<Zset>(&key)?;
     cx.reply.array(args.len() - 2);
     for member in args.from(2).iter() {
         let score = set.and_then(|set| set.score(member));
-        write(&mut cx.reply, score.map(Place::of_score));
+        write(&mut cx.reply, score.map(GeoPoint::from_score));
     }
     Ok(())
 }

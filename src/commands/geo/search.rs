@@ -1,7 +1,7 @@
-//! GEOSEARCH and GEOSEARCHSTORE.
+//! `GEOSEARCH` and `GEOSEARCHSTORE`.
 
 use super::UNIT;
-use super::query::{Form, search};
+use super::query::{SearchForm, search};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
@@ -9,13 +9,13 @@ use crate::protocol::Args;
 
 const COMPLEXITY: &str = "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape";
 const HISTORY: &[(&str, &str)] =
-    &[("7.0.0", "Units may be written in upper case."), ("9.0.0", "New option `BYPOLYGON`.")];
+    &[("7.0.0", "Units may be uppercase."), ("9.0.0", "New option `BYPOLYGON`.")];
 
 const FROM: Arg = Arg::one_of(
     "from",
     &[
         Arg::string("member").token("FROMMEMBER"),
-        Arg::block("fromlonlat", PLACE).token("FROMLONLAT"),
+        Arg::block("fromlonlat", POINT).token("FROMLONLAT"),
     ],
 )
 .optional();
@@ -28,24 +28,25 @@ const BY: Arg = Arg::one_of(
             "polygon",
             &[
                 Arg::integer("num-vertices").token("BYPOLYGON"),
-                Arg::block("vertices", PLACE).multiple(),
+                Arg::block("vertices", POINT).multiple(),
             ],
         )
         .since("9.0.0"),
     ],
 );
-const PLACE: &[Arg] = &[Arg::double("longitude"), Arg::double("latitude")];
+const POINT: &[Arg] = &[Arg::double("longitude"), Arg::double("latitude")];
 const ORDER: Arg =
-    Arg::one_of("order", &[Arg::word("asc", "ASC"), Arg::word("desc", "DESC")]).optional();
+    Arg::one_of("order", &[Arg::pure_token("asc", "ASC"), Arg::pure_token("desc", "DESC")])
+        .optional();
 const COUNT: Arg = Arg::block(
     "count-block",
-    &[Arg::integer("count").token("COUNT"), Arg::word("any", "ANY").optional()],
+    &[Arg::integer("count").token("COUNT"), Arg::pure_token("any", "ANY").optional()],
 )
 .optional();
 
 static GEOSEARCH: CommandSpec = CommandSpec {
     name: "geosearch",
-    summary: "Answers the members in a circle, a box or a polygon.",
+    summary: "Returns the members within a circle, a box or a polygon.",
     since: "6.2.0",
     complexity: COMPLEXITY,
     group: Group::Geo,
@@ -59,9 +60,9 @@ static GEOSEARCH: CommandSpec = CommandSpec {
         BY,
         ORDER,
         COUNT,
-        Arg::word("withcoord", "WITHCOORD").optional(),
-        Arg::word("withdist", "WITHDIST").optional(),
-        Arg::word("withhash", "WITHHASH").optional(),
+        Arg::pure_token("withcoord", "WITHCOORD").optional(),
+        Arg::pure_token("withdist", "WITHDIST").optional(),
+        Arg::pure_token("withhash", "WITHHASH").optional(),
     ],
     history: HISTORY,
     run: Run::OnShard(geosearch),
@@ -70,7 +71,7 @@ static GEOSEARCH: CommandSpec = CommandSpec {
 
 static GEOSEARCHSTORE: CommandSpec = CommandSpec {
     name: "geosearchstore",
-    summary: "Stores the members in a circle, a box or a polygon.",
+    summary: "Stores the members within a circle, a box or a polygon in a sorted set.",
     since: "6.2.0",
     complexity: COMPLEXITY,
     group: Group::Geo,
@@ -85,7 +86,7 @@ static GEOSEARCHSTORE: CommandSpec = CommandSpec {
         BY,
         ORDER,
         COUNT,
-        Arg::word("storedist", "STOREDIST").optional(),
+        Arg::pure_token("storedist", "STOREDIST").optional(),
     ],
     history: HISTORY,
     run: Run::OnShard(geosearch),
@@ -93,7 +94,7 @@ static GEOSEARCHSTORE: CommandSpec = CommandSpec {
 };
 
 fn geosearch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    search(cx, args, Form::ByOptions)
+    search(cx, args, SearchForm::GeoSearch)
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&GEOSEARCH, &GEOSEARCHSTORE];

@@ -1,17 +1,17 @@
-//! Commands that let fields expire: HEXPIRE, HEXPIREAT, HPEXPIRE, HPEXPIREAT.
+//! Commands that set the expiry time of hash fields: HEXPIRE, HEXPIREAT, HPEXPIRE and HPEXPIREAT.
 
-use super::Changes;
+use super::FieldChanges;
 use super::fields::{self, TimeFormat};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::protocol::{Args, shown};
+use crate::protocol::{Args, escape_arg};
 use crate::types::hash::Hash;
 
 static HEXPIRE: CommandSpec = CommandSpec {
     name: "hexpire",
-    summary: "Makes fields of a hash expire after some seconds.",
+    summary: "Sets the time to live of hash fields in seconds.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -25,10 +25,10 @@ static HEXPIRE: CommandSpec = CommandSpec {
         Arg::one_of(
             "condition",
             &[
-                Arg::word("nx", "NX"),
-                Arg::word("xx", "XX"),
-                Arg::word("gt", "GT"),
-                Arg::word("lt", "LT"),
+                Arg::pure_token("nx", "NX"),
+                Arg::pure_token("xx", "XX"),
+                Arg::pure_token("gt", "GT"),
+                Arg::pure_token("lt", "LT"),
             ],
         )
         .optional(),
@@ -41,7 +41,7 @@ static HEXPIRE: CommandSpec = CommandSpec {
 
 static HEXPIREAT: CommandSpec = CommandSpec {
     name: "hexpireat",
-    summary: "Makes fields of a hash expire at a time in seconds.",
+    summary: "Sets the expiry of hash fields as a Unix time in seconds.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -55,10 +55,10 @@ static HEXPIREAT: CommandSpec = CommandSpec {
         Arg::one_of(
             "condition",
             &[
-                Arg::word("nx", "NX"),
-                Arg::word("xx", "XX"),
-                Arg::word("gt", "GT"),
-                Arg::word("lt", "LT"),
+                Arg::pure_token("nx", "NX"),
+                Arg::pure_token("xx", "XX"),
+                Arg::pure_token("gt", "GT"),
+                Arg::pure_token("lt", "LT"),
             ],
         )
         .optional()
@@ -75,7 +75,7 @@ static HEXPIREAT: CommandSpec = CommandSpec {
 
 static HPEXPIRE: CommandSpec = CommandSpec {
     name: "hpexpire",
-    summary: "Makes fields of a hash expire after some milliseconds.",
+    summary: "Sets the time to live of hash fields in milliseconds.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -89,10 +89,10 @@ static HPEXPIRE: CommandSpec = CommandSpec {
         Arg::one_of(
             "condition",
             &[
-                Arg::word("nx", "NX"),
-                Arg::word("xx", "XX"),
-                Arg::word("gt", "GT"),
-                Arg::word("lt", "LT"),
+                Arg::pure_token("nx", "NX"),
+                Arg::pure_token("xx", "XX"),
+                Arg::pure_token("gt", "GT"),
+                Arg::pure_token("lt", "LT"),
             ],
         )
         .optional()
@@ -109,7 +109,7 @@ static HPEXPIRE: CommandSpec = CommandSpec {
 
 static HPEXPIREAT: CommandSpec = CommandSpec {
     name: "hpexpireat",
-    summary: "Makes fields of a hash expire at a time in milliseconds.",
+    summary: "Sets the expiry of hash fields as a Unix time in milliseconds.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -123,10 +123,10 @@ static HPEXPIREAT: CommandSpec = CommandSpec {
         Arg::one_of(
             "condition",
             &[
-                Arg::word("nx", "NX"),
-                Arg::word("xx", "XX"),
-                Arg::word("gt", "GT"),
-                Arg::word("lt", "LT"),
+                Arg::pure_token("nx", "NX"),
+                Arg::pure_token("xx", "XX"),
+                Arg::pure_token("gt", "GT"),
+                Arg::pure_token("lt", "LT"),
             ],
         )
         .optional()
@@ -142,22 +142,22 @@ static HPEXPIREAT: CommandSpec = CommandSpec {
 };
 
 fn hexpire(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    expire(cx, args, TimeFormat { millis: false, absolute: false })
+    expire_fields(cx, args, TimeFormat { millis: false, absolute: false })
 }
 
 fn hexpireat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    expire(cx, args, TimeFormat { millis: false, absolute: true })
+    expire_fields(cx, args, TimeFormat { millis: false, absolute: true })
 }
 
 fn hpexpire(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    expire(cx, args, TimeFormat { millis: true, absolute: false })
+    expire_fields(cx, args, TimeFormat { millis: true, absolute: false })
 }
 
 fn hpexpireat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    expire(cx, args, TimeFormat { millis: true, absolute: true })
+    expire_fields(cx, args, TimeFormat { millis: true, absolute: true })
 }
 
-/// Which fields get the deadline.
+/// The NX, XX, GT and LT options.
 #[derive(Debug, Clone, Copy, Default)]
 struct Condition {
     nx: bool,
@@ -167,32 +167,33 @@ struct Condition {
 }
 
 impl Condition {
-    fn parse(words: &Args<'_>) -> Result<Self, CommandError> {
-        let mut given = Self::default();
-        for word in words.iter() {
-            match word.to_ascii_lowercase().as_slice() {
-                b"nx" => given.nx = true,
-                b"xx" => given.xx = true,
-                b"gt" => given.gt = true,
-                b"lt" => given.lt = true,
+    fn parse(args: &Args<'_>) -> Result<Self, CommandError> {
+        let mut condition = Self::default();
+        for arg in args.iter() {
+            match arg.to_ascii_lowercase().as_slice() {
+                b"nx" => condition.nx = true,
+                b"xx" => condition.xx = true,
+                b"gt" => condition.gt = true,
+                b"lt" => condition.lt = true,
                 _ => {
-                    let word = shown(word);
-                    return Err(CommandError::text(format!("Unsupported option {word}")));
+                    let arg = escape_arg(arg);
+                    return Err(CommandError::text(format!("Unsupported option {arg}")));
                 }
             }
         }
-        if given.nx && (given.xx || given.gt || given.lt) {
+        if condition.nx && (condition.xx || condition.gt || condition.lt) {
             let text = "NX and XX, GT or LT options at the same time are not compatible";
             return Err(CommandError::err(text));
         }
-        if given.gt && given.lt {
+        if condition.gt && condition.lt {
             let text = "GT and LT options at the same time are not compatible";
             return Err(CommandError::err(text));
         }
-        Ok(given)
+        Ok(condition)
     }
 
-    /// Whether a field with the deadline `old` may get `new`. None is later than any.
+    /// Returns `true` if a field's expiry time may change from `old` to `new`. No expiry counts as
+    /// infinitely late.
     fn allows(self, old: Option<u64>, new: u64) -> bool {
         !(self.nx && old.is_some()
             || self.xx && old.is_none()
@@ -201,59 +202,59 @@ impl Condition {
     }
 }
 
-fn expire(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> CommandResult {
+fn expire_fields(cx: &mut Cx<'_>, args: &Args<'_>, format: TimeFormat) -> CommandResult {
     const MISSING: i64 = -2;
     const CONDITION_FAILED: i64 = 0;
     const SET: i64 = 1;
-    const GONE: i64 = 2;
+    const DELETED: i64 = 2;
 
-    let at = fields::find(args, 3)?;
-    let condition = Condition::parse(&args.first(at).from(3))?;
-    let names = fields::counted(args, at, 1, fields::mismatch())?;
-    let deadline = format.deadline(cx, args.at(2))?;
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
+    let fields_at = fields::find_keyword(args, 3)?;
+    let condition = Condition::parse(&args.first(fields_at).from(3))?;
+    let names = fields::parse_counted(args, fields_at, 1, fields::numfields_error())?;
+    let expires_at_ms = format.parse_expiry_ms(cx, args.at(2))?;
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let is_logged = cx.ks.is_logged();
-    let is_past = cx.ks.is_past(deadline);
+    let is_past = cx.ks.is_already_expired(expires_at_ms);
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());
-    let mut changes = hash.as_deref().map(Changes::begin).unwrap_or_default();
-    let mut gone = Vec::new();
+    let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
+    let mut deleted = Vec::new();
     for name in names.iter() {
         let field = hash.as_deref_mut().and_then(|hash| {
-            let (_, old) = hash.get_with_deadline(name, horizon_ms)?;
+            let (_, old) = hash.get_with_expiry(name, expiry_cutoff_ms)?;
             Some((hash, old))
         });
         let outcome = match field {
             None => MISSING,
-            Some((_, old)) if !condition.allows(old, deadline) => CONDITION_FAILED,
+            Some((_, old)) if !condition.allows(old, expires_at_ms) => CONDITION_FAILED,
             Some((hash, _)) if is_past => {
-                hash.remove(name, horizon_ms);
-                gone.extend(is_logged.then_some(name));
-                GONE
+                hash.remove(name, expiry_cutoff_ms);
+                deleted.extend(is_logged.then_some(name));
+                DELETED
             }
             Some((hash, _)) => {
-                hash.set_deadline(name, Some(deadline), horizon_ms);
+                hash.set_expiry(name, Some(expires_at_ms), expiry_cutoff_ms);
                 SET
             }
         };
         changes.count += usize::from(outcome > 0);
         cx.reply.int(outcome);
     }
-    hash.as_deref().inspect(|hash| changes.end(hash));
+    hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
         let event = if is_past { "hexpired" } else { "hexpire" };
         if is_past {
             cx.ks.stats.expired_fields.add(changes.count as u64);
         } else {
-            cx.ks.note_field_deadline(&key, deadline);
+            cx.ks.record_field_expiry(&key, expires_at_ms);
         }
-        super::changed(cx, &key, event, changes);
+        super::notify_changes(cx, &key, event, changes);
         if is_past {
-            cx.ks.travels_as(|words| words.word("HDEL").word(key.bytes).words(gone));
+            cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
         } else {
-            cx.ks.travels_as(|words| {
-                let words = words.word("HPEXPIREAT").word(key.bytes).number(deadline);
-                words.words(args.from(3).iter())
+            cx.ks.propagate_as(|cmd| {
+                let cmd = cmd.arg("HPEXPIREAT").arg(key.bytes).number(expires_at_ms);
+                cmd.args(args.from(3).iter())
             });
         }
     }

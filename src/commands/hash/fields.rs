@@ -1,15 +1,17 @@
-//! The arguments that the newer hash commands share: `FIELDS n name ..`, and times.
+//! Parses the arguments shared by the newer hash commands: `FIELDS numfields field ...` and expiry
+//! times.
 
 use crate::commands::{CommandError, Cx};
 use crate::protocol::{Args, parse_i64};
 
-/// What most of these commands say when the number does not fit.
-pub(super) fn mismatch() -> CommandError {
+/// Returns the usual error for a `numfields` that does not match the arguments.
+pub(super) fn numfields_error() -> CommandError {
     CommandError::err("numfields should be greater than 0 and match the provided number of fields")
 }
 
-/// The names behind `FIELDS n` where that must stand at `index`; `mismatch` if there are not `n`.
-pub(super) fn at<'a>(
+/// Parses `FIELDS numfields field ...` at `index` and returns the fields. Fails with `mismatch` if
+/// the count is wrong.
+pub(super) fn parse_at<'a>(
     args: &Args<'a>,
     index: usize,
     mismatch: CommandError,
@@ -17,16 +19,16 @@ pub(super) fn at<'a>(
     if !args.is(index, "fields") {
         return Err(CommandError::Syntax);
     }
-    counted(args, index, 1, mismatch)
+    parse_counted(args, index, 1, mismatch)
 }
 
-/// Where `FIELDS` stands from `start` on, if a number can follow it.
-pub(super) fn find(args: &Args<'_>, start: usize) -> Result<usize, CommandError> {
-    (start..args.len() - 1).find(|&index| args.is(index, "fields")).ok_or_else(mismatch)
+/// Returns the index of the first `FIELDS` at or after `start` that is not the last argument.
+pub(super) fn find_keyword(args: &Args<'_>, start: usize) -> Result<usize, CommandError> {
+    (start..args.len() - 1).find(|&index| args.is(index, "fields")).ok_or_else(numfields_error)
 }
 
-/// What follows `FIELDS n` at `index`: `n` times `width` arguments.
-pub(super) fn counted<'a>(
+/// Returns the `numfields * width` arguments that follow `FIELDS numfields` at `index`.
+pub(super) fn parse_counted<'a>(
     args: &Args<'a>,
     index: usize,
     width: usize,
@@ -41,7 +43,7 @@ pub(super) fn counted<'a>(
     Ok(rest)
 }
 
-/// How a time is given.
+/// The unit of a time argument, and whether it is a Unix time or relative to now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TimeFormat {
     pub(super) millis: bool,
@@ -49,9 +51,9 @@ pub(super) struct TimeFormat {
 }
 
 impl TimeFormat {
-    /// Of the options EX, PX, EXAT, PXAT.
-    pub(super) fn of_option(word: &[u8]) -> Option<Self> {
-        let (millis, absolute) = match word.to_ascii_lowercase().as_slice() {
+    /// Returns the format of the option EX, PX, EXAT or PXAT.
+    pub(super) fn from_option(option: &[u8]) -> Option<Self> {
+        let (millis, absolute) = match option.to_ascii_lowercase().as_slice() {
             b"ex" => (false, false),
             b"px" => (true, false),
             b"exat" => (false, true),
@@ -61,15 +63,16 @@ impl TimeFormat {
         Some(Self { millis, absolute })
     }
 
-    /// Reads a time as unix ms. It may have passed, but is not negative.
-    pub(super) fn deadline(self, cx: &Cx<'_>, text: &[u8]) -> Result<u64, CommandError> {
+    /// Parses a time argument into Unix milliseconds. It may be in the past, but must not be
+    /// negative.
+    pub(super) fn parse_expiry_ms(self, cx: &Cx<'_>, text: &[u8]) -> Result<u64, CommandError> {
         let value = parse_i64(text).ok_or(CommandError::NotInteger)?;
         let millis = if self.millis { Some(value) } else { value.checked_mul(1000) };
         let base = if self.absolute { 0 } else { cx.ks.now_ms as i64 };
         millis
             .filter(|millis| *millis >= 0)
             .and_then(|millis| millis.checked_add(base))
-            // The first millisecond is as long past as none, and can be told from it.
+            // Map 0 to 1 ms, which is equally in the past but cannot be mistaken for "no expiry".
             .map(|at| at.max(1) as u64)
             .ok_or_else(|| {
                 let name = cx.spec.name;

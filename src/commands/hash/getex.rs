@@ -1,6 +1,6 @@
-//! HGETEX: values read together with a change of their deadlines.
+//! HGETEX: reads hash fields and changes their expiry.
 
-use super::Changes;
+use super::FieldChanges;
 use super::fields::{self, TimeFormat};
 use super::read::bulk_or_null;
 use crate::commands::{
@@ -12,7 +12,7 @@ use crate::types::hash::Hash;
 
 static HGETEX: CommandSpec = CommandSpec {
     name: "hgetex",
-    summary: "Answers the values of fields, and sets or clears when they expire.",
+    summary: "Returns the values of hash fields and optionally sets or removes their expiry.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -29,7 +29,7 @@ static HGETEX: CommandSpec = CommandSpec {
                 Arg::integer("milliseconds").token("PX"),
                 Arg::unix_time("unix-time-seconds").token("EXAT"),
                 Arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                Arg::word("persist", "PERSIST"),
+                Arg::pure_token("persist", "PERSIST"),
             ],
         )
         .optional(),
@@ -43,34 +43,34 @@ static HGETEX: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// What becomes of the fields' deadlines.
+/// The requested change to the expiry of the fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expiry<'a> {
-    Unsaid,
+    Unspecified,
     Persist,
     Time(TimeFormat, &'a [u8]),
 }
 
 impl<'a> Expiry<'a> {
-    fn parse(words: &Args<'a>) -> Result<Self, CommandError> {
-        let mut expiry = Self::Unsaid;
+    fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
+        let mut expiry = Self::Unspecified;
         let mut index = 0;
-        while index < words.len() {
-            let next = match TimeFormat::of_option(words.at(index)) {
-                _ if words.is(index, "persist") => Self::Persist,
+        while index < args.len() {
+            let next = match TimeFormat::from_option(args.at(index)) {
+                _ if args.is(index, "persist") => Self::Persist,
                 Some(format) => {
                     index += 1;
-                    Self::Time(format, words.get(index).ok_or(CommandError::Syntax)?)
+                    Self::Time(format, args.get(index).ok_or(CommandError::Syntax)?)
                 }
                 None => return Err(CommandError::Syntax),
             };
             index += 1;
-            // The same word again replaces the first.
-            let agrees = match (expiry, next) {
+            // An option may be repeated. The last value wins.
+            let is_compatible = match (expiry, next) {
                 (Self::Time(first, _), Self::Time(second, _)) => first == second,
-                (before, next) => before == Self::Unsaid || before == next,
+                (before, next) => before == Self::Unspecified || before == next,
             };
-            if !agrees {
+            if !is_compatible {
                 return Err(CommandError::Syntax);
             }
             expiry = next;
@@ -80,58 +80,58 @@ impl<'a> Expiry<'a> {
 }
 
 fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let at = fields::find(args, 2)?;
-    let expiry = Expiry::parse(&args.first(at).from(2))?;
-    let names = fields::counted(args, at, 1, fields::mismatch())?;
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
-    // The type of the key is the first error, the time the second.
+    let fields_at = fields::find_keyword(args, 2)?;
+    let expiry = Expiry::parse(&args.first(fields_at).from(2))?;
+    let names = fields::parse_counted(args, fields_at, 1, fields::numfields_error())?;
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
+    // WRONGTYPE takes precedence over an invalid time.
     cx.ks.read::<Hash>(&key)?;
-    let deadline = match expiry {
-        Expiry::Time(format, time) => Some(format.deadline(cx, time)?),
+    let expires_at_ms = match expiry {
+        Expiry::Time(format, time) => Some(format.parse_expiry_ms(cx, time)?),
         _ => None,
     };
-    let is_past = deadline.is_some_and(|at| cx.ks.is_past(at));
+    let is_past = expires_at_ms.is_some_and(|fields_at| cx.ks.is_already_expired(fields_at));
     let is_logged = cx.ks.is_logged();
-    let mut hash = cx.ks.rewrite::<Hash>(&key)?;
+    let mut hash = cx.ks.write_no_touch::<Hash>(&key)?;
     cx.reply.array(names.len());
-    let mut changes = hash.as_deref().map(Changes::begin).unwrap_or_default();
+    let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
     let mut changed = Vec::new();
     for name in names.iter() {
-        let value = hash.as_deref().and_then(|hash| hash.get(name, horizon_ms));
+        let value = hash.as_deref().and_then(|hash| hash.get(name, expiry_cutoff_ms));
         bulk_or_null(&mut cx.reply, value);
         let Some(hash) = hash.as_deref_mut() else { continue };
-        let is_changed = match deadline {
-            Some(_) if is_past => hash.remove(name, horizon_ms),
-            Some(at) => hash.set_deadline(name, Some(at), horizon_ms).is_some(),
+        let is_changed = match expires_at_ms {
+            Some(_) if is_past => hash.remove(name, expiry_cutoff_ms),
+            Some(fields_at) => hash.set_expiry(name, Some(fields_at), expiry_cutoff_ms).is_some(),
             None if expiry == Expiry::Persist => {
-                matches!(hash.set_deadline(name, None, horizon_ms), Some(Some(_)))
+                matches!(hash.set_expiry(name, None, expiry_cutoff_ms), Some(Some(_)))
             }
             None => false,
         };
         changes.count += usize::from(is_changed);
         changed.extend((is_changed && is_logged).then_some(name));
     }
-    hash.as_deref().inspect(|hash| changes.end(hash));
+    hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
-        let event = match deadline {
+        let event = match expires_at_ms {
             Some(_) if is_past => {
                 cx.ks.stats.expired_fields.add(changes.count as u64);
                 "hexpired"
             }
-            Some(at) => {
-                cx.ks.note_field_deadline(&key, at);
+            Some(fields_at) => {
+                cx.ks.record_field_expiry(&key, fields_at);
                 "hexpire"
             }
             None => "hpersist",
         };
-        super::changed(cx, &key, event, changes);
-        cx.ks.travels_as(|words| {
-            let words = match deadline {
-                Some(_) if is_past => return words.word("HDEL").word(key.bytes).words(changed),
-                Some(at) => words.word("HPEXPIREAT").word(key.bytes).number(at),
-                None => words.word("HPERSIST").word(key.bytes),
+        super::notify_changes(cx, &key, event, changes);
+        cx.ks.propagate_as(|cmd| {
+            let cmd = match expires_at_ms {
+                Some(_) if is_past => return cmd.arg("HDEL").arg(key.bytes).args(changed),
+                Some(fields_at) => cmd.arg("HPEXPIREAT").arg(key.bytes).number(fields_at),
+                None => cmd.arg("HPERSIST").arg(key.bytes),
             };
-            words.word("FIELDS").number(changed.len()).words(changed)
+            cmd.arg("FIELDS").number(changed.len()).args(changed)
         });
     }
     Ok(())

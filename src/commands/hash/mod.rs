@@ -1,11 +1,12 @@
-//! Commands on hashes.
+//! Hash commands.
 //!
-//! A field that has expired is not there for any of them, though HLEN counts it until it is swept.
+//! All of them treat an expired field as missing, except that HLEN counts it until it has been
+//! deleted.
 
 mod expire;
 mod fields;
 mod getex;
-mod number;
+mod incr;
 mod random;
 mod read;
 mod scan;
@@ -20,7 +21,7 @@ use crate::types::hash::{Hash, HashLimits};
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     expire::COMMANDS,
     getex::COMMANDS,
-    number::COMMANDS,
+    incr::COMMANDS,
     random::COMMANDS,
     read::COMMANDS,
     scan::COMMANDS,
@@ -29,43 +30,43 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     write::COMMANDS,
 ];
 
-/// Up to what size hashes stay compact, as configured now.
+/// Returns the configured size limits of the listpack encoding.
 fn limits(cx: &Cx<'_>) -> HashLimits {
-    HashLimits::of(&cx.server.config)
+    HashLimits::from_config(&cx.server.config)
 }
 
-/// What a command did to fields of one hash.
+/// A summary of a command's changes to one hash.
 #[derive(Debug, Clone, Copy, Default)]
-struct Changes {
-    /// Fields were set over expired ones, or taken out because their new deadline had passed.
-    expired: bool,
+struct FieldChanges {
+    /// Whether the command overwrote expired fields, which requires an `hexpired` event.
+    has_expired: bool,
     count: usize,
     is_empty: bool,
-    /// There were fields with a deadline before.
+    /// Whether the hash had fields with an expiry before the command.
     was_volatile: bool,
     is_volatile: bool,
 }
 
-impl Changes {
-    /// None yet, of a hash as it is before them.
-    fn begin(hash: &Hash) -> Self {
+impl FieldChanges {
+    /// Records the state of the hash before the changes.
+    fn start(hash: &Hash) -> Self {
         Self { was_volatile: hash.volatile_len() > 0, ..Self::default() }
     }
 
-    /// Notes how the hash is after them.
-    fn end(&mut self, hash: &Hash) {
+    /// Records the state of the hash after the changes.
+    fn finish(&mut self, hash: &Hash) {
         self.is_empty = hash.is_empty();
         self.is_volatile = hash.volatile_len() > 0;
     }
 }
 
-/// Tells everybody of a change, and deletes the key if nothing is left.
-fn changed(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str, changes: Changes) {
-    if changes.expired {
+/// Runs the write hook and emits the events for a change. Deletes the key if the hash is empty.
+fn notify_changes(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str, changes: FieldChanges) {
+    if changes.has_expired {
         cx.ks.notify(NotifyClass::HASH, "hexpired", key);
     }
     if changes.was_volatile && !changes.is_volatile {
-        cx.ks.forget_field_deadlines(key);
+        cx.ks.clear_field_expiry(key);
     }
-    cx.ks.reduced(key, NotifyClass::HASH, event, changes.count, changes.is_empty);
+    cx.ks.elements_removed(key, NotifyClass::HASH, event, changes.count, changes.is_empty);
 }

@@ -1,8 +1,8 @@
-//! HRANDFIELD: fields drawn by chance.
+//! HRANDFIELD.
 
 use super::read::bulk_or_null;
+use crate::commands::cost::{offload_if_expensive, sample_steps};
 use crate::commands::random::{count_arg, pair_count_arg};
-use crate::commands::weight::{drawn, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -12,7 +12,7 @@ use crate::types::listpack::Value;
 
 static HRANDFIELD: CommandSpec = CommandSpec {
     name: "hrandfield",
-    summary: "Answers fields of a hash by chance.",
+    summary: "Returns random fields of a hash, optionally with their values.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of fields returned",
     group: Group::Hash,
@@ -24,7 +24,7 @@ static HRANDFIELD: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::block(
             "options",
-            &[Arg::integer("count"), Arg::word("withvalues", "WITHVALUES").optional()],
+            &[Arg::integer("count"), Arg::pure_token("withvalues", "WITHVALUES").optional()],
         )
         .optional(),
     ],
@@ -38,7 +38,7 @@ fn hrandfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         0..=3 => false,
         4 if args.is(3, "withvalues") => true,
         _ => {
-            // The count is looked at first.
+            // An invalid count takes precedence over the syntax error.
             count_arg(args.at(2))?;
             return Err(CommandError::Syntax);
         }
@@ -48,12 +48,13 @@ fn hrandfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Some(text) => Some(count_arg(text)?),
         None => None,
     };
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let mut rng = rand::rng();
-    let (start, len_max) = (cx.reply.len(), cx.drawn_len_max(count.unwrap_or(0).unsigned_abs()));
+    let (start, len_max) =
+        (cx.reply.len(), cx.random_reply_len_max(count.unwrap_or(0).unsigned_abs()));
     let hash = cx.ks.read::<Hash>(&key)?;
-    // Without a live field there is nothing to draw from.
-    let first = hash.and_then(|hash| hash.random(horizon_ms, &mut rng));
+    // `first` is `None` if all fields have expired.
+    let first = hash.and_then(|hash| hash.random(expiry_cutoff_ms, &mut rng));
     let (Some(hash), Some(first)) = (hash, first) else {
         match count {
             None => cx.reply.null(),
@@ -61,37 +62,38 @@ fn hrandfield(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     };
-    weigh(drawn(count, hash.len()), cx.can_go_apart)?;
+    offload_if_expensive(sample_steps(count, hash.len()), cx.can_offload)?;
     match count {
         None => bulk_or_null(&mut cx.reply, Some(first.0)),
         Some(count @ 0..) => {
-            let fields = hash.sample(count as usize, horizon_ms, &mut rng);
-            begin(&mut cx.reply, fields.len(), with_values);
-            fields.iter().for_each(|field| write(&mut cx.reply, *field, with_values));
+            let fields = hash.sample(count as usize, expiry_cutoff_ms, &mut rng);
+            write_header(&mut cx.reply, fields.len(), with_values);
+            fields.iter().for_each(|field| write_field(&mut cx.reply, *field, with_values));
         }
-        // A negative count: so many, each drawn from all.
+        // A negative count samples with repetition.
         Some(count) => {
             let (count, len_max) = (count.unsigned_abs(), len_max?);
-            begin(&mut cx.reply, count as usize, with_values);
-            write(&mut cx.reply, first, with_values);
+            write_header(&mut cx.reply, count as usize, with_values);
+            write_field(&mut cx.reply, first, with_values);
             for _ in 1..count {
                 if cx.reply.len() > len_max {
-                    return cx.refuse_drawn(start);
+                    return cx.reject_oversized_reply(start);
                 }
-                let field = hash.random(horizon_ms, &mut rng).expect("there was one before");
-                write(&mut cx.reply, field, with_values);
+                let field =
+                    hash.random(expiry_cutoff_ms, &mut rng).expect("the hash has a live field");
+                write_field(&mut cx.reply, field, with_values);
             }
         }
     }
     Ok(())
 }
 
-/// The header of the reply: pairs are arrays of their own in RESP3 only.
-fn begin(reply: &mut Reply<'_>, fields: usize, with_values: bool) {
+/// Writes the array header. Field-value pairs are nested arrays in RESP3 and flattened in RESP2.
+fn write_header(reply: &mut Reply<'_>, fields: usize, with_values: bool) {
     reply.array(if with_values && !reply.is_resp3() { fields * 2 } else { fields });
 }
 
-fn write(reply: &mut Reply<'_>, (name, value): (Value<'_>, Value<'_>), with_values: bool) {
+fn write_field(reply: &mut Reply<'_>, (name, value): (Value<'_>, Value<'_>), with_values: bool) {
     if with_values && reply.is_resp3() {
         reply.array(2);
     }

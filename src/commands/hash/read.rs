@@ -1,6 +1,6 @@
 //! Commands that read fields: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HEXISTS, HSTRLEN.
 
-use crate::commands::weight::weigh;
+use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
@@ -10,7 +10,7 @@ use crate::types::listpack::Value;
 
 static HGET: CommandSpec = CommandSpec {
     name: "hget",
-    summary: "Answers the value of one field.",
+    summary: "Returns the value of a hash field.",
     since: "2.0.0",
     complexity: "O(1)",
     group: Group::Hash,
@@ -25,7 +25,7 @@ static HGET: CommandSpec = CommandSpec {
 
 static HMGET: CommandSpec = CommandSpec {
     name: "hmget",
-    summary: "Answers the values of several fields.",
+    summary: "Returns the values of the given hash fields.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of fields being requested.",
     group: Group::Hash,
@@ -40,7 +40,7 @@ static HMGET: CommandSpec = CommandSpec {
 
 static HGETALL: CommandSpec = CommandSpec {
     name: "hgetall",
-    summary: "Answers all fields of a hash with their values.",
+    summary: "Returns every field and value of a hash.",
     since: "2.0.0",
     complexity: "O(N) where N is the size of the hash.",
     group: Group::Hash,
@@ -56,7 +56,7 @@ static HGETALL: CommandSpec = CommandSpec {
 
 static HKEYS: CommandSpec = CommandSpec {
     name: "hkeys",
-    summary: "Answers the names of all fields.",
+    summary: "Returns the field names of a hash.",
     since: "2.0.0",
     complexity: "O(N) where N is the size of the hash.",
     group: Group::Hash,
@@ -72,7 +72,7 @@ static HKEYS: CommandSpec = CommandSpec {
 
 static HVALS: CommandSpec = CommandSpec {
     name: "hvals",
-    summary: "Answers the values of all fields.",
+    summary: "Returns the values of a hash.",
     since: "2.0.0",
     complexity: "O(N) where N is the size of the hash.",
     group: Group::Hash,
@@ -88,7 +88,7 @@ static HVALS: CommandSpec = CommandSpec {
 
 static HLEN: CommandSpec = CommandSpec {
     name: "hlen",
-    summary: "Answers the number of fields.",
+    summary: "Returns the field count of a hash.",
     since: "2.0.0",
     complexity: "O(1)",
     group: Group::Hash,
@@ -103,7 +103,7 @@ static HLEN: CommandSpec = CommandSpec {
 
 static HEXISTS: CommandSpec = CommandSpec {
     name: "hexists",
-    summary: "Tells whether a field is in a hash.",
+    summary: "Checks whether a hash contains a field.",
     since: "2.0.0",
     complexity: "O(1)",
     group: Group::Hash,
@@ -118,7 +118,7 @@ static HEXISTS: CommandSpec = CommandSpec {
 
 static HSTRLEN: CommandSpec = CommandSpec {
     name: "hstrlen",
-    summary: "Answers the length of a field's value.",
+    summary: "Returns the length of a hash field's value.",
     since: "3.2.0",
     complexity: "O(1)",
     group: Group::Hash,
@@ -132,23 +132,23 @@ static HSTRLEN: CommandSpec = CommandSpec {
 };
 
 fn hget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
-    let value = cx.ks.read::<Hash>(&key)?.and_then(|hash| hash.get(args.at(2), horizon_ms));
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
+    let value = cx.ks.read::<Hash>(&key)?.and_then(|hash| hash.get(args.at(2), expiry_cutoff_ms));
     bulk_or_null(&mut cx.reply, value);
     Ok(())
 }
 
 fn hmget(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let hash = cx.ks.read::<Hash>(&key)?;
     cx.reply.array(args.len() - 2);
     for name in args.from(2).iter() {
-        bulk_or_null(&mut cx.reply, hash.and_then(|hash| hash.get(name, horizon_ms)));
+        bulk_or_null(&mut cx.reply, hash.and_then(|hash| hash.get(name, expiry_cutoff_ms)));
     }
     Ok(())
 }
 
-/// Writes a value if there is one.
+/// Writes a value as a bulk string, or null if there is none.
 pub(super) fn bulk_or_null(reply: &mut Reply<'_>, value: Option<Value<'_>>) {
     match value {
         Some(Value::Str(bytes)) => reply.bulk(bytes),
@@ -158,14 +158,14 @@ pub(super) fn bulk_or_null(reply: &mut Reply<'_>, value: Option<Value<'_>>) {
 }
 
 fn hgetall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let Some(hash) = cx.ks.read::<Hash>(&key)? else {
         cx.reply.map(0);
         return Ok(());
     };
-    weigh(hash.len(), cx.can_go_apart)?;
-    cx.reply.map(live_len(hash, horizon_ms));
-    for (name, value) in hash.iter(horizon_ms) {
+    offload_if_expensive(hash.len(), cx.can_offload)?;
+    cx.reply.map(live_len(hash, expiry_cutoff_ms));
+    for (name, value) in hash.iter(expiry_cutoff_ms) {
         bulk_or_null(&mut cx.reply, Some(name));
         bulk_or_null(&mut cx.reply, Some(value));
     }
@@ -173,33 +173,33 @@ fn hgetall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn hkeys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    list(cx, args, |(name, _)| name)
+    reply_all(cx, args, |(name, _)| name)
 }
 
 fn hvals(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    list(cx, args, |(_, value)| value)
+    reply_all(cx, args, |(_, value)| value)
 }
 
-fn list(
+fn reply_all(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    part: for<'v> fn((Value<'v>, Value<'v>)) -> Value<'v>,
+    select: for<'v> fn((Value<'v>, Value<'v>)) -> Value<'v>,
 ) -> CommandResult {
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let Some(hash) = cx.ks.read::<Hash>(&key)? else {
         cx.reply.array(0);
         return Ok(());
     };
-    weigh(hash.len(), cx.can_go_apart)?;
-    cx.reply.array(live_len(hash, horizon_ms));
-    hash.iter(horizon_ms).for_each(|pair| bulk_or_null(&mut cx.reply, Some(part(pair))));
+    offload_if_expensive(hash.len(), cx.can_offload)?;
+    cx.reply.array(live_len(hash, expiry_cutoff_ms));
+    hash.iter(expiry_cutoff_ms).for_each(|pair| bulk_or_null(&mut cx.reply, Some(select(pair))));
     Ok(())
 }
 
-/// The number of fields that have not expired. Counts them only if any may have.
-fn live_len(hash: &Hash, horizon_ms: u64) -> usize {
-    match hash.min_deadline() {
-        Some(at) if at <= horizon_ms => hash.iter(horizon_ms).count(),
+/// Returns the number of unexpired fields. Iterates only if a field may have expired.
+fn live_len(hash: &Hash, expiry_cutoff_ms: u64) -> usize {
+    match hash.min_expiry_ms() {
+        Some(at) if at <= expiry_cutoff_ms => hash.iter(expiry_cutoff_ms).count(),
         _ => hash.len(),
     }
 }
@@ -212,15 +212,16 @@ fn hlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn hexists(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
-    let found = cx.ks.read::<Hash>(&key)?.is_some_and(|hash| hash.contains(args.at(2), horizon_ms));
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
+    let found =
+        cx.ks.read::<Hash>(&key)?.is_some_and(|hash| hash.contains(args.at(2), expiry_cutoff_ms));
     cx.reply.int(i64::from(found));
     Ok(())
 }
 
 fn hstrlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
-    let value = cx.ks.read::<Hash>(&key)?.and_then(|hash| hash.get(args.at(2), horizon_ms));
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
+    let value = cx.ks.read::<Hash>(&key)?.and_then(|hash| hash.get(args.at(2), expiry_cutoff_ms));
     cx.reply.len_int(value.map_or(0, Value::len));
     Ok(())
 }

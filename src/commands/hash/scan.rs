@@ -1,7 +1,7 @@
-//! HSCAN: a hash by pieces.
+//! HSCAN.
 
-use crate::commands::scan_args::{self, ScanArgs, Words};
-use crate::commands::weight::weigh;
+use crate::commands::cost::offload_if_expensive;
+use crate::commands::scan_args::{self, AllowedOptions, ScanArgs};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -10,7 +10,7 @@ use crate::types::hash::Hash;
 
 static HSCAN: CommandSpec = CommandSpec {
     name: "hscan",
-    summary: "Walks through the fields of a hash with a cursor.",
+    summary: "Iterates over the fields of a hash with a cursor.",
     since: "2.8.0",
     complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection.",
     group: Group::Hash,
@@ -23,7 +23,7 @@ static HSCAN: CommandSpec = CommandSpec {
         Arg::integer("cursor"),
         Arg::pattern("pattern").token("MATCH").optional(),
         Arg::integer("count").token("COUNT").optional(),
-        Arg::word("novalues", "NOVALUES").optional(),
+        Arg::pure_token("novalues", "NOVALUES").optional(),
     ],
     tips: &["nondeterministic_output"],
     run: Run::OnShard(hscan),
@@ -31,17 +31,17 @@ static HSCAN: CommandSpec = CommandSpec {
 };
 
 fn hscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cursor = scan_args::cursor(args.at(2))?;
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
+    let cursor = scan_args::parse_cursor(args.at(2))?;
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let Some(hash) = cx.ks.read::<Hash>(&key)? else {
-        scan_args::empty_reply(&mut cx.reply);
+        scan_args::write_empty_reply(&mut cx.reply);
         return Ok(());
     };
-    let options = ScanArgs::parse(&args.from(3), Words::NOVALUES)?;
-    weigh(options.count.min(hash.len()), cx.can_go_apart)?;
-    let mut items = scan_args::Items::default();
+    let options = ScanArgs::parse(&args.from(3), AllowedOptions::NOVALUES)?;
+    offload_if_expensive(options.count.min(hash.len()), cx.can_offload)?;
+    let mut items = scan_args::ScanItems::default();
     let mut digits = itoa::Buffer::new();
-    let next = hash.scan(cursor, options.count, horizon_ms, |name, value| {
+    let next = hash.scan(cursor, options.count, expiry_cutoff_ms, |name, value| {
         let name = name.bytes(&mut digits);
         if !options.matches(name) {
             return;
@@ -51,7 +51,7 @@ fn hscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             items.push(value.bytes(&mut digits));
         }
     });
-    items.reply(&mut cx.reply, next);
+    items.write_reply(&mut cx.reply, next);
     Ok(())
 }
 

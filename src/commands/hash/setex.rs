@@ -1,6 +1,6 @@
-//! HSETEX: fields set together with their deadline, under conditions.
+//! HSETEX: conditionally sets hash fields and their expiry.
 
-use super::Changes;
+use super::FieldChanges;
 use super::fields::{self, TimeFormat};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -8,11 +8,11 @@ use crate::commands::{
 };
 use crate::keyspace::NotifyClass;
 use crate::protocol::Args;
-use crate::types::hash::{Hash, Stored, Ttl};
+use crate::types::hash::{Hash, SetOutcome, Ttl};
 
 static HSETEX: CommandSpec = CommandSpec {
     name: "hsetex",
-    summary: "Sets fields of a hash together with when they expire, if a condition holds.",
+    summary: "Sets hash fields with an optional expiry and optional conditions.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -22,9 +22,13 @@ static HSETEX: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::INSERT))],
     args: &[
         Arg::key("key"),
-        Arg::one_of("key-condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")]).optional(),
-        Arg::one_of("fields-condition", &[Arg::word("fnx", "FNX"), Arg::word("fxx", "FXX")])
+        Arg::one_of("key-condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])
             .optional(),
+        Arg::one_of(
+            "fields-condition",
+            &[Arg::pure_token("fnx", "FNX"), Arg::pure_token("fxx", "FXX")],
+        )
+        .optional(),
         Arg::one_of(
             "expiration",
             &[
@@ -32,7 +36,7 @@ static HSETEX: CommandSpec = CommandSpec {
                 Arg::integer("milliseconds").token("PX"),
                 Arg::unix_time("unix-time-seconds").token("EXAT"),
                 Arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                Arg::word("keepttl", "KEEPTTL"),
+                Arg::pure_token("keepttl", "KEEPTTL"),
             ],
         )
         .optional(),
@@ -49,53 +53,58 @@ static HSETEX: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// What an expiry option says, before its time is read.
+/// An expiry option whose time argument has not been parsed yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expiry<'a> {
-    Unsaid,
+    Unspecified,
     Keep,
     Time(TimeFormat, &'a [u8]),
 }
 
-/// Conditions on the key and on all of the fields: `true` to be there, `false` not to be.
+/// The options of HSETEX. A condition is `Some(true)` for XX or FXX, and `Some(false)` for NX or
+/// FNX.
 #[derive(Debug, Clone, Copy)]
-struct Options<'a> {
-    key: Option<bool>,
-    fields: Option<bool>,
+struct HsetexOptions<'a> {
+    key_must_exist: Option<bool>,
+    fields_must_exist: Option<bool>,
     expiry: Expiry<'a>,
 }
 
-impl<'a> Options<'a> {
-    fn parse(words: &Args<'a>) -> Result<Self, CommandError> {
-        let mut options = Self { key: None, fields: None, expiry: Expiry::Unsaid };
+impl<'a> HsetexOptions<'a> {
+    fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
+        let mut options =
+            Self { key_must_exist: None, fields_must_exist: None, expiry: Expiry::Unspecified };
         let mut index = 0;
-        while index < words.len() {
-            let word = words.at(index).to_ascii_lowercase();
+        while index < args.len() {
+            let option = args.at(index).to_ascii_lowercase();
             index += 1;
-            let said = match word.as_slice() {
-                b"nx" => condition(&mut options.key, false),
-                b"xx" => condition(&mut options.key, true),
-                b"fnx" => condition(&mut options.fields, false),
-                b"fxx" => condition(&mut options.fields, true),
+            let is_valid = match option.as_slice() {
+                b"nx" => set_condition(&mut options.key_must_exist, false),
+                b"xx" => set_condition(&mut options.key_must_exist, true),
+                b"fnx" => set_condition(&mut options.fields_must_exist, false),
+                b"fxx" => set_condition(&mut options.fields_must_exist, true),
                 b"keepttl" => {
                     !matches!(options.expiry, Expiry::Time(..)) && {
                         options.expiry = Expiry::Keep;
                         true
                     }
                 }
-                word => match (TimeFormat::of_option(word), words.get(index), options.expiry) {
-                    (Some(_), _, Expiry::Keep) => false,
-                    // The same word again replaces the first.
-                    (Some(format), _, Expiry::Time(first, _)) if format != first => false,
-                    (Some(format), Some(time), _) => {
-                        options.expiry = Expiry::Time(format, time);
-                        index += 1;
-                        true
+                option => {
+                    match (TimeFormat::from_option(option), args.get(index), options.expiry) {
+                        (Some(_), _, Expiry::Keep) => false,
+                        // An option may be repeated, and the last value wins. Different options
+                        // conflict.
+                        (Some(format), _, Expiry::Time(first, _)) if format != first => false,
+                        (Some(format), Some(time), _) => {
+                            options.expiry = Expiry::Time(format, time);
+                            index += 1;
+                            true
+                        }
+                        _ => false,
                     }
-                    _ => false,
-                },
+                }
             };
-            if !said {
+            if !is_valid {
                 return Err(CommandError::Syntax);
             }
         }
@@ -103,90 +112,94 @@ impl<'a> Options<'a> {
     }
 }
 
-/// Notes a condition; false if the opposite was given before.
-fn condition(slot: &mut Option<bool>, wanted: bool) -> bool {
-    slot.replace(wanted).is_none_or(|before| before == wanted)
+/// Records a condition. Returns `false` if the opposite one was given before.
+fn set_condition(slot: &mut Option<bool>, must_exist: bool) -> bool {
+    slot.replace(must_exist).is_none_or(|before| before == must_exist)
 }
 
 fn hsetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let at = fields::find(args, 2)?;
-    let options = Options::parse(&args.first(at).from(2))?;
-    let pairs = fields::counted(args, at, 2, fields::mismatch())?;
-    let (key, limits, horizon_ms) = (cx.ks.key(args.at(1)), super::limits(cx), cx.ks.horizon_ms());
-    // The key is looked at before the time is read: its type is the first error.
+    let at = fields::find_keyword(args, 2)?;
+    let options = HsetexOptions::parse(&args.first(at).from(2))?;
+    let pairs = fields::parse_counted(args, at, 2, fields::numfields_error())?;
+    let (key, limits, expiry_cutoff_ms) =
+        (cx.ks.key(args.at(1)), super::limits(cx), cx.ks.expiry_cutoff_ms());
+    // Look up the key before parsing the time, because WRONGTYPE takes precedence.
     let exists = cx.ks.write::<Hash>(&key)?.is_some();
-    if options.key.is_some_and(|wanted| wanted != exists) {
+    if options.key_must_exist.is_some_and(|must_exist| must_exist != exists) {
         cx.reply.int(0);
         return Ok(());
     }
-    let (ttl, deadline) = match options.expiry {
-        Expiry::Unsaid => (Ttl::Clear, None),
+    let (ttl, expires_at_ms) = match options.expiry {
+        Expiry::Unspecified => (Ttl::Clear, None),
         Expiry::Keep => (Ttl::Keep, None),
         Expiry::Time(format, time) => {
-            let at = format.deadline(cx, time)?;
+            let at = format.parse_expiry_ms(cx, time)?;
             (Ttl::At(at), Some(at))
         }
     };
     let names = || (0..pairs.len()).step_by(2).map(|index| pairs.at(index));
-    if let Some(wanted) = options.fields {
-        let hash = cx.ks.rewrite::<Hash>(&key)?;
-        let is_there = |name| hash.as_deref().is_some_and(|hash| hash.contains(name, horizon_ms));
-        if names().any(|name| is_there(name) != wanted) {
+    if let Some(must_exist) = options.fields_must_exist {
+        let hash = cx.ks.write_no_touch::<Hash>(&key)?;
+        let has_field =
+            |name| hash.as_deref().is_some_and(|hash| hash.contains(name, expiry_cutoff_ms));
+        if names().any(|name| has_field(name) != must_exist) {
             cx.reply.int(0);
             return Ok(());
         }
     }
-    let is_past = deadline.is_some_and(|at| cx.ks.is_past(at));
+    let is_past = expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at));
     let is_logged = cx.ks.is_logged();
-    let hash = cx.ks.rewrite_or_create::<Hash>(&key)?;
-    let mut changes = Changes { count: pairs.len() / 2, ..Changes::begin(hash) };
-    // What was there before and is not any more: for others it still is.
-    let mut gone = Vec::new();
+    let hash = cx.ks.write_or_create_no_touch::<Hash>(&key)?;
+    let mut changes = FieldChanges { count: pairs.len() / 2, ..FieldChanges::start(hash) };
+    // Fields that were removed here and must be deleted explicitly on replicas and in the AOF.
+    let mut deleted = Vec::new();
     if is_past {
         changes.count = 0;
-        // Set and expired at once: only what was there before needs to go.
-        for name in names().filter(|name| hash.remove(name, horizon_ms)) {
+        // The fields expire immediately, so only existing ones need to be removed.
+        for name in names().filter(|name| hash.remove(name, expiry_cutoff_ms)) {
             changes.count += 1;
-            gone.extend(is_logged.then_some(name));
+            deleted.extend(is_logged.then_some(name));
         }
-        changes.end(hash);
-        // Those that were not there before expired, too.
+        changes.finish(hash);
+        // Fields that did not exist before also count as expired.
         cx.ks.stats.expired_fields.add((pairs.len() / 2) as u64);
         cx.ks.notify(NotifyClass::HASH, "hset", &key);
         cx.ks.notify(NotifyClass::HASH, "hexpire", &key);
-        super::changed(cx, &key, "hexpired", changes);
+        super::notify_changes(cx, &key, "hexpired", changes);
         if changes.count > 0 {
-            cx.ks.travels_as(|words| words.word("HDEL").word(key.bytes).words(gone));
+            cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
         }
         cx.reply.int(1);
         return Ok(());
     }
     let longest = pairs.iter().map(<[u8]>::len).max().unwrap_or(0);
-    hash.prepare(pairs.len() / 2, longest, &limits);
+    hash.convert_for_size_hint(pairs.len() / 2, longest, &limits);
     for (index, name) in names().enumerate() {
-        let stored = hash.set(name, pairs.at(2 * index + 1), ttl, &limits, horizon_ms);
-        changes.expired |= stored == Stored::OverExpired;
-        gone.extend(
-            (is_logged && stored == Stored::OverExpired && ttl == Ttl::Keep).then_some(name),
+        let stored = hash.set(name, pairs.at(2 * index + 1), ttl, &limits, expiry_cutoff_ms);
+        changes.has_expired |= stored == SetOutcome::ReplacedExpired;
+        deleted.extend(
+            (is_logged && stored == SetOutcome::ReplacedExpired && ttl == Ttl::Keep)
+                .then_some(name),
         );
     }
-    changes.end(hash);
-    super::changed(cx, &key, "hset", changes);
-    if !gone.is_empty() {
-        // They are not to keep their deadline there.
-        cx.ks.travels_as(|words| words.word("HDEL").word(key.bytes).words(gone));
+    changes.finish(hash);
+    super::notify_changes(cx, &key, "hset", changes);
+    if !deleted.is_empty() {
+        // Delete the overwritten expired fields first, or KEEPTTL would keep their expiry on
+        // replicas.
+        cx.ks.propagate_as(|cmd| cmd.arg("HDEL").arg(key.bytes).args(deleted));
     }
-    cx.ks.travels_as(|words| {
-        let words = words.word("HSETEX").word(key.bytes);
-        let words = match ttl {
-            Ttl::Clear => words,
-            Ttl::Keep => words.word("KEEPTTL"),
-            Ttl::At(at) => words.word("PXAT").number(at),
+    cx.ks.propagate_as(|cmd| {
+        let cmd = cmd.arg("HSETEX").arg(key.bytes);
+        let cmd = match ttl {
+            Ttl::Clear => cmd,
+            Ttl::Keep => cmd.arg("KEEPTTL"),
+            Ttl::At(at) => cmd.arg("PXAT").number(at),
         };
-        words.words(args.from(at).iter())
+        cmd.args(args.from(at).iter())
     });
-    if let Some(at) = deadline {
-        cx.ks.note_field_deadline(&key, at);
+    if let Some(at) = expires_at_ms {
+        cx.ks.record_field_expiry(&key, at);
         cx.ks.notify(NotifyClass::HASH, "hexpire", &key);
     }
     cx.reply.int(1);

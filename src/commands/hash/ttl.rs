@@ -1,6 +1,7 @@
-//! When fields expire: HTTL, HPTTL, HEXPIRETIME, HPEXPIRETIME; and HPERSIST, which prevents it.
+//! Commands that read or remove the expiry of hash fields: HTTL, HPTTL, HEXPIRETIME, HPEXPIRETIME
+//! and HPERSIST.
 
-use super::{Changes, fields};
+use super::{FieldChanges, fields};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -10,7 +11,7 @@ use crate::types::hash::Hash;
 
 static HTTL: CommandSpec = CommandSpec {
     name: "httl",
-    summary: "Answers after how many seconds fields of a hash expire.",
+    summary: "Returns the remaining time to live of hash fields in seconds.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -32,7 +33,7 @@ static HTTL: CommandSpec = CommandSpec {
 
 static HPTTL: CommandSpec = CommandSpec {
     name: "hpttl",
-    summary: "Answers after how many milliseconds fields of a hash expire.",
+    summary: "Returns the remaining time to live of hash fields in milliseconds.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -54,7 +55,7 @@ static HPTTL: CommandSpec = CommandSpec {
 
 static HEXPIRETIME: CommandSpec = CommandSpec {
     name: "hexpiretime",
-    summary: "Answers at which time in seconds fields of a hash expire.",
+    summary: "Returns the expiry of hash fields as a Unix time in seconds.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -76,7 +77,7 @@ static HEXPIRETIME: CommandSpec = CommandSpec {
 
 static HPEXPIRETIME: CommandSpec = CommandSpec {
     name: "hpexpiretime",
-    summary: "Answers at which time in milliseconds fields of a hash expire.",
+    summary: "Returns the expiry of hash fields as a Unix time in milliseconds.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -98,7 +99,7 @@ static HPEXPIRETIME: CommandSpec = CommandSpec {
 
 static HPERSIST: CommandSpec = CommandSpec {
     name: "hpersist",
-    summary: "Makes fields of a hash stay that were to expire.",
+    summary: "Removes the expiry of hash fields.",
     since: "9.0.0",
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
@@ -119,19 +120,19 @@ static HPERSIST: CommandSpec = CommandSpec {
 };
 
 fn httl(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    tell(cx, args, |at, now_ms| rounded_seconds(at.saturating_sub(now_ms)))
+    reply_expiries(cx, args, |at, now_ms| rounded_seconds(at.saturating_sub(now_ms)))
 }
 
 fn hpttl(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    tell(cx, args, u64::saturating_sub)
+    reply_expiries(cx, args, u64::saturating_sub)
 }
 
 fn hexpiretime(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    tell(cx, args, |at, _| rounded_seconds(at))
+    reply_expiries(cx, args, |at, _| rounded_seconds(at))
 }
 
 fn hpexpiretime(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    tell(cx, args, |at, _| at)
+    reply_expiries(cx, args, |at, _| at)
 }
 
 fn rounded_seconds(millis: u64) -> u64 {
@@ -139,43 +140,46 @@ fn rounded_seconds(millis: u64) -> u64 {
 }
 
 const MISSING: i64 = -2;
-const NO_DEADLINE: i64 = -1;
+const NO_EXPIRY: i64 = -1;
 
-/// Answers for each field what `form` makes of its deadline and the time now.
-fn tell(cx: &mut Cx<'_>, args: &Args<'_>, form: fn(u64, u64) -> u64) -> CommandResult {
-    let names = fields::at(args, 2, CommandError::Syntax)?;
-    let (key, now_ms, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms, cx.ks.horizon_ms());
+/// Replies with `convert(expires_at_ms, now_ms)` for each field that has an expiry, and a negative
+/// code for the others.
+fn reply_expiries(cx: &mut Cx<'_>, args: &Args<'_>, convert: fn(u64, u64) -> u64) -> CommandResult {
+    let names = fields::parse_at(args, 2, CommandError::Syntax)?;
+    let (key, now_ms, expiry_cutoff_ms) =
+        (cx.ks.key(args.at(1)), cx.ks.now_ms, cx.ks.expiry_cutoff_ms());
     let hash = cx.ks.read::<Hash>(&key)?;
     cx.reply.array(names.len());
     for name in names.iter() {
-        let field = hash.and_then(|hash| hash.get_with_deadline(name, horizon_ms));
+        let field = hash.and_then(|hash| hash.get_with_expiry(name, expiry_cutoff_ms));
         cx.reply.int(match field {
             None => MISSING,
-            Some((_, None)) => NO_DEADLINE,
-            Some((_, Some(at))) => form(at, now_ms) as i64,
+            Some((_, None)) => NO_EXPIRY,
+            Some((_, Some(at))) => convert(at, now_ms) as i64,
         });
     }
     Ok(())
 }
 
 fn hpersist(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let names = fields::at(args, 2, fields::mismatch())?;
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
+    let names = fields::parse_at(args, 2, fields::numfields_error())?;
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());
-    let mut changes = hash.as_deref().map(Changes::begin).unwrap_or_default();
+    let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
     for name in names.iter() {
-        let old = hash.as_deref_mut().and_then(|hash| hash.set_deadline(name, None, horizon_ms));
+        let old =
+            hash.as_deref_mut().and_then(|hash| hash.set_expiry(name, None, expiry_cutoff_ms));
         changes.count += usize::from(matches!(old, Some(Some(_))));
         cx.reply.int(match old {
             None => MISSING,
-            Some(None) => NO_DEADLINE,
+            Some(None) => NO_EXPIRY,
             Some(Some(_)) => 1,
         });
     }
-    hash.as_deref().inspect(|hash| changes.end(hash));
+    hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
-        super::changed(cx, &key, "hpersist", changes);
+        super::notify_changes(cx, &key, "hpersist", changes);
     }
     Ok(())
 }

@@ -1,17 +1,17 @@
 //! Commands that set and remove fields: HSET, HMSET, HSETNX, HDEL, HGETDEL.
 
 use super::read::bulk_or_null;
-use super::{Changes, fields};
+use super::{FieldChanges, fields};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
 use crate::protocol::Args;
-use crate::types::hash::{Hash, Stored, Ttl};
+use crate::types::hash::{Hash, SetOutcome, Ttl};
 
 static HSET: CommandSpec = CommandSpec {
     name: "hset",
-    summary: "Sets fields of a hash; a missing hash is made.",
+    summary: "Sets hash fields, creating the hash if needed.",
     since: "2.0.0",
     complexity: "O(1) for each field/value pair added, so O(N) to add N field/value pairs when the command is called with multiple field/value pairs.",
     group: Group::Hash,
@@ -23,14 +23,14 @@ static HSET: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
     ],
-    history: &[("4.0.0", "More than one `field` and `value` can be given.")],
+    history: &[("4.0.0", "Accepts multiple field-value pairs.")],
     run: Run::OnShard(hset),
     ..CommandSpec::DEFAULT
 };
 
 static HMSET: CommandSpec = CommandSpec {
     name: "hmset",
-    summary: "Sets fields of a hash; HSET does the same and counts.",
+    summary: "Sets hash fields. Like HSET, but replies with OK.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of fields being set.",
     group: Group::Hash,
@@ -48,7 +48,7 @@ static HMSET: CommandSpec = CommandSpec {
 
 static HSETNX: CommandSpec = CommandSpec {
     name: "hsetnx",
-    summary: "Sets a field of a hash if it is not there.",
+    summary: "Sets a hash field unless it exists.",
     since: "2.0.0",
     complexity: "O(1)",
     group: Group::Hash,
@@ -63,7 +63,7 @@ static HSETNX: CommandSpec = CommandSpec {
 
 static HDEL: CommandSpec = CommandSpec {
     name: "hdel",
-    summary: "Removes fields from a hash, and the key with the last of them.",
+    summary: "Deletes hash fields. Deletes the key if no fields remain.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of fields to be removed.",
     group: Group::Hash,
@@ -72,14 +72,14 @@ static HDEL: CommandSpec = CommandSpec {
     acl: Acl::HASH,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::string("field").multiple()],
-    history: &[("2.4.0", "More than one `field` can be given.")],
+    history: &[("2.4.0", "Accepts multiple fields.")],
     run: Run::OnShard(hdel),
     ..CommandSpec::DEFAULT
 };
 
 static HGETDEL: CommandSpec = CommandSpec {
     name: "hgetdel",
-    summary: "Answers the values of fields and removes them.",
+    summary: "Deletes hash fields and returns their values.",
     since: "9.1.0",
     complexity: "O(N) where N is the number of fields to be retrieved and deleted.",
     group: Group::Hash,
@@ -117,75 +117,76 @@ fn set_pairs(cx: &mut Cx<'_>, args: &Args<'_>) -> Result<usize, CommandError> {
         return Err(CommandError::WrongArity(cx.spec.name.to_owned()));
     }
     let (key, pairs) = (cx.ks.key(args.at(1)), args.from(2));
-    let (limits, horizon_ms) = (super::limits(cx), cx.ks.horizon_ms());
+    let (limits, expiry_cutoff_ms) = (super::limits(cx), cx.ks.expiry_cutoff_ms());
     let hash = cx.ks.write_or_create::<Hash>(&key)?;
     let longest = pairs.iter().map(<[u8]>::len).max().unwrap_or(0);
-    hash.prepare(pairs.len() / 2, longest, &limits);
-    let mut changes = Changes { count: pairs.len() / 2, ..Changes::begin(hash) };
+    hash.convert_for_size_hint(pairs.len() / 2, longest, &limits);
+    let mut changes = FieldChanges { count: pairs.len() / 2, ..FieldChanges::start(hash) };
     let mut created = 0;
     for index in (0..pairs.len()).step_by(2) {
         let (name, value) = (pairs.at(index), pairs.at(index + 1));
-        let stored = hash.set(name, value, Ttl::Clear, &limits, horizon_ms);
-        changes.expired |= stored == Stored::OverExpired;
+        let stored = hash.set(name, value, Ttl::Clear, &limits, expiry_cutoff_ms);
+        changes.has_expired |= stored == SetOutcome::ReplacedExpired;
         created += usize::from(stored.is_new());
     }
-    changes.end(hash);
-    super::changed(cx, &key, "hset", changes);
+    changes.finish(hash);
+    super::notify_changes(cx, &key, "hset", changes);
     Ok(created)
 }
 
 fn hsetnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, name, value) = (cx.ks.key(args.at(1)), args.at(2), args.at(3));
-    let (limits, horizon_ms) = (super::limits(cx), cx.ks.horizon_ms());
+    let (limits, expiry_cutoff_ms) = (super::limits(cx), cx.ks.expiry_cutoff_ms());
     let hash = cx.ks.write_or_create::<Hash>(&key)?;
-    if hash.contains(name, horizon_ms) {
+    if hash.contains(name, expiry_cutoff_ms) {
         cx.reply.int(0);
         return Ok(());
     }
-    let mut changes = Changes { count: 1, ..Changes::begin(hash) };
-    let stored = hash.set(name, value, Ttl::Clear, &limits, horizon_ms);
-    changes.expired = stored == Stored::OverExpired;
-    changes.end(hash);
-    super::changed(cx, &key, "hset", changes);
+    let mut changes = FieldChanges { count: 1, ..FieldChanges::start(hash) };
+    let stored = hash.set(name, value, Ttl::Clear, &limits, expiry_cutoff_ms);
+    changes.has_expired = stored == SetOutcome::ReplacedExpired;
+    changes.finish(hash);
+    super::notify_changes(cx, &key, "hset", changes);
     if changes.was_volatile {
-        // For others an expired field may still be there.
-        cx.ks.travels_as(|words| words.word("HSET").words(args.from(1).iter()));
+        // A replica may still have the expired field, which would make HSETNX fail there.
+        cx.ks.propagate_as(|cmd| cmd.arg("HSET").args(args.from(1).iter()));
     }
     cx.reply.int(1);
     Ok(())
 }
 
 fn hdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let Some(hash) = cx.ks.write::<Hash>(&key)? else {
         cx.reply.int(0);
         return Ok(());
     };
-    let mut changes = Changes::begin(hash);
-    changes.count = args.from(2).iter().filter(|name| hash.remove(name, horizon_ms)).count();
-    changes.end(hash);
+    let mut changes = FieldChanges::start(hash);
+    changes.count = args.from(2).iter().filter(|name| hash.remove(name, expiry_cutoff_ms)).count();
+    changes.finish(hash);
     if changes.count > 0 {
-        super::changed(cx, &key, "hdel", changes);
+        super::notify_changes(cx, &key, "hdel", changes);
     }
     cx.reply.len_int(changes.count);
     Ok(())
 }
 
 fn hgetdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let names = fields::at(args, 2, fields::mismatch())?;
-    let (key, horizon_ms) = (cx.ks.key(args.at(1)), cx.ks.horizon_ms());
+    let names = fields::parse_at(args, 2, fields::numfields_error())?;
+    let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     let mut hash = cx.ks.write::<Hash>(&key)?;
     cx.reply.array(names.len());
-    let mut changes = hash.as_deref().map(Changes::begin).unwrap_or_default();
+    let mut changes = hash.as_deref().map(FieldChanges::start).unwrap_or_default();
     for name in names.iter() {
-        let value = hash.as_deref().and_then(|hash| hash.get(name, horizon_ms));
+        let value = hash.as_deref().and_then(|hash| hash.get(name, expiry_cutoff_ms));
         bulk_or_null(&mut cx.reply, value);
-        changes.count +=
-            usize::from(hash.as_deref_mut().is_some_and(|hash| hash.remove(name, horizon_ms)));
+        changes.count += usize::from(
+            hash.as_deref_mut().is_some_and(|hash| hash.remove(name, expiry_cutoff_ms)),
+        );
     }
-    hash.as_deref().inspect(|hash| changes.end(hash));
+    hash.as_deref().inspect(|hash| changes.finish(hash));
     if changes.count > 0 {
-        super::changed(cx, &key, "hdel", changes);
+        super::notify_changes(cx, &key, "hdel", changes);
     }
     Ok(())
 }

@@ -1,17 +1,17 @@
-//! Commands for looking at HyperLogLogs themselves: PFDEBUG, PFSELFTEST.
+//! Debugging commands: `PFDEBUG` and `PFSELFTEST`.
 
-use super::{change, sparse_bytes_max};
+use super::{modify_hll, sparse_bytes_max};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
 use crate::keyspace::NotifyClass;
-use crate::protocol::{Args, shown};
+use crate::protocol::{Args, escape_arg};
 use crate::types::hll::{self, REGISTERS, Registers};
 
 static PFDEBUG: CommandSpec = CommandSpec {
     name: "pfdebug",
-    summary: "Shows how a HyperLogLog is kept.",
+    summary: "Inspects the internal representation of a HyperLogLog.",
     since: "2.8.9",
     complexity: "N/A",
     group: Group::Hyperloglog,
@@ -27,7 +27,7 @@ static PFDEBUG: CommandSpec = CommandSpec {
 
 static PFSELFTEST: CommandSpec = CommandSpec {
     name: "pfselftest",
-    summary: "Tests whether HyperLogLogs count well on this machine.",
+    summary: "Runs a self-test of the HyperLogLog implementation.",
     since: "2.8.9",
     complexity: "N/A",
     group: Group::Hyperloglog,
@@ -45,15 +45,15 @@ fn pfdebug(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let key = cx.ks.key(args.at(2));
     let missing = CommandError::err("The specified key does not exist");
-    // Changed or not: whoever looks at it so leaves a string that is no longer `embstr`, as with Valkey.
-    let value = change(cx, &key, |value| Ok(value.clone()))?.ok_or(missing)?;
+    // As in Valkey, the string loses the `embstr` encoding even if the subcommand only reads it.
+    let value = modify_hll(cx, &key, |value| Ok(value.clone()))?.ok_or(missing)?;
     match args.at(1).to_ascii_lowercase().as_slice() {
         b"getreg" => {
             to_dense(cx, args)?;
             let mut registers = Registers::new();
             registers.merge(&value)?;
             cx.reply.array(REGISTERS);
-            registers.all().iter().for_each(|register| cx.reply.int(i64::from(*register)));
+            registers.as_array().iter().for_each(|register| cx.reply.int(i64::from(*register)));
         }
         b"decode" if hll::is_dense(&value) => {
             return Err(CommandError::err("HLL encoding is not sparse"));
@@ -65,25 +65,25 @@ fn pfdebug(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             cx.reply.int(i64::from(is_changed));
         }
         _ => {
-            let name = shown(args.at(1));
+            let name = escape_arg(args.at(1));
             return Err(CommandError::text(format!("Unknown PFDEBUG subcommand '{name}'")));
         }
     }
     Ok(())
 }
 
-/// Makes the key's registers dense; whether they were not.
+/// Converts the key to the dense encoding. Returns `true` if it was sparse.
 fn to_dense(cx: &mut Cx<'_>, args: &Args<'_>) -> Result<bool, CommandError> {
     let key = cx.ks.key(args.at(2));
-    let is_changed = cx.untouched(|cx| change(cx, &key, hll::make_dense))?.unwrap_or(false);
+    let is_changed = cx.without_touch(|cx| modify_hll(cx, &key, hll::make_dense))?.unwrap_or(false);
     if is_changed {
         cx.ks.changed(&key, NotifyClass::NONE, "", 1);
     }
     Ok(is_changed)
 }
 
-/// Valkey can do without its vector instructions. Ours are the compiler's choice, so there is nothing to switch;
-/// tests of the peers want to hear what they asked for.
+/// `PFDEBUG SIMD`. Valkey can disable its vector instructions, but here they are selected
+/// automatically. The command only echoes the requested state, which Valkey's tests expect.
 fn simd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     cx.reply.simple(match args.at(2).to_ascii_lowercase().as_slice() {
         b"on" => "enabled",

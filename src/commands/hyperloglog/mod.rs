@@ -1,4 +1,4 @@
-//! Commands on HyperLogLogs, which are strings.
+//! HyperLogLog commands. A HyperLogLog is stored as a string.
 
 mod count;
 mod debug;
@@ -15,24 +15,24 @@ fn sparse_bytes_max(cx: &Cx<'_>) -> usize {
     usize::try_from(cx.server.config.hll_sparse_max_bytes.get()).unwrap_or(usize::MAX)
 }
 
-/// Calls `f` with a HyperLogLog, if the string is one.
-fn with_valid<R>(value: StrRef<'_>, f: impl FnOnce(&[u8]) -> R) -> Result<R, CommandError> {
+/// Calls `f` with the bytes of the string. Fails if it is not a HyperLogLog.
+fn with_hll<R>(value: StrRef<'_>, f: impl FnOnce(&[u8]) -> R) -> Result<R, CommandError> {
     let checked = |bytes: &[u8]| hll::is_valid(bytes).then(|| f(bytes));
     value.with(checked).ok_or(CommandError::NotHyperLogLog)
 }
 
-/// Hands a HyperLogLog to `change`, in place; `None` if the key is not there.
-fn change<R>(
+/// Calls `change` to modify a HyperLogLog in place. Returns `None` if the key does not exist.
+fn modify_hll<R>(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     change: impl FnOnce(&mut Vec<u8>) -> Result<R, hll::Corrupt>,
 ) -> Result<Option<R>, CommandError> {
     let change = |entry: &mut Entry| match entry.value() {
         ValueRef::Bytes(bytes) if hll::is_valid(bytes) => {
-            entry.change_buffer(change).map_err(CommandError::from)
+            entry.modify_buffer(change).map_err(CommandError::from)
         }
         ValueRef::Obj(_) => Err(CommandError::WrongType),
         _ => Err(CommandError::NotHyperLogLog),
     };
-    cx.ks.change_entry(key, change).transpose()
+    cx.ks.modify_entry(key, change).transpose()
 }

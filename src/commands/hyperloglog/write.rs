@@ -1,6 +1,6 @@
-//! Commands that add to HyperLogLogs: PFADD, PFMERGE.
+//! Commands that modify HyperLogLogs: `PFADD` and `PFMERGE`.
 
-use super::{change, sparse_bytes_max, with_valid};
+use super::{modify_hll, sparse_bytes_max, with_hll};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
@@ -10,7 +10,7 @@ use crate::types::hll::{self, Corrupt, Registers};
 
 static PFADD: CommandSpec = CommandSpec {
     name: "pfadd",
-    summary: "Adds elements to a HyperLogLog, which is made if there is none.",
+    summary: "Adds elements to a HyperLogLog, creating it if it does not exist.",
     since: "2.8.9",
     complexity: "O(1) to add every element.",
     group: Group::Hyperloglog,
@@ -25,7 +25,7 @@ static PFADD: CommandSpec = CommandSpec {
 
 static PFMERGE: CommandSpec = CommandSpec {
     name: "pfmerge",
-    summary: "Adds to a HyperLogLog what was added to others.",
+    summary: "Merges HyperLogLogs into a destination key.",
     since: "2.8.9",
     complexity: "O(N) to merge N HyperLogLogs, but with high constant times.",
     group: Group::Hyperloglog,
@@ -53,7 +53,7 @@ fn pfadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         Ok(changes)
     };
-    let changes = match change(cx, &key, add)? {
+    let changes = match modify_hll(cx, &key, add)? {
         Some(changes) => changes,
         None => {
             let mut value = hll::empty();
@@ -71,32 +71,32 @@ fn pfadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn pfmerge(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (mut all, mut is_dense) = (Registers::new(), false);
+    let (mut merged, mut is_dense) = (Registers::new(), false);
     for name in args.from(1).iter() {
         let key = cx.ks.key(name);
         if let Some(value) = cx.ks.read_string(&key)? {
-            with_valid(value, |value| {
+            with_hll(value, |value| {
                 is_dense |= hll::is_dense(value);
-                all.merge(value)
+                merged.merge(value)
             })??;
         }
     }
     let (key, bytes_max) = (cx.ks.key(args.at(1)), sparse_bytes_max(cx));
     let merge = |value: &mut Vec<u8>| -> Result<(), Corrupt> {
         if is_dense {
-            all.write_dense(value);
+            merged.write_dense(value);
         } else {
-            all.add_to(value, bytes_max)?;
+            merged.merge_into(value, bytes_max)?;
         }
         hll::mark_stale(value);
         Ok(())
     };
-    if change(cx, &key, merge)?.is_none() {
+    if modify_hll(cx, &key, merge)?.is_none() {
         let mut value = hll::empty();
         merge(&mut value)?;
         cx.ks.set_raw(&key, value);
     }
-    // It is an addition of many elements.
+    // A merge counts as a bulk add, so the event is `pfadd`.
     cx.ks.changed(&key, NotifyClass::STRING, "pfadd", 1);
     cx.reply.ok();
     Ok(())

@@ -1,13 +1,13 @@
-//! Commands that wait for an element: BLPOP, BRPOP, BLMPOP, BLMOVE, BRPOPLPUSH.
+//! Blocking list commands: BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH.
 //!
-//! Each is its counterpart without the B if there is something to pop. If not, the client is made to wait, and the
-//! whole command is run again when one of the keys gets a list.
+//! Each behaves like its non-blocking variant if there is an element to pop. Otherwise the client
+//! blocks, and the whole command is executed again when one of the keys receives a list.
 
-use super::end_arg;
-use super::pop::{MultiPop, pop_many, pop_one};
-use super::transfer::transfer;
+use super::move_one::move_element;
+use super::parse_end;
+use super::pop::{MultiPopArgs, pop_many, pop_one};
 use crate::commands::TimeoutReply;
-use crate::commands::timeout::deadline_arg;
+use crate::commands::timeout::parse_timeout_secs;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
@@ -17,7 +17,7 @@ use crate::types::list::End;
 
 static BLMOVE: CommandSpec = CommandSpec {
     name: "blmove",
-    summary: "Moves an element from an end of one list to an end of another; waits for one if there is none.",
+    summary: "Moves an element from one list to another, blocking while the source is empty.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::List,
@@ -31,8 +31,14 @@ static BLMOVE: CommandSpec = CommandSpec {
     args: &[
         Arg::key("source"),
         Arg::key("destination").key_spec(1),
-        Arg::one_of("wherefrom", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
-        Arg::one_of("whereto", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
+        Arg::one_of(
+            "wherefrom",
+            &[Arg::pure_token("left", "LEFT"), Arg::pure_token("right", "RIGHT")],
+        ),
+        Arg::one_of(
+            "whereto",
+            &[Arg::pure_token("left", "LEFT"), Arg::pure_token("right", "RIGHT")],
+        ),
         Arg::double("timeout"),
     ],
     run: Run::OnShard(blmove),
@@ -41,7 +47,7 @@ static BLMOVE: CommandSpec = CommandSpec {
 
 static BLMPOP: CommandSpec = CommandSpec {
     name: "blmpop",
-    summary: "Removes and answers elements at an end of the first list that is not empty; waits for one if there is none.",
+    summary: "Pops elements from the first non-empty list, blocking while all are empty.",
     since: "7.0.0",
     complexity: "O(N+M) where N is the number of provided keys and M is the number of elements returned.",
     group: Group::List,
@@ -53,7 +59,7 @@ static BLMPOP: CommandSpec = CommandSpec {
         Arg::double("timeout"),
         Arg::integer("numkeys"),
         Arg::key("key").multiple(),
-        Arg::one_of("where", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
+        Arg::one_of("where", &[Arg::pure_token("left", "LEFT"), Arg::pure_token("right", "RIGHT")]),
         Arg::integer("count").token("COUNT").optional(),
     ],
     run: Run::OnShard(blmpop),
@@ -62,7 +68,7 @@ static BLMPOP: CommandSpec = CommandSpec {
 
 static BLPOP: CommandSpec = CommandSpec {
     name: "blpop",
-    summary: "Removes and answers the head of the first list that is not empty; waits for one if there is none.",
+    summary: "Pops the head of the first non-empty list, blocking while all are empty.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of provided keys.",
     group: Group::List,
@@ -78,7 +84,7 @@ static BLPOP: CommandSpec = CommandSpec {
 
 static BRPOP: CommandSpec = CommandSpec {
     name: "brpop",
-    summary: "Removes and answers the tail of the first list that is not empty; waits for one if there is none.",
+    summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of provided keys.",
     group: Group::List,
@@ -94,7 +100,7 @@ static BRPOP: CommandSpec = CommandSpec {
 
 static BRPOPLPUSH: CommandSpec = CommandSpec {
     name: "brpoplpush",
-    summary: "Moves the tail of one list to the head of another; waits for one if there is none.",
+    summary: "Moves the tail of one list to the head of another, blocking while the source is empty.",
     since: "2.2.0",
     complexity: "O(1)",
     group: Group::List,
@@ -121,7 +127,7 @@ fn brpop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn blocking_pop(cx: &mut Cx<'_>, args: &Args<'_>, end: End) -> CommandResult {
     let last = args.len() - 1;
-    let deadline_ms = deadline_arg(cx, args.at(last))?;
+    let deadline_ms = parse_timeout_secs(cx, args.at(last))?;
     let keys = args.first(last).from(1);
     for key_name in keys.iter() {
         if pop_one(cx, key_name, end, true)? {
@@ -133,8 +139,8 @@ fn blocking_pop(cx: &mut Cx<'_>, args: &Args<'_>, end: End) -> CommandResult {
 }
 
 fn blmpop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let pop = MultiPop::parse(args, 2)?;
-    let deadline_ms = deadline_arg(cx, args.at(1))?;
+    let pop = MultiPopArgs::parse(args, 2)?;
+    let deadline_ms = parse_timeout_secs(cx, args.at(1))?;
     for key_name in pop.keys.iter() {
         if pop_many(cx, key_name, pop.end, pop.count, true)? {
             return Ok(());
@@ -145,35 +151,36 @@ fn blmpop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn blmove(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (from, to) = (end_arg(args, 3)?, end_arg(args, 4)?);
-    blocking_transfer(cx, args, from, to, 5)
+    let (from, to) = (parse_end(args, 3)?, parse_end(args, 4)?);
+    blocking_move(cx, args, from, to, 5)
 }
 
 fn brpoplpush(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    blocking_transfer(cx, args, End::Tail, End::Head, 3)
+    blocking_move(cx, args, End::Tail, End::Head, 3)
 }
 
-fn blocking_transfer(
+fn blocking_move(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
     from: End,
     to: End,
     timeout_at: usize,
 ) -> CommandResult {
-    let deadline_ms = deadline_arg(cx, args.at(timeout_at))?;
+    let deadline_ms = parse_timeout_secs(cx, args.at(timeout_at))?;
     let source = cx.ks.key(args.at(1));
     if cx.ks.peek(&source).is_some_and(|found| found.kind() == ObjType::List) {
         // Valkey counts two accesses of the source for a blocking move.
         cx.ks.touch(&source);
     }
-    if transfer(cx, args.at(1), args.at(2), from, to)? {
+    if move_element(cx, args.at(1), args.at(2), from, to)? {
         let name = if timeout_at == 3 { "RPOPLPUSH" } else { "LMOVE" };
         let rest = args.first(timeout_at).from(1);
-        cx.ks.travels_as(|words| words.word(name).words(rest.iter()));
+        cx.ks.propagate_as(|cmd| cmd.arg(name).args(rest.iter()));
     } else if cx.can_block {
         cx.block([args.at(1)], BlockedKind::List, deadline_ms, TimeoutReply::NullArray);
     } else {
-        // The one command whose answer differs between not waiting and having waited in vain.
+        // Unlike the other blocking commands, a move that cannot block replies with null, not with
+        // the null array of a timeout.
         cx.reply.null();
     }
     Ok(())

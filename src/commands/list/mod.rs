@@ -1,14 +1,14 @@
-//! Commands on lists.
+//! List commands.
 
-mod batch;
 mod blocking;
+mod move_many;
+mod move_one;
 mod pop;
 mod push;
 mod read;
 mod remove;
-mod transfer;
 
-pub(in crate::commands) use self::pop::{count_option, counted_keys};
+pub(in crate::commands) use self::pop::{parse_count_option, parse_numkeys};
 pub(in crate::commands) use self::read::index_range;
 use super::{CommandError, CommandSpec, Cx};
 use crate::keyspace::{Key, NotifyClass};
@@ -17,17 +17,17 @@ use crate::types::list::{End, NodeLimit};
 use crate::types::listpack::Value;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
-    batch::COMMANDS,
+    move_many::COMMANDS,
     blocking::COMMANDS,
     pop::COMMANDS,
     push::COMMANDS,
     read::COMMANDS,
     remove::COMMANDS,
-    transfer::COMMANDS,
+    move_one::COMMANDS,
 ];
 
 pub(in crate::commands) fn node_limit(cx: &Cx<'_>) -> NodeLimit {
-    NodeLimit::of(&cx.server.config)
+    NodeLimit::from_config(&cx.server.config)
 }
 
 pub(in crate::commands) fn bulk_value(reply: &mut Reply<'_>, value: Value<'_>) {
@@ -37,8 +37,8 @@ pub(in crate::commands) fn bulk_value(reply: &mut Reply<'_>, value: Value<'_>) {
     }
 }
 
-/// LEFT or RIGHT.
-fn end_arg(args: &Args<'_>, index: usize) -> Result<End, CommandError> {
+/// Parses LEFT or RIGHT.
+fn parse_end(args: &Args<'_>, index: usize) -> Result<End, CommandError> {
     if args.is(index, "left") {
         Ok(End::Head)
     } else if args.is(index, "right") {
@@ -48,11 +48,11 @@ fn end_arg(args: &Args<'_>, index: usize) -> Result<End, CommandError> {
     }
 }
 
-/// What is to be told once `count` elements were popped from a list that now is empty or not.
-fn popped(cx: &mut Cx<'_>, key: &Key<'_>, end: End, count: usize, is_empty: bool) {
+/// Runs the write hook after `count` elements were popped. Deletes the key if `is_empty`.
+fn notify_popped(cx: &mut Cx<'_>, key: &Key<'_>, end: End, count: usize, is_empty: bool) {
     let event = match end {
         End::Head => "lpop",
         End::Tail => "rpop",
     };
-    cx.ks.reduced(key, NotifyClass::LIST, event, count, is_empty);
+    cx.ks.elements_removed(key, NotifyClass::LIST, event, count, is_empty);
 }

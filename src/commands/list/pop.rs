@@ -1,7 +1,7 @@
-//! Commands that take elements from an end: LPOP, RPOP, LMPOP.
+//! Commands that pop list elements: LPOP, RPOP and LMPOP.
 
-use super::{bulk_value, end_arg, node_limit, popped};
-use crate::commands::weight::weigh;
+use super::{bulk_value, node_limit, notify_popped, parse_end};
+use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -11,7 +11,7 @@ use crate::types::list::{End, List};
 
 static LMPOP: CommandSpec = CommandSpec {
     name: "lmpop",
-    summary: "Removes and answers elements at an end of the first list that is not empty.",
+    summary: "Pops elements from the first non-empty list.",
     since: "7.0.0",
     complexity: "O(N+M) where N is the number of provided keys and M is the number of elements returned.",
     group: Group::List,
@@ -22,7 +22,7 @@ static LMPOP: CommandSpec = CommandSpec {
     args: &[
         Arg::integer("numkeys"),
         Arg::key("key").multiple(),
-        Arg::one_of("where", &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")]),
+        Arg::one_of("where", &[Arg::pure_token("left", "LEFT"), Arg::pure_token("right", "RIGHT")]),
         Arg::integer("count").token("COUNT").optional(),
     ],
     run: Run::OnShard(lmpop),
@@ -31,7 +31,7 @@ static LMPOP: CommandSpec = CommandSpec {
 
 static LPOP: CommandSpec = CommandSpec {
     name: "lpop",
-    summary: "Removes and answers elements at the head of a list.",
+    summary: "Pops elements from the head of a list.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of elements returned",
     group: Group::List,
@@ -47,7 +47,7 @@ static LPOP: CommandSpec = CommandSpec {
 
 static RPOP: CommandSpec = CommandSpec {
     name: "rpop",
-    summary: "Removes and answers elements at the tail of a list.",
+    summary: "Pops elements from the tail of a list.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of elements returned",
     group: Group::List,
@@ -93,8 +93,8 @@ fn pop(cx: &mut Cx<'_>, args: &Args<'_>, end: End) -> CommandResult {
                 None => cx.reply.null_array(),
                 Some(_) if count == 0 => cx.reply.array(0),
                 Some(list) => {
-                    weigh(count.min(list.len()), cx.can_go_apart)?;
-                    cx.untouched(|cx| pop_many(cx, key_name, end, count, false))?;
+                    offload_if_expensive(count.min(list.len()), cx.can_offload)?;
+                    cx.without_touch(|cx| pop_many(cx, key_name, end, count, false))?;
                 }
             }
         }
@@ -102,7 +102,8 @@ fn pop(cx: &mut Cx<'_>, args: &Args<'_>, end: End) -> CommandResult {
     Ok(())
 }
 
-/// Pops one element and answers it, in an array behind the key if asked; false if there is no list.
+/// Pops one element and replies with it, or with `[key, element]` if `with_key`. Returns `false` if
+/// the list does not exist.
 pub(super) fn pop_one(
     cx: &mut Cx<'_>,
     key_name: &[u8],
@@ -118,25 +119,25 @@ pub(super) fn pop_one(
         cx.reply.bulk(key_name);
     }
     bulk_value(&mut cx.reply, value);
-    list.drop_end(end, limit);
+    list.remove_end(end, limit);
     let is_empty = list.is_empty();
-    popped(cx, &key, end, 1, is_empty);
+    notify_popped(cx, &key, end, 1, is_empty);
     if with_key {
-        cx.ks.travels_as(|words| words.word(pop_name(end)).word(key_name));
+        cx.ks.propagate_as(|cmd| cmd.arg(pop_command_name(end)).arg(key_name));
     }
     Ok(true)
 }
 
-/// What a pop travels as that has found its list among several.
-fn pop_name(end: End) -> &'static str {
+/// Returns the command that a multi-key pop is propagated as.
+fn pop_command_name(end: End) -> &'static str {
     match end {
         End::Head => "LPOP",
         End::Tail => "RPOP",
     }
 }
 
-/// Pops up to `count` elements and answers their array, in another behind the key if asked; false if
-/// there is no list.
+/// Pops up to `count` elements and replies with them, or with `[key, elements]` if `with_key`.
+/// Returns `false` if the list does not exist.
 pub(super) fn pop_many(
     cx: &mut Cx<'_>,
     key_name: &[u8],
@@ -159,38 +160,38 @@ pub(super) fn pop_many(
     cx.reply.array(count);
     let (values, start) = match end {
         End::Head => (list.iter(), 0),
-        End::Tail => (list.iter_back_from(len - 1), len - count),
+        End::Tail => (list.iter_rev_from(len - 1), len - count),
     };
     values.take(count).for_each(|value| bulk_value(&mut cx.reply, value));
     list.remove_range(start, count, limit);
-    popped(cx, &key, end, count, count == len);
+    notify_popped(cx, &key, end, count, count == len);
     if with_key {
-        cx.ks.travels_as(|words| words.word(pop_name(end)).word(key_name).number(count));
+        cx.ks.propagate_as(|cmd| cmd.arg(pop_command_name(end)).arg(key_name).number(count));
     }
     Ok(true)
 }
 
-/// `numkeys key [key ...] LEFT | RIGHT [COUNT count]`, from `start` on.
-pub(super) struct MultiPop<'a> {
+/// The arguments `numkeys key [key ...] <LEFT | RIGHT> [COUNT count]`.
+pub(super) struct MultiPopArgs<'a> {
     pub(super) keys: Args<'a>,
     pub(super) end: End,
     pub(super) count: usize,
 }
 
-impl<'a> MultiPop<'a> {
+impl<'a> MultiPopArgs<'a> {
     pub(super) fn parse(args: &Args<'a>, start: usize) -> Result<Self, CommandError> {
-        let (keys, after) = counted_keys(args, start)?;
+        let (keys, after) = parse_numkeys(args, start)?;
         if after >= args.len() {
             return Err(CommandError::Syntax);
         }
-        let end = end_arg(args, after)?;
-        let count = count_option(args, after + 1)?;
+        let end = parse_end(args, after)?;
+        let count = parse_count_option(args, after + 1)?;
         Ok(Self { keys, end, count })
     }
 }
 
-/// `numkeys key [key ...]`: the keys, and the index behind them.
-pub(in crate::commands) fn counted_keys<'a>(
+/// Parses `numkeys key [key ...]`. Returns the keys and the index of the next argument.
+pub(in crate::commands) fn parse_numkeys<'a>(
     args: &Args<'a>,
     start: usize,
 ) -> Result<(Args<'a>, usize), CommandError> {
@@ -205,8 +206,8 @@ pub(in crate::commands) fn counted_keys<'a>(
     Ok((args.from(first).first(count), first + count))
 }
 
-/// `[COUNT count]` at the end of a command; one if it is missing.
-pub(in crate::commands) fn count_option(
+/// Parses a trailing `[COUNT count]`. The default is 1.
+pub(in crate::commands) fn parse_count_option(
     args: &Args<'_>,
     index: usize,
 ) -> Result<usize, CommandError> {
@@ -214,24 +215,24 @@ pub(in crate::commands) fn count_option(
         return Ok(1);
     }
     if !args.is(index, "count") || index + 2 != args.len() {
-        // A second COUNT, or the word without its number.
+        // Extra arguments, or COUNT without a value.
         return Err(match args.get(index + 1) {
-            Some(text) if args.is(index, "count") => match positive(text) {
+            Some(text) if args.is(index, "count") => match parse_positive(text) {
                 Some(_) => CommandError::Syntax,
                 None => CommandError::err("count should be greater than 0"),
             },
             _ => CommandError::Syntax,
         });
     }
-    positive(args.at(index + 1)).ok_or(CommandError::err("count should be greater than 0"))
+    parse_positive(args.at(index + 1)).ok_or(CommandError::err("count should be greater than 0"))
 }
 
-fn positive(text: &[u8]) -> Option<usize> {
+fn parse_positive(text: &[u8]) -> Option<usize> {
     parse_i64(text).and_then(|count| usize::try_from(count).ok()).filter(|&count| count > 0)
 }
 
 fn lmpop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let pop = MultiPop::parse(args, 1)?;
+    let pop = MultiPopArgs::parse(args, 1)?;
     for key_name in pop.keys.iter() {
         if pop_many(cx, key_name, pop.end, pop.count, true)? {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Commands that add or replace elements: LPUSH, RPUSH, LPUSHX, RPUSHX, LINSERT, LSET.
 
 use super::node_limit;
-use crate::commands::weight::{to_find, weigh};
+use crate::commands::cost::{list_search_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -12,7 +12,7 @@ use crate::types::list::{End, List};
 
 static LINSERT: CommandSpec = CommandSpec {
     name: "linsert",
-    summary: "Inserts an element beside the first one that equals a pivot.",
+    summary: "Inserts an element before or after the first occurrence of a pivot.",
     since: "2.2.0",
     complexity: "O(N) where N is the number of elements to traverse before seeing the value pivot. This means that inserting somewhere on the left end on the list (head) can be considered O(1) and inserting somewhere on the right end (tail) is O(N).",
     group: Group::List,
@@ -22,7 +22,10 @@ static LINSERT: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::INSERT))],
     args: &[
         Arg::key("key"),
-        Arg::one_of("where", &[Arg::word("before", "BEFORE"), Arg::word("after", "AFTER")]),
+        Arg::one_of(
+            "where",
+            &[Arg::pure_token("before", "BEFORE"), Arg::pure_token("after", "AFTER")],
+        ),
         Arg::string("pivot"),
         Arg::string("element"),
     ],
@@ -32,7 +35,7 @@ static LINSERT: CommandSpec = CommandSpec {
 
 static LPUSH: CommandSpec = CommandSpec {
     name: "lpush",
-    summary: "Adds elements at the head of a list; the list is made if there is none.",
+    summary: "Pushes elements onto the head of a list, creating the list if needed.",
     since: "1.0.0",
     complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
     group: Group::List,
@@ -48,7 +51,7 @@ static LPUSH: CommandSpec = CommandSpec {
 
 static LPUSHX: CommandSpec = CommandSpec {
     name: "lpushx",
-    summary: "Adds elements at the head of a list that exists.",
+    summary: "Pushes elements onto the head of an existing list.",
     since: "2.2.0",
     complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
     group: Group::List,
@@ -64,7 +67,7 @@ static LPUSHX: CommandSpec = CommandSpec {
 
 static LSET: CommandSpec = CommandSpec {
     name: "lset",
-    summary: "Replaces the element at an index.",
+    summary: "Replaces the list element at an index.",
     since: "1.0.0",
     complexity: "O(N) where N is the length of the list. Setting either the first or the last element of the list is O(1).",
     group: Group::List,
@@ -79,7 +82,7 @@ static LSET: CommandSpec = CommandSpec {
 
 static RPUSH: CommandSpec = CommandSpec {
     name: "rpush",
-    summary: "Adds elements at the tail of a list; the list is made if there is none.",
+    summary: "Pushes elements onto the tail of a list, creating the list if needed.",
     since: "1.0.0",
     complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
     group: Group::List,
@@ -95,7 +98,7 @@ static RPUSH: CommandSpec = CommandSpec {
 
 static RPUSHX: CommandSpec = CommandSpec {
     name: "rpushx",
-    summary: "Adds elements at the tail of a list that exists.",
+    summary: "Pushes elements onto the tail of an existing list.",
     since: "2.2.0",
     complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
     group: Group::List,
@@ -162,7 +165,7 @@ fn linsert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.int(0);
         return Ok(());
     };
-    weigh(to_find(list, args.at(3), 1), cx.can_go_apart)?;
+    offload_if_expensive(list_search_steps(list, args.at(3), 1), cx.can_offload)?;
     if !list.insert(args.at(3), args.at(4), after, limit) {
         cx.reply.int(-1);
         return Ok(());
@@ -176,9 +179,9 @@ fn linsert(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn lset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let limit = node_limit(cx);
     let key = cx.ks.key(args.at(1));
-    // The key comes before the index here: that is the order of the peers' errors.
+    // Look up the key before parsing the index, to match the error precedence of Valkey and Redis.
     let list = cx.ks.write::<List>(&key)?.ok_or(CommandError::NoSuchKey)?;
-    // Valkey 9.1 hands its lists 32 bits of the index.
+    // Valkey 9.1 truncates the index to 32 bits.
     let index = i64::from(int_arg(args, 2)? as i32);
     if !list.set(index, args.at(3), limit) {
         return Err(CommandError::IndexOutOfRange);

@@ -1,7 +1,9 @@
 //! Commands that read lists: LINDEX, LLEN, LPOS, LRANGE.
 
 use super::bulk_value;
-use crate::commands::weight::{HEAVY, PASSED, to_find, weigh};
+use crate::commands::cost::{
+    LIST_ITEMS_PER_STEP, OFFLOAD_THRESHOLD, list_search_steps, offload_if_expensive,
+};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -11,7 +13,7 @@ use crate::types::list::List;
 
 static LINDEX: CommandSpec = CommandSpec {
     name: "lindex",
-    summary: "Answers the element at an index.",
+    summary: "Returns the list element at an index.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of elements to traverse to get to the element at index. This makes asking for the first or the last element of the list O(1).",
     group: Group::List,
@@ -26,7 +28,7 @@ static LINDEX: CommandSpec = CommandSpec {
 
 static LLEN: CommandSpec = CommandSpec {
     name: "llen",
-    summary: "Answers the number of elements.",
+    summary: "Returns the number of elements in a list.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::List,
@@ -41,7 +43,7 @@ static LLEN: CommandSpec = CommandSpec {
 
 static LPOS: CommandSpec = CommandSpec {
     name: "lpos",
-    summary: "Answers where an element is found in a list.",
+    summary: "Returns the positions of an element in a list.",
     since: "6.0.6",
     complexity: "O(N) where N is the number of elements in the list, for the average case. When searching for elements near the head or the tail of the list, or when the MAXLEN option is provided, the command may run in constant time.",
     group: Group::List,
@@ -62,7 +64,7 @@ static LPOS: CommandSpec = CommandSpec {
 
 static LRANGE: CommandSpec = CommandSpec {
     name: "lrange",
-    summary: "Answers the elements between two indexes.",
+    summary: "Returns the list elements in an index range.",
     since: "1.0.0",
     complexity: "O(S+N) where S is the distance of start offset from HEAD for small lists, from nearest end (HEAD or TAIL) for large lists; and N is the number of elements in the specified range.",
     group: Group::List,
@@ -84,7 +86,7 @@ fn llen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn lindex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    // A missing key is answered before the index is looked at, as the peers do.
+    // Like Valkey and Redis, reply for a missing key before validating the index.
     let Some(list) = cx.ks.read::<List>(&key)? else {
         cx.reply.null();
         return Ok(());
@@ -106,7 +108,7 @@ fn lrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match index_range(start, stop, list.len()) {
         None => cx.reply.array(0),
         Some((start, count)) => {
-            weigh(count / 2, cx.can_go_apart)?;
+            offload_if_expensive(count / 2, cx.can_offload)?;
             cx.reply.array(count);
             let values = list.iter_from(start).take(count);
             values.for_each(|value| bulk_value(&mut cx.reply, value));
@@ -115,8 +117,8 @@ fn lrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// First index and count of the elements between two indexes, negative ones from the end; `None` if there
-/// are none.
+/// Converts an inclusive index range to a start and a count. Negative indexes count from the end.
+/// Returns `None` if the range is empty.
 pub(in crate::commands) fn index_range(
     start: i64,
     stop: i64,
@@ -135,7 +137,7 @@ fn lpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     while index < args.len() {
         let Some(value) = args.get(index + 1) else { return Err(CommandError::Syntax) };
         if args.is(index, "rank") {
-            rank = signed(value)?;
+            rank = parse_negatable(value)?;
             if rank == 0 {
                 return Err(CommandError::err(
                     "RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
@@ -143,9 +145,10 @@ fn lpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 ));
             }
         } else if args.is(index, "count") {
-            count = Some(unsigned(value).ok_or(CommandError::err("COUNT can't be negative"))?);
+            count =
+                Some(parse_unsigned(value).ok_or(CommandError::err("COUNT can't be negative"))?);
         } else if args.is(index, "maxlen") {
-            maxlen = unsigned(value).ok_or(CommandError::err("MAXLEN can't be negative"))?;
+            maxlen = parse_unsigned(value).ok_or(CommandError::err("MAXLEN can't be negative"))?;
         } else {
             return Err(CommandError::Syntax);
         }
@@ -154,15 +157,17 @@ fn lpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let positions = match cx.ks.read::<List>(&key)? {
         Some(list) => {
-            let last = match count.unwrap_or(1) as i64 {
+            let last_rank = match count.unwrap_or(1) as i64 {
                 0 => 0,
                 count => rank.saturating_add((count - 1) * rank.signum()),
             };
             let steps = match maxlen {
-                1.. if maxlen / PASSED < HEAVY => maxlen / PASSED,
-                _ => to_find(list, args.at(2), last),
+                1.. if maxlen / LIST_ITEMS_PER_STEP < OFFLOAD_THRESHOLD => {
+                    maxlen / LIST_ITEMS_PER_STEP
+                }
+                _ => list_search_steps(list, args.at(2), last_rank),
             };
-            weigh(steps, cx.can_go_apart)?;
+            offload_if_expensive(steps, cx.can_offload)?;
             list.positions(args.at(2), rank, count.unwrap_or(1), maxlen)
         }
         None => Vec::new(),
@@ -179,12 +184,12 @@ fn lpos(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn unsigned(text: &[u8]) -> Option<usize> {
+fn parse_unsigned(text: &[u8]) -> Option<usize> {
     parse_i64(text).and_then(|value| usize::try_from(value).ok())
 }
 
-/// An integer whose negation is one too.
-pub(super) fn signed(text: &[u8]) -> Result<i64, CommandError> {
+/// Parses an integer that can be negated without overflow.
+pub(super) fn parse_negatable(text: &[u8]) -> Result<i64, CommandError> {
     match parse_i64(text).ok_or(CommandError::NotInteger)? {
         i64::MIN => Err(CommandError::err(
             "value is out of range, value must between -9223372036854775807 and 9223372036854775807",

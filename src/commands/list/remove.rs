@@ -1,8 +1,8 @@
 //! Commands that remove elements by value or by index: LREM, LTRIM.
 
 use super::node_limit;
-use super::read::{index_range, signed};
-use crate::commands::weight::{PASSED, to_find, weigh};
+use super::read::{index_range, parse_negatable};
+use crate::commands::cost::{LIST_ITEMS_PER_STEP, list_search_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run, int_arg,
 };
@@ -12,7 +12,7 @@ use crate::types::list::{End, List};
 
 static LREM: CommandSpec = CommandSpec {
     name: "lrem",
-    summary: "Removes elements that equal a value.",
+    summary: "Removes occurrences of an element from a list.",
     since: "1.0.0",
     complexity: "O(N+M) where N is the length of the list and M is the number of elements removed.",
     group: Group::List,
@@ -27,7 +27,7 @@ static LREM: CommandSpec = CommandSpec {
 
 static LTRIM: CommandSpec = CommandSpec {
     name: "ltrim",
-    summary: "Keeps only the elements between two indexes.",
+    summary: "Trims a list to an index range.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of elements to be removed by the operation.",
     group: Group::List,
@@ -41,7 +41,7 @@ static LTRIM: CommandSpec = CommandSpec {
 };
 
 fn lrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let count = signed(args.at(2))?;
+    let count = parse_negatable(args.at(2))?;
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let from = if count < 0 { End::Tail } else { End::Head };
     let limit = node_limit(cx);
@@ -50,11 +50,11 @@ fn lrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.int(0);
         return Ok(());
     };
-    weigh(to_find(list, args.at(3), count), cx.can_go_apart)?;
+    offload_if_expensive(list_search_steps(list, args.at(3), count), cx.can_offload)?;
     let removed = list.remove(args.at(3), max, from, limit);
     let is_empty = list.is_empty();
     if removed > 0 {
-        cx.ks.reduced(&key, NotifyClass::LIST, "lrem", removed, is_empty);
+        cx.ks.elements_removed(&key, NotifyClass::LIST, "lrem", removed, is_empty);
     }
     cx.reply.len_int(removed);
     Ok(())
@@ -68,11 +68,11 @@ fn ltrim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.ok();
         return Ok(());
     };
-    let before = list.len();
-    let (start, count) = index_range(start, stop, before).unwrap_or((0, 0));
-    weigh((before - count) / PASSED, cx.can_go_apart)?;
+    let old_len = list.len();
+    let (start, count) = index_range(start, stop, old_len).unwrap_or((0, 0));
+    offload_if_expensive((old_len - count) / LIST_ITEMS_PER_STEP, cx.can_offload)?;
     list.trim(start, count, limit);
-    cx.ks.reduced(&key, NotifyClass::LIST, "ltrim", before - count, count == 0);
+    cx.ks.elements_removed(&key, NotifyClass::LIST, "ltrim", old_len - count, count == 0);
     cx.reply.ok();
     Ok(())
 }

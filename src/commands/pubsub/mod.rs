@@ -1,9 +1,9 @@
-//! Publishing and subscribing.
+//! Pub/sub commands.
 
 mod publish;
 mod subscribe;
 
-pub(crate) use subscribe::{announce_earlier, forget, lose_shard_channel};
+pub(crate) use subscribe::{drop_shard_subscription, flush_pending_events, unsubscribe_all};
 
 use super::CommandSpec;
 

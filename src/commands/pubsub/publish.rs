@@ -6,11 +6,11 @@ use crate::commands::{
 };
 use crate::keyspace::{Event, key_slot};
 use crate::protocol::{Args, OwnedArgs};
-use crate::pubsub::Space;
+use crate::pubsub::ChannelKind;
 
 static PUBLISH: CommandSpec = CommandSpec {
     name: "publish",
-    summary: "Sends a message to a channel.",
+    summary: "Publishes a message to a channel.",
     since: "2.0.0",
     complexity: "O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number of subscribed patterns (by any client).",
     group: Group::Pubsub,
@@ -28,7 +28,7 @@ static PUBLISH: CommandSpec = CommandSpec {
 
 static PUBSUB: CommandSpec = CommandSpec {
     name: "pubsub",
-    summary: "Tells about channels and their listeners.",
+    summary: "Groups the subcommands that inspect channels and subscribers.",
     since: "2.8.0",
     complexity: "Depends on subcommand.",
     group: Group::Pubsub,
@@ -47,7 +47,7 @@ static PUBSUB: CommandSpec = CommandSpec {
 
 static PUBSUB_CHANNELS: CommandSpec = CommandSpec {
     name: "channels",
-    summary: "Lists channels with listeners.",
+    summary: "Lists the channels that have subscribers.",
     since: "2.8.0",
     complexity: "O(N) where N is the number of active channels, and assuming constant time pattern matching (relatively short channels and patterns)",
     group: Group::Pubsub,
@@ -72,7 +72,7 @@ static PUBSUB_HELP: CommandSpec = CommandSpec {
 
 static PUBSUB_NUMPAT: CommandSpec = CommandSpec {
     name: "numpat",
-    summary: "Counts the patterns that clients listen to.",
+    summary: "Counts the distinct subscribed patterns.",
     since: "2.8.0",
     complexity: "O(1)",
     group: Group::Pubsub,
@@ -84,7 +84,7 @@ static PUBSUB_NUMPAT: CommandSpec = CommandSpec {
 
 static PUBSUB_NUMSUB: CommandSpec = CommandSpec {
     name: "numsub",
-    summary: "Counts the listeners of channels.",
+    summary: "Counts the subscribers of channels.",
     since: "2.8.0",
     complexity: "O(N) for the NUMSUB subcommand, where N is the number of requested channels",
     group: Group::Pubsub,
@@ -97,7 +97,7 @@ static PUBSUB_NUMSUB: CommandSpec = CommandSpec {
 
 static PUBSUB_SHARDCHANNELS: CommandSpec = CommandSpec {
     name: "shardchannels",
-    summary: "Lists shard channels with listeners.",
+    summary: "Lists the shard channels that have subscribers.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of active shard channels, and assuming constant time pattern matching (relatively short shard channels).",
     group: Group::Pubsub,
@@ -110,7 +110,7 @@ static PUBSUB_SHARDCHANNELS: CommandSpec = CommandSpec {
 
 static PUBSUB_SHARDNUMSUB: CommandSpec = CommandSpec {
     name: "shardnumsub",
-    summary: "Counts the listeners of shard channels.",
+    summary: "Counts the subscribers of shard channels.",
     since: "7.0.0",
     complexity: "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
     group: Group::Pubsub,
@@ -123,7 +123,7 @@ static PUBSUB_SHARDNUMSUB: CommandSpec = CommandSpec {
 
 static SPUBLISH: CommandSpec = CommandSpec {
     name: "spublish",
-    summary: "Sends a message to a shard channel.",
+    summary: "Publishes a message to a shard channel.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of clients subscribed to the receiving shard channel.",
     group: Group::Pubsub,
@@ -140,24 +140,24 @@ static SPUBLISH: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 fn publish(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    send(cx, args, false)
+    publish_message(cx, args, false)
 }
 
 fn spublish(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    send(cx, args, true)
+    publish_message(cx, args, true)
 }
 
-fn send(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> CommandResult {
+fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> CommandResult {
     let server = cx.server;
     let (channel, payload) = (args.at(1), args.at(2));
-    // In a cluster the bus takes it to the replicas.
-    if cx.ks.effects.log.has_messages && !server.is_cluster {
-        cx.ks.effects.log.note_change();
+    // In cluster mode, the bus delivers the message to the replicas instead of the log.
+    if cx.ks.effects.log.logs_messages && !server.is_cluster {
+        cx.ks.effects.log.mark_dirty();
     }
     let receivers = if cx.can_block {
-        server.publish_everywhere(is_sharded, channel, payload)
+        server.publish_cluster_wide(is_sharded, channel, payload)
     } else {
-        // Part of a transaction or script: others hear of it with the rest.
+        // Inside a transaction or script, the message is delivered when that commits.
         let receivers = server.pubsub.receivers(is_sharded, channel);
         if receivers > 0 || server.is_cluster {
             let (channel, payload) = (channel.into(), payload.into());
@@ -166,52 +166,56 @@ fn send(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> CommandResult {
         receivers
     };
     if is_sharded && receivers > 0 && server.config.cluster_slot_stats_enabled.get() {
-        let message = OwnedArgs::of([b"smessage".as_slice(), channel, payload]);
+        let message = OwnedArgs::from_slices([b"smessage".as_slice(), channel, payload]);
         let bytes = message.view().wire_bytes() * receivers as u64;
-        server.stats[cx.core].slots.add(key_slot(channel), 0, 0, bytes);
+        server.stats[cx.worker].slots.add(key_slot(channel), 0, 0, bytes);
     }
     cx.reply.len_int(receivers);
     Ok(())
 }
 
 fn pubsub_channels(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    names(cx, args, Space::Channel)
+    reply_with_channels(cx, args, ChannelKind::Channel)
 }
 
 fn pubsub_shardchannels(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    names(cx, args, Space::Shard)
+    reply_with_channels(cx, args, ChannelKind::Shard)
 }
 
-fn names(cx: &mut Cx<'_>, args: &Args<'_>, space: Space) -> CommandResult {
+fn reply_with_channels(cx: &mut Cx<'_>, args: &Args<'_>, space: ChannelKind) -> CommandResult {
     if args.len() > 3 {
-        return Err(CommandError::misused(args));
+        return Err(CommandError::subcommand_syntax(args));
     }
-    let found = cx.server.pubsub.names(space, args.get(2));
-    cx.reply.array(found.len());
-    for name in found {
+    let channels = cx.server.pubsub.names(space, args.get(2));
+    cx.reply.array(channels.len());
+    for name in channels {
         cx.reply.bulk(&name);
     }
     Ok(())
 }
 
 fn pubsub_numpat(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.reply.len_int(cx.server.pubsub.count(Space::Pattern));
+    cx.reply.len_int(cx.server.pubsub.count(ChannelKind::Pattern));
     Ok(())
 }
 
 fn pubsub_numsub(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    counts(cx, args, Space::Channel)
+    reply_with_subscriber_counts(cx, args, ChannelKind::Channel)
 }
 
 fn pubsub_shardnumsub(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    counts(cx, args, Space::Shard)
+    reply_with_subscriber_counts(cx, args, ChannelKind::Shard)
 }
 
-fn counts(cx: &mut Cx<'_>, args: &Args<'_>, space: Space) -> CommandResult {
+fn reply_with_subscriber_counts(
+    cx: &mut Cx<'_>,
+    args: &Args<'_>,
+    space: ChannelKind,
+) -> CommandResult {
     cx.reply.array((args.len() - 2) * 2);
     for name in args.from(2).iter() {
         cx.reply.bulk(name);
-        cx.reply.len_int(cx.server.pubsub.listeners_of(space, name));
+        cx.reply.len_int(cx.server.pubsub.subscriber_count(space, name));
     }
     Ok(())
 }
@@ -220,16 +224,16 @@ fn pubsub_help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.help(&[
         "PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "CHANNELS [<pattern>]",
-        "    List the channels that have listeners and match <pattern> (default: '*').",
+        "    List the channels that have subscribers and match <pattern> (default: '*').",
         "NUMPAT",
-        "    Count the patterns that clients listen to.",
+        "    Count the distinct subscribed patterns.",
         "NUMSUB [<channel> ...]",
-        "    Count the listeners of each channel, those by pattern left out",
+        "    Count the subscribers of each channel, not including pattern subscribers",
         "    (default: no channels).",
         "SHARDCHANNELS [<pattern>]",
-        "    List the shard channels that have listeners and match <pattern> (default: '*').",
+        "    List the shard channels that have subscribers and match <pattern> (default: '*').",
         "SHARDNUMSUB [<shardchannel> ...]",
-        "    Count the listeners of each shard channel (default: no channels).",
+        "    Count the subscribers of each shard channel (default: no channels).",
         "HELP",
         "    Print this help.",
     ]);

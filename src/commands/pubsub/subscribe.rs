@@ -1,4 +1,4 @@
-//! SUBSCRIBE, UNSUBSCRIBE and their pattern and shard forms.
+//! SUBSCRIBE, UNSUBSCRIBE and their pattern and shard variants.
 
 use crate::commands::{
     Arg, Arity, Channels, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags,
@@ -6,13 +6,13 @@ use crate::commands::{
 };
 use crate::keyspace::key_slot;
 use crate::protocol::{Args, Reply};
-use crate::pubsub::Space;
+use crate::pubsub::ChannelKind;
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, Subscriptions};
 
 static SUBSCRIBE: CommandSpec = CommandSpec {
     name: "subscribe",
-    summary: "Listens to channels.",
+    summary: "Subscribes to channels.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of channels to subscribe to.",
     group: Group::Pubsub,
@@ -20,30 +20,30 @@ static SUBSCRIBE: CommandSpec = CommandSpec {
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     args: &[Arg::string("channel").multiple()],
     channels: Channels::All,
-    runs_subscribed: true,
-    is_pushed: true,
+    allowed_when_subscribed: true,
+    replies_with_push: true,
     run: Run::Local(subscribe),
     ..CommandSpec::DEFAULT
 };
 
 static UNSUBSCRIBE: CommandSpec = CommandSpec {
     name: "unsubscribe",
-    summary: "Stops listening to channels.",
+    summary: "Unsubscribes from channels.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of channels to unsubscribe.",
     group: Group::Pubsub,
     arity: Arity::AtLeast(1),
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     args: &[Arg::string("channel").optional().multiple()],
-    runs_subscribed: true,
-    is_pushed: true,
+    allowed_when_subscribed: true,
+    replies_with_push: true,
     run: Run::Local(unsubscribe),
     ..CommandSpec::DEFAULT
 };
 
 static PSUBSCRIBE: CommandSpec = CommandSpec {
     name: "psubscribe",
-    summary: "Listens to the channels that match patterns.",
+    summary: "Subscribes to all channels that match patterns.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of patterns to subscribe to.",
     group: Group::Pubsub,
@@ -51,30 +51,30 @@ static PSUBSCRIBE: CommandSpec = CommandSpec {
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     args: &[Arg::pattern("pattern").multiple()],
     channels: Channels::Patterns,
-    runs_subscribed: true,
-    is_pushed: true,
+    allowed_when_subscribed: true,
+    replies_with_push: true,
     run: Run::Local(psubscribe),
     ..CommandSpec::DEFAULT
 };
 
 static PUNSUBSCRIBE: CommandSpec = CommandSpec {
     name: "punsubscribe",
-    summary: "Stops listening to patterns.",
+    summary: "Unsubscribes from patterns.",
     since: "2.0.0",
     complexity: "O(N) where N is the number of patterns to unsubscribe.",
     group: Group::Pubsub,
     arity: Arity::AtLeast(1),
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     args: &[Arg::pattern("pattern").optional().multiple()],
-    runs_subscribed: true,
-    is_pushed: true,
+    allowed_when_subscribed: true,
+    replies_with_push: true,
     run: Run::Local(punsubscribe),
     ..CommandSpec::DEFAULT
 };
 
 static SSUBSCRIBE: CommandSpec = CommandSpec {
     name: "ssubscribe",
-    summary: "Listens to shard channels.",
+    summary: "Subscribes to shard channels.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of shard channels to subscribe to.",
     group: Group::Pubsub,
@@ -83,15 +83,15 @@ static SSUBSCRIBE: CommandSpec = CommandSpec {
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::NOT_KEY)],
     args: &[Arg::string("shardchannel").multiple()],
     channels: Channels::All,
-    runs_subscribed: true,
-    is_pushed: true,
+    allowed_when_subscribed: true,
+    replies_with_push: true,
     run: Run::Local(ssubscribe),
     ..CommandSpec::DEFAULT
 };
 
 static SUNSUBSCRIBE: CommandSpec = CommandSpec {
     name: "sunsubscribe",
-    summary: "Stops listening to shard channels.",
+    summary: "Unsubscribes from shard channels.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of shard channels to unsubscribe.",
     group: Group::Pubsub,
@@ -99,163 +99,180 @@ static SUNSUBSCRIBE: CommandSpec = CommandSpec {
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::NOT_KEY)],
     args: &[Arg::string("shardchannel").optional().multiple()],
-    runs_subscribed: true,
-    is_pushed: true,
+    allowed_when_subscribed: true,
+    replies_with_push: true,
     run: Run::Local(sunsubscribe),
     ..CommandSpec::DEFAULT
 };
 
-fn count(of: &Subscriptions, space: Space) -> usize {
-    if space == Space::Shard { of.shard_channels.len() } else { of.count() }
+fn subscription_count(subscriptions: &Subscriptions, space: ChannelKind) -> usize {
+    if space == ChannelKind::Shard {
+        subscriptions.shard_channels.len()
+    } else {
+        subscriptions.count()
+    }
 }
 
 fn subscribe(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    add(cx, args, Space::Channel, "subscribe")
+    add_subscriptions(cx, args, ChannelKind::Channel, "subscribe")
 }
 
 fn psubscribe(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    add(cx, args, Space::Pattern, "psubscribe")
+    add_subscriptions(cx, args, ChannelKind::Pattern, "psubscribe")
 }
 
 fn ssubscribe(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if !cx.can_block {
-        // The others are allowed in transactions only because they were before anybody thought of it.
+        // SUBSCRIBE and PSUBSCRIBE are allowed in transactions only for backward compatibility.
         let error = "SSUBSCRIBE isn't allowed for a DENY BLOCKING client";
         return Err(CommandError::err(error));
     }
-    add(cx, args, Space::Shard, "ssubscribe")
+    add_subscriptions(cx, args, ChannelKind::Shard, "ssubscribe")
 }
 
-fn add(cx: &mut Cx<'_>, args: &Args<'_>, space: Space, word: &str) -> CommandResult {
-    // Without RESP3 the replies of one EXEC or script could not be told from messages.
+fn add_subscriptions(
+    cx: &mut Cx<'_>,
+    args: &Args<'_>,
+    space: ChannelKind,
+    reply_kind: &str,
+) -> CommandResult {
+    // In RESP2, messages would be indistinguishable from the replies of an EXEC or script.
     let in_transaction = !cx.can_block && !cx.client.is_resp3();
     if in_transaction && cx.client.flags.has(ClientFlags::PROXY) {
-        return Err(CommandError::text(format!("{word} is not allowed here")));
+        return Err(CommandError::text(format!("{reply_kind} is not allowed here")));
     }
-    announce_earlier(cx);
+    flush_pending_events(cx);
     for name in args.from(1).iter() {
         let info = cx.client.info.clone();
         let subscriptions = cx.client.subscriptions();
         if subscriptions.insert(space, name) {
             cx.server.pubsub.add(space, name, &info);
         }
-        let now = count(subscriptions, space);
+        let total = subscription_count(subscriptions, space);
         cx.reply.push(3);
-        cx.reply.bulk_str(word);
+        cx.reply.bulk_str(reply_kind);
         cx.reply.bulk(name);
-        cx.reply.len_int(now);
+        cx.reply.len_int(total);
     }
-    cx.client.note_subscriptions();
-    if space == Space::Shard {
-        leave_moved_slots(cx, args);
+    cx.client.update_subscription_state();
+    if space == ChannelKind::Shard {
+        unsubscribe_moved_slots(cx, args);
     }
-    if !cx.client.is_free() {
-        leave_if_forbidden(cx.client, args, space);
+    if !cx.client.is_unrestricted() {
+        recheck_channel_permissions(cx.client, args, space);
     }
     Ok(())
 }
 
-/// Whoever takes channels from a user closes the connections that listen to them. One that began to listen
-/// just then, after its rights were checked, may not have been seen; so it looks again.
-fn leave_if_forbidden(client: &mut Client, args: &Args<'_>, space: Space) {
+/// Checks channel permissions again after subscribing, and closes the client if they are gone.
+///
+/// An ACL change that revokes channels closes their subscribers, but it can miss a client that
+/// subscribed concurrently, after its first permission check.
+fn recheck_channel_permissions(client: &mut Client, args: &Args<'_>, space: ChannelKind) {
     let Some(account) = &client.user else { return };
     let user = account.user();
-    if !args.from(1).iter().all(|name| user.may_hear(name, space == Space::Pattern)) {
+    if !args.from(1).iter().all(|name| user.allows_channel(name, space == ChannelKind::Pattern)) {
         client.set_flag(ClientFlags::CLOSE_ASAP, true);
     }
 }
 
-/// In a transaction: what it has published until now is for those who listen now, and by the settings of now.
-pub(crate) fn announce_earlier(cx: &mut Cx<'_>) {
+/// Inside a transaction, delivers the events that it has produced so far. They must go to the
+/// current subscribers under the current settings, before either changes.
+pub(crate) fn flush_pending_events(cx: &mut Cx<'_>) {
     if !cx.can_block {
-        cx.server.announce(&mut cx.ks.effects.events);
+        cx.server.publish_events(&mut cx.ks.effects.events);
     }
 }
 
-/// A slot that went to another node between the check of the command and its subscription is not
-/// in what the bus saw when it told the listeners; so they are told from here.
-fn leave_moved_slots(cx: &Cx<'_>, args: &Args<'_>) {
+/// Ends subscriptions to shard channels whose slot moved to another node between the routing check
+/// and the subscription. The bus missed those when it notified the subscribers.
+fn unsubscribe_moved_slots(cx: &Cx<'_>, args: &Args<'_>) {
     let Some(cluster) = &cx.server.cluster else { return };
     let map = cluster.map();
-    let gone = |name: &[u8]| {
+    let is_moved = |name: &[u8]| {
         let slot = key_slot(name);
-        !map.is_of_my_shard(slot) && !map.is_open(slot)
+        !map.is_owned_by_my_shard(slot) && !map.is_open(slot)
     };
-    if args.from(1).iter().any(gone) {
-        cx.server.end_shard_channels(gone);
+    if args.from(1).iter().any(is_moved) {
+        cx.server.remove_shard_channels(is_moved);
     }
 }
 
-/// Ends a client's subscription to a shard channel that is another node's now; `false` if it had
-/// none.
-pub(crate) fn lose_shard_channel(
+/// Unsubscribes a client from a shard channel that has moved to another node. Returns `false` if it
+/// was not subscribed.
+pub(crate) fn drop_shard_subscription(
     server: &Server,
     client: &mut Client,
     channel: &[u8],
     reply: &mut Reply<'_>,
 ) -> bool {
     let Some(subscriptions) = &mut client.subscriptions else { return false };
-    if !subscriptions.remove(Space::Shard, channel) {
+    if !subscriptions.remove(ChannelKind::Shard, channel) {
         return false;
     }
-    server.pubsub.remove(Space::Shard, channel, client.conn);
+    server.pubsub.remove(ChannelKind::Shard, channel, client.conn);
     reply.push(3);
     reply.bulk_str("sunsubscribe");
     reply.bulk(channel);
     reply.len_int(subscriptions.shard_channels.len());
-    client.note_subscriptions();
+    client.update_subscription_state();
     true
 }
 
 fn unsubscribe(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    remove(cx, args, Space::Channel, "unsubscribe")
+    remove_subscriptions(cx, args, ChannelKind::Channel, "unsubscribe")
 }
 
 fn punsubscribe(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    remove(cx, args, Space::Pattern, "punsubscribe")
+    remove_subscriptions(cx, args, ChannelKind::Pattern, "punsubscribe")
 }
 
 fn sunsubscribe(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    remove(cx, args, Space::Shard, "sunsubscribe")
+    remove_subscriptions(cx, args, ChannelKind::Shard, "sunsubscribe")
 }
 
-fn remove(cx: &mut Cx<'_>, args: &Args<'_>, space: Space, word: &str) -> CommandResult {
-    announce_earlier(cx);
+fn remove_subscriptions(
+    cx: &mut Cx<'_>,
+    args: &Args<'_>,
+    space: ChannelKind,
+    reply_kind: &str,
+) -> CommandResult {
+    flush_pending_events(cx);
     let conn = cx.client.conn;
     let subscriptions = cx.client.subscriptions();
-    let wanted: Vec<Box<[u8]>> = if args.len() > 1 {
+    let names: Vec<Box<[u8]>> = if args.len() > 1 {
         args.from(1).iter().map(Box::from).collect()
     } else {
-        subscriptions.of(space).in_order()
+        subscriptions.of_kind(space).in_order()
     };
-    for name in &wanted {
+    for name in &names {
         if subscriptions.remove(space, name) {
             cx.server.pubsub.remove(space, name, conn);
         }
         cx.reply.push(3);
-        cx.reply.bulk_str(word);
+        cx.reply.bulk_str(reply_kind);
         cx.reply.bulk(name);
-        cx.reply.len_int(count(subscriptions, space));
+        cx.reply.len_int(subscription_count(subscriptions, space));
     }
-    if wanted.is_empty() {
+    if names.is_empty() {
         cx.reply.push(3);
-        cx.reply.bulk_str(word);
+        cx.reply.bulk_str(reply_kind);
         cx.reply.null();
-        cx.reply.len_int(count(subscriptions, space));
+        cx.reply.len_int(subscription_count(subscriptions, space));
     }
-    cx.client.note_subscriptions();
+    cx.client.update_subscription_state();
     Ok(())
 }
 
-/// Ends all subscriptions of a client that goes, or starts anew.
-pub(crate) fn forget(server: &Server, client: &mut Client) {
+/// Removes all subscriptions of a client that disconnects or is reset.
+pub(crate) fn unsubscribe_all(server: &Server, client: &mut Client) {
     let Some(subscriptions) = client.subscriptions.take() else { return };
-    for space in [Space::Channel, Space::Pattern, Space::Shard] {
-        for name in subscriptions.of(space).iter() {
+    for space in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
+        for name in subscriptions.of_kind(space).iter() {
             server.pubsub.remove(space, name, client.conn);
         }
     }
-    client.note_subscriptions();
+    client.update_subscription_state();
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] =

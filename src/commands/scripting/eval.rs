@@ -1,10 +1,10 @@
-//! EVAL, EVALSHA and their read-only twins.
+//! EVAL, EVALSHA and their read-only variants.
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandSpec, Flags, Group, KeyFlags, KeySpec, Run, int_arg,
 };
 use crate::protocol::Args;
-use crate::scripting::{Callee, Origin, ScriptDigest, ScriptFlags, Scripting};
+use crate::scripting::{Callee, ScriptDigest, ScriptFlags, ScriptOrigin, Scripting};
 
 const FLAGS: Flags =
     Flags::NOSCRIPT.or(Flags::SKIP_MONITOR).or(Flags::STALE).or(Flags::NO_MANDATORY_KEYS);
@@ -38,15 +38,15 @@ static EVAL: CommandSpec = CommandSpec {
     flags: FLAGS.or(Flags::MAY_REPLICATE),
     acl: Acl::SCRIPTING,
     keys: &[KEYS
-        .note("What a script does with its keys is not known beforehand: they count as changed.")],
+        .with_notes("A script may access its keys in any way, so they are treated as modified.")],
     args: SCRIPT_ARGS,
-    run: Run::Script { find: eval, declared: flags_of_text, read_only: false },
+    run: Run::Script { find: eval, declared: flags_from_source, read_only: false },
     ..CommandSpec::DEFAULT
 };
 
 static EVAL_RO: CommandSpec = CommandSpec {
     name: "eval_ro",
-    summary: "Runs a Lua script that may not write.",
+    summary: "Runs a Lua script in read-only mode.",
     since: "7.0.0",
     complexity: "Depends on the script that is executed.",
     group: Group::Scripting,
@@ -54,15 +54,15 @@ static EVAL_RO: CommandSpec = CommandSpec {
     flags: FLAGS.or(Flags::READONLY),
     acl: Acl::SCRIPTING,
     keys: &[READ_KEYS
-        .note("What a script does with its keys is not known beforehand, but it cannot write.")],
+        .with_notes("A read-only script may read its keys in any way, but cannot modify them.")],
     args: SCRIPT_ARGS,
-    run: Run::Script { find: eval, declared: flags_of_text, read_only: true },
+    run: Run::Script { find: eval, declared: flags_from_source, read_only: true },
     ..CommandSpec::DEFAULT
 };
 
 static EVALSHA: CommandSpec = CommandSpec {
     name: "evalsha",
-    summary: "Runs a Lua script that the server knows, by its SHA-1.",
+    summary: "Runs a cached Lua script by its SHA-1 digest.",
     since: "2.6.0",
     complexity: "Depends on the script that is executed.",
     group: Group::Scripting,
@@ -71,13 +71,13 @@ static EVALSHA: CommandSpec = CommandSpec {
     acl: Acl::SCRIPTING,
     keys: &[KEYS],
     args: DIGEST_ARGS,
-    run: Run::Script { find: evalsha, declared: flags_of_digest, read_only: false },
+    run: Run::Script { find: evalsha, declared: flags_from_digest, read_only: false },
     ..CommandSpec::DEFAULT
 };
 
 static EVALSHA_RO: CommandSpec = CommandSpec {
     name: "evalsha_ro",
-    summary: "Runs a Lua script that the server knows and that may not write, by its SHA-1.",
+    summary: "Runs a cached Lua script in read-only mode by its SHA-1 digest.",
     since: "7.0.0",
     complexity: "Depends on the script that is executed.",
     group: Group::Scripting,
@@ -86,40 +86,40 @@ static EVALSHA_RO: CommandSpec = CommandSpec {
     acl: Acl::SCRIPTING,
     keys: &[READ_KEYS],
     args: DIGEST_ARGS,
-    run: Run::Script { find: evalsha, declared: flags_of_digest, read_only: true },
+    run: Run::Script { find: evalsha, declared: flags_from_digest, read_only: true },
     ..CommandSpec::DEFAULT
 };
 
-/// The script whose text EVAL is given, and how many keys it is given.
+/// Loads the script of an EVAL. Returns it with the number of keys.
 fn eval(scripting: &Scripting, args: &Args<'_>) -> Result<(Callee, usize), CommandError> {
-    let key_count = key_count(args)?;
-    let script = scripting.load(args.at(1), Origin::Eval);
-    let script = script.map_err(|error| CommandError::Line(error.to_string()))?;
+    let key_count = parse_key_count(args)?;
+    let script = scripting.load(args.at(1), ScriptOrigin::Eval);
+    let script = script.map_err(|error| CommandError::Raw(error.to_string()))?;
     Ok((Callee::Script(script), key_count))
 }
 
-/// The script that EVALSHA names, and how many keys it is given.
+/// Looks up the script of an EVALSHA. Returns it with the number of keys.
 fn evalsha(scripting: &Scripting, args: &Args<'_>) -> Result<(Callee, usize), CommandError> {
-    // Not even a digest: the rest is not looked at.
+    // A digest of the wrong length is reported before any other argument is checked.
     if args.at(1).len() != 40 {
         return Err(CommandError::NoScript);
     }
-    let key_count = key_count(args)?;
+    let key_count = parse_key_count(args)?;
     let digest = ScriptDigest::parse(args.at(1)).ok_or(CommandError::NoScript)?;
     Ok((Callee::Script(scripting.find(digest).ok_or(CommandError::NoScript)?), key_count))
 }
 
-fn flags_of_text(_: &Scripting, args: &Args<'_>) -> Option<ScriptFlags> {
-    ScriptFlags::of_text(args.at(1))
+fn flags_from_source(_: &Scripting, args: &Args<'_>) -> Option<ScriptFlags> {
+    ScriptFlags::from_source(args.at(1))
 }
 
-fn flags_of_digest(scripting: &Scripting, args: &Args<'_>) -> Option<ScriptFlags> {
+fn flags_from_digest(scripting: &Scripting, args: &Args<'_>) -> Option<ScriptFlags> {
     let script = scripting.cache.get(ScriptDigest::parse(args.at(1))?)?;
     Some(script.flags).filter(|flags| flags.declared)
 }
 
-/// The number of keys, checked against what there is.
-fn key_count(args: &Args<'_>) -> Result<usize, CommandError> {
+/// Parses `numkeys` and validates it against the argument count.
+fn parse_key_count(args: &Args<'_>) -> Result<usize, CommandError> {
     checked_key_count(int_arg(args, 2)?, args)
 }
 

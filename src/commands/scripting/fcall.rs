@@ -1,4 +1,4 @@
-//! FCALL and its read-only twin.
+//! FCALL and FCALL_RO.
 
 use super::eval::{KEYS, READ_KEYS, checked_key_count};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandSpec, Flags, Group, Run};
@@ -24,9 +24,8 @@ static FCALL: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(3),
     flags: FLAGS.or(Flags::MAY_REPLICATE),
     acl: Acl::SCRIPTING,
-    keys: &[KEYS.note(
-        "What a function does with its keys is not known beforehand: they count as changed.",
-    )],
+    keys: &[KEYS
+        .with_notes("A function may access its keys in any way, so they are treated as modified.")],
     args: ARGS,
     run: Run::Script { find, declared, read_only: false },
     ..CommandSpec::DEFAULT
@@ -34,7 +33,7 @@ static FCALL: CommandSpec = CommandSpec {
 
 static FCALL_RO: CommandSpec = CommandSpec {
     name: "fcall_ro",
-    summary: "Calls a function that may not write.",
+    summary: "Calls a function in read-only mode.",
     since: "7.0.0",
     complexity: "Depends on the function that is executed.",
     group: Group::Scripting,
@@ -42,13 +41,13 @@ static FCALL_RO: CommandSpec = CommandSpec {
     flags: FLAGS.or(Flags::READONLY),
     acl: Acl::SCRIPTING,
     keys: &[READ_KEYS
-        .note("What a function does with its keys is not known beforehand, but it cannot write.")],
+        .with_notes("A read-only function may read its keys in any way, but cannot modify them.")],
     args: ARGS,
     run: Run::Script { find, declared, read_only: true },
     ..CommandSpec::DEFAULT
 };
 
-/// The function that is called, and how many keys it is given.
+/// Looks up the function to call. Returns it with the number of keys.
 fn find(scripting: &Scripting, args: &Args<'_>) -> Result<(Callee, usize), CommandError> {
     let function = scripting.with_engine(|engine| engine.find(&scripting.functions, args.at(1)));
     let function = function.ok_or(CommandError::err("Function not found"))?;

@@ -1,18 +1,18 @@
-//! FUNCTION: what there is of libraries, and the function that runs.
+//! FUNCTION and its subcommands DELETE, FLUSH, KILL, LIST and STATS.
 
 use std::time::Instant;
 
-use super::{flush_mode, kill, library};
+use super::{kill, library, parse_flush_mode};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
 use crate::glob;
-use crate::protocol::{Args, Reply, shown};
+use crate::protocol::{Args, Reply, escape_arg};
 use crate::scripting::functions::Function;
 
 static FUNCTION: CommandSpec = CommandSpec {
     name: "function",
-    summary: "Commands about libraries of functions.",
+    summary: "Groups the subcommands that manage function libraries.",
     since: "7.0.0",
     complexity: "Depends on subcommand.",
     group: Group::Scripting,
@@ -33,7 +33,7 @@ static FUNCTION: CommandSpec = CommandSpec {
 
 static DELETE: CommandSpec = CommandSpec {
     name: "delete",
-    summary: "Deletes a library with its functions.",
+    summary: "Deletes a library together with its functions.",
     since: "7.0.0",
     complexity: "O(1)",
     group: Group::Scripting,
@@ -42,7 +42,7 @@ static DELETE: CommandSpec = CommandSpec {
     acl: Acl::SCRIPTING,
     args: &[Arg::string("library-name")],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    run: Run::Gated(delete),
+    run: Run::Exclusive(delete),
     ..CommandSpec::DEFAULT
 };
 
@@ -55,10 +55,13 @@ static FLUSH: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.or(Flags::NOSCRIPT),
     acl: Acl::SCRIPTING,
-    args: &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")])
-        .optional()],
+    args: &[Arg::one_of(
+        "flush-type",
+        &[Arg::pure_token("async", "ASYNC"), Arg::pure_token("sync", "SYNC")],
+    )
+    .optional()],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    run: Run::Gated(flush),
+    run: Run::Exclusive(flush),
     ..CommandSpec::DEFAULT
 };
 
@@ -77,7 +80,7 @@ static HELP: CommandSpec = CommandSpec {
 
 static KILL: CommandSpec = CommandSpec {
     name: "kill",
-    summary: "Stops the function that runs, if it has not written.",
+    summary: "Stops the running function, unless it has written.",
     since: "7.0.0",
     complexity: "O(1)",
     group: Group::Scripting,
@@ -100,7 +103,7 @@ static LIST: CommandSpec = CommandSpec {
     acl: Acl::SCRIPTING,
     args: &[
         Arg::string("library-name-pattern").token("LIBRARYNAME").optional(),
-        Arg::word("withcode", "WITHCODE").optional(),
+        Arg::pure_token("withcode", "WITHCODE").optional(),
     ],
     tips: &["nondeterministic_output_order"],
     run: Run::Local(list),
@@ -109,7 +112,7 @@ static LIST: CommandSpec = CommandSpec {
 
 static STATS: CommandSpec = CommandSpec {
     name: "stats",
-    summary: "Tells of the function that runs, and how many there are.",
+    summary: "Reports the running function and the library and function counts.",
     since: "7.0.0",
     complexity: "O(1)",
     group: Group::Scripting,
@@ -124,55 +127,56 @@ static STATS: CommandSpec = CommandSpec {
 fn delete(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let functions = &cx.server.scripting.functions;
     let name = std::str::from_utf8(args.at(2)).unwrap_or_default();
-    let left = functions.get().without(name).ok_or(CommandError::err("Library not found"))?;
-    functions.replace(left);
-    cx.ks.changed_apart();
+    let remaining =
+        functions.get().without_library(name).ok_or(CommandError::err("Library not found"))?;
+    functions.replace(remaining);
+    cx.ks.non_key_changed();
     cx.reply.ok();
     Ok(())
 }
 
 fn flush(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 3 {
-        return Err(CommandError::misused(args));
+        return Err(CommandError::subcommand_syntax(args));
     }
-    let mode = flush_mode(args)
+    let mode = parse_flush_mode(args)
         .ok_or(CommandError::err("FUNCTION FLUSH only supports SYNC|ASYNC option"))?;
     let flushed = cx.server.scripting.functions.flush();
     if mode.is_async(cx) {
         let count = flushed.function_count();
         cx.server.lazy_free.free(flushed, count, true);
     }
-    cx.server.scripting.note_libraries(cx.core);
-    cx.ks.changed_apart();
+    cx.server.scripting.on_libraries_changed(cx.worker);
+    cx.ks.non_key_changed();
     cx.reply.ok();
     Ok(())
 }
 
 fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (mut has_code, mut pattern) = (false, None);
+    let (mut with_code, mut pattern) = (false, None);
     let mut index = 2;
     while index < args.len() {
-        if !has_code && args.is(index, "withcode") {
-            has_code = true;
+        if !with_code && args.is(index, "withcode") {
+            with_code = true;
         } else if pattern.is_none() && args.is(index, "libraryname") {
             index += 1;
             let given = args.get(index);
             pattern = Some(given.ok_or(CommandError::err("library name argument was not given"))?);
         } else {
-            let word = shown(args.at(index));
-            return Err(CommandError::text(format!("Unknown argument {word}")));
+            let arg = escape_arg(args.at(index));
+            return Err(CommandError::text(format!("Unknown argument {arg}")));
         }
         index += 1;
     }
     let registry = cx.server.scripting.functions.get();
-    let is_wanted = |name: &str| {
+    let name_matches = |name: &str| {
         pattern.is_none_or(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
     };
-    let wanted = || registry.libraries().filter(|library| is_wanted(&library.name));
+    let matching = || registry.libraries().filter(|library| name_matches(&library.name));
     let reply = &mut cx.reply;
-    reply.array(wanted().count());
-    for library in wanted() {
-        reply.map(if has_code { 4 } else { 3 });
+    reply.array(matching().count());
+    for library in matching() {
+        reply.map(if with_code { 4 } else { 3 });
         reply.bulk_str("library_name");
         reply.bulk_str(&library.name);
         reply.bulk_str("engine");
@@ -180,7 +184,7 @@ fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         reply.bulk_str("functions");
         reply.array(library.functions.len());
         library.functions.iter().for_each(|function| write_function(reply, function));
-        if has_code {
+        if with_code {
             reply.bulk_str("library_code");
             reply.bulk(&library.code);
         }
@@ -188,7 +192,7 @@ fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The one that there is, as replies name it.
+/// The name of the only scripting engine, as it appears in replies.
 const ENGINE: &str = "LUA";
 
 fn write_function(reply: &mut Reply<'_>, function: &Function) {
@@ -225,9 +229,9 @@ fn stats(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
             reply.bulk_str(&function.name);
             reply.bulk_str("command");
             reply.array(function.command.len());
-            function.command.iter().for_each(|word| reply.bulk(word));
+            function.command.iter().for_each(|arg| reply.bulk(arg));
             reply.bulk_str("duration_ms");
-            reply.int(Instant::now().duration_since(function.since).as_millis() as i64);
+            reply.int(Instant::now().duration_since(function.started_at).as_millis() as i64);
         }
     }
     let registry = scripting.functions.get();
@@ -246,25 +250,26 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.help(&[
         "FUNCTION <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "DELETE <library-name>",
-        "    Delete a library with its functions.",
+        "    Delete a library together with its functions.",
         "DUMP",
-        "    Answer all libraries as bytes that FUNCTION RESTORE takes.",
+        "    Serialize all libraries for FUNCTION RESTORE.",
         "FLUSH [ASYNC|SYNC]",
-        "    Delete all libraries, and free them later (ASYNC) or at once (SYNC). Without a mode,",
-        "    lazyfree-lazy-user-flush decides.",
+        "    Delete all libraries. ASYNC frees memory in the background, SYNC immediately.",
+        "    The default depends on lazyfree-lazy-user-flush.",
         "KILL",
-        "    Stop the function that runs, if it has not written yet.",
+        "    Stop the running function, unless it has written.",
         "LIST [LIBRARYNAME <pattern>] [WITHCODE]",
-        "    List the libraries, or those whose name matches, with their functions.",
+        "    List the libraries that match <pattern> (default: all) and their functions.",
         "LOAD [REPLACE] <library-code>",
-        "    Run the code of a library, which registers its functions. REPLACE allows that there is",
-        "    a library of this name.",
+        "    Run the code of a library to register its functions. REPLACE overwrites an existing",
+        "    library of the same name.",
         "RESTORE <payload> [FLUSH|APPEND|REPLACE]",
-        "    Load the libraries that FUNCTION DUMP answered, beside those that are there. None of",
-        "    them may be there (APPEND, the default), or they are replaced (REPLACE), or all that",
-        "    are there go (FLUSH).",
+        "    Load libraries from a FUNCTION DUMP payload. APPEND (the default) fails if one of \
+         them",
+        "    exists, REPLACE overwrites it, and FLUSH deletes all existing",
+        "    libraries first.",
         "STATS",
-        "    Tell of the function that runs, and how many libraries and functions there are.",
+        "    Report the running function and the library and function counts.",
         "HELP",
         "    Print this help.",
     ]);

@@ -1,41 +1,43 @@
-//! FUNCTION LOAD, DUMP and RESTORE: libraries come and go as text.
+//! FUNCTION LOAD, DUMP and RESTORE.
 //!
-//! The text is run before anything is held, since that may take a while; then the gate is closed, so that the log and
-//! snapshots have the change at the same place.
+//! The code of a library runs before any lock is taken, because it may be slow. The registry is
+//! then replaced under the barrier, so that the log and snapshots see the change at the same
+//! position.
 
 use std::time::Duration;
 
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Flow, Group, Run,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
 };
-use crate::protocol::{Args, shown};
+use crate::protocol::{Args, escape_arg};
 use crate::rdb::{self, Encoder, Format};
-use crate::scripting::functions::{LibraryError, LibraryText, Registry};
+use crate::scripting::functions::{LibraryError, LibrarySource, Registry};
 
-/// How long the top level of a library may run, as in Valkey.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// Time limit for the top-level code of a library, as in Valkey.
+const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The same where it has been run before, on a primary or before a restart: that one was in time.
-const PATIENCE_AGAIN: Duration = Duration::from_secs(10);
+/// A more generous limit for replay: the library already loaded in time on the primary or before
+/// the restart.
+const REPLAY_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) static LOAD: CommandSpec = CommandSpec {
     name: "load",
-    summary: "Makes a library of its code.",
+    summary: "Loads a function library from its source code.",
     since: "7.0.0",
     complexity: "O(1) (considering compilation time is redundant)",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::NOSCRIPT),
     acl: Acl::SCRIPTING,
-    args: &[Arg::word("replace", "REPLACE").optional(), Arg::string("function-code")],
+    args: &[Arg::pure_token("replace", "REPLACE").optional(), Arg::string("function-code")],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    run: Run::Flow(load),
+    run: Run::Manual(load),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static DUMP: CommandSpec = CommandSpec {
     name: "dump",
-    summary: "Answers all libraries as bytes that FUNCTION RESTORE takes.",
+    summary: "Serializes all libraries for FUNCTION RESTORE.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of functions",
     group: Group::Scripting,
@@ -48,7 +50,7 @@ pub(super) static DUMP: CommandSpec = CommandSpec {
 
 pub(super) static RESTORE: CommandSpec = CommandSpec {
     name: "restore",
-    summary: "Makes libraries of what FUNCTION DUMP answered.",
+    summary: "Loads libraries from a FUNCTION DUMP payload.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of functions on the payload",
     group: Group::Scripting,
@@ -60,63 +62,64 @@ pub(super) static RESTORE: CommandSpec = CommandSpec {
         Arg::one_of(
             "policy",
             &[
-                Arg::word("flush", "FLUSH"),
-                Arg::word("append", "APPEND"),
-                Arg::word("replace", "REPLACE"),
+                Arg::pure_token("flush", "FLUSH"),
+                Arg::pure_token("append", "APPEND"),
+                Arg::pure_token("replace", "REPLACE"),
             ],
         )
         .optional(),
     ],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    run: Run::Flow(restore),
+    run: Run::Manual(restore),
     ..CommandSpec::DEFAULT
 };
 
-fn refused(error: LibraryError) -> CommandError {
+fn to_command_error(error: LibraryError) -> CommandError {
     CommandError::text(error.to_string())
 }
 
-fn load(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
-    let code_at = args.len() - 1;
-    if let Some(at) = (2..code_at).find(|&at| !args.is(at, "replace")) {
-        let option = shown(args.at(at));
+fn load(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let code_index = args.len() - 1;
+    if let Some(index) = (2..code_index).find(|&index| !args.is(index, "replace")) {
+        let option = escape_arg(args.at(index));
         return Err(CommandError::text(format!("Unknown option given: {option}")));
     }
-    let replaces = code_at > 2;
+    let replace = code_index > 2;
     let scripting = &flow.server.scripting;
     let functions = &scripting.functions;
-    let text = LibraryText::parse(args.at(code_at)).map_err(refused)?;
-    if !replaces && functions.get().library(&text.name).is_some() {
-        return Err(refused(LibraryError::LibraryExists(text.name)));
+    let source = LibrarySource::parse(args.at(code_index)).map_err(to_command_error)?;
+    if !replace && functions.get().library(&source.name).is_some() {
+        return Err(to_command_error(LibraryError::LibraryExists(source.name)));
     }
-    let patience = if flow.is_replay { PATIENCE_AGAIN } else { PATIENCE };
+    let timeout = if flow.is_replay { REPLAY_LOAD_TIMEOUT } else { LOAD_TIMEOUT };
     let library = scripting.with_engine(|engine| {
-        engine.follow(functions);
-        engine.create(&text, patience)
+        engine.refresh(functions);
+        engine.create_library(&source, timeout)
     });
-    let library = library.map_err(refused)?;
-    change(flow, |registry| registry.with(library.clone(), replaces))?;
-    scripting.note_libraries(flow.core);
+    let library = library.map_err(to_command_error)?;
+    update_registry(flow, |registry| registry.with_library(library.clone(), replace))?;
+    scripting.on_libraries_changed(flow.worker);
     flow.reply.bulk_str(&library.name);
     Ok(())
 }
 
-/// Has all cores use what `next` makes of the registry.
-fn change(
-    flow: &mut Flow<'_>,
-    next: impl FnOnce(&Registry) -> Result<Registry, LibraryError>,
+/// Replaces the registry with the result of `update`, under the barrier.
+fn update_registry(
+    flow: &mut ManualCx<'_>,
+    update: impl FnOnce(&Registry) -> Result<Registry, LibraryError>,
 ) -> CommandResult {
     let functions = &flow.server.scripting.functions;
-    flow.with_gate(|ks| {
-        functions.replace(next(&functions.get())?);
-        ks.changed_apart();
+    flow.with_barrier(|ks| {
+        functions.replace(update(&functions.get())?);
+        ks.non_key_changed();
         Ok(())
     })?
-    .map_err(refused)
+    .map_err(to_command_error)
 }
 
 fn dump(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    // The oldest format that has libraries: they look alike in all, and so every server takes them.
+    // Use the oldest RDB version that supports functions. The encoding has not changed since, so
+    // every server accepts the payload.
     let encoder =
         Encoder { format: Format::Redis10, compress: cx.server.config.rdbcompression.get() };
     let registry = cx.server.scripting.functions.get();
@@ -125,45 +128,46 @@ fn dump(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// What becomes of the libraries that are there.
+/// How FUNCTION RESTORE treats existing libraries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Policy {
+enum RestorePolicy {
     Flush,
     Append,
     Replace,
 }
 
-fn restore(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+fn restore(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let policy = match args.len() {
-        3 => Policy::Append,
-        4 if args.is(3, "append") => Policy::Append,
-        4 if args.is(3, "replace") => Policy::Replace,
-        4 if args.is(3, "flush") => Policy::Flush,
+        3 => RestorePolicy::Append,
+        4 if args.is(3, "append") => RestorePolicy::Append,
+        4 if args.is(3, "replace") => RestorePolicy::Replace,
+        4 if args.is(3, "flush") => RestorePolicy::Flush,
         4 => {
             return Err(CommandError::err(
                 "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             ));
         }
-        _ => return Err(CommandError::misused(args)),
+        _ => return Err(CommandError::subcommand_syntax(args)),
     };
-    let broken = |error: rdb::FunctionsError| CommandError::text(error.to_string());
+    let payload_error = |error: rdb::FunctionsError| CommandError::text(error.to_string());
     let scripting = &flow.server.scripting;
-    let patience = if flow.is_replay { PATIENCE_AGAIN } else { PATIENCE };
+    let timeout = if flow.is_replay { REPLAY_LOAD_TIMEOUT } else { LOAD_TIMEOUT };
     let mut restored = Registry::default();
-    let payload = flow.server.testing.payload(args.at(2));
-    let takes_newer = flow.server.takes_newer_rdb();
+    let payload = flow.server.debug.prepare_payload(args.at(2));
+    let accepts_newer_rdb = flow.server.accepts_newer_rdb();
     scripting.with_engine(|engine| {
-        engine.follow(&scripting.functions);
-        for code in rdb::restore_functions(&payload, takes_newer).map_err(broken)? {
-            let code = code.map_err(broken)?;
-            restored = restored.created(engine, &code, patience, false).map_err(refused)?;
+        engine.refresh(&scripting.functions);
+        for code in rdb::restore_functions(&payload, accepts_newer_rdb).map_err(payload_error)? {
+            let code = code.map_err(payload_error)?;
+            restored =
+                restored.with_source(engine, &code, timeout, false).map_err(to_command_error)?;
         }
         Ok::<_, CommandError>(())
     })?;
-    change(flow, |registry| match policy {
-        Policy::Flush => Ok(restored),
-        Policy::Append => registry.joined(&restored, false),
-        Policy::Replace => registry.joined(&restored, true),
+    update_registry(flow, |registry| match policy {
+        RestorePolicy::Flush => Ok(restored),
+        RestorePolicy::Append => registry.merged(&restored, false),
+        RestorePolicy::Replace => registry.merged(&restored, true),
     })?;
     flow.reply.ok();
     Ok(())

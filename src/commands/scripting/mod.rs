@@ -1,4 +1,4 @@
-//! Lua scripts: EVAL and its family, SCRIPT; functions: FCALL, FUNCTION.
+//! Commands for Lua scripts (EVAL, EVALSHA, SCRIPT) and functions (FCALL, FUNCTION).
 
 mod eval;
 mod fcall;
@@ -13,29 +13,29 @@ use crate::scripting::KillOutcome;
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
     &[eval::COMMANDS, fcall::COMMANDS, function::COMMANDS, script::COMMANDS];
 
-/// How SCRIPT FLUSH and FUNCTION FLUSH give memory back.
+/// How SCRIPT FLUSH and FUNCTION FLUSH free memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FlushMode {
-    Unsaid,
+    Default,
     Sync,
     Async,
 }
 
 impl FlushMode {
-    /// Whether somebody else is to free what was there.
+    /// Returns `true` if the memory should be freed in the background.
     fn is_async(self, cx: &Cx<'_>) -> bool {
         match self {
-            Self::Unsaid => cx.server.config.lazyfree_lazy_user_flush.get(),
+            Self::Default => cx.server.config.lazyfree_lazy_user_flush.get(),
             Self::Sync => false,
             Self::Async => true,
         }
     }
 }
 
-/// The mode that the argument after FLUSH names; `None` for anything else.
-fn flush_mode(args: &Args<'_>) -> Option<FlushMode> {
+/// Parses the optional mode after FLUSH. Returns `None` if the arguments are invalid.
+fn parse_flush_mode(args: &Args<'_>) -> Option<FlushMode> {
     match args.len() {
-        2 => Some(FlushMode::Unsaid),
+        2 => Some(FlushMode::Default),
         3 if args.is(2, "sync") => Some(FlushMode::Sync),
         3 if args.is(2, "async") => Some(FlushMode::Async),
         _ => None,
@@ -46,15 +46,15 @@ const UNKILLABLE: &str = "Sorry the script already executed write commands again
 can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE \
 command.";
 
-/// SCRIPT KILL, or FUNCTION KILL: stops the script, or the function, that runs, if it may be stopped.
-fn kill(cx: &mut Cx<'_>, functions: bool) -> CommandResult {
-    match cx.server.scripting.running.kill(functions) {
+/// SCRIPT KILL and FUNCTION KILL: stops the running script or function, unless it has written.
+fn kill(cx: &mut Cx<'_>, is_function: bool) -> CommandResult {
+    match cx.server.scripting.running.kill(is_function) {
         KillOutcome::Killed => {
             cx.reply.ok();
             Ok(())
         }
         KillOutcome::NotBusy => Err(CommandError::NotBusy),
-        KillOutcome::OfOtherKind => Err(CommandError::busy(&cx.server.config, !functions)),
+        KillOutcome::OtherKind => Err(CommandError::busy(&cx.server.config, !is_function)),
         KillOutcome::Unkillable => Err(CommandError::Unkillable(UNKILLABLE.into())),
     }
 }

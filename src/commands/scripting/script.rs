@@ -1,17 +1,17 @@
-//! SCRIPT: the cache of scripts, and the script that runs.
+//! SCRIPT and its subcommands, which manage the script cache and stop running scripts.
 
 use std::sync::Arc;
 
-use super::{flush_mode, kill};
+use super::{kill, parse_flush_mode};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
 use crate::protocol::Args;
-use crate::scripting::{Origin, ScriptDigest};
+use crate::scripting::{ScriptDigest, ScriptOrigin};
 
 static SCRIPT: CommandSpec = CommandSpec {
     name: "script",
-    summary: "Commands about scripts.",
+    summary: "Groups the subcommands that manage Lua scripts.",
     since: "2.6.0",
     complexity: "Depends on subcommand.",
     group: Group::Scripting,
@@ -22,7 +22,7 @@ static SCRIPT: CommandSpec = CommandSpec {
 
 static DEBUG: CommandSpec = CommandSpec {
     name: "debug",
-    summary: "Switches the debugger for the scripts that follow on or off.",
+    summary: "Sets the debug mode for subsequent scripts. Only NO is supported.",
     since: "3.2.0",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
@@ -31,7 +31,11 @@ static DEBUG: CommandSpec = CommandSpec {
     args: &[
         Arg::one_of(
             "mode",
-            &[Arg::word("yes", "YES"), Arg::word("sync", "SYNC"), Arg::word("no", "NO")],
+            &[
+                Arg::pure_token("yes", "YES"),
+                Arg::pure_token("sync", "SYNC"),
+                Arg::pure_token("no", "NO"),
+            ],
         ),
         Arg::string("engine").optional().since("9.1.0"),
     ],
@@ -41,7 +45,7 @@ static DEBUG: CommandSpec = CommandSpec {
 
 static EXISTS: CommandSpec = CommandSpec {
     name: "exists",
-    summary: "Tells which scripts the server knows.",
+    summary: "Checks whether scripts are in the script cache.",
     since: "2.6.0",
     complexity: "O(N) with N being the number of scripts to check (so checking a single script is an O(1) operation).",
     group: Group::Scripting,
@@ -56,19 +60,22 @@ static EXISTS: CommandSpec = CommandSpec {
 
 static FLUSH: CommandSpec = CommandSpec {
     name: "flush",
-    summary: "Forgets all scripts.",
+    summary: "Empties the script cache.",
     since: "2.6.0",
     complexity: "O(N) with N being the number of scripts in cache",
     group: Group::Scripting,
     arity: Arity::AtLeast(2),
     flags: Flags::NOSCRIPT.or(Flags::STALE),
     acl: Acl::SCRIPTING,
-    args: &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")])
-        .optional()
-        .since("6.2.0")],
+    args: &[Arg::one_of(
+        "flush-type",
+        &[Arg::pure_token("async", "ASYNC"), Arg::pure_token("sync", "SYNC")],
+    )
+    .optional()
+    .since("6.2.0")],
     history: &[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")],
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-    run: Run::Gated(flush),
+    run: Run::Exclusive(flush),
     ..CommandSpec::DEFAULT
 };
 
@@ -86,7 +93,7 @@ static HELP: CommandSpec = CommandSpec {
 
 static KILL: CommandSpec = CommandSpec {
     name: "kill",
-    summary: "Stops the script that runs, if it has not written.",
+    summary: "Stops the running script, unless it has written.",
     since: "2.6.0",
     group: Group::Scripting,
     arity: Arity::Exactly(2),
@@ -99,7 +106,7 @@ static KILL: CommandSpec = CommandSpec {
 
 static LOAD: CommandSpec = CommandSpec {
     name: "load",
-    summary: "Gives the server a script to know.",
+    summary: "Adds a script to the script cache.",
     since: "2.6.0",
     complexity: "O(N) with N being the length in bytes of the script body.",
     group: Group::Scripting,
@@ -114,7 +121,7 @@ static LOAD: CommandSpec = CommandSpec {
 
 static SHOW: CommandSpec = CommandSpec {
     name: "show",
-    summary: "Shows a script that the server knows.",
+    summary: "Returns the source of a cached script.",
     since: "8.0.0",
     complexity: "O(1).",
     group: Group::Scripting,
@@ -141,16 +148,16 @@ fn exists(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let digests = args.from(2);
     cx.reply.array(digests.len());
     for text in digests.iter() {
-        let known = ScriptDigest::parse(text)
+        let is_cached = ScriptDigest::parse(text)
             .is_some_and(|digest| cx.server.scripting.cache.get(digest).is_some());
-        cx.reply.int(known.into());
+        cx.reply.int(is_cached.into());
     }
     Ok(())
 }
 
 fn flush(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let mode =
-        flush_mode(args).ok_or(CommandError::err("SCRIPT FLUSH only support SYNC|ASYNC option"))?;
+    let mode = parse_flush_mode(args)
+        .ok_or(CommandError::err("SCRIPT FLUSH only support SYNC|ASYNC option"))?;
     let flushed = cx.server.scripting.cache.flush();
     if mode.is_async(cx) {
         let count = flushed.len();
@@ -164,18 +171,18 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.help(&[
         "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "DEBUG (YES|SYNC|NO) [<engine_name>]",
-        "    Debug the scripts that follow on this connection, or no more.",
+        "    Set the debug mode for subsequent scripts. Only NO is supported.",
         "EXISTS <sha1> [<sha1> ...]",
-        "    Tell of each digest whether the server knows its script.",
+        "    Check for each digest whether its script is cached.",
         "FLUSH [ASYNC|SYNC]",
-        "    Forget all scripts, and free them later (ASYNC) or at once (SYNC). Without a mode,",
-        "    lazyfree-lazy-user-flush decides.",
+        "    Empty the script cache. ASYNC frees memory in the background, SYNC immediately.",
+        "    The default depends on lazyfree-lazy-user-flush.",
         "KILL",
-        "    Stop the script that runs, if it has not written yet.",
+        "    Stop the running script, unless it has written.",
         "LOAD <script>",
-        "    Give the server a script to know, without running it.",
+        "    Add a script to the cache without running it.",
         "SHOW <sha1>",
-        "    Answer the text of a script that the server knows.",
+        "    Return the source of a cached script.",
         "HELP",
         "    Print this help.",
     ]);
@@ -183,8 +190,8 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn load(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let script = cx.server.scripting.load(args.at(2), Origin::Load);
-    let script = script.map_err(|error| CommandError::Line(error.to_string()))?;
+    let script = cx.server.scripting.load(args.at(2), ScriptOrigin::Load);
+    let script = script.map_err(|error| CommandError::Raw(error.to_string()))?;
     cx.reply.bulk_str(&script.digest.to_hex());
     Ok(())
 }

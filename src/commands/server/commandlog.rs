@@ -1,14 +1,14 @@
-//! SLOWLOG and COMMANDLOG: the logs of noteworthy commands.
+//! SLOWLOG and COMMANDLOG: the logs of slow commands, large requests and large replies.
 
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
 use crate::protocol::{Args, parse_i64};
-use crate::stats::LogKind;
+use crate::stats::CommandLogKind;
 
 static SLOWLOG: CommandSpec = CommandSpec {
     name: "slowlog",
-    summary: "Groups the commands about the log of slow commands.",
+    summary: "Groups the slow log subcommands.",
     since: "2.2.12",
     complexity: "Depends on subcommand.",
     group: Group::Server,
@@ -19,7 +19,7 @@ static SLOWLOG: CommandSpec = CommandSpec {
 
 static SLOWLOG_GET: CommandSpec = CommandSpec {
     name: "get",
-    summary: "Answers the newest entries of the log of slow commands.",
+    summary: "Returns the most recent slow log entries.",
     since: "2.2.12",
     complexity: "O(N) where N is the number of entries returned",
     group: Group::Server,
@@ -27,14 +27,14 @@ static SLOWLOG_GET: CommandSpec = CommandSpec {
     flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
     args: &[Arg::integer("count").optional()],
     tips: &["request_policy:all_nodes", "nondeterministic_output"],
-    history: &[("4.0.0", "Entries have the client's address and name.")],
+    history: &[("4.0.0", "Entries include the client's address and name.")],
     run: Run::Local(slowlog_get),
     ..CommandSpec::DEFAULT
 };
 
 static SLOWLOG_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -46,7 +46,7 @@ static SLOWLOG_HELP: CommandSpec = CommandSpec {
 
 static SLOWLOG_LEN: CommandSpec = CommandSpec {
     name: "len",
-    summary: "Answers how many entries the log of slow commands has.",
+    summary: "Returns the length of the slow log.",
     since: "2.2.12",
     complexity: "O(1)",
     group: Group::Server,
@@ -59,7 +59,7 @@ static SLOWLOG_LEN: CommandSpec = CommandSpec {
 
 static SLOWLOG_RESET: CommandSpec = CommandSpec {
     name: "reset",
-    summary: "Empties the log of slow commands.",
+    summary: "Clears the slow log.",
     since: "2.2.12",
     complexity: "O(N) where N is the number of entries in the slowlog",
     group: Group::Server,
@@ -72,7 +72,7 @@ static SLOWLOG_RESET: CommandSpec = CommandSpec {
 
 static COMMANDLOG: CommandSpec = CommandSpec {
     name: "commandlog",
-    summary: "Groups the commands about the logs of noteworthy commands.",
+    summary: "Groups the subcommands for the logs of slow commands, large requests and large replies.",
     since: "8.1.0",
     complexity: "Depends on subcommand.",
     group: Group::Server,
@@ -83,7 +83,7 @@ static COMMANDLOG: CommandSpec = CommandSpec {
 
 static COMMANDLOG_GET: CommandSpec = CommandSpec {
     name: "get",
-    summary: "Answers the newest entries of one of the logs.",
+    summary: "Returns the most recent entries of a command log.",
     since: "8.1.0",
     complexity: "O(N) where N is the number of entries returned",
     group: Group::Server,
@@ -94,9 +94,9 @@ static COMMANDLOG_GET: CommandSpec = CommandSpec {
         Arg::one_of(
             "type",
             &[
-                Arg::word("slow", "SLOW"),
-                Arg::word("large-request", "LARGE-REQUEST"),
-                Arg::word("large-reply", "LARGE-REPLY"),
+                Arg::pure_token("slow", "SLOW"),
+                Arg::pure_token("large-request", "LARGE-REQUEST"),
+                Arg::pure_token("large-reply", "LARGE-REPLY"),
             ],
         ),
     ],
@@ -107,7 +107,7 @@ static COMMANDLOG_GET: CommandSpec = CommandSpec {
 
 static COMMANDLOG_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "8.1.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -119,7 +119,7 @@ static COMMANDLOG_HELP: CommandSpec = CommandSpec {
 
 static COMMANDLOG_LEN: CommandSpec = CommandSpec {
     name: "len",
-    summary: "Answers how many entries one of the logs has.",
+    summary: "Returns the length of a command log.",
     since: "8.1.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -128,9 +128,9 @@ static COMMANDLOG_LEN: CommandSpec = CommandSpec {
     args: &[Arg::one_of(
         "type",
         &[
-            Arg::word("slow", "SLOW"),
-            Arg::word("large-request", "LARGE-REQUEST"),
-            Arg::word("large-reply", "LARGE-REPLY"),
+            Arg::pure_token("slow", "SLOW"),
+            Arg::pure_token("large-request", "LARGE-REQUEST"),
+            Arg::pure_token("large-reply", "LARGE-REPLY"),
         ],
     )],
     tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
@@ -140,7 +140,7 @@ static COMMANDLOG_LEN: CommandSpec = CommandSpec {
 
 static COMMANDLOG_RESET: CommandSpec = CommandSpec {
     name: "reset",
-    summary: "Empties one of the logs.",
+    summary: "Clears a command log.",
     since: "8.1.0",
     complexity: "O(N) where N is the number of entries in the commandlog",
     group: Group::Server,
@@ -149,9 +149,9 @@ static COMMANDLOG_RESET: CommandSpec = CommandSpec {
     args: &[Arg::one_of(
         "type",
         &[
-            Arg::word("slow", "SLOW"),
-            Arg::word("large-request", "LARGE-REQUEST"),
-            Arg::word("large-reply", "LARGE-REPLY"),
+            Arg::pure_token("slow", "SLOW"),
+            Arg::pure_token("large-request", "LARGE-REQUEST"),
+            Arg::pure_token("large-reply", "LARGE-REPLY"),
         ],
     )],
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
@@ -163,65 +163,65 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&COMMANDLOG, &SLOWLOG];
 
 fn slowlog_get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 3 {
-        return Err(CommandError::misused(args));
+        return Err(CommandError::subcommand_syntax(args));
     }
-    let count = args.get(2).map_or(Ok(10), count)?;
-    write_entries(cx, LogKind::Slow, count);
+    let count = args.get(2).map_or(Ok(10), parse_count)?;
+    write_entries(cx, CommandLogKind::Slow, count);
     Ok(())
 }
 
 fn slowlog_len(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.reply.len_int(cx.server.journal.commands.len(LogKind::Slow));
+    cx.reply.len_int(cx.server.journal.commands.len(CommandLogKind::Slow));
     Ok(())
 }
 
 fn slowlog_reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.server.journal.commands.reset(LogKind::Slow);
+    cx.server.journal.commands.reset(CommandLogKind::Slow);
     cx.reply.ok();
     Ok(())
 }
 
 fn commandlog_get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let count = count(args.at(2))?;
-    let kind = kind(args.at(3))?;
+    let count = parse_count(args.at(2))?;
+    let kind = parse_log_kind(args.at(3))?;
     write_entries(cx, kind, count);
     Ok(())
 }
 
 fn commandlog_len(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let kind = kind(args.at(2))?;
+    let kind = parse_log_kind(args.at(2))?;
     cx.reply.len_int(cx.server.journal.commands.len(kind));
     Ok(())
 }
 
 fn commandlog_reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let kind = kind(args.at(2))?;
+    let kind = parse_log_kind(args.at(2))?;
     cx.server.journal.commands.reset(kind);
     cx.reply.ok();
     Ok(())
 }
 
-fn kind(word: &[u8]) -> Result<LogKind, CommandError> {
-    match word.to_ascii_lowercase().as_slice() {
-        b"slow" => Ok(LogKind::Slow),
-        b"large-request" => Ok(LogKind::LargeRequest),
-        b"large-reply" => Ok(LogKind::LargeReply),
+fn parse_log_kind(arg: &[u8]) -> Result<CommandLogKind, CommandError> {
+    match arg.to_ascii_lowercase().as_slice() {
+        b"slow" => Ok(CommandLogKind::Slow),
+        b"large-request" => Ok(CommandLogKind::LargeRequest),
+        b"large-reply" => Ok(CommandLogKind::LargeReply),
         _ => Err(CommandError::err(
             "type should be one of the following: slow, large-request, large-reply",
         )),
     }
 }
 
-/// How many entries; -1 means all.
-fn count(word: &[u8]) -> Result<usize, CommandError> {
-    match parse_i64(word) {
+/// Parses the number of entries to return. -1 means all.
+fn parse_count(arg: &[u8]) -> Result<usize, CommandError> {
+    match parse_i64(arg) {
         Some(-1) => Ok(usize::MAX),
         Some(count) if count >= 0 => Ok(count as usize),
         _ => Err(CommandError::err("count should be greater than or equal to -1")),
     }
 }
 
-fn write_entries(cx: &mut Cx<'_>, kind: LogKind, count: usize) {
+fn write_entries(cx: &mut Cx<'_>, kind: CommandLogKind, count: usize) {
     let entries = cx.server.journal.commands.newest(kind, count);
     cx.reply.array(entries.len());
     for entry in entries {
@@ -239,35 +239,38 @@ fn write_entries(cx: &mut Cx<'_>, kind: LogKind, count: usize) {
 }
 
 fn slowlog_help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    super::help(
+    super::write_help(
         &mut cx.reply,
         "SLOWLOG",
         &[
             "GET [<count>]",
-            "    The newest entries (default: 10, -1 means all), each with id, time, duration in",
-            "    microseconds, arguments, and the client's address and name.",
+            "    Return the most recent entries (default: 10, -1 for all). Each has an ID, a \
+             timestamp,",
+            "    the duration in microseconds, the arguments, and the client's address and name.",
             "LEN",
-            "    How many entries there are.",
+            "    Return the number of entries.",
             "RESET",
-            "    Empties the log.",
+            "    Remove all entries.",
         ],
     );
     Ok(())
 }
 
 fn commandlog_help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    super::help(
+    super::write_help(
         &mut cx.reply,
         "COMMANDLOG",
         &[
             "GET <count> <type>",
-            "    The newest entries of a log (-1 means all), each with id, time, duration in",
-            "    microseconds or size in bytes, arguments, and the client's address and name.",
+            "    Return the most recent entries of a log (-1 for all). Each has an ID, a \
+             timestamp, the",
+            "    duration in microseconds or size in bytes, the arguments, and the client's \
+             address and name.",
             "    <type> is slow, large-request or large-reply.",
             "LEN <type>",
-            "    How many entries a log has.",
+            "    Return the number of entries in a log.",
             "RESET <type>",
-            "    Empties a log.",
+            "    Remove all entries from a log.",
         ],
     );
     Ok(())

@@ -1,15 +1,15 @@
-//! CONFIG: reading and changing the configuration.
+//! CONFIG: reads and changes the configuration at runtime.
 
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, pubsub,
 };
 use crate::config::{ProtectedAction, SetContext, SetError};
-use crate::persistence::Obstacle;
+use crate::persistence::RejectReason;
 use crate::protocol::Args;
 
 static CONFIG: CommandSpec = CommandSpec {
     name: "config",
-    summary: "Groups the commands about the configuration.",
+    summary: "Groups the configuration subcommands.",
     since: "2.0.0",
     complexity: "Depends on subcommand.",
     group: Group::Server,
@@ -20,21 +20,21 @@ static CONFIG: CommandSpec = CommandSpec {
 
 static CONFIG_GET: CommandSpec = CommandSpec {
     name: "get",
-    summary: "Answers the values of the directives that match.",
+    summary: "Returns the values of the directives that match the patterns.",
     since: "2.0.0",
     complexity: "O(N) when N is the number of configuration parameters provided",
     group: Group::Server,
     arity: Arity::AtLeast(3),
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     args: &[Arg::string("parameter").multiple()],
-    history: &[("7.0.0", "Takes several patterns.")],
+    history: &[("7.0.0", "Accepts multiple patterns.")],
     run: Run::Local(config_get),
     ..CommandSpec::DEFAULT
 };
 
 static CONFIG_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -46,7 +46,7 @@ static CONFIG_HELP: CommandSpec = CommandSpec {
 
 static CONFIG_RESETSTAT: CommandSpec = CommandSpec {
     name: "resetstat",
-    summary: "Sets the statistics back to zero.",
+    summary: "Resets the statistics that INFO reports.",
     since: "2.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -59,7 +59,7 @@ static CONFIG_RESETSTAT: CommandSpec = CommandSpec {
 
 static CONFIG_REWRITE: CommandSpec = CommandSpec {
     name: "rewrite",
-    summary: "Writes the running values into the configuration file.",
+    summary: "Writes the current configuration to the configuration file.",
     since: "2.8.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -72,7 +72,7 @@ static CONFIG_REWRITE: CommandSpec = CommandSpec {
 
 static CONFIG_SET: CommandSpec = CommandSpec {
     name: "set",
-    summary: "Changes directives, all or none.",
+    summary: "Sets one or more directives atomically.",
     since: "2.0.0",
     complexity: "O(N) when N is the number of configuration parameters provided",
     group: Group::Server,
@@ -80,7 +80,7 @@ static CONFIG_SET: CommandSpec = CommandSpec {
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
     args: &[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")]).multiple()],
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-    history: &[("7.0.0", "Sets several directives at once.")],
+    history: &[("7.0.0", "Accepts multiple directives.")],
     run: Run::Local(config_set),
     ..CommandSpec::DEFAULT
 };
@@ -102,16 +102,16 @@ fn config_set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let words: Vec<&[u8]> = args.from(2).iter().collect();
-    let pairs: Vec<(&[u8], &[u8])> = words.chunks(2).map(|pair| (pair[0], pair[1])).collect();
-    pubsub::announce_earlier(cx);
+    let items: Vec<&[u8]> = args.from(2).iter().collect();
+    let pairs: Vec<(&[u8], &[u8])> = items.chunks(2).map(|pair| (pair[0], pair[1])).collect();
+    pubsub::flush_pending_events(cx);
     let config = &cx.server.config;
     let protected: ProtectedAction = config.enable_protected_configs.get();
-    let loading = cx.server.persistence.refuses(Obstacle::Loading);
+    let loading = cx.server.persistence.is_rejecting(RejectReason::Loading);
     let context = SetContext { protected_allowed: protected.allows(cx.client.is_local()), loading };
     config.set(&pairs, context).map_err(|error| match error {
         SetError::Loading => {
-            CommandError::Line("LOADING The server is loading the dataset in memory".to_owned())
+            CommandError::Raw("LOADING The server is loading the dataset in memory".to_owned())
         }
         other => CommandError::text(other.to_string()),
     })?;
@@ -132,7 +132,7 @@ fn config_resetstat(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         stats.reset();
     }
     cx.server.overrun.reset();
-    cx.server.replication.counts.reset();
+    cx.server.replication.stats.reset();
     cx.server.lazy_free.reset_stats();
     cx.server.scripting.cache.reset_stats();
     cx.server.journal.reset(cx.server.accounting.used());
@@ -144,18 +144,18 @@ fn config_resetstat(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn config_help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    super::help(
+    super::write_help(
         &mut cx.reply,
         "CONFIG",
         &[
             "GET <pattern>",
-            "    The values of the directives that match the glob-style <pattern>.",
+            "    Return the values of the directives that match the glob-style <pattern>.",
             "SET <directive> <value>",
-            "    Changes a directive.",
+            "    Set a directive to <value>.",
             "RESETSTAT",
-            "    Sets the statistics reported by the INFO command back to zero.",
+            "    Reset the statistics that INFO reports.",
             "REWRITE",
-            "    Writes the running values into the configuration file.",
+            "    Write the current configuration to the configuration file.",
         ],
     );
     Ok(())

@@ -1,15 +1,15 @@
-//! Counting, emptying and exchanging whole databases: DBSIZE, FLUSHDB, FLUSHALL, SWAPDB.
+//! Commands on whole databases: DBSIZE, FLUSHDB, FLUSHALL and SWAPDB.
 
 use smallvec::smallvec;
 
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Flow, Group, Run,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
 };
 use crate::protocol::{Args, parse_i64};
 
 static DBSIZE: CommandSpec = CommandSpec {
     name: "dbsize",
-    summary: "Answers how many keys the database has.",
+    summary: "Returns the key count of the selected database.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -17,13 +17,13 @@ static DBSIZE: CommandSpec = CommandSpec {
     flags: Flags::READONLY.or(Flags::FAST),
     acl: Acl::KEYSPACE,
     tips: &["request_policy:all_shards", "response_policy:agg_sum"],
-    run: Run::Flow(dbsize),
+    run: Run::Manual(dbsize),
     ..CommandSpec::DEFAULT
 };
 
 static FLUSHALL: CommandSpec = CommandSpec {
     name: "flushall",
-    summary: "Removes all keys of all databases.",
+    summary: "Deletes every key in every database.",
     since: "1.0.0",
     complexity: "O(N) where N is the total number of keys in all databases",
     group: Group::Server,
@@ -32,18 +32,21 @@ static FLUSHALL: CommandSpec = CommandSpec {
     acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
     args: &[Arg::one_of(
         "flush-type",
-        &[Arg::word("async", "ASYNC").since("4.0.0"), Arg::word("sync", "SYNC").since("6.2.0")],
+        &[
+            Arg::pure_token("async", "ASYNC").since("4.0.0"),
+            Arg::pure_token("sync", "SYNC").since("6.2.0"),
+        ],
     )
     .optional()],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     history: &[("4.0.0", "New option `ASYNC`."), ("6.2.0", "New option `SYNC`.")],
-    run: Run::Gated(flushall),
+    run: Run::Exclusive(flushall),
     ..CommandSpec::DEFAULT
 };
 
 static FLUSHDB: CommandSpec = CommandSpec {
     name: "flushdb",
-    summary: "Removes all keys of the database.",
+    summary: "Deletes every key in the selected database.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys in the selected database",
     group: Group::Server,
@@ -52,18 +55,21 @@ static FLUSHDB: CommandSpec = CommandSpec {
     acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
     args: &[Arg::one_of(
         "flush-type",
-        &[Arg::word("async", "ASYNC").since("4.0.0"), Arg::word("sync", "SYNC").since("6.2.0")],
+        &[
+            Arg::pure_token("async", "ASYNC").since("4.0.0"),
+            Arg::pure_token("sync", "SYNC").since("6.2.0"),
+        ],
     )
     .optional()],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
     history: &[("4.0.0", "New option `ASYNC`."), ("6.2.0", "New option `SYNC`.")],
-    run: Run::Gated(flushdb),
+    run: Run::Exclusive(flushdb),
     ..CommandSpec::DEFAULT
 };
 
 static SWAPDB: CommandSpec = CommandSpec {
     name: "swapdb",
-    summary: "Exchanges two databases.",
+    summary: "Exchanges the contents of two databases.",
     since: "4.0.0",
     complexity: "O(N) where N is the count of clients watching or blocking on keys from both databases.",
     group: Group::Server,
@@ -72,22 +78,21 @@ static SWAPDB: CommandSpec = CommandSpec {
     acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
     find_databases: Some(|_| smallvec![1, 2]),
     args: &[Arg::integer("index1"), Arg::integer("index2")],
-    run: Run::Gated(swapdb),
+    run: Run::Exclusive(swapdb),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&DBSIZE, &FLUSHALL, &FLUSHDB, &SWAPDB];
 
-fn dbsize(flow: &mut Flow<'_>, _args: &Args<'_>) -> CommandResult {
-    let db = flow.db;
-    let keys = flow.with_names(|ks| ks.shown_len(db))?;
-    flow.reply.len_int(keys);
+fn dbsize(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
+    let db = cx.db;
+    let keys = cx.with_key_names(|ks| ks.visible_len(db))?;
+    cx.reply.len_int(keys);
     Ok(())
 }
 
-/// ASYNC or SYNC. The memory is always given back by the lazy-free thread: freeing a database here
-/// would stop this core's other clients, and nobody can see the difference but by that and by what
-/// the statistics tell.
+/// Parses the ASYNC or SYNC option. It affects only the statistics: the lazy-free thread always
+/// frees the memory, because doing it here would stall the worker's other clients.
 fn is_async(cx: &Cx<'_>, args: &Args<'_>) -> Result<bool, CommandError> {
     match args.len() {
         1 => Ok(cx.server.config.lazyfree_lazy_user_flush.get()),
@@ -99,7 +104,7 @@ fn is_async(cx: &Cx<'_>, args: &Args<'_>) -> Result<bool, CommandError> {
 
 fn flushdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_async = is_async(cx, args)?;
-    cx.server.migration.slots.note_flush();
+    cx.server.migration.slots.record_flush();
     cx.ks.flush(cx.client.db, is_async);
     cx.reply.ok();
     Ok(())
@@ -107,12 +112,13 @@ fn flushdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn flushall(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let is_async = is_async(cx, args)?;
-    cx.server.migration.slots.note_flush();
-    // A test suite may flush before each of its tests; going through all shards for 16 databases takes milliseconds.
-    for db in (0..cx.server.store.databases()).filter(|db| cx.server.store.was_chosen(*db)) {
+    cx.server.migration.slots.record_flush();
+    // Skip databases that were never selected. Visiting all shards for 16 databases takes
+    // milliseconds, and test suites often flush before every test.
+    for db in (0..cx.server.store.databases()).filter(|db| cx.server.store.was_selected(*db)) {
         cx.ks.flush(db, is_async);
     }
-    cx.server.save_flushed();
+    cx.server.save_after_flush();
     cx.reply.ok();
     Ok(())
 }
@@ -121,17 +127,17 @@ fn swapdb(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if cx.server.is_cluster {
         return Err(CommandError::err("SWAPDB is not allowed in cluster mode"));
     }
-    let index = |at: usize, refusal: &'static str| {
+    let parse_index = |at: usize, message: &'static str| {
         parse_i64(args.at(at))
             .filter(|n| i32::try_from(*n).is_ok())
-            .ok_or(CommandError::err(refusal))
+            .ok_or(CommandError::err(message))
     };
-    let first = index(1, "invalid first DB index")?;
-    let second = index(2, "invalid second DB index")?;
-    let choose = |number| {
-        cx.server.store.choose(number).ok_or(CommandError::err("DB index is out of range"))
+    let first = parse_index(1, "invalid first DB index")?;
+    let second = parse_index(2, "invalid second DB index")?;
+    let checked_db = |number| {
+        cx.server.store.select_db(number).ok_or(CommandError::err("DB index is out of range"))
     };
-    let (first, second) = (choose(first)?, choose(second)?);
+    let (first, second) = (checked_db(first)?, checked_db(second)?);
     cx.ks.swap_dbs(first, second);
     cx.reply.ok();
     Ok(())

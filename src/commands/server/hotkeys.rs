@@ -1,4 +1,4 @@
-//! HOTKEYS of Redis 8.6: which keys cost the most time and bytes.
+//! HOTKEYS, from Redis 8.6: finds the keys that use the most CPU time and network traffic.
 
 use crate::cluster::SLOTS;
 use crate::commands::{
@@ -13,7 +13,7 @@ const COUNT_MAX: i64 = 64;
 
 static HOTKEYS: CommandSpec = CommandSpec {
     name: "hotkeys",
-    summary: "Groups the commands about the keys that cost the most.",
+    summary: "Groups the hot key tracking subcommands.",
     since: "8.6.0",
     complexity: "Depends on subcommand.",
     group: Group::Server,
@@ -24,7 +24,7 @@ static HOTKEYS: CommandSpec = CommandSpec {
 
 static GET: CommandSpec = CommandSpec {
     name: "get",
-    summary: "Answers the keys that cost the most in the last session, and what there was in all.",
+    summary: "Returns the hottest keys and the totals of the current or last tracking session.",
     since: "8.6.0",
     complexity: "O(K) where K is the number of hotkeys returned.",
     group: Group::Server,
@@ -37,7 +37,7 @@ static GET: CommandSpec = CommandSpec {
 
 static HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "8.6.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -49,7 +49,7 @@ static HELP: CommandSpec = CommandSpec {
 
 static RESET: CommandSpec = CommandSpec {
     name: "reset",
-    summary: "Forgets the last session.",
+    summary: "Discards the results of the last tracking session.",
     since: "8.6.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -62,7 +62,7 @@ static RESET: CommandSpec = CommandSpec {
 
 static START: CommandSpec = CommandSpec {
     name: "start",
-    summary: "Begins a session, in which commands are watched for what they cost their keys.",
+    summary: "Starts a session that tracks CPU time and network traffic per key.",
     since: "8.6.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -73,8 +73,8 @@ static START: CommandSpec = CommandSpec {
             "metrics",
             &[
                 Arg::integer("count").token("METRICS"),
-                Arg::word("cpu", "CPU").optional(),
-                Arg::word("net", "NET").optional(),
+                Arg::pure_token("cpu", "CPU").optional(),
+                Arg::pure_token("net", "NET").optional(),
             ],
         ),
         Arg::integer("k").token("COUNT").optional(),
@@ -93,7 +93,7 @@ static START: CommandSpec = CommandSpec {
 
 static STOP: CommandSpec = CommandSpec {
     name: "stop",
-    summary: "Ends the session; what was found stays.",
+    summary: "Stops the tracking session and keeps its results.",
     since: "8.6.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -107,15 +107,15 @@ static STOP: CommandSpec = CommandSpec {
 pub(super) static COMMANDS: &[&CommandSpec] = &[&HOTKEYS];
 
 fn start(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let options = parse(cx.server, args)?;
-    if !cx.server.begin_hot_keys(options) {
+    let options = parse_start_options(cx.server, args)?;
+    if !cx.server.start_hot_keys(options) {
         return Err(CommandError::err("hotkey tracking session already in progress"));
     }
     cx.reply.ok();
     Ok(())
 }
 
-fn parse(server: &Server, args: &Args<'_>) -> Result<HotKeyOptions, CommandError> {
+fn parse_start_options(server: &Server, args: &Args<'_>) -> Result<HotKeyOptions, CommandError> {
     if !args.is(2, "metrics") {
         return Err(CommandError::err("METRICS parameter is required"));
     }
@@ -125,7 +125,7 @@ fn parse(server: &Server, args: &Args<'_>) -> Result<HotKeyOptions, CommandError
         by_bytes,
         count: COUNT_DEFAULT,
         ratio: 1,
-        millis: None,
+        duration_ms: None,
         slots: None,
     };
     while index < args.len() {
@@ -142,7 +142,7 @@ fn parse(server: &Server, args: &Args<'_>) -> Result<HotKeyOptions, CommandError
             let millis = millis
                 .filter(|millis| *millis <= i64::MAX as u64 / 2)
                 .ok_or(CommandError::err("DURATION must be a non-negative number of seconds"))?;
-            options.millis = Some(millis).filter(|millis| *millis > 0);
+            options.duration_ms = Some(millis).filter(|millis| *millis > 0);
         } else if args.is(index - 2, "sample") {
             let ratio = value.and_then(|ratio| u32::try_from(ratio).ok());
             options.ratio = ratio
@@ -162,8 +162,8 @@ fn parse(server: &Server, args: &Args<'_>) -> Result<HotKeyOptions, CommandError
     Ok(options)
 }
 
-/// Which measures are wanted, and where the other options begin. Measures that nobody knows are allowed, so that later
-/// ones can be asked for.
+/// Parses METRICS. Returns whether CPU and NET are requested, and the index of the next option.
+/// Unknown metrics are accepted for forward compatibility.
 fn parse_metrics(args: &Args<'_>) -> Result<(bool, bool, usize), CommandError> {
     let count = args.get(3).and_then(parse_i64).and_then(|count| usize::try_from(count).ok());
     let count = count
@@ -214,7 +214,7 @@ fn parse_slots(
         let slot = slot
             .filter(|slot| *slot < SLOTS)
             .ok_or(CommandError::err("Invalid or out of range slot"))?;
-        if !map.is_of_my_shard(slot) {
+        if !map.is_owned_by_my_shard(slot) {
             return Err(CommandError::text(format!("slot {slot} not handled by this node")));
         }
         slots.push(slot);
@@ -227,7 +227,7 @@ fn parse_slots(
 }
 
 fn stop(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    match cx.server.end_hot_keys() {
+    match cx.server.stop_hot_keys() {
         true => cx.reply.ok(),
         false => cx.reply.null(),
     }
@@ -235,7 +235,7 @@ fn stop(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    if !cx.server.forget_hot_keys() {
+    if !cx.server.reset_hot_keys() {
         return Err(CommandError::err("hotkey tracking session in progress, stop tracking first"));
     }
     cx.reply.ok();
@@ -248,38 +248,39 @@ fn get(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let micros = |ticks: u64| cx.server.clock.delta_as_nanos(0, ticks) / 1000;
-    let HotKeyReport { options, is_running, began_ms, lasted_ms, work, found } = &report;
-    // What was only looked at is told where it is less than all.
-    let is_partial = options.slots.is_some() && options.ratio > 1;
-    let mut before = Vec::new();
-    let mut between = Vec::new();
+    let HotKeyReport { options, is_running, started_ms, duration_ms, usage: work, sample: found } =
+        &report;
+    // The totals of sampled commands are reported only if they cover a subset of the commands.
+    let is_sampled = options.slots.is_some() && options.ratio > 1;
+    let mut time_fields = Vec::new();
+    let mut byte_fields = Vec::new();
     if options.slots.is_some() {
-        if is_partial {
-            before.push(("sampled-commands-selected-slots-us", micros(found.seen.ticks)));
-            between.push(("net-bytes-sampled-commands-selected-slots", found.seen.bytes));
+        if is_sampled {
+            time_fields.push(("sampled-commands-selected-slots-us", micros(found.sampled.ticks)));
+            byte_fields.push(("net-bytes-sampled-commands-selected-slots", found.sampled.bytes));
         }
-        before.push(("all-commands-selected-slots-us", micros(found.all.ticks)));
-        between.push(("net-bytes-all-commands-selected-slots", found.all.bytes));
+        time_fields.push(("all-commands-selected-slots-us", micros(found.estimated.ticks)));
+        byte_fields.push(("net-bytes-all-commands-selected-slots", found.estimated.bytes));
     }
-    let mut numbers = before;
-    numbers.push(("all-commands-all-slots-us", work.command_us));
-    numbers.append(&mut between);
-    numbers.push(("net-bytes-all-commands-all-slots", work.net_bytes));
-    numbers.push(("collection-start-time-unix-ms", *began_ms));
-    numbers.push(("collection-duration-ms", *lasted_ms));
+    let mut fields = time_fields;
+    fields.push(("all-commands-all-slots-us", work.command_us));
+    fields.append(&mut byte_fields);
+    fields.push(("net-bytes-all-commands-all-slots", work.net_bytes));
+    fields.push(("collection-start-time-unix-ms", *started_ms));
+    fields.push(("collection-duration-ms", *duration_ms));
     if options.by_time {
-        numbers.push(("total-cpu-time-user-ms", work.cpu_user_ms));
-        numbers.push(("total-cpu-time-sys-ms", work.cpu_system_ms));
+        fields.push(("total-cpu-time-user-ms", work.cpu_user_ms));
+        fields.push(("total-cpu-time-sys-ms", work.cpu_system_ms));
     }
     if options.by_bytes {
-        numbers.push(("total-net-bytes", found.all.bytes));
+        fields.push(("total-net-bytes", found.estimated.bytes));
     }
-    let lists = usize::from(options.by_time) + usize::from(options.by_bytes);
+    let list_count = usize::from(options.by_time) + usize::from(options.by_bytes);
     let slots = selected_slots(cx.server, options);
 
     let reply = &mut cx.reply;
     reply.array(1);
-    reply.map(3 + numbers.len() + lists);
+    reply.map(3 + fields.len() + list_count);
     reply.bulk_str("tracking-active");
     reply.int(i64::from(*is_running));
     reply.bulk_str("sample-ratio");
@@ -293,7 +294,7 @@ fn get(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
             reply.int(i64::from(last));
         }
     }
-    for (name, value) in numbers {
+    for (name, value) in fields {
         reply.bulk_str(name);
         reply.int(value as i64);
     }
@@ -317,12 +318,13 @@ fn write_keys(reply: &mut Reply<'_>, name: &str, keys: &[(&[u8], u64)]) {
     }
 }
 
-/// The slots that are looked at, as ranges: those that were chosen, or all that are served here.
+/// Returns the tracked slots as inclusive ranges: those given with SLOTS, or all that this node
+/// serves.
 fn selected_slots(server: &Server, options: &HotKeyOptions) -> Vec<(u16, u16)> {
     let all = || match &server.cluster {
         Some(cluster) => {
             let map = cluster.map();
-            (0..SLOTS).filter(|slot| map.is_of_my_shard(*slot)).collect()
+            (0..SLOTS).filter(|slot| map.is_owned_by_my_shard(*slot)).collect()
         }
         None => (0..SLOTS).collect(),
     };
@@ -337,19 +339,19 @@ fn selected_slots(server: &Server, options: &HotKeyOptions) -> Vec<(u16, u16)> {
 }
 
 fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    super::help(
+    super::write_help(
         &mut cx.reply,
         "HOTKEYS",
         &[
             "START METRICS <count> [CPU] [NET] [COUNT <k>] [DURATION <seconds>] [SAMPLE <ratio>]",
             "      [SLOTS <count> <slot> [<slot> ...]]",
-            "    Begin to look at what commands cost their keys.",
+            "    Start tracking CPU time and network traffic per key.",
             "STOP",
-            "    End that; what was found stays.",
+            "    Stop tracking and keep the results.",
             "GET",
-            "    The keys that cost the most, and what all commands cost.",
+            "    Return the hottest keys and the totals for all commands.",
             "RESET",
-            "    Forget what was found.",
+            "    Discard the results.",
         ],
     );
     Ok(())

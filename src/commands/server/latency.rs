@@ -1,15 +1,15 @@
-//! LATENCY: events that took long, and how long commands take.
+//! LATENCY: latency spike events and per-command latency histograms.
 
-use super::reply::find;
+use super::reply::find_command;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
 use crate::protocol::Args;
-use crate::stats::{Distribution, Series};
+use crate::stats::{Distribution, LatencySeries};
 
 static LATENCY: CommandSpec = CommandSpec {
     name: "latency",
-    summary: "Groups the commands about latency.",
+    summary: "Groups the latency monitoring subcommands.",
     since: "2.8.13",
     complexity: "Depends on subcommand.",
     group: Group::Server,
@@ -28,7 +28,7 @@ static LATENCY: CommandSpec = CommandSpec {
 
 static LATENCY_DOCTOR: CommandSpec = CommandSpec {
     name: "doctor",
-    summary: "Reports on the latency events in plain words.",
+    summary: "Returns a human-readable summary of the recorded latency events.",
     since: "2.8.13",
     complexity: "O(1)",
     group: Group::Server,
@@ -41,7 +41,7 @@ static LATENCY_DOCTOR: CommandSpec = CommandSpec {
 
 static LATENCY_GRAPH: CommandSpec = CommandSpec {
     name: "graph",
-    summary: "Draws the history of a latency event.",
+    summary: "Returns an ASCII chart of the samples of a latency event.",
     since: "2.8.13",
     complexity: "O(1)",
     group: Group::Server,
@@ -55,7 +55,7 @@ static LATENCY_GRAPH: CommandSpec = CommandSpec {
 
 static LATENCY_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "2.8.13",
     complexity: "O(1)",
     group: Group::Server,
@@ -67,7 +67,7 @@ static LATENCY_HELP: CommandSpec = CommandSpec {
 
 static LATENCY_HISTOGRAM: CommandSpec = CommandSpec {
     name: "histogram",
-    summary: "Answers how the durations of commands are distributed.",
+    summary: "Returns cumulative latency histograms for commands.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of commands with latency information being retrieved.",
     group: Group::Server,
@@ -81,7 +81,7 @@ static LATENCY_HISTOGRAM: CommandSpec = CommandSpec {
 
 static LATENCY_HISTORY: CommandSpec = CommandSpec {
     name: "history",
-    summary: "Answers the samples of a latency event.",
+    summary: "Returns the recorded samples of a latency event.",
     since: "2.8.13",
     complexity: "O(1)",
     group: Group::Server,
@@ -95,7 +95,7 @@ static LATENCY_HISTORY: CommandSpec = CommandSpec {
 
 static LATENCY_LATEST: CommandSpec = CommandSpec {
     name: "latest",
-    summary: "Answers the newest sample of every latency event.",
+    summary: "Returns the most recent sample of each latency event.",
     since: "2.8.13",
     complexity: "O(1)",
     group: Group::Server,
@@ -108,7 +108,7 @@ static LATENCY_LATEST: CommandSpec = CommandSpec {
 
 static LATENCY_RESET: CommandSpec = CommandSpec {
     name: "reset",
-    summary: "Forgets latency events.",
+    summary: "Clears the samples of some or all latency events.",
     since: "2.8.13",
     complexity: "O(1)",
     group: Group::Server,
@@ -160,18 +160,18 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The samples as columns whose height is the duration, the time below.
+/// Draws the samples as a bar chart, with the age of each sample below its bar.
 fn graph(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let Some((name, series)) = cx.server.journal.events.get(args.at(2)) else {
         let name = String::from_utf8_lossy(args.at(2));
         return Err(CommandError::text(format!("No samples available for event '{name}'")));
     };
-    let text = draw(name, &series, cx.ks.now_ms / 1000);
+    let text = render_graph(name, &series, cx.ks.now_ms / 1000);
     cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
 
-fn draw(name: &str, series: &Series, now: u64) -> String {
+fn render_graph(name: &str, series: &LatencySeries, now: u64) -> String {
     const HEIGHT: u64 = 4;
     const MARKS: [char; 4] = [' ', '_', 'o', '#'];
     let values = series.samples.iter().map(|sample| sample.millis);
@@ -181,18 +181,21 @@ fn draw(name: &str, series: &Series, now: u64) -> String {
         series.max,
         "-".repeat(80)
     );
-    // Each row shows the columns that reach it: full, or by a third or two.
+    // A cell is empty, one third, two thirds or completely filled.
     for row in (0..HEIGHT).rev() {
         for sample in &series.samples {
             let thirds = (sample.millis - low) * HEIGHT * 3 / (high - low).max(1);
-            let here = thirds.saturating_sub(row * 3).min(3);
-            let at_bottom = row == 0 && here == 0;
-            text.push(if at_bottom { '_' } else { MARKS[here as usize] });
+            let fill = thirds.saturating_sub(row * 3).min(3);
+            let at_bottom = row == 0 && fill == 0;
+            text.push(if at_bottom { '_' } else { MARKS[fill as usize] });
         }
         text.push('\n');
     }
-    let ages: Vec<Vec<char>> =
-        series.samples.iter().map(|s| age(now.saturating_sub(s.time)).chars().collect()).collect();
+    let ages: Vec<Vec<char>> = series
+        .samples
+        .iter()
+        .map(|s| format_age(now.saturating_sub(s.time)).chars().collect())
+        .collect();
     let longest = ages.iter().map(Vec::len).max().unwrap_or(0);
     for row in 0..longest {
         text.push('\n');
@@ -202,7 +205,7 @@ fn draw(name: &str, series: &Series, now: u64) -> String {
     text
 }
 
-fn age(seconds: u64) -> String {
+fn format_age(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds}s"),
         60..3600 => format!("{}m", seconds / 60),
@@ -213,21 +216,21 @@ fn age(seconds: u64) -> String {
 
 fn histogram(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let all = cx.server.commands.all();
-    let mut wanted: Vec<usize> = Vec::new();
+    let mut command_ids: Vec<usize> = Vec::new();
     for name in args.from(2).iter() {
-        let Some(command) = find(name) else { continue };
-        wanted.push(command.id);
-        // A container stands for its subcommands.
-        wanted.extend(all.iter().filter(|c| c.parent == Some(command.id)).map(|c| c.id));
+        let Some(command) = find_command(name) else { continue };
+        command_ids.push(command.id);
+        // A container command includes all of its subcommands.
+        command_ids.extend(all.iter().filter(|c| c.parent == Some(command.id)).map(|c| c.id));
     }
     if args.len() == 2 {
-        wanted = (0..all.len()).collect();
+        command_ids = (0..all.len()).collect();
     }
-    let found: Vec<(usize, Distribution)> = wanted
+    let found: Vec<(usize, Distribution)> = command_ids
         .into_iter()
         .map(|id| {
-            let cores = cx.server.stats.iter().map(|core| &core.commands[id].latency);
-            (id, Distribution::sum(cores))
+            let per_worker = cx.server.stats.iter().map(|worker| &worker.commands[id].latency);
+            (id, Distribution::sum(per_worker))
         })
         .filter(|(_, distribution)| distribution.total() > 0)
         .collect();
@@ -238,9 +241,9 @@ fn histogram(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.bulk_str("calls");
         cx.reply.int(distribution.total() as i64);
         cx.reply.bulk_str("histogram_usec");
-        let steps = distribution.cumulative();
-        cx.reply.map(steps.len());
-        for (micros, count) in steps {
+        let buckets = distribution.cumulative();
+        cx.reply.map(buckets.len());
+        for (micros, count) in buckets {
             cx.reply.int(micros as i64);
             cx.reply.int(count as i64);
         }
@@ -252,13 +255,13 @@ fn doctor(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let threshold = cx.server.config.latency_monitor_threshold.get();
     let events = cx.server.journal.events.list();
     let text = if threshold == 0 {
-        "Events are not being watched: set latency-monitor-threshold to the milliseconds from \
-         which they matter to you (CONFIG SET latency-monitor-threshold <milliseconds>).\n"
+        "The latency monitor is disabled. To enable it, set a threshold with CONFIG SET \
+         latency-monitor-threshold <milliseconds>.\n"
             .to_owned()
     } else if events.is_empty() {
         format!("No event took {threshold} milliseconds or longer.\n")
     } else {
-        let mut text = String::from("These events took long:\n\n");
+        let mut text = String::from("Latency spikes were recorded for these events:\n\n");
         for (name, series) in &events {
             let mean = series.sum / series.count.max(1);
             text.push_str(&format!(
@@ -276,22 +279,22 @@ fn doctor(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    super::help(
+    super::write_help(
         &mut cx.reply,
         "LATENCY",
         &[
             "DOCTOR",
-            "    A report on the events that took long.",
+            "    Return a human-readable summary of the recorded latency events.",
             "GRAPH <event>",
-            "    A drawing of the samples of an event.",
+            "    Return an ASCII chart of the samples of an event.",
             "HISTORY <event>",
-            "    The samples of an event.",
+            "    Return the recorded samples of an event.",
             "LATEST",
-            "    The newest sample of every event.",
+            "    Return the most recent sample of each event.",
             "RESET [<event> ...]",
-            "    Forgets these events, or all.",
+            "    Clear the samples of the given events (default: all).",
             "HISTOGRAM [COMMAND ...]",
-            "    How the durations of these commands are distributed, or of all.",
+            "    Return cumulative latency histograms for the given commands (default: all).",
         ],
     );
     Ok(())

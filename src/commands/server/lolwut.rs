@@ -1,4 +1,4 @@
-//! LOLWUT: swallows over the field, another flock every time.
+//! LOLWUT: draws a random flock of swallows over a field.
 
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg};
 use rand::Rng;
@@ -8,7 +8,7 @@ use crate::protocol::Args;
 
 static LOLWUT: CommandSpec = CommandSpec {
     name: "lolwut",
-    summary: "Draws something, and says which version drew it.",
+    summary: "Returns ASCII art and the server version.",
     since: "5.0.0",
     complexity: "",
     group: Group::Server,
@@ -24,7 +24,7 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&LOLWUT];
 const WIDTH: usize = 66;
 const HEIGHT: usize = 12;
 
-/// VERSION and its number are understood as the peers do, and every version draws the same.
+/// Accepts VERSION for compatibility with Valkey and Redis. It does not affect the picture.
 fn lolwut(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() >= 3 && args.is(1, "version") {
         int_arg(args, 2)?;
@@ -42,7 +42,7 @@ fn lolwut(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// A few birds of three sizes in the air, grass below.
+/// Draws birds of three sizes above a line of grass.
 fn draw(rng: &mut impl Rng) -> String {
     const BIRDS: [&str; 3] = ["v", "\\v/", "~\\v/~"];
     let mut lines = vec![vec![b' '; WIDTH]; HEIGHT];

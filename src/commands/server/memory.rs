@@ -1,17 +1,17 @@
-//! MEMORY: what the memory is used for.
+//! MEMORY: reports on memory usage.
 
-use super::info::LogUse;
+use super::info::OplogMemory;
 use crate::commands::{
-    Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Flow, Group, KeyFlags,
-    KeySpec, Run,
+    Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
+    ManualCx, Run,
 };
 use crate::keyspace::{KeyRef, Obj, ValueRef};
 use crate::protocol::{Args, parse_i64};
-use crate::stats::MemoryUse;
+use crate::stats::MemoryUsage;
 
 static MEMORY: CommandSpec = CommandSpec {
     name: "memory",
-    summary: "Groups the commands about memory.",
+    summary: "Groups the memory introspection subcommands.",
     since: "4.0.0",
     complexity: "Depends on subcommand.",
     group: Group::Server,
@@ -29,7 +29,7 @@ static MEMORY: CommandSpec = CommandSpec {
 
 static MEMORY_DOCTOR: CommandSpec = CommandSpec {
     name: "doctor",
-    summary: "Reports on the use of memory in plain words.",
+    summary: "Returns a human-readable report of memory problems.",
     since: "4.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -41,7 +41,7 @@ static MEMORY_DOCTOR: CommandSpec = CommandSpec {
 
 static MEMORY_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "4.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -53,7 +53,7 @@ static MEMORY_HELP: CommandSpec = CommandSpec {
 
 static MEMORY_MALLOC_STATS: CommandSpec = CommandSpec {
     name: "malloc-stats",
-    summary: "Answers the statistics of the allocator.",
+    summary: "Returns statistics from the memory allocator.",
     since: "4.0.0",
     complexity: "Depends on how much memory is allocated, could be slow",
     group: Group::Server,
@@ -66,7 +66,7 @@ static MEMORY_MALLOC_STATS: CommandSpec = CommandSpec {
 
 static MEMORY_PURGE: CommandSpec = CommandSpec {
     name: "purge",
-    summary: "Has the allocator give unused memory back.",
+    summary: "Returns unused allocator memory to the operating system.",
     since: "4.0.0",
     complexity: "Depends on how much memory is allocated, could be slow",
     group: Group::Server,
@@ -79,19 +79,19 @@ static MEMORY_PURGE: CommandSpec = CommandSpec {
 
 static MEMORY_STATS: CommandSpec = CommandSpec {
     name: "stats",
-    summary: "Answers what the memory is used for.",
+    summary: "Returns a breakdown of the server's memory usage.",
     since: "4.0.0",
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-    run: Run::Flow(stats),
+    run: Run::Manual(stats),
     ..CommandSpec::DEFAULT
 };
 
 static MEMORY_USAGE: CommandSpec = CommandSpec {
     name: "usage",
-    summary: "Estimates the memory that a key and its value take.",
+    summary: "Estimates the memory used by a key and its value.",
     since: "4.0.0",
     complexity: "O(N) where N is the number of samples.",
     group: Group::Server,
@@ -105,15 +105,15 @@ static MEMORY_USAGE: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&MEMORY];
 
-/// Elements of a collection that are measured where all would be too many.
-const SAMPLES: usize = 5;
+/// The number of collection elements that MEMORY USAGE samples by default.
+const DEFAULT_SAMPLES: usize = 5;
 
-/// What a key takes in the table of its database, whatever the size of that.
-const PLACE_BYTES: usize = 10;
+/// The hash table overhead attributed to each key, regardless of the size of the table.
+const TABLE_SLOT_BYTES: usize = 10;
 
 fn usage(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let samples = match args.len() {
-        3 => SAMPLES,
+        3 => DEFAULT_SAMPLES,
         5 if args.is(3, "samples") => {
             let samples = parse_i64(args.at(4)).ok_or(CommandError::NotInteger)?;
             match usize::try_from(samples).map_err(|_| CommandError::Syntax)? {
@@ -124,9 +124,9 @@ fn usage(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     };
     let key = cx.ks.key(args.at(2));
-    match cx.ks.glance(&key) {
+    match cx.ks.peek_shared(&key) {
         Some(found) => {
-            let bytes = PLACE_BYTES + found.size() + obj_bytes(found, samples);
+            let bytes = TABLE_SLOT_BYTES + found.size() + obj_bytes(found, samples);
             cx.reply.len_int(bytes);
         }
         None => cx.reply.null(),
@@ -134,12 +134,12 @@ fn usage(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// What a value takes outside of its key's entry; 0 for one that is embedded there.
+/// Returns the bytes that a value allocates outside its entry, or 0 for an embedded value.
 fn obj_bytes(found: KeyRef<'_>, samples: usize) -> usize {
     found.obj().map_or(0, |obj| obj.heap_bytes(samples))
 }
 
-/// The bytes of a value, wherever they are.
+/// Returns the size of a value in bytes, whether or not it is embedded.
 pub(super) fn value_bytes(found: KeyRef<'_>, samples: usize) -> usize {
     match found.obj() {
         Some(Obj::Raw(bytes)) => bytes.len(),
@@ -149,7 +149,7 @@ pub(super) fn value_bytes(found: KeyRef<'_>, samples: usize) -> usize {
     }
 }
 
-/// The length of a string; 0 for another type.
+/// Returns the length of a string, or 0 for other types.
 pub(super) fn string_len(found: KeyRef<'_>) -> usize {
     match found.value() {
         ValueRef::Bytes(bytes) => bytes.len(),
@@ -160,33 +160,33 @@ pub(super) fn string_len(found: KeyRef<'_>) -> usize {
     }
 }
 
-/// How many elements a collection has; a string counts as one.
+/// Returns the number of elements in a collection, or 1 for a string.
 pub(super) fn element_count(found: KeyRef<'_>) -> usize {
     match found.obj() {
         Some(Obj::List(list)) => list.len(),
         Some(Obj::Set(set)) => set.len(),
         Some(Obj::Zset(zset)) => zset.len(),
         Some(Obj::Hash(hash)) => hash.len(),
-        Some(Obj::Stream(stream)) => stream.entries.summary().len as usize,
+        Some(Obj::Stream(stream)) => stream.entries.metadata().len as usize,
         _ => 1,
     }
 }
 
-fn stats(flow: &mut Flow<'_>, _args: &Args<'_>) -> CommandResult {
-    let databases = flow.server.store.databases();
-    let counts = super::key_counts(flow, 0..databases)?;
-    let server = flow.server;
+fn stats(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
+    let databases = cx.server.store.databases();
+    let counts = super::key_counts(cx, 0..databases)?;
+    let server = cx.server;
     let used = server.accounting.memory();
-    let start = server.journal.memory_at_start();
-    let peak = server.journal.note_memory(used.allocated);
+    let at_startup = server.journal.memory_at_start();
+    let peak = server.journal.update_memory_peak(used.allocated);
     let keys: usize = counts.iter().map(|count| count.keys).sum();
-    let overhead = server.memory_beside_data();
+    let overhead = server.memory_overhead();
     let dataset = used.allocated.saturating_sub(overhead);
-    let share = |part: u64, whole: u64| part as f64 * 100.0 / whole.max(1) as f64;
+    let percent = |part: u64, total: u64| part as f64 * 100.0 / total.max(1) as f64;
     let ratio = |larger: u64, smaller: u64| larger as f64 / smaller.max(1) as f64;
     let used_dbs: Vec<usize> =
-        (0..counts.len()).filter(|db| server.store.was_chosen(*db as u16)).collect();
-    let mut reply = flow.reply.reborrow();
+        (0..counts.len()).filter(|db| server.store.was_selected(*db as u16)).collect();
+    let mut reply = cx.reply.reborrow();
     reply.map(34 + used_dbs.len());
     let mut int = |name: &str, value: u64| {
         reply.bulk_str(name);
@@ -194,8 +194,8 @@ fn stats(flow: &mut Flow<'_>, _args: &Args<'_>) -> CommandResult {
     };
     int("peak.allocated", peak);
     int("total.allocated", used.allocated);
-    int("startup.allocated", start);
-    let log = LogUse::of(server);
+    int("startup.allocated", at_startup);
+    let log = OplogMemory::from_server(server);
     int("replication.backlog", log.backlog);
     int("replicas.repl.buffer", 0);
     int("clients.slaves", log.replicas);
@@ -225,9 +225,13 @@ fn stats(flow: &mut Flow<'_>, _args: &Args<'_>) -> CommandResult {
     int("keys.count", keys as i64);
     int("keys.bytes-per-key", if keys == 0 { 0 } else { dataset as i64 / keys as i64 });
     int("dataset.bytes", dataset as i64);
-    let over_start = used.allocated.saturating_sub(start);
-    double(&mut reply, "dataset.percentage", share(dataset.min(over_start), over_start));
-    double(&mut reply, "peak.percentage", share(used.allocated, peak));
+    let above_startup = used.allocated.saturating_sub(at_startup);
+    write_double_field(
+        &mut reply,
+        "dataset.percentage",
+        percent(dataset.min(above_startup), above_startup),
+    );
+    write_double_field(&mut reply, "peak.percentage", percent(used.allocated, peak));
     let mut int = |name: &str, value: i64| {
         reply.bulk_str(name);
         reply.int(value);
@@ -241,46 +245,44 @@ fn stats(flow: &mut Flow<'_>, _args: &Args<'_>) -> CommandResult {
         ("allocator-rss", used.resident, used.active),
         ("rss-overhead", used.rss, used.resident),
     ] {
-        double(&mut reply, &format!("{name}.ratio"), ratio(larger, smaller));
+        write_double_field(&mut reply, &format!("{name}.ratio"), ratio(larger, smaller));
         reply.bulk_str(&format!("{name}.bytes"));
         reply.int(larger as i64 - smaller as i64);
     }
-    double(&mut reply, "fragmentation", ratio(used.rss, used.allocated));
+    write_double_field(&mut reply, "fragmentation", ratio(used.rss, used.allocated));
     reply.bulk_str("fragmentation.bytes");
     reply.int(used.rss as i64 - used.allocated as i64);
     Ok(())
 }
 
-fn double(reply: &mut crate::protocol::Reply<'_>, name: &str, value: f64) {
+fn write_double_field(reply: &mut crate::protocol::Reply<'_>, name: &str, value: f64) {
     reply.bulk_str(name);
     reply.double_text(format!("{value}").as_bytes());
 }
 
 fn doctor(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let used = MemoryUse::read();
-    let peak = cx.server.journal.note_memory(used.allocated);
+    let used = MemoryUsage::read();
+    let peak = cx.server.journal.update_memory_peak(used.allocated);
     let mut findings = Vec::new();
     if used.allocated < 5 << 20 {
-        findings.push(
-            "There is hardly any data here: the figures would say nothing about your workload."
-                .to_owned(),
-        );
+        findings
+            .push("The instance holds too little data for a meaningful memory report.".to_owned());
     } else {
         if peak as f64 / used.allocated as f64 > 1.5 {
             findings.push(format!(
-                "At its peak the server used {peak} bytes, now {}: pages may stay mapped until \
-                 MEMORY PURGE.",
+                "Peak memory usage was {peak} bytes and current usage is {}. Freed pages may stay \
+                 mapped until MEMORY PURGE.",
                 used.allocated
             ));
         }
         if used.rss as f64 / used.allocated as f64 > 1.4 {
             findings.push(format!(
-                "The process takes {} bytes of memory for {} bytes of data: fragmentation is high.",
+                "Fragmentation is high: the process uses {} bytes of RSS for {} allocated bytes.",
                 used.rss, used.allocated
             ));
         }
         if findings.is_empty() {
-            findings.push("No problem with memory was found.".to_owned());
+            findings.push("No memory problems were detected.".to_owned());
         }
     }
     cx.reply.verbatim("txt", format!("{}\n", findings.join("\n")).as_bytes());
@@ -294,7 +296,7 @@ fn purge(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn malloc_stats(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let used = MemoryUse::read();
+    let used = MemoryUsage::read();
     let text = format!(
         "jemalloc: allocated {} active {} resident {} retained {}\n",
         used.allocated, used.active, used.resident, used.retained
@@ -304,21 +306,21 @@ fn malloc_stats(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    super::help(
+    super::write_help(
         &mut cx.reply,
         "MEMORY",
         &[
             "DOCTOR",
-            "    A report on the use of memory.",
+            "    Return a human-readable report of memory problems.",
             "MALLOC-STATS",
-            "    The statistics of the allocator.",
+            "    Return statistics from the memory allocator.",
             "PURGE",
-            "    Has the allocator give unused memory back.",
+            "    Return unused allocator memory to the operating system.",
             "STATS",
-            "    What the memory is used for.",
+            "    Return a breakdown of the server's memory usage.",
             "USAGE <key> [SAMPLES <count>]",
-            "    The memory that a key and its value take. Of the elements of a collection,",
-            "    <count> are measured (default: 5, all: 0).",
+            "    Estimate the memory used by a key and its value. For a collection, <count>",
+            "    elements are sampled (default: 5, 0 for all).",
         ],
     );
     Ok(())

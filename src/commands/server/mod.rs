@@ -1,4 +1,4 @@
-//! Commands about the server itself.
+//! Server administration commands.
 
 mod acl;
 mod command;
@@ -18,14 +18,14 @@ mod reply;
 mod rewrite;
 mod save;
 mod shutdown;
-mod status;
+mod time;
 
 use std::ops::Range;
 
-pub use info::Counts;
-pub(crate) use info::report;
+pub use info::KeyspaceCounts;
+pub(crate) use info::render_sections;
 
-use super::{CommandError, CommandSpec, Flow};
+use super::{CommandError, CommandSpec, ManualCx};
 use crate::keyspace::Keyspace;
 use crate::protocol::Reply;
 
@@ -47,83 +47,83 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     rewrite::COMMANDS,
     save::COMMANDS,
     shutdown::COMMANDS,
-    status::COMMANDS,
+    time::COMMANDS,
 ];
 
-/// How full a database is.
+/// The key counts of one database.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct KeyCount {
     keys: usize,
     expires: usize,
-    /// Of the keys that expire, in Unix milliseconds.
-    deadline_sum: u128,
-    /// Hashes with fields that expire.
+    /// The sum of the expiry times of all volatile keys, in Unix milliseconds.
+    expiry_sum_ms: u128,
+    /// The number of hashes with expiring fields.
     volatile_hashes: usize,
 }
 
 impl KeyCount {
-    /// For how long the keys that expire will still be there on average, in milliseconds.
+    /// Returns the average remaining TTL of the volatile keys, in milliseconds.
     fn average_ttl_ms(&self, now_ms: u64) -> u64 {
-        let average = self.deadline_sum.checked_div(self.expires as u128).unwrap_or(0);
+        let average = self.expiry_sum_ms.checked_div(self.expires as u128).unwrap_or(0);
         u64::try_from(average).unwrap_or(u64::MAX).saturating_sub(now_ms)
     }
 }
 
-/// Counts the keys of databases at one moment, with every shard held: the counts of shards, taken one
-/// after the other, add up to what never was where an MSET or a FLUSHALL comes between them.
-fn key_counts(flow: &mut Flow<'_>, dbs: Range<u16>) -> Result<Vec<KeyCount>, CommandError> {
-    flow.with_names(|ks| {
+/// Counts the keys of `dbs` atomically, with all shards locked. Counting shard by shard could
+/// observe a partial MSET or FLUSHALL.
+fn key_counts(cx: &mut ManualCx<'_>, dbs: Range<u16>) -> Result<Vec<KeyCount>, CommandError> {
+    cx.with_key_names(|ks| {
         let mut counts = vec![KeyCount::default(); dbs.len()];
         for shard in 0..ks.store.shards.count() {
-            add_keys(&mut counts, ks, shard, dbs.clone());
+            add_shard_counts(&mut counts, ks, shard, dbs.clone());
         }
         counts
     })
 }
 
-/// Adds the keys that one shard has of databases.
-fn add_keys(counts: &mut [KeyCount], ks: &Keyspace<'_>, shard: usize, dbs: Range<u16>) {
+/// Adds one shard's key counts for `dbs` to `counts`.
+fn add_shard_counts(counts: &mut [KeyCount], ks: &Keyspace<'_>, shard: usize, dbs: Range<u16>) {
     let data = ks.shard(shard);
-    for (count, db) in counts.iter_mut().zip(dbs).filter(|(_, db)| ks.store.was_chosen(*db)) {
+    for (count, db) in counts.iter_mut().zip(dbs).filter(|(_, db)| ks.store.was_selected(*db)) {
         let hidden = ks.hidden_len(shard, db);
         let db = data.db(db);
         count.keys += db.len() - hidden;
         count.expires += db.expires();
-        count.deadline_sum += db.deadline_sum();
+        count.expiry_sum_ms += db.expiry_sum_ms();
         count.volatile_hashes += db.volatile_hashes();
     }
 }
 
-/// Keys that clients wait for.
+/// The number of keys that clients are blocked on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct AwaitedKeys {
-    all: usize,
-    /// Those whose removal ends a wait, too.
-    of_groups: usize,
+struct BlockingKeys {
+    total: usize,
+    /// The keys whose deletion also unblocks a client (XREADGROUP).
+    on_nokey: usize,
 }
 
-/// Counts the keys that clients wait for, one shard after the other: the sum of what each had at its
-/// moment.
-fn awaited_keys(flow: &mut Flow<'_>) -> Result<AwaitedKeys, CommandError> {
-    let mut count = AwaitedKeys::default();
-    for shard in 0..flow.server.store.shards.count() {
-        flow.with_shard(shard, |ks| count.add(ks, shard))?;
+/// Counts the keys that clients are blocked on. Shards are visited one at a time, so the sum is not
+/// an atomic snapshot.
+fn count_blocking_keys(cx: &mut ManualCx<'_>) -> Result<BlockingKeys, CommandError> {
+    let mut count = BlockingKeys::default();
+    for shard in 0..cx.server.store.shards.count() {
+        cx.with_shard(shard, |ks| count.add(ks, shard))?;
     }
     Ok(count)
 }
 
-impl AwaitedKeys {
+impl BlockingKeys {
     fn add(&mut self, ks: &Keyspace<'_>, shard: usize) {
         let waiters = &ks.shard(shard).waiters;
         if !waiters.is_empty() {
-            self.all += waiters.len();
-            self.of_groups += waiters.len_of_groups();
+            self.total += waiters.len();
+            self.on_nokey += waiters.group_key_count();
         }
     }
 }
 
-/// Answers the help of a command with subcommands, between its usual first and last lines.
-pub(in crate::commands) fn help(reply: &mut Reply<'_>, command: &str, lines: &[&str]) {
+/// Writes the HELP reply of a container command, adding the standard header and footer to `lines`.
+pub(in crate::commands) fn write_help(reply: &mut Reply<'_>, command: &str, lines: &[&str]) {
     let first = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
     let last = ["HELP", "    Print this help."];
     let all: Vec<&str> =

@@ -1,19 +1,20 @@
-//! MODULE: none can be loaded, which is what these commands answer. The one in the list is the server.
+//! MODULE. Modules are not supported, so loading always fails. MODULE LIST reports only the server
+//! itself.
 
-use crate::commands::connection::modules;
+use crate::commands::connection::write_modules;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
 use crate::config::{Config, ProtectedAction};
 use crate::protocol::Args;
 
-/// Of the subcommands that change something.
+/// Restricts LOAD, LOADEX and UNLOAD according to `enable-module-command`.
 const PERMISSION: Option<fn(&Config) -> ProtectedAction> =
     Some(|config| config.enable_module_command.get());
 
 static MODULE: CommandSpec = CommandSpec {
     name: "module",
-    summary: "Commands about modules.",
+    summary: "Groups the module subcommands.",
     since: "4.0.0",
     complexity: "Depends on subcommand.",
     group: Group::Server,
@@ -24,7 +25,7 @@ static MODULE: CommandSpec = CommandSpec {
 
 static HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Describes the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "5.0.0",
     group: Group::Server,
     arity: Arity::Exactly(2),
@@ -35,7 +36,7 @@ static HELP: CommandSpec = CommandSpec {
 
 static LIST: CommandSpec = CommandSpec {
     name: "list",
-    summary: "Lists the modules that are loaded.",
+    summary: "Lists the loaded modules.",
     since: "4.0.0",
     complexity: "O(N) where N is the number of loaded modules.",
     group: Group::Server,
@@ -48,7 +49,7 @@ static LIST: CommandSpec = CommandSpec {
 
 static LOAD: CommandSpec = CommandSpec {
     name: "load",
-    summary: "Loads a module.",
+    summary: "Loads a module. Always fails, because modules are not supported.",
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(3),
@@ -61,7 +62,7 @@ static LOAD: CommandSpec = CommandSpec {
 
 static LOADEX: CommandSpec = CommandSpec {
     name: "loadex",
-    summary: "Loads a module and sets its directives.",
+    summary: "Loads a module with configuration. Always fails, because modules are not supported.",
     since: "7.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(3),
@@ -82,7 +83,7 @@ static LOADEX: CommandSpec = CommandSpec {
 
 static UNLOAD: CommandSpec = CommandSpec {
     name: "unload",
-    summary: "Unloads a module.",
+    summary: "Unloads a module. Always fails, because modules are not supported.",
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::Exactly(3),
@@ -96,13 +97,13 @@ static UNLOAD: CommandSpec = CommandSpec {
 pub(super) static COMMANDS: &[&CommandSpec] = &[&MODULE];
 
 fn list(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    modules(&mut cx.reply);
+    write_modules(&mut cx.reply);
     Ok(())
 }
 
 fn load(_cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     tracing::warn!(
-        "Module {} failed to load: this server has no interface for modules",
+        "Module {} failed to load: modules are not supported",
         String::from_utf8_lossy(args.at(2))
     );
     Err(CommandError::err("Error loading the extension. Please check the server logs."))
@@ -113,18 +114,18 @@ fn unload(_cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    super::help(
+    super::write_help(
         &mut cx.reply,
         "MODULE",
         &[
             "LIST",
-            "    List the modules that are loaded.",
+            "    List the loaded modules.",
             "LOAD <path> [<arg> ...]",
-            "    Load a module.",
+            "    Load a module. Not supported.",
             "LOADEX <path> [CONFIG <name> <value> ...] [ARGS <arg> ...]",
-            "    Load a module and set its directives.",
+            "    Load a module with configuration. Not supported.",
             "UNLOAD <name>",
-            "    Unload a module.",
+            "    Unload a module. Not supported.",
         ],
     );
     Ok(())

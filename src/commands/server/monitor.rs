@@ -1,4 +1,4 @@
-//! MONITOR: this connection sees every command that the server runs.
+//! MONITOR: streams every executed command to the connection.
 
 use crate::commands::{Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run};
 use crate::protocol::Args;
@@ -6,7 +6,7 @@ use crate::session::ClientFlags;
 
 static MONITOR: CommandSpec = CommandSpec {
     name: "monitor",
-    summary: "Shows every command as the server runs it.",
+    summary: "Streams every command that the server executes.",
     since: "1.0.0",
     complexity: "",
     group: Group::Server,

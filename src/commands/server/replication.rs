@@ -1,53 +1,54 @@
-//! Who follows whom: REPLICAOF, ROLE, and what replicas say: REPLCONF, PSYNC, SYNC.
+//! Replication commands: REPLICAOF, ROLE and FAILOVER, and the replica handshake (REPLCONF, PSYNC
+//! and SYNC).
 
 use crate::cluster::NodeId;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::protocol::{Args, parse_i64, shown, split_quoted};
+use crate::protocol::{Args, escape_arg, parse_i64, split_quoted};
 use crate::replication::{
-    Failover, FailoverError, FailoverState, FeedRequest, Filter, ReplicaState,
+    Failover, FailoverError, FailoverState, RdbFilter, ReplicaState, SyncRequest,
 };
 use crate::session::ClientFlags;
-use crate::sys::steady_ms;
+use crate::sys::monotonic_ms;
 
-const FOLLOWS: Flags =
+const REPLICAOF_FLAGS: Flags =
     Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_ASYNC_LOADING);
 
 const PRIMARY_ARGS: &[Arg] = &[Arg::one_of(
     "args",
     &[
         Arg::block("host-port", &[Arg::string("host"), Arg::integer("port")]),
-        Arg::block("no-one", &[Arg::word("no", "NO"), Arg::word("one", "ONE")]),
+        Arg::block("no-one", &[Arg::pure_token("no", "NO"), Arg::pure_token("one", "ONE")]),
     ],
 )];
 
-const FOLLOW: CommandSpec = CommandSpec {
+const REPLICAOF_SPEC: CommandSpec = CommandSpec {
     name: "replicaof",
-    summary: "Has this server follow another, or nobody.",
+    summary: "Makes the server a replica of another server, or a primary with NO ONE.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(3),
-    flags: FOLLOWS,
+    flags: REPLICAOF_FLAGS,
     args: PRIMARY_ARGS,
-    run: Run::Gated(replicaof),
+    run: Run::Exclusive(replicaof),
     ..CommandSpec::DEFAULT
 };
 
-static REPLICAOF: CommandSpec = FOLLOW;
+static REPLICAOF: CommandSpec = REPLICAOF_SPEC;
 
 static SLAVEOF: CommandSpec = CommandSpec {
     name: "slaveof",
     since: "1.0.0",
     deprecated_since: Some("5.0.0"),
     replaced_by: Some("`REPLICAOF`"),
-    ..FOLLOW
+    ..REPLICAOF_SPEC
 };
 
 static ROLE: CommandSpec = CommandSpec {
     name: "role",
-    summary: "Answers what this server is to others: primary or replica.",
+    summary: "Returns the server's replication role and state.",
     since: "2.8.12",
     complexity: "O(1)",
     group: Group::Server,
@@ -60,7 +61,7 @@ static ROLE: CommandSpec = CommandSpec {
 
 static REPLCONF: CommandSpec = CommandSpec {
     name: "replconf",
-    summary: "What a replica says of itself before it follows.",
+    summary: "Internal command that a replica uses to configure its replication link.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -75,17 +76,17 @@ static REPLCONF: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-const IS_FED: Flags =
+const SYNC_FLAGS: Flags =
     Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI).or(Flags::NO_ASYNC_LOADING);
 
 static PSYNC: CommandSpec = CommandSpec {
     name: "psync",
-    summary: "Begins to feed a replica with changes, from where it is if that can be had.",
+    summary: "Internal command that starts replication, resuming from an offset if possible.",
     since: "2.8.0",
     complexity: "",
     group: Group::Server,
     arity: Arity::AtLeast(3),
-    flags: IS_FED,
+    flags: SYNC_FLAGS,
     args: &[Arg::string("replicationid"), Arg::integer("offset")],
     run: Run::Local(psync),
     ..CommandSpec::DEFAULT
@@ -93,19 +94,19 @@ static PSYNC: CommandSpec = CommandSpec {
 
 static SYNC: CommandSpec = CommandSpec {
     name: "sync",
-    summary: "Begins to feed a replica, with a snapshot first.",
+    summary: "Internal command that starts replication with a full synchronization.",
     since: "1.0.0",
     complexity: "",
     group: Group::Server,
     arity: Arity::Exactly(1),
-    flags: IS_FED,
+    flags: SYNC_FLAGS,
     run: Run::Local(psync),
     ..CommandSpec::DEFAULT
 };
 
 static FAILOVER: CommandSpec = CommandSpec {
     name: "failover",
-    summary: "Hands the role of the primary over to a replica.",
+    summary: "Hands the primary role over to a replica.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -114,14 +115,18 @@ static FAILOVER: CommandSpec = CommandSpec {
     args: &[
         Arg::block(
             "target",
-            &[Arg::string("host"), Arg::integer("port"), Arg::word("force", "FORCE").optional()],
+            &[
+                Arg::string("host"),
+                Arg::integer("port"),
+                Arg::pure_token("force", "FORCE").optional(),
+            ],
         )
         .token("TO")
         .optional(),
-        Arg::word("abort", "ABORT").optional(),
+        Arg::pure_token("abort", "ABORT").optional(),
         Arg::integer("milliseconds").token("TIMEOUT").optional(),
     ],
-    run: Run::Gated(failover),
+    run: Run::Exclusive(failover),
     ..CommandSpec::DEFAULT
 };
 
@@ -134,43 +139,44 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
         ));
     }
-    let refused = |error: FailoverError| CommandError::text(error.to_string());
+    let to_error = |error: FailoverError| CommandError::text(error.to_string());
     if args.len() == 2 && args.is(1, "abort") {
         let log = &mut cx.ks.effects.log;
-        cx.server.abort_failover(log, "Failover manually aborted").map_err(refused)?;
+        cx.server.abort_failover(log, "Failover manually aborted").map_err(to_error)?;
         cx.reply.ok();
         return Ok(());
     }
-    let (mut target, mut timeout_ms, mut is_forced, mut at) = (None, None, false, 1);
-    while at < args.len() {
-        if args.is(at, "timeout") && at + 1 < args.len() && timeout_ms.is_none() {
-            let millis = parse_i64(args.at(at + 1)).ok_or(CommandError::NotInteger)?;
+    let (mut target, mut timeout_ms, mut is_forced, mut index) = (None, None, false, 1);
+    while index < args.len() {
+        if args.is(index, "timeout") && index + 1 < args.len() && timeout_ms.is_none() {
+            let millis = parse_i64(args.at(index + 1)).ok_or(CommandError::NotInteger)?;
             if millis <= 0 {
                 return Err(CommandError::err("FAILOVER timeout must be greater than 0"));
             }
             timeout_ms = Some(millis as u64);
-            at += 2;
-        } else if args.is(at, "to") && at + 2 < args.len() && target.is_none() {
-            let port = parse_i64(args.at(at + 2)).ok_or(CommandError::NotInteger)?;
-            let host = String::from_utf8_lossy(args.at(at + 1)).into_owned();
+            index += 2;
+        } else if args.is(index, "to") && index + 2 < args.len() && target.is_none() {
+            let port = parse_i64(args.at(index + 2)).ok_or(CommandError::NotInteger)?;
+            let host = String::from_utf8_lossy(args.at(index + 1)).into_owned();
             target = Some((host, u16::try_from(port).unwrap_or(0)));
-            at += 3;
-        } else if args.is(at, "force") && !is_forced {
+            index += 3;
+        } else if args.is(index, "force") && !is_forced {
             is_forced = true;
-            at += 1;
+            index += 1;
         } else {
             return Err(CommandError::Syntax);
         }
     }
-    let deadline_ms = timeout_ms.map(|millis| steady_ms().saturating_add(millis));
+    let deadline_ms = timeout_ms.map(|millis| monotonic_ms().saturating_add(millis));
     let state = FailoverState::WaitingForSync;
     let failover = Failover { target, deadline_ms, is_forced, state };
-    cx.server.begin_failover(failover).map_err(refused)?;
+    cx.server.start_failover(failover).map_err(to_error)?;
     cx.reply.ok();
     Ok(())
 }
 
-/// Every shard is held: no change is under way that would belong to neither history.
+/// Runs under the global barrier, so that no write is in flight while the replication history
+/// changes.
 fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let server = cx.server;
     if server.is_cluster {
@@ -179,10 +185,10 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if server.replication.is_failing_over() {
         return Err(CommandError::err("REPLICAOF not allowed while failing over."));
     }
-    let by = format!("(user request from 'id={} addr={}')", cx.client.id, cx.client.info.addr);
+    let origin = format!("(user request from 'id={} addr={}')", cx.client.id, cx.client.info.addr);
     if args.is(1, "no") && args.is(2, "one") {
-        if server.lead(&mut cx.ks.effects.log) {
-            tracing::info!("PRIMARY MODE enabled {by}");
+        if server.become_primary(&mut cx.ks.effects.log) {
+            tracing::info!("PRIMARY MODE enabled {origin}");
         }
         cx.reply.ok();
         return Ok(());
@@ -191,7 +197,7 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let port = port.ok_or(CommandError::err("Invalid master port"))?;
     let host = String::from_utf8_lossy(args.at(1)).into_owned();
     let is_same = (server.replication.primary())
-        .is_some_and(|now| now.host.eq_ignore_ascii_case(&host) && now.port == port);
+        .is_some_and(|current| current.host.eq_ignore_ascii_case(&host) && current.port == port);
     if is_same {
         tracing::info!(
             "REPLICAOF would result into synchronization with the primary we are already connected with. No operation performed."
@@ -199,8 +205,8 @@ fn replicaof(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.simple("OK Already connected to specified master");
         return Ok(());
     }
-    tracing::info!("REPLICAOF {host}:{port} enabled {by}");
-    server.follow(&mut cx.ks.effects.log, host, port);
+    tracing::info!("REPLICAOF {host}:{port} enabled {origin}");
+    server.become_replica(&mut cx.ks.effects.log, host, port);
     cx.reply.ok();
     Ok(())
 }
@@ -233,18 +239,18 @@ fn role(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Pairs of names and values. Unknown names are errors, which replicas of later versions live with.
+/// Parses option-value pairs. An unknown option is an error, which newer replicas tolerate.
 fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    for at in (1..args.len()).step_by(2) {
-        let value = args.at(at + 1);
-        let hello = cx.client.hello.get_or_insert_default();
-        match args.at(at).to_ascii_lowercase().as_slice() {
+    for index in (1..args.len()).step_by(2) {
+        let value = args.at(index + 1);
+        let handshake = cx.client.replica_hello.get_or_insert_default();
+        match args.at(index).to_ascii_lowercase().as_slice() {
             b"listening-port" => {
                 let port = parse_i64(value).ok_or(CommandError::NotInteger)?;
-                hello.port = u16::try_from(port).unwrap_or(0);
+                handshake.port = u16::try_from(port).unwrap_or(0);
             }
             b"ip-address" => {
                 let ip = String::from_utf8_lossy(value).into_owned();
@@ -254,13 +260,13 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                         ip.len()
                     )));
                 }
-                hello.ip = (!ip.is_empty()).then_some(ip);
+                handshake.ip = (!ip.is_empty()).then_some(ip);
             }
-            // Who offers more than we know is told nothing of it, and expects nothing.
+            // Unknown capabilities are ignored. The replica does not expect a confirmation.
             b"capa" => match value.to_ascii_lowercase().as_slice() {
-                b"eof" => hello.takes_eof = true,
-                b"psync2" => hello.takes_psync2 = true,
-                b"rdb-channel-repl" => hello.offers_rdb_channel = true,
+                b"eof" => handshake.supports_eof = true,
+                b"psync2" => handshake.supports_psync2 = true,
+                b"rdb-channel-repl" => handshake.offers_rdb_channel = true,
                 _ => {}
             },
             b"version" => {
@@ -269,32 +275,33 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
                     return Err(CommandError::text(format!("Invalid version format: {text}")));
                 };
-                hello.version = Some((major, minor));
+                handshake.version = Some((major, minor));
             }
             b"set-cluster-node-id" => {
                 let id =
                     NodeId::parse(value).ok_or(CommandError::err("Invalid cluster node id"))?;
-                hello.node = Some(id);
+                handshake.node = Some(id);
             }
-            b"rdb-only" => hello.rdb_only = parse_i64(value) == Some(1),
+            b"rdb-only" => handshake.rdb_only = parse_i64(value) == Some(1),
             b"rdb-filter-only" => {
                 let parts = split_quoted(value)
                     .ok_or(CommandError::err("Missing rdb-filter-only values"))?;
                 if let Some(part) =
                     parts.iter().find(|part| !part.eq_ignore_ascii_case(b"functions"))
                 {
-                    let part = shown(part);
+                    let part = escape_arg(part);
                     let text = format!("Unsupported rdb-filter-only option: {part}");
                     return Err(CommandError::text(text));
                 }
-                hello.filter = Some(Filter { has_libraries: !parts.is_empty() });
+                handshake.filter = Some(RdbFilter { has_libraries: !parts.is_empty() });
             }
-            // Of a link that was given up, or of a client that only pretends: nobody waits for an answer.
+            // Sent over an abandoned link, or by a client that imitates a replica. No reply is
+            // expected.
             b"ack" | b"getack" => return Ok(()),
             _ => {
                 return Err(CommandError::text(format!(
                     "Unrecognized REPLCONF option: {}",
-                    String::from_utf8_lossy(args.at(at))
+                    String::from_utf8_lossy(args.at(index))
                 )));
             }
         }
@@ -303,15 +310,18 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// PSYNC and SYNC. The connection leaves the event loop with this, and is answered elsewhere.
+/// Handles PSYNC and SYNC. The connection then leaves the event loop, and the replication thread
+/// sends the reply.
 fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let replication = &cx.server.replication;
-    let is_to_lead = args.len() > 3 && args.is(3, "failover");
-    if is_to_lead {
+    let is_failover = args.len() > 3 && args.is(3, "failover");
+    if is_failover {
         cx.server.check_promotable()?;
         let history = replication.history();
-        let next = parse_i64(args.at(2)).and_then(|next| u64::try_from(next).ok()).unwrap_or(0);
-        let is_known = history.covers(args.at(1), next.saturating_sub(1));
+        let next_offset = parse_i64(args.at(2))
+            .and_then(|next_offset| u64::try_from(next_offset).ok())
+            .unwrap_or(0);
+        let is_known = history.covers(args.at(1), next_offset.saturating_sub(1));
         if !replication.is_replica() && !is_known {
             return Err(CommandError::err("PSYNC FAILOVER can't be sent to a master."));
         }
@@ -322,24 +332,26 @@ fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if replication.is_failing_over() {
         return Err(CommandError::FailingOver);
     }
-    if replication.is_replica() && !replication.is_link_up() && !is_to_lead {
+    if replication.is_replica() && !replication.is_link_up() && !is_failover {
         return Err(CommandError::NoPrimaryLink);
     }
     // A replica with more data than this restarted primary must take over, not copy it.
     let cluster = cx.server.cluster.as_ref();
-    if cluster.is_some_and(|cluster| cluster.note(|cluster, _| cluster.is_recovering())) {
-        let refusal = "NOMASTERLINK Can't SYNC until the offsets of all replicas are known";
-        return Err(CommandError::Line(refusal.to_owned()));
+    if cluster
+        .is_some_and(|cluster| cluster.with_deferred_save(|cluster, _| cluster.is_recovering()))
+    {
+        let message = "NOMASTERLINK Can't SYNC until the offsets of all replicas are known";
+        return Err(CommandError::Raw(message.to_owned()));
     }
     let request = match args.len() {
-        1 => FeedRequest::Everything,
+        1 => SyncRequest::Sync,
         _ => {
             let Some(offset) = parse_i64(args.at(2)) else {
                 let addr = &cx.client.info.addr;
                 tracing::warn!("Replica {addr} asks for synchronization but with a wrong offset");
                 return Err(CommandError::NotInteger);
             };
-            FeedRequest::From { id: args.at(1).to_vec(), offset, is_to_lead }
+            SyncRequest::Psync { id: args.at(1).to_vec(), offset, is_failover }
         }
     };
     tracing::info!("Replica {} asks for synchronization", cx.client.info.addr);

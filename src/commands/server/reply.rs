@@ -1,10 +1,10 @@
-//! Shapes that several replies about commands share.
+//! Helpers shared by the replies that describe commands.
 
 use crate::commands::{Command, CommandTable};
 use crate::protocol::Reply;
 
-/// A set of status words: flags, categories.
-pub(super) fn flag_set<'a>(reply: &mut Reply<'_>, names: impl Iterator<Item = &'a str>) {
+/// Writes flags or categories as a set of simple strings.
+pub(super) fn write_flag_set<'a>(reply: &mut Reply<'_>, names: impl Iterator<Item = &'a str>) {
     let names: Vec<&str> = names.collect();
     reply.set(names.len());
     for name in names {
@@ -12,11 +12,11 @@ pub(super) fn flag_set<'a>(reply: &mut Reply<'_>, names: impl Iterator<Item = &'
     }
 }
 
-/// A command by its name, or a subcommand by its full name (`config|get`).
-pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
+/// Looks up a command by name, or a subcommand by its full name (`config|get`).
+pub(super) fn find_command(name: &[u8]) -> Option<&'static Command> {
     let table = CommandTable::get();
     match memchr::memchr(b'|', name) {
         None => table.find(name),
-        Some(at) => table.find_sub(table.find(&name[..at])?, &name[at + 1..]),
+        Some(at) => table.find_subcommand(table.find(&name[..at])?, &name[at + 1..]),
     }
 }

@@ -1,12 +1,12 @@
 //! BGREWRITEAOF.
 
 use crate::commands::{Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run};
-use crate::persistence::aof::rewrite::{Begins, InProgress};
+use crate::persistence::aof::rewrite::{InProgress, RewriteStart};
 use crate::protocol::Args;
 
 static BGREWRITEAOF: CommandSpec = CommandSpec {
     name: "bgrewriteaof",
-    summary: "Rewrites the append-only file, in the background.",
+    summary: "Rewrites the append-only file in the background.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -19,9 +19,10 @@ static BGREWRITEAOF: CommandSpec = CommandSpec {
 pub(super) static COMMANDS: &[&CommandSpec] = &[&BGREWRITEAOF];
 
 fn bgrewriteaof(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    match cx.server.begin_rewrite() {
-        // A transaction is written before the new file begins, as in the peers, who say so.
-        Ok(Begins::Now) if cx.can_block => {
+    match cx.server.start_rewrite() {
+        // Inside a transaction, the rewrite starts after the transaction has been logged. Valkey
+        // and Redis also reply "scheduled" in that case.
+        Ok(RewriteStart::Started) if cx.can_block => {
             cx.reply.simple("Background append only file rewriting started");
         }
         Ok(_) => cx.reply.simple("Background append only file rewriting scheduled"),

@@ -1,16 +1,16 @@
-//! Saving all data to a file: SAVE, BGSAVE, LASTSAVE.
+//! RDB snapshot commands: SAVE, BGSAVE and LASTSAVE.
 
 use std::sync::atomic::Ordering;
 
 use crate::commands::{
-    Acl, Arg, Arity, Awaited, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
-use crate::persistence::save::Reason;
+use crate::persistence::save::SaveKind;
 use crate::protocol::Args;
 
 static BGSAVE: CommandSpec = CommandSpec {
     name: "bgsave",
-    summary: "Saves all databases to the disk, in the background.",
+    summary: "Writes an RDB snapshot in the background.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -19,8 +19,8 @@ static BGSAVE: CommandSpec = CommandSpec {
     args: &[Arg::one_of(
         "operation",
         &[
-            Arg::word("schedule", "SCHEDULE").since("3.2.2"),
-            Arg::word("cancel", "CANCEL").since("8.1.0"),
+            Arg::pure_token("schedule", "SCHEDULE").since("3.2.2"),
+            Arg::pure_token("cancel", "CANCEL").since("8.1.0"),
         ],
     )
     .optional()],
@@ -31,7 +31,7 @@ static BGSAVE: CommandSpec = CommandSpec {
 
 static LASTSAVE: CommandSpec = CommandSpec {
     name: "lastsave",
-    summary: "Answers when the dataset was last saved.",
+    summary: "Returns the Unix time of the last successful save.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -45,7 +45,7 @@ static LASTSAVE: CommandSpec = CommandSpec {
 
 static SAVE: CommandSpec = CommandSpec {
     name: "save",
-    summary: "Saves all databases to the disk, and answers when that is done.",
+    summary: "Writes an RDB snapshot and replies when it is complete.",
     since: "1.0.0",
     complexity: "O(N) where N is the total number of keys in all databases",
     group: Group::Server,
@@ -84,43 +84,50 @@ fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     }
     let server = cx.server;
-    if cx.client.awaited.is_none() && server.needs_full_sync() {
+    if cx.client.pending_reply.is_none() && server.needs_full_sync() {
         return Err(CommandError::err("Can't save before the full synchronization is complete"));
     }
-    if cx.client.awaited.is_none() && (!cx.can_block || is_rewriting(cx) || is_syncing(cx)) {
-        server.begin_save(Reason::Background, |_| {}, |_, _| {}).map_err(|_| IN_PROGRESS)?;
+    if cx.client.pending_reply.is_none() && (!cx.can_block || is_rewriting(cx) || is_syncing(cx)) {
+        server.start_save(SaveKind::Background, |_| {}, |_, _| {}).map_err(|_| IN_PROGRESS)?;
         cx.reply.simple("Background saving scheduled");
         return Ok(());
     }
-    Awaited::get(&mut cx.client.awaited, cx.core, |ending| {
-        let at_point = |server: &_| ending.tell(server, Ok(()));
-        server.begin_save(Reason::Background, at_point, |_, _| {}).map_err(|_| IN_PROGRESS)
+    PendingReply::start_or_poll(&mut cx.client.pending_reply, cx.worker, |completion| {
+        let on_snapshot_point = |server: &_| completion.complete(server, Ok(()));
+        server
+            .start_save(SaveKind::Background, on_snapshot_point, |_, _| {})
+            .map_err(|_| IN_PROGRESS)
     })?;
     cx.reply.simple("Background saving started");
     Ok(())
 }
 
-/// Whether a save may have to wait for a snapshot that is sent to another server.
+/// Returns `true` if a save may have to wait for a snapshot that is being sent to another server.
 fn is_syncing(cx: &Cx<'_>) -> bool {
     cx.server.replication.snapshots.load(Ordering::Relaxed) > 0
-        || cx.server.migration.slots.are_any_moving(false)
+        || cx.server.migration.slots.is_any_running(false)
 }
 
-/// Whether a save has to wait for a rewrite of the AOF.
+/// Returns `true` if a save has to wait for an AOF rewrite.
 fn is_rewriting(cx: &Cx<'_>) -> bool {
-    cx.server.persistence.aof.rewrites.facts().running_s.is_some()
+    cx.server.persistence.aof.rewrites.stats().running_s.is_some()
 }
 
-/// Others go on meanwhile, and find in the file what there was when it was begun.
+/// Only the calling client waits. Other clients keep running, and the file contains the data as of
+/// the start of the save.
 fn save(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let server = cx.server;
-    Awaited::get(&mut cx.client.awaited, cx.core, |ending| {
-        let tell = |server: &_, is_saved| {
-            let result = if is_saved { Ok(()) } else { Err(CommandError::Line("ERR".to_owned())) };
-            ending.tell(server, result);
+    PendingReply::start_or_poll(&mut cx.client.pending_reply, cx.worker, |completion| {
+        let on_finish = |server: &_, is_saved| {
+            let result = if is_saved { Ok(()) } else { Err(CommandError::Raw("ERR".to_owned())) };
+            completion.complete(server, result);
         };
         server
-            .begin_save(Reason::Awaited, |_| {}, |server, is_saved| tell(server, is_saved))
+            .start_save(
+                SaveKind::Foreground,
+                |_| {},
+                |server, is_saved| on_finish(server, is_saved),
+            )
             .map_err(|_| IN_PROGRESS)
     })?;
     cx.reply.ok();
@@ -128,6 +135,6 @@ fn save(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn lastsave(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.reply.int(cx.server.persistence.saves.facts().saved_s as i64);
+    cx.reply.int(cx.server.persistence.saves.stats().last_save_s as i64);
     Ok(())
 }

@@ -1,15 +1,15 @@
 //! SHUTDOWN.
 
 use crate::commands::{
-    Arg, Arity, Awaited, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
+    Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
 use crate::config::ShutdownFlags;
 use crate::protocol::Args;
-use crate::server::End;
+use crate::server::ShutdownStatus;
 
 static SHUTDOWN: CommandSpec = CommandSpec {
     name: "shutdown",
-    summary: "Ends the server, orderly.",
+    summary: "Shuts down the server gracefully.",
     since: "1.0.0",
     complexity: "O(N) when saving, where N is the total number of keys in all databases when saving data, otherwise O(1)",
     group: Group::Server,
@@ -28,16 +28,16 @@ static SHUTDOWN: CommandSpec = CommandSpec {
                 &[
                     Arg::one_of(
                         "save-selector",
-                        &[Arg::word("nosave", "NOSAVE"), Arg::word("save", "SAVE")],
+                        &[Arg::pure_token("nosave", "NOSAVE"), Arg::pure_token("save", "SAVE")],
                     )
                     .optional(),
-                    Arg::word("now", "NOW").optional().since("7.0.0"),
-                    Arg::word("force", "FORCE").optional().since("7.0.0"),
-                    Arg::word("safe", "SAFE").optional().since("9.0.0"),
-                    Arg::word("failover", "FAILOVER").optional().since("9.0.0"),
+                    Arg::pure_token("now", "NOW").optional().since("7.0.0"),
+                    Arg::pure_token("force", "FORCE").optional().since("7.0.0"),
+                    Arg::pure_token("safe", "SAFE").optional().since("9.0.0"),
+                    Arg::pure_token("failover", "FAILOVER").optional().since("9.0.0"),
                 ],
             ),
-            Arg::word("abort", "ABORT").since("7.0.0"),
+            Arg::pure_token("abort", "ABORT").since("7.0.0"),
         ],
     )
     .optional()],
@@ -51,7 +51,8 @@ static SHUTDOWN: CommandSpec = CommandSpec {
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&SHUTDOWN];
 
-/// Ends the server. Nobody replies to the client, who waits: that the connection closes is the answer.
+/// Shuts down the server. The client waits and receives no reply on success: its connection is
+/// closed.
 fn shutdown(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (mut flags, mut abort) = (ShutdownFlags(0), false);
     for index in 1..args.len() {
@@ -69,8 +70,8 @@ fn shutdown(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             _ => return Err(CommandError::Syntax),
         }
     }
-    let contradicts = flags.has(ShutdownFlags::SAVE | ShutdownFlags::NOSAVE);
-    if contradicts || abort && flags != ShutdownFlags(0) {
+    let has_conflict = flags.has(ShutdownFlags::SAVE | ShutdownFlags::NOSAVE);
+    if has_conflict || abort && flags != ShutdownFlags(0) {
         return Err(CommandError::Syntax);
     }
     if abort {
@@ -82,14 +83,14 @@ fn shutdown(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let info = &cx.client.info;
-    let by = format!(" (user request from 'id={} addr={}')", info.id, info.addr);
-    let refusal = || CommandError::err("Errors trying to SHUTDOWN. Check logs.");
+    let origin = format!(" (user request from 'id={} addr={}')", info.id, info.addr);
+    let shutdown_error = || CommandError::err("Errors trying to SHUTDOWN. Check logs.");
     let server = cx.server;
-    Awaited::get(&mut cx.client.awaited, cx.core, |ending| {
-        let failed = move |server: &_| ending.tell(server, Err(refusal()));
-        match server.shut_down(flags, &by, failed) {
-            End::Refused => Err(refusal()),
-            End::Begun | End::Later => Ok(()),
+    PendingReply::start_or_poll(&mut cx.client.pending_reply, cx.worker, |completion| {
+        let on_failure = move |server: &_| completion.complete(server, Err(shutdown_error()));
+        match server.shut_down(flags, &origin, on_failure) {
+            ShutdownStatus::Refused => Err(shutdown_error()),
+            ShutdownStatus::Stopping | ShutdownStatus::Pending => Ok(()),
         }
     })
 }

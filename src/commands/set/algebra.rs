@@ -1,9 +1,9 @@
-//! Commands that combine sets and answer the result: SINTER, SUNION, SDIFF.
+//! Set operations that return their result: SINTER, SUNION and SDIFF.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
-use crate::commands::weight::{MADE, weigh};
+use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -14,7 +14,7 @@ use crate::types::set::{Set, SetLimits};
 
 static SINTER: CommandSpec = CommandSpec {
     name: "sinter",
-    summary: "Answers what is in all of the sets.",
+    summary: "Returns the members that are in all of the given sets.",
     since: "1.0.0",
     complexity: "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of sets.",
     group: Group::Set,
@@ -30,7 +30,7 @@ static SINTER: CommandSpec = CommandSpec {
 
 static SUNION: CommandSpec = CommandSpec {
     name: "sunion",
-    summary: "Answers what is in any of the sets.",
+    summary: "Returns the members that are in any of the given sets.",
     since: "1.0.0",
     complexity: "O(N) where N is the total number of elements in all given sets.",
     group: Group::Set,
@@ -46,7 +46,7 @@ static SUNION: CommandSpec = CommandSpec {
 
 static SDIFF: CommandSpec = CommandSpec {
     name: "sdiff",
-    summary: "Answers what is in the first set and in none of the others.",
+    summary: "Returns the members of the first set that are in none of the others.",
     since: "1.0.0",
     complexity: "O(N) where N is the total number of elements in all given sets.",
     group: Group::Set,
@@ -61,11 +61,11 @@ static SDIFF: CommandSpec = CommandSpec {
 };
 
 fn sinter(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let keys = Keys::of(cx, args.from(1).iter());
+    let keys = SourceKeys::new(cx, args.from(1).iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(to_intersect(&operands), cx.can_go_apart)?;
-    let (mark, mut len, mut digits) = (cx.reply.begin(), 0, itoa::Buffer::new());
-    intersect(&operands, |member| {
+    offload_if_expensive(intersection_steps(&operands), cx.can_offload)?;
+    let (mark, mut len, mut digits) = (cx.reply.defer_len(), 0, itoa::Buffer::new());
+    visit_intersection(&operands, |member| {
         cx.reply.bulk(member.bytes(&mut digits));
         len += 1;
         true
@@ -75,19 +75,19 @@ fn sinter(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn sunion(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let keys = Keys::of(cx, args.from(1).iter());
+    let keys = SourceKeys::new(cx, args.from(1).iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(to_unite(&operands), cx.can_go_apart)?;
+    offload_if_expensive(union_steps(&operands), cx.can_offload)?;
     let mut digits = itoa::Buffer::new();
     if operands.iter().flatten().all(|set| matches!(set, Set::Intset(_))) {
-        // In their order, as few as they are.
-        let all = united(&operands, &SetLimits::default());
-        cx.reply.set(all.len());
-        all.iter().for_each(|member| cx.reply.bulk(member.bytes(&mut digits)));
+        // Intsets are small, so build the union as a set to return it in sorted order.
+        let result = build_union(&operands, &SetLimits::default());
+        cx.reply.set(result.len());
+        result.iter().for_each(|member| cx.reply.bulk(member.bytes(&mut digits)));
         return Ok(());
     }
-    let (mark, mut len) = (cx.reply.begin(), 0);
-    unite(&operands, |member| {
+    let (mark, mut len) = (cx.reply.defer_len(), 0);
+    visit_union(&operands, |member| {
         cx.reply.bulk(member.bytes(&mut digits));
         len += 1;
         true
@@ -97,11 +97,11 @@ fn sunion(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn sdiff(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let keys = Keys::of(cx, args.from(1).iter());
+    let keys = SourceKeys::new(cx, args.from(1).iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(to_subtract(&operands), cx.can_go_apart)?;
-    let (mark, mut len, mut digits) = (cx.reply.begin(), 0, itoa::Buffer::new());
-    subtract(&operands, |member| {
+    offload_if_expensive(difference_steps(&operands), cx.can_offload)?;
+    let (mark, mut len, mut digits) = (cx.reply.defer_len(), 0, itoa::Buffer::new());
+    visit_difference(&operands, |member| {
         cx.reply.bulk(member.bytes(&mut digits));
         len += 1;
         true
@@ -110,64 +110,70 @@ fn sdiff(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The keys of several sets. What has expired of them is gone when this is made.
-pub(super) struct Keys<'k>(Vec<Key<'k>>);
+/// The source keys of a set operation. Creating this removes those that have expired.
+pub(super) struct SourceKeys<'k>(Vec<Key<'k>>);
 
-/// Sets to be combined; a key that is not there counts as an empty set.
+/// The operands of a set operation. `None` is a missing key, which counts as an empty set.
 type Operands<'a> = Vec<Option<&'a Set>>;
 
-impl<'k> Keys<'k> {
-    pub(super) fn of(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> Self {
+impl<'k> SourceKeys<'k> {
+    pub(super) fn new(cx: &mut Cx<'_>, names: impl Iterator<Item = &'k [u8]>) -> Self {
         let keys: Vec<_> = names.map(|name| cx.ks.key(name)).collect();
-        cx.ks.expire_all(&keys, &[ObjType::Set]);
+        cx.ks.prepare_reads(&keys, &[ObjType::Set]);
         Self(keys)
     }
 
-    /// All sets, or an error if any key holds something else.
+    /// Returns the sets, or WRONGTYPE if any key holds another type.
     pub(super) fn operands<'a>(&self, ks: &'a Keyspace<'_>) -> Result<Operands<'a>, CommandError> {
-        self.0.iter().map(|key| Ok(ks.glance(key).map(KeyRef::typed::<Set>).transpose()?)).collect()
+        self.0
+            .iter()
+            .map(|key| Ok(ks.peek_shared(key).map(KeyRef::typed::<Set>).transpose()?))
+            .collect()
     }
 }
 
-/// Steps that it takes to intersect sets: each member of the smallest is looked for in the others.
-pub(super) fn to_intersect(operands: &[Option<&Set>]) -> usize {
+/// Returns the cost of an intersection: each member of the smallest set is looked up in the others.
+pub(super) fn intersection_steps(operands: &[Option<&Set>]) -> usize {
     operands.iter().map(|set| set.map_or(0, Set::len)).min().unwrap_or(0) * operands.len()
 }
 
-/// Steps that it takes to subtract all others from the first set.
-pub(super) fn to_subtract(operands: &[Option<&Set>]) -> usize {
+/// Returns the cost of subtracting all other sets from the first.
+pub(super) fn difference_steps(operands: &[Option<&Set>]) -> usize {
     operands.first().copied().flatten().map_or(0, Set::len) * operands.len()
 }
 
-/// Steps that it takes to make a set of all members.
-pub(super) fn to_unite(operands: &[Option<&Set>]) -> usize {
-    operands.iter().flatten().map(|set| set.len()).sum::<usize>() * MADE
+/// Returns the cost of building the union.
+pub(super) fn union_steps(operands: &[Option<&Set>]) -> usize {
+    operands.iter().flatten().map(|set| set.len()).sum::<usize>() * STEPS_PER_UPDATE
 }
 
-/// The members of the smallest set, each with whether all others have it.
-pub(super) fn candidates<'a>(
+/// Returns the members of the smallest set, each with whether all other sets contain it.
+pub(super) fn intersection_candidates<'a>(
     operands: &[Option<&'a Set>],
 ) -> impl Iterator<Item = (Value<'a>, bool)> {
     let mut sets = operands.iter().copied().collect::<Option<Vec<&Set>>>().unwrap_or_default();
-    // Smaller ones are asked first: they rule out more.
+    // Check smaller sets first, because they are more likely to reject a member.
     sets.sort_by_key(|set| set.len());
     let members = sets.first().copied().into_iter().flat_map(Set::iter);
     members.map(move |member| (member, sets[1..].iter().all(|set| set.contains_value(member))))
 }
 
-/// Calls `visit` with what all sets have in common, until it says false.
-pub(super) fn intersect<'a>(
+/// Calls `visit` for each member of the intersection, until it returns `false`.
+pub(super) fn visit_intersection<'a>(
     operands: &[Option<&'a Set>],
     mut visit: impl FnMut(Value<'a>) -> bool,
 ) {
-    candidates(operands).all(|(member, is_common)| !is_common || visit(member));
+    intersection_candidates(operands).all(|(member, is_common)| !is_common || visit(member));
 }
 
-/// Calls `visit` with what is in the first set and in no other, until it says false.
-pub(super) fn subtract<'a>(operands: &[Option<&'a Set>], mut visit: impl FnMut(Value<'a>) -> bool) {
+/// Calls `visit` for each member of the first set that is in no other, until it returns `false`.
+pub(super) fn visit_difference<'a>(
+    operands: &[Option<&'a Set>],
+    mut visit: impl FnMut(Value<'a>) -> bool,
+) {
     let Some((Some(first), others)) = operands.split_first() else { return };
     let mut others: Vec<&Set> = others.iter().flatten().copied().collect();
-    // The larger a set, the likelier it has the member and ends the search.
+    // Check larger sets first, because they are more likely to contain the member.
     others.sort_by_key(|set| Reverse(set.len()));
     for member in first.iter() {
         if !others.iter().any(|set| set.contains_value(member)) && !visit(member) {
@@ -176,38 +182,41 @@ pub(super) fn subtract<'a>(operands: &[Option<&'a Set>], mut visit: impl FnMut(V
     }
 }
 
-/// Calls `visit` with what is in any of the sets, each member once, until it says false.
-pub(super) fn unite<'a>(operands: &[Option<&'a Set>], mut visit: impl FnMut(Value<'a>) -> bool) {
+/// Calls `visit` once for each member of the union, until it returns `false`.
+pub(super) fn visit_union<'a>(
+    operands: &[Option<&'a Set>],
+    mut visit: impl FnMut(Value<'a>) -> bool,
+) {
     let sets = || operands.iter().copied().flatten();
-    let is_only = sets().count() == 1;
-    let largest = if is_only { 0 } else { sets().map(Set::len).max().unwrap_or(0) };
+    let is_single = sets().count() == 1;
+    let largest = if is_single { 0 } else { sets().map(Set::len).max().unwrap_or(0) };
     let mut seen = HashSet::with_capacity_and_hasher(largest, ahash::RandomState::new());
     for member in sets().flat_map(Set::iter) {
-        if (is_only || seen.insert(member.canonical())) && !visit(member) {
+        if (is_single || seen.insert(member.canonical())) && !visit(member) {
             return;
         }
     }
 }
 
-/// The set of what is in any of the sets.
-pub(super) fn united(operands: &[Option<&Set>], limits: &SetLimits) -> Set {
+/// Returns the union as a new set.
+pub(super) fn build_union(operands: &[Option<&Set>], limits: &SetLimits) -> Set {
     let sets = || operands.iter().copied().flatten();
     let largest = sets().map(Set::len).max().unwrap_or(0);
-    let mut all = Set::new();
+    let mut result = Set::new();
     if largest > limits.intset_entries.max(limits.listpack_entries) {
-        // It looks for members as fast as `unite` does.
-        all.prepare(b"", largest, limits);
-        all.reserve(largest);
+        // The result is a hash table, which deduplicates as fast as `visit_union` does.
+        result.convert_for_size_hint(b"", largest, limits);
+        result.reserve(largest);
         sets().flat_map(Set::iter).for_each(|member| {
-            all.add_value(member, limits);
+            result.add_value(member, limits);
         });
     } else {
-        unite(operands, |member| {
-            all.add_distinct(member, limits);
+        visit_union(operands, |member| {
+            result.add_distinct(member, limits);
             true
         });
     }
-    all
+    result
 }
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&SDIFF, &SINTER, &SUNION];

@@ -1,7 +1,8 @@
-//! Commands that count what combined sets have: SINTERCARD, and SUNIONCARD and SDIFFCARD of Redis 8.10.
+//! Commands that count the result of a set operation: SINTERCARD, and SUNIONCARD and SDIFFCARD from
+//! Redis 8.10.
 
-use super::algebra::{self, Keys};
-use crate::commands::weight::{count_up_to, weigh};
+use super::algebra::{self, SourceKeys};
+use crate::commands::cost::{count_up_to, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -15,7 +16,7 @@ const LIMIT: Arg = Arg::integer("limit").token("LIMIT").optional();
 
 static SDIFFCARD: CommandSpec = CommandSpec {
     name: "sdiffcard",
-    summary: "Counts what is in the first set and in none of the others, up to a limit.",
+    summary: "Counts the members of the difference of sets, up to an optional limit.",
     since: "8.10.0",
     complexity: "O(N) where N is the total number of elements in all given sets.",
     group: Group::Set,
@@ -30,7 +31,7 @@ static SDIFFCARD: CommandSpec = CommandSpec {
 
 static SINTERCARD: CommandSpec = CommandSpec {
     name: "sintercard",
-    summary: "Counts what is in all of the sets, up to a limit.",
+    summary: "Counts the members of the intersection of sets, up to an optional limit.",
     since: "7.0.0",
     complexity: "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of sets.",
     group: Group::Set,
@@ -45,7 +46,7 @@ static SINTERCARD: CommandSpec = CommandSpec {
 
 static SUNIONCARD: CommandSpec = CommandSpec {
     name: "sunioncard",
-    summary: "Counts what is in any of the sets, up to a limit; about, if asked so.",
+    summary: "Counts or estimates the members of the union of sets, up to an optional limit.",
     since: "8.10.0",
     complexity: "O(N) where N is the total number of elements in all given sets.",
     group: Group::Set,
@@ -53,20 +54,20 @@ static SUNIONCARD: CommandSpec = CommandSpec {
     flags: Flags::READONLY,
     acl: Acl::SET,
     keys: &[KeySpec::counted(1).read_only()],
-    args: &[NUMKEYS, KEYS, Arg::word("approx", "APPROX").optional(), LIMIT],
+    args: &[NUMKEYS, KEYS, Arg::pure_token("approx", "APPROX").optional(), LIMIT],
     run: Run::OnShard(sunioncard),
     ..CommandSpec::DEFAULT
 };
 
-/// `numkeys key [key ...] [LIMIT limit]`, and APPROX where that is understood.
-struct Request<'a> {
+/// The arguments `numkeys key [key ...] [LIMIT limit]`, and APPROX for SUNIONCARD.
+struct CardArgs<'a> {
     keys: Args<'a>,
     limit: usize,
     is_approximate: bool,
 }
 
-impl<'a> Request<'a> {
-    fn parse(args: &Args<'a>, may_approximate: bool) -> Result<Self, CommandError> {
+impl<'a> CardArgs<'a> {
+    fn parse(args: &Args<'a>, allows_approx: bool) -> Result<Self, CommandError> {
         let count = match parse_i64(args.at(1)) {
             Some(count @ 1..) => count as usize,
             _ => return Err(CommandError::err("numkeys should be greater than 0")),
@@ -78,7 +79,7 @@ impl<'a> Request<'a> {
         let mut request = Self { keys, limit: usize::MAX, is_approximate: false };
         let mut index = 2 + count;
         while index < args.len() {
-            if may_approximate && args.is(index, "approx") {
+            if allows_approx && args.is(index, "approx") {
                 request.is_approximate = true;
             } else if args.is(index, "limit") && index + 1 < args.len() {
                 index += 1;
@@ -97,43 +98,43 @@ impl<'a> Request<'a> {
 }
 
 fn sintercard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let request = Request::parse(args, false)?;
-    let keys = Keys::of(cx, request.keys.iter());
+    let request = CardArgs::parse(args, false)?;
+    let keys = SourceKeys::new(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
-    let found = algebra::candidates(&operands).map(|(_, is_common)| is_common);
+    let found = algebra::intersection_candidates(&operands).map(|(_, is_common)| is_common);
     let common =
-        count_up_to(found, request.limit, algebra::to_intersect(&operands), cx.can_go_apart)?;
+        count_up_to(found, request.limit, algebra::intersection_steps(&operands), cx.can_offload)?;
     cx.reply.len_int(common);
     Ok(())
 }
 
 fn sdiffcard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let request = Request::parse(args, false)?;
-    let keys = Keys::of(cx, request.keys.iter());
+    let request = CardArgs::parse(args, false)?;
+    let keys = SourceKeys::new(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_subtract(&operands), cx.can_go_apart)?;
-    let mut left = 0;
-    algebra::subtract(&operands, |_| {
-        left += 1;
-        left < request.limit
+    offload_if_expensive(algebra::difference_steps(&operands), cx.can_offload)?;
+    let mut count = 0;
+    algebra::visit_difference(&operands, |_| {
+        count += 1;
+        count < request.limit
     });
-    cx.reply.len_int(left);
+    cx.reply.len_int(count);
     Ok(())
 }
 
 fn sunioncard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let request = Request::parse(args, true)?;
-    let keys = Keys::of(cx, request.keys.iter());
+    let request = CardArgs::parse(args, true)?;
+    let keys = SourceKeys::new(cx, request.keys.iter());
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_unite(&operands), cx.can_go_apart)?;
+    offload_if_expensive(algebra::union_steps(&operands), cx.can_offload)?;
     let sets = || operands.iter().flatten();
     let count = match sets().collect::<Vec<_>>()[..] {
         [] => 0,
         [only] => only.len(),
-        _ if request.is_approximate => estimate(sets().copied())?,
+        _ if request.is_approximate => estimate_union_len(sets().copied())?,
         _ => {
             let mut count = 0;
-            algebra::unite(&operands, |_| {
+            algebra::visit_union(&operands, |_| {
                 count += 1;
                 count < request.limit
             });
@@ -144,8 +145,8 @@ fn sunioncard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// About how many different members the sets have together, in 16 KB whatever that is.
-fn estimate<'a>(sets: impl Iterator<Item = &'a Set>) -> Result<usize, CommandError> {
+/// Estimates the size of the union with a HyperLogLog, which needs at most 16 KB for any input.
+fn estimate_union_len<'a>(sets: impl Iterator<Item = &'a Set>) -> Result<usize, CommandError> {
     let (mut sketch, mut digits) = (hll::empty(), itoa::Buffer::new());
     hll::make_dense(&mut sketch)?;
     for member in sets.flat_map(|set| set.iter()) {

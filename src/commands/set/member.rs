@@ -1,6 +1,6 @@
-//! Commands on single members: SADD, SREM, SMOVE; SCARD, SISMEMBER, SMISMEMBER, SMEMBERS.
+//! Basic set commands: SADD, SREM, SMOVE, SCARD, SISMEMBER, SMISMEMBER and SMEMBERS.
 
-use crate::commands::weight::weigh;
+use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
@@ -10,7 +10,7 @@ use crate::types::set::Set;
 
 static SADD: CommandSpec = CommandSpec {
     name: "sadd",
-    summary: "Adds members to a set; a missing set is made.",
+    summary: "Adds members to a set, creating the set if needed.",
     since: "1.0.0",
     complexity: "O(1) for each element added, so O(N) to add N elements when the command is called with multiple arguments.",
     group: Group::Set,
@@ -19,14 +19,14 @@ static SADD: CommandSpec = CommandSpec {
     acl: Acl::SET,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::INSERT))],
     args: &[Arg::key("key"), Arg::string("member").multiple()],
-    history: &[("2.4.0", "More than one `member` can be given.")],
+    history: &[("2.4.0", "Accepts multiple members.")],
     run: Run::OnShard(sadd),
     ..CommandSpec::DEFAULT
 };
 
 static SREM: CommandSpec = CommandSpec {
     name: "srem",
-    summary: "Removes members from a set, and the key with the last of them.",
+    summary: "Removes members from a set. Deletes the key if no members remain.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of members to be removed.",
     group: Group::Set,
@@ -35,14 +35,14 @@ static SREM: CommandSpec = CommandSpec {
     acl: Acl::SET,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::string("member").multiple()],
-    history: &[("2.4.0", "More than one `member` can be given.")],
+    history: &[("2.4.0", "Accepts multiple members.")],
     run: Run::OnShard(srem),
     ..CommandSpec::DEFAULT
 };
 
 static SCARD: CommandSpec = CommandSpec {
     name: "scard",
-    summary: "Answers the number of members.",
+    summary: "Returns the member count of a set.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Set,
@@ -57,7 +57,7 @@ static SCARD: CommandSpec = CommandSpec {
 
 static SISMEMBER: CommandSpec = CommandSpec {
     name: "sismember",
-    summary: "Tells whether something is in a set.",
+    summary: "Checks whether a set contains a member.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Set,
@@ -72,7 +72,7 @@ static SISMEMBER: CommandSpec = CommandSpec {
 
 static SMISMEMBER: CommandSpec = CommandSpec {
     name: "smismember",
-    summary: "Tells of several things whether they are in a set.",
+    summary: "Checks whether a set contains each of the given members.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of elements being checked for membership",
     group: Group::Set,
@@ -87,7 +87,7 @@ static SMISMEMBER: CommandSpec = CommandSpec {
 
 static SMEMBERS: CommandSpec = CommandSpec {
     name: "smembers",
-    summary: "Answers all members of a set.",
+    summary: "Returns every member of a set.",
     since: "1.0.0",
     complexity: "O(N) where N is the set cardinality.",
     group: Group::Set,
@@ -122,7 +122,7 @@ static SMOVE: CommandSpec = CommandSpec {
 fn sadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, limits) = (cx.ks.key(args.at(1)), super::limits(cx));
     let set = cx.ks.write_or_create::<Set>(&key)?;
-    set.prepare(args.at(2), args.len() - 2, &limits);
+    set.convert_for_size_hint(args.at(2), args.len() - 2, &limits);
     let added = args.from(2).iter().filter(|member| set.add(member, &limits)).count();
     if added > 0 {
         cx.ks.changed(&key, NotifyClass::SET, "sadd", added);
@@ -140,7 +140,7 @@ fn srem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let removed = args.from(2).iter().filter(|member| set.remove(member)).count();
     let is_empty = set.is_empty();
     if removed > 0 {
-        cx.ks.reduced(&key, NotifyClass::SET, "srem", removed, is_empty);
+        cx.ks.elements_removed(&key, NotifyClass::SET, "srem", removed, is_empty);
     }
     cx.reply.len_int(removed);
     Ok(())
@@ -176,7 +176,7 @@ fn smembers(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.set(0);
         return Ok(());
     };
-    weigh(set.len(), cx.can_go_apart)?;
+    offload_if_expensive(set.len(), cx.can_offload)?;
     cx.reply.set(set.len());
     let mut digits = itoa::Buffer::new();
     set.iter().for_each(|member| cx.reply.bulk(member.bytes(&mut digits)));
@@ -186,25 +186,25 @@ fn smembers(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn smove(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (source, target, member) = (cx.ks.key(args.at(1)), cx.ks.key(args.at(2)), args.at(3));
     let limits = super::limits(cx);
-    // A source that is not there is the answer, whatever the target holds.
+    // A missing source yields 0, even if the destination has the wrong type.
     cx.ks.touch(&target);
     let Some(set) = cx.ks.write::<Set>(&source)? else {
         cx.reply.int(0);
         return Ok(());
     };
     let found = set.contains(member);
-    cx.ks.rewrite::<Set>(&target)?;
+    cx.ks.write_no_touch::<Set>(&target)?;
     if !found || source.bytes == target.bytes {
         cx.reply.int(i64::from(found));
         return Ok(());
     }
-    if let Some(set) = cx.ks.rewrite::<Set>(&source)? {
+    if let Some(set) = cx.ks.write_no_touch::<Set>(&source)? {
         set.remove(member);
         let is_empty = set.is_empty();
-        cx.ks.reduced(&source, NotifyClass::SET, "srem", 1, is_empty);
+        cx.ks.elements_removed(&source, NotifyClass::SET, "srem", 1, is_empty);
     }
-    let set = cx.ks.rewrite_or_create::<Set>(&target)?;
-    set.prepare(member, 1, &limits);
+    let set = cx.ks.write_or_create_no_touch::<Set>(&target)?;
+    set.convert_for_size_hint(member, 1, &limits);
     let added = set.add(member, &limits);
     if added {
         cx.ks.changed(&target, NotifyClass::SET, "sadd", 1);

@@ -1,4 +1,4 @@
-//! Commands on sets.
+//! Set commands.
 
 mod algebra;
 mod count;
@@ -19,7 +19,7 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     store::COMMANDS,
 ];
 
-/// Up to what size sets stay compact, as configured now.
+/// Returns the configured size limits of the intset and listpack encodings.
 fn limits(cx: &Cx<'_>) -> SetLimits {
-    SetLimits::of(&cx.server.config)
+    SetLimits::from_config(&cx.server.config)
 }

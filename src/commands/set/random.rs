@@ -1,7 +1,7 @@
-//! Commands that draw members by chance: SPOP, SRANDMEMBER.
+//! Commands that pick random members: SPOP and SRANDMEMBER.
 
+use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive, sample_steps};
 use crate::commands::random::count_arg;
-use crate::commands::weight::{MADE, drawn, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -10,12 +10,12 @@ use crate::keyspace::NotifyClass;
 use crate::protocol::{Args, parse_i64};
 use crate::types::set::Set;
 
-/// Members that one SREM takes in the log.
-const MEMBERS_TOGETHER: usize = 1024;
+/// The maximum number of members in one propagated SREM.
+const SREM_BATCH_MAX: usize = 1024;
 
 static SPOP: CommandSpec = CommandSpec {
     name: "spop",
-    summary: "Takes members out of a set by chance, and the key with the last of them.",
+    summary: "Pops random members from a set. Deletes the key if no members remain.",
     since: "1.0.0",
     complexity: "Without the count argument O(1), otherwise O(N) where N is the value of the passed count.",
     group: Group::Set,
@@ -25,14 +25,14 @@ static SPOP: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::integer("count").optional().since("3.2.0")],
     tips: &["nondeterministic_output"],
-    history: &[("3.2.0", "`count` can be given.")],
+    history: &[("3.2.0", "Accepts a `count` argument.")],
     run: Run::OnShard(spop),
     ..CommandSpec::DEFAULT
 };
 
 static SRANDMEMBER: CommandSpec = CommandSpec {
     name: "srandmember",
-    summary: "Answers members of a set by chance.",
+    summary: "Returns random members of a set.",
     since: "1.0.0",
     complexity: "Without the count argument O(1), otherwise O(N) where N is the absolute value of the passed count.",
     group: Group::Set,
@@ -42,7 +42,7 @@ static SRANDMEMBER: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).read_only()],
     args: &[Arg::key("key"), Arg::integer("count").optional().since("2.6.0")],
     tips: &["nondeterministic_output"],
-    history: &[("2.6.0", "`count` can be given.")],
+    history: &[("2.6.0", "Accepts a `count` argument.")],
     run: Run::OnShard(srandmember),
     ..CommandSpec::DEFAULT
 };
@@ -64,21 +64,21 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     };
-    let wanted = count.unwrap_or(1).min(set.len());
-    weigh(wanted * MADE, cx.can_go_apart)?;
+    let pop_count = count.unwrap_or(1).min(set.len());
+    offload_if_expensive(pop_count * STEPS_PER_UPDATE, cx.can_offload)?;
     if count.is_some() {
-        cx.reply.set(wanted);
+        cx.reply.set(pop_count);
     }
-    if wanted == 0 {
+    if pop_count == 0 {
         return Ok(());
     }
-    let is_empty = wanted == set.len();
+    let is_empty = pop_count == set.len();
     let mut popped = Vec::new();
     if is_empty && count.is_some() {
-        stats.keyspace_hits.add(1); // Valkey reads such a set as SUNION would
+        stats.keyspace_hits.add(1); // Valkey implements this case with SUNION.
     }
     if is_empty {
-        // The key goes as a whole.
+        // The whole key is deleted, so the members need not be removed one by one.
         let mut digits = itoa::Buffer::new();
         for member in set.iter() {
             let member = member.bytes(&mut digits);
@@ -87,19 +87,19 @@ fn spop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
     } else {
         let mut rng = rand::rng();
-        for member in (0..wanted).filter_map(|_| set.pop(&mut rng)) {
+        for member in (0..pop_count).filter_map(|_| set.pop(&mut rng)) {
             cx.reply.bulk(&member);
             popped.extend(is_logged.then(|| member.to_vec()));
         }
     }
-    cx.ks.reduced(&key, NotifyClass::SET, "spop", wanted, is_empty);
+    cx.ks.elements_removed(&key, NotifyClass::SET, "spop", pop_count, is_empty);
     if popped.is_empty() {
-        cx.ks.travels_as_removal(&key);
+        cx.ks.propagate_as_delete(&key);
     } else {
-        // As many together as Valkey sends: who reads the log needs room for one command at a time.
-        for some in popped.chunks(MEMBERS_TOGETHER) {
-            let members = some.iter().map(|member| &member[..]);
-            cx.ks.travels_as(|words| words.word("SREM").word(key.bytes).words(members));
+        // Use the same batch size as Valkey, because a log reader must buffer one whole command.
+        for batch in popped.chunks(SREM_BATCH_MAX) {
+            let members = batch.iter().map(|member| &member[..]);
+            cx.ks.propagate_as(|cmd| cmd.arg("SREM").arg(key.bytes).args(members));
         }
     }
     Ok(())
@@ -111,7 +111,8 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let count = args.get(2).map(count_arg).transpose()?;
     let key = cx.ks.key(args.at(1));
-    let (start, len_max) = (cx.reply.len(), cx.drawn_len_max(count.unwrap_or(0).unsigned_abs()));
+    let (start, len_max) =
+        (cx.reply.len(), cx.random_reply_len_max(count.unwrap_or(0).unsigned_abs()));
     let set = cx.ks.read::<Set>(&key)?.filter(|set| !set.is_empty());
     let (Some(set), mut digits) = (set, itoa::Buffer::new()) else {
         match count {
@@ -120,7 +121,7 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     };
-    weigh(drawn(count, set.len()), cx.can_go_apart)?;
+    offload_if_expensive(sample_steps(count, set.len()), cx.can_offload)?;
     let mut rng = rand::rng();
     match count {
         None => {
@@ -132,13 +133,13 @@ fn srandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             cx.reply.array(members.len());
             members.iter().for_each(|member| cx.reply.bulk(member.bytes(&mut digits)));
         }
-        // A negative count: so many, each drawn from all.
+        // A negative count samples with repetition.
         Some(count) => {
             let len_max = len_max?;
             cx.reply.array(count.unsigned_abs() as usize);
             for _ in 0..count.unsigned_abs() {
                 if cx.reply.len() > len_max {
-                    return cx.refuse_drawn(start);
+                    return cx.reject_oversized_reply(start);
                 }
                 let member = set.random(&mut rng).expect("the set is not empty");
                 cx.reply.bulk(member.bytes(&mut digits));

@@ -1,7 +1,7 @@
-//! SSCAN: a set by pieces.
+//! SSCAN.
 
-use crate::commands::scan_args::{self, ScanArgs, Words};
-use crate::commands::weight::weigh;
+use crate::commands::cost::offload_if_expensive;
+use crate::commands::scan_args::{self, AllowedOptions, ScanArgs};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -10,7 +10,7 @@ use crate::types::set::Set;
 
 static SSCAN: CommandSpec = CommandSpec {
     name: "sscan",
-    summary: "Walks through the members of a set with a cursor.",
+    summary: "Iterates over the members of a set with a cursor.",
     since: "2.8.0",
     complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection.",
     group: Group::Set,
@@ -30,15 +30,15 @@ static SSCAN: CommandSpec = CommandSpec {
 };
 
 fn sscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cursor = scan_args::cursor(args.at(2))?;
+    let cursor = scan_args::parse_cursor(args.at(2))?;
     let key = cx.ks.key(args.at(1));
     let Some(set) = cx.ks.read::<Set>(&key)? else {
-        scan_args::empty_reply(&mut cx.reply);
+        scan_args::write_empty_reply(&mut cx.reply);
         return Ok(());
     };
-    let options = ScanArgs::parse(&args.from(3), Words::NONE)?;
-    weigh(options.count.min(set.len()), cx.can_go_apart)?;
-    let mut members = scan_args::Items::default();
+    let options = ScanArgs::parse(&args.from(3), AllowedOptions::NONE)?;
+    offload_if_expensive(options.count.min(set.len()), cx.can_offload)?;
+    let mut members = scan_args::ScanItems::default();
     let mut digits = itoa::Buffer::new();
     let next = set.scan(cursor, options.count, |member| {
         let bytes = member.bytes(&mut digits);
@@ -46,7 +46,7 @@ fn sscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             members.push(bytes);
         }
     });
-    members.reply(&mut cx.reply, next);
+    members.write_reply(&mut cx.reply, next);
     Ok(())
 }
 

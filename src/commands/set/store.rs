@@ -1,7 +1,7 @@
-//! Commands that combine sets and store the result: SINTERSTORE, SUNIONSTORE, SDIFFSTORE.
+//! Set operations that store their result: SINTERSTORE, SUNIONSTORE and SDIFFSTORE.
 
-use super::algebra::{self, Keys};
-use crate::commands::weight::weigh;
+use super::algebra::{self, SourceKeys};
+use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
@@ -12,7 +12,7 @@ use crate::types::set::Set;
 
 static SINTERSTORE: CommandSpec = CommandSpec {
     name: "sinterstore",
-    summary: "Stores what is in all of the sets.",
+    summary: "Writes the intersection of sets to a destination key.",
     since: "1.0.0",
     complexity: "O(N*M) worst case where N is the cardinality of the smallest set and M is the number of sets.",
     group: Group::Set,
@@ -30,7 +30,7 @@ static SINTERSTORE: CommandSpec = CommandSpec {
 
 static SUNIONSTORE: CommandSpec = CommandSpec {
     name: "sunionstore",
-    summary: "Stores what is in any of the sets.",
+    summary: "Writes the union of sets to a destination key.",
     since: "1.0.0",
     complexity: "O(N) where N is the total number of elements in all given sets.",
     group: Group::Set,
@@ -48,7 +48,7 @@ static SUNIONSTORE: CommandSpec = CommandSpec {
 
 static SDIFFSTORE: CommandSpec = CommandSpec {
     name: "sdiffstore",
-    summary: "Stores what is in the first set and in none of the others.",
+    summary: "Writes the difference of sets to a destination key.",
     since: "1.0.0",
     complexity: "O(N) where N is the total number of elements in all given sets.",
     group: Group::Set,
@@ -65,44 +65,44 @@ static SDIFFSTORE: CommandSpec = CommandSpec {
 };
 
 fn sinterstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (keys, limits) = (Keys::of(cx, args.from(2).iter()), super::limits(cx));
+    let (keys, limits) = (SourceKeys::new(cx, args.from(2).iter()), super::limits(cx));
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_intersect(&operands), cx.can_go_apart)?;
+    offload_if_expensive(algebra::intersection_steps(&operands), cx.can_offload)?;
     let smallest = operands.iter().flatten().min_by_key(|set| set.len());
-    let mut common = match smallest {
+    let mut result = match smallest {
         Some(Set::Intset(_)) => Set::new(),
         _ => Set::Listpack(Listpack::new()),
     };
-    algebra::intersect(&operands, |member| {
-        common.add_distinct(member, &limits);
+    algebra::visit_intersection(&operands, |member| {
+        result.add_distinct(member, &limits);
         true
     });
-    common.settle(&limits);
-    store(cx, args.at(1), common, "sinterstore")
+    result.try_convert_to_intset(&limits);
+    store_result(cx, args.at(1), result, "sinterstore")
 }
 
 fn sunionstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (keys, limits) = (Keys::of(cx, args.from(2).iter()), super::limits(cx));
+    let (keys, limits) = (SourceKeys::new(cx, args.from(2).iter()), super::limits(cx));
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_unite(&operands), cx.can_go_apart)?;
-    let all = algebra::united(&operands, &limits);
-    store(cx, args.at(1), all, "sunionstore")
+    offload_if_expensive(algebra::union_steps(&operands), cx.can_offload)?;
+    let result = algebra::build_union(&operands, &limits);
+    store_result(cx, args.at(1), result, "sunionstore")
 }
 
 fn sdiffstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (keys, limits) = (Keys::of(cx, args.from(2).iter()), super::limits(cx));
+    let (keys, limits) = (SourceKeys::new(cx, args.from(2).iter()), super::limits(cx));
     let operands = keys.operands(&cx.ks)?;
-    weigh(algebra::to_subtract(&operands), cx.can_go_apart)?;
-    let mut left = Set::new();
-    algebra::subtract(&operands, |member| {
-        left.add_distinct(member, &limits);
+    offload_if_expensive(algebra::difference_steps(&operands), cx.can_offload)?;
+    let mut result = Set::new();
+    algebra::visit_difference(&operands, |member| {
+        result.add_distinct(member, &limits);
         true
     });
-    store(cx, args.at(1), left, "sdiffstore")
+    store_result(cx, args.at(1), result, "sdiffstore")
 }
 
-/// Puts the result under the key, whatever was there; an empty result deletes it.
-fn store(cx: &mut Cx<'_>, name: &[u8], result: Set, event: &'static str) -> CommandResult {
+/// Stores the result, replacing any existing value. An empty result deletes the key.
+fn store_result(cx: &mut Cx<'_>, name: &[u8], result: Set, event: &'static str) -> CommandResult {
     let (key, len) = (cx.ks.key(name), result.len());
     if len > 0 {
         cx.ks.set_obj(&key, Obj::Set(result));

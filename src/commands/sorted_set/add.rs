@@ -8,12 +8,12 @@ use crate::commands::{
 use crate::keyspace::NotifyClass;
 use crate::protocol::Args;
 use crate::types::double::parse_double;
-use crate::types::zset::{AddFlags, Outcome, Zset};
+use crate::types::zset::{AddFlags, AddOutcome, Zset};
 use smallvec::SmallVec;
 
 static ZADD: CommandSpec = CommandSpec {
     name: "zadd",
-    summary: "Adds members with scores, or changes the scores of members.",
+    summary: "Adds members to a sorted set or updates their scores.",
     since: "1.2.0",
     complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
     group: Group::SortedSet,
@@ -23,14 +23,14 @@ static ZADD: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
-        Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")])
+        Arg::one_of("condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])
             .optional()
             .since("3.0.2"),
-        Arg::one_of("comparison", &[Arg::word("gt", "GT"), Arg::word("lt", "LT")])
+        Arg::one_of("comparison", &[Arg::pure_token("gt", "GT"), Arg::pure_token("lt", "LT")])
             .optional()
             .since("6.2.0"),
-        Arg::word("change", "CH").optional().since("3.0.2"),
-        Arg::word("increment", "INCR").optional().since("3.0.2"),
+        Arg::pure_token("change", "CH").optional().since("3.0.2"),
+        Arg::pure_token("increment", "INCR").optional().since("3.0.2"),
         Arg::block("data", &[Arg::double("score"), Arg::string("member")]).multiple(),
     ],
     history: &[
@@ -44,7 +44,7 @@ static ZADD: CommandSpec = CommandSpec {
 
 static ZINCRBY: CommandSpec = CommandSpec {
     name: "zincrby",
-    summary: "Adds to the score of a member, which is made if there is none.",
+    summary: "Adds to the score of a sorted set member, creating the member if needed.",
     since: "1.2.0",
     complexity: "O(log(N)) where N is the number of elements in the sorted set.",
     group: Group::SortedSet,
@@ -65,14 +65,15 @@ fn zincrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     add(cx, args, AddFlags { incr: true, ..AddFlags::default() })
 }
 
-/// What ZADD was asked for besides the key, or GEOADD, which is the same with places for scores.
+/// The parsed arguments of ZADD, or of GEOADD with its coordinates encoded as scores.
 pub(in crate::commands) struct Request<'a> {
     pub flags: AddFlags,
-    /// CH: answer how many members were added or changed, not only how many were added.
+    /// CH: count updated members in the reply, in addition to added ones.
     pub count_changes: bool,
     pub entries: SmallVec<[(f64, &'a [u8]); 4]>,
-    /// GEOADD travels as ZADD: how many of its arguments come before the places, which are scores by then.
-    pub before_places: Option<usize>,
+    /// For GEOADD, the index of the first coordinate. The command is propagated as ZADD with the
+    /// preceding arguments and the scores.
+    pub geo_items_at: Option<usize>,
 }
 
 impl<'a> Request<'a> {
@@ -113,7 +114,7 @@ impl<'a> Request<'a> {
             let score = parse_double(pairs.at(at)).ok_or(CommandError::NotFloat)?;
             entries.push((score, pairs.at(at + 1)));
         }
-        Ok(Self { flags, count_changes, entries, before_places: None })
+        Ok(Self { flags, count_changes, entries, geo_items_at: None })
     }
 }
 
@@ -122,16 +123,16 @@ fn add(cx: &mut Cx<'_>, args: &Args<'_>, flags: AddFlags) -> CommandResult {
     add_entries(cx, args, request)
 }
 
-/// Adds the entries to the key, which is the first argument.
+/// Adds the entries to the sorted set at the first argument, and writes the reply.
 pub(in crate::commands) fn add_entries(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    Request { flags, count_changes, entries, before_places }: Request<'_>,
+    Request { flags, count_changes, entries, geo_items_at }: Request<'_>,
 ) -> CommandResult {
     let limits = limits(cx);
     let key = cx.ks.key(args.at(1));
     let (mut added, mut updated, mut score) = (0, 0, None);
-    // With XX nothing is made: a missing key is like a set without the members.
+    // XX never creates the key. A missing key behaves like an empty sorted set.
     let set = if flags.xx {
         cx.ks.write::<Zset>(&key)?
     } else {
@@ -139,15 +140,15 @@ pub(in crate::commands) fn add_entries(
     };
     if let Some(set) = set {
         let longest = entries.iter().map(|(_, member)| member.len()).max().unwrap_or(0);
-        set.expect_growth(entries.len(), longest, limits);
+        set.convert_for_size_hint(entries.len(), longest, limits);
         for &(amount, member) in &entries {
             let outcome = set
                 .add(amount, member, flags, limits)
                 .map_err(|error| CommandError::text(error.to_string()))?;
             match outcome {
-                Outcome::Added(_) => added += 1,
-                Outcome::Updated(_) => updated += 1,
-                Outcome::Unchanged(_) | Outcome::Refused => {}
+                AddOutcome::Added(_) => added += 1,
+                AddOutcome::Updated(_) => updated += 1,
+                AddOutcome::Unchanged(_) | AddOutcome::Skipped => {}
             }
             score = outcome.score();
         }
@@ -155,12 +156,12 @@ pub(in crate::commands) fn add_entries(
     if added + updated > 0 {
         let event = if flags.incr { "zincr" } else { "zadd" };
         cx.ks.changed(&key, NotifyClass::ZSET, event, added + updated);
-        if let Some(count) = before_places {
-            cx.ks.travels_as(|words| {
-                let words = words.word("ZADD").words((1..count).map(|at| args.at(at)));
+        if let Some(count) = geo_items_at {
+            cx.ks.propagate_as(|cmd| {
+                let cmd = cmd.arg("ZADD").args((1..count).map(|at| args.at(at)));
                 entries
                     .iter()
-                    .fold(words, |words, (score, member)| words.number(*score as u64).word(member))
+                    .fold(cmd, |cmd, (score, member)| cmd.number(*score as u64).arg(member))
             });
         }
     }

@@ -1,12 +1,12 @@
-//! Commands on several sorted sets: ZUNION, ZINTER, ZDIFF, their STORE forms, and ZINTERCARD.
+//! Operations on several sorted sets: ZUNION, ZINTER, ZDIFF, their STORE variants and ZINTERCARD.
 //!
-//! A plain set takes part as a sorted set in which every score is 1.
+//! A plain set is treated as a sorted set in which every score is 1.
 
 use std::collections::HashMap;
 
-use super::range::store;
-use super::{begin_members, limits, write_entry};
-use crate::commands::weight::{MADE, count_up_to, weigh};
+use super::range::store_result;
+use super::{limits, write_entry, write_members_header};
+use crate::commands::cost::{STEPS_PER_UPDATE, count_up_to, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -20,7 +20,7 @@ use crate::types::zset::Zset;
 
 static ZDIFF: CommandSpec = CommandSpec {
     name: "zdiff",
-    summary: "Answers the members of the first sorted set that the others do not have.",
+    summary: "Returns the members of the first sorted set that are in none of the others.",
     since: "6.2.0",
     complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is the size of the first set, and K is the size of the result set.",
     group: Group::SortedSet,
@@ -31,7 +31,7 @@ static ZDIFF: CommandSpec = CommandSpec {
     args: &[
         Arg::integer("numkeys"),
         Arg::key("key").multiple(),
-        Arg::word("withscores", "WITHSCORES").optional(),
+        Arg::pure_token("withscores", "WITHSCORES").optional(),
     ],
     run: Run::OnShard(zdiff),
     ..CommandSpec::DEFAULT
@@ -39,7 +39,7 @@ static ZDIFF: CommandSpec = CommandSpec {
 
 static ZDIFFSTORE: CommandSpec = CommandSpec {
     name: "zdiffstore",
-    summary: "Stores the members of the first sorted set that the others do not have.",
+    summary: "Writes the difference of sorted sets to a destination key.",
     since: "6.2.0",
     complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is the size of the first set, and K is the size of the result set.",
     group: Group::SortedSet,
@@ -61,7 +61,7 @@ static ZDIFFSTORE: CommandSpec = CommandSpec {
 
 static ZINTER: CommandSpec = CommandSpec {
     name: "zinter",
-    summary: "Answers the members that all of several sorted sets have.",
+    summary: "Returns the members that are in all of the given sorted sets.",
     since: "6.2.0",
     complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the number of input sorted sets and M being the number of elements in the resulting sorted set.",
     group: Group::SortedSet,
@@ -74,7 +74,7 @@ static ZINTER: CommandSpec = CommandSpec {
         Arg::key("key").multiple(),
         Arg::integer("weight").token("WEIGHTS").optional().multiple(),
         Arg::one_of("aggregate", AGGREGATES).token("AGGREGATE").optional(),
-        Arg::word("withscores", "WITHSCORES").optional(),
+        Arg::pure_token("withscores", "WITHSCORES").optional(),
     ],
     run: Run::OnShard(zinter),
     ..CommandSpec::DEFAULT
@@ -82,7 +82,7 @@ static ZINTER: CommandSpec = CommandSpec {
 
 static ZINTERCARD: CommandSpec = CommandSpec {
     name: "zintercard",
-    summary: "Counts the members that all of several sorted sets have.",
+    summary: "Counts the members of the intersection of sorted sets, up to an optional limit.",
     since: "7.0.0",
     complexity: "O(N*K) worst case with N being the smallest input sorted set, K being the number of input sorted sets.",
     group: Group::SortedSet,
@@ -101,7 +101,7 @@ static ZINTERCARD: CommandSpec = CommandSpec {
 
 static ZINTERSTORE: CommandSpec = CommandSpec {
     name: "zinterstore",
-    summary: "Stores the members that all of several sorted sets have.",
+    summary: "Writes the intersection of sorted sets to a destination key.",
     since: "2.0.0",
     complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the number of input sorted sets and M being the number of elements in the resulting sorted set.",
     group: Group::SortedSet,
@@ -125,7 +125,7 @@ static ZINTERSTORE: CommandSpec = CommandSpec {
 
 static ZUNION: CommandSpec = CommandSpec {
     name: "zunion",
-    summary: "Answers the members of several sorted sets together.",
+    summary: "Returns the members that are in any of the given sorted sets.",
     since: "6.2.0",
     complexity: "O(N)+O(M*log(M)) with N being the sum of the sizes of the input sorted sets, and M being the number of elements in the resulting sorted set.",
     group: Group::SortedSet,
@@ -138,7 +138,7 @@ static ZUNION: CommandSpec = CommandSpec {
         Arg::key("key").multiple(),
         Arg::integer("weight").token("WEIGHTS").optional().multiple(),
         Arg::one_of("aggregate", AGGREGATES).token("AGGREGATE").optional(),
-        Arg::word("withscores", "WITHSCORES").optional(),
+        Arg::pure_token("withscores", "WITHSCORES").optional(),
     ],
     run: Run::OnShard(zunion),
     ..CommandSpec::DEFAULT
@@ -146,7 +146,7 @@ static ZUNION: CommandSpec = CommandSpec {
 
 static ZUNIONSTORE: CommandSpec = CommandSpec {
     name: "zunionstore",
-    summary: "Stores the members of several sorted sets together.",
+    summary: "Writes the union of sorted sets to a destination key.",
     since: "2.0.0",
     complexity: "O(N)+O(M log(M)) with N being the sum of the sizes of the input sorted sets, and M being the number of elements in the resulting sorted set.",
     group: Group::SortedSet,
@@ -176,13 +176,13 @@ enum Operation {
 }
 
 const AGGREGATES: &[Arg] = &[
-    Arg::word("sum", "SUM"),
-    Arg::word("min", "MIN"),
-    Arg::word("max", "MAX"),
-    Arg::word("count", "COUNT").since("8.8.0"),
+    Arg::pure_token("sum", "SUM"),
+    Arg::pure_token("min", "MIN"),
+    Arg::pure_token("max", "MAX"),
+    Arg::pure_token("count", "COUNT").since("8.8.0"),
 ];
 
-/// How the scores of one member in several sets become one.
+/// How the scores of a member in several sets are combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Aggregate {
     Sum,
@@ -193,31 +193,31 @@ enum Aggregate {
 impl Aggregate {
     fn apply(self, a: f64, b: f64) -> f64 {
         match self {
-            // Infinities of different signs make nothing.
-            Self::Sum => not_nan(a + b),
+            // The sum of opposite infinities is 0.
+            Self::Sum => nan_to_zero(a + b),
             Self::Min => a.min(b),
             Self::Max => a.max(b),
         }
     }
 }
 
-fn not_nan(score: f64) -> f64 {
+fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// One of the sets that take part.
+/// An input of the operation.
 #[derive(Clone, Copy)]
 enum Source<'a> {
     Missing,
     Zset(&'a Zset),
-    /// Its scores do not matter: each member counts as one.
+    /// A sorted set under AGGREGATE COUNT, where every score counts as 1.
     Counted(&'a Zset),
     Set(&'a Set),
 }
 
 impl<'a> Source<'a> {
-    fn of(ks: &'a Keyspace<'_>, key: &Key<'_>) -> Result<Self, CommandError> {
-        let Some(found) = ks.glance(key) else { return Ok(Self::Missing) };
+    fn lookup(ks: &'a Keyspace<'_>, key: &Key<'_>) -> Result<Self, CommandError> {
+        let Some(found) = ks.peek_shared(key) else { return Ok(Self::Missing) };
         match found.typed() {
             Ok(set) => Ok(Self::Zset(set)),
             Err(_) => Ok(Self::Set(found.typed()?)),
@@ -251,53 +251,53 @@ impl<'a> Source<'a> {
     }
 }
 
-/// A set and what its scores are multiplied with.
+/// An input and its weight.
 type Weighted<'a> = (Source<'a>, f64);
 
-/// Everything behind the keys.
-struct Options {
+/// The options that follow the keys.
+struct CombineOptions {
     weights: Vec<f64>,
     aggregate: Aggregate,
-    /// AGGREGATE COUNT of Redis 8.8: what counts is in how many sets a member is.
-    counts: bool,
+    /// AGGREGATE COUNT, from Redis 8.8: a member scores 1 for each input that contains it.
+    is_count: bool,
     with_scores: bool,
     /// ZINTERCARD's LIMIT; 0 means none.
     limit: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum Output {
     Reply,
     Store,
     Count,
 }
 
-impl Options {
+impl CombineOptions {
     fn parse(
         args: &Args<'_>,
-        sets: usize,
+        set_count: usize,
         operation: Operation,
-        form: Form,
+        output: Output,
     ) -> Result<Self, CommandError> {
         let mut options = Self {
-            weights: vec![1.0; sets],
+            weights: vec![1.0; set_count],
             aggregate: Aggregate::Sum,
-            counts: false,
+            is_count: false,
             with_scores: false,
             limit: 0,
         };
-        let aggregates = operation != Operation::Difference && form != Form::Count;
+        let allows_aggregate = operation != Operation::Difference && output != Output::Count;
         let mut index = 0;
         while index < args.len() {
             let remaining = args.len() - index;
-            if aggregates && remaining > sets && args.is(index, "weights") {
+            if allows_aggregate && remaining > set_count && args.is(index, "weights") {
                 for (weight, text) in options.weights.iter_mut().zip(args.from(index + 1).iter()) {
                     *weight = parse_double(text)
                         .ok_or(CommandError::err("weight value is not a float"))?;
                 }
-                index += 1 + sets;
-            } else if aggregates && remaining >= 2 && args.is(index, "aggregate") {
-                options.counts = args.is(index + 1, "count");
+                index += 1 + set_count;
+            } else if allows_aggregate && remaining >= 2 && args.is(index, "aggregate") {
+                options.is_count = args.is(index + 1, "count");
                 options.aggregate = match args.at(index + 1).to_ascii_lowercase().as_slice() {
                     b"sum" | b"count" => Aggregate::Sum,
                     b"min" => Aggregate::Min,
@@ -305,10 +305,10 @@ impl Options {
                     _ => return Err(CommandError::Syntax),
                 };
                 index += 2;
-            } else if form == Form::Reply && args.is(index, "withscores") {
+            } else if output == Output::Reply && args.is(index, "withscores") {
                 options.with_scores = true;
                 index += 1;
-            } else if form == Form::Count && remaining >= 2 && args.is(index, "limit") {
+            } else if output == Output::Count && remaining >= 2 && args.is(index, "limit") {
                 let limit = parse_i64(args.at(index + 1)).and_then(|n| usize::try_from(n).ok());
                 options.limit = limit.ok_or(CommandError::err("LIMIT can't be negative"))?;
                 index += 2;
@@ -321,35 +321,40 @@ impl Options {
 }
 
 fn zunion(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    combine(cx, args, Operation::Union, Form::Reply)
+    combine(cx, args, Operation::Union, Output::Reply)
 }
 
 fn zinter(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    combine(cx, args, Operation::Intersection, Form::Reply)
+    combine(cx, args, Operation::Intersection, Output::Reply)
 }
 
 fn zdiff(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    combine(cx, args, Operation::Difference, Form::Reply)
+    combine(cx, args, Operation::Difference, Output::Reply)
 }
 
 fn zunionstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    combine(cx, args, Operation::Union, Form::Store)
+    combine(cx, args, Operation::Union, Output::Store)
 }
 
 fn zinterstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    combine(cx, args, Operation::Intersection, Form::Store)
+    combine(cx, args, Operation::Intersection, Output::Store)
 }
 
 fn zdiffstore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    combine(cx, args, Operation::Difference, Form::Store)
+    combine(cx, args, Operation::Difference, Output::Store)
 }
 
 fn zintercard(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    combine(cx, args, Operation::Intersection, Form::Count)
+    combine(cx, args, Operation::Intersection, Output::Count)
 }
 
-fn combine(cx: &mut Cx<'_>, args: &Args<'_>, operation: Operation, form: Form) -> CommandResult {
-    let count_at = if form == Form::Store { 2 } else { 1 };
+fn combine(
+    cx: &mut Cx<'_>,
+    args: &Args<'_>,
+    operation: Operation,
+    output: Output,
+) -> CommandResult {
+    let count_at = if output == Output::Store { 2 } else { 1 };
     let count = int_arg(args, count_at)?;
     let Some(count) = usize::try_from(count).ok().filter(|&count| count > 0) else {
         let text = format!("at least 1 input key is needed for '{}' command", cx.spec.name);
@@ -362,63 +367,66 @@ fn combine(cx: &mut Cx<'_>, args: &Args<'_>, operation: Operation, form: Form) -
     let limits = limits(cx);
     let names = args.from(first).first(count);
     let keys: Vec<Key<'_>> = names.iter().map(|name| cx.ks.key(name)).collect();
-    cx.ks.expire_all(&keys, &[ObjType::Zset, ObjType::Set]);
-    // A key of another type is told before an error in the options, as the peers do.
+    cx.ks.prepare_reads(&keys, &[ObjType::Zset, ObjType::Set]);
+    // As in Valkey and Redis, WRONGTYPE takes precedence over invalid options.
     let sources: Vec<Source<'_>> =
-        keys.iter().map(|key| Source::of(&cx.ks, key)).collect::<Result<_, _>>()?;
-    let options = Options::parse(&args.from(first + count), count, operation, form)?;
+        keys.iter().map(|key| Source::lookup(&cx.ks, key)).collect::<Result<_, _>>()?;
+    let options = CombineOptions::parse(&args.from(first + count), count, operation, output)?;
     let counted = |source| match source {
-        Source::Zset(set) if options.counts => Source::Counted(set),
+        Source::Zset(set) if options.is_count => Source::Counted(set),
         other => other,
     };
     let mut weighted: Vec<Weighted<'_>> =
         sources.into_iter().map(counted).zip(options.weights).collect();
     if operation != Operation::Difference {
-        // The smallest first: the others are only asked about what it has. Sums are made in this order.
+        // Start with the smallest input, so that only its members are looked up in the others.
+        // Scores are summed in this order.
         weighted.sort_by_key(|(source, _)| source.len());
     }
     let steps = match operation {
-        Operation::Union => weighted.iter().map(|(source, _)| source.len()).sum::<usize>() * MADE,
-        // Each member of the first is looked for in the others.
+        Operation::Union => {
+            weighted.iter().map(|(source, _)| source.len()).sum::<usize>() * STEPS_PER_UPDATE
+        }
+        // Each member of the first input is looked up in the others.
         _ => weighted[0].0.len() * weighted.len(),
     };
-    if form == Form::Count {
-        let all_have = |member| weighted[1..].iter().all(|(set, _)| set.score(member).is_some());
-        let most = if options.limit == 0 { usize::MAX } else { options.limit };
-        let common = weighted[0].0.entries().map(|(member, _)| all_have(member));
-        let count = count_up_to(common, most, steps, cx.can_go_apart)?;
+    if output == Output::Count {
+        let is_in_all = |member| weighted[1..].iter().all(|(set, _)| set.score(member).is_some());
+        let limit = if options.limit == 0 { usize::MAX } else { options.limit };
+        let common = weighted[0].0.entries().map(|(member, _)| is_in_all(member));
+        let count = count_up_to(common, limit, steps, cx.can_offload)?;
         cx.reply.len_int(count);
         return Ok(());
     }
-    weigh(steps, cx.can_go_apart)?;
+    offload_if_expensive(steps, cx.can_offload)?;
     let entries = match operation {
         Operation::Union => union(&weighted, options.aggregate),
         Operation::Intersection => intersection(&weighted, options.aggregate),
         Operation::Difference => difference(&weighted),
     };
-    if form == Form::Store {
+    if output == Output::Store {
         let event = match operation {
             Operation::Union => "zunionstore",
             Operation::Intersection => "zinterstore",
             Operation::Difference => "zdiffstore",
         };
         let destination = cx.ks.key(args.at(1));
-        store(cx, &destination, Zset::from_ordered(&entries, limits), event);
-        if !options.counts {
+        store_result(cx, &destination, Zset::from_sorted(&entries, limits), event);
+        if !options.is_count {
             return Ok(());
         }
-        // Not every server knows the word.
-        cx.ks.travels_as(|words| words.word("DEL").word(destination.bytes));
+        // Not every server supports AGGREGATE COUNT, so propagate the result.
+        cx.ks.propagate_as(|cmd| cmd.arg("DEL").arg(destination.bytes));
         if !entries.is_empty() {
-            cx.ks.travels_as(|words| {
-                let words = words.word("ZADD").word(destination.bytes);
-                entries.iter().fold(words, |words, (member, score)| {
-                    words.word(format_double(*score)).word(member)
-                })
+            cx.ks.propagate_as(|cmd| {
+                let cmd = cmd.arg("ZADD").arg(destination.bytes);
+                entries
+                    .iter()
+                    .fold(cmd, |cmd, (member, score)| cmd.arg(format_double(*score)).arg(member))
             });
         }
     } else {
-        begin_members(&mut cx.reply, entries.len(), options.with_scores);
+        write_members_header(&mut cx.reply, entries.len(), options.with_scores);
         for (member, score) in &entries {
             write_entry(&mut cx.reply, (Value::Str(member), *score), options.with_scores);
         }
@@ -426,12 +434,12 @@ fn combine(cx: &mut Cx<'_>, args: &Args<'_>, operation: Operation, form: Form) -
     Ok(())
 }
 
-/// Members and scores, in order.
+/// Members and their scores, in sorted set order.
 type Entries = Vec<(Vec<u8>, f64)>;
 
 fn sorted(mut entries: Entries) -> Entries {
     entries.sort_unstable_by(|(a, a_score), (b, b_score)| {
-        // Scores are not NaN, and -0 is as good as 0 here, unlike in `total_cmp`.
+        // Scores are never NaN. `total_cmp` is unsuitable because -0 must equal 0.
         a_score.partial_cmp(b_score).unwrap_or(std::cmp::Ordering::Equal).then_with(|| a.cmp(b))
     });
     entries
@@ -443,7 +451,7 @@ fn union(sources: &[Weighted<'_>], aggregate: Aggregate) -> Entries {
         HashMap::with_capacity_and_hasher(largest, ahash::RandomState::new());
     for (source, weight) in sources {
         for (member, score) in source.entries() {
-            let score = not_nan(weight * score);
+            let score = nan_to_zero(weight * score);
             scores
                 .entry(member.to_vec())
                 .and_modify(|sum| *sum = aggregate.apply(*sum, score))
@@ -457,7 +465,7 @@ fn intersection(sources: &[Weighted<'_>], aggregate: Aggregate) -> Entries {
     let Some(((smallest, weight), others)) = sources.split_first() else { return Vec::new() };
     let mut entries = Vec::new();
     for (member, score) in smallest.entries() {
-        let start = not_nan(weight * score);
+        let start = nan_to_zero(weight * score);
         let total = others.iter().try_fold(start, |total, (other, weight)| {
             other.score(member).map(|score| aggregate.apply(total, score * weight))
         });
@@ -470,8 +478,8 @@ fn intersection(sources: &[Weighted<'_>], aggregate: Aggregate) -> Entries {
 
 fn difference(sources: &[Weighted<'_>]) -> Entries {
     let Some(((first, _), others)) = sources.split_first() else { return Vec::new() };
-    let only_here = |member| others.iter().all(|(other, _)| other.score(member).is_none());
-    let entries = first.entries().filter(|&(member, _)| only_here(member));
+    let is_only_in_first = |member| others.iter().all(|(other, _)| other.score(member).is_none());
+    let entries = first.entries().filter(|&(member, _)| is_only_in_first(member));
     sorted(entries.map(|(member, score)| (member.to_vec(), score)).collect())
 }
 

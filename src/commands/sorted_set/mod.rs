@@ -1,4 +1,4 @@
-//! Commands on sorted sets.
+//! Sorted set commands.
 
 mod add;
 mod combine;
@@ -28,7 +28,7 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
 ];
 
 pub(super) fn limits(cx: &Cx<'_>) -> Limits {
-    Limits::of(&cx.server.config)
+    Limits::from_config(&cx.server.config)
 }
 
 fn write_score(reply: &mut Reply<'_>, score: f64) {
@@ -42,8 +42,9 @@ pub(super) fn write_member(reply: &mut Reply<'_>, member: Value<'_>) {
     }
 }
 
-/// The head of an array of members: with scores it is flat in RESP2 and made of pairs in RESP3.
-fn begin_members(reply: &mut Reply<'_>, count: usize, with_scores: bool) {
+/// Writes the array header for `count` members. With scores, the array is flat in RESP2 and
+/// contains pairs in RESP3.
+fn write_members_header(reply: &mut Reply<'_>, count: usize, with_scores: bool) {
     reply.array(if with_scores && !reply.is_resp3() { count * 2 } else { count });
 }
 
@@ -57,8 +58,8 @@ fn write_entry(reply: &mut Reply<'_>, (member, score): (Value<'_>, f64), with_sc
     }
 }
 
-/// `1.5` or `(1.5`.
-fn score_bound(text: &[u8]) -> Option<ScoreBound> {
+/// Parses an inclusive (`1.5`) or exclusive (`(1.5`) score bound.
+fn parse_score_bound(text: &[u8]) -> Option<ScoreBound> {
     let (text, exclusive) = match text {
         [b'(', rest @ ..] => (rest, true),
         _ => (text, false),
@@ -66,14 +67,16 @@ fn score_bound(text: &[u8]) -> Option<ScoreBound> {
     parse_bound(text).map(|score| ScoreBound { score, exclusive })
 }
 
-fn score_bounds(min: &[u8], max: &[u8]) -> Result<(ScoreBound, ScoreBound), CommandError> {
-    score_bound(min).zip(score_bound(max)).ok_or(CommandError::err("min or max is not a float"))
+fn parse_score_range(min: &[u8], max: &[u8]) -> Result<(ScoreBound, ScoreBound), CommandError> {
+    parse_score_bound(min)
+        .zip(parse_score_bound(max))
+        .ok_or(CommandError::err("min or max is not a float"))
 }
 
-/// `-`, `+`, `[member` or `(member`.
-fn lex_bound(text: &[u8]) -> Option<LexBound<'_>> {
+/// Parses `-`, `+`, `[member` or `(member`.
+fn parse_lex_bound(text: &[u8]) -> Option<LexBound<'_>> {
     match text {
-        // The peers look no further than a NUL here.
+        // Valkey and Redis ignore everything after a NUL here.
         [b'-'] | [b'-', 0, ..] => Some(LexBound::Min),
         [b'+'] | [b'+', 0, ..] => Some(LexBound::Max),
         [b'[', member @ ..] => Some(LexBound::Inclusive(member)),
@@ -82,11 +85,11 @@ fn lex_bound(text: &[u8]) -> Option<LexBound<'_>> {
     }
 }
 
-fn lex_bounds<'a>(
+fn parse_lex_range<'a>(
     min: &'a [u8],
     max: &'a [u8],
 ) -> Result<(LexBound<'a>, LexBound<'a>), CommandError> {
-    lex_bound(min)
-        .zip(lex_bound(max))
+    parse_lex_bound(min)
+        .zip(parse_lex_bound(max))
         .ok_or(CommandError::err("min or max not valid string range item"))
 }

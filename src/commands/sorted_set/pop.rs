@@ -1,9 +1,9 @@
-//! Commands that take members from an end: ZPOPMIN, ZPOPMAX, ZMPOP and those that wait.
+//! Commands that pop sorted set members: ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants.
 
 use super::{write_entry, write_member, write_score};
-use crate::commands::list::{count_option, counted_keys};
-use crate::commands::timeout::deadline_arg;
-use crate::commands::weight::{MADE, weigh};
+use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
+use crate::commands::list::{parse_count_option, parse_numkeys};
+use crate::commands::timeout::parse_timeout_secs;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, TimeoutReply,
@@ -14,7 +14,7 @@ use crate::types::zset::Zset;
 
 static BZMPOP: CommandSpec = CommandSpec {
     name: "bzmpop",
-    summary: "Removes and answers members at an end of the first sorted set that is not empty; waits for one if there is none.",
+    summary: "Pops members from the first non-empty sorted set, blocking while all are empty.",
     since: "7.0.0",
     complexity: "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of elements in the sorted set, and M being the number of elements popped.",
     group: Group::SortedSet,
@@ -26,7 +26,7 @@ static BZMPOP: CommandSpec = CommandSpec {
         Arg::double("timeout"),
         Arg::integer("numkeys"),
         Arg::key("key").multiple(),
-        Arg::one_of("where", &[Arg::word("min", "MIN"), Arg::word("max", "MAX")]),
+        Arg::one_of("where", &[Arg::pure_token("min", "MIN"), Arg::pure_token("max", "MAX")]),
         Arg::integer("count").token("COUNT").optional(),
     ],
     run: Run::OnShard(bzmpop),
@@ -35,7 +35,8 @@ static BZMPOP: CommandSpec = CommandSpec {
 
 static BZPOPMAX: CommandSpec = CommandSpec {
     name: "bzpopmax",
-    summary: "Removes and answers the highest member of the first sorted set that is not empty; waits for one if there is none.",
+    summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while \
+        all are empty.",
     since: "5.0.0",
     complexity: "O(log(N)) with N being the number of elements in the sorted set.",
     group: Group::SortedSet,
@@ -51,7 +52,8 @@ static BZPOPMAX: CommandSpec = CommandSpec {
 
 static BZPOPMIN: CommandSpec = CommandSpec {
     name: "bzpopmin",
-    summary: "Removes and answers the lowest member of the first sorted set that is not empty; waits for one if there is none.",
+    summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while \
+        all are empty.",
     since: "5.0.0",
     complexity: "O(log(N)) with N being the number of elements in the sorted set.",
     group: Group::SortedSet,
@@ -67,7 +69,7 @@ static BZPOPMIN: CommandSpec = CommandSpec {
 
 static ZMPOP: CommandSpec = CommandSpec {
     name: "zmpop",
-    summary: "Removes and answers members at an end of the first sorted set that is not empty.",
+    summary: "Pops the lowest- or highest-scoring members from the first non-empty sorted set.",
     since: "7.0.0",
     complexity: "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of elements in the sorted set, and M being the number of elements popped.",
     group: Group::SortedSet,
@@ -78,7 +80,7 @@ static ZMPOP: CommandSpec = CommandSpec {
     args: &[
         Arg::integer("numkeys"),
         Arg::key("key").multiple(),
-        Arg::one_of("where", &[Arg::word("min", "MIN"), Arg::word("max", "MAX")]),
+        Arg::one_of("where", &[Arg::pure_token("min", "MIN"), Arg::pure_token("max", "MAX")]),
         Arg::integer("count").token("COUNT").optional(),
     ],
     run: Run::OnShard(zmpop),
@@ -87,7 +89,7 @@ static ZMPOP: CommandSpec = CommandSpec {
 
 static ZPOPMAX: CommandSpec = CommandSpec {
     name: "zpopmax",
-    summary: "Removes and answers the members with the highest scores.",
+    summary: "Pops the highest-scoring members of a sorted set.",
     since: "5.0.0",
     complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
     group: Group::SortedSet,
@@ -102,7 +104,7 @@ static ZPOPMAX: CommandSpec = CommandSpec {
 
 static ZPOPMIN: CommandSpec = CommandSpec {
     name: "zpopmin",
-    summary: "Removes and answers the members with the lowest scores.",
+    summary: "Pops the lowest-scoring members of a sorted set.",
     since: "5.0.0",
     complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
     group: Group::SortedSet,
@@ -115,23 +117,23 @@ static ZPOPMIN: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// Which end of the order.
+/// The end of the sorted set to pop from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
     Min,
     Max,
 }
 
-/// The shape of what was popped.
+/// The format of the reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Shape {
-    /// ZPOPMIN key: member and score side by side.
+enum ReplyShape {
+    /// `ZPOPMIN key`: a flat array of member and score.
     Single,
-    /// ZPOPMIN key count: as members with scores are shown elsewhere.
+    /// `ZPOPMIN key count`: the same format as a range with scores.
     Members,
     /// BZPOPMIN: key, member, score.
     KeyAndSingle,
-    /// ZMPOP: the key, and an array of pairs.
+    /// ZMPOP: the key and an array of member-score pairs.
     KeyAndPairs,
 }
 
@@ -145,10 +147,10 @@ fn zpopmax(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn pop_command(cx: &mut Cx<'_>, args: &Args<'_>, end: End) -> CommandResult {
     let (count, shape) = match args.len() {
-        2 => (1, Shape::Single),
+        2 => (1, ReplyShape::Single),
         3 => {
             let count = parse_i64(args.at(2)).and_then(|count| usize::try_from(count).ok());
-            (count.ok_or(CommandError::NotPositive)?, Shape::Members)
+            (count.ok_or(CommandError::NotPositive)?, ReplyShape::Members)
         }
         _ => return Err(CommandError::Syntax),
     };
@@ -158,13 +160,13 @@ fn pop_command(cx: &mut Cx<'_>, args: &Args<'_>, end: End) -> CommandResult {
     Ok(())
 }
 
-/// Pops up to `count` members and answers them; false if there is none to be had.
+/// Pops up to `count` members and replies with them. Returns `false` if there is nothing to pop.
 fn pop(
     cx: &mut Cx<'_>,
     key_name: &[u8],
     end: End,
     count: usize,
-    shape: Shape,
+    shape: ReplyShape,
 ) -> Result<bool, CommandError> {
     let key = cx.ks.key(key_name);
     let Some(set) = cx.ks.write::<Zset>(&key)? else { return Ok(false) };
@@ -173,21 +175,25 @@ fn pop(
     if count == 0 {
         return Ok(false);
     }
-    // Nobody puts off a command that waited already.
-    weigh(count * MADE, cx.can_go_apart && !cx.spec.flags.has(Flags::BLOCKING))?;
+    // Blocking commands are never offloaded, because they may be running on behalf of a blocked
+    // client.
+    offload_if_expensive(
+        count * STEPS_PER_UPDATE,
+        cx.can_offload && !cx.spec.flags.has(Flags::BLOCKING),
+    )?;
     let (ranks, entries) = match end {
         End::Min => (0..count, set.iter(0..count)),
         End::Max => (len - count..len, set.iter_rev(len - count..len)),
     };
     let reply = &mut cx.reply;
     match shape {
-        Shape::Single => reply.array(2),
-        Shape::Members => super::begin_members(reply, count, true),
-        Shape::KeyAndSingle => {
+        ReplyShape::Single => reply.array(2),
+        ReplyShape::Members => super::write_members_header(reply, count, true),
+        ReplyShape::KeyAndSingle => {
             reply.array(3);
             reply.bulk(key_name);
         }
-        Shape::KeyAndPairs => {
+        ReplyShape::KeyAndPairs => {
             reply.array(2);
             reply.bulk(key_name);
             reply.array(count);
@@ -195,9 +201,9 @@ fn pop(
     }
     for (member, score) in entries {
         match shape {
-            Shape::Members => write_entry(reply, (member, score), true),
-            Shape::Single | Shape::KeyAndSingle | Shape::KeyAndPairs => {
-                if shape == Shape::KeyAndPairs {
+            ReplyShape::Members => write_entry(reply, (member, score), true),
+            ReplyShape::Single | ReplyShape::KeyAndSingle | ReplyShape::KeyAndPairs => {
+                if shape == ReplyShape::KeyAndPairs {
                     reply.array(2);
                 }
                 write_member(reply, member);
@@ -210,16 +216,16 @@ fn pop(
         End::Min => ("zpopmin", "ZPOPMIN"),
         End::Max => ("zpopmax", "ZPOPMAX"),
     };
-    cx.ks.reduced(&key, NotifyClass::ZSET, event, count, count == len);
+    cx.ks.elements_removed(&key, NotifyClass::ZSET, event, count, count == len);
     if cx.spec.flags.has(Flags::BLOCKING) {
         // Valkey counts two accesses for a blocking pop.
         cx.ks.touch(&key);
     }
     match shape {
-        Shape::Single | Shape::Members => {}
-        Shape::KeyAndSingle => cx.ks.travels_as(|words| words.word(name).word(key_name)),
-        Shape::KeyAndPairs => {
-            cx.ks.travels_as(|words| words.word(name).word(key_name).number(count));
+        ReplyShape::Single | ReplyShape::Members => {}
+        ReplyShape::KeyAndSingle => cx.ks.propagate_as(|cmd| cmd.arg(name).arg(key_name)),
+        ReplyShape::KeyAndPairs => {
+            cx.ks.propagate_as(|cmd| cmd.arg(name).arg(key_name).number(count));
         }
     }
     Ok(true)
@@ -230,7 +236,7 @@ fn pop_first(
     keys: &Args<'_>,
     end: End,
     count: usize,
-    shape: Shape,
+    shape: ReplyShape,
 ) -> Result<bool, CommandError> {
     for key_name in keys.iter() {
         if pop(cx, key_name, end, count, shape)? {
@@ -241,28 +247,31 @@ fn pop_first(
 }
 
 fn zmpop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (keys, end, count) = multi_pop(args, 1)?;
-    if !pop_first(cx, &keys, end, count, Shape::KeyAndPairs)? {
+    let (keys, end, count) = parse_mpop_args(args, 1)?;
+    if !pop_first(cx, &keys, end, count, ReplyShape::KeyAndPairs)? {
         cx.reply.null_array();
     }
     Ok(())
 }
 
-/// `numkeys key [key ...] MIN | MAX [COUNT count]`.
-fn multi_pop<'a>(args: &Args<'a>, start: usize) -> Result<(Args<'a>, End, usize), CommandError> {
-    let (keys, after) = counted_keys(args, start)?;
+/// Parses `numkeys key [key ...] <MIN | MAX> [COUNT count]`.
+fn parse_mpop_args<'a>(
+    args: &Args<'a>,
+    start: usize,
+) -> Result<(Args<'a>, End, usize), CommandError> {
+    let (keys, after) = parse_numkeys(args, start)?;
     let end = match args.get(after) {
-        Some(word) if word.eq_ignore_ascii_case(b"min") => End::Min,
-        Some(word) if word.eq_ignore_ascii_case(b"max") => End::Max,
+        Some(arg) if arg.eq_ignore_ascii_case(b"min") => End::Min,
+        Some(arg) if arg.eq_ignore_ascii_case(b"max") => End::Max,
         _ => return Err(CommandError::Syntax),
     };
-    Ok((keys, end, count_option(args, after + 1)?))
+    Ok((keys, end, parse_count_option(args, after + 1)?))
 }
 
 fn bzmpop(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (keys, end, count) = multi_pop(args, 2)?;
-    let deadline_ms = deadline_arg(cx, args.at(1))?;
-    if !pop_first(cx, &keys, end, count, Shape::KeyAndPairs)? {
+    let (keys, end, count) = parse_mpop_args(args, 2)?;
+    let deadline_ms = parse_timeout_secs(cx, args.at(1))?;
+    if !pop_first(cx, &keys, end, count, ReplyShape::KeyAndPairs)? {
         cx.block(keys.iter(), BlockedKind::Zset, deadline_ms, TimeoutReply::NullArray);
     }
     Ok(())
@@ -278,9 +287,9 @@ fn bzpopmax(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn blocking_pop(cx: &mut Cx<'_>, args: &Args<'_>, end: End) -> CommandResult {
     let last = args.len() - 1;
-    let deadline_ms = deadline_arg(cx, args.at(last))?;
+    let deadline_ms = parse_timeout_secs(cx, args.at(last))?;
     let keys = args.first(last).from(1);
-    if !pop_first(cx, &keys, end, 1, Shape::KeyAndSingle)? {
+    if !pop_first(cx, &keys, end, 1, ReplyShape::KeyAndSingle)? {
         cx.block(keys.iter(), BlockedKind::Zset, deadline_ms, TimeoutReply::NullArray);
     }
     Ok(())

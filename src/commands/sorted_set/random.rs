@@ -2,9 +2,9 @@
 
 use rand::Rng;
 
-use super::{begin_members, write_entry, write_member};
+use super::{write_entry, write_member, write_members_header};
+use crate::commands::cost::{offload_if_expensive, sample_steps};
 use crate::commands::random::{count_arg, pair_count_arg};
-use crate::commands::weight::{drawn, weigh};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -13,7 +13,7 @@ use crate::types::zset::Zset;
 
 static ZRANDMEMBER: CommandSpec = CommandSpec {
     name: "zrandmember",
-    summary: "Answers random members.",
+    summary: "Returns random members of a sorted set, optionally with their scores.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of members returned",
     group: Group::SortedSet,
@@ -25,7 +25,7 @@ static ZRANDMEMBER: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::block(
             "options",
-            &[Arg::integer("count"), Arg::word("withscores", "WITHSCORES").optional()],
+            &[Arg::integer("count"), Arg::pure_token("withscores", "WITHSCORES").optional()],
         )
         .optional(),
     ],
@@ -44,28 +44,28 @@ fn zrandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     };
-    let (count, with_scores) = count_args(args, text)?;
+    let (count, with_scores) = parse_count_args(args, text)?;
     let start = cx.reply.len();
     let len_max = match count {
         0.. => Ok(cx.reply_len_max()),
-        _ => cx.drawn_len_max(count.unsigned_abs()),
+        _ => cx.random_reply_len_max(count.unsigned_abs()),
     };
     let Some(set) = cx.ks.read::<Zset>(&key)? else {
         cx.reply.array(0);
         return Ok(());
     };
-    let (len, wanted) = (set.len(), count.unsigned_abs() as usize);
-    weigh(drawn(Some(count), len), cx.can_go_apart)?;
-    if count >= 0 && wanted >= len {
-        begin_members(&mut cx.reply, len, with_scores);
+    let (len, sample_len) = (set.len(), count.unsigned_abs() as usize);
+    offload_if_expensive(sample_steps(Some(count), len), cx.can_offload)?;
+    if count >= 0 && sample_len >= len {
+        write_members_header(&mut cx.reply, len, with_scores);
         for entry in set.iter(0..len) {
             write_entry(&mut cx.reply, entry, with_scores);
         }
         return Ok(());
     }
     let len_max = len_max?;
-    begin_members(&mut cx.reply, wanted, with_scores);
-    // `false` once the reply is too long to be sent.
+    write_members_header(&mut cx.reply, sample_len, with_scores);
+    // Returns `false` once the reply exceeds the size limit.
     let mut write = |rank: usize| {
         if let Some(entry) = set.by_rank(rank) {
             write_entry(&mut cx.reply, entry, with_scores);
@@ -73,16 +73,16 @@ fn zrandmember(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.reply.len() <= len_max
     };
     if count >= 0 {
-        rand::seq::index::sample(&mut rng, len, wanted).iter().all(write);
+        rand::seq::index::sample(&mut rng, len, sample_len).iter().all(write);
         return Ok(());
     }
-    // A member may come up again.
-    let is_whole = (0..wanted).all(|_| write(rng.random_range(0..len)));
-    if is_whole { Ok(()) } else { cx.refuse_drawn(start) }
+    // A negative count samples with repetition.
+    let is_complete = (0..sample_len).all(|_| write(rng.random_range(0..len)));
+    if is_complete { Ok(()) } else { cx.reject_oversized_reply(start) }
 }
 
-/// `count [WITHSCORES]`.
-fn count_args(args: &Args<'_>, text: &[u8]) -> Result<(i64, bool), CommandError> {
+/// Parses `count [WITHSCORES]`.
+fn parse_count_args(args: &Args<'_>, text: &[u8]) -> Result<(i64, bool), CommandError> {
     let count = count_arg(text)?;
     match args.len() {
         3 => Ok((count, false)),

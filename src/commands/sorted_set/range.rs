@@ -1,11 +1,11 @@
-//! Commands that read ranges: ZRANGE, its older kin, and ZRANGESTORE.
+//! Range queries: ZRANGE, its legacy variants and ZRANGESTORE.
 //!
-//! Whatever a range is given by, it becomes a range of ranks, and a direction in which to read it.
+//! Every kind of range is converted to a range of ranks and a direction.
 
 use std::ops::Range;
 
-use super::{begin_members, lex_bounds, limits, score_bounds, write_entry};
-use crate::commands::weight::{MADE, weigh};
+use super::{limits, parse_lex_range, parse_score_range, write_entry, write_members_header};
+use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -16,7 +16,7 @@ use crate::types::zset::{LexBound, ScoreBound, Zset};
 
 static ZRANGE: CommandSpec = CommandSpec {
     name: "zrange",
-    summary: "Answers the members within a range of places, scores or names.",
+    summary: "Returns sorted set members in a rank, score or lexicographical range.",
     since: "1.2.0",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements returned.",
     group: Group::SortedSet,
@@ -28,15 +28,18 @@ static ZRANGE: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::string("start"),
         Arg::string("stop"),
-        Arg::one_of("sortby", &[Arg::word("byscore", "BYSCORE"), Arg::word("bylex", "BYLEX")])
-            .optional()
-            .since("6.2.0"),
-        Arg::word("rev", "REV").optional().since("6.2.0"),
+        Arg::one_of(
+            "sortby",
+            &[Arg::pure_token("byscore", "BYSCORE"), Arg::pure_token("bylex", "BYLEX")],
+        )
+        .optional()
+        .since("6.2.0"),
+        Arg::pure_token("rev", "REV").optional().since("6.2.0"),
         Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")])
             .token("LIMIT")
             .optional()
             .since("6.2.0"),
-        Arg::word("withscores", "WITHSCORES").optional(),
+        Arg::pure_token("withscores", "WITHSCORES").optional(),
     ],
     history: &[("6.2.0", "Added the `REV`, `BYSCORE`, `BYLEX` and `LIMIT` options.")],
     run: Run::OnShard(zrange),
@@ -45,7 +48,7 @@ static ZRANGE: CommandSpec = CommandSpec {
 
 static ZRANGEBYLEX: CommandSpec = CommandSpec {
     name: "zrangebylex",
-    summary: "Answers the members within a lexicographical range.",
+    summary: "Returns sorted set members in a lexicographical range.",
     since: "2.8.9",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
     group: Group::SortedSet,
@@ -67,7 +70,7 @@ static ZRANGEBYLEX: CommandSpec = CommandSpec {
 
 static ZRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "zrangebyscore",
-    summary: "Answers the members within a range of scores.",
+    summary: "Returns sorted set members in a score range.",
     since: "1.0.5",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
     group: Group::SortedSet,
@@ -79,7 +82,7 @@ static ZRANGEBYSCORE: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::double("min"),
         Arg::double("max"),
-        Arg::word("withscores", "WITHSCORES").optional().since("2.0.0"),
+        Arg::pure_token("withscores", "WITHSCORES").optional().since("2.0.0"),
         Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")])
             .token("LIMIT")
             .optional(),
@@ -91,7 +94,7 @@ static ZRANGEBYSCORE: CommandSpec = CommandSpec {
 
 static ZRANGESTORE: CommandSpec = CommandSpec {
     name: "zrangestore",
-    summary: "Stores the members within a range of places, scores or names in another key.",
+    summary: "Writes a rank, score or lexicographical range of a sorted set to a destination key.",
     since: "6.2.0",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements stored into the destination key.",
     group: Group::SortedSet,
@@ -104,9 +107,12 @@ static ZRANGESTORE: CommandSpec = CommandSpec {
         Arg::key("src").key_spec(1),
         Arg::string("min"),
         Arg::string("max"),
-        Arg::one_of("sortby", &[Arg::word("byscore", "BYSCORE"), Arg::word("bylex", "BYLEX")])
-            .optional(),
-        Arg::word("rev", "REV").optional(),
+        Arg::one_of(
+            "sortby",
+            &[Arg::pure_token("byscore", "BYSCORE"), Arg::pure_token("bylex", "BYLEX")],
+        )
+        .optional(),
+        Arg::pure_token("rev", "REV").optional(),
         Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")])
             .token("LIMIT")
             .optional(),
@@ -117,7 +123,7 @@ static ZRANGESTORE: CommandSpec = CommandSpec {
 
 static ZREVRANGE: CommandSpec = CommandSpec {
     name: "zrevrange",
-    summary: "Answers the members within a range of places, highest score first.",
+    summary: "Returns sorted set members in a rank range, highest score first.",
     since: "1.2.0",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements returned.",
     group: Group::SortedSet,
@@ -129,7 +135,7 @@ static ZREVRANGE: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::integer("start"),
         Arg::integer("stop"),
-        Arg::word("withscores", "WITHSCORES").optional(),
+        Arg::pure_token("withscores", "WITHSCORES").optional(),
     ],
     run: Run::OnShard(zrevrange),
     ..CommandSpec::DEFAULT
@@ -137,7 +143,7 @@ static ZREVRANGE: CommandSpec = CommandSpec {
 
 static ZREVRANGEBYLEX: CommandSpec = CommandSpec {
     name: "zrevrangebylex",
-    summary: "Answers the members within a lexicographical range, in reverse.",
+    summary: "Returns sorted set members in a lexicographical range, in descending order.",
     since: "2.8.9",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
     group: Group::SortedSet,
@@ -159,7 +165,7 @@ static ZREVRANGEBYLEX: CommandSpec = CommandSpec {
 
 static ZREVRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "zrevrangebyscore",
-    summary: "Answers the members within a range of scores, highest first.",
+    summary: "Returns sorted set members in a score range, highest score first.",
     since: "2.2.0",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
     group: Group::SortedSet,
@@ -171,7 +177,7 @@ static ZREVRANGEBYSCORE: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::double("max"),
         Arg::double("min"),
-        Arg::word("withscores", "WITHSCORES").optional(),
+        Arg::pure_token("withscores", "WITHSCORES").optional(),
         Arg::block("limit", &[Arg::integer("offset"), Arg::integer("count")])
             .token("LIMIT")
             .optional(),
@@ -186,28 +192,28 @@ fn zrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn zrevrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    reply_range(cx, args, Some(By::Rank), Some(true))
+    reply_range(cx, args, Some(RangeKind::Rank), Some(true))
 }
 
 fn zrangebyscore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    reply_range(cx, args, Some(By::Score), Some(false))
+    reply_range(cx, args, Some(RangeKind::Score), Some(false))
 }
 
 fn zrevrangebyscore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    reply_range(cx, args, Some(By::Score), Some(true))
+    reply_range(cx, args, Some(RangeKind::Score), Some(true))
 }
 
 fn zrangebylex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    reply_range(cx, args, Some(By::Lex), Some(false))
+    reply_range(cx, args, Some(RangeKind::Lex), Some(false))
 }
 
 fn zrevrangebylex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    reply_range(cx, args, Some(By::Lex), Some(true))
+    reply_range(cx, args, Some(RangeKind::Lex), Some(true))
 }
 
-/// What the bounds are.
+/// The kind of bounds in a range query.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum By {
+enum RangeKind {
     Rank,
     Score,
     Lex,
@@ -220,26 +226,26 @@ enum Bounds<'a> {
 }
 
 /// `min max [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
-struct Query<'a> {
+struct RangeQuery<'a> {
     bounds: Bounds<'a>,
     reverse: bool,
     offset: i64,
-    /// Negative: all.
+    /// The LIMIT count. Negative means unlimited.
     count: i64,
     with_scores: bool,
 }
 
-impl<'a> Query<'a> {
-    /// Parses what follows the source key at `source_at`. The older commands fix what the words BYSCORE,
-    /// BYLEX and REV would say, and do not know the words.
+impl<'a> RangeQuery<'a> {
+    /// Parses the arguments after the source key at `source_at`. The legacy commands fix the kind
+    /// and the direction, and do not accept BYSCORE, BYLEX or REV.
     fn parse(
         args: &Args<'a>,
         source_at: usize,
-        fixed_by: Option<By>,
+        fixed_kind: Option<RangeKind>,
         fixed_reverse: Option<bool>,
         is_store: bool,
     ) -> Result<Self, CommandError> {
-        let (mut by, mut reverse) = (fixed_by, fixed_reverse);
+        let (mut kind, mut reverse) = (fixed_kind, fixed_reverse);
         let (mut offset, mut count, mut with_scores) = (0, -1, false);
         let mut index = source_at + 3;
         while index < args.len() {
@@ -251,52 +257,52 @@ impl<'a> Query<'a> {
                 index += 2;
             } else if reverse.is_none() && args.is(index, "rev") {
                 reverse = Some(true);
-            } else if by.is_none() && args.is(index, "bylex") {
-                by = Some(By::Lex);
-            } else if by.is_none() && args.is(index, "byscore") {
-                by = Some(By::Score);
+            } else if kind.is_none() && args.is(index, "bylex") {
+                kind = Some(RangeKind::Lex);
+            } else if kind.is_none() && args.is(index, "byscore") {
+                kind = Some(RangeKind::Score);
             } else {
                 return Err(CommandError::Syntax);
             }
             index += 1;
         }
-        let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
-        if count != -1 && by == By::Rank {
+        let (kind, reverse) = (kind.unwrap_or(RangeKind::Rank), reverse.unwrap_or(false));
+        if count != -1 && kind == RangeKind::Rank {
             return Err(CommandError::err(
                 "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if with_scores && by == By::Lex {
+        if with_scores && kind == RangeKind::Lex {
             return Err(CommandError::err(
                 "syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
         let (first, second) = (args.at(source_at + 1), args.at(source_at + 2));
-        // In reverse the higher bound comes first, except with ranks.
+        // In a reverse query the upper bound comes first, except for ranks.
         let (min, max) = if reverse { (second, first) } else { (first, second) };
-        let bounds = match by {
-            By::Rank => {
+        let bounds = match kind {
+            RangeKind::Rank => {
                 let rank = |text| parse_i64(text).ok_or(CommandError::NotInteger);
                 Bounds::Ranks(rank(first)?, rank(second)?)
             }
-            By::Score => {
-                let (min, max) = score_bounds(min, max)?;
+            RangeKind::Score => {
+                let (min, max) = parse_score_range(min, max)?;
                 Bounds::Scores(min, max)
             }
-            By::Lex => {
-                let (min, max) = lex_bounds(min, max)?;
+            RangeKind::Lex => {
+                let (min, max) = parse_lex_range(min, max)?;
                 Bounds::Lex(min, max)
             }
         };
         Ok(Self { bounds, reverse, offset, count, with_scores })
     }
 
-    /// The ranks, ascending, that the query means in `set`.
+    /// Returns the ascending range of ranks that the query selects in `set`.
     fn ranks(&self, set: &Zset) -> Range<usize> {
         let range = match self.bounds {
             Bounds::Ranks(start, stop) => {
                 let range = rank_range(start, stop, set.len());
-                // Ranks in reverse count from the highest.
+                // Reverse ranks count from the highest score.
                 let len = set.len();
                 return if self.reverse { len - range.end..len - range.start } else { range };
             }
@@ -305,7 +311,8 @@ impl<'a> Query<'a> {
         };
         let skip = match usize::try_from(self.offset) {
             Ok(offset) => offset,
-            // A negative offset means nothing, but for the peers' large sets it counts from the end.
+            // As in Valkey and Redis, a negative offset selects nothing in a listpack, but counts
+            // from the end in a skiplist.
             Err(_) if set.as_listpack().is_some() => range.len(),
             Err(_) => {
                 let back = usize::try_from(self.offset.unsigned_abs()).unwrap_or(usize::MAX);
@@ -324,7 +331,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// The ranks between two, negative ones from the end.
+/// Converts inclusive ranks to a range. Negative ranks count from the end.
 pub(super) fn rank_range(start: i64, stop: i64, len: usize) -> Range<usize> {
     match crate::commands::list::index_range(start, stop, len) {
         Some((start, count)) => start..start + count,
@@ -335,19 +342,19 @@ pub(super) fn rank_range(start: i64, stop: i64, len: usize) -> Range<usize> {
 fn reply_range(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    by: Option<By>,
+    kind: Option<RangeKind>,
     reverse: Option<bool>,
 ) -> CommandResult {
-    let query = Query::parse(args, 1, by, reverse, false)?;
+    let query = RangeQuery::parse(args, 1, kind, reverse, false)?;
     let key = cx.ks.key(args.at(1));
     let Some(set) = cx.ks.read::<Zset>(&key)? else {
         cx.reply.array(0);
         return Ok(());
     };
     let ranks = query.ranks(set);
-    weigh(ranks.len(), cx.can_go_apart)?;
+    offload_if_expensive(ranks.len(), cx.can_offload)?;
     let entries = if query.reverse { set.iter_rev(ranks) } else { set.iter(ranks) };
-    begin_members(&mut cx.reply, entries.len(), query.with_scores);
+    write_members_header(&mut cx.reply, entries.len(), query.with_scores);
     for entry in entries {
         write_entry(&mut cx.reply, entry, query.with_scores);
     }
@@ -355,24 +362,30 @@ fn reply_range(
 }
 
 fn zrangestore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let query = Query::parse(args, 2, None, None, true)?;
+    let query = RangeQuery::parse(args, 2, None, None, true)?;
     let limits = limits(cx);
     let (destination, source) = (cx.ks.key(args.at(1)), cx.ks.key(args.at(2)));
     let mut result = Zset::new();
     if let Some(set) = cx.ks.read::<Zset>(&source)? {
         let entries = set.iter(query.ranks(set));
-        weigh(entries.len() * MADE, cx.can_go_apart)?;
-        result.expect_growth(entries.len(), 0, limits);
+        offload_if_expensive(entries.len() * STEPS_PER_UPDATE, cx.can_offload)?;
+        result.convert_for_size_hint(entries.len(), 0, limits);
         for (member, score) in entries {
             result.insert(score, member.bytes(&mut itoa::Buffer::new()), limits);
         }
     }
-    store(cx, &destination, result, "zrangestore");
+    store_result(cx, &destination, result, "zrangestore");
     Ok(())
 }
 
-/// Puts a result in the place of whatever the destination was, and answers its size.
-pub(super) fn store(cx: &mut Cx<'_>, destination: &Key<'_>, result: Zset, event: &'static str) {
+/// Stores the result, replacing any existing value, and replies with its size. An empty result
+/// deletes the key.
+pub(super) fn store_result(
+    cx: &mut Cx<'_>,
+    destination: &Key<'_>,
+    result: Zset,
+    event: &'static str,
+) {
     let len = result.len();
     if len > 0 {
         cx.ks.set_obj(destination, Obj::Zset(result));

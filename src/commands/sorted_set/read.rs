@@ -1,6 +1,7 @@
-//! Commands that look members up or count them: ZCARD, ZCOUNT, ZLEXCOUNT, ZMSCORE, ZRANK, ZREVRANK, ZSCORE.
+//! Commands that look up or count members: ZCARD, ZCOUNT, ZLEXCOUNT, ZMSCORE, ZRANK, ZREVRANK and
+//! ZSCORE.
 
-use super::{lex_bounds, score_bounds, write_score};
+use super::{parse_lex_range, parse_score_range, write_score};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -10,7 +11,7 @@ use crate::types::zset::Zset;
 
 static ZCARD: CommandSpec = CommandSpec {
     name: "zcard",
-    summary: "Answers the number of members.",
+    summary: "Returns the member count of a sorted set.",
     since: "1.2.0",
     complexity: "O(1)",
     group: Group::SortedSet,
@@ -25,7 +26,7 @@ static ZCARD: CommandSpec = CommandSpec {
 
 static ZCOUNT: CommandSpec = CommandSpec {
     name: "zcount",
-    summary: "Counts the members within a range of scores.",
+    summary: "Counts the sorted set members in a score range.",
     since: "2.0.0",
     complexity: "O(log(N)) with N being the number of elements in the sorted set.",
     group: Group::SortedSet,
@@ -40,7 +41,7 @@ static ZCOUNT: CommandSpec = CommandSpec {
 
 static ZLEXCOUNT: CommandSpec = CommandSpec {
     name: "zlexcount",
-    summary: "Counts the members within a lexicographical range.",
+    summary: "Counts the sorted set members in a lexicographical range.",
     since: "2.8.9",
     complexity: "O(log(N)) with N being the number of elements in the sorted set.",
     group: Group::SortedSet,
@@ -55,7 +56,7 @@ static ZLEXCOUNT: CommandSpec = CommandSpec {
 
 static ZMSCORE: CommandSpec = CommandSpec {
     name: "zmscore",
-    summary: "Answers the scores of several members.",
+    summary: "Returns the scores of the given sorted set members.",
     since: "6.2.0",
     complexity: "O(N) where N is the number of members being requested.",
     group: Group::SortedSet,
@@ -70,7 +71,7 @@ static ZMSCORE: CommandSpec = CommandSpec {
 
 static ZRANK: CommandSpec = CommandSpec {
     name: "zrank",
-    summary: "Answers the place of a member, lowest score first.",
+    summary: "Returns the rank of a sorted set member, lowest score first.",
     since: "2.0.0",
     complexity: "O(log(N))",
     group: Group::SortedSet,
@@ -78,7 +79,11 @@ static ZRANK: CommandSpec = CommandSpec {
     flags: Flags::READONLY.or(Flags::FAST),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::at(1).read_only()],
-    args: &[Arg::key("key"), Arg::string("member"), Arg::word("withscore", "WITHSCORE").optional()],
+    args: &[
+        Arg::key("key"),
+        Arg::string("member"),
+        Arg::pure_token("withscore", "WITHSCORE").optional(),
+    ],
     history: &[("7.2.0", "Added the optional `WITHSCORE` argument.")],
     run: Run::OnShard(zrank),
     ..CommandSpec::DEFAULT
@@ -86,7 +91,7 @@ static ZRANK: CommandSpec = CommandSpec {
 
 static ZREVRANK: CommandSpec = CommandSpec {
     name: "zrevrank",
-    summary: "Answers the place of a member, highest score first.",
+    summary: "Returns the rank of a sorted set member, highest score first.",
     since: "2.0.0",
     complexity: "O(log(N))",
     group: Group::SortedSet,
@@ -94,7 +99,11 @@ static ZREVRANK: CommandSpec = CommandSpec {
     flags: Flags::READONLY.or(Flags::FAST),
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::at(1).read_only()],
-    args: &[Arg::key("key"), Arg::string("member"), Arg::word("withscore", "WITHSCORE").optional()],
+    args: &[
+        Arg::key("key"),
+        Arg::string("member"),
+        Arg::pure_token("withscore", "WITHSCORE").optional(),
+    ],
     history: &[("7.2.0", "Added the optional `WITHSCORE` argument.")],
     run: Run::OnShard(zrevrank),
     ..CommandSpec::DEFAULT
@@ -102,7 +111,7 @@ static ZREVRANK: CommandSpec = CommandSpec {
 
 static ZSCORE: CommandSpec = CommandSpec {
     name: "zscore",
-    summary: "Answers the score of a member.",
+    summary: "Returns the score of a sorted set member.",
     since: "1.2.0",
     complexity: "O(1)",
     group: Group::SortedSet,
@@ -182,7 +191,7 @@ fn rank(cx: &mut Cx<'_>, args: &Args<'_>, from_highest: bool) -> CommandResult {
 }
 
 fn zcount(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (min, max) = score_bounds(args.at(2), args.at(3))?;
+    let (min, max) = parse_score_range(args.at(2), args.at(3))?;
     let key = cx.ks.key(args.at(1));
     let count = cx.ks.read::<Zset>(&key)?.map_or(0, |set| set.score_range(min, max).len());
     cx.reply.len_int(count);
@@ -190,7 +199,7 @@ fn zcount(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn zlexcount(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (min, max) = lex_bounds(args.at(2), args.at(3))?;
+    let (min, max) = parse_lex_range(args.at(2), args.at(3))?;
     let key = cx.ks.key(args.at(1));
     let count = cx.ks.read::<Zset>(&key)?.map_or(0, |set| set.lex_range(min, max).len());
     cx.reply.len_int(count);

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::range::rank_range;
-use super::{lex_bounds, score_bounds};
-use crate::commands::weight::{MADE, weigh};
+use super::{parse_lex_range, parse_score_range};
+use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -15,7 +15,7 @@ use crate::types::zset::Zset;
 
 static ZREM: CommandSpec = CommandSpec {
     name: "zrem",
-    summary: "Removes members.",
+    summary: "Removes members from a sorted set. Deletes the key if no members remain.",
     since: "1.2.0",
     complexity: "O(M*log(N)) with N being the number of elements in the sorted set and M the number of elements to be removed.",
     group: Group::SortedSet,
@@ -31,7 +31,7 @@ static ZREM: CommandSpec = CommandSpec {
 
 static ZREMRANGEBYLEX: CommandSpec = CommandSpec {
     name: "zremrangebylex",
-    summary: "Removes the members within a lexicographical range.",
+    summary: "Removes the sorted set members in a lexicographical range.",
     since: "2.8.9",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements removed by the operation.",
     group: Group::SortedSet,
@@ -46,7 +46,7 @@ static ZREMRANGEBYLEX: CommandSpec = CommandSpec {
 
 static ZREMRANGEBYRANK: CommandSpec = CommandSpec {
     name: "zremrangebyrank",
-    summary: "Removes the members within a range of places.",
+    summary: "Removes the sorted set members in a rank range.",
     since: "2.0.0",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements removed by the operation.",
     group: Group::SortedSet,
@@ -61,7 +61,7 @@ static ZREMRANGEBYRANK: CommandSpec = CommandSpec {
 
 static ZREMRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "zremrangebyscore",
-    summary: "Removes the members within a range of scores.",
+    summary: "Removes the sorted set members in a score range.",
     since: "1.2.0",
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements removed by the operation.",
     group: Group::SortedSet,
@@ -75,7 +75,7 @@ static ZREMRANGEBYSCORE: CommandSpec = CommandSpec {
 };
 
 fn zrem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    remove(cx, args, "zrem", |set| {
+    remove_with(cx, args, "zrem", |set| {
         Ok(args.from(2).iter().filter(|member| set.remove(member).is_some()).count())
     })
 }
@@ -86,12 +86,12 @@ fn zremrangebyrank(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn zremrangebyscore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (min, max) = score_bounds(args.at(2), args.at(3))?;
+    let (min, max) = parse_score_range(args.at(2), args.at(3))?;
     remove_ranks(cx, args, "zremrangebyscore", |set| set.score_range(min, max))
 }
 
 fn zremrangebylex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (min, max) = lex_bounds(args.at(2), args.at(3))?;
+    let (min, max) = parse_lex_range(args.at(2), args.at(3))?;
     remove_ranks(cx, args, "zremrangebylex", |set| set.lex_range(min, max))
 }
 
@@ -101,16 +101,16 @@ fn remove_ranks(
     event: &'static str,
     ranks: impl FnOnce(&Zset) -> Range<usize>,
 ) -> CommandResult {
-    let can_wait = cx.can_go_apart;
-    remove(cx, args, event, |set| {
+    let can_offload = cx.can_offload;
+    remove_with(cx, args, event, |set| {
         let ranks = ranks(set);
-        weigh(ranks.len() * MADE, can_wait)?;
+        offload_if_expensive(ranks.len() * STEPS_PER_UPDATE, can_offload)?;
         Ok(set.remove_ranks(ranks))
     })
 }
 
-/// Removes by a function that answers how many it removed.
-fn remove(
+/// Applies `remove` to the sorted set and replies with the number of members that it removed.
+fn remove_with(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
     event: &'static str,
@@ -124,7 +124,7 @@ fn remove(
     let removed = remove(set)?;
     let is_empty = set.is_empty();
     if removed > 0 {
-        cx.ks.reduced(&key, NotifyClass::ZSET, event, removed, is_empty);
+        cx.ks.elements_removed(&key, NotifyClass::ZSET, event, removed, is_empty);
     }
     cx.reply.len_int(removed);
     Ok(())

@@ -1,7 +1,7 @@
 //! ZSCAN.
 
-use crate::commands::scan_args::{self, ScanArgs, Words};
-use crate::commands::weight::weigh;
+use crate::commands::cost::offload_if_expensive;
+use crate::commands::scan_args::{self, AllowedOptions, ScanArgs};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
@@ -11,7 +11,7 @@ use crate::types::zset::Zset;
 
 static ZSCAN: CommandSpec = CommandSpec {
     name: "zscan",
-    summary: "Walks through members and scores in steps.",
+    summary: "Iterates over the members and scores of a sorted set with a cursor.",
     since: "2.8.0",
     complexity: "O(1) for every call. O(N) for a complete iteration, including enough command calls for the cursor to return back to 0. N is the number of elements inside the collection.",
     group: Group::SortedSet,
@@ -24,7 +24,7 @@ static ZSCAN: CommandSpec = CommandSpec {
         Arg::integer("cursor"),
         Arg::pattern("pattern").token("MATCH").optional(),
         Arg::integer("count").token("COUNT").optional(),
-        Arg::word("noscores", "NOSCORES").optional(),
+        Arg::pure_token("noscores", "NOSCORES").optional(),
     ],
     tips: &["nondeterministic_output"],
     history: &[("8.0.0", "Added noscores option.")],
@@ -33,29 +33,30 @@ static ZSCAN: CommandSpec = CommandSpec {
 };
 
 fn zscan(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let cursor = scan_args::cursor(args.at(2))?;
+    let cursor = scan_args::parse_cursor(args.at(2))?;
     let key = cx.ks.key(args.at(1));
     let Some(set) = cx.ks.read::<Zset>(&key)? else {
-        scan_args::empty_reply(&mut cx.reply);
+        scan_args::write_empty_reply(&mut cx.reply);
         return Ok(());
     };
-    let options = ScanArgs::parse(&args.from(3), Words::NOSCORES)?;
-    let is_small = set.as_listpack().is_some();
-    weigh(options.count.min(set.len()), cx.can_go_apart)?;
-    let mut items = scan_args::Items::default();
+    let options = ScanArgs::parse(&args.from(3), AllowedOptions::NOSCORES)?;
+    let is_listpack = set.as_listpack().is_some();
+    offload_if_expensive(options.count.min(set.len()), cx.can_offload)?;
+    let mut items = scan_args::ScanItems::default();
     let next = set.scan(cursor, options.count, |member, score| {
         if !options.matches(member) {
             return;
         }
         items.push(member);
-        // The peers show the listpack's own text, but print the scores of large sets in another way.
+        // Valkey and Redis return the stored text for a listpack, but format skiplist scores
+        // differently.
         match options.noscores {
             true => {}
-            false if is_small => items.push(format_double(score).as_bytes()),
+            false if is_listpack => items.push(format_double(score).as_bytes()),
             false => items.push(format_general(score).as_bytes()),
         }
     });
-    items.reply(&mut cx.reply, next);
+    items.write_reply(&mut cx.reply, next);
     Ok(())
 }
 

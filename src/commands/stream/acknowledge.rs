@@ -1,19 +1,19 @@
-//! Commands that tell that entries are processed: XACK, and XACKDEL of Redis 8.2.
+//! Commands that acknowledge entries: XACK, and XACKDEL from Redis 8.2.
 
-use super::consult;
-use super::delete::{IDS, Selection, write_deletion};
+use super::delete::{DeleteArgs, IDS, write_deletion};
 use super::ids::parse_ids;
+use super::read_for_update;
 use super::trim::REFERENCES;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
 use crate::keyspace::NotifyClass;
 use crate::protocol::Args;
-use crate::types::stream::{Deletion, Stream};
+use crate::types::stream::{DeleteOutcome, Stream};
 
 static XACK: CommandSpec = CommandSpec {
     name: "xack",
-    summary: "Acknowledges entries that a consumer group was given; answers how many were pending.",
+    summary: "Acknowledges pending entries of a consumer group and returns their number.",
     since: "5.0.0",
     complexity: "O(1) for each message ID processed.",
     group: Group::Stream,
@@ -28,7 +28,7 @@ static XACK: CommandSpec = CommandSpec {
 
 static XACKDEL: CommandSpec = CommandSpec {
     name: "xackdel",
-    summary: "Acknowledges entries that a consumer group was given, and deletes them.",
+    summary: "Acknowledges pending entries of a consumer group and deletes them from the stream.",
     since: "8.2.0",
     complexity: "O(1) for each message ID processed.",
     group: Group::Stream,
@@ -43,14 +43,15 @@ static XACKDEL: CommandSpec = CommandSpec {
 
 fn xack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let group = consult(&mut cx.ks, &key)?.and_then(|stream| stream.groups.get_mut(args.at(2)));
+    let group =
+        read_for_update(&mut cx.ks, &key)?.and_then(|stream| stream.groups.get_mut(args.at(2)));
     let Some(group) = group else {
         cx.reply.int(0);
         return Ok(());
     };
     let ids = parse_ids(&args.from(3))?;
-    let acknowledged = ids.iter().filter_map(|id| group.release(*id)).count();
-    cx.ks.annotated(&key, acknowledged);
+    let acknowledged = ids.iter().filter_map(|id| group.remove_pending(*id)).count();
+    cx.ks.metadata_changed(&key, acknowledged);
     cx.reply.len_int(acknowledged);
     Ok(())
 }
@@ -58,9 +59,9 @@ fn xack(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn xackdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, group) = (cx.ks.key(args.at(1)), args.at(2));
     let stream = cx.ks.write::<Stream>(&key)?;
-    let selection = Selection::parse(args, 3)?;
+    let selection = DeleteArgs::parse(args, 3)?;
     let Some(stream) = stream.filter(|stream| stream.groups.get(group).is_some()) else {
-        selection.write_none(&mut cx.reply);
+        selection.write_all_missing(&mut cx.reply);
         return Ok(());
     };
     let ids = selection.ids()?;
@@ -68,26 +69,26 @@ fn xackdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (mut acknowledged, mut deleted) = (0, 0);
     for id in ids {
         let was_pending =
-            stream.groups.get_mut(group).and_then(|group| group.release(id)).is_some();
+            stream.groups.get_mut(group).and_then(|group| group.remove_pending(id)).is_some();
         let deletion = if was_pending {
             acknowledged += 1;
             match stream.delete(id, selection.references) {
-                // What is gone already need not be deleted.
-                Deletion::NoSuchEntry | Deletion::Forgotten => Deletion::Done,
-                Deletion::Done => {
+                // An entry that was already deleted is reported as deleted.
+                DeleteOutcome::NotFound | DeleteOutcome::RefsRemoved => DeleteOutcome::Deleted,
+                DeleteOutcome::Deleted => {
                     deleted += 1;
-                    Deletion::Done
+                    DeleteOutcome::Deleted
                 }
-                Deletion::Needed => Deletion::Needed,
+                DeleteOutcome::StillReferenced => DeleteOutcome::StillReferenced,
             }
         } else {
-            Deletion::NoSuchEntry
+            DeleteOutcome::NotFound
         };
         write_deletion(&mut cx.reply, deletion);
     }
-    cx.ks.annotated(&key, acknowledged);
+    cx.ks.metadata_changed(&key, acknowledged);
     if deleted > 0 {
-        cx.ks.diminished(&key, NotifyClass::STREAM, "xdel", deleted);
+        cx.ks.changed_without_wake(&key, NotifyClass::STREAM, "xdel", deleted);
     }
     Ok(())
 }

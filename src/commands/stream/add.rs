@@ -1,11 +1,11 @@
-//! Commands that add entries, or set what new ones begin at: XADD, XSETID.
+//! XADD and XSETID.
 
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::ids::{NewId, parse_id};
 use super::producer::{adopt_limits, configured_limits, propagate_limits};
-use super::trim::{Options, REFERENCES, TRIM_ARGS};
+use super::trim::{AddTrimOptions, REFERENCES, TRIM_ARGS};
 use super::{node_limits, write_id};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -19,7 +19,7 @@ use crate::types::stream::{Entries, Field, Stream, StreamId};
 
 static XADD: CommandSpec = CommandSpec {
     name: "xadd",
-    summary: "Adds an entry to a stream; the stream is made if there is none.",
+    summary: "Appends an entry to a stream, creating the stream if needed.",
     since: "5.0.0",
     complexity: "O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted.",
     group: Group::Stream,
@@ -28,14 +28,14 @@ static XADD: CommandSpec = CommandSpec {
     acl: Acl::STREAM,
     keys: &[KeySpec::at(1)
         .with(KeyFlags::RW.or(KeyFlags::UPDATE))
-        .note("UPDATE instead of INSERT because of the optional trimming feature")],
+        .with_notes("UPDATE instead of INSERT because of the optional trimming feature")],
     args: &[
         Arg::key("key"),
-        Arg::word("nomkstream", "NOMKSTREAM").optional().since("6.2.0"),
+        Arg::pure_token("nomkstream", "NOMKSTREAM").optional().since("6.2.0"),
         REFERENCES,
-        super::producer::MARK,
+        super::producer::IDMP_ARG,
         Arg::block("trim", TRIM_ARGS).optional(),
-        Arg::one_of("id-selector", &[Arg::word("auto-id", "*"), Arg::string("id")]),
+        Arg::one_of("id-selector", &[Arg::pure_token("auto-id", "*"), Arg::string("id")]),
         Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
     ],
     tips: &["nondeterministic_output"],
@@ -52,7 +52,7 @@ static XADD: CommandSpec = CommandSpec {
 
 static XSETID: CommandSpec = CommandSpec {
     name: "xsetid",
-    summary: "Sets the last id of a stream; for tools that copy one.",
+    summary: "Sets the last ID of a stream. Intended for tools that copy streams.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -71,42 +71,44 @@ static XSETID: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-const TOO_SMALL: CommandError = CommandError::err(
+const ID_TOO_SMALL: CommandError = CommandError::err(
     "The ID specified in XADD is equal or smaller than the target stream top item",
 );
 
 fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let options = Options::parse(cx, args, true)?;
-    let (wanted, fields_at) = options.id()?;
-    let words = args.from(fields_at);
-    if words.is_empty() || words.len() % 2 == 1 {
+    let options = AddTrimOptions::parse(cx, args, true)?;
+    let (requested_id, fields_at) = options.id()?;
+    let parts = args.from(fields_at);
+    if parts.is_empty() || parts.len() % 2 == 1 {
         return Err(CommandError::WrongArity(cx.spec.name.to_owned()));
     }
-    if wanted == NewId::Exactly(StreamId::ZERO) {
+    if requested_id == NewId::Explicit(StreamId::ZERO) {
         return Err(CommandError::err("The ID specified in XADD must be greater than 0-0"));
     }
-    if words.total_bytes() > listpack::BYTES_MAX {
+    if parts.total_bytes() > listpack::BYTES_MAX {
         return Err(CommandError::err("Elements are too large to be stored"));
     }
-    if options.marked.is_some() && cx.client.flags.has(ClientFlags::LOG) {
-        // Redis 8.6 logs the id that it has chosen, and what it did not add as it came.
-        if wanted == NewId::Any {
+    if options.idmp.is_some() && cx.client.flags.has(ClientFlags::REPLAY) {
+        // Redis 8.6 propagates an added entry with its explicit ID, and a rejected duplicate
+        // verbatim.
+        if requested_id == NewId::Auto {
             cx.reply.null();
             return Ok(());
         }
-    } else if options.marked.is_some() && wanted != NewId::Any {
+    } else if options.idmp.is_some() && requested_id != NewId::Auto {
         return Err(CommandError::err(
             "syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
         ));
     }
     let fields: SmallVec<[Field<'_>; 8]> =
-        (0..words.len() / 2).map(|pair| (words.at(2 * pair), words.at(2 * pair + 1))).collect();
-    let mark = options.marked.map(|(producer, name)| {
-        let name = name.map_or_else(|| digest(&fields).to_vec(), |name| args.at(name).to_vec());
+        (0..parts.len() / 2).map(|pair| (parts.at(2 * pair), parts.at(2 * pair + 1))).collect();
+    let idempotency_key = options.idmp.map(|(producer, name)| {
+        let name = name
+            .map_or_else(|| auto_idempotent_id(&fields).to_vec(), |name| args.at(name).to_vec());
         (args.at(producer), name)
     });
     let (limits, now_ms) = (node_limits(cx), cx.ks.now_ms);
-    let configured = mark.as_ref().and_then(|_| configured_limits(cx));
+    let configured = idempotency_key.as_ref().and_then(|_| configured_limits(cx));
     let key = cx.ks.key(args.at(1));
     let stream = if options.must_exist {
         let Some(stream) = cx.ks.write::<Stream>(&key)? else {
@@ -115,43 +117,47 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         };
         stream
     } else {
-        // An id that a new stream would refuse was refused above, so none is left empty.
+        // Any ID that a new stream would reject was rejected above, so this never leaves an empty
+        // stream.
         cx.ks.write_or_create::<Stream>(&key)?
     };
-    if let Some((producer, name)) = &mark
-        && let Some(id) = stream.find_marked(producer, name, now_ms)
+    if let Some((producer, name)) = &idempotency_key
+        && let Some(id) = stream.find_duplicate(producer, name, now_ms)
     {
         write_id(&mut cx.reply, id);
         return Ok(());
     }
-    let id = choose_id(&stream.entries, wanted, now_ms)?;
+    let id = choose_id(&stream.entries, requested_id, now_ms)?;
     stream.entries.push(id, &fields, limits);
     let adopted = adopt_limits(stream, configured);
-    if let Some((producer, name)) = &mark {
-        stream.producers_mut().mark(producer, name, id, now_ms);
+    if let Some((producer, name)) = &idempotency_key {
+        stream.producers_mut().record_iid(producer, name, id, now_ms);
     }
     let trimmed = options.trim.map_or(0, |trim| stream.trim(&trim, options.references));
-    let len = stream.entries.summary().len;
-    // Nodes may be cut elsewhere in a replica: it is told the outcome.
-    if !matches!(wanted, NewId::Exactly(_)) || options.trim.is_some_and(|trim| trim.whole_nodes) {
-        cx.ks.travels_as(|words| {
-            let mut words = words.word("XADD").word(key.bytes);
+    let len = stream.entries.metadata().len;
+    // Propagate the generated ID and the exact length, because a replica may have different node
+    // boundaries.
+    if !matches!(requested_id, NewId::Explicit(_))
+        || options.trim.is_some_and(|trim| trim.is_approximate)
+    {
+        cx.ks.propagate_as(|parts| {
+            let mut parts = parts.arg("XADD").arg(key.bytes);
             if trimmed > 0 {
-                words = words
-                    .words(options.references.word())
-                    .words([&b"MAXLEN"[..], b"="])
+                parts = parts
+                    .args(options.references.as_option_arg())
+                    .args([&b"MAXLEN"[..], b"="])
                     .number(len);
             }
-            words.word(&*id.text()).words(fields.iter().flat_map(|(name, value)| [*name, *value]))
+            parts.arg(&*id.to_text()).args(fields.iter().flat_map(|(name, value)| [*name, *value]))
         });
     }
     if let Some(limits) = adopted {
         propagate_limits(cx, key.bytes, limits);
     }
-    if let Some((producer, name)) = &mark {
-        cx.ks.travels_as(|words| {
-            let words = words.word("XIDMPRECORD").word(key.bytes).word(producer);
-            words.word(&**name).word(&*id.text())
+    if let Some((producer, name)) = &idempotency_key {
+        cx.ks.propagate_as(|parts| {
+            let parts = parts.arg("XIDMPRECORD").arg(key.bytes).arg(producer);
+            parts.arg(&**name).arg(&*id.to_text())
         });
     }
     cx.ks.changed(&key, NotifyClass::STREAM, "xadd", 1);
@@ -162,8 +168,9 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// By what IDMPAUTO knows an entry: the same for the same fields in whatever order.
-fn digest(fields: &[Field<'_>]) -> [u8; 16] {
+/// Returns the idempotent ID for IDMPAUTO: a hash of the fields that does not depend on their
+/// order.
+fn auto_idempotent_id(fields: &[Field<'_>]) -> [u8; 16] {
     let digests = fields.iter().map(|(name, value)| {
         let mut hasher = Xxh3::new();
         hasher.update(&(name.len() as u64).to_le_bytes());
@@ -174,21 +181,25 @@ fn digest(fields: &[Field<'_>]) -> [u8; 16] {
     digests.fold(0, u128::wrapping_add).to_be_bytes()
 }
 
-/// The id of an entry that is to be added.
-fn choose_id(entries: &Entries, wanted: NewId, now_ms: u64) -> Result<StreamId, CommandError> {
-    let last = entries.summary().last_id;
+/// Returns the ID for a new entry. Fails if it would not be greater than the last ID.
+fn choose_id(
+    entries: &Entries,
+    requested_id: NewId,
+    now_ms: u64,
+) -> Result<StreamId, CommandError> {
+    let last = entries.metadata().last_id;
     if last == StreamId::MAX {
         return Err(CommandError::err(
             "The stream has exhausted the last possible ID, unable to add more items",
         ));
     }
-    let id = match wanted {
-        NewId::Any => entries.next_id(now_ms),
-        NewId::Within(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms),
-        NewId::Within(ms) => Some(StreamId::new(ms, 0)),
-        NewId::Exactly(id) => Some(id),
+    let id = match requested_id {
+        NewId::Auto => entries.next_id(now_ms),
+        NewId::AutoSeq(ms) if ms == last.ms => last.next().filter(|next| next.ms == ms),
+        NewId::AutoSeq(ms) => Some(StreamId::new(ms, 0)),
+        NewId::Explicit(id) => Some(id),
     };
-    id.filter(|id| *id > last).ok_or(TOO_SMALL)
+    id.filter(|id| *id > last).ok_or(ID_TOO_SMALL)
 }
 
 fn xsetid(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
@@ -214,7 +225,7 @@ fn xsetid(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let key = cx.ks.key(args.at(1));
     let stream = cx.ks.write::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
-    let mut summary = stream.entries.summary();
+    let mut summary = stream.entries.metadata();
     if last_id < summary.max_deleted_id {
         return Err(CommandError::err(
             "The ID specified in XSETID is smaller than current max_deleted_entry_id",
@@ -231,12 +242,12 @@ fn xsetid(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         ));
     }
     summary.last_id = last_id;
-    summary.added = added.unwrap_or(summary.added);
+    summary.entries_added = added.unwrap_or(summary.entries_added);
     if max_deleted_id != StreamId::ZERO {
         summary.max_deleted_id = max_deleted_id;
     }
-    stream.entries.set_summary(summary);
-    cx.ks.annotated(&key, 1);
+    stream.entries.set_metadata(summary);
+    cx.ks.metadata_changed(&key, 1);
     cx.ks.notify(NotifyClass::STREAM, "xsetid", &key);
     cx.reply.ok();
     Ok(())

@@ -1,21 +1,21 @@
-//! Commands that give a consumer what another has not acknowledged: XCLAIM, XAUTOCLAIM.
+//! Commands that transfer pending entries to another consumer: XCLAIM and XAUTOCLAIM.
 
 use std::ops::Bound;
 
 use super::ids::{Ids, parse_id, parse_start};
-use super::travel::{Progress, Told, Travel};
-use super::{consult, no_key_or_group, write_entry, write_id};
+use super::propagate::{GroupProgress, GroupPropagator, PelChanges};
+use super::{no_key_or_group_error, read_for_update, write_entry, write_id};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
 use crate::keyspace::NotifyClass;
-use crate::protocol::{Args, Reply, parse_i64, shown};
-use crate::types::stream::{self, ConsumerId, Delivery, Entry, NOBODY, Stream, StreamId};
+use crate::protocol::{Args, Reply, escape_arg, parse_i64};
+use crate::types::stream::{self, ConsumerId, Entry, PendingEntry, Stream, StreamId, UNOWNED};
 
 static XAUTOCLAIM: CommandSpec = CommandSpec {
     name: "xautoclaim",
-    summary: "Gives a consumer whatever others of its group have not acknowledged for some time.",
+    summary: "Scans a consumer group's pending entries and transfers the idle ones to a consumer.",
     since: "6.2.0",
     complexity: "O(1) if COUNT is small.",
     group: Group::Stream,
@@ -30,7 +30,7 @@ static XAUTOCLAIM: CommandSpec = CommandSpec {
         Arg::string("min-idle-time"),
         Arg::string("start"),
         Arg::integer("count").token("COUNT").optional(),
-        Arg::word("justid", "JUSTID").optional(),
+        Arg::pure_token("justid", "JUSTID").optional(),
     ],
     tips: &["nondeterministic_output"],
     history: &[(
@@ -43,7 +43,7 @@ static XAUTOCLAIM: CommandSpec = CommandSpec {
 
 static XCLAIM: CommandSpec = CommandSpec {
     name: "xclaim",
-    summary: "Gives a consumer entries that another of its group has not acknowledged for some time.",
+    summary: "Transfers the given idle pending entries to a consumer.",
     since: "5.0.0",
     complexity: "O(log N) with N being the number of messages in the PEL of the consumer group.",
     group: Group::Stream,
@@ -60,8 +60,8 @@ static XCLAIM: CommandSpec = CommandSpec {
         Arg::integer("ms").token("IDLE").optional(),
         Arg::unix_time("unix-time-milliseconds").token("TIME").optional(),
         Arg::integer("count").token("RETRYCOUNT").optional(),
-        Arg::word("force", "FORCE").optional(),
-        Arg::word("justid", "JUSTID").optional(),
+        Arg::pure_token("force", "FORCE").optional(),
+        Arg::pure_token("justid", "JUSTID").optional(),
         Arg::string("lastid").token("LASTID").optional(),
     ],
     tips: &["nondeterministic_output"],
@@ -69,36 +69,41 @@ static XCLAIM: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// How a claimed entry is delivered.
+/// The parameters for claiming entries.
 struct Claim {
     consumer: ConsumerId,
-    /// What was delivered since then stays with its consumer; 0 takes everything.
+    /// The minimum idle time of an entry to claim. 0 claims every entry.
     min_idle_ms: i64,
     now_ms: u64,
     at_ms: u64,
-    /// RETRYCOUNT
+    /// The RETRYCOUNT option.
     count: Option<u64>,
     just_id: bool,
 }
 
 impl Claim {
-    fn takes(&self, delivery: &Delivery) -> bool {
+    fn is_claimable(&self, delivery: &PendingEntry) -> bool {
         self.min_idle_ms == 0 || delivery.idle_ms(self.now_ms) >= self.min_idle_ms
     }
 
-    /// Gives an entry, which was delivered `deliveries` times before, to the consumer and answers it.
-    fn take(
+    /// Assigns an entry to the consumer and writes it to the reply. `deliveries` is its previous
+    /// delivery count.
+    fn claim_entry(
         &self,
         reply: &mut Reply<'_>,
-        (group, told): (&mut stream::Group, &mut Told),
+        (group, changes): (&mut stream::Group, &mut PelChanges),
         entry: &Entry<'_>,
         deliveries: u64,
     ) {
-        // Who asks for ids alone looks, and does not try.
+        // JUSTID does not increment the delivery count.
         let next = deliveries.wrapping_add(u64::from(!self.just_id));
         let count = self.count.unwrap_or(next);
-        let delivery = Delivery { at_ms: self.at_ms, count, consumer: self.consumer };
-        told.deliver(group, entry.id, delivery);
+        let delivery = PendingEntry {
+            delivered_at_ms: self.at_ms,
+            delivery_count: count,
+            consumer: self.consumer,
+        };
+        changes.deliver(group, entry.id, delivery);
         if self.just_id { write_id(reply, entry.id) } else { write_entry(reply, entry) }
     }
 }
@@ -107,11 +112,17 @@ fn min_idle_arg(args: &Args<'_>, error: CommandError) -> Result<i64, CommandErro
     parse_i64(args.at(4)).map(|idle| idle.max(0)).ok_or(error)
 }
 
-/// The consumer of this name, and whether it is new.
-fn consumer_of(group: &mut stream::Group, name: &[u8], now_ms: u64) -> (ConsumerId, bool) {
-    match group.find(name) {
+/// Returns the consumer with this name, and `true` if it was just created.
+fn get_or_create_consumer(
+    group: &mut stream::Group,
+    name: &[u8],
+    now_ms: u64,
+) -> (ConsumerId, bool) {
+    match group.find_consumer(name) {
         Some(consumer) => (consumer, false),
-        None => (group.join(name, now_ms).expect("there is none of this name"), true),
+        None => {
+            (group.create_consumer(name, now_ms).expect("the consumer does not exist yet"), true)
+        }
     }
 }
 
@@ -125,7 +136,7 @@ struct ClaimOptions {
 }
 
 impl ClaimOptions {
-    /// Ids, up to the first word that is none; the rest are options.
+    /// Parses IDs up to the first argument that is not one, and the rest as options.
     fn parse(args: &Args<'_>, now_ms: u64) -> Result<Self, CommandError> {
         let ids: Ids = args.from(5).iter().map_while(|text| parse_id(text).ok()).collect();
         let mut index = 5 + ids.len();
@@ -138,29 +149,29 @@ impl ClaimOptions {
             last_id: StreamId::ZERO,
         };
         while index < args.len() {
-            let behind = args.get(index + 1);
+            let value = args.get(index + 1);
             let number =
-                |error: &'static str| behind.and_then(parse_i64).ok_or(CommandError::err(error));
+                |error: &'static str| value.and_then(parse_i64).ok_or(CommandError::err(error));
             if args.is(index, "force") {
                 options.force = true;
             } else if args.is(index, "justid") {
                 options.just_id = true;
-            } else if args.is(index, "idle") && behind.is_some() {
+            } else if args.is(index, "idle") && value.is_some() {
                 let idle_ms = number("Invalid IDLE option argument for XCLAIM")?;
                 options.at_ms = Some((now_ms as i64).wrapping_sub(idle_ms));
                 index += 1;
-            } else if args.is(index, "time") && behind.is_some() {
+            } else if args.is(index, "time") && value.is_some() {
                 options.at_ms = Some(number("Invalid TIME option argument for XCLAIM")?);
                 index += 1;
-            } else if args.is(index, "retrycount") && behind.is_some() {
+            } else if args.is(index, "retrycount") && value.is_some() {
                 let count = number("Invalid RETRYCOUNT option argument for XCLAIM")?;
                 options.count = u64::try_from(count).ok();
                 index += 1;
-            } else if let (true, Some(id)) = (args.is(index, "lastid"), behind) {
+            } else if let (true, Some(id)) = (args.is(index, "lastid"), value) {
                 options.last_id = parse_id(id)?;
                 index += 1;
             } else {
-                let option = shown(args.at(index));
+                let option = escape_arg(args.at(index));
                 return Err(CommandError::text(format!("Unrecognized XCLAIM option '{option}'")));
             }
             index += 1;
@@ -168,34 +179,37 @@ impl ClaimOptions {
         Ok(options)
     }
 
-    /// Whether it is what XNACK travels as: nobody gets the entry, and the time is a place in line.
-    fn gives_back(&self, consumer: &[u8]) -> bool {
-        let is_place = self.at_ms.is_some_and(|at| (0..PLACES_MAX).contains(&at));
-        consumer.is_empty() && self.force && self.just_id && is_place
+    /// Returns `true` if this is a propagated XNACK: the consumer is empty and TIME is a queue
+    /// position.
+    fn is_nack(&self, consumer: &[u8]) -> bool {
+        let is_queue_position = self.at_ms.is_some_and(|at| (0..NACK_POSITION_MAX).contains(&at));
+        consumer.is_empty() && self.force && self.just_id && is_queue_position
     }
 }
 
-/// Before this many milliseconds of 1970 had passed, nothing was delivered.
-const PLACES_MAX: i64 = 1 << 32;
+/// A TIME below this value is an XNACK queue position. No real delivery time is that close to the
+/// epoch.
+const NACK_POSITION_MAX: i64 = 1 << 32;
 
 fn xclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
-    let mut told = Told::new(&cx.ks);
-    let none = || no_key_or_group(args.at(1), args.at(2));
-    let Stream { entries, groups, .. } = consult(&mut cx.ks, &key)?.ok_or_else(none)?;
-    let group = groups.get_mut(args.at(2)).ok_or_else(none)?;
+    let mut changes = PelChanges::new(&cx.ks);
+    let no_group_error = || no_key_or_group_error(args.at(1), args.at(2));
+    let Stream { entries, groups, .. } =
+        read_for_update(&mut cx.ks, &key)?.ok_or_else(no_group_error)?;
+    let group = groups.get_mut(args.at(2)).ok_or_else(no_group_error)?;
     let min_idle_ms =
         min_idle_arg(args, CommandError::err("Invalid min-idle-time argument for XCLAIM"))?;
     let options = ClaimOptions::parse(args, now_ms)?;
-    let before = Progress::of(group);
+    let before = GroupProgress::from_group(group);
     group.last_id = group.last_id.max(options.last_id);
     let mut released = 0;
-    let (consumer, is_new) = if options.gives_back(args.at(3)) {
-        (NOBODY, false)
+    let (consumer, is_new) = if options.is_nack(args.at(3)) {
+        (UNOWNED, false)
     } else {
-        consumer_of(group, args.at(3), now_ms)
+        get_or_create_consumer(group, args.at(3), now_ms)
     };
-    // A time that cannot be is no reason to refuse: clocks differ.
+    // Clocks may differ, so an impossible time is replaced by the current time instead of rejected.
     let at_ms = options.at_ms.and_then(|at| u64::try_from(at).ok()).filter(|at| *at <= now_ms);
     let claim = Claim {
         consumer,
@@ -205,40 +219,41 @@ fn xclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         count: options.count,
         just_id: options.just_id,
     };
-    let (mark, mut claimed) = (cx.reply.begin(), 0);
+    let (mark, mut claimed) = (cx.reply.defer_len(), 0);
     for id in options.ids {
         let delivery = group.pending().get(&id).copied();
         let Some(entry) = entries.get(id) else {
-            // What is deleted cannot be processed any more.
-            released += usize::from(told.release(group, id));
+            // The entry was deleted from the stream, so remove it from the PEL.
+            released += usize::from(changes.release(group, id));
             continue;
         };
         let deliveries = match delivery {
-            Some(delivery) if claim.takes(&delivery) => delivery.count,
+            Some(delivery) if claim.is_claimable(&delivery) => delivery.delivery_count,
             None if options.force => 1,
             _ => continue,
         };
-        claim.take(&mut cx.reply, (&mut *group, &mut told), &entry, deliveries);
+        claim.claim_entry(&mut cx.reply, (&mut *group, &mut changes), &entry, deliveries);
         claimed += 1;
     }
     cx.reply.end_array(mark, claimed);
-    if consumer != NOBODY {
-        group.note_seen(consumer, now_ms, claimed > 0);
+    if consumer != UNOWNED {
+        group.record_seen(consumer, now_ms, claimed > 0);
     }
-    let progress = (before, Progress::of(group));
+    let progress = (before, GroupProgress::from_group(group));
     let (group, consumer) = (args.at(2), args.at(3));
-    Travel { ks: &mut cx.ks, key: &key, group, consumer }.tell(&told, is_new, progress);
+    GroupPropagator { ks: &mut cx.ks, key: &key, group, consumer }
+        .propagate(&changes, is_new, progress);
     if is_new {
         cx.ks.notify(NotifyClass::STREAM, "xgroup-createconsumer", &key);
     }
-    // With an entry the progress is no change of its own.
-    let changes = (released + claimed).max(usize::from(progress.0 != progress.1));
-    cx.ks.annotated(&key, changes + usize::from(is_new));
+    // Advancing the last ID counts as a change only if no entry changed.
+    let change_count = (released + claimed).max(usize::from(progress.0 != progress.1));
+    cx.ks.metadata_changed(&key, change_count + usize::from(is_new));
     Ok(())
 }
 
-/// Pending entries that XAUTOCLAIM looks at, for each that it may answer.
-const LOOKS: usize = 10;
+/// The number of pending entries that XAUTOCLAIM examines for each entry that it may return.
+const ATTEMPTS_FACTOR: usize = 10;
 
 struct AutoClaimOptions {
     count: usize,
@@ -268,60 +283,63 @@ impl AutoClaimOptions {
 
 fn xautoclaim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
-    let mut told = Told::new(&cx.ks);
-    // Errors in the arguments come before what the key holds, but it counts as looked at.
-    let stream = consult(&mut cx.ks, &key);
+    let mut changes = PelChanges::new(&cx.ks);
+    // Argument errors take precedence over WRONGTYPE, but the lookup is still counted.
+    let stream = read_for_update(&mut cx.ks, &key);
     let min_idle_ms =
         min_idle_arg(args, CommandError::err("Invalid min-idle-time argument for XAUTOCLAIM"))?;
     let start = parse_start(args.at(5))?;
     let options = AutoClaimOptions::parse(args)?;
-    let none = || no_key_or_group(args.at(1), args.at(2));
-    let Stream { entries, groups, .. } = stream?.ok_or_else(none)?;
-    let group = groups.get_mut(args.at(2)).ok_or_else(none)?;
-    let (consumer, is_new) = consumer_of(group, args.at(3), now_ms);
+    let no_group_error = || no_key_or_group_error(args.at(1), args.at(2));
+    let Stream { entries, groups, .. } = stream?.ok_or_else(no_group_error)?;
+    let group = groups.get_mut(args.at(2)).ok_or_else(no_group_error)?;
+    let (consumer, is_new) = get_or_create_consumer(group, args.at(3), now_ms);
     let just_id = options.just_id;
     let claim = Claim { consumer, min_idle_ms, now_ms, at_ms: now_ms, count: None, just_id };
 
     let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
     let mut next = Bound::Included(start);
-    let mut behind = |group: &stream::Group| {
+    let mut next_pending = |group: &stream::Group| {
         let found = group.pending().range((next, Bound::Unbounded)).next();
         let found = found.map(|(id, delivery)| (*id, *delivery));
         next = found.map_or(next, |(id, _)| Bound::Excluded(id));
         found
     };
-    for _ in 0..options.count.saturating_mul(LOOKS) {
+    for _ in 0..options.count.saturating_mul(ATTEMPTS_FACTOR) {
         if claimed.len() + deleted.len() == options.count {
             break;
         }
-        let Some((id, delivery)) = behind(group) else { break };
+        let Some((id, delivery)) = next_pending(group) else { break };
         match entries.get(id) {
-            Some(entry) if claim.takes(&delivery) => claimed.push((entry, delivery.count)),
+            Some(entry) if claim.is_claimable(&delivery) => {
+                claimed.push((entry, delivery.delivery_count))
+            }
             Some(_) => {}
             None => {
-                told.release(group, id);
+                changes.release(group, id);
                 deleted.push(id);
             }
         }
     }
-    let next = behind(group).map_or(StreamId::ZERO, |(id, _)| id);
+    let next = next_pending(group).map_or(StreamId::ZERO, |(id, _)| id);
     cx.reply.array(3);
     write_id(&mut cx.reply, next);
     cx.reply.array(claimed.len());
     for (entry, deliveries) in &claimed {
-        claim.take(&mut cx.reply, (&mut *group, &mut told), entry, *deliveries);
+        claim.claim_entry(&mut cx.reply, (&mut *group, &mut changes), entry, *deliveries);
     }
     cx.reply.array(deleted.len());
     deleted.iter().for_each(|id| write_id(&mut cx.reply, *id));
-    group.note_seen(consumer, now_ms, !claimed.is_empty());
-    let changes = claimed.len() + deleted.len() + usize::from(is_new);
-    let progress = (Progress::of(group), Progress::of(group));
+    group.record_seen(consumer, now_ms, !claimed.is_empty());
+    let change_count = claimed.len() + deleted.len() + usize::from(is_new);
+    let progress = (GroupProgress::from_group(group), GroupProgress::from_group(group));
     let (group, consumer) = (args.at(2), args.at(3));
-    Travel { ks: &mut cx.ks, key: &key, group, consumer }.tell(&told, is_new, progress);
+    GroupPropagator { ks: &mut cx.ks, key: &key, group, consumer }
+        .propagate(&changes, is_new, progress);
     if is_new {
         cx.ks.notify(NotifyClass::STREAM, "xgroup-createconsumer", &key);
     }
-    cx.ks.annotated(&key, changes);
+    cx.ks.metadata_changed(&key, change_count);
     Ok(())
 }
 

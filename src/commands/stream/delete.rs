@@ -1,18 +1,18 @@
-//! Commands that delete entries by their ids: XDEL, and XDELEX of Redis 8.2.
+//! Commands that delete entries by ID: XDEL, and XDELEX from Redis 8.2.
 
 use super::ids::{Ids, parse_ids};
-use super::trim::{REFERENCES, references};
+use super::trim::{REFERENCES, parse_references};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
 use crate::keyspace::NotifyClass;
 use crate::protocol::{Args, Reply, parse_i64};
-use crate::types::stream::{Deletion, References, Stream};
+use crate::types::stream::{DeleteOutcome, RefPolicy, Stream};
 
 static XDEL: CommandSpec = CommandSpec {
     name: "xdel",
-    summary: "Deletes entries of a stream.",
+    summary: "Deletes stream entries by ID.",
     since: "5.0.0",
     complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
     group: Group::Stream,
@@ -27,7 +27,7 @@ static XDEL: CommandSpec = CommandSpec {
 
 static XDELEX: CommandSpec = CommandSpec {
     name: "xdelex",
-    summary: "Deletes entries of a stream, with regard to the groups that still need them.",
+    summary: "Deletes stream entries by ID, with control over consumer group references.",
     since: "8.2.0",
     complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
     group: Group::Stream,
@@ -44,14 +44,14 @@ pub(super) const IDS: Arg =
     Arg::block("ids", &[Arg::integer("numids"), Arg::string("id").multiple()]).token("IDS");
 
 /// `[KEEPREF | DELREF | ACKED] IDS numids id [id ...]`, in any order.
-pub(super) struct Selection<'a> {
-    pub(super) references: References,
+pub(super) struct DeleteArgs<'a> {
+    pub(super) references: RefPolicy,
     ids: Args<'a>,
 }
 
-impl<'a> Selection<'a> {
+impl<'a> DeleteArgs<'a> {
     pub(super) fn parse(args: &Args<'a>, start: usize) -> Result<Self, CommandError> {
-        let (mut meant, mut ids) = (None, None);
+        let (mut policy, mut ids) = (None, None);
         let mut index = start;
         while index < args.len() {
             if args.is(index, "ids") && index + 1 < args.len() {
@@ -67,33 +67,33 @@ impl<'a> Selection<'a> {
                 }
                 ids = Some(rest.first(count));
                 index += 2 + count;
-            } else if let (None, Some(word)) = (meant, references(args.at(index))) {
-                meant = Some(word);
+            } else if let (None, Some(parsed)) = (policy, parse_references(args.at(index))) {
+                policy = Some(parsed);
                 index += 1;
             } else {
                 return Err(CommandError::Syntax);
             }
         }
         let ids = ids.ok_or(CommandError::Syntax)?;
-        Ok(Self { references: meant.unwrap_or_default(), ids })
+        Ok(Self { references: policy.unwrap_or_default(), ids })
     }
 
     pub(super) fn ids(&self) -> Result<Ids, CommandError> {
         parse_ids(&self.ids)
     }
 
-    /// Answers that there is no such entry, whatever was asked for.
-    pub(super) fn write_none(&self, reply: &mut Reply<'_>) {
+    /// Replies with "no such entry" for every requested ID.
+    pub(super) fn write_all_missing(&self, reply: &mut Reply<'_>) {
         reply.array(self.ids.len());
-        self.ids.iter().for_each(|_| write_deletion(reply, Deletion::NoSuchEntry));
+        self.ids.iter().for_each(|_| write_deletion(reply, DeleteOutcome::NotFound));
     }
 }
 
-pub(super) fn write_deletion(reply: &mut Reply<'_>, deletion: Deletion) {
+pub(super) fn write_deletion(reply: &mut Reply<'_>, deletion: DeleteOutcome) {
     reply.int(match deletion {
-        Deletion::NoSuchEntry | Deletion::Forgotten => -1,
-        Deletion::Done => 1,
-        Deletion::Needed => 2,
+        DeleteOutcome::NotFound | DeleteOutcome::RefsRemoved => -1,
+        DeleteOutcome::Deleted => 1,
+        DeleteOutcome::StillReferenced => 2,
     });
 }
 
@@ -106,7 +106,7 @@ fn xdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let ids = parse_ids(&args.from(2))?;
     let deleted = ids.iter().filter(|id| stream.entries.remove(**id)).count();
     if deleted > 0 {
-        cx.ks.diminished(&key, NotifyClass::STREAM, "xdel", deleted);
+        cx.ks.changed_without_wake(&key, NotifyClass::STREAM, "xdel", deleted);
     }
     cx.reply.len_int(deleted);
     Ok(())
@@ -115,23 +115,23 @@ fn xdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn xdelex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let stream = cx.ks.write::<Stream>(&key)?;
-    let selection = Selection::parse(args, 2)?;
+    let request = DeleteArgs::parse(args, 2)?;
     let Some(stream) = stream else {
-        selection.write_none(&mut cx.reply);
+        request.write_all_missing(&mut cx.reply);
         return Ok(());
     };
-    let ids = selection.ids()?;
+    let ids = request.ids()?;
     cx.reply.array(ids.len());
-    let (mut deleted, mut forgotten) = (0, 0);
+    let (mut deleted, mut dereferenced) = (0, 0);
     for id in ids {
-        let deletion = stream.delete(id, selection.references);
-        deleted += usize::from(deletion == Deletion::Done);
-        forgotten += usize::from(deletion == Deletion::Forgotten);
+        let deletion = stream.delete(id, request.references);
+        deleted += usize::from(deletion == DeleteOutcome::Deleted);
+        dereferenced += usize::from(deletion == DeleteOutcome::RefsRemoved);
         write_deletion(&mut cx.reply, deletion);
     }
-    cx.ks.annotated(&key, forgotten);
+    cx.ks.metadata_changed(&key, dereferenced);
     if deleted > 0 {
-        cx.ks.diminished(&key, NotifyClass::STREAM, "xdel", deleted);
+        cx.ks.changed_without_wake(&key, NotifyClass::STREAM, "xdel", deleted);
     }
     Ok(())
 }

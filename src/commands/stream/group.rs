@@ -1,8 +1,8 @@
-//! XGROUP: consumer groups and their consumers.
+//! XGROUP: manages consumer groups and their consumers.
 
 use super::ids::{parse_bound, parse_id};
-use super::no_group;
-use crate::commands::weight::{MADE, weigh};
+use super::no_such_group_error;
+use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -13,7 +13,7 @@ use crate::types::stream::{self, Stream};
 
 static XGROUP: CommandSpec = CommandSpec {
     name: "xgroup",
-    summary: "Manages the consumer groups of a stream.",
+    summary: "Groups the subcommands that manage consumer groups.",
     since: "5.0.0",
     complexity: "Depends on subcommand.",
     group: Group::Stream,
@@ -30,13 +30,13 @@ static XGROUP: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-const ID: Arg = Arg::one_of("id-selector", &[Arg::string("id"), Arg::word("new-id", "$")]);
+const ID: Arg = Arg::one_of("id-selector", &[Arg::string("id"), Arg::pure_token("new-id", "$")]);
 const ENTRIES_READ: Arg =
     Arg::integer("entriesread").display("entries-read").token("ENTRIESREAD").optional();
 
 static XGROUP_CREATE: CommandSpec = CommandSpec {
     name: "create",
-    summary: "Makes a consumer group.",
+    summary: "Creates a consumer group for a stream.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -48,7 +48,7 @@ static XGROUP_CREATE: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::string("group"),
         ID,
-        Arg::word("mkstream", "MKSTREAM").optional(),
+        Arg::pure_token("mkstream", "MKSTREAM").optional(),
         ENTRIES_READ,
     ],
     history: &[("7.0.0", "Added the `entries_read` named argument.")],
@@ -58,7 +58,7 @@ static XGROUP_CREATE: CommandSpec = CommandSpec {
 
 static XGROUP_CREATECONSUMER: CommandSpec = CommandSpec {
     name: "createconsumer",
-    summary: "Adds a consumer to a group.",
+    summary: "Adds a consumer to a consumer group.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -73,7 +73,7 @@ static XGROUP_CREATECONSUMER: CommandSpec = CommandSpec {
 
 static XGROUP_DELCONSUMER: CommandSpec = CommandSpec {
     name: "delconsumer",
-    summary: "Takes a consumer out of its group, with all that it has not acknowledged.",
+    summary: "Removes a consumer and its pending entries from a consumer group.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -88,7 +88,7 @@ static XGROUP_DELCONSUMER: CommandSpec = CommandSpec {
 
 static XGROUP_DESTROY: CommandSpec = CommandSpec {
     name: "destroy",
-    summary: "Removes a consumer group.",
+    summary: "Deletes a consumer group.",
     since: "5.0.0",
     complexity: "O(N) where N is the number of entries in the group's pending entries list (PEL).",
     group: Group::Stream,
@@ -103,7 +103,7 @@ static XGROUP_DESTROY: CommandSpec = CommandSpec {
 
 static XGROUP_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Describes the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -116,7 +116,7 @@ static XGROUP_HELP: CommandSpec = CommandSpec {
 
 static XGROUP_SETID: CommandSpec = CommandSpec {
     name: "setid",
-    summary: "Sets how far a consumer group has read.",
+    summary: "Sets the ID after which a consumer group continues reading.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -132,18 +132,18 @@ static XGROUP_SETID: CommandSpec = CommandSpec {
 
 /// `[MKSTREAM] [ENTRIESREAD entries-read]`
 #[derive(Default)]
-struct Options {
-    makes_stream: bool,
+struct GroupOptions {
+    mkstream: bool,
     entries_read: Option<i64>,
 }
 
-impl Options {
-    fn parse(args: &Args<'_>, creates: bool) -> Result<Self, CommandError> {
+impl GroupOptions {
+    fn parse(args: &Args<'_>, is_create: bool) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut index = 5;
         while index < args.len() {
-            if creates && args.is(index, "mkstream") {
-                options.makes_stream = true;
+            if is_create && args.is(index, "mkstream") {
+                options.mkstream = true;
             } else if args.is(index, "entriesread") && index + 1 < args.len() {
                 index += 1;
                 options.entries_read = match int_arg(args, index)? {
@@ -156,7 +156,7 @@ impl Options {
                     }
                 };
             } else {
-                return Err(CommandError::misused(args));
+                return Err(CommandError::subcommand_syntax(args));
             }
             index += 1;
         }
@@ -164,76 +164,76 @@ impl Options {
     }
 }
 
-/// The stream that a subcommand is about.
-fn stream_of<'k>(cx: &'k mut Cx<'_>, key: &Key<'_>) -> Result<&'k mut Stream, CommandError> {
+/// Returns the stream at `key`, or the XGROUP error for a missing key.
+fn require_stream<'k>(cx: &'k mut Cx<'_>, key: &Key<'_>) -> Result<&'k mut Stream, CommandError> {
     cx.ks.write::<Stream>(key)?.ok_or(CommandError::err(
         "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
          MKSTREAM option to create an empty stream automatically.",
     ))
 }
 
-fn group_of<'k>(
+fn require_group<'k>(
     cx: &'k mut Cx<'_>,
     key: &Key<'_>,
     name: &[u8],
 ) -> Result<&'k mut stream::Group, CommandError> {
-    let group = stream_of(cx, key)?.groups.get_mut(name);
-    group.ok_or_else(|| no_group(key.bytes, name))
+    let group = require_stream(cx, key)?.groups.get_mut(name);
+    group.ok_or_else(|| no_such_group_error(key.bytes, name))
 }
 
-fn note(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str) {
-    cx.ks.annotated(key, 1);
+fn notify_group_change(cx: &mut Cx<'_>, key: &Key<'_>, event: &'static str) {
+    cx.ks.metadata_changed(key, 1);
     cx.ks.notify(NotifyClass::STREAM, event, key);
 }
 
 fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let options = Options::parse(args, true)?;
+    let options = GroupOptions::parse(args, true)?;
     let (key, name) = (cx.ks.key(args.at(2)), args.at(3));
     let is_missing = cx.ks.write::<Stream>(&key)?.is_none();
-    if is_missing && !options.makes_stream {
-        stream_of(cx, &key)?;
+    if is_missing && !options.mkstream {
+        require_stream(cx, &key)?;
     }
-    // An option said twice.
+    // An option was repeated.
     if args.len() > 8 {
-        return Err(CommandError::misused(args));
+        return Err(CommandError::subcommand_syntax(args));
     }
     let id = if args.at(4) == b"$" { None } else { Some(parse_id(args.at(4))?) };
-    let stream = cx.ks.rewrite_or_create::<Stream>(&key)?;
-    let last_id = id.unwrap_or(stream.entries.summary().last_id);
+    let stream = cx.ks.write_or_create_no_touch::<Stream>(&key)?;
+    let last_id = id.unwrap_or(stream.entries.metadata().last_id);
     if !stream.groups.add(name, stream::Group::new(last_id, options.entries_read)) {
-        return Err(CommandError::Line("BUSYGROUP Consumer Group name already exists".to_owned()));
+        return Err(CommandError::Raw("BUSYGROUP Consumer Group name already exists".to_owned()));
     }
     if is_missing {
-        cx.ks.touched(&key);
+        cx.ks.signal_modified(&key);
     }
-    note(cx, &key, "xgroup-create");
+    notify_group_change(cx, &key, "xgroup-create");
     cx.reply.ok();
     Ok(())
 }
 
 fn set_id(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let options = Options::parse(args, false)?;
+    let options = GroupOptions::parse(args, false)?;
     let key = cx.ks.key(args.at(2));
-    let (stream, name) = (stream_of(cx, &key)?, args.at(3));
-    let last_id = stream.entries.summary().last_id;
-    let group = stream.groups.get_mut(name).ok_or_else(|| no_group(key.bytes, name))?;
+    let (stream, name) = (require_stream(cx, &key)?, args.at(3));
+    let last_id = stream.entries.metadata().last_id;
+    let group = stream.groups.get_mut(name).ok_or_else(|| no_such_group_error(key.bytes, name))?;
     if args.len() > 7 {
-        return Err(CommandError::misused(args));
+        return Err(CommandError::subcommand_syntax(args));
     }
     group.last_id = if args.at(4) == b"$" { last_id } else { parse_bound(args.at(4), 0)? };
-    group.read = options.entries_read;
-    note(cx, &key, "xgroup-setid");
+    group.entries_read = options.entries_read;
+    notify_group_change(cx, &key, "xgroup-setid");
     cx.reply.ok();
     Ok(())
 }
 
 fn destroy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(2));
-    let is_removed = stream_of(cx, &key)?.groups.remove(args.at(3));
+    let is_removed = require_stream(cx, &key)?.groups.remove(args.at(3));
     if is_removed {
-        note(cx, &key, "xgroup-destroy");
-        // Consumers that wait for an entry wait in vain.
-        cx.ks.wake(&key);
+        notify_group_change(cx, &key, "xgroup-destroy");
+        // Wake the consumers that are blocked on the group, so that they receive an error.
+        cx.ks.wake_blocked(&key);
     }
     cx.reply.int(i64::from(is_removed));
     Ok(())
@@ -241,22 +241,25 @@ fn destroy(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn create_consumer(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, now_ms) = (cx.ks.key(args.at(2)), cx.ks.now_ms);
-    let is_new = group_of(cx, &key, args.at(3))?.join(args.at(4), now_ms).is_some();
+    let is_new = require_group(cx, &key, args.at(3))?.create_consumer(args.at(4), now_ms).is_some();
     if is_new {
-        note(cx, &key, "xgroup-createconsumer");
+        notify_group_change(cx, &key, "xgroup-createconsumer");
     }
     cx.reply.int(i64::from(is_new));
     Ok(())
 }
 
 fn delete_consumer(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (key, can_wait) = (cx.ks.key(args.at(2)), cx.can_go_apart);
-    let group = group_of(cx, &key, args.at(3))?;
-    let consumer = group.find(args.at(4));
-    weigh(consumer.map_or(0, |id| group.consumer(id).pending().len() * MADE), can_wait)?;
-    let pending = consumer.map(|consumer| group.leave(consumer));
+    let (key, can_offload) = (cx.ks.key(args.at(2)), cx.can_offload);
+    let group = require_group(cx, &key, args.at(3))?;
+    let consumer = group.find_consumer(args.at(4));
+    offload_if_expensive(
+        consumer.map_or(0, |id| group.consumer(id).pending().len() * STEPS_PER_UPDATE),
+        can_offload,
+    )?;
+    let pending = consumer.map(|consumer| group.delete_consumer(consumer));
     if pending.is_some() {
-        note(cx, &key, "xgroup-delconsumer");
+        notify_group_change(cx, &key, "xgroup-delconsumer");
     }
     cx.reply.len_int(pending.unwrap_or(0));
     Ok(())
@@ -266,16 +269,16 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.help(&[
         "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
-        "    Make a group that reads on behind <id>, or behind the last entry.",
-        "    With MKSTREAM the stream is made as well if there is none.",
+        "    Create a group that reads the entries after <id>, or only new entries with $.",
+        "    MKSTREAM creates the stream if it does not exist.",
         "CREATECONSUMER <key> <group> <consumer>",
         "    Add a consumer to a group.",
         "DELCONSUMER <key> <group> <consumer>",
-        "    Take a consumer out, with all that it has not acknowledged.",
+        "    Remove a consumer and its pending entries.",
         "DESTROY <key> <group>",
-        "    Remove a group.",
+        "    Delete a group.",
         "SETID <key> <group> <id|$> [ENTRIESREAD <count>]",
-        "    Have a group read on behind another <id>.",
+        "    Set the ID after which a group continues reading.",
         "HELP",
         "    Print this help.",
     ]);

@@ -1,17 +1,17 @@
-//! XINFO: what is known of a stream, its groups and their consumers.
+//! XINFO: inspects streams, consumer groups and consumers.
 
-use super::{all_if_zero, no_group, write_entries, write_entry, write_id};
-use crate::commands::weight::weigh;
+use super::{no_such_group_error, unlimited_if_zero, write_entries, write_entry, write_id};
+use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
     int_arg,
 };
 use crate::protocol::{Args, Reply};
-use crate::types::stream::{self, Consumer, Entry, NOBODY, Stream, StreamId};
+use crate::types::stream::{self, Consumer, Entry, Stream, StreamId, UNOWNED};
 
 static XINFO: CommandSpec = CommandSpec {
     name: "xinfo",
-    summary: "Tells about streams, their groups and consumers.",
+    summary: "Groups the subcommands that inspect streams.",
     since: "5.0.0",
     complexity: "Depends on subcommand.",
     group: Group::Stream,
@@ -23,7 +23,7 @@ static XINFO: CommandSpec = CommandSpec {
 
 static XINFO_CONSUMERS: CommandSpec = CommandSpec {
     name: "consumers",
-    summary: "Tells about the consumers of a group.",
+    summary: "Returns the consumers of a consumer group and their state.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -40,7 +40,7 @@ static XINFO_CONSUMERS: CommandSpec = CommandSpec {
 
 static XINFO_GROUPS: CommandSpec = CommandSpec {
     name: "groups",
-    summary: "Tells about the consumer groups of a stream.",
+    summary: "Returns the consumer groups of a stream and their state.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -56,7 +56,7 @@ static XINFO_GROUPS: CommandSpec = CommandSpec {
 
 static XINFO_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Describes the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -69,7 +69,7 @@ static XINFO_HELP: CommandSpec = CommandSpec {
 
 static XINFO_STREAM: CommandSpec = CommandSpec {
     name: "stream",
-    summary: "Tells about a stream; with FULL also its entries and all about its groups.",
+    summary: "Returns the metadata of a stream. FULL adds its entries and consumer group details.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -81,7 +81,7 @@ static XINFO_STREAM: CommandSpec = CommandSpec {
         Arg::key("key"),
         Arg::block(
             "full-block",
-            &[Arg::word("full", "FULL"), Arg::integer("count").token("COUNT").optional()],
+            &[Arg::pure_token("full", "FULL"), Arg::integer("count").token("COUNT").optional()],
         )
         .optional(),
     ],
@@ -97,18 +97,18 @@ static XINFO_STREAM: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-fn name_int(reply: &mut Reply<'_>, name: &str, value: i64) {
+fn write_int_field(reply: &mut Reply<'_>, name: &str, value: i64) {
     reply.bulk_str(name);
     reply.int(value);
 }
 
-fn name_id(reply: &mut Reply<'_>, name: &str, id: StreamId) {
+fn write_id_field(reply: &mut Reply<'_>, name: &str, id: StreamId) {
     reply.bulk_str(name);
     write_id(reply, id);
 }
 
-/// A number that may be unknown.
-fn name_known(reply: &mut Reply<'_>, name: &str, value: Option<i64>) {
+/// Writes an integer field, or null if the value is unknown.
+fn write_optional_field(reply: &mut Reply<'_>, name: &str, value: Option<i64>) {
     reply.bulk_str(name);
     match value {
         Some(value) => reply.int(value),
@@ -124,40 +124,44 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         4 if args.is(3, "full") => Some(10),
         6 if args.is(3, "full") && args.is(4, "count") => Some(match int_arg(args, 5)? {
             ..0 => 10,
-            count => all_if_zero(count),
+            count => unlimited_if_zero(count),
         }),
-        _ => return Err(CommandError::misused(args)),
+        _ => return Err(CommandError::subcommand_syntax(args)),
     };
-    let summary = stream.entries.summary();
+    let summary = stream.entries.metadata();
     if let Some(count) = full {
         let pending = stream.groups.iter().map(|(_, group)| 2 * group.pending().len().min(count));
-        weigh(count.min(summary.len as usize) + pending.sum::<usize>(), cx.can_go_apart)?;
+        offload_if_expensive(
+            count.min(summary.len as usize) + pending.sum::<usize>(),
+            cx.can_offload,
+        )?;
     }
     let reply = &mut cx.reply;
     let producers = stream.producers();
-    // Valkey has no producers, so who does not use them sees what Valkey says.
+    // Valkey has no idempotent producers. Add their fields only if the stream uses them, so that
+    // the reply otherwise matches Valkey's.
     reply.map(if full.is_some() { 9 } else { 10 } + if producers.is_some() { 6 } else { 0 });
-    name_int(reply, "length", summary.len as i64);
-    name_int(reply, "radix-tree-keys", stream.entries.node_count() as i64);
-    name_int(reply, "radix-tree-nodes", stream.entries.radix_nodes() as i64);
-    name_id(reply, "last-generated-id", summary.last_id);
-    name_id(reply, "max-deleted-entry-id", summary.max_deleted_id);
-    name_int(reply, "entries-added", summary.added as i64);
-    name_id(reply, "recorded-first-entry-id", summary.first_id);
+    write_int_field(reply, "length", summary.len as i64);
+    write_int_field(reply, "radix-tree-keys", stream.entries.node_count() as i64);
+    write_int_field(reply, "radix-tree-nodes", stream.entries.radix_node_count() as i64);
+    write_id_field(reply, "last-generated-id", summary.last_id);
+    write_id_field(reply, "max-deleted-entry-id", summary.max_deleted_id);
+    write_int_field(reply, "entries-added", summary.entries_added as i64);
+    write_id_field(reply, "recorded-first-entry-id", summary.first_id);
     if let Some(producers) = producers {
         let (pids, iids) = producers.count(now_ms);
-        name_int(reply, "idmp-duration", producers.limits.duration_s as i64);
-        name_int(reply, "idmp-maxsize", producers.limits.marks as i64);
-        name_int(reply, "pids-tracked", pids as i64);
-        name_int(reply, "iids-tracked", iids as i64);
-        name_int(reply, "iids-added", producers.added as i64);
-        name_int(reply, "iids-duplicates", producers.duplicates as i64);
+        write_int_field(reply, "idmp-duration", producers.limits.duration_s as i64);
+        write_int_field(reply, "idmp-maxsize", producers.limits.max_size as i64);
+        write_int_field(reply, "pids-tracked", pids as i64);
+        write_int_field(reply, "iids-tracked", iids as i64);
+        write_int_field(reply, "iids-added", producers.iids_added as i64);
+        write_int_field(reply, "iids-duplicates", producers.duplicates as i64);
     }
     match full {
         Some(count) => write_full(reply, stream, count),
         None => {
-            name_int(reply, "groups", stream.groups.len() as i64);
-            let mut edge = |name: &str, entry: Option<Entry<'_>>| {
+            write_int_field(reply, "groups", stream.groups.len() as i64);
+            let mut write_edge = |name: &str, entry: Option<Entry<'_>>| {
                 reply.bulk_str(name);
                 match entry {
                     Some(entry) => write_entry(reply, &entry),
@@ -165,30 +169,30 @@ fn stream(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 }
             };
             let all = (StreamId::ZERO, StreamId::MAX);
-            edge("first-entry", stream.entries.range(all.0, all.1).next());
-            edge("last-entry", stream.entries.range_back(all.0, all.1).next());
+            write_edge("first-entry", stream.entries.range(all.0, all.1).next());
+            write_edge("last-entry", stream.entries.range_rev(all.0, all.1).next());
         }
     }
     Ok(())
 }
 
-/// Up to `count` entries, and of each list of pending ones as many.
+/// Writes the FULL part of the reply. `count` limits the entries and each pending entries list.
 fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
     reply.bulk_str("entries");
     write_entries(reply, stream.entries.iter().take(count));
     reply.bulk_str("groups");
     reply.array(stream.groups.len());
     for (name, group) in stream.groups.iter() {
-        let given_back = group.consumer(NOBODY).pending().len();
-        reply.map(7 + usize::from(given_back > 0));
+        let nacked = group.consumer(UNOWNED).pending().len();
+        reply.map(7 + usize::from(nacked > 0));
         reply.bulk_str("name");
         reply.bulk(name);
-        name_id(reply, "last-delivered-id", group.last_id);
-        name_known(reply, "entries-read", group.read);
-        name_known(reply, "lag", group.lag(&stream.entries));
-        name_int(reply, "pel-count", group.pending().len() as i64);
-        if given_back > 0 {
-            name_int(reply, "nacked-count", given_back as i64);
+        write_id_field(reply, "last-delivered-id", group.last_id);
+        write_optional_field(reply, "entries-read", group.entries_read);
+        write_optional_field(reply, "lag", group.lag(&stream.entries));
+        write_int_field(reply, "pel-count", group.pending().len() as i64);
+        if nacked > 0 {
+            write_int_field(reply, "nacked-count", nacked as i64);
         }
         reply.bulk_str("pending");
         reply.array(group.pending().len().min(count));
@@ -196,8 +200,12 @@ fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
             reply.array(4);
             write_id(reply, *id);
             reply.bulk(&group.consumer(delivery.consumer).name);
-            reply.int(if delivery.consumer == NOBODY { 0 } else { delivery.at_ms as i64 });
-            reply.int(delivery.count as i64);
+            reply.int(if delivery.consumer == UNOWNED {
+                0
+            } else {
+                delivery.delivered_at_ms as i64
+            });
+            reply.int(delivery.delivery_count as i64);
         }
         reply.bulk_str("consumers");
         reply.array(group.consumers().len());
@@ -209,17 +217,17 @@ fn write_consumer(reply: &mut Reply<'_>, group: &stream::Group, consumer: &Consu
     reply.map(5);
     reply.bulk_str("name");
     reply.bulk(&consumer.name);
-    name_int(reply, "seen-time", consumer.seen_ms as i64);
-    name_int(reply, "active-time", consumer.active_ms.map_or(-1, |at| at as i64));
-    name_int(reply, "pel-count", consumer.pending().len() as i64);
+    write_int_field(reply, "seen-time", consumer.seen_ms as i64);
+    write_int_field(reply, "active-time", consumer.active_ms.map_or(-1, |at| at as i64));
+    write_int_field(reply, "pel-count", consumer.pending().len() as i64);
     reply.bulk_str("pending");
     reply.array(consumer.pending().len().min(count));
     for id in consumer.pending().iter().take(count) {
         let delivery = &group.pending()[id];
         reply.array(3);
         write_id(reply, *id);
-        reply.int(delivery.at_ms as i64);
-        reply.int(delivery.count as i64);
+        reply.int(delivery.delivered_at_ms as i64);
+        reply.int(delivery.delivery_count as i64);
     }
 }
 
@@ -232,11 +240,11 @@ fn groups(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         reply.map(6);
         reply.bulk_str("name");
         reply.bulk(name);
-        name_int(reply, "consumers", group.consumers().len() as i64);
-        name_int(reply, "pending", group.pending().len() as i64);
-        name_id(reply, "last-delivered-id", group.last_id);
-        name_known(reply, "entries-read", group.read);
-        name_known(reply, "lag", group.lag(&stream.entries));
+        write_int_field(reply, "consumers", group.consumers().len() as i64);
+        write_int_field(reply, "pending", group.pending().len() as i64);
+        write_id_field(reply, "last-delivered-id", group.last_id);
+        write_optional_field(reply, "entries-read", group.entries_read);
+        write_optional_field(reply, "lag", group.lag(&stream.entries));
     }
     Ok(())
 }
@@ -245,7 +253,7 @@ fn consumers(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (key, now_ms) = (cx.ks.key(args.at(2)), cx.ks.now_ms);
     let stream = cx.ks.read::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let group = stream.groups.get(args.at(3));
-    let group = group.ok_or_else(|| no_group(args.at(2), args.at(3)))?;
+    let group = group.ok_or_else(|| no_such_group_error(args.at(2), args.at(3)))?;
     let reply = &mut cx.reply;
     reply.array(group.consumers().len());
     for consumer in group.consumers() {
@@ -253,9 +261,9 @@ fn consumers(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         reply.map(4);
         reply.bulk_str("name");
         reply.bulk(&consumer.name);
-        name_int(reply, "pending", consumer.pending().len() as i64);
-        name_int(reply, "idle", since(consumer.seen_ms).max(0));
-        name_int(reply, "inactive", consumer.active_ms.map_or(-1, since));
+        write_int_field(reply, "pending", consumer.pending().len() as i64);
+        write_int_field(reply, "idle", since(consumer.seen_ms).max(0));
+        write_int_field(reply, "inactive", consumer.active_ms.map_or(-1, since));
     }
     Ok(())
 }
@@ -264,11 +272,11 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.help(&[
         "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "CONSUMERS <key> <group>",
-        "    Tell about the consumers of a group.",
+        "    Return the consumers of a group and their state.",
         "GROUPS <key>",
-        "    Tell about the groups of a stream.",
+        "    Return the consumer groups of a stream and their state.",
         "STREAM <key> [FULL [COUNT <count>]]",
-        "    Tell about a stream; with FULL also its entries and all about its groups.",
+        "    Return the metadata of a stream. FULL adds its entries and consumer group details.",
         "HELP",
         "    Print this help.",
     ]);

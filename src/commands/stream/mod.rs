@@ -1,24 +1,24 @@
-//! Commands on streams.
+//! Stream commands.
 
 mod acknowledge;
 mod add;
 mod claim;
 mod delete;
-mod give_back;
 mod group;
 mod ids;
 mod info;
+mod nack;
 mod pending;
 mod producer;
+mod propagate;
 mod range;
 mod read;
 mod reclaim;
-mod travel;
 mod trim;
 
 use super::{CommandError, CommandSpec, Cx};
 use crate::keyspace::{Key, Keyspace, WrongType};
-use crate::protocol::{Reply, shown};
+use crate::protocol::{Reply, escape_arg};
 use crate::types::listpack::Value;
 use crate::types::stream::{Entry, NodeLimits, Stream, StreamId};
 
@@ -27,7 +27,7 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     add::COMMANDS,
     claim::COMMANDS,
     delete::COMMANDS,
-    give_back::COMMANDS,
+    nack::COMMANDS,
     group::COMMANDS,
     info::COMMANDS,
     pending::COMMANDS,
@@ -45,19 +45,20 @@ fn node_limits(cx: &Cx<'_>) -> NodeLimits {
     }
 }
 
-/// A stream to be changed by a command that counts as one that reads: hits and misses, and events of these.
-fn consult<'k>(
+/// Returns a stream for modification, but counts the lookup as a read for the hit and miss
+/// statistics and for `keymiss` events.
+fn read_for_update<'k>(
     ks: &'k mut Keyspace<'_>,
     key: &Key<'_>,
 ) -> Result<Option<&'k mut Stream>, WrongType> {
     match ks.read::<Stream>(key)? {
-        Some(_) => ks.rewrite(key),
+        Some(_) => ks.write_no_touch(key),
         None => Ok(None),
     }
 }
 
 fn write_id(reply: &mut Reply<'_>, id: StreamId) {
-    reply.bulk(&id.text());
+    reply.bulk(&id.to_text());
 }
 
 fn write_value(reply: &mut Reply<'_>, value: Value<'_>) {
@@ -82,7 +83,7 @@ fn write_fields(reply: &mut Reply<'_>, entry: &Entry<'_>) {
 }
 
 fn write_entries<'e>(reply: &mut Reply<'_>, entries: impl Iterator<Item = Entry<'e>>) {
-    let (mark, mut count) = (reply.begin(), 0);
+    let (mark, mut count) = (reply.defer_len(), 0);
     for entry in entries {
         write_entry(reply, &entry);
         count += 1;
@@ -90,20 +91,20 @@ fn write_entries<'e>(reply: &mut Reply<'_>, entries: impl Iterator<Item = Entry<
     reply.end_array(mark, count);
 }
 
-/// A number of elements where 0 stands for all.
-fn all_if_zero(count: i64) -> usize {
+/// Converts a COUNT argument, where 0 or less means unlimited.
+fn unlimited_if_zero(count: i64) -> usize {
     match usize::try_from(count) {
         Ok(0) | Err(_) => usize::MAX,
         Ok(count) => count,
     }
 }
 
-fn no_key_or_group(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (shown(key), shown(group));
-    CommandError::Line(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
+fn no_key_or_group_error(key: &[u8], group: &[u8]) -> CommandError {
+    let (key, group) = (escape_arg(key), escape_arg(group));
+    CommandError::Raw(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
 }
 
-fn no_group(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (shown(key), shown(group));
-    CommandError::Line(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
+fn no_such_group_error(key: &[u8], group: &[u8]) -> CommandError {
+    let (key, group) = (escape_arg(key), escape_arg(group));
+    CommandError::Raw(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }

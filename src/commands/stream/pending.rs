@@ -1,17 +1,17 @@
-//! XPENDING: what the consumers of a group have not acknowledged.
+//! XPENDING: inspects the pending entries list (PEL) of a consumer group.
 
 use super::ids::{parse_end, parse_start};
-use super::{no_key_or_group, write_id};
+use super::{no_key_or_group_error, write_id};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
     int_arg,
 };
 use crate::protocol::{Args, Reply};
-use crate::types::stream::{self, Delivery, NOBODY, Stream, StreamId};
+use crate::types::stream::{self, PendingEntry, Stream, StreamId, UNOWNED};
 
 static XPENDING: CommandSpec = CommandSpec {
     name: "xpending",
-    summary: "Tells what the consumers of a group have not acknowledged.",
+    summary: "Returns a summary or a list of a consumer group's pending entries.",
     since: "5.0.0",
     complexity: "O(N) with N being the number of elements returned, so asking for a small fixed number of entries per call is O(1). O(M), where M is the total number of entries scanned when used with the IDLE filter. When the command returns just the summary and the list of consumers is small, it runs in O(1) time; otherwise, an additional O(N) time for iterating every consumer.",
     group: Group::Stream,
@@ -75,7 +75,7 @@ fn xpending(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let filter = Filter::parse(args)?;
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
     let group = cx.ks.read::<Stream>(&key)?.and_then(|stream| stream.groups.get(args.at(2)));
-    let group = group.ok_or_else(|| no_key_or_group(args.at(1), args.at(2)))?;
+    let group = group.ok_or_else(|| no_key_or_group_error(args.at(1), args.at(2)))?;
     match filter {
         None => write_summary(&mut cx.reply, group),
         Some(filter) => write_deliveries(&mut cx.reply, group, &filter, now_ms),
@@ -96,14 +96,14 @@ fn write_summary(reply: &mut Reply<'_>, group: &stream::Group) {
     };
     write_id(reply, *first);
     write_id(reply, *last);
-    let (mark, mut busy) = (reply.begin(), 0);
+    let (mark, mut consumer_count) = (reply.defer_len(), 0);
     for consumer in group.consumers().filter(|consumer| !consumer.pending().is_empty()) {
         reply.array(2);
         reply.bulk(&consumer.name);
         reply.bulk_int(consumer.pending().len() as i64);
-        busy += 1;
+        consumer_count += 1;
     }
-    reply.end_array(mark, busy);
+    reply.end_array(mark, consumer_count);
 }
 
 fn write_deliveries(
@@ -119,7 +119,7 @@ fn write_deliveries(
     match filter.consumer {
         None => write_matching(reply, group, filter, now_ms, group.pending().range(ids)),
         Some(name) => {
-            let consumer = group.find(name).map(|consumer| group.consumer(consumer));
+            let consumer = group.find_consumer(name).map(|consumer| group.consumer(consumer));
             let ids =
                 consumer.into_iter().flat_map(|consumer| consumer.pending().range(ids.clone()));
             let deliveries = ids.filter_map(|id| group.pending().get_key_value(id));
@@ -133,20 +133,20 @@ fn write_matching<'g>(
     group: &stream::Group,
     filter: &Filter<'_>,
     now_ms: u64,
-    deliveries: impl Iterator<Item = (&'g StreamId, &'g Delivery)>,
+    deliveries: impl Iterator<Item = (&'g StreamId, &'g PendingEntry)>,
 ) {
-    let is_idle = |(_, delivery): &(&StreamId, &Delivery)| {
+    let is_idle = |(_, delivery): &(&StreamId, &PendingEntry)| {
         filter.min_idle_ms == 0 || delivery.idle_ms(now_ms) >= filter.min_idle_ms
     };
-    let (mark, mut count) = (reply.begin(), 0);
+    let (mark, mut count) = (reply.defer_len(), 0);
     for (id, delivery) in deliveries.filter(is_idle).take(filter.count) {
         reply.array(4);
         write_id(reply, *id);
         reply.bulk(&group.consumer(delivery.consumer).name);
-        // Who has given it back is nobody, for no time.
-        let is_idle = delivery.consumer != NOBODY;
+        // An entry released by XNACK has no consumer and reports an idle time of -1.
+        let is_idle = delivery.consumer != UNOWNED;
         reply.int(if is_idle { delivery.idle_ms(now_ms).max(0) } else { -1 });
-        reply.int(delivery.count as i64);
+        reply.int(delivery.delivery_count as i64);
         count += 1;
     }
     reply.end_array(mark, count);

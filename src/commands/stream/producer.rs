@@ -1,5 +1,5 @@
-//! What has an entry that is sent twice added once, as of Redis 8.6: XCFGSET, and XIDMPRECORD, as which the marks of XADD
-//! travel.
+//! Idempotent producers, from Redis 8.6: XCFGSET sets the deduplication limits, and XIDMPRECORD
+//! propagates the idempotent IDs of XADD.
 
 use super::ids::parse_id;
 use crate::commands::{
@@ -8,10 +8,10 @@ use crate::commands::{
 };
 use crate::protocol::Args;
 use crate::session::ClientFlags;
-use crate::types::stream::{MarkLimits, Stream};
+use crate::types::stream::{IdmpLimits, Stream};
 
-/// IDMP and IDMPAUTO of XADD.
-pub(super) const MARK: Arg = Arg::one_of(
+/// The IDMP and IDMPAUTO options of XADD.
+pub(super) const IDMP_ARG: Arg = Arg::one_of(
     "idmp",
     &[
         Arg::string("pid").token("IDMPAUTO"),
@@ -23,7 +23,7 @@ pub(super) const MARK: Arg = Arg::one_of(
 
 static XCFGSET: CommandSpec = CommandSpec {
     name: "xcfgset",
-    summary: "Sets how long a stream knows what its producers have added, and how much of it.",
+    summary: "Sets how long a stream remembers idempotent IDs, and how many.",
     since: "8.6.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -42,7 +42,7 @@ static XCFGSET: CommandSpec = CommandSpec {
 
 static XIDMPRECORD: CommandSpec = CommandSpec {
     name: "xidmprecord",
-    summary: "Notes that a producer has added an entry; for replicas and files.",
+    summary: "Internal command that records an entry's idempotent ID on replicas and in the AOF.",
     since: "8.6.2",
     complexity: "O(1)",
     group: Group::Stream,
@@ -55,14 +55,14 @@ static XIDMPRECORD: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// The value of an option that stands at `index`.
-fn option(
+/// Parses the value of the option at `index`. Fails if it is out of range or was given before.
+fn parse_limit(
     args: &Args<'_>,
     index: usize,
     (name, unit, max): (&str, &str, i64),
-    before: Option<u64>,
+    previous: Option<u64>,
 ) -> Result<Option<u64>, CommandError> {
-    if before.is_some() {
+    if previous.is_some() {
         return Err(CommandError::text(format!("{name} specified multiple times")));
     }
     match int_arg(args, index + 1)? {
@@ -73,49 +73,49 @@ fn option(
 
 /// The limits that a stream gets when it first tracks producers, if `stream-idmp-duration` or
 /// `stream-idmp-maxsize` changes them. Replayed commands get theirs from the log.
-pub(super) fn configured_limits(cx: &Cx<'_>) -> Option<MarkLimits> {
+pub(super) fn configured_limits(cx: &Cx<'_>) -> Option<IdmpLimits> {
     let config = &cx.server.config;
-    let limits = MarkLimits {
+    let limits = IdmpLimits {
         duration_s: config.stream_idmp_duration.get() as u64,
-        marks: config.stream_idmp_maxsize.get() as u64,
+        max_size: config.stream_idmp_maxsize.get() as u64,
     };
-    (limits != MarkLimits::default() && !cx.client.flags.has(ClientFlags::LOG)).then_some(limits)
+    (limits != IdmpLimits::default() && !cx.client.flags.has(ClientFlags::REPLAY)).then_some(limits)
 }
 
 /// Gives a stream that tracks no producers yet the configured limits, and returns them.
-pub(super) fn adopt_limits(stream: &mut Stream, limits: Option<MarkLimits>) -> Option<MarkLimits> {
+pub(super) fn adopt_limits(stream: &mut Stream, limits: Option<IdmpLimits>) -> Option<IdmpLimits> {
     let limits = limits.filter(|_| stream.producers().is_none())?;
     stream.producers_mut().set_limits(limits);
     Some(limits)
 }
 
 /// Propagates a stream's limits, so that replicas and the AOF do not depend on the configuration.
-pub(super) fn propagate_limits(cx: &mut Cx<'_>, key: &[u8], limits: MarkLimits) {
-    cx.ks.travels_as(|words| {
-        let words = words.word("XCFGSET").word(key);
-        words
-            .word("IDMP-DURATION")
+pub(super) fn propagate_limits(cx: &mut Cx<'_>, key: &[u8], limits: IdmpLimits) {
+    cx.ks.propagate_as(|cmd| {
+        let cmd = cmd.arg("XCFGSET").arg(key);
+        cmd.arg("IDMP-DURATION")
             .number(limits.duration_s)
-            .word("IDMP-MAXSIZE")
-            .number(limits.marks)
+            .arg("IDMP-MAXSIZE")
+            .number(limits.max_size)
     });
 }
 
 fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let (mut duration_s, mut marks) = (None, None);
+    let (mut duration_s, mut max_size) = (None, None);
     let mut index = 2;
     while index < args.len() {
         let has_more = index + 1 < args.len();
         if has_more && args.is(index, "idmp-duration") {
-            duration_s = option(args, index, ("IDMP-DURATION", "seconds", 86_400), duration_s)?;
+            duration_s =
+                parse_limit(args, index, ("IDMP-DURATION", "seconds", 86_400), duration_s)?;
         } else if has_more && args.is(index, "idmp-maxsize") {
-            marks = option(args, index, ("IDMP-MAXSIZE", "entries", 10_000), marks)?;
+            max_size = parse_limit(args, index, ("IDMP-MAXSIZE", "entries", 10_000), max_size)?;
         } else {
             return Err(CommandError::Syntax);
         }
         index += 2;
     }
-    if duration_s.is_none() && marks.is_none() {
+    if duration_s.is_none() && max_size.is_none() {
         return Err(CommandError::err("At least one parameter must be specified"));
     }
     let (key, configured) = (cx.ks.key(args.at(1)), configured_limits(cx));
@@ -124,12 +124,12 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let producers = stream.producers_mut();
     let mut limits = producers.limits;
     limits.duration_s = duration_s.unwrap_or(limits.duration_s);
-    limits.marks = marks.unwrap_or(limits.marks);
+    limits.max_size = max_size.unwrap_or(limits.max_size);
     producers.set_limits(limits);
     if adopted.is_some() {
         propagate_limits(cx, key.bytes, limits);
     }
-    cx.ks.annotated(&key, 1);
+    cx.ks.metadata_changed(&key, 1);
     cx.reply.ok();
     Ok(())
 }
@@ -137,20 +137,20 @@ fn xcfgset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn xidmprecord(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let id = parse_id(args.at(4))?;
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
-    // An entry may have been trimmed by the command that added it.
-    let must_exist = !cx.client.flags.has(ClientFlags::LOG);
+    // A replayed record may refer to an entry that was trimmed by the XADD that added it.
+    let must_exist = !cx.client.flags.has(ClientFlags::REPLAY);
     let configured = configured_limits(cx);
     let stream = cx.ks.write::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     if must_exist && stream.entries.get(id).is_none() {
         return Err(CommandError::err("No such message in stream"));
     }
     let adopted = adopt_limits(stream, configured);
-    stream.producers_mut().mark(args.at(2), args.at(3), id, now_ms);
+    stream.producers_mut().record_iid(args.at(2), args.at(3), id, now_ms);
     if let Some(limits) = adopted {
         propagate_limits(cx, key.bytes, limits);
-        cx.ks.travels_as(|words| words.words(args.iter()));
+        cx.ks.propagate_as(|cmd| cmd.args(args.iter()));
     }
-    cx.ks.annotated(&key, 1);
+    cx.ks.metadata_changed(&key, 1);
     cx.reply.ok();
     Ok(())
 }

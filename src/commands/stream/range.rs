@@ -1,8 +1,8 @@
-//! Commands that read entries by their ids: XLEN, XRANGE, XREVRANGE.
+//! XLEN, XRANGE and XREVRANGE.
 
 use super::ids::{parse_end, parse_start};
 use super::write_entries;
-use crate::commands::weight::{HEAVY, weigh};
+use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -12,7 +12,7 @@ use crate::types::stream::Stream;
 
 static XLEN: CommandSpec = CommandSpec {
     name: "xlen",
-    summary: "Answers how many entries a stream has.",
+    summary: "Returns the number of entries in a stream.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Stream,
@@ -27,7 +27,7 @@ static XLEN: CommandSpec = CommandSpec {
 
 static XRANGE: CommandSpec = CommandSpec {
     name: "xrange",
-    summary: "Answers the entries of a stream whose ids lie between two.",
+    summary: "Returns the stream entries in an ID range.",
     since: "5.0.0",
     complexity: "O(N) with N being the number of elements being returned. If N is constant (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1).",
     group: Group::Stream,
@@ -48,7 +48,7 @@ static XRANGE: CommandSpec = CommandSpec {
 
 static XREVRANGE: CommandSpec = CommandSpec {
     name: "xrevrange",
-    summary: "Answers the entries of a stream whose ids lie between two, the last first.",
+    summary: "Returns the stream entries in an ID range, newest first.",
     since: "5.0.0",
     complexity: "O(N) with N being the number of elements returned. If N is constant (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1).",
     group: Group::Stream,
@@ -69,20 +69,20 @@ static XREVRANGE: CommandSpec = CommandSpec {
 
 fn xlen(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    let len = cx.ks.read::<Stream>(&key)?.map_or(0, |stream| stream.entries.summary().len);
+    let len = cx.ks.read::<Stream>(&key)?.map_or(0, |stream| stream.entries.metadata().len);
     cx.reply.int(len as i64);
     Ok(())
 }
 
 fn xrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    range(cx, args, false)
+    range_generic(cx, args, false)
 }
 
 fn xrevrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    range(cx, args, true)
+    range_generic(cx, args, true)
 }
 
-fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
+fn range_generic(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
     let (start, end) = if is_reverse { (3, 2) } else { (2, 3) };
     let (from, to) = (parse_start(args.at(start))?, parse_end(args.at(end))?);
     let mut count = usize::MAX;
@@ -97,14 +97,17 @@ fn range(cx: &mut Cx<'_>, args: &Args<'_>, is_reverse: bool) -> CommandResult {
         cx.reply.array(0);
         return Ok(());
     };
-    if count >= HEAVY {
-        weigh(stream.entries.count_roughly(from, to, HEAVY), cx.can_go_apart)?;
+    if count >= OFFLOAD_THRESHOLD {
+        offload_if_expensive(
+            stream.entries.estimate_count(from, to, OFFLOAD_THRESHOLD),
+            cx.can_offload,
+        )?;
     }
     if count == 0 {
-        // Of a stream that is there, none of the entries are no entries.
+        // COUNT 0 on an existing stream yields a null array, not an empty one.
         cx.reply.null_array();
     } else if is_reverse {
-        write_entries(&mut cx.reply, stream.entries.range_back(from, to).take(count));
+        write_entries(&mut cx.reply, stream.entries.range_rev(from, to).take(count));
     } else {
         write_entries(&mut cx.reply, stream.entries.range(from, to).take(count));
     }

@@ -1,39 +1,39 @@
-//! Commands that read on in several streams, and may wait for more: XREAD, XREADGROUP.
+//! XREAD and XREADGROUP: read from several streams, optionally blocking.
 
 use std::ops::Bound;
 
 use super::ids::parse_id;
-use super::travel::{Progress, Told, Travel};
-use super::{all_if_zero, consult, reclaim, write_entry, write_id};
-use crate::commands::timeout::deadline_ms_arg;
+use super::propagate::{GroupProgress, GroupPropagator, PelChanges};
+use super::{read_for_update, reclaim, unlimited_if_zero, write_entry, write_id};
+use crate::commands::timeout::parse_timeout_ms;
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Find, Flags, Group, KeyFlags,
-    KeyPosition, KeyPositions, KeySpec, Run, TimeoutReply, int_arg,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, FindKeys, Flags, Group,
+    KeyFlags, KeyPosition, KeyPositions, KeySpec, Run, TimeoutReply, int_arg,
 };
 use crate::keyspace::{BlockedKind, NotifyClass};
-use crate::protocol::{Args, OwnedArgs, Reply, parse_i64, shown};
-use crate::types::stream::{self, Delivery, Entries, Stream, StreamId};
+use crate::protocol::{Args, OwnedArgs, Reply, escape_arg, parse_i64};
+use crate::types::stream::{self, Entries, PendingEntry, Stream, StreamId};
 
 const STREAMS: Arg =
     Arg::block("streams", &[Arg::key("key").multiple(), Arg::string("id").multiple()])
         .token("STREAMS");
-/// How many entries there may be of all streams together.
+/// Limits the total number of entries from all streams.
 const MAX_COUNT: Arg = Arg::integer("max-count").token("MAXCOUNT").optional().since("8.10.0");
-/// At so many bytes of the reply no more entries follow.
+/// Stops adding entries once the reply has this many bytes.
 const MAX_SIZE: Arg = Arg::integer("max-size").token("MAXSIZE").optional().since("8.10.0");
-/// The first half of what stands behind STREAMS.
-const HALF: Find = Find::Range { last: -1, step: 1, limit: 2 };
+/// The keys are the first half of the arguments after STREAMS.
+const FIRST_HALF: FindKeys = FindKeys::Range { last: -1, step: 1, limit: 2 };
 
 static XREAD: CommandSpec = CommandSpec {
     name: "xread",
-    summary: "Answers the entries of several streams behind an id each; may wait for one.",
+    summary: "Returns the entries after a given ID from one or more streams, optionally blocking.",
     since: "5.0.0",
     complexity: "",
     group: Group::Stream,
     arity: Arity::AtLeast(4),
     flags: Flags::READONLY.or(Flags::BLOCKING),
     acl: Acl::STREAM,
-    keys: &[KeySpec::behind("STREAMS", 1, HALF).read_only()],
+    keys: &[KeySpec::after_keyword("STREAMS", 1, FIRST_HALF).read_only()],
     find_keys: Some(find_keys),
     args: &[
         Arg::integer("count").token("COUNT").optional(),
@@ -48,14 +48,14 @@ static XREAD: CommandSpec = CommandSpec {
 
 static XREADGROUP: CommandSpec = CommandSpec {
     name: "xreadgroup",
-    summary: "Answers entries that no consumer of a group has read yet, or what one has not acknowledged; may wait for one.",
+    summary: "Returns new or pending entries for a consumer in a consumer group, optionally blocking.",
     since: "5.0.0",
     complexity: "For each stream mentioned: O(M) with M being the number of elements returned. If M is constant (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1). On the other side when XREADGROUP blocks, XADD will pay the O(N) time in order to serve the N clients blocked on the stream getting new data.",
     group: Group::Stream,
     arity: Arity::AtLeast(7),
     flags: Flags::WRITE.or(Flags::BLOCKING),
     acl: Acl::STREAM,
-    keys: &[KeySpec::behind("STREAMS", 4, HALF).read_only()],
+    keys: &[KeySpec::after_keyword("STREAMS", 4, FIRST_HALF).read_only()],
     find_keys: Some(find_keys),
     args: &[
         Arg::block("group-block", &[Arg::string("group"), Arg::string("consumer")]).token("GROUP"),
@@ -64,15 +64,15 @@ static XREADGROUP: CommandSpec = CommandSpec {
         MAX_SIZE,
         Arg::integer("milliseconds").token("BLOCK").optional(),
         Arg::integer("min-idle-time").token("CLAIM").optional().since("8.4.0"),
-        Arg::word("noack", "NOACK").optional(),
+        Arg::pure_token("noack", "NOACK").optional(),
         STREAMS,
     ],
     run: Run::OnShard(xreadgroup),
     ..CommandSpec::DEFAULT
 };
 
-/// How many words an option has behind it; `None` for STREAMS and what is no option.
-fn words_behind(word: &[u8]) -> Option<usize> {
+/// Returns the number of arguments that an option takes, or `None` for STREAMS and unknown options.
+fn option_arity(option: &[u8]) -> Option<usize> {
     [
         ("noack", 0),
         ("count", 1),
@@ -83,14 +83,14 @@ fn words_behind(word: &[u8]) -> Option<usize> {
         ("group", 2),
     ]
     .into_iter()
-    .find_map(|(name, words)| word.eq_ignore_ascii_case(name.as_bytes()).then_some(words))
+    .find_map(|(name, arity)| option.eq_ignore_ascii_case(name.as_bytes()).then_some(arity))
 }
 
-/// The indexes of the keys. The key specs alone would take a group that is called `streams` for the word.
+/// Finds the keys. The key specs alone would mistake a group named `streams` for the keyword.
 fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
     let mut index = 1;
-    while let Some(words) = words_behind(args.get(index)?) {
-        index += 1 + words;
+    while let Some(arity) = option_arity(args.get(index)?) {
+        index += 1 + arity;
     }
     let keys = args.is(index, "streams").then(|| args.len() - index - 1)?;
     let flags = KeyFlags::RO.or(KeyFlags::ACCESS);
@@ -98,115 +98,115 @@ fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
     (keys % 2 == 0).then(|| positions.collect())
 }
 
-/// A group and its consumer.
+/// The consumer group options of XREADGROUP.
 #[derive(Debug, Clone, Copy)]
-struct Reader<'a> {
+struct GroupReader<'a> {
     group: &'a [u8],
     consumer: &'a [u8],
-    /// What it is given is not pending.
+    /// NOACK: delivered entries are not added to the PEL.
     no_ack: bool,
-    /// CLAIM: it also gets what others were given and have not acknowledged for so many milliseconds.
-    claims: Option<u64>,
+    /// CLAIM: also deliver pending entries that have been idle for this many milliseconds.
+    claim_idle_ms: Option<u64>,
 }
 
-/// What fits into a reply.
+/// The remaining MAXCOUNT and MAXSIZE budget of a reply.
 #[derive(Debug, Clone, Copy)]
-struct Room {
+struct ReplyBudget {
     entries: usize,
     bytes: usize,
-    /// Where the reply began.
-    from: usize,
+    /// The output offset at which the reply starts.
+    start: usize,
     is_empty: bool,
 }
 
-impl Room {
-    /// Whether another entry fits. The first one does in any case.
-    fn is_left(&self, reply: &Reply<'_>) -> bool {
-        self.is_empty || self.entries > 0 && reply.len() - self.from < self.bytes
+impl ReplyBudget {
+    /// Returns `true` if another entry fits. The first entry always does.
+    fn has_room(&self, reply: &Reply<'_>) -> bool {
+        self.is_empty || self.entries > 0 && reply.len() - self.start < self.bytes
     }
 
-    /// Makes room for an entry; `false` if there is none.
-    fn take(&mut self, reply: &Reply<'_>) -> bool {
-        let is_left = self.is_left(reply);
-        if is_left {
+    /// Accounts for one more entry. Returns `false` if it does not fit.
+    fn try_consume(&mut self, reply: &Reply<'_>) -> bool {
+        let has_room = self.has_room(reply);
+        if has_room {
             self.is_empty = false;
             self.entries -= 1;
         }
-        is_left
+        has_room
     }
 }
 
-struct Request<'a> {
-    /// Of each stream.
+struct ReadRequest<'a> {
+    /// The maximum number of entries per stream.
     count: usize,
-    /// Of all together.
+    /// The maximum number of entries from all streams.
     entries_max: usize,
     bytes_max: usize,
-    /// With BLOCK: until when, if not for ever.
-    wait: Option<Option<u64>>,
-    reader: Option<Reader<'a>>,
+    /// Set by BLOCK. The inner value is the deadline, or `None` to block indefinitely.
+    block: Option<Option<u64>>,
+    reader: Option<GroupReader<'a>>,
     keys: Args<'a>,
     ids: Args<'a>,
-    /// The index of the first id.
+    /// The index of the first ID argument.
     ids_at: usize,
 }
 
-/// Where one stream is read on.
+/// Where to start reading a stream.
 #[derive(Debug, Clone, Copy)]
 enum Position {
-    Behind(StreamId),
-    /// `>`: where the group is.
-    Unread,
+    After(StreamId),
+    /// `>`: after the group's last delivered ID.
+    Undelivered,
 }
 
-impl<'a> Request<'a> {
-    fn parse(cx: &Cx<'_>, args: &Args<'a>, reads_as_group: bool) -> Result<Self, CommandError> {
-        let only_in_group = |option: &str| {
+impl<'a> ReadRequest<'a> {
+    fn parse(cx: &Cx<'_>, args: &Args<'a>, is_xreadgroup: bool) -> Result<Self, CommandError> {
+        let group_only_error = |option: &str| {
             Err(CommandError::text(format!(
                 "The {option} option is only supported by XREADGROUP. You called XREAD instead."
             )))
         };
-        let (mut count, mut wait, mut group, mut no_ack) = (usize::MAX, None, None, false);
+        let (mut count, mut block, mut group, mut no_ack) = (usize::MAX, None, None, false);
         let (mut entries_max, mut bytes_max) = (usize::MAX, usize::MAX);
-        let mut claims = None;
+        let mut claim_idle_ms = None;
         let mut index = 1;
         loop {
-            let behind = args.len().saturating_sub(index + 1);
+            let remaining = args.len().saturating_sub(index + 1);
             if index >= args.len() {
                 return Err(CommandError::Syntax);
-            } else if args.is(index, "block") && behind > 0 {
-                wait = Some(deadline_ms_arg(cx, args.at(index + 1))?);
+            } else if args.is(index, "block") && remaining > 0 {
+                block = Some(parse_timeout_ms(cx, args.at(index + 1))?);
                 index += 2;
-            } else if args.is(index, "count") && behind > 0 {
-                count = all_if_zero(int_arg(args, index + 1)?);
+            } else if args.is(index, "count") && remaining > 0 {
+                count = unlimited_if_zero(int_arg(args, index + 1)?);
                 index += 2;
-            } else if args.is(index, "maxcount") && behind > 0 {
-                entries_max = positive(args, index)?;
+            } else if args.is(index, "maxcount") && remaining > 0 {
+                entries_max = parse_positive(args, index)?;
                 index += 2;
-            } else if args.is(index, "maxsize") && behind > 0 {
-                bytes_max = positive(args, index)?;
+            } else if args.is(index, "maxsize") && remaining > 0 {
+                bytes_max = parse_positive(args, index)?;
                 index += 2;
-            } else if args.is(index, "streams") && behind > 0 {
+            } else if args.is(index, "streams") && remaining > 0 {
                 break;
-            } else if args.is(index, "group") && behind > 1 {
-                if !reads_as_group {
-                    return only_in_group("GROUP");
+            } else if args.is(index, "group") && remaining > 1 {
+                if !is_xreadgroup {
+                    return group_only_error("GROUP");
                 }
                 group = Some((args.at(index + 1), args.at(index + 2)));
                 index += 3;
-            } else if args.is(index, "claim") && behind > 0 {
-                if !reads_as_group {
-                    return only_in_group("CLAIM");
+            } else if args.is(index, "claim") && remaining > 0 {
+                if !is_xreadgroup {
+                    return group_only_error("CLAIM");
                 }
                 let idle_ms = parse_i64(args.at(index + 1))
                     .ok_or(CommandError::err("min-idle-time is not an integer or out of range"))?;
                 let idle_ms = u64::try_from(idle_ms)
                     .map_err(|_| CommandError::err("min-idle-time must be a positive integer"))?;
-                claims = Some(idle_ms);
+                claim_idle_ms = Some(idle_ms);
                 index += 2;
             } else if args.is(index, "noack") {
-                if !reads_as_group {
-                    return only_in_group("NOACK");
+                if !is_xreadgroup {
+                    return group_only_error("NOACK");
                 }
                 no_ack = true;
                 index += 1;
@@ -216,12 +216,12 @@ impl<'a> Request<'a> {
         }
         let streams = args.from(index + 1);
         if streams.len() % 2 == 1 {
-            let (name, id) = if reads_as_group { ("xreadgroup", '>') } else { ("xread", '$') };
+            let (name, id) = if is_xreadgroup { ("xreadgroup", '>') } else { ("xread", '$') };
             return Err(CommandError::text(format!(
                 "Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
             )));
         }
-        if reads_as_group && group.is_none() {
+        if is_xreadgroup && group.is_none() {
             return Err(CommandError::err("Missing GROUP option for XREADGROUP"));
         }
         if count != usize::MAX && entries_max < count {
@@ -232,105 +232,111 @@ impl<'a> Request<'a> {
             count,
             entries_max,
             bytes_max,
-            wait,
-            reader: group.map(|(group, consumer)| Reader { group, consumer, no_ack, claims }),
+            block,
+            reader: group.map(|(group, consumer)| GroupReader {
+                group,
+                consumer,
+                no_ack,
+                claim_idle_ms,
+            }),
             keys: streams.first(half),
             ids: streams.from(half),
             ids_at: index + 1 + half,
         })
     }
 
-    /// Where each stream is read on; the streams, and the group in each, have to be there.
+    /// Resolves the start position of each stream. For XREADGROUP, fails if a stream or its group
+    /// does not exist.
     fn positions(&self, cx: &mut Cx<'_>) -> Result<Vec<Position>, CommandError> {
         let find = |(name, id): (&[u8], &[u8])| {
             let key = cx.ks.key(name);
             let stream = cx.ks.read::<Stream>(&key)?;
             match self.reader {
-                Some(Reader { group, .. }) => {
+                Some(GroupReader { group, .. }) => {
                     if stream.is_none_or(|stream| stream.groups.get(group).is_none()) {
-                        return Err(no_group_to_read(name, group));
+                        return Err(no_group_error(name, group));
                     }
-                    group_position(id)
+                    parse_group_position(id)
                 }
-                None => position(id, stream),
+                None => parse_position(id, stream),
             }
         };
         self.keys.iter().zip(self.ids.iter()).map(find).collect()
     }
 }
 
-/// The value of MAXCOUNT or MAXSIZE.
-fn positive(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
+/// Parses the value of MAXCOUNT or MAXSIZE.
+fn parse_positive(args: &Args<'_>, index: usize) -> Result<usize, CommandError> {
     let value = parse_i64(args.at(index + 1)).and_then(|value| usize::try_from(value).ok());
     value.filter(|value| *value > 0).ok_or_else(|| {
-        let name = shown(args.at(index)).to_uppercase();
+        let name = escape_arg(args.at(index)).to_uppercase();
         CommandError::text(format!("{name} must be a positive integer"))
     })
 }
 
-fn no_group_to_read(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (shown(key), shown(group));
-    CommandError::Line(format!(
+fn no_group_error(key: &[u8], group: &[u8]) -> CommandError {
+    let (key, group) = (escape_arg(key), escape_arg(group));
+    CommandError::Raw(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
     ))
 }
 
-fn group_position(id: &[u8]) -> Result<Position, CommandError> {
+fn parse_group_position(id: &[u8]) -> Result<Position, CommandError> {
     match id {
-        b">" => Ok(Position::Unread),
+        b">" => Ok(Position::Undelivered),
         b"$" | b"+" => Err(CommandError::text(format!(
             "The {} ID is meaningless in the context of XREADGROUP: you want to read the history of \
              this consumer by specifying a proper ID, or use the > ID to get new messages. The {0} ID \
              would just return an empty result set.",
             char::from(id[0])
         ))),
-        _ => parse_id(id).map(Position::Behind),
+        _ => parse_id(id).map(Position::After),
     }
 }
 
-fn position(id: &[u8], stream: Option<&Stream>) -> Result<Position, CommandError> {
-    let last_id = stream.map_or(StreamId::ZERO, |stream| stream.entries.summary().last_id);
+fn parse_position(id: &[u8], stream: Option<&Stream>) -> Result<Position, CommandError> {
+    let last_id = stream.map_or(StreamId::ZERO, |stream| stream.entries.metadata().last_id);
     match id {
-        b"$" => Ok(Position::Behind(last_id)),
-        // The last entry, and what comes after it.
-        b"+" => Ok(Position::Behind(last_id.previous().unwrap_or(StreamId::ZERO))),
+        b"$" => Ok(Position::After(last_id)),
+        // Start at the last entry.
+        b"+" => Ok(Position::After(last_id.previous().unwrap_or(StreamId::ZERO))),
         b">" => Err(CommandError::err(
             "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> \
              option.",
         )),
-        _ => parse_id(id).map(Position::Behind),
+        _ => parse_id(id).map(Position::After),
     }
 }
 
 fn xread(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    read(cx, args, false)
+    read_generic(cx, args, false)
 }
 
 fn xreadgroup(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    read(cx, args, true)
+    read_generic(cx, args, true)
 }
 
-fn read(cx: &mut Cx<'_>, args: &Args<'_>, reads_as_group: bool) -> CommandResult {
-    let request = Request::parse(cx, args, reads_as_group)?;
+fn read_generic(cx: &mut Cx<'_>, args: &Args<'_>, is_xreadgroup: bool) -> CommandResult {
+    let request = ReadRequest::parse(cx, args, is_xreadgroup)?;
     let positions = request.positions(cx)?;
-    let (mark, mut served) = (cx.reply.begin(), 0);
+    let (mark, mut served) = (cx.reply.defer_len(), 0);
     let mut retry_ms = None;
     let from = cx.reply.len();
     let (entries, bytes) = (request.entries_max, request.bytes_max);
-    let mut room = Room { entries, bytes, from, is_empty: true };
+    let mut budget = ReplyBudget { entries, bytes, start: from, is_empty: true };
     for (name, from) in request.keys.iter().zip(&positions) {
-        if !room.is_left(&cx.reply) {
+        if !budget.has_room(&cx.reply) {
             break;
         }
         let is_served = match (request.reader, *from) {
             (Some(reader), from) => {
-                let fits = (request.count, &mut room);
-                let (is_served, next_ms) = read_as_group(cx, name, from, reader, fits)?;
+                let limits = (request.count, &mut budget);
+                let (is_served, next_ms) = read_as_group(cx, name, from, reader, limits)?;
                 retry_ms = retry_ms.into_iter().chain(next_ms).min();
                 is_served
             }
-            (None, Position::Behind(id)) => read_behind(cx, name, id, (request.count, &mut room))?,
-            (None, Position::Unread) => false,
+            (None, Position::After(id)) => read_after(cx, name, id, (request.count, &mut budget))?,
+            (None, Position::Undelivered) => false,
         };
         served += usize::from(is_served);
     }
@@ -342,48 +348,53 @@ fn read(cx: &mut Cx<'_>, args: &Args<'_>, reads_as_group: bool) -> CommandResult
         }
         return Ok(());
     }
-    let Some(deadline_ms) = request.wait else {
+    let Some(deadline_ms) = request.block else {
         cx.reply.null_array();
         return Ok(());
     };
-    let kind = if reads_as_group { BlockedKind::StreamGroup } else { BlockedKind::Stream };
+    let kind = if is_xreadgroup { BlockedKind::StreamGroup } else { BlockedKind::Stream };
     cx.block(request.keys.iter(), kind, deadline_ms, TimeoutReply::NullArray);
     if let Some(blocked) = &mut cx.blocked {
-        blocked.args = settled(args, &request, &positions);
+        blocked.args = resolve_last_ids(args, &request, &positions);
         blocked.retry_ms = retry_ms;
     }
     Ok(())
 }
 
-/// The request with the ids that `$` stands for now, since it is run again when there is more.
-fn settled(args: &Args<'_>, request: &Request<'_>, positions: &[Position]) -> Option<OwnedArgs> {
+/// Returns the arguments with each `$` replaced by the current last ID, because a blocked command
+/// is executed again later. Returns `None` if there is no `$`.
+fn resolve_last_ids(
+    args: &Args<'_>,
+    request: &ReadRequest<'_>,
+    positions: &[Position],
+) -> Option<OwnedArgs> {
     if !request.ids.iter().any(|id| id == b"$") {
         return None;
     }
     let mut owned = OwnedArgs::copy(&args.first(request.ids_at));
     for (id, from) in request.ids.iter().zip(positions) {
         match from {
-            Position::Behind(last) if id == b"$" => owned.push(&last.text()),
+            Position::After(last) if id == b"$" => owned.push(&last.to_text()),
             _ => owned.push(id),
         }
     }
     Some(owned)
 }
 
-/// Begins what is answered of one stream.
-fn begin_stream(reply: &mut Reply<'_>, name: &[u8]) {
+/// Starts the part of the reply for one stream.
+fn write_stream_header(reply: &mut Reply<'_>, name: &[u8]) {
     if !reply.is_resp3() {
         reply.array(2);
     }
     reply.bulk(name);
 }
 
-/// The entries behind an id, if there are any.
-fn read_behind(
+/// Writes the entries after `id`. Returns `false` if there are none.
+fn read_after(
     cx: &mut Cx<'_>,
     name: &[u8],
     id: StreamId,
-    (count, room): (usize, &mut Room),
+    (count, budget): (usize, &mut ReplyBudget),
 ) -> Result<bool, CommandError> {
     let key = cx.ks.key(name);
     let Some(stream) = cx.ks.read::<Stream>(&key)? else { return Ok(false) };
@@ -392,10 +403,10 @@ fn read_behind(
     if entries.peek().is_none() {
         return Ok(false);
     }
-    begin_stream(&mut cx.reply, name);
-    let (mark, mut written) = (cx.reply.begin(), 0);
+    write_stream_header(&mut cx.reply, name);
+    let (mark, mut written) = (cx.reply.defer_len(), 0);
     for entry in entries {
-        if !room.take(&cx.reply) {
+        if !budget.try_consume(&cx.reply) {
             break;
         }
         write_entry(&mut cx.reply, &entry);
@@ -405,130 +416,141 @@ fn read_behind(
     Ok(true)
 }
 
-/// Answers what there is, if anything, and otherwise when there will be something by the mere time.
+/// Serves one stream for XREADGROUP. Returns whether anything was written and, if not, the time at
+/// which an entry can next become claimable with CLAIM.
 fn read_as_group(
     cx: &mut Cx<'_>,
     name: &[u8],
     from: Position,
-    reader: Reader<'_>,
-    (count, room): (usize, &mut Room),
+    reader: GroupReader<'_>,
+    (count, budget): (usize, &mut ReplyBudget),
 ) -> Result<(bool, Option<u64>), CommandError> {
     let (key, now_ms) = (cx.ks.key(name), cx.ks.now_ms);
-    let mut told = Told::new(&cx.ks);
-    let Some(Stream { entries, groups, .. }) = consult(&mut cx.ks, &key)? else {
+    let mut changes = PelChanges::new(&cx.ks);
+    let Some(Stream { entries, groups, .. }) = read_for_update(&mut cx.ks, &key)? else {
         return Ok((false, None));
     };
-    let group = groups.get_mut(reader.group).ok_or_else(|| no_group_to_read(name, reader.group))?;
-    let joined = match group.find(reader.consumer) {
+    let group = groups.get_mut(reader.group).ok_or_else(|| no_group_error(name, reader.group))?;
+    let created = match group.find_consumer(reader.consumer) {
         Some(_) => None,
-        None => group.join(reader.consumer, now_ms),
+        None => group.create_consumer(reader.consumer, now_ms),
     };
-    let consumer = joined.or_else(|| group.find(reader.consumer));
-    let consumer = consumer.expect("the consumer has joined if it was not there");
-    let before = Progress::of(group);
-    let claims = reader.claims.filter(|_| matches!(from, Position::Unread));
-    let claims = claims.map(|min_idle_ms| (min_idle_ms, now_ms));
-    let claimed = claims.map(|claims| reclaim::find(group, entries, claims, count));
+    let consumer = created.or_else(|| group.find_consumer(reader.consumer));
+    let consumer = consumer.expect("the consumer exists or was just created");
+    let before = GroupProgress::from_group(group);
+    let claim = reader.claim_idle_ms.filter(|_| matches!(from, Position::Undelivered));
+    let claim = claim.map(|min_idle_ms| (min_idle_ms, now_ms));
+    let claimed = claim.map(|claim| reclaim::find_idle(group, entries, claim, count));
     let has_more = match from {
-        Position::Behind(_) => true,
-        Position::Unread => {
+        Position::After(_) => true,
+        Position::Undelivered => {
             claimed.as_ref().is_some_and(|claimed| !claimed.is_empty())
                 || entries.last_entry_id().is_some_and(|last| last > group.last_id)
         }
     };
-    let next_ms = claims.filter(|_| !has_more).map(|claims| reclaim::next_ms(group, claims));
+    let next_ms = claim.filter(|_| !has_more).map(|claim| reclaim::next_claimable_ms(group, claim));
     let mut is_active = false;
     if has_more {
-        begin_stream(&mut cx.reply, name);
-        let delivery = Delivery { at_ms: now_ms, count: 1, consumer };
+        write_stream_header(&mut cx.reply, name);
+        let delivery = PendingEntry { delivered_at_ms: now_ms, delivery_count: 1, consumer };
         match from {
-            Position::Behind(id) => {
+            Position::After(id) => {
                 write_history(
                     &mut cx.reply,
                     entries,
-                    (&mut *group, &mut told),
+                    (&mut *group, &mut changes),
                     id,
-                    (count, room),
+                    (count, budget),
                     delivery,
                 );
             }
-            Position::Unread => {
+            Position::Undelivered => {
                 is_active = !reader.no_ack || claimed.as_ref().is_some_and(|all| !all.is_empty());
-                let given = Given { delivery, no_ack: reader.no_ack, claimed };
-                deliver(&mut cx.reply, entries, (&mut *group, &mut told), (count, room), given);
+                let options = DeliveryOptions { delivery, no_ack: reader.no_ack, claimed };
+                deliver(
+                    &mut cx.reply,
+                    entries,
+                    (&mut *group, &mut changes),
+                    (count, budget),
+                    options,
+                );
             }
         }
     }
-    group.note_seen(consumer, now_ms, is_active);
-    let progress = (before, Progress::of(group));
-    let Reader { group, consumer, .. } = reader;
-    Travel { ks: &mut cx.ks, key: &key, group, consumer }.tell(&told, joined.is_some(), progress);
-    if joined.is_some() {
+    group.record_seen(consumer, now_ms, is_active);
+    let progress = (before, GroupProgress::from_group(group));
+    let GroupReader { group, consumer, .. } = reader;
+    GroupPropagator { ks: &mut cx.ks, key: &key, group, consumer }.propagate(
+        &changes,
+        created.is_some(),
+        progress,
+    );
+    if created.is_some() {
         cx.ks.notify(NotifyClass::STREAM, "xgroup-createconsumer", &key);
     }
-    cx.ks.annotated(&key, usize::from(joined.is_some()) + usize::from(has_more));
+    cx.ks.metadata_changed(&key, usize::from(created.is_some()) + usize::from(has_more));
     Ok((has_more, next_ms))
 }
 
-/// How a consumer gets entries.
-struct Given {
-    delivery: Delivery,
+/// How entries are delivered to a consumer.
+struct DeliveryOptions {
+    delivery: PendingEntry,
     no_ack: bool,
-    /// With CLAIM: what comes before new entries.
-    claimed: Option<Vec<(StreamId, Delivery)>>,
+    /// With CLAIM, the idle entries to deliver before new ones.
+    claimed: Option<Vec<(StreamId, PendingEntry)>>,
 }
 
-/// Answers what is claimed, and then what the group has not read yet.
+/// Delivers the claimed entries, followed by those that the group has not read yet.
 fn deliver(
     reply: &mut Reply<'_>,
     entries: &Entries,
-    (group, told): (&mut stream::Group, &mut Told),
-    (count, room): (usize, &mut Room),
-    Given { delivery, no_ack, claimed }: Given,
+    (group, changes): (&mut stream::Group, &mut PelChanges),
+    (count, budget): (usize, &mut ReplyBudget),
+    DeliveryOptions { delivery, no_ack, claimed }: DeliveryOptions,
 ) {
-    let (mark, tells_times) = (reply.begin(), claimed.is_some());
+    let (mark, with_delivery_info) = (reply.defer_len(), claimed.is_some());
     let mut delivered = 0;
     for old in claimed.into_iter().flatten() {
-        if !room.take(reply) {
+        if !budget.try_consume(reply) {
             break;
         }
         delivered += 1;
-        reclaim::take(reply, entries, (&mut *group, &mut *told), old, delivery);
+        reclaim::claim_entry(reply, entries, (&mut *group, &mut *changes), old, delivery);
     }
     let next = group.last_id.next().unwrap_or(StreamId::MAX);
     for entry in entries.range(next, StreamId::MAX).take(count - delivered) {
-        if !room.take(reply) {
+        if !budget.try_consume(reply) {
             break;
         }
         group.advance(entries, entry.id);
-        if tells_times {
-            reclaim::write(reply, &entry, 0, 0);
+        if with_delivery_info {
+            reclaim::write_claimed_entry(reply, &entry, 0, 0);
         } else {
             write_entry(reply, &entry);
         }
         if !no_ack {
-            told.deliver(group, entry.id, delivery);
+            changes.deliver(group, entry.id, delivery);
         }
         delivered += 1;
     }
     reply.end_array(mark, delivered);
 }
 
-/// Answers what a consumer was given behind `id` and has not acknowledged. It counts as delivered once more.
+/// Writes the consumer's pending entries after `id` and increments their delivery counts.
 fn write_history(
     reply: &mut Reply<'_>,
     entries: &Entries,
-    (group, told): (&mut stream::Group, &mut Told),
+    (group, changes): (&mut stream::Group, &mut PelChanges),
     id: StreamId,
-    (count, room): (usize, &mut Room),
-    delivery: Delivery,
+    (count, budget): (usize, &mut ReplyBudget),
+    delivery: PendingEntry,
 ) {
     let pending = group.consumer(delivery.consumer).pending();
     let pending = pending.range((Bound::Excluded(id), Bound::Unbounded));
     let ids: Vec<StreamId> = pending.take(count).copied().collect();
-    let (mark, mut written) = (reply.begin(), 0);
+    let (mark, mut written) = (reply.defer_len(), 0);
     for id in ids {
-        if !room.take(reply) {
+        if !budget.try_consume(reply) {
             break;
         }
         written += 1;
@@ -539,8 +561,12 @@ fn write_history(
             continue;
         };
         write_entry(reply, &entry);
-        let before = group.pending()[&id].count;
-        told.deliver(group, id, Delivery { count: before.wrapping_add(1), ..delivery });
+        let before = group.pending()[&id].delivery_count;
+        changes.deliver(
+            group,
+            id,
+            PendingEntry { delivery_count: before.wrapping_add(1), ..delivery },
+        );
     }
     reply.end_array(mark, written);
 }

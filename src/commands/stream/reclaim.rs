@@ -1,20 +1,20 @@
-//! CLAIM of XREADGROUP, which Redis 8.4 has: before new entries come those that were given to somebody and not
-//! acknowledged for too long.
+//! The CLAIM option of XREADGROUP, from Redis 8.4: delivers idle pending entries before new ones.
 
-use super::travel::Told;
+use super::propagate::PelChanges;
 use super::{write_fields, write_id};
 use crate::protocol::Reply;
-use crate::types::stream::{Delivery, Entries, Entry, Group, NOBODY, StreamId};
+use crate::types::stream::{Entries, Entry, Group, PendingEntry, StreamId, UNOWNED};
 
-/// What was pending for at least `min_idle_ms`, the longest first, up to `count` entries.
-pub(super) fn find(
+/// Returns up to `count` pending entries that have been idle for at least `min_idle_ms`, oldest
+/// first.
+pub(super) fn find_idle(
     group: &mut Group,
     entries: &Entries,
     (min_idle_ms, now_ms): (u64, u64),
     count: usize,
-) -> Vec<(StreamId, Delivery)> {
-    let Some(last_ms) = now_ms.checked_sub(min_idle_ms) else { return Vec::new() };
-    let due = group.by_time().iter().take_while(|(at_ms, _)| *at_ms <= last_ms);
+) -> Vec<(StreamId, PendingEntry)> {
+    let Some(idle_before_ms) = now_ms.checked_sub(min_idle_ms) else { return Vec::new() };
+    let due = group.by_time().iter().take_while(|(at_ms, _)| *at_ms <= idle_before_ms);
     let (mut ids, mut deleted) = (Vec::new(), Vec::new());
     for &(at_ms, id) in due {
         match entries.get(id) {
@@ -23,40 +23,50 @@ pub(super) fn find(
             None => deleted.push((at_ms, id)),
         }
     }
-    // What is deleted cannot be processed any more, and stays pending for ever.
-    group.pass_over(&deleted);
+    // Deleted entries cannot be delivered but stay in the PEL. Skip them in later searches.
+    group.prune_time_index(&deleted);
     ids.into_iter().map(|id| (id, group.pending()[&id])).collect()
 }
 
-/// When the next entry will have been pending for so long. New deliveries do not come before that.
-pub(super) fn next_ms(group: &mut Group, (min_idle_ms, now_ms): (u64, u64)) -> u64 {
-    let later = |(at_ms, _): &&(u64, StreamId)| at_ms.saturating_add(min_idle_ms) > now_ms;
-    let next = group.by_time().iter().find(later).map_or(now_ms, |(at_ms, _)| *at_ms);
+/// Returns the time at which the next entry reaches `min_idle_ms`. Entries delivered from now on
+/// cannot reach it earlier.
+pub(super) fn next_claimable_ms(group: &mut Group, (min_idle_ms, now_ms): (u64, u64)) -> u64 {
+    let is_not_due = |(at_ms, _): &&(u64, StreamId)| at_ms.saturating_add(min_idle_ms) > now_ms;
+    let next = group.by_time().iter().find(is_not_due).map_or(now_ms, |(at_ms, _)| *at_ms);
     next.saturating_add(min_idle_ms)
 }
 
-/// Gives a consumer an entry that another had, and answers it with what was known of it.
-pub(super) fn take(
+/// Transfers a pending entry to a consumer, and writes it with its previous idle time and delivery
+/// count.
+pub(super) fn claim_entry(
     reply: &mut Reply<'_>,
     entries: &Entries,
-    (group, told): (&mut Group, &mut Told),
-    (id, was): (StreamId, Delivery),
-    delivery: Delivery,
+    (group, changes): (&mut Group, &mut PelChanges),
+    (id, previous): (StreamId, PendingEntry),
+    delivery: PendingEntry,
 ) {
     let Some(entry) = entries.get(id) else { return };
-    // What was given back counts as idle since the epoch.
-    let since_ms = if was.consumer == NOBODY { 0 } else { was.at_ms };
-    let idle_ms = (delivery.at_ms as i64).wrapping_sub(since_ms as i64).max(0);
-    write(reply, &entry, idle_ms, was.count);
-    told.deliver(
+    // An entry released by XNACK counts as idle since the epoch.
+    let since_ms = if previous.consumer == UNOWNED { 0 } else { previous.delivered_at_ms };
+    let idle_ms = (delivery.delivered_at_ms as i64).wrapping_sub(since_ms as i64).max(0);
+    write_claimed_entry(reply, &entry, idle_ms, previous.delivery_count);
+    changes.deliver(
         group,
         id,
-        Delivery { count: was.count.saturating_add(1).min(i64::MAX as u64), ..delivery },
+        PendingEntry {
+            delivery_count: previous.delivery_count.saturating_add(1).min(i64::MAX as u64),
+            ..delivery
+        },
     );
 }
 
-/// Answers an entry, for how long it was pending and how often it was delivered before.
-pub(super) fn write(reply: &mut Reply<'_>, entry: &Entry<'_>, idle_ms: i64, deliveries: u64) {
+/// Writes an entry with its idle time and previous delivery count.
+pub(super) fn write_claimed_entry(
+    reply: &mut Reply<'_>,
+    entry: &Entry<'_>,
+    idle_ms: i64,
+    deliveries: u64,
+) {
     reply.array(4);
     write_id(reply, entry.id);
     write_fields(reply, entry);

@@ -1,6 +1,6 @@
 //! XTRIM, and the options that it shares with XADD.
 
-use super::ids::{INVALID, NewId, parse_id};
+use super::ids::{INVALID_ID, NewId, parse_id};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
@@ -8,29 +8,37 @@ use crate::commands::{
 use crate::keyspace::NotifyClass;
 use crate::protocol::Args;
 use crate::session::ClientFlags;
-use crate::types::stream::{Kept, References, Stream, Trim};
+use crate::types::stream::{RefPolicy, Stream, TrimOptions, TrimStrategy};
 
 pub(super) const TRIM_ARGS: &[Arg] = &[
     Arg::one_of(
         "strategy",
-        &[Arg::word("maxlen", "MAXLEN"), Arg::word("minid", "MINID").since("6.2.0")],
+        &[Arg::pure_token("maxlen", "MAXLEN"), Arg::pure_token("minid", "MINID").since("6.2.0")],
     ),
-    Arg::one_of("operator", &[Arg::word("equal", "="), Arg::word("approximately", "~")]).optional(),
+    Arg::one_of(
+        "operator",
+        &[Arg::pure_token("equal", "="), Arg::pure_token("approximately", "~")],
+    )
+    .optional(),
     Arg::string("threshold"),
     Arg::integer("count").token("LIMIT").optional().since("6.2.0"),
 ];
 
-/// What becomes of references to deleted entries: of Redis 8.2, not of Valkey.
+/// What happens to consumer group references to deleted entries. From Redis 8.2; Valkey lacks it.
 pub(super) const REFERENCES: Arg = Arg::one_of(
     "condition",
-    &[Arg::word("keepref", "KEEPREF"), Arg::word("delref", "DELREF"), Arg::word("acked", "ACKED")],
+    &[
+        Arg::pure_token("keepref", "KEEPREF"),
+        Arg::pure_token("delref", "DELREF"),
+        Arg::pure_token("acked", "ACKED"),
+    ],
 )
 .optional()
 .since("8.2.0");
 
 static XTRIM: CommandSpec = CommandSpec {
     name: "xtrim",
-    summary: "Deletes the oldest entries of a stream.",
+    summary: "Trims a stream by deleting its oldest entries.",
     since: "5.0.0",
     complexity: "O(N), with N being the number of evicted entries. Constant times are very small however, since entries are organized in macro nodes containing multiple entries that can be released with a single deallocation.",
     group: Group::Stream,
@@ -45,41 +53,40 @@ static XTRIM: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// KEEPREF, DELREF or ACKED.
-pub(super) fn references(text: &[u8]) -> Option<References> {
-    [
-        ("keepref", References::Kept),
-        ("delref", References::Deleted),
-        ("acked", References::Acknowledged),
-    ]
-    .into_iter()
-    .find_map(|(word, meant)| text.eq_ignore_ascii_case(word.as_bytes()).then_some(meant))
+/// Parses KEEPREF, DELREF or ACKED.
+pub(super) fn parse_references(text: &[u8]) -> Option<RefPolicy> {
+    [("keepref", RefPolicy::KeepRef), ("delref", RefPolicy::DelRef), ("acked", RefPolicy::Acked)]
+        .into_iter()
+        .find_map(|(keyword, policy)| {
+            text.eq_ignore_ascii_case(keyword.as_bytes()).then_some(policy)
+        })
 }
 
-/// What stands between the key and the fields of XADD, or behind the key of XTRIM.
+/// The options of XADD and XTRIM.
 #[derive(Debug)]
-pub(super) struct Options {
-    pub(super) trim: Option<Trim>,
-    pub(super) references: References,
-    /// NOMKSTREAM
+pub(super) struct AddTrimOptions {
+    pub(super) trim: Option<TrimOptions>,
+    pub(super) references: RefPolicy,
+    /// The NOMKSTREAM option.
     pub(super) must_exist: bool,
-    /// IDMP: the index of the producer, and of the name that it gives the entry, unless the fields make one.
-    pub(super) marked: Option<(usize, Option<usize>)>,
-    /// XADD's id, and the index behind it.
+    /// The argument indexes of the producer ID and of the idempotent ID. The latter is `None` for
+    /// IDMPAUTO.
+    pub(super) idmp: Option<(usize, Option<usize>)>,
+    /// The ID argument of XADD, and the index of the first field.
     pub(super) id: Option<(NewId, usize)>,
 }
 
-/// Nodes that one trimming takes at most where LIMIT says nothing.
-const NODES_MAX: i64 = 100;
+/// The maximum number of nodes that an approximate trim removes if LIMIT is not given.
+const DEFAULT_LIMIT_NODES: i64 = 100;
 
-impl Options {
-    /// `adds`: an id ends the options.
-    pub(super) fn parse(cx: &Cx<'_>, args: &Args<'_>, adds: bool) -> Result<Self, CommandError> {
+impl AddTrimOptions {
+    /// Parses the options after the key. For XADD, they end at the ID.
+    pub(super) fn parse(cx: &Cx<'_>, args: &Args<'_>, is_xadd: bool) -> Result<Self, CommandError> {
         let mut options = Self {
             trim: None,
-            references: References::Kept,
+            references: RefPolicy::KeepRef,
             must_exist: false,
-            marked: None,
+            idmp: None,
             id: None,
         };
         let (mut limit, mut references_given) = (None, None);
@@ -97,28 +104,35 @@ impl Options {
                     index + 2 < args.len() && matches!(args.at(index + 1), b"~" | b"=");
                 let whole_nodes = has_operator && args.at(index + 1) == b"~";
                 index += 1 + usize::from(has_operator);
-                let kept = if is_len {
+                let threshold = if is_len {
                     let len = u64::try_from(int_arg(args, index)?);
-                    Kept::Latest(
+                    TrimStrategy::MaxLen(
                         len.map_err(|_| CommandError::err("The MAXLEN argument must be >= 0."))?,
                     )
                 } else {
-                    Kept::From(parse_id(args.at(index))?)
+                    TrimStrategy::MinId(parse_id(args.at(index))?)
                 };
-                options.trim = Some(Trim { kept, whole_nodes, limit: 0 });
+                options.trim = Some(TrimOptions {
+                    strategy: threshold,
+                    is_approximate: whole_nodes,
+                    limit: 0,
+                });
             } else if has_more && args.is(index, "limit") {
                 index += 1;
                 let count = u64::try_from(int_arg(args, index)?)
                     .map_err(|_| CommandError::err("The LIMIT argument must be >= 0."))?;
                 limit = Some(count);
-            } else if adds && args.is(index, "nomkstream") {
+            } else if is_xadd && args.is(index, "nomkstream") {
                 options.must_exist = true;
-            } else if adds && has_more && (args.is(index, "idmpauto") || args.is(index, "idmp")) {
-                let is_named = args.is(index, "idmp") && index + 2 < args.len();
-                index = options.mark(args, index, is_named)?;
-            } else if let (None, Some(meant)) = (references_given, references(args.at(index))) {
-                references_given = Some(meant);
-            } else if adds {
+            } else if is_xadd && has_more && (args.is(index, "idmpauto") || args.is(index, "idmp"))
+            {
+                let has_idempotent_id = args.is(index, "idmp") && index + 2 < args.len();
+                index = options.parse_idmp(args, index, has_idempotent_id)?;
+            } else if let (None, Some(policy)) =
+                (references_given, parse_references(args.at(index)))
+            {
+                references_given = Some(policy);
+            } else if is_xadd {
                 options.id = Some((NewId::parse(args.at(index))?, index + 1));
                 break;
             } else {
@@ -127,56 +141,58 @@ impl Options {
             index += 1;
         }
         options.references = references_given.unwrap_or_default();
-        options.set_limit(cx, limit, adds)?;
+        options.set_limit(cx, limit, is_xadd)?;
         Ok(options)
     }
 
-    /// Takes IDMP or IDMPAUTO; answers the index of its last word.
-    fn mark(
+    /// Parses IDMP or IDMPAUTO at `index`. Returns the index of its last argument.
+    fn parse_idmp(
         &mut self,
         args: &Args<'_>,
         index: usize,
-        is_named: bool,
+        has_idempotent_id: bool,
     ) -> Result<usize, CommandError> {
-        let refused = |what| Err(CommandError::text(format!("syntax error, {what}")));
-        if self.marked.is_some() {
-            return refused("IDMP/IDMPAUTO specified multiple times".to_owned());
+        let syntax_error = |reason| Err(CommandError::text(format!("syntax error, {reason}")));
+        if self.idmp.is_some() {
+            return syntax_error("IDMP/IDMPAUTO specified multiple times".to_owned());
         }
-        let name = if is_named { "IDMP" } else { "IDMPAUTO" };
+        let name = if has_idempotent_id { "IDMP" } else { "IDMPAUTO" };
         if args.at(index + 1).is_empty() {
-            return refused(format!("{name} requires a non-empty producer ID"));
+            return syntax_error(format!("{name} requires a non-empty producer ID"));
         }
-        if is_named && args.at(index + 2).is_empty() {
-            return refused(format!("{name} requires a non-empty idempotent ID"));
+        if has_idempotent_id && args.at(index + 2).is_empty() {
+            return syntax_error(format!("{name} requires a non-empty idempotent ID"));
         }
-        self.marked = Some((index + 1, is_named.then_some(index + 2)));
-        Ok(index + 1 + usize::from(is_named))
+        self.idmp = Some((index + 1, has_idempotent_id.then_some(index + 2)));
+        Ok(index + 1 + usize::from(has_idempotent_id))
     }
 
     fn set_limit(
         &mut self,
         cx: &Cx<'_>,
         limit: Option<u64>,
-        adds: bool,
+        is_xadd: bool,
     ) -> Result<(), CommandError> {
         if self.trim.is_none() && limit.is_some_and(|limit| limit > 0) {
             return Err(CommandError::err(
                 "syntax error, LIMIT cannot be used without specifying a trimming strategy",
             ));
         }
-        if self.trim.is_none() && !adds {
+        if self.trim.is_none() && !is_xadd {
             return Err(CommandError::err(
                 "syntax error, XTRIM must be called with a trimming strategy",
             ));
         }
         let default = || match cx.server.config.stream_node_max_entries.get() {
             0 => 10_000,
-            entries => entries.saturating_mul(NODES_MAX).min(1_000_000) as u64,
+            entries => entries.saturating_mul(DEFAULT_LIMIT_NODES).min(1_000_000) as u64,
         };
         match (&mut self.trim, limit) {
-            (Some(trim), limit) if trim.whole_nodes => trim.limit = limit.unwrap_or_else(default),
-            // Valkey's log says `=` for what was `~`, and repeats the limit, which has had its effect.
-            (_, Some(_)) if cx.client.flags.has(ClientFlags::LOG) => {}
+            (Some(trim), limit) if trim.is_approximate => {
+                trim.limit = limit.unwrap_or_else(default)
+            }
+            // Valkey propagates `~` as `=` but keeps LIMIT, which has already been applied.
+            (_, Some(_)) if cx.client.flags.has(ClientFlags::REPLAY) => {}
             (_, Some(_)) => {
                 return Err(CommandError::err(
                     "syntax error, LIMIT cannot be used without the special ~ option",
@@ -188,31 +204,30 @@ impl Options {
     }
 
     pub(super) fn id(&self) -> Result<(NewId, usize), CommandError> {
-        self.id.ok_or(INVALID)
+        self.id.ok_or(INVALID_ID)
     }
 }
 
 fn xtrim(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let options = Options::parse(cx, args, false)?;
+    let options = AddTrimOptions::parse(cx, args, false)?;
     let trim = options.trim.ok_or(CommandError::Syntax)?;
     let key = cx.ks.key(args.at(1));
-    let (mut gone, mut len) = (0, 0);
+    let (mut deleted, mut len) = (0, 0);
     if let Some(stream) = cx.ks.write::<Stream>(&key)? {
-        gone = stream.trim(&trim, options.references);
-        len = stream.entries.summary().len;
+        deleted = stream.trim(&trim, options.references);
+        len = stream.entries.metadata().len;
     }
-    if gone > 0 {
-        if trim.whole_nodes {
-            // Nodes may be cut elsewhere in a replica: it is told the outcome.
-            cx.ks.travels_as(|words| {
-                let words =
-                    words.word("XTRIM").word(key.bytes).word("MAXLEN").word("=").number(len);
-                words.words(options.references.word())
+    if deleted > 0 {
+        if trim.is_approximate {
+            // Propagate the exact length, because a replica may have different node boundaries.
+            cx.ks.propagate_as(|cmd| {
+                let cmd = cmd.arg("XTRIM").arg(key.bytes).arg("MAXLEN").arg("=").number(len);
+                cmd.args(options.references.as_option_arg())
             });
         }
-        cx.ks.diminished(&key, NotifyClass::STREAM, "xtrim", gone as usize);
+        cx.ks.changed_without_wake(&key, NotifyClass::STREAM, "xtrim", deleted as usize);
     }
-    cx.reply.int(gone as i64);
+    cx.reply.int(deleted as i64);
     Ok(())
 }
 

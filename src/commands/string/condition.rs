@@ -1,5 +1,5 @@
-//! Conditions on the string that a key holds, and commands that are hardly more: DELIFEQ of Valkey, DELEX and DIGEST of
-//! Redis 8.4.
+//! Conditions on a key's string value, and the commands built on them: DELIFEQ from Valkey, and
+//! DELEX and DIGEST from Redis 8.4.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,7 +12,7 @@ use crate::protocol::Args;
 
 static DELEX: CommandSpec = CommandSpec {
     name: "delex",
-    summary: "Deletes a key, if the string that it holds meets a condition.",
+    summary: "Deletes a key, optionally only if its string value meets a condition.",
     since: "8.4.0",
     complexity: "O(1) for IFEQ/IFNE, O(N) for IFDEQ/IFDNE where N is the length of the string value.",
     group: Group::String,
@@ -27,7 +27,7 @@ static DELEX: CommandSpec = CommandSpec {
 
 static DELIFEQ: CommandSpec = CommandSpec {
     name: "delifeq",
-    summary: "Deletes a key if it holds the given string.",
+    summary: "Deletes a key if its value equals the given string.",
     since: "9.0.0",
     complexity: "O(1)",
     group: Group::String,
@@ -42,7 +42,7 @@ static DELIFEQ: CommandSpec = CommandSpec {
 
 static DIGEST: CommandSpec = CommandSpec {
     name: "digest",
-    summary: "Answers a digest of the string that a key holds, by which conditions can name it.",
+    summary: "Returns the digest of a string value, for use with IFDEQ and IFDNE.",
     since: "8.4.0",
     complexity: "O(N) where N is the length of the string value.",
     group: Group::String,
@@ -55,7 +55,7 @@ static DIGEST: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// The conditions that compare.
+/// The comparison options.
 const COMPARISONS: &[Arg] = &[
     Arg::string("ifeq-value").token("IFEQ"),
     Arg::string("ifne-value").token("IFNE"),
@@ -63,41 +63,41 @@ const COMPARISONS: &[Arg] = &[
     Arg::integer("ifdne-digest").token("IFDNE"),
 ];
 
-/// When a command writes.
+/// The condition of a conditional write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition<'a> {
     Always,
     Absent,
     Present,
     Equal(&'a [u8]),
-    /// This string is not there; that may be since there is none.
-    Different(&'a [u8]),
-    HasDigest(&'a [u8]),
-    LacksDigest(&'a [u8]),
+    /// The value differs, or the key does not exist.
+    NotEqual(&'a [u8]),
+    DigestEqual(&'a [u8]),
+    DigestNotEqual(&'a [u8]),
 }
 
 impl<'a> Condition<'a> {
-    /// The condition that a word and what stands behind it ask for; `None` if the word is none.
-    pub(super) fn comparison(
-        word: &[u8],
+    /// Parses IFEQ, IFNE, IFDEQ or IFDNE with its operand. Returns `None` for any other option.
+    pub(super) fn parse_comparison(
+        option: &[u8],
         operand: Option<&'a [u8]>,
     ) -> Result<Option<Self>, CommandError> {
-        let make: fn(&'a [u8]) -> Self = match word.to_ascii_lowercase().as_slice() {
+        let make: fn(&'a [u8]) -> Self = match option.to_ascii_lowercase().as_slice() {
             b"ifeq" => Self::Equal,
-            b"ifne" => Self::Different,
-            b"ifdeq" => Self::HasDigest,
-            b"ifdne" => Self::LacksDigest,
+            b"ifne" => Self::NotEqual,
+            b"ifdeq" => Self::DigestEqual,
+            b"ifdne" => Self::DigestNotEqual,
             _ => return Ok(None),
         };
         operand.map(|operand| Some(make(operand))).ok_or(CommandError::Syntax)
     }
 
-    /// Whether Valkey knows it, too.
-    pub(super) fn is_common(self) -> bool {
-        !matches!(self, Self::Different(_) | Self::HasDigest(_) | Self::LacksDigest(_))
+    /// Returns `true` if Valkey also supports this condition.
+    pub(super) fn is_supported_by_valkey(self) -> bool {
+        !matches!(self, Self::NotEqual(_) | Self::DigestEqual(_) | Self::DigestNotEqual(_))
     }
 
-    pub(super) fn holds(self, cx: &mut Cx<'_>, key: &Key<'_>) -> Result<bool, CommandError> {
+    pub(super) fn is_met(self, cx: &mut Cx<'_>, key: &Key<'_>) -> Result<bool, CommandError> {
         let mut compare = |is_met: &dyn Fn(&[u8]) -> bool| -> Result<Option<bool>, CommandError> {
             Ok(cx.ks.peek_string(key)?.map(|value| value.with(is_met)))
         };
@@ -105,24 +105,24 @@ impl<'a> Condition<'a> {
             Self::Always => Ok(true),
             Self::Absent => Ok(!cx.ks.exists(key)),
             Self::Present => Ok(cx.ks.exists(key)),
-            Self::Equal(wanted) => Ok(compare(&|value| value == wanted)?.unwrap_or(false)),
-            Self::Different(other) => Ok(compare(&|value| value != other)?.unwrap_or(true)),
-            Self::HasDigest(digest) | Self::LacksDigest(digest) => {
-                let wants_it = matches!(self, Self::HasDigest(_));
+            Self::Equal(expected) => Ok(compare(&|value| value == expected)?.unwrap_or(false)),
+            Self::NotEqual(other) => Ok(compare(&|value| value != other)?.unwrap_or(true)),
+            Self::DigestEqual(digest) | Self::DigestNotEqual(digest) => {
+                let wants_match = matches!(self, Self::DigestEqual(_));
                 match compare(&|value| has_digest(value, digest))? {
-                    None => Ok(!wants_it),
-                    // Only its length is looked at, and only where there is something to compare it with.
+                    None => Ok(!wants_match),
+                    // Only the length of the digest is validated, and only if the key exists.
                     Some(_) if digest.len() != 16 => {
                         Err(CommandError::err("must be exactly 16 hexadecimal characters"))
                     }
-                    Some(has_it) => Ok(has_it == wants_it),
+                    Some(is_match) => Ok(is_match == wants_match),
                 }
             }
         }
     }
 }
 
-/// A digest as DIGEST answers it.
+/// Returns the digest of a value, in the format of DIGEST.
 fn digest_of(value: &[u8]) -> String {
     format!("{:016x}", xxh3_64(value))
 }
@@ -151,7 +151,7 @@ fn delex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             ));
         }
     }
-    let condition = Condition::comparison(args.at(2), args.get(3))?
+    let condition = Condition::parse_comparison(args.at(2), args.get(3))?
         .ok_or(CommandError::err("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;
     delete_if(cx, args.at(1), condition)
 }
@@ -163,9 +163,9 @@ fn delifeq(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn delete_if(cx: &mut Cx<'_>, name: &[u8], condition: Condition<'_>) -> CommandResult {
     let key = cx.ks.key(name);
-    let is_deleted = condition.holds(cx, &key)? && cx.ks.exists(&key) && cx.ks.delete(&key);
+    let is_deleted = condition.is_met(cx, &key)? && cx.ks.exists(&key) && cx.ks.delete(&key);
     if is_deleted {
-        cx.ks.travels_as(|words| words.word("DEL").word(key.bytes));
+        cx.ks.propagate_as(|cmd| cmd.arg("DEL").arg(key.bytes));
     }
     cx.reply.int(i64::from(is_deleted));
     Ok(())
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_is_that_of_redis() {
+    fn digest_matches_redis() {
         // From the documentation of DIGEST.
         assert_eq!(digest_of(b"Hello world"), "b6acb9d84a38ff74");
         assert!(has_digest(b"Hello world", b"B6ACB9D84A38FF74"));

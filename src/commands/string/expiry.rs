@@ -1,78 +1,80 @@
-//! The expiry options that SET, GETEX, MSETEX and their kin share.
+//! The expiry options shared by SET, GETEX, MSETEX and related commands.
 
 use crate::commands::{CommandError, Cx};
 use crate::protocol::{Args, parse_i64};
 
-/// What becomes of the expiry.
+/// The requested change to a key's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Expiry {
-    /// Not mentioned.
-    Unsaid,
+    /// No expiry option was given.
+    Unspecified,
     Keep,
     Persist,
-    /// Said, with a number that is looked at when all options are known to be well-formed.
-    Unread {
+    /// EX, PX, EXAT or PXAT. The value at `index` is parsed only after the syntax of all options
+    /// has been checked.
+    Unparsed {
         index: usize,
         millis: bool,
         absolute: bool,
     },
-    /// Unix milliseconds.
+    /// An expiry time in Unix milliseconds.
     At(u64),
 }
 
 impl Expiry {
-    /// Reads the number that `option` left unread.
-    pub(super) fn read(self, cx: &Cx<'_>, args: &Args<'_>) -> Result<Self, CommandError> {
+    /// Parses the time argument that [`parse_option`] deferred.
+    pub(super) fn resolve(self, cx: &Cx<'_>, args: &Args<'_>) -> Result<Self, CommandError> {
         match self {
-            Self::Unread { index, millis, absolute } => {
-                deadline(cx, args.at(index), millis, absolute).map(Self::At)
+            Self::Unparsed { index, millis, absolute } => {
+                parse_expiry_ms(cx, args.at(index), millis, absolute).map(Self::At)
             }
-            read => Ok(read),
+            resolved => Ok(resolved),
         }
     }
 }
 
-/// Takes an expiry option at `index`, if there is one, and moves `index` behind it.
-pub(super) fn option(
+/// Parses an expiry option at `index` and advances `index` past it. Returns `false` if the argument
+/// is not one. `flag_option` is the command's option without a value, KEEPTTL or PERSIST.
+pub(super) fn parse_option(
     args: &Args<'_>,
     index: &mut usize,
     expiry: &mut Expiry,
-    keep_word: Option<(&str, Expiry)>,
+    flag_option: Option<(&str, Expiry)>,
 ) -> Result<bool, CommandError> {
-    let word = args.at(*index);
-    if let Some((keep, meaning)) = keep_word
-        && word.eq_ignore_ascii_case(keep.as_bytes())
+    let arg = args.at(*index);
+    if let Some((keyword, meaning)) = flag_option
+        && arg.eq_ignore_ascii_case(keyword.as_bytes())
     {
-        if *expiry != Expiry::Unsaid && *expiry != meaning {
+        if *expiry != Expiry::Unspecified && *expiry != meaning {
             return Err(CommandError::Syntax);
         }
         *expiry = meaning;
         *index += 1;
         return Ok(true);
     }
-    let (millis, absolute) = match word.to_ascii_lowercase().as_slice() {
+    let (millis, absolute) = match arg.to_ascii_lowercase().as_slice() {
         b"ex" => (false, false),
         b"px" => (true, false),
         b"exat" => (false, true),
         b"pxat" => (true, true),
         _ => return Ok(false),
     };
-    // Said twice in the same unit, the last counts.
-    let free = match *expiry {
-        Expiry::Unsaid => true,
-        Expiry::Unread { millis: m, absolute: a, .. } => (m, a) == (millis, absolute),
+    // The same option may be repeated. The last value wins.
+    let is_allowed = match *expiry {
+        Expiry::Unspecified => true,
+        Expiry::Unparsed { millis: m, absolute: a, .. } => (m, a) == (millis, absolute),
         _ => false,
     };
-    if !free || *index + 1 >= args.len() {
+    if !is_allowed || *index + 1 >= args.len() {
         return Err(CommandError::Syntax);
     }
-    *expiry = Expiry::Unread { index: *index + 1, millis, absolute };
+    *expiry = Expiry::Unparsed { index: *index + 1, millis, absolute };
     *index += 2;
     Ok(true)
 }
 
-/// An expiry argument as Unix milliseconds.
-pub(super) fn deadline(
+/// Parses an expiry argument into Unix milliseconds.
+pub(super) fn parse_expiry_ms(
     cx: &Cx<'_>,
     text: &[u8],
     millis: bool,
@@ -86,6 +88,6 @@ pub(super) fn deadline(
     }
     let value = if millis { Some(value) } else { value.checked_mul(1000) };
     let base = if absolute { 0 } else { cx.ks.now_ms as i64 };
-    let at = value.and_then(|value| value.checked_add(base)).ok_or_else(invalid)?;
-    Ok(at as u64)
+    let expires_at_ms = value.and_then(|value| value.checked_add(base)).ok_or_else(invalid)?;
+    Ok(expires_at_ms as u64)
 }

@@ -1,7 +1,8 @@
-//! INCREX of Redis 8.8: a counter with bounds and an expiry, such as one that limits a rate.
+//! INCREX, from Redis 8.8: increments a counter with bounds and an expiry, for example for rate
+//! limiting.
 
 use super::expiry::{self, Expiry};
-use super::number::set_float;
+use super::incr::set_float;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
@@ -12,7 +13,7 @@ use crate::types::long_double::LongDouble;
 
 static INCREX: CommandSpec = CommandSpec {
     name: "increx",
-    summary: "Adds to the number that a key holds, within bounds, and sets its expiry.",
+    summary: "Adds to a key's numeric value, with optional bounds and expiry.",
     since: "8.8.0",
     complexity: "O(1)",
     group: Group::String,
@@ -29,7 +30,7 @@ static INCREX: CommandSpec = CommandSpec {
         .optional(),
         Arg::double("lowerbound").token("LBOUND").optional(),
         Arg::double("upperbound").token("UBOUND").optional(),
-        Arg::word("saturate", "SATURATE").optional(),
+        Arg::pure_token("saturate", "SATURATE").optional(),
         Arg::one_of(
             "expiration",
             &[
@@ -37,78 +38,82 @@ static INCREX: CommandSpec = CommandSpec {
                 Arg::integer("milliseconds").token("PX"),
                 Arg::unix_time("unix-time-seconds").token("EXAT"),
                 Arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                Arg::word("persist", "PERSIST"),
+                Arg::pure_token("persist", "PERSIST"),
             ],
         )
         .optional(),
-        Arg::word("enx", "ENX").optional(),
+        Arg::pure_token("enx", "ENX").optional(),
     ],
     run: Run::OnShard(increx),
     ..CommandSpec::DEFAULT
 };
 
 #[derive(Debug, Clone, Copy)]
-enum Step {
+enum Increment {
     Int(i64),
     Float(LongDouble),
 }
 
-impl Step {
-    fn int(text: &[u8]) -> Result<Self, CommandError> {
-        let by = parse_i64(text).map(Self::Int);
-        by.ok_or(CommandError::err("Increment is not an integer or out of range"))
+impl Increment {
+    fn parse_int(text: &[u8]) -> Result<Self, CommandError> {
+        let increment = parse_i64(text).map(Self::Int);
+        increment.ok_or(CommandError::err("Increment is not an integer or out of range"))
     }
 
-    fn float(text: &[u8]) -> Result<Self, CommandError> {
+    fn parse_float(text: &[u8]) -> Result<Self, CommandError> {
         match LongDouble::parse(text) {
             None => Err(CommandError::err("Increment is not a valid float")),
-            Some(by) if by.is_infinite() => {
+            Some(increment) if increment.is_infinite() => {
                 Err(CommandError::err("BYFLOAT increment cannot be Infinity"))
             }
-            Some(by) => Ok(Self::Float(by)),
+            Some(increment) => Ok(Self::Float(increment)),
         }
     }
 }
 
-/// What the words ask for, the bounds still as text.
+/// The options of INCREX. The bounds are parsed later, when the number type is known.
 #[derive(Debug, Clone, Copy)]
-struct Options<'a> {
-    by: Option<Step>,
-    low: Option<&'a [u8]>,
-    high: Option<&'a [u8]>,
-    /// A sum beyond a bound becomes the bound; otherwise nothing happens.
+struct IncrexOptions<'a> {
+    increment: Option<Increment>,
+    lower_bound: Option<&'a [u8]>,
+    upper_bound: Option<&'a [u8]>,
+    /// SATURATE: clamp an out-of-bounds result. Without it, the value is left unchanged.
     saturates: bool,
     expiry: Expiry,
-    /// An expiry that is there stays.
+    /// ENX: keep an existing expiry.
     keeps_expiry: bool,
 }
 
-impl<'a> Options<'a> {
+impl<'a> IncrexOptions<'a> {
     fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
         let mut options = Self {
-            by: None,
-            low: None,
-            high: None,
+            increment: None,
+            lower_bound: None,
+            upper_bound: None,
             saturates: false,
-            expiry: Expiry::Unsaid,
+            expiry: Expiry::Unspecified,
             keeps_expiry: false,
         };
         let mut index = 2;
         while index < args.len() {
-            let is_new_expiry = options.expiry == Expiry::Unsaid;
+            let is_new_expiry = options.expiry == Expiry::Unspecified;
             let persist = Some(("persist", Expiry::Persist));
-            if expiry::option(args, &mut index, &mut options.expiry, persist)? {
+            if expiry::parse_option(args, &mut index, &mut options.expiry, persist)? {
                 if !is_new_expiry {
                     return Err(CommandError::Syntax);
                 }
                 continue;
             }
             let operand = || args.get(index + 1).ok_or(CommandError::Syntax);
-            let (is_new, words) = match args.at(index).to_ascii_lowercase().as_slice() {
-                b"byfloat" => (options.by.replace(Step::float(operand()?)?).is_none(), 2),
-                b"byint" => (options.by.replace(Step::int(operand()?)?).is_none(), 2),
-                b"lbound" => (options.low.replace(operand()?).is_none(), 2),
-                b"ubound" => (options.high.replace(operand()?).is_none(), 2),
+            let (is_new, consumed) = match args.at(index).to_ascii_lowercase().as_slice() {
+                b"byfloat" => {
+                    (options.increment.replace(Increment::parse_float(operand()?)?).is_none(), 2)
+                }
+                b"byint" => {
+                    (options.increment.replace(Increment::parse_int(operand()?)?).is_none(), 2)
+                }
+                b"lbound" => (options.lower_bound.replace(operand()?).is_none(), 2),
+                b"ubound" => (options.upper_bound.replace(operand()?).is_none(), 2),
                 b"saturate" => (!std::mem::replace(&mut options.saturates, true), 1),
                 b"enx" => (!std::mem::replace(&mut options.keeps_expiry, true), 1),
                 _ => (false, 0),
@@ -116,7 +121,7 @@ impl<'a> Options<'a> {
             if !is_new {
                 return Err(CommandError::Syntax);
             }
-            index += words;
+            index += consumed;
         }
         if options.keeps_expiry && options.expiry == Expiry::Persist {
             return Err(CommandError::Syntax);
@@ -124,36 +129,43 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// When the number shall expire.
-    fn expiry(&self, cx: &Cx<'_>, args: &Args<'_>) -> Result<Expiry, CommandError> {
-        if self.keeps_expiry && self.expiry == Expiry::Unsaid {
+    /// Validates and resolves the expiry option.
+    fn resolve_expiry(&self, cx: &Cx<'_>, args: &Args<'_>) -> Result<Expiry, CommandError> {
+        if self.keeps_expiry && self.expiry == Expiry::Unspecified {
             return Err(CommandError::err("ENX flag requires an expiration"));
         }
-        self.expiry.read(cx, args)
+        self.expiry.resolve(cx, args)
     }
 }
 
-const CROSSED: CommandError = CommandError::err("LBOUND can't be greater than UBOUND");
+const INVERTED_BOUNDS: CommandError = CommandError::err("LBOUND can't be greater than UBOUND");
 
 fn increx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let options = Options::parse(args)?;
-    match options.by.unwrap_or(Step::Int(1)) {
-        Step::Int(by) => add_int(cx, args, by, &options),
-        Step::Float(by) => add_float(cx, args, by, &options),
+    let options = IncrexOptions::parse(args)?;
+    match options.increment.unwrap_or(Increment::Int(1)) {
+        Increment::Int(increment) => add_int(cx, args, increment, &options),
+        Increment::Float(increment) => add_float(cx, args, increment, &options),
     }
 }
 
-fn add_int(cx: &mut Cx<'_>, args: &Args<'_>, by: i64, options: &Options<'_>) -> CommandResult {
-    let bound = |text: Option<&[u8]>, otherwise, wrong| match text {
-        Some(text) => parse_i64(text).ok_or(CommandError::err(wrong)),
-        None => Ok(otherwise),
+fn add_int(
+    cx: &mut Cx<'_>,
+    args: &Args<'_>,
+    increment: i64,
+    options: &IncrexOptions<'_>,
+) -> CommandResult {
+    let bound = |text: Option<&[u8]>, default, message| match text {
+        Some(text) => parse_i64(text).ok_or(CommandError::err(message)),
+        None => Ok(default),
     };
-    let low = bound(options.low, i64::MIN, "LBOUND is not an integer or out of range")?;
-    let high = bound(options.high, i64::MAX, "UBOUND is not an integer or out of range")?;
-    if low > high {
-        return Err(CROSSED);
+    let lower_bound =
+        bound(options.lower_bound, i64::MIN, "LBOUND is not an integer or out of range")?;
+    let upper_bound =
+        bound(options.upper_bound, i64::MAX, "UBOUND is not an integer or out of range")?;
+    if lower_bound > upper_bound {
+        return Err(INVERTED_BOUNDS);
     }
-    let expiry = options.expiry(cx, args)?;
+    let expiry = options.resolve_expiry(cx, args)?;
     let key = &cx.ks.key(args.at(1));
     let old = match cx.ks.touch_string(key)? {
         None => 0,
@@ -161,8 +173,8 @@ fn add_int(cx: &mut Cx<'_>, args: &Args<'_>, by: i64, options: &Options<'_>) -> 
         Some(StrRef::Long(_)) => return Err(CommandError::NotInteger),
         Some(StrRef::Bytes(text)) => parse_i64(text).ok_or(CommandError::NotInteger)?,
     };
-    let sum = i128::from(old) + i128::from(by);
-    let bounded = sum.clamp(i128::from(low), i128::from(high)) as i64;
+    let sum = i128::from(old) + i128::from(increment);
+    let bounded = sum.clamp(i128::from(lower_bound), i128::from(upper_bound)) as i64;
     let is_within = sum == i128::from(bounded);
     let mut reply = |new: i64, applied: i64| {
         cx.reply.array(2);
@@ -177,8 +189,8 @@ fn add_int(cx: &mut Cx<'_>, args: &Args<'_>, by: i64, options: &Options<'_>) -> 
         bounded.checked_sub(old).ok_or(CommandError::err("applied increment would overflow"))?;
     reply(bounded, applied);
     let text = bounded.to_string();
-    write(cx, key, &text, "incrby", expiry, options.keeps_expiry, |cx| {
-        cx.ks.untouched(|ks| ks.set_int(key, bounded));
+    store_and_propagate(cx, key, &text, "incrby", expiry, options.keeps_expiry, |cx| {
+        cx.ks.without_touch(|ks| ks.set_int(key, bounded));
     });
     Ok(())
 }
@@ -186,20 +198,21 @@ fn add_int(cx: &mut Cx<'_>, args: &Args<'_>, by: i64, options: &Options<'_>) -> 
 fn add_float(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    by: LongDouble,
-    options: &Options<'_>,
+    increment: LongDouble,
+    options: &IncrexOptions<'_>,
 ) -> CommandResult {
     let infinite = CommandError::err("value cannot be Infinity");
-    let bound = |text: Option<&[u8]>, otherwise, wrong| match text {
-        Some(text) => LongDouble::parse(text).ok_or(CommandError::err(wrong)),
-        None => Ok(otherwise),
+    let bound = |text: Option<&[u8]>, default, message| match text {
+        Some(text) => LongDouble::parse(text).ok_or(CommandError::err(message)),
+        None => Ok(default),
     };
-    let low = bound(options.low, LongDouble::MAX.negated(), "LBOUND is not a valid float")?;
-    let high = bound(options.high, LongDouble::MAX, "UBOUND is not a valid float")?;
-    if low.compare(high).is_gt() {
-        return Err(CROSSED);
+    let lower_bound =
+        bound(options.lower_bound, LongDouble::MAX.negated(), "LBOUND is not a valid float")?;
+    let upper_bound = bound(options.upper_bound, LongDouble::MAX, "UBOUND is not a valid float")?;
+    if lower_bound.compare(upper_bound).is_gt() {
+        return Err(INVERTED_BOUNDS);
     }
-    let expiry = options.expiry(cx, args)?;
+    let expiry = options.resolve_expiry(cx, args)?;
     let key = &cx.ks.key(args.at(1));
     let old = match cx.ks.touch_string(key)? {
         None => LongDouble::from_int(0),
@@ -208,10 +221,10 @@ fn add_float(
     if old.is_infinite() {
         return Err(infinite);
     }
-    let sum = old.checked_add(by).ok_or(infinite.clone())?;
-    let bounded = match (sum.compare(low), sum.compare(high)) {
-        (std::cmp::Ordering::Less, _) => Some(low),
-        (_, std::cmp::Ordering::Greater) => Some(high),
+    let sum = old.checked_add(increment).ok_or(infinite.clone())?;
+    let bounded = match (sum.compare(lower_bound), sum.compare(upper_bound)) {
+        (std::cmp::Ordering::Less, _) => Some(lower_bound),
+        (_, std::cmp::Ordering::Greater) => Some(upper_bound),
         _ => None,
     };
     let mut reply = |new: &str, applied: LongDouble| {
@@ -224,7 +237,7 @@ fn add_float(
         return Ok(());
     }
     let new = bounded.unwrap_or(sum);
-    // What rounding took is not told as added.
+    // Report the increment that was actually applied after rounding.
     let applied = new.checked_add(old.negated()).filter(|applied| !applied.is_infinite());
     let applied = applied.ok_or(CommandError::err("applied increment would overflow"))?;
     if new.is_infinite() {
@@ -232,14 +245,14 @@ fn add_float(
     }
     let text = new.to_text();
     reply(&text, applied);
-    write(cx, key, &text, "incrbyfloat", expiry, options.keeps_expiry, |cx| {
+    store_and_propagate(cx, key, &text, "incrbyfloat", expiry, options.keeps_expiry, |cx| {
         set_float(cx, key, &text);
     });
     Ok(())
 }
 
-/// Sets the number and the expiry, tells whoever wants to know, and says as what that travels.
-fn write(
+/// Stores the new value and its expiry, emits the events and propagates the result as SET.
+fn store_and_propagate(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
     text: &str,
@@ -248,34 +261,34 @@ fn write(
     keeps_expiry: bool,
     set: impl FnOnce(&mut Cx<'_>),
 ) {
-    let expires = cx.ks.peek(key).and_then(KeyRef::deadline).is_some();
+    let has_expiry = cx.ks.peek(key).and_then(KeyRef::expires_at_ms).is_some();
     let expiry = match expiry {
-        Expiry::At(_) if keeps_expiry && expires => Expiry::Keep,
-        Expiry::Persist if !expires => Expiry::Keep,
-        Expiry::Unsaid => Expiry::Keep,
-        said => said,
+        Expiry::At(_) if keeps_expiry && has_expiry => Expiry::Keep,
+        Expiry::Persist if !has_expiry => Expiry::Keep,
+        Expiry::Unspecified => Expiry::Keep,
+        other => other,
     };
-    if matches!(expiry, Expiry::At(at) if cx.ks.is_past(at)) {
-        cx.ks.expire_at_once(key);
+    if matches!(expiry, Expiry::At(at) if cx.ks.is_already_expired(at)) {
+        cx.ks.expire_now(key);
         return;
     }
     set(cx);
     cx.ks.changed(key, NotifyClass::STRING, event, 1);
-    let deadline = match expiry {
+    let new_expiry = match expiry {
         Expiry::At(at) => Some((Some(at), "expire")),
         Expiry::Persist => Some((None, "persist")),
         _ => None,
     };
-    if let Some((deadline, event)) = deadline {
-        cx.ks.set_deadline(key, deadline);
+    if let Some((new_expiry, event)) = new_expiry {
+        cx.ks.set_expiry(key, new_expiry);
         cx.ks.notify(NotifyClass::GENERIC, event, key);
     }
-    cx.ks.travels_as(|words| {
-        let words = words.word("SET").word(key.bytes).word(text);
+    cx.ks.propagate_as(|cmd| {
+        let cmd = cmd.arg("SET").arg(key.bytes).arg(text);
         match expiry {
-            Expiry::At(at) => words.word("PXAT").number(at),
-            Expiry::Persist => words,
-            _ => words.word("KEEPTTL"),
+            Expiry::At(at) => cmd.arg("PXAT").number(at),
+            Expiry::Persist => cmd,
+            _ => cmd.arg("KEEPTTL"),
         }
     });
 }

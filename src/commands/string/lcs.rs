@@ -1,6 +1,6 @@
 //! LCS: the longest common subsequence of two strings.
 
-use crate::commands::weight::{PASSED, weigh};
+use crate::commands::cost::{LIST_ITEMS_PER_STEP, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
     int_arg,
@@ -21,16 +21,16 @@ static LCS: CommandSpec = CommandSpec {
     args: &[
         Arg::key("key1"),
         Arg::key("key2"),
-        Arg::word("len", "LEN").optional(),
-        Arg::word("idx", "IDX").optional(),
+        Arg::pure_token("len", "LEN").optional(),
+        Arg::pure_token("idx", "IDX").optional(),
         Arg::integer("min-match-len").token("MINMATCHLEN").optional(),
-        Arg::word("withmatchlen", "WITHMATCHLEN").optional(),
+        Arg::pure_token("withmatchlen", "WITHMATCHLEN").optional(),
     ],
     run: Run::OnShard(lcs),
     ..CommandSpec::DEFAULT
 };
 
-/// A range of both strings that matches, both ends counted.
+/// A matching run, as an inclusive range in each string.
 struct Match {
     a: (usize, usize),
     b: (usize, usize),
@@ -39,12 +39,12 @@ struct Match {
 
 fn lcs(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let (mut wants_len, mut wants_matches, mut with_len, mut min_len) = (false, false, false, 0);
-    let strings = CommandError::err("The specified keys must contain string values");
+    let type_error = CommandError::err("The specified keys must contain string values");
     let texts = [args.at(1), args.at(2)].map(|name| {
         let value = cx.ks.read_string(&Key::new(name));
         value.map(|value| value.map_or_else(Vec::new, StrRef::to_vec))
     });
-    let [Ok(a), Ok(b)] = texts else { return Err(strings) };
+    let [Ok(a), Ok(b)] = texts else { return Err(type_error) };
     let mut index = 3;
     while index < args.len() {
         if args.is(index, "idx") {
@@ -66,14 +66,14 @@ fn lcs(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
             "If you want both the length and indexes, please just use IDX.",
         ));
     }
-    weigh(a.len().saturating_mul(b.len()) / PASSED, cx.can_go_apart)?;
-    let lengths = table(&a, &b, cx.server.config.proto_max_bulk_len.get())?;
+    offload_if_expensive(a.len().saturating_mul(b.len()) / LIST_ITEMS_PER_STEP, cx.can_offload)?;
+    let lengths = build_length_table(&a, &b, cx.server.config.proto_max_bulk_len.get())?;
     let total = lengths[a.len() * (b.len() + 1) + b.len()] as usize;
     if wants_len {
         cx.reply.len_int(total);
         return Ok(());
     }
-    let (text, matches) = trace(&a, &b, &lengths);
+    let (text, matches) = backtrack(&a, &b, &lengths);
     if !wants_matches {
         cx.reply.bulk(&text);
         return Ok(());
@@ -98,8 +98,8 @@ fn lcs(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Lengths of the common subsequences of all pairs of prefixes, in `bytes_max` at most.
-fn table(a: &[u8], b: &[u8], bytes_max: i64) -> Result<Vec<u32>, CommandError> {
+/// Builds the table of LCS lengths for all pairs of prefixes. Fails if it would exceed `bytes_max`.
+fn build_length_table(a: &[u8], b: &[u8], bytes_max: i64) -> Result<Vec<u32>, CommandError> {
     let width = b.len() + 1;
     let cells = (a.len() + 1).checked_mul(width);
     let bytes = cells.and_then(|cells| i64::try_from(cells.checked_mul(size_of::<u32>())?).ok());
@@ -128,26 +128,26 @@ fn table(a: &[u8], b: &[u8], bytes_max: i64) -> Result<Vec<u32>, CommandError> {
     Ok(lengths)
 }
 
-/// Walks the table back: the subsequence, and its runs from the last to the first.
-fn trace(a: &[u8], b: &[u8], lengths: &[u32]) -> (Vec<u8>, Vec<Match>) {
+/// Backtracks through the table. Returns the subsequence and its runs, from last to first.
+fn backtrack(a: &[u8], b: &[u8], lengths: &[u32]) -> (Vec<u8>, Vec<Match>) {
     let width = b.len() + 1;
     let (mut i, mut j) = (a.len(), b.len());
     let (mut text, mut matches): (Vec<u8>, Vec<Match>) = (Vec::new(), Vec::new());
-    let mut is_open = false;
+    let mut is_in_run = false;
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {
             text.push(a[i - 1]);
             match matches.last_mut() {
-                Some(run) if is_open && run.a.0 == i && run.b.0 == j => {
+                Some(run) if is_in_run && run.a.0 == i && run.b.0 == j => {
                     (run.a.0, run.b.0) = (i - 1, j - 1);
                     run.len += 1;
                 }
                 _ => matches.push(Match { a: (i - 1, i - 1), b: (j - 1, j - 1), len: 1 }),
             }
-            is_open = true;
+            is_in_run = true;
             (i, j) = (i - 1, j - 1);
         } else {
-            is_open = false;
+            is_in_run = false;
             if lengths[(i - 1) * width + j] > lengths[i * width + j - 1] {
                 i -= 1;
             } else {

@@ -1,10 +1,10 @@
-//! Commands on strings.
+//! String commands.
 
 mod condition;
 mod expiry;
+mod incr;
 mod increx;
 mod lcs;
-mod number;
 mod read;
 mod write;
 
@@ -14,7 +14,7 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     condition::COMMANDS,
     increx::COMMANDS,
     lcs::COMMANDS,
-    number::COMMANDS,
+    incr::COMMANDS,
     read::COMMANDS,
     write::COMMANDS,
 ];

@@ -1,4 +1,4 @@
-//! Commands that read whole strings: GET, GETDEL, GETEX, GETRANGE, MGET, STRLEN.
+//! Commands that read strings: GET, GETDEL, GETEX, GETRANGE, MGET and STRLEN.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use crate::protocol::Args;
 
 static GET: CommandSpec = CommandSpec {
     name: "get",
-    summary: "Answers the string that a key holds.",
+    summary: "Returns a key's string value.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::String,
@@ -27,7 +27,7 @@ static GET: CommandSpec = CommandSpec {
 
 static GETDEL: CommandSpec = CommandSpec {
     name: "getdel",
-    summary: "Answers the string that a key holds, and deletes the key.",
+    summary: "Deletes a key and returns its string value.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::String,
@@ -42,7 +42,7 @@ static GETDEL: CommandSpec = CommandSpec {
 
 static GETEX: CommandSpec = CommandSpec {
     name: "getex",
-    summary: "Answers the string that a key holds, and sets or clears its expiry.",
+    summary: "Returns a key's string value and optionally sets or removes its expiry.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::String,
@@ -51,7 +51,7 @@ static GETEX: CommandSpec = CommandSpec {
     acl: Acl::STRING,
     keys: &[KeySpec::at(1)
         .with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))
-        .note("An update because the expiry changes.")],
+        .with_notes("Counts as an update because it can change the expiry.")],
     args: &[
         Arg::key("key"),
         Arg::one_of(
@@ -61,7 +61,7 @@ static GETEX: CommandSpec = CommandSpec {
                 Arg::integer("milliseconds").token("PX"),
                 Arg::unix_time("unix-time-seconds").token("EXAT"),
                 Arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                Arg::word("persist", "PERSIST"),
+                Arg::pure_token("persist", "PERSIST"),
             ],
         )
         .optional(),
@@ -72,7 +72,7 @@ static GETEX: CommandSpec = CommandSpec {
 
 static GETRANGE: CommandSpec = CommandSpec {
     name: "getrange",
-    summary: "Answers a part of the string that a key holds.",
+    summary: "Returns a byte range of a key's string value.",
     since: "2.4.0",
     complexity: "O(N) where N is the length of the returned string. The complexity is ultimately determined by the returned length, but because creating a substring from an existing string is very cheap, it can be considered O(1) for small strings.",
     group: Group::String,
@@ -87,7 +87,7 @@ static GETRANGE: CommandSpec = CommandSpec {
 
 static SUBSTR: CommandSpec = CommandSpec {
     name: "substr",
-    summary: "Answers a part of the string that a key holds.",
+    summary: "Returns a byte range of a key's string value. Alias of GETRANGE.",
     since: "1.0.0",
     complexity: "O(N) where N is the length of the returned string. The complexity is ultimately determined by the returned length, but because creating a substring from an existing string is very cheap, it can be considered O(1) for small strings.",
     group: Group::String,
@@ -102,7 +102,7 @@ static SUBSTR: CommandSpec = CommandSpec {
 
 static MGET: CommandSpec = CommandSpec {
     name: "mget",
-    summary: "Answers the strings of several keys.",
+    summary: "Returns the string values of the given keys.",
     since: "1.0.0",
     complexity: "O(N) where N is the number of keys to retrieve.",
     group: Group::String,
@@ -118,7 +118,7 @@ static MGET: CommandSpec = CommandSpec {
 
 static STRLEN: CommandSpec = CommandSpec {
     name: "strlen",
-    summary: "Answers the length of the string that a key holds.",
+    summary: "Returns the length of a key's string value.",
     since: "2.2.0",
     complexity: "O(1)",
     group: Group::String,
@@ -146,21 +146,21 @@ fn getdel(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         None => cx.reply.null(),
     }
     if cx.ks.delete(&key) {
-        cx.ks.travels_as(|words| words.word("DEL").word(key.bytes));
+        cx.ks.propagate_as(|cmd| cmd.arg("DEL").arg(key.bytes));
     }
     Ok(())
 }
 
 fn getex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let mut expiry = Expiry::Unsaid;
+    let mut expiry = Expiry::Unspecified;
     let mut index = 2;
     while index < args.len() {
         let persist = Some(("persist", Expiry::Persist));
-        if !expiry::option(args, &mut index, &mut expiry, persist)? {
+        if !expiry::parse_option(args, &mut index, &mut expiry, persist)? {
             return Err(CommandError::Syntax);
         }
     }
-    let expiry = expiry.read(cx, args)?;
+    let expiry = expiry.resolve(cx, args)?;
     let key = cx.ks.key(args.at(1));
     match cx.ks.read_string(&key)? {
         Some(value) => Cx::bulk_str_ref(&mut cx.reply, value),
@@ -170,18 +170,18 @@ fn getex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
     }
     match expiry {
-        Expiry::At(at) if cx.ks.is_past(at) => cx.ks.expire_at_once(&key),
+        Expiry::At(at) if cx.ks.is_already_expired(at) => cx.ks.expire_now(&key),
         Expiry::At(at) => {
-            cx.ks.set_deadline(&key, Some(at));
+            cx.ks.set_expiry(&key, Some(at));
             cx.ks.changed(&key, NotifyClass::GENERIC, "expire", 1);
-            cx.ks.travels_as(|words| words.word("PEXPIREAT").word(key.bytes).number(at));
+            cx.ks.propagate_as(|cmd| cmd.arg("PEXPIREAT").arg(key.bytes).number(at));
         }
-        Expiry::Persist if cx.ks.peek(&key).and_then(KeyRef::deadline).is_some() => {
-            cx.ks.set_deadline(&key, None);
+        Expiry::Persist if cx.ks.peek(&key).and_then(KeyRef::expires_at_ms).is_some() => {
+            cx.ks.set_expiry(&key, None);
             cx.ks.changed(&key, NotifyClass::GENERIC, "persist", 1);
-            cx.ks.travels_as(|words| words.word("PERSIST").word(key.bytes));
+            cx.ks.propagate_as(|cmd| cmd.arg("PERSIST").arg(key.bytes));
         }
-        Expiry::Persist | Expiry::Unsaid | Expiry::Keep | Expiry::Unread { .. } => {}
+        Expiry::Persist | Expiry::Unspecified | Expiry::Keep | Expiry::Unparsed { .. } => {}
     }
     Ok(())
 }
@@ -195,15 +195,15 @@ fn getrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     };
     match value {
         StrRef::Long(bytes) => {
-            cx.reply.shared_bulk(&bytes.slice(range(bytes.len(), start, end)));
+            cx.reply.shared_bulk(&bytes.slice(byte_range(bytes.len(), start, end)));
         }
-        other => other.with(|bytes| cx.reply.bulk(&bytes[range(bytes.len(), start, end)])),
+        other => other.with(|bytes| cx.reply.bulk(&bytes[byte_range(bytes.len(), start, end)])),
     }
     Ok(())
 }
 
-/// Where the bytes from `start` to `end` lie, both counted and negative from the end.
-fn range(len: usize, start: i64, end: i64) -> Range<usize> {
+/// Converts inclusive offsets to a byte range. Negative offsets count from the end.
+fn byte_range(len: usize, start: i64, end: i64) -> Range<usize> {
     let len = len as i64;
     if start < 0 && end < 0 && start > end {
         return 0..0;

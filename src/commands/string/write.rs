@@ -1,19 +1,19 @@
-//! Commands that write strings: SET and its older forms, MSET, APPEND, SETRANGE.
+//! Commands that write strings: SET and its legacy variants, MSET, APPEND and SETRANGE.
 
 use std::ops::Range;
 
 use super::condition::Condition;
 use super::expiry::{self, Expiry};
 use crate::commands::{
-    Acl, Arg, Arity, Begin, CommandError, CommandResult, CommandSpec, Cx, Find, Flags, Group,
-    KeyFlags, KeySpec, Run, int_arg,
+    Acl, Arg, Arity, BeginSearch, CommandError, CommandResult, CommandSpec, Cx, FindKeys, Flags,
+    Group, KeyFlags, KeySpec, Run, int_arg,
 };
 use crate::keyspace::{Key, NotifyClass, StrRef};
 use crate::protocol::{Args, parse_i64};
 
 static APPEND: CommandSpec = CommandSpec {
     name: "append",
-    summary: "Adds to the end of the string that a key holds; the key is made if it is not there.",
+    summary: "Appends to a key's string value, creating the key if needed.",
     since: "2.0.0",
     complexity: "O(1). The amortized time complexity is O(1) assuming the appended value is small and the already present value is of any size, since the dynamic string library used by the server will double the free space available on every reallocation.",
     group: Group::String,
@@ -28,7 +28,7 @@ static APPEND: CommandSpec = CommandSpec {
 
 static GETSET: CommandSpec = CommandSpec {
     name: "getset",
-    summary: "Sets a key to a string and answers the one it held.",
+    summary: "Sets a key's string value and returns the old one.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::String,
@@ -43,7 +43,7 @@ static GETSET: CommandSpec = CommandSpec {
 
 static MSET: CommandSpec = CommandSpec {
     name: "mset",
-    summary: "Sets several keys to strings.",
+    summary: "Sets the string values of multiple keys atomically.",
     since: "1.0.1",
     complexity: "O(N) where N is the number of keys to set.",
     group: Group::String,
@@ -59,7 +59,7 @@ static MSET: CommandSpec = CommandSpec {
 
 static MSETNX: CommandSpec = CommandSpec {
     name: "msetnx",
-    summary: "Sets several keys to strings if none of them is there.",
+    summary: "Sets the string values of multiple keys atomically, only if none of them exists.",
     since: "1.0.1",
     complexity: "O(N) where N is the number of keys to set.",
     group: Group::String,
@@ -74,7 +74,8 @@ static MSETNX: CommandSpec = CommandSpec {
 
 static MSETEX: CommandSpec = CommandSpec {
     name: "msetex",
-    summary: "Sets several keys to strings with a common expiry and condition.",
+    summary: "Sets the string values of multiple keys atomically, with an optional expiry and \
+        condition.",
     since: "9.1.0",
     complexity: "O(N) where N is the number of keys to set.",
     group: Group::String,
@@ -82,8 +83,8 @@ static MSETEX: CommandSpec = CommandSpec {
     flags: Flags::WRITE.or(Flags::DENYOOM),
     acl: Acl::STRING,
     keys: &[KeySpec {
-        begin: Begin::Index(1),
-        find: Find::KeyNum { count_at: 0, first: 1, step: 2 },
+        begin: BeginSearch::Index(1),
+        find: FindKeys::KeyNum { count_at: 0, first: 1, step: 2 },
         flags: KeyFlags::NONE,
         notes: None,
     }
@@ -91,7 +92,8 @@ static MSETEX: CommandSpec = CommandSpec {
     args: &[
         Arg::integer("numkeys"),
         Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple(),
-        Arg::one_of("condition", &[Arg::word("nx", "NX"), Arg::word("xx", "XX")]).optional(),
+        Arg::one_of("condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])
+            .optional(),
         Arg::one_of(
             "expiration",
             &[
@@ -99,7 +101,7 @@ static MSETEX: CommandSpec = CommandSpec {
                 Arg::integer("milliseconds").token("PX"),
                 Arg::unix_time("unix-time-seconds").token("EXAT"),
                 Arg::unix_time("unix-time-milliseconds").token("PXAT"),
-                Arg::word("keepttl", "KEEPTTL"),
+                Arg::pure_token("keepttl", "KEEPTTL"),
             ],
         )
         .optional(),
@@ -111,7 +113,7 @@ static MSETEX: CommandSpec = CommandSpec {
 
 static PSETEX: CommandSpec = CommandSpec {
     name: "psetex",
-    summary: "Sets a key to a string that expires after some milliseconds.",
+    summary: "Sets a key's string value and its time to live in milliseconds.",
     since: "2.6.0",
     complexity: "O(1)",
     group: Group::String,
@@ -126,7 +128,7 @@ static PSETEX: CommandSpec = CommandSpec {
 
 static SET: CommandSpec = CommandSpec {
     name: "set",
-    summary: "Sets a key to a string, whatever it held.",
+    summary: "Sets a key to a string value, replacing any existing value.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::String,
@@ -135,7 +137,7 @@ static SET: CommandSpec = CommandSpec {
     acl: Acl::STRING,
     keys: &[KeySpec::at(1)
         .with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE).or(KeyFlags::VARIABLE_FLAGS))
-        .note("With `GET` the old value is read; otherwise it is overwritten unread.")],
+        .with_notes("The old value is read only with `GET`. Otherwise it is just overwritten.")],
     key_flags: Some(set_key_flags),
     args: &[
         Arg::key("key"),
@@ -143,8 +145,8 @@ static SET: CommandSpec = CommandSpec {
         Arg::one_of(
             "condition",
             &[
-                Arg::word("nx", "NX").since("2.6.12"),
-                Arg::word("xx", "XX").since("2.6.12"),
+                Arg::pure_token("nx", "NX").since("2.6.12"),
+                Arg::pure_token("xx", "XX").since("2.6.12"),
                 Arg::string("comparison-value").token("IFEQ").since("8.1.0"),
                 Arg::string("ifne-value").token("IFNE").since("8.4.0"),
                 Arg::integer("ifdeq-digest").token("IFDEQ").since("8.4.0"),
@@ -152,7 +154,7 @@ static SET: CommandSpec = CommandSpec {
             ],
         )
         .optional(),
-        Arg::word("get", "GET").optional().since("6.2.0"),
+        Arg::pure_token("get", "GET").optional().since("6.2.0"),
         Arg::one_of(
             "expiration",
             &[
@@ -160,7 +162,7 @@ static SET: CommandSpec = CommandSpec {
                 Arg::integer("milliseconds").token("PX").since("2.6.12"),
                 Arg::unix_time("unix-time-seconds").token("EXAT").since("6.2.0"),
                 Arg::unix_time("unix-time-milliseconds").token("PXAT").since("6.2.0"),
-                Arg::word("keepttl", "KEEPTTL").since("6.0.0"),
+                Arg::pure_token("keepttl", "KEEPTTL").since("6.0.0"),
             ],
         )
         .optional(),
@@ -169,9 +171,9 @@ static SET: CommandSpec = CommandSpec {
         ("2.6.12", "New options `EX`, `PX`, `NX`, `XX`."),
         ("6.0.0", "New option `KEEPTTL`."),
         ("6.2.0", "New options `GET`, `EXAT`, `PXAT`."),
-        ("7.0.0", "`NX` and `GET` go together."),
+        ("7.0.0", "`NX` and `GET` can be combined."),
         ("8.1.0", "New option `IFEQ`."),
-        ("8.4.0", "New options `IFNE`, `IFDEQ`, `IFDNE` of Redis."),
+        ("8.4.0", "New options `IFNE`, `IFDEQ`, `IFDNE`, as in Redis."),
     ],
     run: Run::OnShard(set),
     ..CommandSpec::DEFAULT
@@ -179,7 +181,7 @@ static SET: CommandSpec = CommandSpec {
 
 static SETEX: CommandSpec = CommandSpec {
     name: "setex",
-    summary: "Sets a key to a string that expires after some seconds.",
+    summary: "Sets a key's string value and its time to live in seconds.",
     since: "2.0.0",
     complexity: "O(1)",
     group: Group::String,
@@ -194,7 +196,7 @@ static SETEX: CommandSpec = CommandSpec {
 
 static SETNX: CommandSpec = CommandSpec {
     name: "setnx",
-    summary: "Sets a key to a string if it is not there.",
+    summary: "Sets a key's string value unless the key exists.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::String,
@@ -209,7 +211,7 @@ static SETNX: CommandSpec = CommandSpec {
 
 static SETRANGE: CommandSpec = CommandSpec {
     name: "setrange",
-    summary: "Writes over a part of the string that a key holds, from an offset on.",
+    summary: "Overwrites part of a key's string value, starting at an offset.",
     since: "2.2.0",
     complexity: "O(1), not counting the time taken to copy the new string in place. Usually, this string is very small so the amortized complexity is O(1). Otherwise, complexity is O(M) with M being the length of the value argument.",
     group: Group::String,
@@ -222,7 +224,7 @@ static SETRANGE: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-/// What SET does to its key: with GET it reads the old value.
+/// Returns the key flags of a SET call. With GET, it also reads the old value.
 fn set_key_flags(args: &Args<'_>) -> KeyFlags {
     if (3..args.len()).any(|index| args.is(index, "get")) {
         KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE)
@@ -234,24 +236,26 @@ fn set_key_flags(args: &Args<'_>) -> KeyFlags {
 fn set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     if args.len() == 3 {
-        store(cx, &key, args.at(2), Expiry::Unsaid);
+        store(cx, &key, args.at(2), Expiry::Unspecified);
         cx.reply.ok();
         return Ok(());
     }
-    let (mut condition, mut expiry, mut wants_old) = (Condition::Always, Expiry::Unsaid, false);
+    let (mut condition, mut expiry, mut wants_old) =
+        (Condition::Always, Expiry::Unspecified, false);
     let mut index = 3;
     while index < args.len() {
         let keep = Some(("keepttl", Expiry::Keep));
-        if expiry::option(args, &mut index, &mut expiry, keep)? {
+        if expiry::parse_option(args, &mut index, &mut expiry, keep)? {
             continue;
         }
-        let free = |allowed: Condition<'_>| condition == Condition::Always || condition == allowed;
-        if args.is(index, "nx") && free(Condition::Absent) {
+        let is_compatible =
+            |allowed: Condition<'_>| condition == Condition::Always || condition == allowed;
+        if args.is(index, "nx") && is_compatible(Condition::Absent) {
             condition = Condition::Absent;
-        } else if args.is(index, "xx") && free(Condition::Present) {
+        } else if args.is(index, "xx") && is_compatible(Condition::Present) {
             condition = Condition::Present;
         } else if let (Condition::Always, Some(comparison)) =
-            (condition, Condition::comparison(args.at(index), args.get(index + 1))?)
+            (condition, Condition::parse_comparison(args.at(index), args.get(index + 1))?)
         {
             condition = comparison;
             index += 1;
@@ -262,43 +266,49 @@ fn set(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
         index += 1;
     }
-    let (said, expiry) = (expiry, expiry.read(cx, args)?);
+    let (option_given, expiry) = (expiry, expiry.resolve(cx, args)?);
     if !set_if(cx, &key, args.at(2), condition, expiry, wants_old)? {
         return Ok(());
     }
-    match (said, expiry) {
-        _ if !condition.is_common() => travels_plainly(cx, &key, args.at(2), expiry),
-        // PXAT, which is the same for all.
-        (Expiry::Unread { millis: true, absolute: true, .. }, _) => {}
-        (_, Expiry::At(at)) => travels_until(cx, &key, args.at(2), at),
+    match (option_given, expiry) {
+        _ if !condition.is_supported_by_valkey() => {
+            propagate_unconditional(cx, &key, args.at(2), expiry)
+        }
+        // PXAT is already absolute, so the command is propagated verbatim.
+        (Expiry::Unparsed { millis: true, absolute: true, .. }, _) => {}
+        (_, Expiry::At(at)) => propagate_with_pxat(cx, &key, args.at(2), at),
         _ if wants_old => {
-            // Nobody is there to be told the old value.
+            // Strip GET, because replicas and the AOF do not need the old value.
             let is_get = |at: &usize| *at > 2 && args.is(*at, "get") && !args.is(at - 1, "ifeq");
             let kept = (0..args.len()).filter(|at| !is_get(at)).map(|at| args.at(at));
-            cx.ks.travels_as(|words| words.words(kept));
+            cx.ks.propagate_as(|cmd| cmd.args(kept));
         }
         _ => {}
     }
     Ok(())
 }
 
-/// Without a condition that others may not know: it has held.
-fn travels_plainly(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) {
+/// Propagates a SET without its condition, which was met and which other servers may not support.
+fn propagate_unconditional(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) {
     match expiry {
-        Expiry::At(at) => travels_until(cx, key, value, at),
-        _ => cx.ks.travels_as(|words| {
-            let words = words.word("SET").word(key.bytes).word(value);
-            if expiry == Expiry::Keep { words.word("KEEPTTL") } else { words }
+        Expiry::At(at) => propagate_with_pxat(cx, key, value, at),
+        _ => cx.ks.propagate_as(|cmd| {
+            let cmd = cmd.arg("SET").arg(key.bytes).arg(value);
+            if expiry == Expiry::Keep { cmd.arg("KEEPTTL") } else { cmd }
         }),
     }
 }
 
-/// Whoever follows is told when the value goes, not how long it stays.
-fn travels_until(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], at: u64) {
-    cx.ks.travels_as(|words| words.word("SET").word(key.bytes).word(value).word("PXAT").number(at));
+/// Propagates a SET with an absolute expiry time, so that replication delay does not extend the
+/// TTL.
+fn propagate_with_pxat(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expires_at_ms: u64) {
+    cx.ks.propagate_as(|cmd| {
+        cmd.arg("SET").arg(key.bytes).arg(value).arg("PXAT").number(expires_at_ms)
+    });
 }
 
-/// Whether the value is there now: the condition held, and it did not expire at once.
+/// Performs a conditional SET and writes the reply. Returns `true` if the condition was met and the
+/// value did not expire immediately.
 fn set_if(
     cx: &mut Cx<'_>,
     key: &Key<'_>,
@@ -313,39 +323,40 @@ fn set_if(
             None => cx.reply.null(),
         }
     }
-    let holds = condition.holds(cx, key);
-    if !matches!(holds, Ok(true)) {
-        // Storing the value would have been the access.
+    let is_met = condition.is_met(cx, key);
+    if !matches!(is_met, Ok(true)) {
+        // Count the access, which storing the value would otherwise have done.
         cx.ks.touch(key);
-        holds?;
+        is_met?;
         if !wants_old {
             cx.reply.null();
         }
         return Ok(false);
     }
-    let is_there = store(cx, key, value, expiry);
+    let is_stored = store(cx, key, value, expiry);
     if !wants_old {
         cx.reply.ok();
     }
-    Ok(is_there)
+    Ok(is_stored)
 }
 
-/// Sets a key, its expiry, and tells whoever wants to know. `false`: it expired at once.
+/// Sets a key and its expiry, and emits the events. Returns `false` if the key expired immediately.
 fn store(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) -> bool {
-    if matches!(expiry, Expiry::At(at) if cx.ks.is_past(at)) {
-        // Stored and expired at once, of which Valkey does the second half only.
-        cx.ks.expire_at_once(key);
+    if matches!(expiry, Expiry::At(at) if cx.ks.is_already_expired(at)) {
+        // The value would expire immediately. Like Valkey, skip storing it and only expire the key.
+        cx.ks.expire_now(key);
         return false;
     }
-    store_until(cx, key, value, expiry);
+    store_even_if_expired(cx, key, value, expiry);
     true
 }
 
-/// As [`store`], even if the expiry has come: then the key goes when it is met.
-fn store_until(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) {
+/// Like [`store`], but stores the value even if the expiry time has passed. The key then expires on
+/// its next access.
+fn store_even_if_expired(cx: &mut Cx<'_>, key: &Key<'_>, value: &[u8], expiry: Expiry) {
     cx.ks.set_string(key, value, expiry == Expiry::Keep);
     if let Expiry::At(at) = expiry {
-        cx.ks.set_deadline(key, Some(at));
+        cx.ks.set_expiry(key, Some(at));
     }
     cx.ks.changed(key, NotifyClass::STRING, "set", 1);
     if let Expiry::At(_) = expiry {
@@ -357,7 +368,7 @@ fn setnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
     let is_new = cx.ks.touch(&key).is_none();
     if is_new {
-        store(cx, &key, args.at(2), Expiry::Unsaid);
+        store(cx, &key, args.at(2), Expiry::Unspecified);
     }
     cx.reply.int(i64::from(is_new));
     Ok(())
@@ -372,10 +383,10 @@ fn psetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn set_with_ttl(cx: &mut Cx<'_>, args: &Args<'_>, millis: bool) -> CommandResult {
-    let at = expiry::deadline(cx, args.at(2), millis, false)?;
+    let expires_at_ms = expiry::parse_expiry_ms(cx, args.at(2), millis, false)?;
     let key = cx.ks.key(args.at(1));
-    if store(cx, &key, args.at(3), Expiry::At(at)) {
-        travels_until(cx, &key, args.at(3), at);
+    if store(cx, &key, args.at(3), Expiry::At(expires_at_ms)) {
+        propagate_with_pxat(cx, &key, args.at(3), expires_at_ms);
     }
     cx.reply.ok();
     Ok(())
@@ -383,37 +394,37 @@ fn set_with_ttl(cx: &mut Cx<'_>, args: &Args<'_>, millis: bool) -> CommandResult
 
 fn getset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let key = cx.ks.key(args.at(1));
-    set_if(cx, &key, args.at(2), Condition::Always, Expiry::Unsaid, true)?;
-    cx.ks.travels_as(|words| words.word("SET").word(key.bytes).word(args.at(2)));
+    set_if(cx, &key, args.at(2), Condition::Always, Expiry::Unspecified, true)?;
+    cx.ks.propagate_as(|cmd| cmd.arg("SET").arg(key.bytes).arg(args.at(2)));
     Ok(())
 }
 
 fn mset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let pairs = pairs(cx, args)?;
+    let pairs = parse_pairs(cx, args)?;
     for (name, value) in pairs {
         let key = cx.ks.key(name);
-        store(cx, &key, value, Expiry::Unsaid);
+        store(cx, &key, value, Expiry::Unspecified);
     }
     cx.reply.ok();
     Ok(())
 }
 
 fn msetnx(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let pairs = pairs(cx, args)?;
-    let is_free = pairs.iter().all(|(name, _)| cx.ks.touch(&Key::new(name)).is_none());
-    if is_free {
+    let pairs = parse_pairs(cx, args)?;
+    let are_all_missing = pairs.iter().all(|(name, _)| cx.ks.touch(&Key::new(name)).is_none());
+    if are_all_missing {
         for (name, value) in pairs {
             let key = cx.ks.key(name);
-            cx.untouched(|cx| store(cx, &key, value, Expiry::Unsaid));
+            cx.without_touch(|cx| store(cx, &key, value, Expiry::Unspecified));
         }
     }
-    cx.reply.int(i64::from(is_free));
+    cx.reply.int(i64::from(are_all_missing));
     Ok(())
 }
 
 type Pair<'a> = (&'a [u8], &'a [u8]);
 
-fn pairs<'a>(cx: &Cx<'_>, args: &Args<'a>) -> Result<Vec<Pair<'a>>, CommandError> {
+fn parse_pairs<'a>(cx: &Cx<'_>, args: &Args<'a>) -> Result<Vec<Pair<'a>>, CommandError> {
     if args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity(cx.spec.name.to_owned()));
     }
@@ -431,49 +442,53 @@ fn msetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     else {
         return Err(CommandError::Syntax);
     };
-    let options = index;
-    let (mut condition, mut expiry) = (Condition::Always, Expiry::Unsaid);
+    let options_at = index;
+    let (mut condition, mut expiry) = (Condition::Always, Expiry::Unspecified);
     while index < args.len() {
         let keep = Some(("keepttl", Expiry::Keep));
-        if expiry::option(args, &mut index, &mut expiry, keep)? {
+        if expiry::parse_option(args, &mut index, &mut expiry, keep)? {
             continue;
         }
-        let free = |allowed: Condition<'_>| condition == Condition::Always || condition == allowed;
-        if args.is(index, "nx") && free(Condition::Absent) {
+        let is_compatible =
+            |allowed: Condition<'_>| condition == Condition::Always || condition == allowed;
+        if args.is(index, "nx") && is_compatible(Condition::Absent) {
             condition = Condition::Absent;
-        } else if args.is(index, "xx") && free(Condition::Present) {
+        } else if args.is(index, "xx") && is_compatible(Condition::Present) {
             condition = Condition::Present;
         } else {
             return Err(CommandError::Syntax);
         }
         index += 1;
     }
-    let (said, expiry) = (expiry, expiry.read(cx, args)?);
+    let (option_given, expiry) = (expiry, expiry.resolve(cx, args)?);
     let keys = || (0..count).map(|pair| (args.at(2 + pair * 2), args.at(3 + pair * 2)));
-    let holds = match condition {
+    let is_met = match condition {
         Condition::Absent => keys().all(|(name, _)| cx.ks.touch(&Key::new(name)).is_none()),
         Condition::Present => keys().all(|(name, _)| cx.ks.touch(&Key::new(name)).is_some()),
         _ => true,
     };
-    if holds {
+    if is_met {
         for (name, value) in keys() {
             let key = cx.ks.key(name);
-            store_until(cx, &key, value, expiry);
+            store_even_if_expired(cx, &key, value, expiry);
         }
-        if let (Expiry::Unread { index, .. }, Expiry::At(at)) = (said, expiry) {
-            // The expiry in the place where it was said last, and what else was said.
-            let others = |range: Range<usize>| {
-                let words = range.map(|at| args.at(at));
-                words.filter(|word| [&b"nx"[..], b"xx"].contains(&&*word.to_ascii_lowercase()))
+        if let (Expiry::Unparsed { index, .. }, Expiry::At(at)) = (option_given, expiry) {
+            // Keep the argument order: PXAT replaces the last expiry option, and NX or XX stay in
+            // place.
+            let conditions_in = |range: Range<usize>| {
+                let parts = range.map(|at| args.at(at));
+                parts.filter(|arg| [&b"nx"[..], b"xx"].contains(&&*arg.to_ascii_lowercase()))
             };
             let option = if args.is(index - 1, "pxat") { args.at(index - 1) } else { b"PXAT" };
-            cx.ks.travels_as(|words| {
-                let words = words.words(args.first(options).iter()).words(others(options..index));
-                words.word(option).number(at).words(others(index + 1..args.len()))
+            cx.ks.propagate_as(|parts| {
+                let parts = parts
+                    .args(args.first(options_at).iter())
+                    .args(conditions_in(options_at..index));
+                parts.arg(option).number(at).args(conditions_in(index + 1..args.len()))
             });
         }
     }
-    cx.reply.int(i64::from(holds));
+    cx.reply.int(i64::from(is_met));
     Ok(())
 }
 
@@ -518,9 +533,9 @@ fn setrange(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn check_len(cx: &Cx<'_>, old: usize, more: usize) -> CommandResult {
+fn check_len(cx: &Cx<'_>, old: usize, extra: usize) -> CommandResult {
     let max = cx.server.config.proto_max_bulk_len.get();
-    let len = old.checked_add(more).and_then(|len| i64::try_from(len).ok());
+    let len = old.checked_add(extra).and_then(|len| i64::try_from(len).ok());
     if len.is_none_or(|len| len > max) {
         return Err(CommandError::err("string exceeds maximum allowed size (proto-max-bulk-len)"));
     }

@@ -1,4 +1,4 @@
-//! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
@@ -6,12 +6,12 @@ use crate::commands::{
 };
 use crate::keyspace::Key;
 use crate::protocol::Args;
-use crate::session::{Client, ClientFlags, Multi, Watched};
+use crate::session::{Client, ClientFlags, Multi, WatchedKey};
 use std::sync::atomic::Ordering;
 
 static DISCARD: CommandSpec = CommandSpec {
     name: "discard",
-    summary: "Drops the transaction that MULTI began.",
+    summary: "Discards the commands queued since MULTI.",
     since: "2.0.0",
     complexity: "O(N), when N is the number of queued commands",
     group: Group::Transactions,
@@ -29,7 +29,7 @@ static DISCARD: CommandSpec = CommandSpec {
 
 static EXEC: CommandSpec = CommandSpec {
     name: "exec",
-    summary: "Runs the transaction that MULTI began.",
+    summary: "Atomically runs the commands queued since MULTI.",
     since: "1.2.0",
     complexity: "Depends on commands in the transaction",
     group: Group::Transactions,
@@ -43,7 +43,7 @@ static EXEC: CommandSpec = CommandSpec {
 
 static MULTI: CommandSpec = CommandSpec {
     name: "multi",
-    summary: "Begins a transaction.",
+    summary: "Starts queuing commands for a transaction.",
     since: "1.2.0",
     complexity: "O(1)",
     group: Group::Transactions,
@@ -62,7 +62,7 @@ static MULTI: CommandSpec = CommandSpec {
 
 static UNWATCH: CommandSpec = CommandSpec {
     name: "unwatch",
-    summary: "Forgets the keys that WATCH named.",
+    summary: "Stops watching all keys.",
     since: "2.2.0",
     complexity: "O(1)",
     group: Group::Transactions,
@@ -79,7 +79,7 @@ static UNWATCH: CommandSpec = CommandSpec {
 
 static WATCH: CommandSpec = CommandSpec {
     name: "watch",
-    summary: "Makes the next transaction depend on keys staying as they are.",
+    summary: "Makes the next EXEC fail if any of the keys is modified.",
     since: "2.2.0",
     complexity: "O(1) for every key.",
     group: Group::Transactions,
@@ -109,7 +109,7 @@ fn multi(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Takes the transaction off the client.
+/// Takes the client out of the MULTI state and returns its queued commands.
 pub(crate) fn end_multi(client: &mut Client) -> Option<Box<Multi>> {
     client.set_flag(ClientFlags(ClientFlags::MULTI.0 | ClientFlags::DIRTY_EXEC.0), false);
     client.info.multi.store(-1, Ordering::Relaxed);
@@ -117,30 +117,30 @@ pub(crate) fn end_multi(client: &mut Client) -> Option<Box<Multi>> {
     client.multi.take()
 }
 
-/// Drops a transaction and its watches.
-pub(crate) fn discard_all(client: &mut Client) {
+/// Discards the queued commands of a client and unwatches its keys.
+pub(crate) fn discard_transaction(client: &mut Client) {
     end_multi(client);
-    forget_watches(client);
+    unwatch_all(client);
 }
 
 fn discard(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     if cx.client.multi.is_none() {
         return Err(CommandError::err("DISCARD without MULTI"));
     }
-    discard_all(cx.client);
+    discard_transaction(cx.client);
     cx.reply.ok();
     Ok(())
 }
 
 fn unwatch(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    forget_watches(cx.client);
+    unwatch_all(cx.client);
     cx.reply.ok();
     Ok(())
 }
 
-/// Ends the watches as far as the client goes. The core takes them out of the shards later: these may be
-/// busy, and nothing may be locked here.
-fn forget_watches(client: &mut Client) {
+/// Clears the client's watched keys. The executor removes them from the shards later, because those
+/// may be busy and no latch may be taken here.
+fn unwatch_all(client: &mut Client) {
     let watched = client.take_watched();
     client.info.watched.store(0, Ordering::Relaxed);
     if let Some(flag) = client.watch_flag.take() {
@@ -157,12 +157,12 @@ fn watch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     for name in args.from(1).iter() {
         let key = Key::new(name);
         let now_ms = cx.ks.now_ms;
-        let data = cx.ks.shard_of_mut(&key);
-        let deadline = data.db(db).find(&key).and_then(|entry| entry.deadline());
-        let is_stale = deadline.is_some_and(|at| at <= now_ms);
-        // The shard knows who watches a key without going through all that this client watches.
-        if data.watchers.add(db, name, flag.clone(), is_stale) {
-            cx.client.watch(Watched { db, key: name.into() });
+        let data = cx.ks.shard_for_key_mut(&key);
+        let expiry = data.db(db).find(&key).and_then(|entry| entry.expires_at_ms());
+        let is_expired = expiry.is_some_and(|expires_at_ms| expires_at_ms <= now_ms);
+        // The shard detects a duplicate, which avoids scanning the client's watched keys.
+        if data.watchers.add(db, name, flag.clone(), is_expired) {
+            cx.client.watch(WatchedKey { db, key: name.into() });
         }
     }
     cx.client.info.watched.store(cx.client.watched.len() as u32, Ordering::Relaxed);

@@ -1,8 +1,8 @@
-//! Transactions.
+//! Transaction commands.
 
 mod exec;
 
-pub(crate) use exec::{discard_all, end_multi};
+pub(crate) use exec::{discard_transaction, end_multi};
 
 use super::CommandSpec;
 

@@ -1,4 +1,4 @@
-//! Giving slots away.
+//! The source side of a slot migration.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -16,80 +16,81 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Instant, interval, timeout};
 
-use super::filter::{Broken, Filter};
-use super::{SlotMove, Stage, signal};
+use super::filter::{FilterError, SlotFilter};
+use super::{MigrationState, SlotMigration, syncslots_command};
 use crate::config::ClientClass;
-use crate::migration::on_core;
+use crate::migration::run_on_worker;
 use crate::net::Stream;
 use crate::oplog::{Reader, write_command};
-use crate::persistence::snapshot::slots::{Copied, QUEUE_BYTES, SlotBatch, SnapshotPoints};
-use crate::protocol::{Args, Limits, Progress, parse_request};
+use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
+use crate::protocol::{Args, ParseStatus, RequestLimits, parse_request};
 use crate::replication::connect;
-use crate::server::{PauseFor, PauseKind, Server};
+use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId};
-use crate::shard::Release;
-use crate::sys::{Temporary, unix_ms};
+use crate::shard::WakeSet;
+use crate::sys::{TemporaryMemory, unix_ms};
 
-/// How much of the log is looked at at a time.
-const PART_BYTES: usize = 256 * 1024;
+/// The number of log bytes that are read at a time.
+const LOG_READ_BYTES: usize = 256 * 1024;
 
-/// While less of the log than this is left, writes may be held back for the rest.
-const REST_BYTES: u64 = 64 * 1024;
+/// Writes may always be paused once no more than this many bytes remain to be sent.
+const PAUSE_THRESHOLD_BYTES_MIN: u64 = 64 * 1024;
 
-/// Room for what the other end says.
+/// The buffer space that is reserved for each read from the target.
 const READ_BYTES: usize = 4096;
 
-/// How often each end hears of the other.
+/// The interval between keepalive messages.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether it is worth going on, and whether a test still holds the copy up.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How often the export checks for failure conditions and for the end of a test delay.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long others may take to hear who serves the slots, at least.
-const GRANT: Duration = Duration::from_secs(2);
+/// The minimum time to wait for a change of slot ownership to propagate.
+const GOSSIP_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// How often a node is asked again that has not heard yet who serves the slots.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// The delay before the handshake is retried with a target whose cluster view is out of date.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a node answers that may just have joined, or not know yet of the last move.
-const NOT_HEARD: [&str; 3] =
+/// Parts of the errors from a target that has just joined or does not know about the last migration
+/// yet.
+const RETRYABLE_ERRORS: [&str; 3] =
     ["has no node served", "does not know the source node", "does not agree about"];
 
-/// Why slots stay.
+/// The reason that an export failed.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum ExportError {
     #[error("Unable to connect to target node: {0}")]
     Connecting(io::Error),
     #[error("Failed to AUTH to target node: {0}")]
-    Login(String),
+    Auth(String),
     #[error("Received error during handshake to target: {0}")]
-    Refused(String),
+    Rejected(String),
     #[error(
         "Connection lost to target. Check CLUSTER GETSLOTMIGRATIONS on the target node for more information."
     )]
-    Lost(#[from] io::Error),
+    ConnectionLost(#[from] io::Error),
     #[error(transparent)]
-    Broken(#[from] Broken),
+    Filter(#[from] FilterError),
     #[error("Timed out after too long with no interaction")]
-    Silence,
+    Timeout,
     #[error("Timed out before streaming completed")]
-    Slow,
+    PauseTimeout,
     #[error("The buffered changes exceed client-output-buffer-limit for replicas")]
     Overflow,
     #[error("Slots are no longer owned by myself")]
-    Gone,
+    NotOwner,
     #[error("Unpaused before migration completed (migration may have succeeded with lost writes)")]
-    Unheard,
-    #[error("The server ends")]
-    Ending,
+    Unconfirmed,
+    #[error("The server is shutting down")]
+    ShuttingDown,
 }
 
-/// Gives slots away, and says in `job` what comes of it.
-pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMove>) {
+/// Runs an export and records its outcome in `job`.
+pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMigration>) {
     let mut export = Export {
         server: server.clone(),
         job: job.clone(),
-        holds: false,
+        has_paused_writes: false,
         info: None,
         map_version: 0,
         behind_since: None,
@@ -101,53 +102,57 @@ pub(super) async fn run(server: Arc<Server>, job: Arc<SlotMove>) {
         result = export.run() => Some(result),
         () = job.cancelled.notified() => None,
     };
-    export.count_buffered(0);
-    // The connection is closed now, so the target cannot start to take the slots any more.
-    if export.is_granted && !matches!(result, Some(Ok(()))) && export.has_target_taken().await {
+    export.set_buffered_bytes(0);
+    // The connection is closed now, so the target can no longer start to claim the slots.
+    if export.is_granted && !matches!(result, Some(Ok(()))) && export.has_target_claimed().await {
         result = Some(Ok(()));
     }
-    if export.holds {
-        server.pause.release(PauseFor::Slots);
-        server.tell(Release::ALL);
+    if export.has_paused_writes {
+        server.pause.release(PausePurpose::SlotMigration);
+        server.wake(WakeSet::ALL);
     }
     match result {
-        // The cancellation may have raced with a change of the stage.
-        None if job.progress().stage != Stage::Cancelled => {
-            job.end(Stage::Cancelled, String::new())
+        // The cancellation may have raced with a state change.
+        None if job.progress().state != MigrationState::Cancelled => {
+            job.finish(MigrationState::Cancelled, String::new())
         }
         None => {}
-        Some(Ok(())) => job.end(Stage::Done, String::new()),
-        Some(Err(failure)) => {
-            let mut message = failure.to_string();
+        Some(Ok(())) => job.finish(MigrationState::Success, String::new()),
+        Some(Err(error)) => {
+            let mut message = error.to_string();
             // A target that rejects a command closes the connection without a reason.
-            if matches!(failure, Failure::Lost(_)) && export.has_sent_idmp.load(Ordering::Relaxed) {
+            if matches!(error, ExportError::ConnectionLost(_))
+                && export.has_sent_idmp.load(Ordering::Relaxed)
+            {
                 message += " The slots contain a stream with IDMP state, which Valkey rejects.";
             }
             tracing::warn!("Slot migration {} failed: {message}", job.name);
-            job.end(Stage::Failed, message);
+            job.finish(MigrationState::Failed, message);
         }
     }
     // Turns the log off if the export was its only reader.
-    on_core(&server, 0, |core| {
-        core.with_gate(|core| core.server.clone().settle_log(&mut core.effects.log))
+    run_on_worker(&server, 0, |executor| {
+        executor.with_barrier(|executor| {
+            executor.server.clone().update_log_state(&mut executor.effects.log)
+        })
     })
     .await;
 }
 
 struct Export {
     server: Arc<Server>,
-    job: Arc<SlotMove>,
-    /// Writes are held back.
-    holds: bool,
-    /// The other end among the clients.
+    job: Arc<SlotMigration>,
+    /// This export has paused writes.
+    has_paused_writes: bool,
+    /// The target's entry in the client list.
     info: Option<Arc<ClientInfo>>,
-    /// Whose the slots are was looked at in this version.
+    /// The slot map version at which ownership was last verified.
     map_version: u64,
-    /// Since when the other end has been further behind than it may be for long.
+    /// When the export started to exceed the soft output buffer limit.
     behind_since: Option<Instant>,
-    /// This export's share of [`super::SlotMoves::buffered_bytes`].
+    /// This export's share of [`super::SlotMigrations::buffered_bytes`].
     buffered_bytes: u64,
-    /// The target may have been told to take the slots.
+    /// FAILOVER-GRANTED may have been sent to the target.
     is_granted: bool,
     /// The snapshot contains a stream that a Valkey target may reject.
     has_sent_idmp: Arc<AtomicBool>,
@@ -155,7 +160,7 @@ struct Export {
 
 /// Changes to slots whose copy has started. They are sent once that copy is complete.
 struct Changes {
-    filter: Filter,
+    filter: SlotFilter,
     bytes: Vec<u8>,
 }
 
@@ -167,83 +172,84 @@ struct CopySender<'a> {
     has_sent_idmp: Arc<AtomicBool>,
 }
 
-/// Bytes for the other end.
-struct Part {
+/// Bytes that are queued for the target.
+struct OutboxChunk {
     bytes: Vec<u8>,
-    /// They are no news.
+    /// A keepalive, which does not count as unsent data.
     is_ack: bool,
 }
 
-/// Commands on their way to the other end, which may take them slowly.
+/// A bounded queue of commands for the target, which applies backpressure.
 struct Outbox {
     server: Arc<Server>,
-    parts: Sender<Part>,
+    parts: Sender<OutboxChunk>,
     unsent: Arc<AtomicU64>,
 }
 
 impl Outbox {
-    fn new(server: &Arc<Server>) -> (Self, Receiver<Part>) {
+    fn new(server: &Arc<Server>) -> (Self, Receiver<OutboxChunk>) {
         let (parts, written) = channel(1);
         (Self { server: server.clone(), parts, unsent: Arc::default() }, written)
     }
 
-    /// How many bytes have yet to be taken.
+    /// Returns the number of bytes that have not been written to the socket.
     fn len(&self) -> u64 {
         self.unsent.load(Ordering::Relaxed)
     }
 
-    /// Takes bytes as soon as there is room for them.
-    async fn take(&self, bytes: &mut Vec<u8>) -> Result<(), Failure> {
-        let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        let permit = self.parts.reserve().await.map_err(gone)?;
+    /// Waits for space in the queue, then moves `bytes` into it.
+    async fn push(&self, bytes: &mut Vec<u8>) -> Result<(), ExportError> {
+        let closed = |_| io::Error::from(io::ErrorKind::BrokenPipe);
+        let permit = self.parts.reserve().await.map_err(closed)?;
         let bytes = std::mem::take(bytes);
         self.unsent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        self.server.migration.slots.note_sent(bytes.len());
-        permit.send(Part { bytes, is_ack: false });
+        self.server.migration.slots.add_sent_bytes(bytes.len());
+        permit.send(OutboxChunk { bytes, is_ack: false });
         Ok(())
     }
 
-    /// Lets the other end hear of us. Who has much to take does so anyway.
+    /// Queues a keepalive. It is skipped if the queue is full, since the queued data has the same
+    /// effect.
     fn ack(&self) {
-        _ = self.parts.try_send(Part { bytes: signal("ACK"), is_ack: true });
+        _ = self.parts.try_send(OutboxChunk { bytes: syncslots_command("ACK"), is_ack: true });
     }
 }
 
-/// Writes what comes out of an [`Outbox`], until that fails.
+/// Writes the contents of an [`Outbox`] to the socket. Returns only on an error.
 async fn write_parts(
-    mut to: impl AsyncWrite + Unpin,
-    mut parts: Receiver<Part>,
+    mut write_half: impl AsyncWrite + Unpin,
+    mut parts: Receiver<OutboxChunk>,
     unsent: &AtomicU64,
 ) -> io::Error {
-    while let Some(Part { bytes, is_ack }) = parts.recv().await {
-        if let Err(error) = to.write_all(&bytes).await {
+    while let Some(OutboxChunk { bytes, is_ack }) = parts.recv().await {
+        if let Err(error) = write_half.write_all(&bytes).await {
             return error;
         }
         if !is_ack {
             unsent.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
         }
     }
-    // Who sends has ended, and says why.
+    // The sending side has finished and reports the result.
     std::future::pending().await
 }
 
-/// What the other end asks for.
+/// A request from the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wish {
+enum TargetRequest {
     Pause,
-    Slots,
+    Failover,
 }
 
 impl Export {
-    async fn run(&mut self) -> Result<(), Failure> {
-        let mut socket = self.connect_once_known().await?;
-        let shown = Shown::new(&self.server, &socket);
-        self.info = Some(shown.info.clone());
-        let news = Arc::new(Notify::new());
-        let mut reader = self.begin_log(&news).await?;
-        self.job.enter(Stage::SendsSnapshot);
+    async fn run(&mut self) -> Result<(), ExportError> {
+        let mut socket = self.connect_with_retry().await?;
+        let registration = ClientRegistration::new(&self.server, &socket);
+        self.info = Some(registration.info.clone());
+        let log_notify = Arc::new(Notify::new());
+        let mut reader = self.open_log_reader(&log_notify).await?;
+        self.job.set_state(MigrationState::Snapshotting);
         let (points, queued) = (Arc::new(SnapshotPoints::default()), Arc::default());
-        let filter = Filter::new(points.clone(), reader.position());
+        let filter = SlotFilter::new(points.clone(), reader.position());
         let changes = Mutex::new(Changes { filter, bytes: Vec::new() });
         let (server, slots) = (self.server.clone(), self.job.slots().collect());
         let (acked_at, has_sent_idmp) = (Instant::now(), self.has_sent_idmp.clone());
@@ -253,90 +259,95 @@ impl Export {
             result = self.collect_changes(&mut reader, &changes, &queued) => match result? {},
         }
         let changes = changes.into_inner();
-        self.job.progress.lock().read_to = changes.filter.offset();
-        self.job.enter(Stage::SendsLog);
-        let (from, to) = tokio::io::split(socket);
+        self.job.progress.lock().read_offset = changes.filter.offset();
+        self.job.set_state(MigrationState::Replicating);
+        let (read_half, write_half) = tokio::io::split(socket);
         let (outbox, parts) = Outbox::new(&self.server);
         let unsent = outbox.unsent.clone();
         tokio::select! {
-            error = write_parts(to, parts, &unsent) => Err(error.into()),
-            result = self.send_log(from, outbox, &mut reader, changes, &news) => result,
+            error = write_parts(write_half, parts, &unsent) => Err(error.into()),
+            result = self.send_log(read_half, outbox, &mut reader, changes, &log_notify) => result,
         }
     }
 
-    /// Where the node is that takes the slots.
-    fn address(&self) -> Result<(String, u16), Failure> {
-        let cluster = self.server.cluster.as_ref().ok_or(Failure::Gone)?;
+    /// Returns the address of the target node.
+    fn address(&self) -> Result<(String, u16), ExportError> {
+        let cluster = self.server.cluster.as_ref().ok_or(ExportError::NotOwner)?;
         let found = cluster.with(|cluster, _| {
             let node = cluster.node(cluster.find(&self.job.target)?);
             let port = node.address.data_port(cluster.settings().tls_replication);
             Some((node.address.ip.clone(), port))
         });
         let unknown = io::Error::other("target node not found");
-        found.ok_or(Failure::Connecting(unknown))
+        found.ok_or(ExportError::Connecting(unknown))
     }
 
-    /// A node that joined a moment ago has yet to hear whose the slots are: the operator need not wait for that.
-    async fn connect_once_known(&self) -> Result<Stream, Failure> {
-        let patience = self.server.config.cluster_node_timeout.get() as u64;
-        let until = Instant::now() + Duration::from_millis(patience).max(GRANT);
+    /// Connects to the target, retrying while its cluster view is out of date. An operator
+    /// therefore need not wait after adding a node.
+    async fn connect_with_retry(&self) -> Result<Stream, ExportError> {
+        let time_limit = self.server.config.cluster_node_timeout.get() as u64;
+        let deadline = Instant::now() + Duration::from_millis(time_limit).max(GOSSIP_TIMEOUT_MIN);
         loop {
             match self.connect().await {
-                Err(Failure::Refused(answer))
-                    if Instant::now() < until && NOT_HEARD.iter().any(|it| answer.contains(it)) =>
+                Err(ExportError::Rejected(reply))
+                    if Instant::now() < deadline
+                        && RETRYABLE_ERRORS.iter().any(|it| reply.contains(it)) =>
                 {
-                    tokio::time::sleep(ASK_AGAIN).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 result => return result,
             }
         }
     }
 
-    async fn connect(&self) -> Result<Stream, Failure> {
+    async fn connect(&self) -> Result<Stream, ExportError> {
         let config = &self.server.config;
-        let patience = Duration::from_secs(config.repl_timeout.get() as u64);
+        let time_limit = Duration::from_secs(config.repl_timeout.get() as u64);
         let (host, port) = self.address()?;
-        let connecting = timeout(patience, connect(&self.server, &host, port));
-        let connected = connecting.await.map_err(|late| Failure::Connecting(late.into()))?;
-        let mut socket = connected.map_err(Failure::Connecting)?;
-        self.job.enter(Stage::Greets);
+        let connecting = timeout(time_limit, connect(&self.server, &host, port));
+        let connected =
+            connecting.await.map_err(|elapsed| ExportError::Connecting(elapsed.into()))?;
+        let mut socket = connected.map_err(ExportError::Connecting)?;
+        self.job.set_state(MigrationState::Establishing);
         let (user, password) = (config.primaryuser.string(), config.primaryauth.string());
         if !password.is_empty() {
-            let words: Vec<&str> =
-                ["AUTH", &user, &password].into_iter().filter(|word| !word.is_empty()).collect();
-            let answer = ask(&mut socket, &words, patience).await?;
-            if !answer.starts_with('+') {
-                return Err(Failure::Login(answer));
+            let args: Vec<&str> =
+                ["AUTH", &user, &password].into_iter().filter(|arg| !arg.is_empty()).collect();
+            let reply = send_command(&mut socket, &args, time_limit).await?;
+            if !reply.starts_with('+') {
+                return Err(ExportError::Auth(reply));
             }
         }
-        let SlotMove { name, source, ranges, .. } = &*self.job;
-        let mut words = vec!["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", source.as_str()];
-        words.extend(["NAME", name.as_str(), "SLOTSRANGE"]);
-        let numbers: Vec<String> =
-            ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]).collect();
-        words.extend(numbers.iter().map(String::as_str));
-        let answer = ask(&mut socket, &words, patience).await?;
-        if !answer.starts_with('+') {
-            return Err(Failure::Refused(answer));
+        let SlotMigration { name, source, ranges, .. } = &*self.job;
+        let mut args = vec!["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", source.as_str()];
+        args.extend(["NAME", name.as_str(), "SLOTSRANGE"]);
+        let numbers: Vec<String> = ranges
+            .iter()
+            .flat_map(|(first, pause)| [first.to_string(), pause.to_string()])
+            .collect();
+        args.extend(numbers.iter().map(String::as_str));
+        let reply = send_command(&mut socket, &args, time_limit).await?;
+        if !reply.starts_with('+') {
+            return Err(ExportError::Rejected(reply));
         }
-        socket.write_all(&signal("ACK")).await?;
+        socket.write_all(&syncslots_command("ACK")).await?;
         Ok(socket)
     }
 
-    /// Has changes logged, and reads them from now on.
-    async fn begin_log(&self, news: &Arc<Notify>) -> Result<Reader, Failure> {
-        let news = news.clone();
-        let reader = on_core(&self.server, 0, move |core| {
-            let news = news.clone();
-            core.with_gate(|core| {
-                let server = core.server.clone();
+    /// Enables the operation log and returns a reader at its end.
+    async fn open_log_reader(&self, log_notify: &Arc<Notify>) -> Result<Reader, ExportError> {
+        let log_notify = log_notify.clone();
+        let reader = run_on_worker(&self.server, 0, move |executor| {
+            let log_notify = log_notify.clone();
+            executor.with_barrier(|executor| {
+                let server = executor.server.clone();
                 // Unlike a replica, the target needs no backlog.
-                server.switch_log(&mut core.effects.log, true);
-                server.oplog.read_from(server.oplog.end(), move || news.notify_one())
+                server.set_log_enabled(&mut executor.effects.log, true);
+                server.oplog.read_from(server.oplog.end(), move || log_notify.notify_one())
             })
         });
-        let reader = reader.await.ok_or(Failure::Ending)?;
-        reader.map_err(|_| Failure::Broken(Broken::Unreadable))
+        let reader = reader.await.ok_or(ExportError::ShuttingDown)?;
+        reader.map_err(|_| ExportError::Filter(FilterError::Unreadable))
     }
 
     /// Reads the log while the slots are copied, so that only changes to these slots are retained.
@@ -346,224 +357,232 @@ impl Export {
         reader: &mut Reader,
         changes: &Mutex<Changes>,
         queued: &AtomicU64,
-    ) -> Result<Infallible, Failure> {
+    ) -> Result<Infallible, ExportError> {
         loop {
-            let parts = reader.read(PART_BYTES);
+            let parts = reader.read(LOG_READ_BYTES);
             {
                 let Changes { filter, bytes } = &mut *changes.lock();
-                parts.iter().try_for_each(|part| filter.pass(part, bytes))?;
+                parts.iter().try_for_each(|part| filter.process(part, bytes))?;
                 let unread = self.server.oplog.end().saturating_sub(filter.offset());
                 // The queue is excluded from `maxmemory` by itself.
-                self.count_buffered(bytes.len() as u64);
+                self.set_buffered_bytes(bytes.len() as u64);
                 self.check(unread, bytes.len() as u64 + queued.load(Ordering::Relaxed))?;
             }
             match parts.iter().map(|part| part.len()).sum::<usize>() {
-                PART_BYTES.. => tokio::task::yield_now().await,
-                _ if reader.is_cut_off() => return Err(Broken::Unreadable.into()),
-                _ => tokio::time::sleep(LOOK_EVERY).await,
+                LOG_READ_BYTES.. => tokio::task::yield_now().await,
+                _ if reader.is_cut_off() => return Err(FilterError::Unreadable.into()),
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 
     /// Publishes the size of this export's buffers, which must not cause eviction.
-    fn count_buffered(&mut self, bytes: u64) {
+    fn set_buffered_bytes(&mut self, bytes: u64) {
         let before = std::mem::replace(&mut self.buffered_bytes, bytes);
         let total = &self.server.migration.slots.buffered_bytes;
         total.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// How long the other end may be silent.
-    fn patience(&self) -> Duration {
+    /// Returns how long the target may be silent.
+    fn repl_timeout(&self) -> Duration {
         Duration::from_secs(self.server.config.repl_timeout.get() as u64)
     }
 
     /// Fails if the export cannot succeed or exceeds its limits. `unread` bytes of the log are yet
     /// to be filtered, and `buffered` bytes wait for the target.
-    fn check(&mut self, unread: u64, buffered: u64) -> Result<(), Failure> {
+    fn check(&mut self, unread: u64, buffered: u64) -> Result<(), ExportError> {
         let server = &self.server;
         if server.replication.is_replica() {
-            return Err(Failure::Gone);
+            return Err(ExportError::NotOwner);
         }
         if self.info.as_ref().is_some_and(|info| info.killed.load(Ordering::Relaxed)) {
             return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
         }
-        let map = server.cluster.as_ref().ok_or(Failure::Gone)?.map();
-        let is_news = std::mem::replace(&mut self.map_version, map.version) != map.version;
-        if is_news && self.job.slots().any(|slot| !map.is_of_my_shard(slot)) {
-            return Err(Failure::Gone);
+        let map = server.cluster.as_ref().ok_or(ExportError::NotOwner)?.map();
+        let has_map_changed = std::mem::replace(&mut self.map_version, map.version) != map.version;
+        if has_map_changed && self.job.slots().any(|slot| !map.is_owned_by_my_shard(slot)) {
+            return Err(ExportError::NotOwner);
         }
-        // As for replicas: the backlog is kept anyway, and what lies on the disk burdens nobody.
+        // As for replicas, the backlog is retained anyway, and spilled data uses no memory.
         let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica);
-        let least = buffer_bytes_min(server);
-        let burden = unread.min(server.oplog.sizes().0) + buffered;
-        let is_over = |limit: u64| limit > 0 && burden > limit.max(least);
-        let is_behind = is_over(limit.soft);
+        let limit_min = buffer_bytes_min(server);
+        let memory_bytes = unread.min(server.oplog.sizes().0) + buffered;
+        let exceeds = |limit: u64| limit > 0 && memory_bytes > limit.max(limit_min);
+        let is_behind = exceeds(limit.soft);
         let since = self.behind_since.filter(|_| is_behind);
         self.behind_since = since.or_else(|| is_behind.then(Instant::now));
-        let is_late = since.is_some_and(|since| since.elapsed().as_secs() >= limit.soft_seconds);
-        if is_over(limit.hard) || is_late {
+        let is_soft_limit_expired =
+            since.is_some_and(|since| since.elapsed().as_secs() >= limit.soft_seconds);
+        if exceeds(limit.hard) || is_soft_limit_expired {
             server.stats[0].client_output_buffer_limit_disconnections.add(1);
-            return Err(Failure::Overflow);
+            return Err(ExportError::Overflow);
         }
         Ok(())
     }
 
-    /// Sends what has changed, until the other end serves the slots.
+    /// Streams the changes and performs the handover. Returns when the target owns the slots.
     async fn send_log(
         &mut self,
-        mut from: impl AsyncRead + Unpin,
+        mut read_half: impl AsyncRead + Unpin,
         outbox: Outbox,
         reader: &mut Reader,
         Changes { mut filter, bytes: mut out }: Changes,
-        news: &Notify,
-    ) -> Result<(), Failure> {
+        log_notify: &Notify,
+    ) -> Result<(), ExportError> {
         let config = self.server.config.clone();
-        let (mut heard, mut heard_at) = (Vec::new(), Instant::now());
-        let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(LOOK_EVERY));
-        // Where the log ends once nothing changes any more, and until when that has to be enough.
-        let mut last: Option<(u64, Instant)> = None;
-        let (mut wants_pause, mut is_told) = (false, false);
+        let (mut input, mut last_received_at) = (Vec::new(), Instant::now());
+        let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(POLL_INTERVAL));
+        // Once writes are paused: the final log offset and the deadline for the handover.
+        let mut pause: Option<(u64, Instant)> = None;
+        let (mut wants_pause, mut has_sent_paused) = (false, false);
         loop {
-            // No more is read before that has gone, which can take long.
+            // Backpressure: read more only after the previous output has been queued.
             if out.is_empty() {
-                for part in reader.read(PART_BYTES) {
-                    filter.pass(&part, &mut out)?;
+                for part in reader.read(LOG_READ_BYTES) {
+                    filter.process(&part, &mut out)?;
                 }
             }
             if reader.is_cut_off() {
                 return Err(io::Error::other("the unsent part of the log was discarded").into());
             }
-            // It is another log once this node follows somebody.
+            // The log restarts if this node becomes a replica.
             let end = self.server.oplog.end();
-            let unread = end.checked_sub(filter.offset()).ok_or(Failure::Gone)?;
+            let unread = end.checked_sub(filter.offset()).ok_or(ExportError::NotOwner)?;
             let unsent = out.len() as u64 + outbox.len();
             {
                 let mut progress = self.job.progress.lock();
-                (progress.read_to, progress.unsent_bytes) = (filter.offset(), unsent);
+                (progress.read_offset, progress.unsent_bytes) = (filter.offset(), unsent);
             }
             let left = unread + unsent;
-            self.count_buffered(unsent);
+            self.set_buffered_bytes(unsent);
             self.check(unread, unsent)?;
-            let is_kept = self.server.testing.keeps_slots.load(Ordering::Relaxed);
-            if wants_pause && last.is_none() && !is_kept {
-                let most = config.slot_migration_max_failover_repl_bytes.get();
-                if most < 0 || left <= (most as u64).max(REST_BYTES) {
+            let is_pause_blocked =
+                self.server.debug.prevents_migration_pause.load(Ordering::Relaxed);
+            if wants_pause && pause.is_none() && !is_pause_blocked {
+                let threshold = config.slot_migration_max_failover_repl_bytes.get();
+                if threshold < 0 || left <= (threshold as u64).max(PAUSE_THRESHOLD_BYTES_MIN) {
                     tracing::info!(
                         "Pausing writes (remaining_repl_size is {left}) to allow slot migration {} to finalize failover.",
                         self.job.name
                     );
-                    last = Some(self.hold().await?);
+                    pause = Some(self.pause_writes().await?);
                     continue;
                 }
             }
-            if let Some((end, _)) = last
+            if let Some((end, _)) = pause
                 && filter.offset() >= end
-                && !std::mem::replace(&mut is_told, true)
+                && !std::mem::replace(&mut has_sent_paused, true)
             {
-                out.extend(signal("PAUSED"));
+                out.extend(syncslots_command("PAUSED"));
             }
-            heard.reserve(READ_BYTES);
-            let until = last.map_or(heard_at + self.patience(), |(_, until)| until);
-            let rests = out.is_empty() && reader.rest();
+            input.reserve(READ_BYTES);
+            let deadline =
+                pause.map_or(last_received_at + self.repl_timeout(), |(_, deadline)| deadline);
+            let is_idle = out.is_empty() && reader.try_sleep();
             tokio::select! {
-                sent = outbox.take(&mut out), if !out.is_empty() => sent?,
-                () = news.notified(), if rests => {}
-                () = std::future::ready(()), if out.is_empty() && !rests => {}
-                received = from.read_buf(&mut heard) => {
+                sent = outbox.push(&mut out), if !out.is_empty() => sent?,
+                () = log_notify.notified(), if is_idle => {}
+                () = std::future::ready(()), if out.is_empty() && !is_idle => {}
+                received = read_half.read_buf(&mut input) => {
                     if received? == 0 {
                         return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
                     }
-                    heard_at = Instant::now();
-                    self.job.note_ack();
-                    match wishes(&mut heard)? {
-                        Some(Wish::Pause) => {
+                    last_received_at = Instant::now();
+                    self.job.record_ack();
+                    match parse_requests(&mut input)? {
+                        Some(TargetRequest::Pause) => {
                             wants_pause = true;
-                            self.job.enter(Stage::CatchesUp);
+                            self.job.set_state(MigrationState::WaitingToPause);
                         }
-                        Some(Wish::Slots) if is_told => {
+                        Some(TargetRequest::Failover) if has_sent_paused => {
                             self.grant().await?;
                             self.is_granted = true;
-                            outbox.take(&mut signal("FAILOVER-GRANTED")).await?;
-                            return self.await_owner().await;
+                            outbox.push(&mut syncslots_command("FAILOVER-GRANTED")).await?;
+                            return self.wait_for_new_owner().await;
                         }
-                        Some(Wish::Slots) | None => {}
+                        Some(TargetRequest::Failover) | None => {}
                     }
                 }
                 _ = ticks.tick() => outbox.ack(),
                 _ = checks.tick() => {}
-                () = tokio::time::sleep_until(until) => {
-                    return Err(if last.is_some() { Failure::Slow } else { Failure::Silence });
+                () = tokio::time::sleep_until(deadline) => {
+                    return Err(if pause.is_some() { ExportError::PauseTimeout } else { ExportError::Timeout });
                 }
             }
         }
     }
 
-    /// Holds writes back. Answers where the log ends with that, and for how long they can be held.
-    async fn hold(&mut self) -> Result<(u64, Instant), Failure> {
-        self.holds = true;
-        self.server.pause.hold(PauseFor::Slots, PauseKind::Write);
-        // Whoever had begun has ended when the gate was closed once.
-        let end = on_core(&self.server, 0, |core| core.with_gate(|core| core.server.oplog.end()));
-        let end = end.await.ok_or(Failure::Ending)?;
-        self.job.enter(Stage::Holds);
-        let patience = self.server.config.cluster_manual_failover_timeout.get() as u64;
-        Ok((end, Instant::now() + Duration::from_millis(patience)))
+    /// Pauses writes. Returns the final log offset and the deadline of the pause.
+    async fn pause_writes(&mut self) -> Result<(u64, Instant), ExportError> {
+        self.has_paused_writes = true;
+        self.server.pause.acquire(PausePurpose::SlotMigration, PauseKind::Write);
+        // Acquiring the barrier waits for the writes that were already running.
+        let end = run_on_worker(&self.server, 0, |executor| {
+            executor.with_barrier(|executor| executor.server.oplog.end())
+        });
+        let end = end.await.ok_or(ExportError::ShuttingDown)?;
+        self.job.set_state(MigrationState::FailoverPaused);
+        let time_limit = self.server.config.cluster_manual_failover_timeout.get() as u64;
+        Ok((end, Instant::now() + Duration::from_millis(time_limit)))
     }
 
-    /// From here on no replica is given the lead by order until the slots are served elsewhere: it would serve them,
-    /// too.
-    async fn grant(&self) -> Result<(), Failure> {
+    /// Grants the slots to the target. Manual failovers are refused from now until the slots have
+    /// moved, because the promoted replica would serve them too.
+    async fn grant(&self) -> Result<(), ExportError> {
         let job = self.job.clone();
-        let granted = on_core(&self.server, 0, move |core| {
-            core.with_gate(|core| {
-                let server = &core.server;
-                let gives_way = server.pause.is_for(PauseFor::Failover, core.now_ms);
-                if gives_way || server.replication.is_replica() {
-                    return Err(Failure::Gone);
+        let granted = run_on_worker(&self.server, 0, move |executor| {
+            executor.with_barrier(|executor| {
+                let server = &executor.server;
+                let is_failing_over =
+                    server.pause.is_active_for(PausePurpose::Failover, executor.now_ms);
+                if is_failing_over || server.replication.is_replica() {
+                    return Err(ExportError::NotOwner);
                 }
-                if job.progress().stage.is_over() {
-                    return Err(Failure::Gone);
+                if job.progress().state.is_finished() {
+                    return Err(ExportError::NotOwner);
                 }
-                job.enter(Stage::Granted);
-                let cluster = server.cluster.as_ref().ok_or(Failure::Gone)?;
-                cluster.note(|cluster, _| cluster.let_go(job.slots()));
+                job.set_state(MigrationState::FailoverGranted);
+                let cluster = server.cluster.as_ref().ok_or(ExportError::NotOwner)?;
+                cluster.with_deferred_save(|cluster, _| cluster.grant_slots(job.slots()));
                 Ok(())
             })
         });
-        granted.await.ok_or(Failure::Ending)?
+        granted.await.ok_or(ExportError::ShuttingDown)?
     }
 
-    /// Waits until this node has heard that the slots are served elsewhere.
-    async fn await_owner(&self) -> Result<(), Failure> {
-        let patience = self.server.config.cluster_manual_failover_timeout.get() as u64;
-        let until = Instant::now() + Duration::from_millis(patience).max(GRANT);
-        while !self.have_slots_gone() {
-            if Instant::now() > until {
-                return Err(Failure::Unheard);
+    /// Waits until this node learns that the target owns the slots.
+    async fn wait_for_new_owner(&self) -> Result<(), ExportError> {
+        let time_limit = self.server.config.cluster_manual_failover_timeout.get() as u64;
+        let deadline = Instant::now() + Duration::from_millis(time_limit).max(GOSSIP_TIMEOUT_MIN);
+        while !self.have_slots_moved() {
+            if Instant::now() > deadline {
+                return Err(ExportError::Unconfirmed);
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
         Ok(())
     }
 
-    fn have_slots_gone(&self) -> bool {
+    fn have_slots_moved(&self) -> bool {
         let Some(cluster) = &self.server.cluster else { return false };
-        // They may be back before this looks.
-        !self.job.slots().any(|slot| cluster.map().is_of_my_shard(slot))
-            || cluster.note(|cluster, _| cluster.have_gone(self.job.slots()))
+        // The slots may have moved back before this check.
+        !self.job.slots().any(|slot| cluster.map().is_owned_by_my_shard(slot))
+            || cluster.with_deferred_save(|cluster, _| cluster.grants_completed(self.job.slots()))
     }
 
     /// Finds out whether an unconfirmed handover took place. Writes stay paused meanwhile: if the
     /// target owns the slots, writes accepted here would be lost.
-    async fn has_target_taken(&self) -> bool {
+    async fn has_target_claimed(&self) -> bool {
         let Some(cluster) = &self.server.cluster else { return false };
-        let closed_at = cluster.note(|_, now| now);
-        while !self.have_slots_gone() {
+        let closed_at = cluster.with_deferred_save(|_, now| now);
+        while !self.have_slots_moved() {
             let (target, slots) = (&self.job.target, self.job.slots());
-            if cluster.note(|cluster, now| cluster.revoke_grant(now, target, slots, closed_at)) {
+            if cluster.with_deferred_save(|cluster, now| {
+                cluster.revoke_grant(now, target, slots, closed_at)
+            }) {
                 return false;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         true
     }
@@ -577,7 +596,7 @@ impl CopySender<'_> {
         points: &Arc<SnapshotPoints>,
         queued: &Arc<AtomicU64>,
         changes: &Mutex<Changes>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ExportError> {
         while !slots.is_empty() {
             let server = self.server.clone();
             let limit = server.config.client_output_buffer_limit.get(ClientClass::Replica);
@@ -592,29 +611,29 @@ impl CopySender<'_> {
                 changes.filter.forget_selected_db();
                 std::mem::take(&mut changes.bytes)
             };
-            let _temporary = Temporary::new(bytes.len());
+            let _temporary = TemporaryMemory::new(bytes.len());
             queued.fetch_add(bytes.len() as u64, Ordering::Relaxed);
             self.send(&bytes).await?;
             queued.fetch_sub(bytes.len() as u64, Ordering::Relaxed);
         }
-        self.send(&signal("SNAPSHOT-EOF")).await
+        self.send(&syncslots_command("SNAPSHOT-EOF")).await
     }
 
     /// Returns the slots that are left for later batches.
-    async fn send_batch(&mut self, mut batch: SlotBatch) -> Result<VecDeque<u16>, Failure> {
+    async fn send_batch(&mut self, mut batch: SlotBatch) -> Result<VecDeque<u16>, ExportError> {
         let mut selected = None;
         loop {
             self.keep_alive().await?;
             // The batch may have to wait for another snapshot.
-            let Ok(copied) = timeout(ACK_INTERVAL, batch.next()).await else { continue };
-            let chunk = match copied.ok_or(Failure::Ending)? {
-                Copied::Chunk(chunk) => chunk,
-                Copied::IdmpStream => {
+            let Ok(event) = timeout(ACK_INTERVAL, batch.next()).await else { continue };
+            let chunk = match event.ok_or(ExportError::ShuttingDown)? {
+                BatchEvent::Chunk(chunk) => chunk,
+                BatchEvent::IdmpStream => {
                     self.has_sent_idmp.store(true, Ordering::Relaxed);
                     continue;
                 }
-                Copied::End(slots) => return Ok(slots),
-                Copied::Overflow => return Err(Failure::Overflow),
+                BatchEvent::End(slots) => return Ok(slots),
+                BatchEvent::Overflow => return Err(ExportError::Overflow),
             };
             if selected.replace(chunk.db) != Some(chunk.db) {
                 let (mut select, db) = (Vec::new(), chunk.db.to_string());
@@ -628,37 +647,37 @@ impl CopySender<'_> {
         }
     }
 
-    async fn keep_alive(&mut self) -> Result<(), Failure> {
+    async fn keep_alive(&mut self) -> Result<(), ExportError> {
         if self.acked_at.elapsed() >= ACK_INTERVAL {
             self.acked_at = Instant::now();
-            self.send(&signal("ACK")).await?;
+            self.send(&syncslots_command("ACK")).await?;
         }
         Ok(())
     }
 
     /// `rdb-key-save-delay`: slows the copy down for tests.
-    async fn delay(&mut self, keys: usize) -> Result<(), Failure> {
-        let began = Instant::now();
+    async fn delay(&mut self, keys: usize) -> Result<(), ExportError> {
+        let started = Instant::now();
         loop {
             // The setting may change meanwhile.
             let micros = u64::try_from(self.server.config.rdb_key_save_delay.get()).unwrap_or(0);
             let wanted = Duration::from_micros(micros.saturating_mul(keys as u64));
-            let left = wanted.saturating_sub(began.elapsed());
+            let left = wanted.saturating_sub(started.elapsed());
             if left.is_zero() {
                 return Ok(());
             }
             self.keep_alive().await?;
-            tokio::time::sleep(left.min(LOOK_EVERY)).await;
+            tokio::time::sleep(left.min(POLL_INTERVAL)).await;
         }
     }
 
     /// Fails if the target accepts nothing for `repl-timeout`.
-    async fn send(&mut self, mut bytes: &[u8]) -> Result<(), Failure> {
-        self.server.migration.slots.note_sent(bytes.len());
+    async fn send(&mut self, mut bytes: &[u8]) -> Result<(), ExportError> {
+        self.server.migration.slots.add_sent_bytes(bytes.len());
         let limit = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
         while !bytes.is_empty() {
             let written = timeout(limit, self.socket.write(bytes)).await;
-            match written.map_err(|_| Failure::Silence)?? {
+            match written.map_err(|_| ExportError::Timeout)?? {
                 0 => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
                 len => bytes = &bytes[len..],
             }
@@ -672,74 +691,80 @@ fn buffer_bytes_min(server: &Server) -> u64 {
     (server.config.repl_backlog_size.get() as u64).max(2 * QUEUE_BYTES)
 }
 
-/// The other end, as CLIENT LIST shows it.
-struct Shown {
+/// Lists the target's connection in CLIENT LIST until it is dropped.
+struct ClientRegistration {
     server: Arc<Server>,
     info: Arc<ClientInfo>,
 }
 
-impl Shown {
+impl ClientRegistration {
     fn new(server: &Arc<Server>, socket: &Stream) -> Self {
-        let conn = ConnId { core: 0, slot: u32::MAX, client: server.clients.next_id() };
-        let show = |address: Option<io::Result<SocketAddr>>| match address {
+        let conn = ConnId { worker: 0, slot: u32::MAX, client: server.clients.next_id() };
+        let format_addr = |address: Option<io::Result<SocketAddr>>| match address {
             Some(Ok(address)) => address.to_string(),
             _ => "?:0".to_owned(),
         };
         let tcp = socket.tcp();
-        let (peer, own) =
-            (show(tcp.map(TcpStream::peer_addr)), show(tcp.map(TcpStream::local_addr)));
+        let (peer, local) = (
+            format_addr(tcp.map(TcpStream::peer_addr)),
+            format_addr(tcp.map(TcpStream::local_addr)),
+        );
         let fd = i64::from(socket.as_raw_fd());
-        let info = Arc::new(ClientInfo::new(conn, peer, own, fd, unix_ms()));
+        let info = Arc::new(ClientInfo::new(conn, peer, local, fd, unix_ms()));
         info.flags.store(ClientFlags::SLOT_EXPORT.0, Ordering::Relaxed);
         server.clients.add(info.clone());
         Self { server: server.clone(), info }
     }
 }
 
-impl Drop for Shown {
+impl Drop for ClientRegistration {
     fn drop(&mut self) {
         self.server.clients.remove(&self.info);
     }
 }
 
-/// Sends a command and reads the line that answers it.
-async fn ask(socket: &mut Stream, words: &[&str], patience: Duration) -> Result<String, Failure> {
-    let (mut request, mut answer) = (Vec::new(), Vec::new());
-    write_command(&mut request, words.iter().map(|word| word.as_bytes()));
+/// Sends a command and returns its one-line reply.
+async fn send_command(
+    socket: &mut Stream,
+    args: &[&str],
+    time_limit: Duration,
+) -> Result<String, ExportError> {
+    let (mut request, mut reply) = (Vec::new(), Vec::new());
+    write_command(&mut request, args.iter().map(|arg| arg.as_bytes()));
     socket.write_all(&request).await?;
     let reading = async {
-        while !answer.ends_with(b"\n") {
-            if socket.read_buf(&mut answer).await? == 0 {
+        while !reply.ends_with(b"\n") {
+            if socket.read_buf(&mut reply).await? == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
             }
         }
         Ok(())
     };
-    timeout(patience, reading).await.map_err(|_| Failure::Silence)??;
-    Ok(String::from_utf8_lossy(answer.trim_ascii_end()).into_owned())
+    timeout(time_limit, reading).await.map_err(|_| ExportError::Timeout)??;
+    Ok(String::from_utf8_lossy(reply.trim_ascii_end()).into_owned())
 }
 
-/// Takes what the other end has said out of `bytes`; answers the last wish.
-fn wishes(bytes: &mut Vec<u8>) -> Result<Option<Wish>, Failure> {
-    let limits = Limits { bulk_bytes_max: 64 * 1024, authenticated: true };
-    let (mut at, mut spans, mut wish) = (0, Vec::new(), None);
+/// Consumes the complete commands in `bytes`, and returns the last request among them.
+fn parse_requests(bytes: &mut Vec<u8>) -> Result<Option<TargetRequest>, ExportError> {
+    let limits = RequestLimits { bulk_bytes_max: 64 * 1024, authenticated: true };
+    let (mut at, mut spans, mut request) = (0, Vec::new(), None);
     loop {
         spans.clear();
         match parse_request(bytes, &mut at, &mut spans, limits, &mut None) {
-            Ok(Progress::Request) => {
+            Ok(ParseStatus::Request) => {
                 let args = Args::new(bytes, &spans);
                 if args.len() == 3 && args.is(1, "syncslots") {
-                    wish = match () {
-                        () if args.is(2, "request-pause") => Some(Wish::Pause),
-                        () if args.is(2, "request-failover") => Some(Wish::Slots),
-                        () => wish,
+                    request = match () {
+                        () if args.is(2, "request-pause") => Some(TargetRequest::Pause),
+                        () if args.is(2, "request-failover") => Some(TargetRequest::Failover),
+                        () => request,
                     };
                 }
             }
-            Ok(Progress::Incomplete) => break,
+            Ok(ParseStatus::Incomplete) => break,
             Err(error) => return Err(io::Error::other(error).into()),
         }
     }
     bytes.drain(..at);
-    Ok(wish)
+    Ok(request)
 }

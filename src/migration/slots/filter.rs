@@ -1,4 +1,4 @@
-//! Finds in the log what has changed some slots.
+//! Extracts the changes to the migrating slots from the operation log.
 
 use std::sync::Arc;
 
@@ -6,78 +6,78 @@ use crate::commands::CommandTable;
 use crate::keyspace::Key;
 use crate::oplog::write_command;
 use crate::persistence::snapshot::slots::SnapshotPoints;
-use crate::protocol::{Args, Limits, Progress, parse_i64, parse_request};
+use crate::protocol::{Args, ParseStatus, RequestLimits, parse_i64, parse_request};
 
-/// What makes a move vain.
+/// A condition in the log that aborts the migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Broken {
+pub(super) enum FilterError {
     #[error("Data was flushed")]
     Flushed,
-    #[error("The log cannot be read")]
+    #[error("Failed to read the operation log")]
     Unreadable,
 }
 
-/// Takes the log as it comes, and gives what is about the slots.
-pub(super) struct Filter {
-    /// From which offset on changes of a slot count: those before it are in what was copied.
-    cuts: Arc<SnapshotPoints>,
-    /// The offset behind what was looked at.
+/// An incremental filter that outputs the logged commands for the migrating slots.
+pub(super) struct SlotFilter {
+    /// The snapshot point of each slot. Earlier changes are part of the snapshot.
+    points: Arc<SnapshotPoints>,
+    /// The log offset after the last processed command.
     offset: u64,
-    /// What has come of the next command.
-    rest: Vec<u8>,
-    /// The database that the log has chosen, and the one that the other has.
+    /// The received part of the next command.
+    buffer: Vec<u8>,
+    /// The database that is selected in the log, and the one that is selected in the output.
     db: i64,
-    told_db: Option<i64>,
+    output_db: Option<i64>,
 }
 
-impl Filter {
-    pub(super) fn new(cuts: Arc<SnapshotPoints>, offset: u64) -> Self {
-        Self { cuts, offset, rest: Vec::new(), db: 0, told_db: None }
+impl SlotFilter {
+    pub(super) fn new(points: Arc<SnapshotPoints>, offset: u64) -> Self {
+        Self { points, offset, buffer: Vec::new(), db: 0, output_db: None }
     }
 
     /// Makes the next output start with SELECT, because other commands are sent before it.
     pub(super) fn forget_selected_db(&mut self) {
-        self.told_db = None;
+        self.output_db = None;
     }
 
     pub(super) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Looks at the next part of the log, and adds what is about the slots to `out`.
-    pub(super) fn pass(&mut self, part: &[u8], out: &mut Vec<u8>) -> Result<(), Broken> {
-        self.rest.extend_from_slice(part);
-        let mut bytes = std::mem::take(&mut self.rest);
-        let limits = Limits { bulk_bytes_max: i64::MAX, authenticated: true };
+    /// Processes the next part of the log, and appends the matching commands to `out`.
+    pub(super) fn process(&mut self, part: &[u8], out: &mut Vec<u8>) -> Result<(), FilterError> {
+        self.buffer.extend_from_slice(part);
+        let mut bytes = std::mem::take(&mut self.buffer);
+        let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
         let (mut at, mut spans) = (0, Vec::new());
         loop {
             let start = at;
             spans.clear();
             match parse_request(&mut bytes, &mut at, &mut spans, limits, &mut None) {
-                Ok(Progress::Request) => {
+                Ok(ParseStatus::Request) => {
                     let args = Args::new(&bytes, &spans);
-                    let begins_at = self.offset + start as u64;
-                    if self.wants(&args, begins_at)? {
-                        if self.told_db != Some(self.db) {
+                    let offset = self.offset + start as u64;
+                    if self.should_forward(&args, offset)? {
+                        if self.output_db != Some(self.db) {
                             let db = self.db.to_string();
                             write_command(out, [&b"SELECT"[..], db.as_bytes()].into_iter());
-                            self.told_db = Some(self.db);
+                            self.output_db = Some(self.db);
                         }
                         out.extend_from_slice(&bytes[start..at]);
                     }
                 }
-                Ok(Progress::Incomplete) => break,
-                Err(_) => return Err(Broken::Unreadable),
+                Ok(ParseStatus::Incomplete) => break,
+                Err(_) => return Err(FilterError::Unreadable),
             }
         }
         self.offset += at as u64;
         bytes.drain(..at);
-        self.rest = bytes;
+        self.buffer = bytes;
         Ok(())
     }
 
-    /// Whether the other is to have a command, which begins at an offset.
-    fn wants(&mut self, args: &Args<'_>, begins_at: u64) -> Result<bool, Broken> {
+    /// Returns `true` if the command at log offset `offset` must be sent to the target.
+    fn should_forward(&mut self, args: &Args<'_>, offset: u64) -> Result<bool, FilterError> {
         if args.is_empty() {
             return Ok(false);
         }
@@ -86,24 +86,25 @@ impl Filter {
             return Ok(false);
         }
         if args.is(0, "flushall") || args.is(0, "flushdb") {
-            return Err(Broken::Flushed);
+            return Err(FilterError::Flushed);
         }
         if args.len() > 2 && args.is(0, "cluster") && args.is(1, "flushslot") {
             let slot = parse_i64(args.at(2)).and_then(|slot| u16::try_from(slot).ok());
-            let is_copied = slot.is_some_and(|slot| self.cuts.precedes(slot, begins_at));
-            return if is_copied { Err(Broken::Flushed) } else { Ok(false) };
+            let is_copied = slot.is_some_and(|slot| self.points.precedes(slot, offset));
+            return if is_copied { Err(FilterError::Flushed) } else { Ok(false) };
         }
-        // Transactions need not stay whole: the slots are seen when all is there.
-        Ok(slot_of(args).is_some_and(|slot| self.cuts.precedes(slot, begins_at)))
+        // MULTI and EXEC can be dropped, because the slots stay hidden until the import is
+        // complete.
+        Ok(slot_of(args).is_some_and(|slot| self.points.precedes(slot, offset)))
     }
 }
 
-/// The slot of a command's first key.
+/// Returns the slot of a command's first key.
 fn slot_of(args: &Args<'_>) -> Option<u16> {
     let table = CommandTable::get();
     let command = table.find(args.at(0))?;
     let command = match args.get(1) {
-        Some(name) if command.has_subcommands() => table.find_sub(command, name)?,
+        Some(name) if command.has_subcommands() => table.find_subcommand(command, name)?,
         _ => command,
     };
     let keys = command.keys(args)?;
@@ -115,11 +116,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_about_the_slots_and_not_yet_copied_passes() {
+    fn forwards_only_slot_changes_after_the_snapshot_point() {
         let slot = |name: &str| Key::new(name.as_bytes()).slot;
         let append = |out: &mut Vec<u8>, line: &str| {
-            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            write_command(out, words.into_iter());
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            write_command(out, args.into_iter());
         };
         let mut log = Vec::new();
         let mut write = |line: &str| {
@@ -129,7 +130,7 @@ mod tests {
         };
         write("SELECT 0");
         write("SET a 1");
-        let cut = write("INCR a");
+        let point = write("INCR a");
         write("MULTI");
         write("SET b 1");
         write("XGROUP CREATE a g 0");
@@ -137,23 +138,23 @@ mod tests {
         write("SELECT 2");
         write("INCR a");
         write("PUBLISH c m");
-        let cuts = Arc::new(SnapshotPoints::default());
-        cuts.set(slot("a"), cut);
-        // However the log is cut into parts.
+        let points = Arc::new(SnapshotPoints::default());
+        points.set(slot("a"), point);
+        // The result does not depend on how the log is split.
         for len in [1, 7, 1000] {
-            let (mut filter, mut out) = (Filter::new(cuts.clone(), 0), Vec::new());
+            let (mut filter, mut out) = (SlotFilter::new(points.clone(), 0), Vec::new());
             for part in log.chunks(len) {
-                filter.pass(part, &mut out).expect("it is a log");
+                filter.process(part, &mut out).expect("the log is valid");
             }
-            let mut wanted = Vec::new();
+            let mut expected = Vec::new();
             for line in ["SELECT 0", "INCR a", "XGROUP CREATE a g 0", "SELECT 2", "INCR a"] {
-                append(&mut wanted, line);
+                append(&mut expected, line);
             }
-            assert_eq!(out.escape_ascii().to_string(), wanted.escape_ascii().to_string());
+            assert_eq!(out.escape_ascii().to_string(), expected.escape_ascii().to_string());
             assert_eq!(filter.offset(), log.len() as u64);
         }
-        let mut filter = Filter::new(cuts, 0);
-        let flushed = filter.pass(b"*1\r\n$8\r\nFLUSHALL\r\n", &mut Vec::new());
-        assert_eq!(flushed, Err(Broken::Flushed));
+        let mut filter = SlotFilter::new(points, 0);
+        let flushed = filter.process(b"*1\r\n$8\r\nFLUSHALL\r\n", &mut Vec::new());
+        assert_eq!(flushed, Err(FilterError::Flushed));
     }
 }

@@ -1,4 +1,4 @@
-//! Taking slots.
+//! The target side of a slot migration.
 
 use std::io;
 use std::sync::Arc;
@@ -9,57 +9,57 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, interval, timeout};
 
 use super::replicas::{ReplicaWait, Unreplicated};
-use super::{DUPLICATE_IMPORT, SlotMove, Stage, log_end, signal};
+use super::{DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish, syncslots_command};
 use crate::acl::Account;
 use crate::cluster::SlotSet;
 use crate::commands::Flags;
-use crate::dispatch::{Busy, Core, Logged, Steps};
-use crate::migration::on_core;
+use crate::dispatch::{Busy, Executor, ReplayBatch, ReplayCommand};
+use crate::migration::run_on_worker;
 use crate::net::{Socket, Stream};
-use crate::persistence::Obstacle;
-use crate::protocol::{Args, Limits, Progress, RespVersion, parse_i64, parse_request};
-use crate::server::{PauseFor, Server};
+use crate::persistence::RejectReason;
+use crate::protocol::{Args, ParseStatus, RequestLimits, RespVersion, parse_i64, parse_request};
+use crate::server::{PausePurpose, Server};
 use crate::session::{Client, ClientFlags, ClientInfo};
 use crate::sys::unix_ms;
 
-/// Commands that are run in one go, and about how many bytes they may have: then the core looks after its clients.
-const BATCH: usize = 256;
+/// The limits of one batch of commands. The worker serves its clients between batches.
+const BATCH_COMMANDS: usize = 256;
 const BATCH_BYTES: usize = 32 * 1024;
 
-/// Room for what is received at a time.
+/// The buffer space that is reserved for each read.
 const READ_BYTES: usize = 256 * 1024;
 
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether it is worth going on.
-const CHECK_EVERY: Duration = Duration::from_millis(50);
+/// How often the import checks for failure conditions.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// For how long the other end is listened to once more before its slots are taken.
-const LAST_LOOK: Duration = Duration::from_millis(1);
+/// The timeout of the last read before the slots are claimed, which detects a closed connection.
+const FINAL_READ_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// How long this node tries to shrink the replicas' lag before it asks the source to pause writes.
 /// This only shortens the pause: the slots never move before the replicas have everything.
-const CATCH_UP: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whoever has so little left to do has caught up.
-const REST_BYTES: u64 = 64 * 1024;
+/// A lag of at most this many bytes counts as caught up.
+const CAUGHT_UP_BYTES_MAX: u64 = 64 * 1024;
 
 /// How often the replicas' acknowledgements are checked.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Why slots do not come.
+/// The reason that an import failed.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum ImportError {
     #[error(
         "Connection lost to source. Check CLUSTER GETSLOTMIGRATIONS on the source node for more information."
     )]
-    Lost(#[from] io::Error),
+    ConnectionLost(#[from] io::Error),
     #[error("Timed out after too long with no interaction")]
-    Silence,
+    Timeout,
     #[error("Unexpected state machine transition")]
-    Order,
+    UnexpectedMessage,
     #[error("Slots are no longer owned by source node")]
-    Gone,
+    SourceNotOwner,
     #[error("A failover occurred during slot import")]
     Demoted,
     #[error("Data was flushed")]
@@ -72,22 +72,22 @@ enum Failure {
     Unpersisted,
     #[error("Unable to apply a command from the source: {0}")]
     Command(String),
-    #[error("The slots were given too long ago")]
-    Late,
-    #[error("The server ends")]
-    Ending,
+    #[error("The grant of the slots has expired")]
+    GrantExpired,
+    #[error("The server is shutting down")]
+    ShuttingDown,
 }
 
-/// Takes slots from who is connected, and says in `job` what comes of it.
+/// Runs an import from the source on `socket`, and records its outcome in `job`.
 pub(super) async fn run(
     server: Arc<Server>,
-    job: Arc<SlotMove>,
+    job: Arc<SlotMigration>,
     socket: Socket,
     info: Arc<ClientInfo>,
     user: Option<Arc<Account>>,
 ) {
     let mut client = Box::new(Client::proxy(info.clone(), user, 0, RespVersion::Resp2));
-    client.flags.set(ClientFlags::LOG, true);
+    client.flags.set(ClientFlags::REPLAY, true);
     info.flags.fetch_or(ClientFlags::SLOT_IMPORT.0, Ordering::Relaxed);
     let import = Import {
         server: server.clone(),
@@ -97,7 +97,7 @@ pub(super) async fn run(
         db: 0,
         granted_at: None,
         map_version: 0,
-        chase: None,
+        catch_up: None,
         replicas: ReplicaWait::new(&server),
     };
     let result = match Stream::from_socket(socket) {
@@ -105,14 +105,14 @@ pub(super) async fn run(
         Err(error) => Err(error.into()),
     };
     server.clients.remove(&info);
-    let Err(failure) = result else { return };
-    tracing::warn!("Slot migration {} failed: {failure}", job.name);
-    // Before they may come again.
+    let Err(error) = result else { return };
+    tracing::warn!("Slot migration {} failed: {error}", job.name);
+    // Mark the keys for deletion before another import of the slots can start.
     mark_for_deletion(&server, &job);
-    job.enter(Stage::CleansUp);
-    clean_up(&server, &job, &failure.to_string()).await;
-    job.end(Stage::Failed, failure.to_string());
-    server.hide_arriving_slots();
+    job.set_state(MigrationState::CleaningUp);
+    clean_up(&server, &job, &error.to_string()).await;
+    job.finish(MigrationState::Failed, error.to_string());
+    server.hide_importing_slots();
 }
 
 /// Replies to an ESTABLISH command that lost the race for its slots, and closes the connection.
@@ -123,56 +123,59 @@ pub(super) async fn reject_duplicate(socket: Socket) {
     _ = timeout(ACK_INTERVAL, socket.write_all(reply.as_bytes())).await;
 }
 
-/// Marks the job's slots as leftovers, except those whose keys this shard serves. Any other import
+/// Marks the job's slots for deletion, except those whose keys this shard serves. Any other import
 /// of a marked slot fails.
-fn mark_for_deletion(server: &Server, job: &SlotMove) {
+fn mark_for_deletion(server: &Server, job: &SlotMigration) {
     let Some(handle) = &server.cluster else { return };
     // Under the cluster lock, so that no slot changes its owner between the check and the mark.
-    handle.note(|cluster, _| {
+    handle.with_deferred_save(|cluster, _| {
         let primary = Some(cluster.primary_of(cluster.my_key()));
         let is_foreign =
             |slot: &u16| cluster.owner(*slot) != primary && !cluster.importing().contains_key(slot);
         let foreign: SlotSet = job.slots().filter(is_foreign).collect();
-        for other in server.migration.slots.arriving() {
+        for other in server.migration.slots.active_imports() {
             if !std::ptr::eq(&*other, job) && other.slots().any(|slot| foreign.contains(slot)) {
                 other.is_flushed.store(true, Ordering::Relaxed);
             }
         }
-        handle.add_leftovers(&foreign);
+        handle.add_pending_deletions(&foreign);
     });
 }
 
-/// Drops what has come, here and with the replicas. After a failover our new primary does.
-async fn clean_up(server: &Arc<Server>, job: &SlotMove, message: &str) {
-    drop_leftovers(server, job).await;
+/// Deletes the imported keys and propagates the failure. After a failover, the new primary does
+/// this.
+async fn clean_up(server: &Arc<Server>, job: &SlotMigration, message: &str) {
+    delete_pending_slots(server, job).await;
     let (name, message) = (job.name, message.to_owned());
-    _ = on_core(server, 0, move |core| {
-        core.with_gate(|core| log_end(&mut core.effects.log, &name, Stage::Failed, &message))
+    _ = run_on_worker(server, 0, move |executor| {
+        executor.with_barrier(|executor| {
+            propagate_finish(&mut executor.effects.log, &name, MigrationState::Failed, &message)
+        })
     })
     .await;
 }
 
-/// Has the workers drop the slots that are marked as leftovers, in time slices, and waits for it.
-async fn drop_leftovers(server: &Server, job: &SlotMove) {
+/// Makes the workers delete the slots that are pending deletion, in time slices, and waits for it.
+async fn delete_pending_slots(server: &Server, job: &SlotMigration) {
     server.drop_slots(&job.slots().collect());
-    while job.slots().any(|slot| server.store.leftovers.has(slot))
+    while job.slots().any(|slot| server.store.pending_deletion.contains(slot))
         && !server.replication.is_replica()
         && !server.is_stopping()
     {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Has the log tell the replicas that slots come here.
-fn log_begin(core: &mut Core, job: &SlotMove) {
-    let log = &mut core.effects.log;
-    if log.is_on {
+/// Propagates the start of the import to the replicas.
+fn propagate_establish(executor: &mut Executor, job: &SlotMigration) {
+    let log = &mut executor.effects.log;
+    if log.is_enabled {
         let ranges = job.ranges.iter().flat_map(|(first, last)| [*first, *last]);
-        log.compose(0, |words| {
-            let words = words.word("CLUSTER").word("SYNCSLOTS").word("ESTABLISH");
-            let words = words.word("SOURCE").word(job.source.as_str());
-            let words = words.word("NAME").word(job.name.as_str()).word("SLOTSRANGE");
-            ranges.fold(words, |words, slot| words.number(slot))
+        log.push_with(0, |args| {
+            let args = args.arg("CLUSTER").arg("SYNCSLOTS").arg("ESTABLISH");
+            let args = args.arg("SOURCE").arg(job.source.as_str());
+            let args = args.arg("NAME").arg(job.name.as_str()).arg("SLOTSRANGE");
+            ranges.fold(args, |args, slot| args.number(slot))
         });
     }
 }
@@ -181,175 +184,177 @@ fn log_begin(core: &mut Core, job: &SlotMove) {
 /// final snapshot of a shutdown is being written, which would lack the imported keys.
 fn is_handing_over(server: &Server) -> bool {
     let now_ms = unix_ms();
-    let pauses = [PauseFor::Failover, PauseFor::Shutdown, PauseFor::Work];
-    server.is_stopping() || pauses.iter().any(|why| server.pause.is_for(*why, now_ms))
+    let pauses = [PausePurpose::Failover, PausePurpose::Shutdown, PausePurpose::SaveOrLoad];
+    server.is_stopping() || pauses.iter().any(|reason| server.pause.is_active_for(*reason, now_ms))
 }
 
 struct Import {
     server: Arc<Server>,
-    job: Arc<SlotMove>,
+    job: Arc<SlotMigration>,
     info: Arc<ClientInfo>,
-    /// What stands for the other end among the clients.
+    /// The fake client that executes the source's commands.
     client: Option<Box<Client>>,
-    /// The database that it has chosen.
+    /// The database that the source has selected.
     db: u16,
-    /// When the other end has given the slots away. It takes them back if nothing comes of that.
+    /// When the source granted the slots. It revokes the grant if they are not claimed in time.
     granted_at: Option<Instant>,
-    /// Whose the slots are was looked at in this version.
+    /// The slot map version at which ownership was last verified.
     map_version: u64,
-    /// All keys have come; what has changed since is coming.
-    chase: Option<Chase>,
+    /// Set after the snapshot, while this node and its replicas catch up with the changes.
+    catch_up: Option<CatchUp>,
     replicas: ReplicaWait,
 }
 
-/// Replicas that catch up.
-struct Chase {
+/// The progress of the replicas while they catch up.
+struct CatchUp {
     /// The offset that the replicas must acknowledge next.
     offset: u64,
     /// After this time, no later offset is chosen.
-    until: Instant,
+    deadline: Instant,
 }
 
 impl Import {
-    async fn run(mut self, socket: Stream) -> Result<(), Failure> {
-        let (mut from, mut to) = tokio::io::split(socket);
-        self.begin().await?;
-        to.write_all(b"+OK\r\n").await?;
-        let silence = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
-        let (mut bytes, mut heard_at) = (Vec::new(), Instant::now());
-        let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(CHECK_EVERY));
+    async fn run(mut self, socket: Stream) -> Result<(), ImportError> {
+        let (mut read_half, mut write_half) = tokio::io::split(socket);
+        self.prepare().await?;
+        write_half.write_all(b"+OK\r\n").await?;
+        let idle_timeout = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
+        let (mut bytes, mut last_received_at) = (Vec::new(), Instant::now());
+        let (mut ticks, mut checks) = (interval(ACK_INTERVAL), interval(CHECK_INTERVAL));
         loop {
             self.check()?;
             bytes.reserve(READ_BYTES);
             if self.granted_at.is_some()
-                && !self.server.testing.leaves_slots.load(Ordering::Relaxed)
+                && !self.server.debug.prevents_migration_failover.load(Ordering::Relaxed)
             {
-                // This process may have stood still for so long that the other end has taken the slots back.
-                match timeout(LAST_LOOK, from.read_buf(&mut bytes)).await {
+                // This process may have stalled for so long that the source has revoked the grant
+                // and disconnected.
+                match timeout(FINAL_READ_TIMEOUT, read_half.read_buf(&mut bytes)).await {
                     Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                     Ok(Err(error)) => return Err(error.into()),
-                    _ => return self.take_over().await,
+                    _ => return self.claim_slots().await,
                 }
             }
-            let came;
+            let received_len;
             // Backpressure: nothing is read while the AOF is too far behind.
             let reads = !self.server.is_aof_behind();
-            let catches_up = reads && self.chase.is_some();
+            let is_catching_up = reads && self.catch_up.is_some();
             tokio::select! {
-                received = from.read_buf(&mut bytes), if reads => match received? {
+                received = read_half.read_buf(&mut bytes), if reads => match received? {
                     0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                     len => {
-                        (heard_at, came) = (Instant::now(), len as u64);
+                        (last_received_at, received_len) = (Instant::now(), len as u64);
                         let slots = &self.server.migration.slots;
                         slots.received_bytes.fetch_add(len as u64, Ordering::Relaxed);
                     }
                 },
                 _ = checks.tick() => continue,
                 _ = ticks.tick() => {
-                    if self.job.progress().stage != Stage::AwaitsAck {
-                        to.write_all(&signal("ACK")).await?;
+                    if self.job.progress().state != MigrationState::WaitingForAck {
+                        write_half.write_all(&syncslots_command("ACK")).await?;
                     }
-                    if heard_at.elapsed() > silence {
-                        return Err(Failure::Silence);
+                    if last_received_at.elapsed() > idle_timeout {
+                        return Err(ImportError::Timeout);
                     }
                     continue;
                 }
-                () = tokio::time::sleep(LOOK), if catches_up => came = 0,
+                () = tokio::time::sleep(POLL_INTERVAL), if is_catching_up => received_len = 0,
             }
-            while let Some((word, len)) = self.apply(&mut bytes).await? {
+            while let Some((subcommand, len)) = self.apply(&mut bytes).await? {
                 bytes.drain(..len);
-                if let Some(answer) = self.hear(&word).await? {
-                    to.write_all(&signal(answer)).await?;
+                if let Some(reply) = self.handle_control(&subcommand).await? {
+                    write_half.write_all(&syncslots_command(reply)).await?;
                 }
             }
-            if self.chase.is_some() && self.has_caught_up(came)? {
-                self.chase = None;
-                self.job.enter(Stage::AwaitsPause);
-                to.write_all(&signal("REQUEST-PAUSE")).await?;
+            if self.catch_up.is_some() && self.has_caught_up(received_len)? {
+                self.catch_up = None;
+                self.job.set_state(MigrationState::WaitingForPaused);
+                write_half.write_all(&syncslots_command("REQUEST-PAUSE")).await?;
             }
         }
     }
 
-    /// Whether it is worth going on.
-    fn check(&mut self) -> Result<(), Failure> {
+    /// Fails if the import can no longer succeed.
+    fn check(&mut self) -> Result<(), ImportError> {
         if self.server.replication.is_replica() {
-            return Err(Failure::Demoted);
+            return Err(ImportError::Demoted);
         }
         let user = self.client.as_ref().and_then(|client| client.user.as_ref());
-        if self.info.killed.load(Ordering::Relaxed) || user.is_some_and(|user| user.is_gone()) {
+        if self.info.killed.load(Ordering::Relaxed) || user.is_some_and(|user| user.is_deleted()) {
             return Err(io::Error::from(io::ErrorKind::ConnectionAborted).into());
         }
         if self.job.is_flushed.load(Ordering::Relaxed) {
-            return Err(Failure::Flushed);
+            return Err(ImportError::Flushed);
         }
-        if self.server.persistence.refuses(Obstacle::Unwritten) {
-            return Err(Failure::Unpersisted);
+        if self.server.persistence.is_rejecting(RejectReason::AofWriteFailed) {
+            return Err(ImportError::Unpersisted);
         }
-        let map = self.server.cluster.as_ref().ok_or(Failure::Gone)?.map();
-        let is_news = std::mem::replace(&mut self.map_version, map.version) != map.version;
+        let map = self.server.cluster.as_ref().ok_or(ImportError::SourceNotOwner)?.map();
+        let has_map_changed = std::mem::replace(&mut self.map_version, map.version) != map.version;
         let is_reassigned = |slot| map.owner(slot) != Some(&self.job.source) || map.is_open(slot);
-        if is_news && self.job.slots().any(is_reassigned) {
-            return Err(Failure::Gone);
+        if has_map_changed && self.job.slots().any(is_reassigned) {
+            return Err(ImportError::SourceNotOwner);
         }
         Ok(())
     }
 
     /// Whether this node and its replicas are close enough to the source to pause writes there.
     /// `received` is the size of the last read from the source.
-    fn has_caught_up(&mut self, received: u64) -> Result<bool, Failure> {
-        let Some(chase) = &mut self.chase else { return Ok(true) };
-        if !self.replicas.have_acked(&self.server, chase.offset)? {
+    fn has_caught_up(&mut self, received: u64) -> Result<bool, ImportError> {
+        let Some(catch_up) = &mut self.catch_up else { return Ok(true) };
+        if !self.replicas.have_acked(&self.server, catch_up.offset)? {
             return Ok(false);
         }
         let end = self.server.oplog.end();
-        let has_more = end.saturating_sub(chase.offset) > REST_BYTES;
-        if Instant::now() >= chase.until || !has_more && received < REST_BYTES {
+        let has_more = end.saturating_sub(catch_up.offset) > CAUGHT_UP_BYTES_MAX;
+        if Instant::now() >= catch_up.deadline || !has_more && received < CAUGHT_UP_BYTES_MAX {
             return Ok(true);
         }
         if has_more {
-            chase.offset = end;
-            self.server.replication.ask_how_far();
+            catch_up.offset = end;
+            self.server.replication.request_acks();
         }
         Ok(false)
     }
 
     /// Deletes any old keys of the slots, which would mix with the imported ones.
-    async fn begin(&mut self) -> Result<(), Failure> {
+    async fn prepare(&mut self) -> Result<(), ImportError> {
         self.check()?;
         let job = self.job.clone();
         mark_for_deletion(&self.server, &job);
-        drop_leftovers(&self.server, &job).await;
-        let begun = on_core(&self.server, 0, move |core| {
-            core.with_gate(|core| {
-                // The marks remain if this node was a replica for a moment.
-                if job.slots().any(|slot| core.server.store.leftovers.has(slot)) {
-                    return Err(Failure::Demoted);
+        delete_pending_slots(&self.server, &job).await;
+        let prepared = run_on_worker(&self.server, 0, move |executor| {
+            executor.with_barrier(|executor| {
+                // The slots are still pending deletion if this node was briefly a replica.
+                if job.slots().any(|slot| executor.server.store.pending_deletion.contains(slot)) {
+                    return Err(ImportError::Demoted);
                 }
-                log_begin(core, &job);
+                propagate_establish(executor, &job);
                 Ok(())
             })
         });
-        begun.await.ok_or(Failure::Ending)?
+        prepared.await.ok_or(ImportError::ShuttingDown)?
     }
 
-    /// Runs what has come, up to the next signal. Answers that, and how long it is.
-    async fn apply(&mut self, bytes: &mut Vec<u8>) -> Result<Option<(String, usize)>, Failure> {
-        let limits = Limits { bulk_bytes_max: i64::MAX, authenticated: true };
-        let (mut done, mut signal) = (0, None);
+    /// Applies the received commands up to the next SYNCSLOTS message. Returns the subcommand and
+    /// the length of that message, if there is one.
+    async fn apply(&mut self, bytes: &mut Vec<u8>) -> Result<Option<(String, usize)>, ImportError> {
+        let limits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
+        let (mut done, mut control) = (0, None);
         loop {
             let (mut at, mut spans, mut ends) = (0, Vec::new(), Vec::new());
             let rest = &mut bytes[done..];
-            while ends.len() < BATCH && at < BATCH_BYTES {
+            while ends.len() < BATCH_COMMANDS && at < BATCH_BYTES {
                 let (start, first) = (at, spans.len());
                 match parse_request(rest, &mut at, &mut spans, limits, &mut None) {
-                    Ok(Progress::Request) => {}
-                    Ok(Progress::Incomplete) => break,
+                    Ok(ParseStatus::Request) => {}
+                    Ok(ParseStatus::Incomplete) => break,
                     Err(error) => return Err(io::Error::other(error).into()),
                 }
                 let args = Args::new(rest, &spans[first..]);
                 if args.len() > 2 && args.is(0, "cluster") && args.is(1, "syncslots") {
-                    let word = String::from_utf8_lossy(args.at(2)).to_ascii_lowercase();
-                    signal = Some((word, at - start));
+                    let subcommand = String::from_utf8_lossy(args.at(2)).to_ascii_lowercase();
+                    control = Some((subcommand, at - start));
                     at = start;
                     spans.truncate(first);
                     break;
@@ -358,167 +363,182 @@ impl Import {
             }
             if ends.is_empty() {
                 bytes.drain(..done);
-                return Ok(signal);
+                return Ok(control);
             }
-            let steps = self.steps(Steps::new(rest[..at].to_vec(), spans), &ends)?;
+            let commands =
+                self.resolve_commands(ReplayBatch::new(rest[..at].to_vec(), spans), &ends)?;
             done += at;
-            self.replay(steps).await?;
-            if signal.is_some() {
+            self.replay(commands).await?;
+            if control.is_some() {
                 bytes.drain(..done);
-                return Ok(signal);
+                return Ok(control);
             }
         }
     }
 
-    /// Looks up the commands whose arguments end at these spans.
-    fn steps(&mut self, mut steps: Steps, ends: &[usize]) -> Result<Steps, Failure> {
+    /// Looks up the commands of a batch. `ends` holds the end of each command's argument spans.
+    fn resolve_commands(
+        &mut self,
+        mut commands: ReplayBatch,
+        ends: &[usize],
+    ) -> Result<ReplayBatch, ImportError> {
         let mut first = 0;
         for &end in ends {
             let spans = std::mem::replace(&mut first, end)..end;
-            let args = steps.args(spans.clone());
-            if args.is_empty() || ["multi", "exec", "ping"].iter().any(|word| args.is(0, word)) {
+            let args = commands.args(spans.clone());
+            if args.is_empty() || ["multi", "exec", "ping"].iter().any(|arg| args.is(0, arg)) {
                 continue;
             }
             if args.is(0, "select") {
                 let store = &self.server.store;
-                let chosen = args.get(1).and_then(parse_i64).and_then(|db| store.choose(db));
-                let unknown = || Failure::Command("SELECT: DB index is out of range".to_owned());
-                self.db = chosen.ok_or_else(unknown)?;
+                let selected = args.get(1).and_then(parse_i64).and_then(|db| store.select_db(db));
+                let unknown =
+                    || ImportError::Command("SELECT: DB index is out of range".to_owned());
+                self.db = selected.ok_or_else(unknown)?;
                 continue;
             }
-            let logged = Logged::of(&self.server, self.db, &args);
-            steps.push(logged.map_err(|error| Failure::Command(error.to_string()))?, spans);
+            let logged = ReplayCommand::parse(&self.server, self.db, &args);
+            commands.push(logged.map_err(|error| ImportError::Command(error.to_string()))?, spans);
         }
-        Ok(steps)
+        Ok(commands)
     }
 
-    async fn replay(&mut self, steps: Steps) -> Result<(), Failure> {
+    async fn replay(&mut self, commands: ReplayBatch) -> Result<(), ImportError> {
         let mut client = self.client.take();
         let mut next = 0;
-        // Roles change behind the gate, and so not while this runs.
-        let done = on_core(&self.server, 0, move |core| {
-            let server = core.server.clone();
+        // Role changes require the barrier, so the role is stable while this runs.
+        let done = run_on_worker(&self.server, 0, move |executor| {
+            let server = executor.server.clone();
             if server.replication.is_replica() {
-                return Ok(Err(Failure::Demoted));
+                return Ok(Err(ImportError::Demoted));
             }
             if is_handing_over(&server) {
                 return Err(Busy);
             }
-            if core.lacks_memory() && steps.any(|command| command.flags.has(Flags::DENYOOM)) {
-                return Ok(Err(Failure::OutOfMemory));
+            if executor.check_oom() && commands.any(|command| command.flags.has(Flags::DENYOOM)) {
+                return Ok(Err(ImportError::OutOfMemory));
             }
-            if next == 0 && core.ceiling.is_stalled() {
+            if next == 0 && executor.eviction.is_stalled() {
                 return Err(Busy);
             }
             if let Some(client) = &mut client
-                && let Err(denial) = core.authorize_steps(client, &steps, next)
+                && let Err(denial) = executor.authorize_batch(client, &commands, next)
             {
-                return Ok(Err(Failure::Command(denial.to_string())));
+                return Ok(Err(ImportError::Command(denial.to_string())));
             }
-            while next < steps.len()
+            while next < commands.len()
                 && let Some(client) = &mut client
             {
-                let errors = core.stats.unexpected_error_replies.get();
-                next += core.adopt(client, &steps, next)?;
-                if core.stats.unexpected_error_replies.get() != errors {
+                let errors = executor.stats.unexpected_error_replies.get();
+                next += executor.replay_imported(client, &commands, next)?;
+                if executor.stats.unexpected_error_replies.get() != errors {
                     let cause = "it returned an error, see the target's log".to_owned();
-                    return Ok(Err(Failure::Command(cause)));
+                    return Ok(Err(ImportError::Command(cause)));
                 }
             }
             Ok(Ok(client.take()))
         });
-        self.client = done.await.ok_or(Failure::Ending)??;
+        self.client = done.await.ok_or(ImportError::ShuttingDown)??;
         Ok(())
     }
 
-    /// Does what a signal asks for; answers what is to be said.
-    async fn hear(&mut self, word: &str) -> Result<Option<&'static str>, Failure> {
-        let (job, stage) = (self.job.clone(), self.job.progress().stage);
-        job.note_ack();
-        match (word, stage) {
-            ("ack", Stage::AwaitsAck) => job.enter(Stage::TakesSnapshot),
-            ("ack" | "capa", _) => {}
-            ("snapshot-eof", Stage::TakesSnapshot) if self.chase.is_none() => {
-                let offset = self.server.oplog.end();
-                self.server.replication.ask_how_far();
-                self.chase = Some(Chase { offset, until: Instant::now() + CATCH_UP });
+    /// Handles a SYNCSLOTS message. Returns the subcommand to respond with, if any.
+    async fn handle_control(
+        &mut self,
+        subcommand: &str,
+    ) -> Result<Option<&'static str>, ImportError> {
+        let (job, state) = (self.job.clone(), self.job.progress().state);
+        job.record_ack();
+        match (subcommand, state) {
+            ("ack", MigrationState::WaitingForAck) => {
+                job.set_state(MigrationState::ReceivingSnapshot)
             }
-            ("paused", Stage::AwaitsPause) => {
-                self.await_durability().await?;
-                job.enter(Stage::AsksForSlots);
+            ("ack" | "capa", _) => {}
+            ("snapshot-eof", MigrationState::ReceivingSnapshot) if self.catch_up.is_none() => {
+                let offset = self.server.oplog.end();
+                self.server.replication.request_acks();
+                self.catch_up =
+                    Some(CatchUp { offset, deadline: Instant::now() + CATCH_UP_TIMEOUT });
+            }
+            ("paused", MigrationState::WaitingForPaused) => {
+                self.wait_for_durability().await?;
+                job.set_state(MigrationState::FailoverRequested);
                 return Ok(Some("REQUEST-FAILOVER"));
             }
-            ("failover-granted", Stage::AsksForSlots) => self.granted_at = Some(Instant::now()),
-            _ => return Err(Failure::Order),
+            ("failover-granted", MigrationState::FailoverRequested) => {
+                self.granted_at = Some(Instant::now())
+            }
+            _ => return Err(ImportError::UnexpectedMessage),
         }
         Ok(None)
     }
 
     /// Waits until the replicas and the AOF have everything that was imported. The source has
     /// paused writes and deletes its copy after the handover.
-    async fn await_durability(&mut self) -> Result<(), Failure> {
+    async fn wait_for_durability(&mut self) -> Result<(), ImportError> {
         let server = self.server.clone();
         let end = server.oplog.end();
         let timeout_ms = server.config.cluster_manual_failover_timeout.get().max(0) as u64;
-        let until = Instant::now() + Duration::from_millis(timeout_ms);
-        server.replication.ask_how_far();
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+        server.replication.request_acks();
         loop {
             self.check()?;
-            let failure = match self.replicas.have_acked(&server, end)? {
-                true if server.log_reach() >= end => return Ok(()),
-                true => Failure::Unpersisted,
+            let error = match self.replicas.have_acked(&server, end)? {
+                true if server.reply_release_offset() >= end => return Ok(()),
+                true => ImportError::Unpersisted,
                 false => Unreplicated.into(),
             };
-            if Instant::now() >= until {
-                return Err(failure);
+            if Instant::now() >= deadline {
+                return Err(error);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Serves the slots from now on, and tells the others.
-    async fn take_over(&self) -> Result<(), Failure> {
+    /// Takes ownership of the slots and announces it to the cluster.
+    async fn claim_slots(&self) -> Result<(), ImportError> {
         let job = self.job.clone();
-        let patience = self.server.config.cluster_manual_failover_timeout.get().max(0) as u64;
-        let until = self.granted_at.map(|at| at + Duration::from_millis(patience / 2));
-        let taken = on_core(&self.server, 0, move |core| {
-            // This node may have been giving way to a replica meanwhile, in vain.
-            if until.is_some_and(|until| Instant::now() > until) {
-                return Ok(Err(Failure::Late));
+        let timeout_ms = self.server.config.cluster_manual_failover_timeout.get().max(0) as u64;
+        let deadline = self.granted_at.map(|at| at + Duration::from_millis(timeout_ms / 2));
+        let claimed = run_on_worker(&self.server, 0, move |executor| {
+            // An unsuccessful manual failover may have delayed this node.
+            if deadline.is_some_and(|deadline| Instant::now() > deadline) {
+                return Ok(Err(ImportError::GrantExpired));
             }
-            if is_handing_over(&core.server) {
+            if is_handing_over(&executor.server) {
                 return Err(Busy);
             }
-            core.with_gate(|core| take_over(core, &job))
+            executor.with_barrier(|executor| claim_slots(executor, &job))
         });
-        taken.await.ok_or(Failure::Ending)?
+        claimed.await.ok_or(ImportError::ShuttingDown)?
     }
 }
 
-/// Every shard is held, so no change of a slot comes before the word that it is served here.
-fn take_over(core: &mut Core, job: &SlotMove) -> Result<(), Failure> {
-    let server = core.server.clone();
+/// Claims the slots. The caller holds the global barrier, so the end of the import is logged before
+/// any new write to them.
+fn claim_slots(executor: &mut Executor, job: &SlotMigration) -> Result<(), ImportError> {
+    let server = executor.server.clone();
     if job.is_flushed.load(Ordering::Relaxed) {
-        return Err(Failure::Flushed);
+        return Err(ImportError::Flushed);
     }
-    let cluster = server.cluster.as_ref().ok_or(Failure::Gone)?;
-    let is_taken = cluster.note(|cluster, now| {
+    let cluster = server.cluster.as_ref().ok_or(ImportError::SourceNotOwner)?;
+    let is_claimed = cluster.with_deferred_save(|cluster, now| {
         let source = cluster.find(&job.source);
-        let is_his = job.slots().all(|slot| cluster.owner(slot) == source);
-        let may_take = source.is_some()
-            && is_his
+        let is_owned_by_source = job.slots().all(|slot| cluster.owner(slot) == source);
+        let may_claim = source.is_some()
+            && is_owned_by_source
             && !cluster.myself().is_replica()
-            && cluster.is_in_touch(now);
-        if may_take {
-            cluster.take_over(job.slots());
+            && cluster.is_view_current(now);
+        if may_claim {
+            cluster.claim_slots(job.slots());
         }
-        may_take
+        may_claim
     });
-    if !is_taken {
-        return Err(Failure::Gone);
+    if !is_claimed {
+        return Err(ImportError::SourceNotOwner);
     }
-    log_end(&mut core.effects.log, &job.name, Stage::Done, "");
-    job.enter(Stage::Done);
-    server.hide_arriving_slots();
+    propagate_finish(&mut executor.effects.log, &job.name, MigrationState::Success, "");
+    job.set_state(MigrationState::Success);
+    server.hide_importing_slots();
     Ok(())
 }

@@ -1,10 +1,12 @@
-//! Whole slots that change their node at one moment, as Valkey 9 has it; either end may be one.
+//! Atomic slot migration, using the protocol of Valkey 9. Either end may be a Valkey node.
 //!
-//! Who gives them connects to who takes them, and sends first the keys as commands, then from the log what has changed
-//! them since. When the other has caught up, writes are held back until all know who serves the slots now: so nobody ever
-//! sees a slot in part, and no change is lost. Who takes them applies it like a log, and clients are sent elsewhere until
-//! the end. Replicas of who takes them are told of the beginning and the end, so that one that takes over knows what its
-//! keys are worth.
+//! The source connects to the target and sends a snapshot of the slots as commands, followed by the
+//! later changes from its log. When the target has caught up, the source pauses writes until
+//! ownership has changed. Clients therefore never see a partial slot, and no write is lost.
+//!
+//! The target applies the commands like a replication stream, and redirects clients to the source
+//! until the end. It propagates the start and the end of the import, so that a promoted replica
+//! knows whether its keys of those slots are complete.
 
 mod export;
 mod filter;
@@ -23,175 +25,180 @@ pub use self::redis::RedisImport;
 use crate::acl::Account;
 use crate::cluster::slot_map::SlotMap;
 use crate::cluster::{NodeId, SlotSet};
-use crate::dispatch::Work;
+use crate::dispatch::Task;
 use crate::net::Socket;
-use crate::oplog::Record;
+use crate::oplog::PendingWrites;
 use crate::server::Server;
 use crate::session::{ClientInfo, Message};
 use crate::sys::unix_ms;
 
-const NO_THREAD: &str = "There is no thread for it";
+const NO_THREAD: &str = "The migration thread is not running";
 
 /// The error for an import that overlaps a running one.
 pub const DUPLICATE_IMPORT: &str =
     "Slot is already being imported on the target by a different migration";
 
-/// First and last slots.
-pub type Ranges = Vec<(u16, u16)>;
+/// Inclusive slot ranges.
+pub type SlotRanges = Vec<(u16, u16)>;
 
-/// How far a move is.
+/// The state of a slot migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
-    // Where the slots go.
-    AwaitsAck,
-    TakesSnapshot,
-    AwaitsPause,
-    AsksForSlots,
-    CleansUp,
-    /// They come to our primary.
+pub enum MigrationState {
+    // States of the target.
+    WaitingForAck,
+    ReceivingSnapshot,
+    WaitingForPaused,
+    FailoverRequested,
+    CleaningUp,
+    /// This node's primary is running the import.
     OnPrimary,
-    // Where they come from.
-    Connects,
-    Greets,
-    SendsSnapshot,
-    SendsLog,
-    /// The other end wants writes to be held back, and there is too much left to send.
-    CatchesUp,
-    Holds,
-    Granted,
-    // Over.
-    Done,
+    // States of the source.
+    Connecting,
+    Establishing,
+    Snapshotting,
+    Replicating,
+    /// The target has requested a write pause, but too much data is still unsent.
+    WaitingToPause,
+    FailoverPaused,
+    FailoverGranted,
+    // Final states.
+    Success,
     Cancelled,
     Failed,
 }
 
-impl Stage {
-    /// As CLUSTER GETSLOTMIGRATIONS calls it.
+impl MigrationState {
+    /// Returns the name that CLUSTER GETSLOTMIGRATIONS reports.
     pub fn name(self) -> &'static str {
         match self {
-            Self::AwaitsAck => "waiting-for-ack",
-            Self::TakesSnapshot => "receiving-snapshot",
-            Self::AwaitsPause => "waiting-for-paused",
-            Self::AsksForSlots => "failover-requested",
-            Self::CleansUp => "cleaning-up",
+            Self::WaitingForAck => "waiting-for-ack",
+            Self::ReceivingSnapshot => "receiving-snapshot",
+            Self::WaitingForPaused => "waiting-for-paused",
+            Self::FailoverRequested => "failover-requested",
+            Self::CleaningUp => "cleaning-up",
             Self::OnPrimary => "occurring-on-primary",
-            Self::Connects => "connecting",
-            Self::Greets => "reading-establish-response",
-            Self::SendsSnapshot => "snapshotting",
-            Self::SendsLog => "replicating",
-            Self::CatchesUp => "waiting-to-pause",
-            Self::Holds => "failover-paused",
-            Self::Granted => "failover-granted",
-            Self::Done => "success",
+            Self::Connecting => "connecting",
+            Self::Establishing => "reading-establish-response",
+            Self::Snapshotting => "snapshotting",
+            Self::Replicating => "replicating",
+            Self::WaitingToPause => "waiting-to-pause",
+            Self::FailoverPaused => "failover-paused",
+            Self::FailoverGranted => "failover-granted",
+            Self::Success => "success",
             Self::Cancelled => "cancelled",
             Self::Failed => "failed",
         }
     }
 
-    /// As the log tells of the end.
-    fn logged(self) -> &'static str {
+    /// Returns the STATE argument of CLUSTER SYNCSLOTS FINISH.
+    fn finish_name(self) -> &'static str {
         match self {
-            Self::Done => "SUCCESS",
+            Self::Success => "SUCCESS",
             Self::Cancelled => "CANCELED",
             _ => "FAILED",
         }
     }
 
-    /// The inverse of [`Self::logged`].
-    pub fn from_logged(state: &[u8]) -> Self {
-        let is_named = |stage: &Self| stage.logged().as_bytes().eq_ignore_ascii_case(state);
-        [Self::Done, Self::Cancelled].into_iter().find(is_named).unwrap_or(Self::Failed)
+    /// The inverse of [`Self::finish_name`].
+    pub fn from_finish_name(name: &[u8]) -> Self {
+        let is_named =
+            |candidate: &Self| candidate.finish_name().as_bytes().eq_ignore_ascii_case(name);
+        [Self::Success, Self::Cancelled].into_iter().find(is_named).unwrap_or(Self::Failed)
     }
 
-    fn is_over(self) -> bool {
-        matches!(self, Self::Done | Self::Cancelled | Self::Failed)
+    fn is_finished(self) -> bool {
+        matches!(self, Self::Success | Self::Cancelled | Self::Failed)
     }
 }
 
-/// What changes while slots move.
+/// The mutable state of a slot migration.
 #[derive(Debug, Clone)]
-pub struct Progress {
-    pub stage: Stage,
-    /// Unix seconds.
-    pub changed_s: u64,
-    pub acked_s: u64,
+pub struct MigrationProgress {
+    pub state: MigrationState,
+    /// The times of the last state change and the last acknowledgement, in Unix seconds.
+    pub last_update_s: u64,
+    pub last_ack_s: u64,
     pub message: String,
-    /// Up to which offset the log was looked at, and bytes of it that the other end has yet to take.
-    read_to: u64,
+    /// The log offset up to which changes have been filtered, and the filtered bytes that are still
+    /// unsent.
+    read_offset: u64,
     unsent_bytes: u64,
 }
 
-impl Progress {
-    /// How much the other end lacks of a log that ends at an offset.
-    pub fn left_bytes(&self, log_end: u64) -> u64 {
-        match self.stage {
-            Stage::SendsLog | Stage::CatchesUp | Stage::Holds => {
-                log_end.saturating_sub(self.read_to) + self.unsent_bytes
+impl MigrationProgress {
+    /// Returns the number of bytes that the target is missing of a log that ends at `log_end`.
+    pub fn remaining_bytes(&self, propagate_finish: u64) -> u64 {
+        match self.state {
+            MigrationState::Replicating
+            | MigrationState::WaitingToPause
+            | MigrationState::FailoverPaused => {
+                propagate_finish.saturating_sub(self.read_offset) + self.unsent_bytes
             }
             _ => 0,
         }
     }
 }
 
-/// Slots on their way, or that were.
+/// A running or finished slot migration.
 #[derive(Debug)]
-pub struct SlotMove {
+pub struct SlotMigration {
     pub name: NodeId,
-    /// They come here.
+    /// This shard is the target.
     pub is_import: bool,
-    /// Our primary takes them, not this server.
-    pub is_followed: bool,
-    pub ranges: Ranges,
+    /// The import runs on this node's primary, and this node only tracks it.
+    pub is_on_primary: bool,
+    pub ranges: SlotRanges,
     pub source: NodeId,
     pub target: NodeId,
-    pub began_s: u64,
-    progress: Mutex<Progress>,
+    pub started_s: u64,
+    progress: Mutex<MigrationProgress>,
     cancelled: Notify,
-    /// FLUSHALL or FLUSHDB has taken keys that had come.
+    /// A flush has deleted keys that were already imported.
     is_flushed: AtomicBool,
 }
 
-impl SlotMove {
+impl SlotMigration {
     pub fn new(
         name: NodeId,
         is_import: bool,
-        ranges: Ranges,
+        ranges: SlotRanges,
         (source, target): (NodeId, NodeId),
     ) -> Self {
         let now_s = unix_ms() / 1000;
-        let stage = if is_import { Stage::AwaitsAck } else { Stage::Connects };
-        let progress = Progress {
-            stage,
-            changed_s: now_s,
-            acked_s: now_s,
+        let state =
+            if is_import { MigrationState::WaitingForAck } else { MigrationState::Connecting };
+        let progress = MigrationProgress {
+            state,
+            last_update_s: now_s,
+            last_ack_s: now_s,
             message: String::new(),
-            read_to: 0,
+            read_offset: 0,
             unsent_bytes: 0,
         };
         let (progress, cancelled) = (Mutex::new(progress), Notify::new());
-        let is_followed = false;
+        let is_on_primary = false;
         Self {
             name,
             is_import,
-            is_followed,
+            is_on_primary,
             ranges,
             source,
             target,
-            began_s: now_s,
+            started_s: now_s,
             progress,
             cancelled,
             is_flushed: AtomicBool::new(false),
         }
     }
 
-    /// Slots that come to our primary.
-    pub fn followed(name: NodeId, ranges: Ranges, ends: (NodeId, NodeId)) -> Self {
-        let this = Self::new(name, true, ranges, ends);
-        this.progress.lock().stage = Stage::OnPrimary;
-        Self { is_followed: true, ..this }
+    /// Creates the record of an import that runs on this node's primary.
+    pub fn on_primary(name: NodeId, ranges: SlotRanges, nodes: (NodeId, NodeId)) -> Self {
+        let this = Self::new(name, true, ranges, nodes);
+        this.progress.lock().state = MigrationState::OnPrimary;
+        Self { is_on_primary: true, ..this }
     }
 
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> MigrationProgress {
         self.progress.lock().clone()
     }
 
@@ -199,274 +206,303 @@ impl SlotMove {
         self.ranges.iter().flat_map(|(first, last)| *first..=*last)
     }
 
-    fn enter(&self, stage: Stage) {
+    fn set_state(&self, state: MigrationState) {
         let mut progress = self.progress.lock();
-        tracing::info!("Slot migration {}: {}", self.name, stage.name());
-        (progress.stage, progress.changed_s) = (stage, unix_ms() / 1000);
+        tracing::info!("Slot migration {}: {}", self.name, state.name());
+        (progress.state, progress.last_update_s) = (state, unix_ms() / 1000);
     }
 
-    fn end(&self, stage: Stage, message: String) {
+    fn finish(&self, state: MigrationState, message: String) {
         self.progress.lock().message = message;
-        self.enter(stage);
+        self.set_state(state);
     }
 
-    fn note_ack(&self) {
-        self.progress.lock().acked_s = unix_ms() / 1000;
+    fn record_ack(&self) {
+        self.progress.lock().last_ack_s = unix_ms() / 1000;
     }
 }
 
-/// All moves of this node, the last first.
+/// All slot migrations of this node, newest first.
 #[derive(Debug, Default)]
-pub struct SlotMoves {
-    moves: Mutex<VecDeque<Arc<SlotMove>>>,
+pub struct SlotMigrations {
+    migrations: Mutex<VecDeque<Arc<SlotMigration>>>,
     pub sent_bytes: AtomicU64,
     pub received_bytes: AtomicU64,
     /// Bytes that all exports buffer for their targets.
     pub buffered_bytes: AtomicU64,
 }
 
-impl SlotMoves {
-    /// All that are on their way, and as many of the others as are still known with `len_max`.
-    pub fn list(&self, len_max: usize) -> Vec<Arc<SlotMove>> {
-        let mut moves = self.moves.lock();
-        forget(&mut moves, len_max);
-        moves.iter().cloned().collect()
+impl SlotMigrations {
+    /// Returns all running migrations, and the newest finished ones up to a total of `len_max`.
+    pub fn list(&self, len_max: usize) -> Vec<Arc<SlotMigration>> {
+        let mut migrations = self.migrations.lock();
+        trim_finished(&mut migrations, len_max);
+        migrations.iter().cloned().collect()
     }
 
-    /// Whether any slots are on their way here, or away.
-    pub fn are_any_moving(&self, is_import: bool) -> bool {
-        let moves = self.moves.lock();
-        moves.iter().any(|it| it.is_import == is_import && !it.progress.lock().stage.is_over())
+    /// Returns `true` if any import is running, or any export if `is_import` is false.
+    pub fn is_any_running(&self, is_import: bool) -> bool {
+        let migrations = self.migrations.lock();
+        migrations
+            .iter()
+            .any(|it| it.is_import == is_import && !it.progress.lock().state.is_finished())
     }
 
-    /// Whether a slot is on its way here, or away. What is left of an attempt that has failed does not count: whoever
-    /// begins anew drops it.
-    pub fn is_moving(&self, slot: u16, is_import: bool) -> bool {
-        let moves = self.moves.lock();
-        let is_open = |stage: Stage| !stage.is_over() && stage != Stage::CleansUp;
-        let mut open = moves.iter().filter(|other| is_open(other.progress.lock().stage));
-        open.any(|other| other.is_import == is_import && other.slots().any(|at| at == slot))
+    /// Returns `true` if `slot` is being imported, or exported if `is_import` is false. The cleanup
+    /// of a failed import does not count, because a new import deletes the old keys anyway.
+    pub fn is_migrating(&self, slot: u16, is_import: bool) -> bool {
+        let migrations = self.migrations.lock();
+        let is_active =
+            |state: MigrationState| !state.is_finished() && state != MigrationState::CleaningUp;
+        let mut active = migrations.iter().filter(|other| is_active(other.progress.lock().state));
+        active.any(|other| other.is_import == is_import && other.slots().any(|at| at == slot))
     }
 
-    /// Whether a slot is on its way away. One that has gone, and may be back, is not, though who gave it has yet to notice.
-    pub fn is_leaving(&self, slot: u16, has_gone: impl Fn(u16) -> bool) -> bool {
-        let moves = self.moves.lock();
-        let leaves = |one: &Arc<SlotMove>| {
-            let stage = one.progress.lock().stage;
-            !(one.is_import || stage.is_over() || stage == Stage::Granted && has_gone(slot))
+    /// Returns `true` if `slot` is being exported. A granted slot that has moved does not count,
+    /// even if its export has not noticed yet. Such a slot may already have moved back.
+    pub fn is_exporting(&self, slot: u16, has_moved: impl Fn(u16) -> bool) -> bool {
+        let migrations = self.migrations.lock();
+        let is_active_export = |migration: &Arc<SlotMigration>| {
+            let state = migration.progress.lock().state;
+            !(migration.is_import
+                || state.is_finished()
+                || state == MigrationState::FailoverGranted && has_moved(slot))
         };
-        moves.iter().any(|one| leaves(one) && one.slots().any(|at| at == slot))
+        migrations
+            .iter()
+            .any(|migration| is_active_export(migration) && migration.slots().any(|at| at == slot))
     }
 
-    /// Whether slots are about to be served elsewhere, which only their new owner can still prevent.
+    /// Returns `true` if an export has granted its slots, after which only the target can stop the
+    /// handover.
     pub fn has_granted(&self) -> bool {
-        self.moves.lock().iter().any(|other| other.progress.lock().stage == Stage::Granted)
+        self.migrations
+            .lock()
+            .iter()
+            .any(|other| other.progress.lock().state == MigrationState::FailoverGranted)
     }
 
-    /// Keys are about to be removed, whatever slot they are of: what has come of others is not whole any more.
-    pub fn note_flush(&self) {
-        self.note_flush_of(|_| true);
+    /// Keys of any slot are about to be deleted. All running imports must fail.
+    pub fn record_flush(&self) {
+        self.record_slot_flush(|_| true);
     }
 
     /// The keys of some slots are about to be deleted. Imports of these slots must fail.
-    pub fn note_flush_of(&self, is_flushed: impl Fn(u16) -> bool) {
-        let moves = self.moves.lock();
-        for one in moves.iter().filter(|one| one.is_import && one.slots().any(&is_flushed)) {
-            one.is_flushed.store(true, Ordering::Relaxed);
+    pub fn record_slot_flush(&self, is_flushed: impl Fn(u16) -> bool) {
+        let migrations = self.migrations.lock();
+        for migration in migrations
+            .iter()
+            .filter(|migration| migration.is_import && migration.slots().any(&is_flushed))
+        {
+            migration.is_flushed.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Slots that are on their way here, or to our primary.
-    pub fn arriving(&self) -> Vec<Arc<SlotMove>> {
-        let is_open = |one: &&Arc<SlotMove>| one.is_import && !one.progress.lock().stage.is_over();
-        self.moves.lock().iter().filter(is_open).cloned().collect()
+    /// Returns the unfinished imports of this node or its primary.
+    pub fn active_imports(&self) -> Vec<Arc<SlotMigration>> {
+        let is_active = |migration: &&Arc<SlotMigration>| {
+            migration.is_import && !migration.progress.lock().state.is_finished()
+        };
+        self.migrations.lock().iter().filter(is_active).cloned().collect()
     }
 
-    /// Our primary has ended a move. Answers it.
-    pub fn end_followed(
+    /// Records that the primary has finished the import `name`, and returns that import.
+    pub fn finish_primary_import(
         &self,
         name: &NodeId,
-        stage: Stage,
+        state: MigrationState,
         message: &[u8],
-    ) -> Option<Arc<SlotMove>> {
-        let moves = self.moves.lock();
-        let ended = moves.iter().find(|one| one.is_followed && one.name == *name)?.clone();
-        ended.end(stage, String::from_utf8_lossy(message).into_owned());
+    ) -> Option<Arc<SlotMigration>> {
+        let migrations = self.migrations.lock();
+        let ended = migrations
+            .iter()
+            .find(|migration| migration.is_on_primary && migration.name == *name)?
+            .clone();
+        ended.finish(state, String::from_utf8_lossy(message).into_owned());
         Some(ended)
     }
 
-    /// Ends the followed imports that no primary runs any more, after a promotion or a restart, and
-    /// logs their end for the replicas. Returns the slots of those that failed. An import whose
+    /// Finishes the tracked imports that no primary runs any more, after a promotion or a restart,
+    /// and propagates that to the replicas. Returns the slots of those that failed. An import whose
     /// slots this shard owns has succeeded, and its keys must stay.
-    pub fn abandon(&self, log: &mut Record, map: &SlotMap) -> Vec<SlotSet> {
-        let is_followed = |one: &Arc<SlotMove>| one.progress().stage == Stage::OnPrimary;
-        let end = |one: Arc<SlotMove>| {
-            let missing: SlotSet = one.slots().filter(|slot| !map.is_of_my_shard(*slot)).collect();
-            let (stage, message) = match missing.is_empty() {
-                true => (Stage::Done, ""),
-                false => (Stage::Failed, "A failover occurred during slot import"),
+    pub fn finish_orphaned_imports(&self, log: &mut PendingWrites, map: &SlotMap) -> Vec<SlotSet> {
+        let is_on_primary = |migration: &Arc<SlotMigration>| {
+            migration.progress().state == MigrationState::OnPrimary
+        };
+        let end = |migration: Arc<SlotMigration>| {
+            let missing: SlotSet =
+                migration.slots().filter(|slot| !map.is_owned_by_my_shard(*slot)).collect();
+            let (state, message) = match missing.is_empty() {
+                true => (MigrationState::Success, ""),
+                false => (MigrationState::Failed, "A failover occurred during slot import"),
             };
-            one.end(stage, message.to_owned());
-            log_end(log, &one.name, stage, message);
+            migration.finish(state, message.to_owned());
+            propagate_finish(log, &migration.name, state, message);
             missing
         };
-        self.arriving().into_iter().filter(is_followed).map(end).collect()
+        self.active_imports().into_iter().filter(is_on_primary).map(end).collect()
     }
 
-    fn add(&self, new: Arc<SlotMove>, len_max: usize) {
-        let mut moves = self.moves.lock();
-        moves.push_front(new);
-        forget(&mut moves, len_max);
+    fn add(&self, job: Arc<SlotMigration>, len_max: usize) {
+        let mut migrations = self.migrations.lock();
+        migrations.push_front(job);
+        trim_finished(&mut migrations, len_max);
     }
 
     /// Registers an import. Returns `false` if another import of one of its slots is running.
-    fn try_add_import(&self, new: Arc<SlotMove>, len_max: usize) -> bool {
+    fn try_add_import(&self, new: Arc<SlotMigration>, len_max: usize) -> bool {
         let slots: SlotSet = new.slots().collect();
-        let conflicts = |other: &Arc<SlotMove>| {
-            let stage = other.progress.lock().stage;
-            let is_running = other.is_import && !stage.is_over() && stage != Stage::CleansUp;
+        let conflicts = |other: &Arc<SlotMigration>| {
+            let stage = other.progress.lock().state;
+            let is_running =
+                other.is_import && !stage.is_finished() && stage != MigrationState::CleaningUp;
             is_running && other.slots().any(|slot| slots.contains(slot))
         };
-        let mut moves = self.moves.lock();
+        let mut moves = self.migrations.lock();
         if moves.iter().any(conflicts) {
             return false;
         }
         moves.push_front(new);
-        forget(&mut moves, len_max);
+        trim_finished(&mut moves, len_max);
         true
     }
 
     /// Cancels all exports whose slots have not been granted to the target yet. Returns `false` if
     /// no export is running.
-    pub fn cancel(&self) -> bool {
-        let is_any_running = self.are_any_moving(false);
-        let moves = self.moves.lock();
-        let is_cancellable = |stage: Stage| !stage.is_over() && stage != Stage::Granted;
-        let open =
-            moves.iter().filter(|one| !one.is_import && is_cancellable(one.progress().stage));
-        let cancel = |other: &Arc<SlotMove>| {
-            other.cancelled.notify_one();
-            other.end(Stage::Cancelled, String::new());
+    pub fn cancel_exports(&self) -> bool {
+        let has_exports = self.is_any_running(false);
+        let migrations = self.migrations.lock();
+        let is_cancellable = |state: MigrationState| {
+            !state.is_finished() && state != MigrationState::FailoverGranted
         };
-        open.for_each(cancel);
-        is_any_running
+        let active = migrations
+            .iter()
+            .filter(|migration| !migration.is_import && is_cancellable(migration.progress().state));
+        let cancel = |other: &Arc<SlotMigration>| {
+            other.cancelled.notify_one();
+            other.finish(MigrationState::Cancelled, String::new());
+        };
+        active.for_each(cancel);
+        has_exports
     }
 }
 
-/// The oldest that are over go, down to so many.
-fn forget(moves: &mut VecDeque<Arc<SlotMove>>, len_max: usize) {
-    while moves.len() > len_max
-        && let Some(at) = moves.iter().rposition(|old| old.progress.lock().stage.is_over())
+/// Removes the oldest finished migrations until at most `len_max` remain.
+fn trim_finished(migrations: &mut VecDeque<Arc<SlotMigration>>, len_max: usize) {
+    while migrations.len() > len_max
+        && let Some(at) = migrations.iter().rposition(|old| old.progress.lock().state.is_finished())
     {
-        moves.remove(at);
+        migrations.remove(at);
     }
 }
 
 impl Server {
-    /// How many moves CLUSTER GETSLOTMIGRATIONS tells of, if no more are on their way.
-    pub fn slot_moves_max(&self) -> usize {
+    /// Returns the length limit for CLUSTER GETSLOTMIGRATIONS. Running migrations may exceed it.
+    pub fn slot_migration_log_len_max(&self) -> usize {
         let len_max = self.config.cluster_slot_migration_log_max_len.get();
         usize::try_from(len_max).unwrap_or(0)
     }
 
-    /// Whether the imports that a snapshot or a log reports are tracked.
-    pub fn follows_imports(&self) -> bool {
+    /// Returns `true` if the imports that a snapshot or a log reports are tracked.
+    pub fn tracks_imports(&self) -> bool {
         self.replication.is_replica() || self.persistence.is_starting()
     }
 
-    /// Begins to give slots away.
-    pub fn give_slots(&self, new: SlotMove) {
-        let new = Arc::new(new);
-        self.note_slot_move(new.clone());
-        // Only a core can say who outlives this call.
-        let work = Work::new(move |core| {
-            let server: &Arc<Server> = &core.server;
-            if !server.migration.spawn(export::run(server.clone(), new.clone())) {
-                new.end(Stage::Failed, NO_THREAD.to_owned());
+    /// Starts to export slots.
+    pub fn start_slot_export(&self, job: SlotMigration) {
+        let job = Arc::new(job);
+        self.register_slot_migration(job.clone());
+        // The export needs an `Arc<Server>`, which only an executor can provide here.
+        let task = Task::new(move |executor| {
+            let server: &Arc<Server> = &executor.server;
+            if !server.migration.spawn(export::run(server.clone(), job.clone())) {
+                job.finish(MigrationState::Failed, NO_THREAD.to_owned());
             }
             Ok(())
         });
-        self.post(0, Message::Work(work));
+        self.post(0, Message::Task(task));
     }
 
-    /// Has nobody see the keys of slots that are on their way here, and all see those of others.
-    pub fn hide_arriving_slots(&self) {
+    /// Hides the keys of exactly those slots that are being imported.
+    pub fn hide_importing_slots(&self) {
         // The lock is held across `set`, so that an older list cannot overwrite a newer one.
-        let moves = self.migration.slots.moves.lock();
-        let open = moves.iter().filter(|one| one.is_import && !one.progress.lock().stage.is_over());
-        self.store.arriving.set(open.flat_map(|one| one.slots()));
+        let migrations = self.migration.slots.migrations.lock();
+        let open = migrations.iter().filter(|migration| {
+            migration.is_import && !migration.progress.lock().state.is_finished()
+        });
+        self.store.importing.replace(open.flat_map(|migration| migration.slots()));
     }
 
-    /// Takes slots from who is connected here.
-    pub fn take_slots(
+    /// Starts to import slots from the source that is connected on `socket`.
+    pub fn start_slot_import(
         self: &Arc<Self>,
-        new: Arc<SlotMove>,
+        job: Arc<SlotMigration>,
         socket: Socket,
         info: Arc<ClientInfo>,
         user: Option<Arc<Account>>,
     ) {
         // Another import may have been registered since the ESTABLISH command was checked.
-        if !self.migration.slots.try_add_import(new.clone(), self.slot_moves_max()) {
+        if !self.migration.slots.try_add_import(job.clone(), self.slot_migration_log_len_max()) {
             self.clients.remove(&info);
             self.migration.spawn(import::reject_duplicate(socket));
             return;
         }
-        self.hide_arriving_slots();
-        if !self.migration.spawn(import::run(self.clone(), new.clone(), socket, info, user)) {
-            new.end(Stage::Failed, NO_THREAD.to_owned());
-            self.hide_arriving_slots();
+        self.hide_importing_slots();
+        if !self.migration.spawn(import::run(self.clone(), job.clone(), socket, info, user)) {
+            job.finish(MigrationState::Failed, NO_THREAD.to_owned());
+            self.hide_importing_slots();
         }
     }
 
-    /// This server has taken all data from its primary, to which these slots are on their way, and no others.
-    pub fn follow_slot_moves(&self, told: Vec<(NodeId, Ranges)>) {
+    /// Replaces the tracked imports with those that a loaded snapshot records.
+    pub fn restore_slot_imports(&self, imports: Vec<(NodeId, SlotRanges)>) {
         let Some(cluster) = &self.cluster else { return };
         let map = cluster.map();
-        let moves = &self.migration.slots;
-        // What they have come to is in the log that was not read.
-        moves.moves.lock().retain(|one| {
-            let is_open = one.progress.lock().stage == Stage::OnPrimary;
-            !is_open && told.iter().all(|(name, _)| one.name != *name)
+        let migrations = &self.migration.slots;
+        // The outcome of the previously tracked imports is in a part of the log that was skipped.
+        migrations.migrations.lock().retain(|migration| {
+            let is_active = migration.progress.lock().state == MigrationState::OnPrimary;
+            !is_active && imports.iter().all(|(name, _)| migration.name != *name)
         });
-        for (name, ranges) in told {
+        for (name, ranges) in imports {
             let owner = ranges.first().and_then(|(first, _)| map.owner(*first));
-            let ends = (owner.copied().unwrap_or(name), *map.my_id());
-            self.note_slot_move(Arc::new(SlotMove::followed(name, ranges, ends)));
+            let nodes = (owner.copied().unwrap_or(name), *map.my_id());
+            self.register_slot_migration(Arc::new(SlotMigration::on_primary(name, ranges, nodes)));
         }
-        self.hide_arriving_slots();
+        self.hide_importing_slots();
     }
 
-    /// A move that begins here, or one that our primary tells of.
-    pub fn note_slot_move(&self, new: Arc<SlotMove>) {
-        let is_import = new.is_import;
-        self.migration.slots.add(new, self.slot_moves_max());
+    /// Registers a migration that starts here or that the primary has announced.
+    pub fn register_slot_migration(&self, job: Arc<SlotMigration>) {
+        let is_import = job.is_import;
+        self.migration.slots.add(job, self.slot_migration_log_len_max());
         if is_import {
-            self.hide_arriving_slots();
+            self.hide_importing_slots();
         }
     }
 }
 
-/// Has the log tell replicas what came of slots that were on their way here.
-fn log_end(log: &mut Record, name: &NodeId, stage: Stage, message: &str) {
-    if log.is_on {
-        log.compose(0, |words| {
-            let words = words.word("CLUSTER").word("SYNCSLOTS").word("FINISH");
-            let words = words.word("STATE").word(stage.logged());
-            words.word("NAME").word(name.as_str()).word("MESSAGE").word(message)
+/// Propagates the outcome of an import to the replicas.
+fn propagate_finish(log: &mut PendingWrites, name: &NodeId, state: MigrationState, message: &str) {
+    if log.is_enabled {
+        log.push_with(0, |args| {
+            let args = args.arg("CLUSTER").arg("SYNCSLOTS").arg("FINISH");
+            let args = args.arg("STATE").arg(state.finish_name());
+            args.arg("NAME").arg(name.as_str()).arg("MESSAGE").arg(message)
         });
     }
 }
 
-/// `CLUSTER SYNCSLOTS word`, which both ends send.
-fn signal(word: &str) -> Vec<u8> {
+/// Encodes `CLUSTER SYNCSLOTS <subcommand>`, the control message that both ends send.
+fn syncslots_command(subcommand: &str) -> Vec<u8> {
     let mut out = Vec::new();
-    let words = [b"CLUSTER", &b"SYNCSLOTS"[..], word.as_bytes()];
-    crate::oplog::write_command(&mut out, words.into_iter());
+    let args = [b"CLUSTER", &b"SYNCSLOTS"[..], subcommand.as_bytes()];
+    crate::oplog::write_command(&mut out, args.into_iter());
     out
 }
 
-impl SlotMoves {
-    fn note_sent(&self, bytes: usize) {
+impl SlotMigrations {
+    fn add_sent_bytes(&self, bytes: usize) {
         self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }

@@ -1,4 +1,4 @@
-//! The records by which a Redis 8.4+ primary tells its replicas about `CLUSTER MIGRATION`.
+//! Parses the records with which a Redis 8.4+ primary reports `CLUSTER MIGRATION` to its replicas.
 //!
 //! A record appears as `CLUSTER SYNCSLOTS CONF ASM-TASK <record>` in the replication stream and as
 //! the aux field `cluster-asm-task` in a snapshot. The format, as observed with Redis 8.8:
@@ -7,7 +7,7 @@
 //! <task id>:<source id>:<target id>:<import|migrate>:<state>:<first>-<last> <first>-<last> ...
 //! ```
 
-use super::{Ranges, Stage};
+use super::{MigrationState, SlotRanges};
 use crate::cluster::{NodeId, SLOTS};
 
 /// The state of a slot import on a Redis primary.
@@ -15,9 +15,9 @@ use crate::cluster::{NodeId, SLOTS};
 pub struct RedisImport {
     pub name: NodeId,
     pub source: NodeId,
-    /// [`Stage::OnPrimary`] until the import ends.
-    pub stage: Stage,
-    pub ranges: Ranges,
+    /// [`MigrationState::OnPrimary`] until the import ends.
+    pub state: MigrationState,
+    pub ranges: SlotRanges,
 }
 
 impl RedisImport {
@@ -27,13 +27,13 @@ impl RedisImport {
     /// Returns `None` for any other record. An export needs no state: it ends with TRIMSLOTS.
     pub fn parse(record: &[u8]) -> Option<Self> {
         let fields: Vec<&str> = std::str::from_utf8(record).ok()?.split(':').collect();
-        let [name, source, _target, "import", state, ranges] = fields[..] else { return None };
-        let stage = match state {
-            "completed" => Stage::Done,
+        let [name, source, _target, "import", state_name, ranges] = fields[..] else { return None };
+        let state = match state_name {
+            "completed" => MigrationState::Success,
             // Cancelled imports are also reported as failed.
-            "failed" => Stage::Failed,
-            "canceled" => Stage::Cancelled,
-            _ => Stage::OnPrimary,
+            "failed" => MigrationState::Failed,
+            "canceled" => MigrationState::Cancelled,
+            _ => MigrationState::OnPrimary,
         };
         let slot = |digits: &str| digits.parse().ok().filter(|slot| *slot < SLOTS);
         let range = |range: &str| {
@@ -43,7 +43,7 @@ impl RedisImport {
         Some(Self {
             name: NodeId::parse(name.as_bytes())?,
             source: NodeId::parse(source.as_bytes())?,
-            stage,
+            state,
             ranges: ranges.split(' ').map(range).collect::<Option<_>>()?,
         })
     }

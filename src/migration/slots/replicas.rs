@@ -36,8 +36,8 @@ impl ReplicaWait {
         Self { failed_before: failed.map(|(id, _)| id).collect(), connected_before, lag: None }
     }
 
-    /// Whether every replica has acknowledged `offset`. Fails if the slowest one makes no progress
-    /// for the node timeout, or for `repl-timeout` during a full sync.
+    /// Returns `true` if every replica has acknowledged `offset`. Fails if the slowest one makes no
+    /// progress for the node timeout, or for `repl-timeout` during a full sync.
     pub(super) fn have_acked(
         &mut self,
         server: &Server,
@@ -55,7 +55,7 @@ impl ReplicaWait {
         let unnamed = online().filter(|link| link.node.is_none() && link.acked() >= offset).count();
         required.retain(|(id, _)| !online().any(|link| link.node == Some(*id)));
         // Redis replicas do not announce their node id, so they can only be counted.
-        if required.len() <= unnamed && !server.replication.is_awaited_at(offset) {
+        if required.len() <= unnamed && !server.replication.has_replica_behind(offset) {
             self.lag = None;
             return Ok(true);
         }
@@ -74,11 +74,12 @@ impl ReplicaWait {
     }
 }
 
-/// The replicas of this node according to the cluster, and whether each is marked as failed.
+/// Returns the replicas of this node according to the cluster, and whether each is marked as
+/// failed.
 fn cluster_replicas(server: &Server) -> Vec<(NodeId, bool)> {
     let Some(cluster) = &server.cluster else { return Vec::new() };
-    cluster.note(|cluster, _| {
+    cluster.with_deferred_save(|cluster, _| {
         let replicas = cluster.myself().replicas.iter().map(|key| cluster.node(*key));
-        replicas.map(|node| (node.id, node.is(NodeFlags::FAIL))).collect()
+        replicas.map(|node| (node.id, node.has_flag(NodeFlags::FAIL))).collect()
     })
 }

@@ -1,16 +1,21 @@
-//! The event loop of a core: ready connections are read, their requests run in rounds, their replies
-//! sent; between rounds come messages of other cores, blocked clients ([`waits`]), what every tick brings
-//! ([`care`]), clients who wait for the log ([`reach`]) and new connections ([`admission`]), encrypted ones with a
-//! handshake first ([`greeting`]). While a long script runs, all that goes on beside it
-//! ([`beside`]).
+//! The event loop of a worker.
+//!
+//! Each iteration reads the ready connections, runs their requests in rounds and sends the replies.
+//! Between rounds it handles:
+//!
+//! - messages from other threads,
+//! - new connections ([`accept`]) and TLS handshakes ([`handshake`]),
+//! - blocked clients ([`blocked`]) and clients that wait for a log offset ([`log_waiters`]),
+//! - periodic maintenance ([`cron`]) and background tasks ([`background`]),
+//! - suspended scripts and transactions ([`scheduler`]).
 
-mod admission;
-mod beside;
-mod care;
-mod errands;
-mod greeting;
-mod reach;
-mod waits;
+mod accept;
+mod background;
+mod blocked;
+mod cron;
+mod handshake;
+mod log_waiters;
+mod scheduler;
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -22,138 +27,140 @@ use std::time::Duration;
 
 use mio::{Poll, Token};
 
-use self::beside::Beside;
-use self::errands::Errands;
-use super::conn::Standing;
-use super::conns::Conns;
+use self::background::BackgroundTasks;
+use self::scheduler::Scheduler;
+use super::conn::ConnState;
+use super::conns::ConnTable;
 use super::readiness::Readiness;
-use super::round::{Outcome, Round};
+use super::round::{ConnOutcome, Round};
 use super::socket::Listener;
 use crate::config::ClientClass;
-use crate::dispatch::{Core, Next, Work};
+use crate::dispatch::{Executor, NextAction, Task};
 use crate::keyspace::WatchFlag;
 use crate::protocol::Reply;
 use crate::server::Server;
-use crate::session::{Blocked, ClientFlags, ConnId, Letter, Message, Watched};
-use crate::sys::Temporary;
+use crate::session::{BlockedState, ClientFlags, ConnId, Message, PushMessage, WatchedKey};
+use crate::sys::TemporaryMemory;
 
 const WAKE: Token = Token(usize::MAX);
 const LISTENERS: usize = usize::MAX / 2;
 
-/// What one read takes at the most; a connection that has more waits for its next turn. Values of
-/// 16 KiB, a size that people choose, come in one read, and are not copied before they are stored.
+/// Maximum size of one read. A connection with more input continues in a later round. A request
+/// with a 16 KiB value, a common size, fits in one read and is not copied before it is stored.
 const READ_BYTES: usize = 32 * 1024;
-/// Connections in a round.
-const VISITS_MAX: usize = 128;
+/// Maximum number of connections in a round.
+const CONNS_PER_ROUND_MAX: usize = 128;
 const EVENTS_MAX: usize = 512;
-/// Connections whose messages are held back while the mail is gone through.
-const TOLD_MAX: usize = 256;
+/// Maximum number of connections with unsent push messages while the mailbox is being drained.
+const PUSH_RECIPIENTS_MAX: usize = 256;
 
-/// How soon background work, or eviction, is retried after it could do nothing.
-const ERRAND_RETRY_MS: u64 = 1;
+/// How soon a background task, or eviction, is retried after it made no progress.
+const TASK_RETRY_MS: u64 = 1;
 
-/// A core's loop, before it runs.
+/// The event loop of one worker, with the connections that it owns.
 pub struct EventLoop {
-    core: Box<Core>,
+    executor: Box<Executor>,
     poll: Poll,
-    conns: Conns,
+    conns: ConnTable,
     ready: VecDeque<usize>,
-    /// Connections that may take more of their replies, of which a turn sends only so much.
+    /// Connections that reached the limit for one send and may accept more output.
     sending: Vec<usize>,
-    /// Connections with something new in their handshakes of TLS.
-    greeting: VecDeque<usize>,
-    /// Connections that wait for a shard or the gate.
-    aside: Vec<usize>,
+    /// Connections whose TLS handshake has a pending event.
+    handshakes: VecDeque<usize>,
+    /// Connections whose command waits for a lock or for another thread.
+    parked: Vec<usize>,
     paused: Vec<usize>,
-    /// Connections that wait until the log has come further.
-    held: Vec<usize>,
-    /// How many of them others know of.
-    held_count: usize,
-    /// Deadlines of blocked clients.
+    /// Connections that wait for the log to reach an offset.
+    log_waiters: Vec<usize>,
+    /// The number of log waiters last reported to other threads.
+    reported_log_waiters: usize,
+    /// Timeouts and retry times of blocked clients, as (Unix time in ms, slot, client ID).
     timers: BinaryHeap<Reverse<(u64, usize, u64)>>,
-    /// Waits that are over but could not be taken out of a busy shard yet.
-    ended: Vec<Blocked>,
-    /// What other threads want done.
-    works: Vec<Work>,
-    errands: Errands,
-    /// Watches of clients that went, likewise.
-    unwatched: Vec<(Vec<Watched>, WatchFlag)>,
+    /// Finished waits that are still registered in their shards.
+    ended_waits: Vec<BlockedState>,
+    /// Short tasks from other threads.
+    tasks: Vec<Task>,
+    background_tasks: BackgroundTasks,
+    /// Dropped watches that are still registered in their shards.
+    stale_watches: Vec<(Vec<WatchedKey>, WatchFlag)>,
     round: Round,
     inbox: Vec<Message>,
-    /// Connections with messages that are yet to be sent.
-    told: Vec<usize>,
+    /// Connections with unsent push messages.
+    push_recipients: Vec<usize>,
     listeners: Vec<Arc<Listener>>,
     /// Listeners that may have more connections to accept.
-    crowded: Vec<usize>,
-    beside: Beside,
+    pending_listeners: Vec<usize>,
+    scheduler: Scheduler,
     next_tick_ms: u64,
-    /// The connection that is looked after next.
-    tend_next: usize,
-    /// When the next second begins, at which idle clients are looked for.
+    /// The slot at which the client cron continues.
+    client_cron_cursor: usize,
+    /// When the once-per-second maintenance, such as closing idle clients, is next due.
     next_second_ms: u64,
-    /// The slot map that waiting clients were last held against.
-    map_version: u64,
-    stopping: bool,
-    closed: Vec<usize>,
-    /// What was read in this round, to be parsed. Kept from round to round for its room, as are the
-    /// outcomes.
+    /// The version of the slot map that blocked clients were last checked against.
+    slot_map_version: u64,
+    is_stopping: bool,
+    to_close: Vec<usize>,
+    /// Input that was read in this round and has not been parsed. Like `outcomes`, it is a field
+    /// only to reuse its allocation.
     received: Vec<Received>,
-    outcomes: Vec<Outcome>,
-    /// The spare capacity of the loop's own buffers.
-    spare: Temporary,
+    outcomes: Vec<ConnOutcome>,
+    /// Accounts for the unused capacity of the event loop's own buffers.
+    spare_capacity: TemporaryMemory,
 }
 
-/// What one connection sent.
+/// The result of one read from a connection.
 #[derive(Debug)]
 struct Received {
-    conn: usize,
-    /// Where in the round's arena it is; nothing, if it went to the stash.
+    slot: usize,
+    /// The range in the round's input buffer. Empty if the data went to the connection's query
+    /// buffer.
     bytes: Range<usize>,
-    /// The peer sends no more.
-    ended: bool,
+    /// The read reached EOF.
+    is_eof: bool,
 }
 
 impl EventLoop {
-    /// `poll` is the one that the mailbox's waker was made from.
-    pub fn new(id: usize, server: Arc<Server>, poll: Poll) -> io::Result<Self> {
-        let beside = Beside::new(Core::new(id, server.clone()));
+    /// Creates the event loop of a worker. The waker of its mailbox must have been created from
+    /// `poll`.
+    pub fn new(worker_id: usize, server: Arc<Server>, poll: Poll) -> io::Result<Self> {
+        let scheduler = Scheduler::new(Executor::new(worker_id, server.clone()));
         let mut this = Self {
-            core: Box::new(Core::new(id, server)),
+            executor: Box::new(Executor::new(worker_id, server)),
             poll,
-            conns: Conns::default(),
+            conns: ConnTable::default(),
             ready: VecDeque::new(),
             sending: Vec::new(),
-            greeting: VecDeque::new(),
-            aside: Vec::new(),
+            handshakes: VecDeque::new(),
+            parked: Vec::new(),
             paused: Vec::new(),
-            held: Vec::new(),
-            held_count: 0,
+            log_waiters: Vec::new(),
+            reported_log_waiters: 0,
             timers: BinaryHeap::new(),
-            ended: Vec::new(),
-            works: Vec::new(),
-            errands: Errands::default(),
-            unwatched: Vec::new(),
+            ended_waits: Vec::new(),
+            tasks: Vec::new(),
+            background_tasks: BackgroundTasks::default(),
+            stale_watches: Vec::new(),
             round: Round::default(),
             inbox: Vec::new(),
-            told: Vec::new(),
+            push_recipients: Vec::new(),
             listeners: Vec::new(),
-            crowded: Vec::new(),
-            beside,
+            pending_listeners: Vec::new(),
+            scheduler,
             next_tick_ms: 0,
-            tend_next: 0,
+            client_cron_cursor: 0,
             next_second_ms: 0,
-            map_version: 0,
-            stopping: false,
-            closed: Vec::new(),
+            slot_map_version: 0,
+            is_stopping: false,
+            to_close: Vec::new(),
             received: Vec::new(),
             outcomes: Vec::new(),
-            spare: Temporary::default(),
+            spare_capacity: TemporaryMemory::default(),
         };
         this.listen()?;
         Ok(this)
     }
 
-    /// The token under which the core's waker is registered.
+    /// Returns the token with which the mailbox's waker must be registered.
     pub fn wake_token() -> Token {
         WAKE
     }
@@ -161,125 +168,132 @@ impl EventLoop {
     /// Runs until the server stops.
     pub fn run(mut self) -> io::Result<()> {
         let result = self.serve();
-        self.beside.abandon_steps();
+        self.scheduler.abandon_all();
         self.close_all();
         result
     }
 
     fn serve(&mut self) -> io::Result<()> {
         let mut readiness = Readiness::with_capacity(EVENTS_MAX);
-        let mut took = Duration::ZERO;
-        self.core.stats.thread.set(rustix::thread::gettid().as_raw_pid() as u64);
-        while !self.stopping {
-            self.core.publish_memory();
+        let mut elapsed = Duration::ZERO;
+        self.executor.stats.thread.set(rustix::thread::gettid().as_raw_pid() as u64);
+        while !self.is_stopping {
+            self.executor.publish_memory();
             let idle = self.ready.is_empty()
-                && self.crowded.is_empty()
+                && self.pending_listeners.is_empty()
                 && self.sending.is_empty()
-                && self.greeting.is_empty()
-                && self.beside.rests()
-                && !self.core.ceiling.is_behind
-                && (self.errands.is_empty() || self.errands.is_stuck);
-            let timeout = if !idle || !self.core.server.mailboxes[self.core.id].fall_asleep() {
+                && self.handshakes.is_empty()
+                && self.scheduler.is_idle()
+                && !self.executor.eviction.is_behind
+                && (self.background_tasks.is_empty() || self.background_tasks.is_stuck);
+            let timeout = if !idle
+                || !self.executor.server.mailboxes[self.executor.worker_id].prepare_to_sleep()
+            {
                 Duration::ZERO
             } else {
-                self.until_next(took)
+                self.poll_timeout(elapsed)
             };
             self.wait(&mut readiness, timeout)?;
-            self.core.server.mailboxes[self.core.id].wake_up();
-            self.core.stats.loops.add(1);
-            let (begin, commands) = (self.core.ticks(), self.core.stats.commands_processed.get());
-            self.core.stats.busy_since.set(begin);
-            self.take_in(&readiness, begin);
-            // Those who have sent more than one turn takes go on behind whoever comes meanwhile.
-            let mut turns_left = self.ready.len();
-            let is_idle = turns_left == 0;
-            while turns_left > 0 && !self.ready.is_empty() {
-                turns_left -= self.gather(turns_left);
+            self.executor.server.mailboxes[self.executor.worker_id].mark_awake();
+            self.executor.stats.loops.add(1);
+            let (start, commands) =
+                (self.executor.ticks(), self.executor.stats.commands_processed.get());
+            self.executor.stats.busy_since.set(start);
+            self.handle_input(&readiness, start);
+            // Serve only the connections that are ready now. Those with more input are requeued and
+            // continue in the next iteration.
+            let mut conns_left = self.ready.len();
+            let is_idle = conns_left == 0;
+            while conns_left > 0 && !self.ready.is_empty() {
+                conns_left -= self.read_ready_conns(conns_left);
                 self.run_round();
             }
-            self.take_care();
-            self.run_errand(is_idle);
-            if !self.beside.is_empty() {
-                self.resume_step(begin);
+            self.run_maintenance();
+            self.run_background_task(is_idle);
+            if !self.scheduler.is_empty() {
+                self.resume_next_transaction(start);
             }
-            self.core.stats.busy_since.set(0);
-            took = self.note_round(begin, commands);
+            self.executor.stats.busy_since.set(0);
+            elapsed = self.record_iteration(start, commands);
         }
         Ok(())
     }
 
-    /// Waits until there is something to do. Before it rests, it passes on what it has changed.
+    /// Waits for events. Before it actually sleeps, it publishes the worker's writes to log
+    /// readers.
     fn wait(&mut self, readiness: &mut Readiness, timeout: Duration) -> io::Result<()> {
-        if self.core.has_news() && !timeout.is_zero() {
+        if self.executor.has_unpublished_writes() && !timeout.is_zero() {
             readiness.wait(&self.poll, Duration::ZERO)?;
             if readiness.iter().next().is_some() {
                 return Ok(());
             }
-            self.core.pass_on();
+            self.executor.publish_writes();
         }
         readiness.wait(&self.poll, timeout)
     }
 
-    /// Takes what came, by the tick `now`: new connections, bytes, messages.
-    fn take_in(&mut self, readiness: &Readiness, now: u64) {
-        self.core.refresh_clock(now);
-        for listener in std::mem::take(&mut self.crowded) {
+    /// Handles new connections, socket events, pending output and messages. `now` is the current
+    /// tick.
+    fn handle_input(&mut self, readiness: &Readiness, now: u64) {
+        self.executor.refresh_clock(now);
+        for listener in std::mem::take(&mut self.pending_listeners) {
             self.accept(listener);
         }
-        self.take_events(readiness);
-        if !self.greeting.is_empty() {
-            self.greet_some();
+        self.handle_events(readiness);
+        if !self.handshakes.is_empty() {
+            self.run_handshakes();
         }
         for slot in std::mem::take(&mut self.sending) {
             self.send_more(slot);
         }
-        self.take_mail();
-        if !self.core.effects.ready.is_empty() {
-            // Who could not be served from a key goes before those who ask for it now.
-            self.end_waits();
+        self.drain_mailbox();
+        if !self.executor.effects.ready.is_empty() {
+            // Serve blocked clients of deferred keys before new commands can take the data.
+            self.run_deferred_work();
         }
     }
 
-    /// Does what is to be done when its time has come.
-    fn take_care(&mut self) {
-        if self.held.len() != self.held_count {
-            self.release_held();
+    /// Runs the timers, the cron and the deferred work that are due.
+    fn run_maintenance(&mut self) {
+        if self.log_waiters.len() != self.reported_log_waiters {
+            self.check_log_waiters();
         }
         self.run_timers();
-        if self.core.now_ms >= self.next_tick_ms {
-            let begin = self.core.ticks();
-            self.tick();
-            self.core.stats.cron_ticks.add(self.core.ticks().wrapping_sub(begin));
+        if self.executor.now_ms >= self.next_tick_ms {
+            let start = self.executor.ticks();
+            self.cron();
+            self.executor.stats.cron_ticks.add(self.executor.ticks().wrapping_sub(start));
         }
-        self.end_waits();
-        if self.core.ceiling.is_behind || self.core.ceiling.is_blocked {
-            self.make_room();
+        self.run_deferred_work();
+        if self.executor.eviction.is_behind || self.executor.eviction.is_blocked {
+            self.evict_if_needed();
         }
-        if self.core.ceiling.take_resumable() {
-            self.retry_conns();
+        if self.executor.eviction.take_resumable() {
+            self.retry_parked();
         }
     }
 
-    /// Counts a round that began at a tick, when so many commands had run. Answers how long it took.
-    fn note_round(&self, begin: u64, commands: u64) -> Duration {
-        let stats = &self.core.stats;
-        let ticks = self.core.ticks().wrapping_sub(begin);
+    /// Records the statistics of a loop iteration and returns its duration. `start` and `commands`
+    /// are the tick and the command count at its start.
+    fn record_iteration(&self, start: u64, commands: u64) -> Duration {
+        let stats = &self.executor.stats;
+        let ticks = self.executor.ticks().wrapping_sub(start);
         stats.loop_ticks.add(ticks);
-        stats.loop_ticks_max.raise(ticks);
-        stats.loop_commands_max.raise(stats.commands_processed.get().saturating_sub(commands));
-        Duration::from_nanos(self.core.nanos(ticks))
+        stats.loop_ticks_max.update_max(ticks);
+        stats.loop_commands_max.update_max(stats.commands_processed.get().saturating_sub(commands));
+        Duration::from_nanos(self.executor.nanos(ticks))
     }
 
-    /// How long the loop may sleep after a round that took so long.
-    fn until_next(&self, took: Duration) -> Duration {
+    /// Returns how long the worker may sleep after an iteration that took `elapsed`.
+    fn poll_timeout(&self, elapsed: Duration) -> Duration {
         let timer = self.timers.peek().map_or(u64::MAX, |Reverse((at, ..))| *at);
-        let now = self.core.now_ms + took.as_millis() as u64;
-        let polls = !self.errands.is_empty() || self.core.ceiling.is_blocked;
-        let longest = if polls { ERRAND_RETRY_MS } else { 1000 };
-        Duration::from_millis(self.next_tick_ms.min(timer).saturating_sub(now).min(longest))
+        let now = self.executor.now_ms + elapsed.as_millis() as u64;
+        let must_poll = !self.background_tasks.is_empty() || self.executor.eviction.is_blocked;
+        let max_ms = if must_poll { TASK_RETRY_MS } else { 1000 };
+        Duration::from_millis(self.next_tick_ms.min(timer).saturating_sub(now).min(max_ms))
     }
 
-    fn take_events(&mut self, readiness: &Readiness) {
+    fn handle_events(&mut self, readiness: &Readiness) {
         for ready in readiness.iter() {
             let slot = ready.token.0;
             if ready.token == WAKE {
@@ -290,11 +304,11 @@ impl EventLoop {
                 continue;
             }
             let Some(conn) = self.conns.get_mut(slot) else {
-                self.beside.note_missed(slot, ready);
+                self.scheduler.record_missed_event(slot, ready);
                 continue;
             };
-            if let Standing::Greeting { is_queued } = conn.standing {
-                self.heed_greeting(slot, ready, is_queued);
+            if let ConnState::Handshaking { is_queued } = conn.state {
+                self.handle_handshake_event(slot, ready, is_queued);
                 continue;
             }
             if ready.writable && conn.pending_bytes() > 0 && !self.send_more(slot) {
@@ -304,78 +318,79 @@ impl EventLoop {
                 let conn = &mut self.conns[slot];
                 conn.readable = true;
                 conn.read_closed |= ready.read_closed;
-                match conn.standing {
-                    Standing::Idle => self.enqueue(slot),
-                    // A waiting client that hung up is not waiting for anything any more.
-                    // Who has gone does not want any more what has not begun.
-                    Standing::Blocked | Standing::Paused if ready.read_closed => self.close(slot),
+                match conn.state {
+                    ConnState::Idle => self.enqueue(slot),
+                    // The peer has disconnected, so cancel its blocked or paused command.
+                    ConnState::Blocked | ConnState::Paused if ready.read_closed => self.close(slot),
                     _ => {}
                 }
             }
         }
     }
 
-    /// Sends replies that wait. `false`: the connection is closed, or was.
+    /// Sends queued output. Returns `false` if the connection is closed.
     fn send_more(&mut self, slot: usize) -> bool {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
-        if conn.send_pending().is_err() || conn.is_done() {
+        if conn.send_pending().is_err() || conn.is_ready_to_close() {
             self.close(slot);
             return false;
         }
-        if conn.takes_more {
+        if conn.can_send_more {
             self.sending.push(slot);
         }
         true
     }
 
     fn enqueue(&mut self, slot: usize) {
-        self.conns[slot].standing = Standing::Queued;
+        self.conns[slot].state = ConnState::Queued;
         self.ready.push_back(slot);
     }
 
-    fn take_mail(&mut self) {
+    fn drain_mailbox(&mut self) {
         let mut inbox = std::mem::take(&mut self.inbox);
-        self.core.server.mailboxes[self.core.id].take(&mut inbox);
+        self.executor.server.mailboxes[self.executor.worker_id].take(&mut inbox);
         for message in inbox.drain(..) {
-            self.receive(message);
+            self.handle_message(message);
         }
         self.inbox = inbox;
-        self.send_told();
+        self.flush_pushes();
     }
 
-    fn receive(&mut self, message: Message) {
-        let Some(message) = self.beside.hold_back(message) else { return };
+    fn handle_message(&mut self, message: Message) {
+        let Some(message) = self.scheduler.defer_message(message) else { return };
         match message {
-            Message::Accepted(socket) => self.adopt(socket, None),
-            Message::Relayed(socket, caller) => self.adopt(socket, Some(*caller)),
-            Message::Retry => self.retry(),
-            Message::Help(replay) => self.core.help(&replay),
-            Message::Unblocked { conn, ticket, served } => {
-                self.end_try(conn, &ticket, served);
+            Message::Accepted(socket) => self.register_conn(socket, None),
+            Message::Relayed(socket, relayed) => self.register_conn(socket, Some(*relayed)),
+            Message::Retry => self.retry_all(),
+            Message::HelpReplay(replay) => self.executor.help_replay(&replay),
+            Message::ServeResult { conn, ticket, served } => {
+                self.handle_serve_result(conn, &ticket, served);
             }
-            Message::Unblock { conn, error } => self.dismiss(conn, error),
-            Message::Push { to, letter } => {
-                to.into_iter().for_each(|conn| self.push(conn, &letter));
+            Message::Unblock { conn, error } => self.handle_client_unblock(conn, error),
+            Message::Push { to, push } => {
+                to.into_iter().for_each(|conn| self.deliver_push(conn, &push));
             }
-            Message::Kill { conn, gently } => {
+            Message::Kill { conn, after_reply } => {
                 let Some(slot) = self.find(conn) else { return };
-                if gently && self.conns[slot].pending_bytes() > 0 {
+                if after_reply && self.conns[slot].pending_bytes() > 0 {
                     self.conns[slot].client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, true);
                 } else {
                     self.close(slot);
                 }
             }
-            Message::Reached => self.release_held(),
-            Message::Work(work) if work.is_long => self.errands.add(work),
-            Message::Work(work) => self.works.push(work),
-            Message::ShardChannelGone { conn, channel } => self.end_shard_channel(conn, &channel),
-            Message::EndWaits => self.end_all_waits(),
+            Message::LogAdvanced => self.check_log_waiters(),
+            Message::Task(task) if task.is_background => self.background_tasks.add(task),
+            Message::Task(task) => self.tasks.push(task),
+            Message::ShardChannelRemoved { conn, channel } => {
+                self.force_sunsubscribe(conn, &channel)
+            }
+            Message::Demoted => self.unblock_after_demotion(),
             Message::Rebind => {
                 if let Err(error) = self.listen() {
-                    tracing::warn!("Failed listening on the new addresses: {error}");
+                    tracing::warn!("Failed to listen on the new addresses: {error}");
                 }
             }
-            Message::Stop => self.stopping = true,
+            Message::Stop => self.is_stopping = true,
         }
     }
 
@@ -384,19 +399,19 @@ impl EventLoop {
         self.conns.get(slot).filter(|found| found.client.id == conn.client).map(|_| slot)
     }
 
-    fn retry(&mut self) {
-        self.beside.wake();
-        self.retry_conns();
+    fn retry_all(&mut self) {
+        self.scheduler.wake();
+        self.retry_parked();
     }
 
-    fn retry_conns(&mut self) {
-        for slot in std::mem::take(&mut self.aside) {
-            if self.conns.get(slot).is_some_and(|conn| conn.standing == Standing::Aside) {
+    fn retry_parked(&mut self) {
+        for slot in std::mem::take(&mut self.parked) {
+            if self.conns.get(slot).is_some_and(|conn| conn.state == ConnState::Parked) {
                 self.conns[slot].client.set_flag(ClientFlags::POSTPONED, false);
                 self.enqueue(slot);
             }
         }
-        if self.core.server.pause.until(self.core.now_ms).is_none() {
+        if self.executor.server.pause.until(self.executor.now_ms).is_none() {
             self.resume_paused();
         }
     }
@@ -404,7 +419,7 @@ impl EventLoop {
     fn resume_paused(&mut self) {
         for slot in std::mem::take(&mut self.paused) {
             if let Some(conn) = self.conns.get_mut(slot)
-                && conn.standing == Standing::Paused
+                && conn.state == ConnState::Paused
             {
                 conn.client.set_flag(ClientFlags::POSTPONED, false);
                 self.enqueue(slot);
@@ -412,257 +427,262 @@ impl EventLoop {
         }
     }
 
-    /// Puts a letter into the output of a connection, to be sent when the mail has been gone through.
-    fn push(&mut self, conn: ConnId, letter: &Letter) {
+    /// Queues a push message for a connection. It is sent after the mailbox has been drained.
+    fn deliver_push(&mut self, conn: ConnId, push: &PushMessage) {
         let Some(slot) = self.find(conn) else { return };
         let conn = &mut self.conns[slot];
-        if conn.client.info.is_overrun() {
-            conn.report_over_limit(&self.core);
+        if conn.client.info.is_over_push_limit() {
+            conn.report_over_limit(&self.executor);
             return self.close(slot);
         }
-        // It has its last reply already, or that is on its way.
+        // Nothing may follow the client's final reply.
         if conn.client.flags.has(ClientFlags::CLOSE_AFTER_REPLY) {
-            return conn.client.info.note_mail_taken(letter.bytes());
+            return conn.client.info.release_push(push.accounted_bytes());
         }
-        let reach = &self.core.server.reach;
-        if reach.holds_replies() {
-            // It may tell of a change that is not on the disk yet.
-            let logged = self.core.server.oplog.end();
-            if logged > reach.synced() {
+        let durable = &self.executor.server.durable_offset;
+        if durable.holds_replies() {
+            // The message may reveal a change that is not durable yet.
+            let log_end = self.executor.server.oplog.end();
+            if log_end > durable.synced() {
                 if !conn.waits_for_log() {
-                    self.held.push(slot);
+                    self.log_waiters.push(slot);
                 }
-                conn.hold_until(logged);
+                conn.hold_until(log_end);
             }
         }
-        let bytes = letter.read(conn.client.ear());
-        self.core.stats.net_output_bytes.add(bytes.len() as u64);
-        // It counts as output before it counts as mail no more, so that whoever publishes meanwhile sees it.
-        let held = if bytes.is_empty() { Ok(()) } else { conn.hold(bytes) };
+        let bytes = push.encoded_for(conn.client.push_mode());
+        self.executor.stats.net_output_bytes.add(bytes.len() as u64);
+        // Count the bytes as output before subtracting them from the pending pushes, so that a
+        // concurrent publisher never underestimates the total.
+        let queued = if bytes.is_empty() { Ok(()) } else { conn.queue_push(bytes) };
         let info = &conn.client.info;
-        info.note_mail_taken(letter.bytes());
-        if held.is_err() {
+        info.release_push(push.accounted_bytes());
+        if queued.is_err() {
             return self.close(slot);
         }
         if bytes.is_empty() {
             return;
         }
-        info.note_replies(bytes.len());
-        if !std::mem::replace(&mut conn.is_told, true) {
-            self.told.push(slot);
+        info.record_reply_bytes(bytes.len());
+        if !std::mem::replace(&mut conn.has_unsent_pushes, true) {
+            self.push_recipients.push(slot);
         }
-        if self.told.len() == TOLD_MAX {
-            self.send_told();
+        if self.push_recipients.len() == PUSH_RECIPIENTS_MAX {
+            self.flush_pushes();
         }
     }
 
-    /// Sends the messages that connections were given.
-    fn send_told(&mut self) {
-        let mut told = std::mem::take(&mut self.told);
-        for slot in told.drain(..) {
+    /// Sends the queued push messages.
+    fn flush_pushes(&mut self) {
+        let mut recipients = std::mem::take(&mut self.push_recipients);
+        for slot in recipients.drain(..) {
             let Some(conn) = self.conns.get_mut(slot) else { continue };
-            conn.is_told = false;
-            let was_sending = conn.takes_more;
+            conn.has_unsent_pushes = false;
+            let was_sending = conn.can_send_more;
             let is_lost = conn.send_pending().is_err();
-            conn.note_memory(&self.core.server.clients);
-            if is_lost || conn.is_done() || conn.is_over_limits(&self.core) {
+            conn.update_memory_usage(&self.executor.server.clients);
+            if is_lost || conn.is_ready_to_close() || conn.is_over_limits(&self.executor) {
                 self.close(slot);
-            } else if conn.takes_more && !was_sending {
+            } else if conn.can_send_more && !was_sending {
                 // The socket is still writable, so no further event would resume the output.
                 self.sending.push(slot);
             }
         }
-        self.told = told;
+        self.push_recipients = recipients;
     }
 
-    fn end_shard_channel(&mut self, conn: ConnId, channel: &[u8]) {
+    fn force_sunsubscribe(&mut self, conn: ConnId, channel: &[u8]) {
         let Some(slot) = self.find(conn) else { return };
         let client = &mut self.conns[slot].client;
         let info = client.info.clone();
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, client.resp);
-        if crate::commands::pubsub::lose_shard_channel(
-            &self.core.server,
+        if crate::commands::pubsub::drop_shard_subscription(
+            &self.executor.server,
             client,
             channel,
             &mut reply,
         ) {
-            // Behind the messages of the channel that wait for it already.
+            // Go through the mailbox, so that the confirmation follows the channel's pending
+            // messages.
             let out: Arc<[u8]> = out.into();
-            let mut mail = self.core.server.mail(ClientClass::Pubsub);
-            mail.add(&[info], &Letter::new(out.clone(), out));
-            mail.post();
+            let mut batch = self.executor.server.push_batch(ClientClass::Pubsub);
+            batch.add(&[info], &PushMessage::new(out.clone(), out));
+            batch.post();
         }
     }
 
-    /// Reads from some ready connections, up to `max`, and hands what they sent to the round. Answers
-    /// how many had their turn.
-    fn gather(&mut self, max: usize) -> usize {
-        let mut turns = 0;
-        while turns < max.min(VISITS_MAX) && self.round.space().len() >= READ_BYTES {
+    /// Reads from up to `max` ready connections and adds their requests to the round. Returns the
+    /// number of queue entries consumed.
+    fn read_ready_conns(&mut self, max: usize) -> usize {
+        let mut count = 0;
+        while count < max.min(CONNS_PER_ROUND_MAX) && self.round.spare_input().len() >= READ_BYTES {
             let Some(slot) = self.ready.pop_front() else { break };
-            turns += 1;
+            count += 1;
             match self.conns.get_mut(slot) {
-                Some(conn) if conn.standing == Standing::Queued => {
+                Some(conn) if conn.state == ConnState::Queued => {
                     if conn.is_held() {
-                        conn.standing = Standing::Held;
+                        conn.state = ConnState::AwaitingDurability;
                     } else {
                         self.read(slot);
                     }
                 }
-                // The entry is out of date: its connection is gone, or waits for something else.
+                // Stale queue entry: the connection is closed or in another state.
                 _ => {}
             }
         }
         let mut received = std::mem::take(&mut self.received);
-        for one in received.drain(..) {
-            self.hand_over(one);
+        for input in received.drain(..) {
+            self.add_to_round(input);
         }
         self.received = received;
-        turns
+        count
     }
 
-    /// Runs the requests of the round, and ends it.
+    /// Runs the requests of the current round and applies the outcomes.
     fn run_round(&mut self) {
-        while let Some(script) = self.round.run(&mut self.core, &mut self.conns, &mut self.outcomes)
+        while let Some(request) =
+            self.round.run(&mut self.executor, &mut self.conns, &mut self.outcomes)
         {
-            self.begin_step(script);
+            self.start_transaction(request);
         }
-        self.core.leave();
-        self.settle_all();
-        for slot in std::mem::take(&mut self.closed) {
+        self.executor.leave_batch();
+        self.apply_outcomes();
+        for slot in std::mem::take(&mut self.to_close) {
             self.close(slot);
         }
         self.evict_clients();
     }
 
-    /// Puts the connections where the round left them.
-    fn settle_all(&mut self) {
+    /// Applies the outcomes of the round to their connections.
+    fn apply_outcomes(&mut self) {
         let mut outcomes = std::mem::take(&mut self.outcomes);
         for outcome in outcomes.drain(..) {
-            self.settle(outcome);
+            self.apply_outcome(outcome);
         }
         self.outcomes = outcomes;
     }
 
-    /// Reads once from a connection. What came is parsed when all have been read: the kernel's work
-    /// for a connection and ours push each other out of the caches.
+    /// Reads once from a connection. Parsing is deferred until all connections have been read,
+    /// because the kernel's work and the parser would evict each other from the CPU caches.
     fn read(&mut self, slot: usize) {
         let conn = &mut self.conns[slot];
-        conn.standing = Standing::Idle;
-        let stashed = !conn.stash.is_empty();
-        let mut received = Received { conn: slot, bytes: 0..0, ended: false };
+        conn.state = ConnState::Idle;
+        let has_buffered_input = !conn.query_buffer.is_empty();
+        let mut received = Received { slot, bytes: 0..0, is_eof: false };
         if conn.readable {
-            let result = if stashed {
-                conn.read_into_stash()
+            let result = if has_buffered_input {
+                conn.read_into_query_buffer()
             } else {
-                let space = self.round.space();
+                let space = self.round.spare_input();
                 let wanted = READ_BYTES.min(space.len());
                 conn.read_into(&mut space[..wanted])
             };
-            self.core.stats.reads.add(1);
+            self.executor.stats.reads.add(1);
             match result {
-                Ok(0) if !stashed => return self.closed.push(slot),
-                Ok(0) => (conn.readable, received.ended) = (true, true),
+                Ok(0) if !has_buffered_input => return self.to_close.push(slot),
+                Ok(0) => (conn.readable, received.is_eof) = (true, true),
                 Ok(len) => {
-                    self.core.stats.net_input_bytes.add(len as u64);
-                    conn.note_received(len, self.core.now_ms);
-                    if !stashed {
-                        received.bytes = self.round.keep(len);
+                    self.executor.stats.net_input_bytes.add(len as u64);
+                    conn.record_received(len, self.executor.now_ms);
+                    if !has_buffered_input {
+                        received.bytes = self.round.commit_input(len);
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => conn.readable = false,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return self.closed.push(slot),
+                Err(_) => return self.to_close.push(slot),
             }
         }
         self.received.push(received);
     }
 
-    /// Hands what a connection has sent, and had kept from before, to the round.
-    fn hand_over(&mut self, Received { conn: slot, bytes, ended }: Received) {
+    /// Adds a connection's new and buffered input to the round, after checking the query buffer
+    /// limit.
+    fn add_to_round(&mut self, Received { slot, bytes, is_eof }: Received) {
         let conn = &mut self.conns[slot];
-        let limits = conn.limits(&self.core.server);
-        let limit = self.core.server.config.client_query_buffer_limit.get() as usize;
+        let limits = conn.limits(&self.executor.server);
+        let limit = self.executor.server.config.client_query_buffer_limit.get() as usize;
         // As in Valkey, the commands that MULTI has queued count towards the limit.
         let queued = conn.client.multi.as_ref().map_or(0, |multi| multi.argument_bytes);
-        if conn.stash.len() + queued > limit {
-            self.core.stats.client_query_buffer_limit_disconnections.add(1);
+        if conn.query_buffer.len() + queued > limit {
+            self.executor.stats.client_query_buffer_limit_disconnections.add(1);
             tracing::warn!(
                 "Closing client that reached max query buffer length: id={} addr={}",
                 conn.client.id,
                 conn.client.info.addr
             );
-            return self.closed.push(slot);
+            return self.to_close.push(slot);
         }
-        let visits = self.round.visits();
-        let stashed = !conn.stash.is_empty();
-        if stashed {
-            self.round.add_stash(slot, conn, limits);
+        let pipeline_count = self.round.pipeline_count();
+        let has_buffered_input = !conn.query_buffer.is_empty();
+        if has_buffered_input {
+            self.round.add_query_buffer(slot, conn, limits);
         } else if !bytes.is_empty() {
             self.round.add_read(slot, conn, bytes, limits);
         }
-        if ended && self.round.visits() == visits {
-            // Nor was there a request left that had waited.
-            return self.closed.push(slot);
+        if is_eof && self.round.pipeline_count() == pipeline_count {
+            // EOF, and no complete request is left in the query buffer.
+            return self.to_close.push(slot);
         }
-        if stashed || !conn.stash.is_empty() {
-            conn.note_stash();
-            conn.note_memory(&self.core.server.clients);
+        if has_buffered_input || !conn.query_buffer.is_empty() {
+            conn.publish_query_buffer_stats();
+            conn.update_memory_usage(&self.executor.server.clients);
         }
         if conn.readable {
-            // Goes on after this round, behind the others.
+            // Read the rest after this round, behind the other ready connections.
             self.enqueue(slot);
         }
     }
 
-    /// Puts a connection where its round left it.
-    fn settle(&mut self, outcome: Outcome) {
-        let slot = outcome.conn;
+    /// Moves a connection to its next state after a round, or closes it.
+    fn apply_outcome(&mut self, outcome: ConnOutcome) {
+        let slot = outcome.slot;
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let drained = conn.pending_bytes() == 0;
         if conn.client.flags.has(ClientFlags::REPLICA) {
-            return self.give_away(slot);
+            return self.hand_off_link(slot);
         }
-        let close =
-            outcome.lost || conn.client.info.killed.load(Ordering::Relaxed) || conn.is_done();
+        let close = outcome.must_close
+            || conn.client.info.killed.load(Ordering::Relaxed)
+            || conn.is_ready_to_close();
         if close {
             return self.close(slot);
         }
-        conn.note_memory(&self.core.server.clients);
-        if !drained && conn.is_over_limits(&self.core) {
+        conn.update_memory_usage(&self.executor.server.clients);
+        if !drained && conn.is_over_limits(&self.executor) {
             return self.close(slot);
         }
-        if conn.takes_more {
+        if conn.can_send_more {
             self.sending.push(slot);
         }
         if conn.waits_for_log() {
-            self.held.push(slot);
+            self.log_waiters.push(slot);
         }
         match outcome.stopped {
-            None | Some(Next::Continue) => {
-                if std::mem::take(&mut conn.awaits_auth) && conn.standing == Standing::Idle {
+            None | Some(NextAction::Continue) => {
+                if std::mem::take(&mut conn.awaits_auth) && conn.state == ConnState::Idle {
                     self.enqueue(slot);
                 }
             }
-            Some(Next::PutAside) => {
-                self.core.stats.put_aside.add(1);
-                conn.standing = Standing::Aside;
-                if conn.client.awaited.is_some() {
-                    // For others it is as if it was blocked.
+            Some(NextAction::Parked) => {
+                self.executor.stats.parked.add(1);
+                conn.state = ConnState::Parked;
+                if conn.client.pending_reply.is_some() {
+                    // Other clients see it as blocked.
                     conn.client.set_flag(ClientFlags::POSTPONED, true);
                 }
-                self.aside.push(slot);
+                self.parked.push(slot);
             }
-            Some(Next::Paused) => {
-                conn.standing = Standing::Paused;
+            Some(NextAction::Paused) => {
+                conn.state = ConnState::Paused;
                 conn.client.set_flag(ClientFlags::POSTPONED, true);
                 self.paused.push(slot);
             }
-            Some(Next::Blocked) if conn.read_closed => self.close(slot),
-            Some(Next::Blocked) => {
-                conn.standing = Standing::Blocked;
-                let at = conn.client.blocked.as_ref().and_then(|blocked| blocked.next_ms());
+            Some(NextAction::Blocked) if conn.read_closed => self.close(slot),
+            Some(NextAction::Blocked) => {
+                conn.state = ConnState::Blocked;
+                let at = conn.client.blocked.as_ref().and_then(|blocked| blocked.next_timer_ms());
                 if let Some(at) = at {
                     self.timers.push(Reverse((at, slot, conn.client.id)));
                 }

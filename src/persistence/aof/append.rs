@@ -1,4 +1,5 @@
-//! A file that grows at its end by whole commands, whatever the disk does.
+//! Appends commands to a file, and rolls back partial writes so that the file ends at a command
+//! boundary.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -6,47 +7,47 @@ use std::sync::Arc;
 
 use crate::types::SharedBytes;
 
-/// What is wanted of a file. Tests have one that fails when they like.
-pub(super) trait Disk: Write {
+/// The file operations that [`Appender`] needs. Tests implement it to inject failures.
+pub(super) trait AppendTarget: Write {
     fn truncate(&mut self, len: u64) -> io::Result<()>;
 }
 
-impl Disk for Arc<File> {
+impl AppendTarget for Arc<File> {
     fn truncate(&mut self, len: u64) -> io::Result<()> {
         self.set_len(len)
     }
 }
 
-/// Why nothing, or only a part, was written.
+/// A failed or partial write.
 #[derive(Debug)]
 pub(super) struct WriteFailure {
     pub(super) error: io::Error,
-    /// The part, and why it could not be taken back.
-    pub(super) stuck: Option<(usize, io::Error)>,
+    /// If a partial write could not be rolled back: its length and the `ftruncate` error.
+    pub(super) truncate_error: Option<(usize, io::Error)>,
 }
 
-/// See the module documentation. The file is opened for appending.
+/// A write queue for a file that was opened in append mode.
 #[derive(Debug)]
 pub(super) struct Appender<F> {
     file: F,
     len: u64,
     synced_len: u64,
-    /// What is yet to be written, and how much of its first part is.
+    /// The unwritten buffers, and how many bytes of the first one have been written.
     queue: Vec<SharedBytes>,
-    written: usize,
+    head_written: usize,
 }
 
-impl<F: Disk> Appender<F> {
+impl<F: AppendTarget> Appender<F> {
     pub(super) fn new(file: F, len: u64) -> Self {
-        Self { file, len, synced_len: len, queue: Vec::new(), written: 0 }
+        Self { file, len, synced_len: len, queue: Vec::new(), head_written: 0 }
     }
 
-    /// Bytes that are in the file.
+    /// Returns the length of the file.
     pub(super) fn len(&self) -> u64 {
         self.len
     }
 
-    /// How many of them will be there after a power failure.
+    /// Returns the number of bytes that have been fsynced.
     pub(super) fn synced_len(&self) -> u64 {
         self.synced_len
     }
@@ -58,65 +59,71 @@ impl<F: Disk> Appender<F> {
     }
 
     pub(super) fn queued_bytes(&self) -> usize {
-        self.queue.iter().map(|part| part.len()).sum::<usize>() - self.written
+        self.queue.iter().map(|part| part.len()).sum::<usize>() - self.head_written
     }
 
-    /// Writes all that is queued. If that fails, half a command is taken out of the file again, and the queue
-    /// is as it was.
+    /// Writes all queued buffers. On failure, truncates the partial write and leaves the queue
+    /// unchanged.
     pub(super) fn write(&mut self) -> Result<(), WriteFailure> {
-        let (mut done, mut skipped) = (0, self.written);
+        let (mut written_bytes, mut skipped) = (0, self.head_written);
         for part in &self.queue {
             let mut rest = &part[std::mem::take(&mut skipped)..];
             while !rest.is_empty() {
                 match self.file.write(rest) {
-                    Ok(0) => return Err(self.fail(done, io::ErrorKind::WriteZero.into())),
+                    Ok(0) => {
+                        return Err(self.rollback_partial_write(
+                            written_bytes,
+                            io::ErrorKind::WriteZero.into(),
+                        ));
+                    }
                     Ok(written) => {
-                        done += written;
+                        written_bytes += written;
                         rest = &rest[written..];
                     }
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => return Err(self.fail(done, error)),
+                    Err(error) => return Err(self.rollback_partial_write(written_bytes, error)),
                 }
             }
         }
-        self.len += done as u64;
+        self.len += written_bytes as u64;
         self.queue.clear();
-        self.written = 0;
+        self.head_written = 0;
         Ok(())
     }
 
-    /// Takes back `done` bytes; where that fails too, what follows them has to come next.
-    fn fail(&mut self, done: usize, error: io::Error) -> WriteFailure {
-        if done == 0 {
-            return WriteFailure { error, stuck: None };
+    /// Truncates the last `written_bytes` bytes. If that fails too, removes them from the queue, so
+    /// that the next write continues after them.
+    fn rollback_partial_write(&mut self, written_bytes: usize, error: io::Error) -> WriteFailure {
+        if written_bytes == 0 {
+            return WriteFailure { error, truncate_error: None };
         }
-        let Err(flaw) = self.file.truncate(self.len) else {
-            return WriteFailure { error, stuck: None };
+        let Err(truncate_error) = self.file.truncate(self.len) else {
+            return WriteFailure { error, truncate_error: None };
         };
-        self.len += done as u64;
-        let mut written = self.written + done;
-        let mut whole = 0;
-        while let Some(part) = self.queue.get(whole).filter(|part| part.len() <= written) {
+        self.len += written_bytes as u64;
+        let mut written = self.head_written + written_bytes;
+        let mut complete_parts = 0;
+        while let Some(part) = self.queue.get(complete_parts).filter(|part| part.len() <= written) {
             written -= part.len();
-            whole += 1;
+            complete_parts += 1;
         }
-        self.queue.drain(..whole);
-        self.written = written;
-        WriteFailure { error, stuck: Some((done, flaw)) }
+        self.queue.drain(..complete_parts);
+        self.head_written = written;
+        WriteFailure { error, truncate_error: Some((written_bytes, truncate_error)) }
     }
 
-    /// The disk has what was in the file when it had this length.
-    pub(super) fn note_synced(&mut self, len: u64) {
+    /// Records that the first `len` bytes have been fsynced.
+    pub(super) fn set_synced_len(&mut self, len: u64) {
         self.synced_len = len;
     }
 
-    /// Goes on in another file, which has the same content, and that on the disk.
-    pub(super) fn move_to(&mut self, file: F) {
+    /// Switches to another file, which must be an fsynced copy of the current one.
+    pub(super) fn switch_file(&mut self, file: F) {
         self.file = file;
         self.synced_len = self.len;
     }
 
-    pub(super) fn disk(&self) -> &F {
+    pub(super) fn file(&self) -> &F {
         &self.file
     }
 }
@@ -126,18 +133,18 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// A disk that takes only so many bytes at a time, and is full at times.
+    /// A disk with short writes and intermittent `ENOSPC`.
     #[derive(Debug, Default)]
-    struct Moody {
+    struct FlakyDisk {
         content: Vec<u8>,
-        /// What the next calls do: take so many bytes, or fail.
-        moods: Vec<Option<usize>>,
-        keeps_all: bool,
+        /// The outcomes of the next writes, last first: the bytes accepted, or `None` for an error.
+        outcomes: Vec<Option<usize>>,
+        truncate_fails: bool,
     }
 
-    impl Write for Moody {
+    impl Write for FlakyDisk {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            match self.moods.pop() {
+            match self.outcomes.pop() {
                 Some(None) => Err(io::ErrorKind::StorageFull.into()),
                 Some(Some(taken)) => {
                     let taken = taken.min(bytes.len());
@@ -156,9 +163,9 @@ mod tests {
         }
     }
 
-    impl Disk for Moody {
+    impl AppendTarget for FlakyDisk {
         fn truncate(&mut self, len: u64) -> io::Result<()> {
-            if self.keeps_all {
+            if self.truncate_fails {
                 return Err(io::ErrorKind::PermissionDenied.into());
             }
             self.content.truncate(len as usize);
@@ -167,15 +174,15 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever fails and when, the file ends up with all parts in their order, and in between with
-        /// whole parts, if it can be truncated.
+        /// The file eventually contains all parts in order, whichever writes fail. If truncation
+        /// works, it never ends within a batch.
         #[test]
         fn everything_is_written_once(
             batches in proptest::collection::vec(proptest::collection::vec(0usize..9, 0..5), 1..8),
-            moods in proptest::collection::vec(proptest::option::weighted(0.7, 0usize..6), 0..20),
-            keeps_all: bool,
+            outcomes in proptest::collection::vec(proptest::option::weighted(0.7, 0usize..6), 0..20),
+            truncate_fails: bool,
         ) {
-            let disk = Moody { content: b"old".to_vec(), moods, keeps_all };
+            let disk = FlakyDisk { content: b"old".to_vec(), outcomes, truncate_fails };
             let mut appender = Appender::new(disk, 3);
             let (mut all, mut number) = (b"old".to_vec(), 0u8);
             let mut ends = vec![3];
@@ -192,7 +199,7 @@ mod tests {
                 prop_assert!(all.starts_with(content));
                 prop_assert_eq!(appender.len(), content.len() as u64);
                 prop_assert_eq!(appender.queued_bytes(), all.len() - content.len());
-                prop_assert!(keeps_all || ends.contains(&content.len()));
+                prop_assert!(truncate_fails || ends.contains(&content.len()));
                 prop_assert!(!is_written || content.len() == all.len());
             }
             while appender.write().is_err() {}

@@ -1,6 +1,6 @@
-//! `tsubame check-aof`: whether the files of an append-only file can be loaded, and how to make them so.
+//! `tsubame check-aof`: validates and repairs an AOF.
 //!
-//! Options, output and exit codes are those of `valkey-check-aof`.
+//! The options, output and exit codes match `valkey-check-aof`.
 
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
@@ -10,24 +10,24 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::manifest::{Manifest, ManifestError};
-use super::reader::{Commands, Fault};
+use super::reader::{CommandReader, ReadError};
 use crate::protocol::Args;
 use crate::rdb::{self, Item};
 use crate::sys::error_text;
 
-/// What is to be done with what does not belong there.
+/// The repair that the command line requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mend {
-    Nothing,
-    /// Takes away what is behind the last whole command, once somebody has agreed.
+enum Repair {
+    None,
+    /// `--fix`: truncates after the last complete command, once the user confirms.
     Truncate,
-    /// Takes away what was written after this second.
-    GoBack(i64),
+    /// `--truncate-to-timestamp`: removes everything written after this Unix time in seconds.
+    TruncateToTimestamp(i64),
 }
 
-/// Why the check ends before the last file. What there is to say of it is its text.
+/// An error that aborts the check. Its message is printed as is.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum CheckError {
     #[error("Cannot open file {path}: {}{abort}", error_text(.error))]
     Open { path: String, error: io::Error, abort: &'static str },
     #[error("{0}")]
@@ -35,7 +35,7 @@ enum Failure {
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("{0}")]
-    Bad(String),
+    Invalid(String),
 }
 
 fn usage(program: &str) -> String {
@@ -44,91 +44,92 @@ fn usage(program: &str) -> String {
     )
 }
 
-/// Runs the tool with the words behind its name, which is `program`.
+/// Runs the tool. `args` are the arguments after the program name.
 pub fn main(program: &str, args: &[Vec<u8>]) -> ExitCode {
     let out = &mut io::stdout().lock();
-    let Some((mend, path)) = parse(args) else {
-        // Nobody reads on: the exit code says it, too.
+    let Some((repair, path)) = parse_args(args) else {
+        // Ignore write errors. The exit code also reports the failure.
         let _ = out.write_all(usage(program).as_bytes());
         return ExitCode::FAILURE;
     };
-    match check(&path, mend, out, &mut io::stdin().lock()) {
+    match check(&path, repair, out, &mut io::stdin().lock()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            let _ = writeln!(out, "{failure}");
+        Err(error) => {
+            let _ = writeln!(out, "{error}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn parse(args: &[Vec<u8>]) -> Option<(Mend, PathBuf)> {
+fn parse_args(args: &[Vec<u8>]) -> Option<(Repair, PathBuf)> {
     let (path, options) = args.split_last()?;
-    let mend = match options {
-        [] if !path.starts_with(b"--") => Mend::Nothing,
-        [option] if option == b"--fix" => Mend::Truncate,
-        [option, second] if option == b"--truncate-to-timestamp" => {
-            // 0 is no second to go back to, as in Valkey.
-            match std::str::from_utf8(second).ok()?.parse().ok()? {
-                0 => Mend::Nothing,
-                second => Mend::GoBack(second),
+    let repair = match options {
+        [] if !path.starts_with(b"--") => Repair::None,
+        [option] if option == b"--fix" => Repair::Truncate,
+        [option, timestamp] if option == b"--truncate-to-timestamp" => {
+            // As in Valkey, timestamp 0 disables truncation.
+            match std::str::from_utf8(timestamp).ok()?.parse().ok()? {
+                0 => Repair::None,
+                timestamp => Repair::TruncateToTimestamp(timestamp),
             }
         }
         _ => return None,
     };
-    Some((mend, OsStr::from_bytes(path).into()))
+    Some((repair, OsStr::from_bytes(path).into()))
 }
 
-/// Checks what lies at `path`. `answers` is where it is read whether a file may be cut.
+/// Checks the manifest or single AOF at `path`. Confirmations are read from `input`.
 fn check(
     path: &Path,
-    mend: Mend,
+    repair: Repair,
     out: &mut dyn Write,
-    answers: &mut dyn BufRead,
-) -> Result<(), Failure> {
-    let mut tool = Tool { mend, out, answers };
+    input: &mut dyn BufRead,
+) -> Result<(), CheckError> {
+    let mut checker = Checker { repair, out, input };
     if !is_manifest(path)? {
-        writeln!(tool.out, "Start checking Old-Style AOF")?;
-        return tool.check_file(path, "AOF", true);
+        writeln!(checker.out, "Start checking Old-Style AOF")?;
+        return checker.check_file(path, "AOF", true);
     }
-    writeln!(tool.out, "Start checking Multi Part AOF")?;
+    writeln!(checker.out, "Start checking Multi Part AOF")?;
     let manifest = Manifest::read(path)?.unwrap_or_default();
-    let folder = path.parent().unwrap_or(Path::new(""));
+    let dir = path.parent().unwrap_or(Path::new(""));
     if let Some(base) = &manifest.base {
-        let path = folder.join(&base.name);
-        let form = if rdb_magic(&mut open(&path, ", aborting...")?)? { "RDB" } else { "RESP" };
-        writeln!(tool.out, "Start to check BASE AOF ({form} format).")?;
-        tool.check_file(&path, "BASE AOF", manifest.increments.is_empty())?;
+        let path = dir.join(&base.name);
+        let format_name =
+            if has_rdb_magic(&mut open(&path, ", aborting...")?)? { "RDB" } else { "RESP" };
+        writeln!(checker.out, "Start to check BASE AOF ({format_name} format).")?;
+        checker.check_file(&path, "BASE AOF", manifest.incr_files.is_empty())?;
     }
-    if !manifest.increments.is_empty() {
-        writeln!(tool.out, "Start to check INCR files.")?;
+    if !manifest.incr_files.is_empty() {
+        writeln!(checker.out, "Start to check INCR files.")?;
     }
-    for (index, part) in manifest.increments.iter().enumerate() {
-        let is_last = index + 1 == manifest.increments.len();
-        tool.check_file(&folder.join(&part.name), "INCR AOF", is_last)?;
+    for (index, part) in manifest.incr_files.iter().enumerate() {
+        let is_last = index + 1 == manifest.incr_files.len();
+        checker.check_file(&dir.join(&part.name), "INCR AOF", is_last)?;
     }
-    writeln!(tool.out, "All AOF files and manifest are valid")?;
+    writeln!(checker.out, "All AOF files and manifest are valid")?;
     Ok(())
 }
 
-struct Tool<'a> {
-    mend: Mend,
+struct Checker<'a> {
+    repair: Repair,
     out: &'a mut dyn Write,
-    answers: &'a mut dyn BufRead,
+    input: &'a mut dyn BufRead,
 }
 
-/// How far a file is in order.
+/// The valid prefix of a file.
 #[derive(Debug, Default)]
-struct Extent {
-    good: u64,
+struct ScanResult {
+    valid_bytes: u64,
     lines: usize,
-    /// Where the first line begins with a later second than is wanted.
-    later: Option<u64>,
-    flaw: Option<String>,
+    /// The offset of the first timestamp annotation that is later than the requested time.
+    cutoff_offset: Option<u64>,
+    error: Option<String>,
 }
 
-impl Tool<'_> {
-    fn check_file(&mut self, path: &Path, kind: &str, is_last: bool) -> Result<(), Failure> {
-        // A single file goes by the name that was given.
+impl Checker<'_> {
+    fn check_file(&mut self, path: &Path, kind: &str, is_last: bool) -> Result<(), CheckError> {
+        // A single file is reported with the path that was given.
         let name =
             if kind == "AOF" { path.as_os_str() } else { path.file_name().unwrap_or_default() };
         let name = name.display();
@@ -138,44 +139,46 @@ impl Tool<'_> {
             writeln!(self.out, "{kind} {name} is empty")?;
             return Ok(());
         }
-        let extent = self.extent(path)?;
-        if let (Some(at), Mend::GoBack(second)) = (extent.later, self.mend) {
-            return self.go_back(path, second, at, is_last);
+        let scan = self.scan(path)?;
+        if let (Some(at), Repair::TruncateToTimestamp(timestamp)) =
+            (scan.cutoff_offset, self.repair)
+        {
+            return self.truncate_to_timestamp(path, timestamp, at, is_last);
         }
-        if let Some(flaw) = &extent.flaw {
-            writeln!(self.out, "{flaw}")?;
+        if let Some(error) = &scan.error {
+            writeln!(self.out, "{error}")?;
         }
-        let Extent { good, lines, .. } = extent;
-        // The line that comes next.
+        let ScanResult { valid_bytes, lines, .. } = scan;
+        // The number of the first line after the valid prefix.
         let line = lines + 1;
-        let diff = size - good;
-        if let (0, Mend::GoBack(second)) = (diff, self.mend) {
-            writeln!(self.out, "Truncate nothing in AOF {name} to timestamp {second}")?;
+        let diff = size - valid_bytes;
+        if let (0, Repair::TruncateToTimestamp(timestamp)) = (diff, self.repair) {
+            writeln!(self.out, "Truncate nothing in AOF {name} to timestamp {timestamp}")?;
         } else {
             writeln!(
                 self.out,
-                "AOF analyzed: filename={name}, size={size}, ok_up_to={good}, \
+                "AOF analyzed: filename={name}, size={size}, ok_up_to={valid_bytes}, \
                  ok_up_to_line={line}, diff={diff}"
             )?;
         }
-        match (diff, self.mend) {
+        match (diff, self.repair) {
             (0, _) => {}
-            (_, Mend::Truncate) if !is_last => {
-                return Err(Failure::Bad(format!(
+            (_, Repair::Truncate) if !is_last => {
+                return Err(CheckError::Invalid(format!(
                     "Failed to truncate AOF {name} because it is not the last file"
                 )));
             }
-            (_, Mend::Truncate) => {
-                self.ask(&format!(
-                    "This will shrink the AOF {name} from {size} bytes, with {diff} bytes, to {good} \
+            (_, Repair::Truncate) => {
+                self.confirm(&format!(
+                    "This will shrink the AOF {name} from {size} bytes, with {diff} bytes, to {valid_bytes} \
                      bytes"
                 ))?;
-                truncate(path, good)?;
+                truncate(path, valid_bytes)?;
                 writeln!(self.out, "Successfully truncated AOF {name}")?;
                 return Ok(());
             }
             _ => {
-                return Err(Failure::Bad(format!(
+                return Err(CheckError::Invalid(format!(
                     "AOF {name} is not valid. Use the --fix option to try fixing it."
                 )));
             }
@@ -184,86 +187,96 @@ impl Tool<'_> {
         Ok(())
     }
 
-    /// Takes away what was written later than `second`, from `at` on.
-    fn go_back(&mut self, path: &Path, second: i64, at: u64, is_last: bool) -> Result<(), Failure> {
-        let path_shown = path.display();
+    /// Truncates the file at `at`, the offset of the first write after `timestamp`.
+    fn truncate_to_timestamp(
+        &mut self,
+        path: &Path,
+        timestamp: i64,
+        at: u64,
+        is_last: bool,
+    ) -> Result<(), CheckError> {
+        let display_path = path.display();
         if at == 0 {
-            return Err(Failure::Bad(format!(
-                "AOF {path_shown} has nothing before timestamp {second}, aborting..."
+            return Err(CheckError::Invalid(format!(
+                "AOF {display_path} has nothing before timestamp {timestamp}, aborting..."
             )));
         }
         if !is_last {
-            return Err(Failure::Bad(format!(
-                "Failed to truncate AOF {path_shown} to timestamp {second} to offset {at} because it is \
+            return Err(CheckError::Invalid(format!(
+                "Failed to truncate AOF {display_path} to timestamp {timestamp} to offset {at} because it is \
                  not the last file.\nIf you insist, please delete all files after this file according to \
                  the manifest file and delete the corresponding records in manifest file manually. Then \
                  re-run check-aof."
             )));
         }
         truncate(path, at)?;
-        writeln!(self.out, "Successfully truncated AOF {path_shown} to timestamp {second}")?;
+        writeln!(self.out, "Successfully truncated AOF {display_path} to timestamp {timestamp}")?;
         Ok(())
     }
 
-    /// Ends the check unless somebody agrees.
-    fn ask(&mut self, what: &str) -> Result<(), Failure> {
-        write!(self.out, "{what}\nContinue? [y/N]: ")?;
+    /// Asks the user for confirmation, and fails if it is declined.
+    fn confirm(&mut self, prompt: &str) -> Result<(), CheckError> {
+        write!(self.out, "{prompt}\nContinue? [y/N]: ")?;
         self.out.flush()?;
         let mut answer = String::new();
-        self.answers.read_line(&mut answer)?;
+        self.input.read_line(&mut answer)?;
         if answer.starts_with(['y', 'Y']) {
             Ok(())
         } else {
-            Err(Failure::Bad("Aborting...".to_owned()))
+            Err(CheckError::Invalid("Aborting...".to_owned()))
         }
     }
 
-    /// Reads a file to its end, or as far as it is in order.
-    fn extent(&mut self, path: &Path) -> Result<Extent, Failure> {
+    /// Scans a file up to its end or its first error.
+    fn scan(&mut self, path: &Path) -> Result<ScanResult, CheckError> {
         let mut file = open(path, ", aborting...")?;
-        let mut extent = Extent::default();
-        let mut commands = if rdb_magic(&mut file)? {
+        let mut scan = ScanResult::default();
+        let mut commands = if has_rdb_magic(&mut file)? {
             let (file, rest, at) = self.check_preamble(File::open(path)?)?;
-            extent.good = at;
-            Commands::new(file, at, rest)
+            scan.valid_bytes = at;
+            CommandReader::new(file, at, rest)
         } else {
-            Commands::new(File::open(path)?, 0, Vec::new())
+            CommandReader::new(File::open(path)?, 0, Vec::new())
         };
-        let limit = if let Mend::GoBack(second) = self.mend { second } else { i64::MAX };
-        // Where the open transaction began.
+        let limit = if let Repair::TruncateToTimestamp(timestamp) = self.repair {
+            timestamp
+        } else {
+            i64::MAX
+        };
+        // The offset and line at which the open transaction starts.
         let mut multi: Option<(u64, usize)> = None;
         loop {
             let block = match commands.next_block() {
                 Ok(Some(block)) => block,
                 Ok(None) => break,
-                Err(Fault::Io(error)) => return Err(error.into()),
-                Err(Fault::Truncated { at }) => {
-                    extent.flaw = Some(format!("{at:#18x}: Unexpected end of file"));
+                Err(ReadError::Io(error)) => return Err(error.into()),
+                Err(ReadError::Truncated { at }) => {
+                    scan.error = Some(format!("{at:#18x}: Unexpected end of file"));
                     break;
                 }
-                Err(Fault::Malformed { at, reason }) => {
-                    extent.flaw = Some(format!("{at:#18x}: {reason}"));
+                Err(ReadError::Malformed { at, reason }) => {
+                    scan.error = Some(format!("{at:#18x}: {reason}"));
                     break;
                 }
             };
-            let lines = extent.lines;
+            let lines = scan.lines;
             for item in &block.items {
                 let (start, args) = (block.start_of(*item), block.args(*item));
-                if block.timestamp(*item).is_some_and(|second| second > limit) {
-                    extent.later = Some(start);
-                    return Ok(extent);
+                if block.timestamp(*item).is_some_and(|timestamp| timestamp > limit) {
+                    scan.cutoff_offset = Some(start);
+                    return Ok(scan);
                 }
                 let is = |args: &Args<'_>, word| !args.is_empty() && args.is(0, word);
                 let line = || lines + block.lines_before(Some(*item));
-                let flaw = match multi {
+                let problem = match multi {
                     Some(_) if is(&args, "multi") => "Unexpected MULTI",
                     None if is(&args, "exec") => "Unexpected EXEC",
                     _ => "",
                 };
-                if !flaw.is_empty() {
-                    extent.flaw = Some(format!("{start:#18x}: {flaw} in AOF {}", path.display()));
-                    (extent.good, extent.lines) = multi.unwrap_or_else(|| (start, line()));
-                    return Ok(extent);
+                if !problem.is_empty() {
+                    scan.error = Some(format!("{start:#18x}: {problem} in AOF {}", path.display()));
+                    (scan.valid_bytes, scan.lines) = multi.unwrap_or_else(|| (start, line()));
+                    return Ok(scan);
                 }
                 if is(&args, "multi") {
                     multi = Some((start, line()));
@@ -271,23 +284,23 @@ impl Tool<'_> {
                     multi = None;
                 }
             }
-            extent.good = block.end();
-            extent.lines = lines + block.lines_before(None);
+            scan.valid_bytes = block.end();
+            scan.lines = lines + block.lines_before(None);
         }
         if let Some((at, line)) = multi {
-            if extent.flaw.is_none() {
-                let end = extent.good;
-                let flaw = format!("{end:#18x}: Reached EOF before reading EXEC for MULTI");
-                extent.flaw = Some(flaw);
+            if scan.error.is_none() {
+                let end = scan.valid_bytes;
+                let problem = format!("{end:#18x}: Reached EOF before reading EXEC for MULTI");
+                scan.error = Some(problem);
             }
-            (extent.good, extent.lines) = (at, line);
+            (scan.valid_bytes, scan.lines) = (at, line);
         }
-        Ok(extent)
+        Ok(scan)
     }
 
-    /// Checks the RDB that a file begins with; answers the file, what was read of it behind that, and where
-    /// that begins.
-    fn check_preamble(&mut self, file: File) -> Result<(File, Vec<u8>, u64), Failure> {
+    /// Checks the RDB preamble. Returns the file, the bytes already read beyond the preamble, and
+    /// their offset.
+    fn check_preamble(&mut self, file: File) -> Result<(File, Vec<u8>, u64), CheckError> {
         let mut parser = rdb::Parser::new(file);
         let mut keys = 0;
         loop {
@@ -297,7 +310,7 @@ impl Tool<'_> {
                 Ok(_) => {}
                 Err(error) => {
                     let at = parser.position();
-                    return Err(Failure::Bad(format!(
+                    return Err(CheckError::Invalid(format!(
                         "--- RDB ERROR DETECTED ---\n[offset {at}] {error}\n[info] {keys} keys read\n\
                          RDB preamble of AOF file is not sane, aborting."
                     )));
@@ -312,9 +325,9 @@ impl Tool<'_> {
     }
 }
 
-fn open(path: &Path, abort: &'static str) -> Result<File, Failure> {
-    let shown = || path.display().to_string();
-    File::open(path).map_err(|error| Failure::Open { path: shown(), error, abort })
+fn open(path: &Path, abort: &'static str) -> Result<File, CheckError> {
+    let display_path = || path.display().to_string();
+    File::open(path).map_err(|error| CheckError::Open { path: display_path(), error, abort })
 }
 
 fn truncate(path: &Path, len: u64) -> io::Result<()> {
@@ -323,15 +336,15 @@ fn truncate(path: &Path, len: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Whether a file begins as snapshots do.
-pub(super) fn rdb_magic(file: &mut impl Read) -> io::Result<bool> {
+/// Returns `true` if the file starts with an RDB signature.
+pub(super) fn has_rdb_magic(file: &mut impl Read) -> io::Result<bool> {
     let mut head = Vec::new();
     file.take(6).read_to_end(&mut head)?;
     Ok(head.starts_with(b"REDIS") || head == b"VALKEY")
 }
 
-/// Whether the first line that says something names a file.
-fn is_manifest(path: &Path) -> Result<bool, Failure> {
+/// Returns `true` if the first non-comment line is a manifest entry.
+fn is_manifest(path: &Path) -> Result<bool, CheckError> {
     let mut file = BufReader::new(open(path, "")?);
     let mut line = Vec::new();
     loop {
@@ -347,99 +360,102 @@ fn is_manifest(path: &Path) -> Result<bool, Failure> {
 mod tests {
     use super::*;
 
-    const GOOD: &str = "#TS:100\r\n*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*3\r\n$3\r\nset\r\n$1\r\na\r\n$1\r\n1\r\n\
+    const VALID: &str = "#TS:100\r\n*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*3\r\n$3\r\nset\r\n$1\r\na\r\n$1\r\n1\r\n\
                         #TS:200\r\n*3\r\n$3\r\nset\r\n$1\r\nb\r\n$1\r\n1\r\n";
-    const CUT: &str = "*3\r\n$3\r\nset\r\n$1\r\nb\r\n$1";
+    const PARTIAL: &str = "*3\r\n$3\r\nset\r\n$1\r\nb\r\n$1";
     const MULTI: &str = "*1\r\n$5\r\nMULTI\r\n";
     const EXEC: &str = "*1\r\n$4\r\nEXEC\r\n";
 
-    struct Folder(PathBuf);
+    struct TempDir(PathBuf);
 
-    impl Folder {
+    impl TempDir {
         fn new() -> Self {
             let path =
                 std::env::temp_dir().join(format!("tsubame-check-{:x}", rand::random::<u64>()));
-            std::fs::create_dir(&path).expect("the temporary folder is writable");
+            std::fs::create_dir(&path).expect("create the temporary directory");
             Self(path)
         }
 
         fn write(&self, name: &str, content: &str) -> PathBuf {
             let path = self.0.join(name);
-            std::fs::write(&path, content).expect("the folder was made");
+            std::fs::write(&path, content).expect("write the file");
             path
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for TempDir {
         fn drop(&mut self) {
             let _ = std::fs::remove_dir_all(&self.0);
         }
     }
 
-    /// Whether the check finds everything in order, and all that it says.
-    fn run(path: &Path, mend: Mend, mut answer: &[u8]) -> (bool, String) {
+    /// Runs the check and returns whether it passed, with its output.
+    fn run(path: &Path, repair: Repair, mut answer: &[u8]) -> (bool, String) {
         let mut out = Vec::new();
-        let result = check(path, mend, &mut out, &mut answer);
+        let result = check(path, repair, &mut out, &mut answer);
         let mut text = String::from_utf8(out).expect("text");
-        if let Err(failure) = &result {
-            text.push_str(&failure.to_string());
+        if let Err(error) = &result {
+            text.push_str(&error.to_string());
         }
         (result.is_ok(), text)
     }
 
     #[test]
-    fn a_file_is_good_up_to_the_last_whole_step() {
-        let folder = Folder::new();
-        let good = GOOD.len();
-        for (tail, good_to) in [
-            ("", good),
-            (CUT, good),
-            ("xx\r\n", good),
-            (EXEC, good),
-            (&format!("{MULTI}{EXEC}{MULTI}{}", &GOOD[9..]), good + MULTI.len() + EXEC.len()),
-            (&format!("{MULTI}{CUT}"), good),
-            (&format!("{MULTI}{MULTI}{EXEC}"), good),
+    fn file_is_valid_up_to_the_last_complete_transaction() {
+        let dir = TempDir::new();
+        let valid_bytes = VALID.len();
+        for (tail, valid_len) in [
+            ("", valid_bytes),
+            (PARTIAL, valid_bytes),
+            ("xx\r\n", valid_bytes),
+            (EXEC, valid_bytes),
+            (
+                &format!("{MULTI}{EXEC}{MULTI}{}", &VALID[9..]),
+                valid_bytes + MULTI.len() + EXEC.len(),
+            ),
+            (&format!("{MULTI}{PARTIAL}"), valid_bytes),
+            (&format!("{MULTI}{MULTI}{EXEC}"), valid_bytes),
         ] {
-            let content = format!("{GOOD}{tail}");
-            let path = folder.write("a.aof", &content);
-            let (is_good, text) = run(&path, Mend::Nothing, b"");
-            assert_eq!(is_good, good_to == content.len(), "{tail}: {text}");
-            assert!(text.contains(&format!("ok_up_to={good_to},")), "{tail}: {text}");
-            assert!(!run(&path, Mend::Truncate, b"n\n").0 || is_good, "nobody has agreed");
-            assert!(run(&path, Mend::Truncate, b"y\n").0);
-            let left = std::fs::read_to_string(&path).expect("it is there");
-            assert_eq!(left, content[..good_to]);
+            let content = format!("{VALID}{tail}");
+            let path = dir.write("a.aof", &content);
+            let (is_valid, text) = run(&path, Repair::None, b"");
+            assert_eq!(is_valid, valid_len == content.len(), "{tail}: {text}");
+            assert!(text.contains(&format!("ok_up_to={valid_len},")), "{tail}: {text}");
+            assert!(!run(&path, Repair::Truncate, b"n\n").0 || is_valid, "truncation was declined");
+            assert!(run(&path, Repair::Truncate, b"y\n").0);
+            let left = std::fs::read_to_string(&path).expect("the file exists");
+            assert_eq!(left, content[..valid_len]);
         }
     }
 
     #[test]
-    fn a_file_goes_back_to_a_second() {
-        let folder = Folder::new();
-        let path = folder.write("a.aof", GOOD);
-        assert!(run(&path, Mend::GoBack(200), b"").0);
-        assert!(!run(&path, Mend::GoBack(50), b"").0, "nothing would be left");
-        assert_eq!(std::fs::metadata(&path).expect("it is there").len(), GOOD.len() as u64);
-        assert!(run(&path, Mend::GoBack(150), b"").0);
-        let left = std::fs::read_to_string(&path).expect("it is there");
-        assert_eq!(left, GOOD[..GOOD.find("#TS:200").expect("it is in there")]);
+    fn file_is_truncated_to_a_timestamp() {
+        let dir = TempDir::new();
+        let path = dir.write("a.aof", VALID);
+        assert!(run(&path, Repair::TruncateToTimestamp(200), b"").0);
+        assert!(!run(&path, Repair::TruncateToTimestamp(50), b"").0, "the file would be empty");
+        assert_eq!(std::fs::metadata(&path).expect("the file exists").len(), VALID.len() as u64);
+        assert!(run(&path, Repair::TruncateToTimestamp(150), b"").0);
+        let left = std::fs::read_to_string(&path).expect("the file exists");
+        assert_eq!(left, VALID[..VALID.find("#TS:200").expect("the annotation is present")]);
     }
 
     #[test]
-    fn only_the_last_file_of_a_manifest_is_cut() {
-        let folder = Folder::new();
-        folder.write("a.1.base.aof", GOOD);
-        let first = folder.write("a.1.incr.aof", &format!("{GOOD}{CUT}"));
-        folder.write("a.2.incr.aof", &format!("{GOOD}{CUT}"));
-        let manifest = folder.write(
+    fn only_the_last_file_of_a_manifest_is_truncated() {
+        let dir = TempDir::new();
+        dir.write("a.1.base.aof", VALID);
+        let first = dir.write("a.1.incr.aof", &format!("{VALID}{PARTIAL}"));
+        dir.write("a.2.incr.aof", &format!("{VALID}{PARTIAL}"));
+        let manifest = dir.write(
             "a.manifest",
             "file a.1.base.aof seq 1 type b\nfile a.1.incr.aof seq 1 type i\n\
              file a.2.incr.aof seq 2 type i\n",
         );
-        let (is_good, text) = run(&manifest, Mend::Truncate, b"y\n");
-        assert!(!is_good && text.ends_with("because it is not the last file"), "{text}");
-        std::fs::write(&first, GOOD).expect("it is there");
-        let (is_good, text) = run(&manifest, Mend::Truncate, b"y\n");
-        assert!(is_good, "{text}");
-        assert!(run(&manifest, Mend::Nothing, b"").0);
+        let (is_valid, text) = run(&manifest, Repair::Truncate, b"y\n");
+        assert!(!is_valid && text.ends_with("because it is not the last file"), "{text}");
+        std::fs::write(&first, VALID).expect("write the file");
+        let (is_valid, text) = run(&manifest, Repair::Truncate, b"y\n");
+        assert!(is_valid, "{text}");
+        assert!(run(&manifest, Repair::None, b"").0);
     }
 }

@@ -1,4 +1,4 @@
-//! Where an append-only file lies, and who may write it.
+//! AOF paths and file locking.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -9,68 +9,73 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use super::manifest::{Manifest, Part, manifest_path};
+use super::manifest::{Manifest, ManifestEntry, manifest_path};
 use crate::config::Config;
 use crate::sys::error_text;
 
-/// The folder and the beginning of all names in it. After CONFIG SET dir it stays the same up to the next rewrite.
+/// The directory and file name prefix of an AOF. After CONFIG SET dir, the old location stays in
+/// use until the next rewrite.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
-    pub(super) folder: PathBuf,
-    /// `appendfilename`.
-    pub(super) stem: OsString,
+pub(super) struct AofLocation {
+    pub(super) dir: PathBuf,
+    /// The value of `appendfilename`.
+    pub(super) prefix: OsString,
 }
 
-impl Place {
-    pub(super) fn of(config: &Config) -> Self {
-        let folder = config.dir.get().join(config.appenddirname.path());
-        Self { folder, stem: config.appendfilename.path().into_os_string() }
+impl AofLocation {
+    pub(super) fn from_config(config: &Config) -> Self {
+        let dir = config.dir.get().join(config.appenddirname.path());
+        Self { dir, prefix: config.appendfilename.path().into_os_string() }
     }
 
-    pub(super) fn manifest(&self) -> PathBuf {
-        manifest_path(&self.folder, &self.stem)
+    pub(super) fn manifest_path(&self) -> PathBuf {
+        manifest_path(&self.dir, &self.prefix)
     }
 
-    /// Removes the files that a base has made superfluous.
-    pub(super) fn forget_history(&self, manifest: &mut Manifest, config: &Config) {
+    /// Removes the files that a newer base has superseded.
+    pub(super) fn remove_history_files(&self, manifest: &mut Manifest, config: &Config) {
         if config.aof_disable_auto_gc.get() || manifest.history.is_empty() {
             return;
         }
         let history = std::mem::take(&mut manifest.history);
-        if let Err(error) = manifest.write(&self.manifest()) {
-            tracing::warn!("Can't forget the history of the AOF: {}", error_text(&error));
+        if let Err(error) = manifest.write(&self.manifest_path()) {
+            tracing::warn!(
+                "Failed to remove the history files from the AOF manifest: {}",
+                error_text(&error)
+            );
             manifest.history = history;
             return;
         }
-        let folder = self.folder.clone();
+        let dir = self.dir.clone();
         let remove = move || {
-            for Part { name, .. } in history {
+            for ManifestEntry { name, .. } in history {
                 tracing::info!("Removing the history file {} in the background", name.display());
-                if let Err(error) = fs::remove_file(folder.join(&name)) {
-                    tracing::warn!("Can't remove {}: {}", name.display(), error_text(&error));
+                if let Err(error) = fs::remove_file(dir.join(&name)) {
+                    tracing::warn!("Failed to remove {}: {}", name.display(), error_text(&error));
                 }
             }
         };
-        // The kernel takes its time to free a large file. Without a thread the files stay, and harm nobody.
+        // Unlinking a large file is slow. If the thread cannot be spawned, the files remain, which
+        // is harmless.
         let _ = std::thread::Builder::new().name("aof-gc".into()).spawn(remove);
     }
 
-    /// Where the single file of versions before 7 lies.
-    pub(super) fn single_file(&self) -> PathBuf {
-        self.folder.parent().unwrap_or(Path::new("")).join(&self.stem)
+    /// Returns the path of the single-file AOF that Redis used before version 7.
+    pub(super) fn legacy_file_path(&self) -> PathBuf {
+        self.dir.parent().unwrap_or(Path::new("")).join(&self.prefix)
     }
 }
 
-/// Opens an increment to append to it, for this process alone: two servers that write to one file would ruin it.
-/// The lock is on the increment, so that others may have theirs in the same folder.
+/// Opens an incremental file for appending and locks it, because two writers would corrupt it. Only
+/// the file is locked, so other servers can keep their AOFs in the same directory.
 pub(super) fn open_locked(path: &Path, is_new: bool) -> io::Result<File> {
     let file = OpenOptions::new().create(true).append(true).mode(0o644).open(path)?;
-    // Where folders know no locks, there are none.
+    // Other errors are ignored, since some file systems do not support locks.
     if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
-        return Err(io::Error::other("another server writes to it"));
+        return Err(io::Error::other("the file is locked by another server"));
     }
     if is_new {
-        // One that was begun and never listed.
+        // The file may be left over from an attempt that never reached the manifest.
         file.set_len(0)?;
     }
     Ok(file)

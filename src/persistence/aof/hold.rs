@@ -1,62 +1,63 @@
-//! When replies wait for the AOF.
+//! Decides when replies are held for the AOF.
 //!
 //! With `appendonly yes` and `appendfsync always`, an acknowledged write survives a crash. That
-//! also applies while the AOF has no base yet: the durable offset stands still, so replies to
+//! also applies while the AOF has no base yet: the durable offset does not advance, so replies to
 //! writes are held until the first rewrite has finished.
 
 use crate::config::AppendFsync;
-use crate::dispatch::{Core, Work};
-use crate::server::{PauseFor, PauseKind, Server};
+use crate::dispatch::{Executor, Task};
+use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::Message;
-use crate::shard::Release;
+use crate::shard::WakeSet;
 
 /// Applies a change of `appendonly` or `appendfsync`, from any thread.
 pub(super) fn update(server: &Server) {
     let must_hold = must_hold(server);
-    if must_hold == server.reach.holds_replies() {
+    if must_hold == server.durable_offset.holds_replies() {
         return;
     }
     let has_base = server.persistence.aof.has_base();
     if has_base || !must_hold {
-        server.reach.hold_replies(must_hold);
+        server.durable_offset.set_holds_replies(must_hold);
         wake_clients(server);
     }
     if has_base {
         return;
     }
-    // A write needs a log offset to wait for, and the log is switched behind the gate. Writes are
+    // A write needs a log offset to wait for, and the log is enabled under the barrier. Writes are
     // paused until then.
     if must_hold {
-        server.pause.hold(PauseFor::AofSwitch, PauseKind::Write);
+        server.pause.acquire(PausePurpose::AofSwitch, PauseKind::Write);
     }
-    let work = Work::new(move |core| {
-        core.with_gate(settle)?;
+    let task = Task::new(move |executor| {
+        executor.with_barrier(apply)?;
         if must_hold {
-            core.server.pause.release(PauseFor::AofSwitch);
-            core.server.tell(Release::ALL);
+            executor.server.pause.release(PausePurpose::AofSwitch);
+            executor.server.wake(WakeSet::ALL);
         }
         Ok(())
     });
-    server.post(0, Message::Work(work));
+    server.post(0, Message::Task(task));
 }
 
-/// Starts or stops holding replies, and the log with it. The caller holds every shard.
-pub(super) fn settle(core: &mut Core) {
-    let server = core.server.clone();
+/// Starts or stops holding replies, and enables or disables the log to match. The caller holds the
+/// global barrier.
+pub(super) fn apply(executor: &mut Executor) {
+    let server = executor.server.clone();
     let must_hold = must_hold(&server);
-    if must_hold && !server.reach.holds_replies() && !server.persistence.aof.has_base() {
+    if must_hold && !server.durable_offset.holds_replies() && !server.persistence.aof.has_base() {
         // Earlier writes were acknowledged without the guarantee; reads do not wait for them.
-        server.reach.begin(server.oplog.end());
+        server.durable_offset.start(server.oplog.end());
     }
-    server.reach.hold_replies(must_hold);
-    core.effects.log.notes_keys(must_hold);
-    server.settle_log(&mut core.effects.log);
+    server.durable_offset.set_holds_replies(must_hold);
+    executor.effects.log.set_tracks_keys(must_hold);
+    server.update_log_state(&mut executor.effects.log);
     wake_clients(&server);
 }
 
-/// Makes the workers check the clients that wait for the log.
+/// Makes the workers check the clients that are waiting for a log offset.
 pub(super) fn wake_clients(server: &Server) {
-    server.post_to(server.reach.look_again(), || Message::Reached);
+    server.post_to(server.durable_offset.take_waiters(), || Message::LogAdvanced);
 }
 
 fn must_hold(server: &Server) -> bool {

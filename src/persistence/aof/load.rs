@@ -1,9 +1,11 @@
-//! Loading an append-only file: its base, and then the commands of its increments, on all cores.
+//! Loads an AOF: first the base file, then the commands of the incremental files, using all
+//! workers.
 //!
-//! The thread that calls [`load`] only reads the commands and finds out which key each is about. Keys are shared out
-//! among the cores, which run the commands of theirs in their order, a batch at a time. A command that is about
-//! several keys has to wait for all before it, and the others for it; where there are many such, one core runs
-//! them all. Transactions need no care, since nobody looks on, but that an unfinished one is left out.
+//! The calling thread only parses the commands and extracts their keys. Single-key commands are
+//! partitioned by shard, and each worker replays its partition in order, one batch at a time. A
+//! batch that contains any other command runs on one worker, after all earlier batches and before
+//! all later ones. Transactions need no isolation because no client is served, but an incomplete
+//! one is discarded.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions};
@@ -13,16 +15,16 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
 
-use super::check::rdb_magic;
-use super::files::{Place, open_locked};
-use super::manifest::{Manifest, ManifestError, Part};
-use super::reader::{Block, Commands, Fault, Item};
+use super::check::has_rdb_magic;
+use super::files::{AofLocation, open_locked};
+use super::manifest::{Manifest, ManifestEntry, ManifestError};
+use super::reader::{Block, BlockItem, CommandReader, ReadError};
 use crate::acl::Account;
 use crate::commands::CommandError;
 use crate::config::Config;
-use crate::dispatch::{Core, Logged, Progress, TURN_US, Work};
+use crate::dispatch::{Executor, ReplayCommand, TASK_SLICE_US, Task, TaskProgress};
 use crate::persistence::load::{
-    LoadError, LogPlace, Manner, Target, load_part, receive, replace_all,
+    LoadError, LoadMode, LoadOptions, LogPosition, load_without_status, receive, replace_all,
 };
 use crate::protocol::{Args, RespVersion};
 use crate::replication::ReplId;
@@ -31,14 +33,14 @@ use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
 use crate::sys::error_text;
 
-/// Commands that are shared out together: so many, or so many bytes.
-const BATCH: usize = 16 * 1024;
+/// A batch is dispatched when it reaches either of these limits.
+const BATCH_COMMANDS: usize = 16 * 1024;
 const BATCH_BYTES: u64 = 32 << 20;
 
-/// So many commands on one key each are worth sharing out.
-const WORTH_SHARING: usize = 1024;
+/// The minimum run of single-key commands that is worth replaying in parallel.
+const PARALLEL_COMMANDS_MIN: usize = 1024;
 
-/// Why an append-only file cannot be loaded. The texts are those of Valkey's log.
+/// The reason that an AOF cannot be loaded. The messages match Valkey's log.
 #[derive(Debug, thiserror::Error)]
 pub enum AofError {
     #[error(transparent)]
@@ -69,79 +71,83 @@ pub enum AofError {
     )]
     Truncated { file: String },
     #[error("Fatal error: the truncated file {file} is not the last file")]
-    TruncatedWithin { file: String },
-    #[error("Can't begin the append-only file: {}", error_text(.error))]
-    Begin { error: io::Error },
+    TruncatedNotLast { file: String },
+    #[error("Failed to start the AOF: {}", error_text(.error))]
+    Start { error: io::Error },
     #[error(transparent)]
-    Ended(LoadError),
+    ShuttingDown(LoadError),
 }
 
-/// What there is to load.
+/// The files of an existing AOF.
 #[derive(Debug)]
-pub(super) struct Files {
-    pub(super) place: Place,
+pub(super) struct AofFiles {
+    pub(super) location: AofLocation,
     pub(super) manifest: Manifest,
-    /// The last increment, open for writing; nobody else can write to it.
-    pub(super) last: Option<File>,
+    /// The last incremental file, locked and open for appending.
+    pub(super) last_incr: Option<File>,
     base_bytes: u64,
     bytes: u64,
 }
 
-/// Looks for the files of an append-only file, and takes over the single file of versions before 7. `None`: there is
-/// nothing to load. `locks` keeps others from writing to them, of which this server itself would be one while it
-/// writes.
-pub(super) fn find(config: &Config, locks: bool) -> Result<Option<Files>, AofError> {
-    let place = Place::of(config);
-    let mut manifest = Manifest::read(&place.manifest())?;
-    let single = place.single_file();
-    if single.is_file() && is_only_file(&place, manifest.as_ref()) {
-        manifest = Some(take_over(&place, &single)?);
+/// Locates the AOF, and upgrades a single-file AOF from before Redis 7. Returns `None` if there is
+/// nothing to load.
+///
+/// `lock_last_incr` excludes other writers. It must be `false` while this server is writing the AOF
+/// itself.
+pub(super) fn find(config: &Config, lock_last_incr: bool) -> Result<Option<AofFiles>, AofError> {
+    let location = AofLocation::from_config(config);
+    let mut manifest = Manifest::read(&location.manifest_path())?;
+    let legacy_path = location.legacy_file_path();
+    if legacy_path.is_file() && is_legacy_file_current(&location, manifest.as_ref()) {
+        manifest = Some(upgrade_legacy_file(&location, &legacy_path)?);
     }
-    let Some(manifest) = manifest.filter(|manifest| manifest.parts().next().is_some()) else {
+    let Some(manifest) = manifest.filter(|manifest| manifest.files().next().is_some()) else {
         return Ok(None);
     };
-    let shown = |name: &OsStr| name.display().to_string();
+    let display_name = |name: &OsStr| name.display().to_string();
     let (mut bytes, mut base_bytes) = (0, 0);
-    for (index, part) in manifest.parts().enumerate() {
-        let facts = fs::metadata(place.folder.join(&part.name));
-        let facts = facts.map_err(|error| AofError::Missing { file: shown(&part.name), error })?;
-        bytes += facts.len();
+    for (index, part) in manifest.files().enumerate() {
+        let metadata = fs::metadata(location.dir.join(&part.name));
+        let metadata = metadata
+            .map_err(|error| AofError::Missing { file: display_name(&part.name), error })?;
+        bytes += metadata.len();
         if index == 0 && manifest.base.is_some() {
-            base_bytes = facts.len();
+            base_bytes = metadata.len();
         }
     }
-    let last = manifest.increments.last().filter(|_| locks).map(|part| {
-        open_locked(&place.folder.join(&part.name), false)
-            .map_err(|error| AofError::Open { file: shown(&part.name), error })
+    let last = manifest.incr_files.last().filter(|_| lock_last_incr).map(|part| {
+        open_locked(&location.dir.join(&part.name), false)
+            .map_err(|error| AofError::Open { file: display_name(&part.name), error })
     });
-    Ok(Some(Files { last: last.transpose()?, place, manifest, base_bytes, bytes }))
+    Ok(Some(AofFiles { last_incr: last.transpose()?, location, manifest, base_bytes, bytes }))
 }
 
-/// Whether the single file holds the data: nothing newer is there, or taking it over was interrupted.
-fn is_only_file(place: &Place, manifest: Option<&Manifest>) -> bool {
+/// Returns `true` if the legacy file holds the current data: there is no newer AOF, or its upgrade
+/// was interrupted.
+fn is_legacy_file_current(location: &AofLocation, manifest: Option<&Manifest>) -> bool {
     let Some(manifest) = manifest else { return true };
-    let names_it = manifest.base.as_ref().is_none_or(|base| base.name == place.stem);
-    names_it && manifest.increments.is_empty() && !place.folder.join(&place.stem).exists()
+    let is_listed = manifest.base.as_ref().is_none_or(|base| base.name == location.prefix);
+    is_listed && manifest.incr_files.is_empty() && !location.dir.join(&location.prefix).exists()
 }
 
-fn take_over(place: &Place, single: &Path) -> Result<Manifest, AofError> {
-    let manifest = Manifest::of_single_file(place.stem.clone());
-    let moved = fs::create_dir_all(&place.folder)
-        .and_then(|()| manifest.write(&place.manifest()))
-        .and_then(|()| fs::rename(single, place.folder.join(&place.stem)));
-    let (file, folder) = (place.stem.display().to_string(), place.folder.display().to_string());
-    match moved {
+fn upgrade_legacy_file(location: &AofLocation, legacy_path: &Path) -> Result<Manifest, AofError> {
+    let manifest = Manifest::for_legacy_file(location.prefix.clone());
+    let result = fs::create_dir_all(&location.dir)
+        .and_then(|()| manifest.write(&location.manifest_path()))
+        .and_then(|()| fs::rename(legacy_path, location.dir.join(&location.prefix)));
+    let (file, dir) = (location.prefix.display().to_string(), location.dir.display().to_string());
+    match result {
         Ok(()) => {
             tracing::info!(
-                "Successfully migrated an old-style AOF file ({file}) into the AOF directory ({folder})."
+                "Successfully migrated an old-style AOF file ({file}) into the AOF directory ({dir})."
             );
             Ok(manifest)
         }
-        Err(error) => Err(AofError::Move { file, folder, error }),
+        Err(error) => Err(AofError::Move { file, folder: dir, error }),
     }
 }
 
-impl Files {
+impl AofFiles {
     pub(super) fn base_bytes(&self) -> u64 {
         self.base_bytes
     }
@@ -150,104 +156,114 @@ impl Files {
         self.bytes
     }
 
-    /// Loads all of it in the place of the data that are there. Answers where the log stands behind it.
-    pub(super) fn load(&self, server: &Server) -> Result<LogPlace, AofError> {
-        let begin = Instant::now();
-        let len =
-            |part: &Part| fs::metadata(self.place.folder.join(&part.name)).map_or(0, |f| f.len());
-        let parts: Vec<&Part> = self.manifest.parts().collect();
-        // Behind it there may be an increment that was to begin.
+    /// Replaces the data set with the contents of the AOF. Returns the replication position at its
+    /// end.
+    pub(super) fn load(&self, server: &Server) -> Result<LogPosition, AofError> {
+        let started = Instant::now();
+        let len = |part: &ManifestEntry| {
+            fs::metadata(self.location.dir.join(&part.name)).map_or(0, |f| f.len())
+        };
+        let parts: Vec<&ManifestEntry> = self.manifest.files().collect();
+        // The last non-empty file may be followed by an incremental file that was never used.
         let last = parts.iter().rposition(|part| len(part) > 0);
         if self.manifest.base.is_none() {
-            // Whatever is there goes.
-            load_nothing(server)?;
+            // There is no base to replace the current data.
+            clear_data_set(server)?;
         }
-        let mut log = LogPlace::default();
+        let mut log = LogPosition::default();
         for (index, part) in parts.into_iter().enumerate() {
-            let (name, since) = (part.name.display().to_string(), Instant::now());
+            let (name, file_started) = (part.name.display().to_string(), Instant::now());
             let kind = if index == 0 && self.manifest.base.is_some() { "base" } else { "incr" };
-            let file = PartFile { server, path: &self.place.folder.join(&part.name), name: &name };
-            if let Some(place) = file.load(kind == "base", Some(index) >= last)? {
-                log = place;
+            let file =
+                FileLoader { server, path: &self.location.dir.join(&part.name), name: &name };
+            if let Some(location) = file.load(kind == "base", Some(index) >= last)? {
+                log = location;
             }
-            let seconds = since.elapsed().as_secs_f64();
+            let seconds = file_started.elapsed().as_secs_f64();
             tracing::info!("DB loaded from {kind} file {name}: {seconds:.3} seconds");
         }
-        let seconds = begin.elapsed().as_secs_f64();
+        let seconds = started.elapsed().as_secs_f64();
         tracing::info!("DB loaded from append only file: {seconds:.3} seconds");
         Ok(log)
     }
 }
 
-/// Empties the server, as loading a snapshot without keys does.
-fn load_nothing(server: &Server) -> Result<(), AofError> {
-    replace_all(server, true, None, Registry::default(), |_| {}).map_err(AofError::Ended)
+/// Empties the data set, as if an empty snapshot had been loaded.
+fn clear_data_set(server: &Server) -> Result<(), AofError> {
+    replace_all(server, true, None, Registry::default(), |_| {}).map_err(AofError::ShuttingDown)
 }
 
-/// One of the files.
-struct PartFile<'a> {
+/// Loads one base or incremental file.
+struct FileLoader<'a> {
     server: &'a Server,
     path: &'a Path,
     name: &'a str,
 }
 
-impl PartFile<'_> {
-    /// Answers where the log stands behind it; `None`: as before, since it is empty.
-    fn load(&self, is_base: bool, is_last: bool) -> Result<Option<LogPlace>, AofError> {
+impl FileLoader<'_> {
+    /// Returns the replication position at the end of the file, or `None` for an empty incremental
+    /// file.
+    fn load(&self, is_base: bool, is_last: bool) -> Result<Option<LogPosition>, AofError> {
         let file = || self.name.to_owned();
         let open = || File::open(self.path).map_err(|error| AofError::Open { file: file(), error });
         let mut source = open()?;
-        if !is_base && source.metadata().is_ok_and(|facts| facts.len() == 0) {
+        if !is_base && source.metadata().is_ok_and(|metadata| metadata.len() == 0) {
             return Ok(None);
         }
-        let mut begin = 0;
+        let mut offset = 0;
         if is_base {
-            if rdb_magic(&mut source).unwrap_or_default() {
+            if has_rdb_magic(&mut source).unwrap_or_default() {
                 tracing::info!("Reading RDB base file on AOF loading...");
-                let manner = Manner {
-                    target: Target::Beside,
+                let options = LoadOptions {
+                    mode: LoadMode::Replace,
                     bytes_total: 0,
-                    // The increments tell what has become of it.
-                    drops_expired: false,
-                    link: None,
+                    // The incremental files may still change or delete expired keys.
+                    drop_expired: false,
+                    link_generation: None,
                 };
-                let loaded = load_part(self.server, open()?, manner);
-                begin = loaded.map_err(|error| AofError::Base { file: file(), error })?.bytes;
+                let loaded = load_without_status(self.server, open()?, options);
+                offset = loaded.map_err(|error| AofError::Base { file: file(), error })?.bytes;
             } else {
-                load_nothing(self.server)?;
+                clear_data_set(self.server)?;
             }
         }
-        let moved = source.seek(SeekFrom::Start(begin));
-        moved.map_err(|error| AofError::Read { file: file(), error })?;
-        let mut player = Player::new(self.server, self.name);
-        match player.play(Commands::new(source, begin, Vec::new())) {
-            Ok(()) => Ok(Some(player.log)),
-            Err(PlayError::Command(error)) => Err(AofError::Command { file: file(), error }),
-            Err(PlayError::Unknown(name)) => Err(AofError::UnknownCommand { file: file(), name }),
-            Err(PlayError::Ended(error)) => Err(AofError::Ended(error)),
-            Err(PlayError::Fault(Fault::Io(error))) => Err(AofError::Read { file: file(), error }),
-            Err(PlayError::Fault(Fault::Malformed { .. })) => {
+        let result = source.seek(SeekFrom::Start(offset));
+        result.map_err(|error| AofError::Read { file: file(), error })?;
+        let mut replayer = Replayer::new(self.server, self.name);
+        match replayer.replay(CommandReader::new(source, offset, Vec::new())) {
+            Ok(()) => Ok(Some(replayer.log)),
+            Err(ReplayError::Command(error)) => Err(AofError::Command { file: file(), error }),
+            Err(ReplayError::UnknownCommand(name)) => {
+                Err(AofError::UnknownCommand { file: file(), name })
+            }
+            Err(ReplayError::ShuttingDown(error)) => Err(AofError::ShuttingDown(error)),
+            Err(ReplayError::Read(ReadError::Io(error))) => {
+                Err(AofError::Read { file: file(), error })
+            }
+            Err(ReplayError::Read(ReadError::Malformed { .. })) => {
                 Err(AofError::Malformed { file: file() })
             }
-            Err(PlayError::Fault(Fault::Truncated { at })) => {
-                self.cut(at, is_last).map(|()| Some(player.log))
+            Err(ReplayError::Read(ReadError::Truncated { at })) => {
+                self.truncate(at, is_last).map(|()| Some(replayer.log))
             }
         }
     }
 
-    /// Takes away what is behind the last whole step, if that is allowed.
-    fn cut(&self, at: u64, is_last: bool) -> Result<(), AofError> {
+    /// Truncates the file after the last complete command or transaction, if `aof-load-truncated`
+    /// allows it.
+    fn truncate(&self, at: u64, is_last: bool) -> Result<(), AofError> {
         let file = self.name;
         if !is_last {
-            return Err(AofError::TruncatedWithin { file: file.to_owned() });
+            return Err(AofError::TruncatedNotLast { file: file.to_owned() });
         }
         if !self.server.config.aof_load_truncated.get() {
             return Err(AofError::Truncated { file: file.to_owned() });
         }
         tracing::warn!("!!! Warning: short read while loading the AOF file {file}!!!");
         tracing::warn!("!!! Truncating the AOF {file} at offset {at} !!!");
-        let cut = OpenOptions::new().write(true).open(self.path).and_then(|file| file.set_len(at));
-        if let Err(error) = cut {
+        let result =
+            OpenOptions::new().write(true).open(self.path).and_then(|file| file.set_len(at));
+        if let Err(error) = result {
             tracing::warn!("Error truncating the AOF file {file}: {}", error_text(&error));
             return Err(AofError::Truncated { file: file.to_owned() });
         }
@@ -257,96 +273,111 @@ impl PartFile<'_> {
 }
 
 #[derive(Debug)]
-enum PlayError {
-    Fault(Fault),
+enum ReplayError {
+    Read(ReadError),
     Command(CommandError),
-    /// There is no command of this name.
-    Unknown(String),
-    Ended(LoadError),
+    /// No command has this name.
+    UnknownCommand(String),
+    ShuttingDown(LoadError),
 }
 
-/// A command that waits to be run.
+/// A parsed command that has not been replayed yet.
 #[derive(Debug, Clone, Copy)]
-struct Step {
-    logged: Logged,
-    /// Which of the batch's blocks it lies in.
+struct PendingCommand {
+    logged: ReplayCommand,
+    /// The index of its block in the batch.
     block: u32,
-    item: Item,
+    item: BlockItem,
 }
 
-/// Reads commands and shares them out.
-struct Player<'a> {
+/// Reads the commands of one file and distributes them to the workers.
+struct Replayer<'a> {
     server: &'a Server,
-    /// The file's name.
+    /// The file name.
     name: &'a str,
     db: u16,
     blocks: Vec<Arc<Block>>,
-    /// What has been read for the batch.
+    /// The number of bytes read for the current batch.
     bytes: u64,
-    steps: Vec<Step>,
-    /// Steps since the last that is about several keys; `None` if there was none in the batch.
-    since_wide: Option<usize>,
-    /// Where the open transaction begins: in the file, among the steps, and in the log.
-    multi: Option<(u64, usize, LogPlace)>,
-    /// Where the log stands, if the file tells of it.
-    log: LogPlace,
+    pending: Vec<PendingCommand>,
+    /// The number of commands since the last one that is not single-key. `None` if the batch has no
+    /// such command.
+    since_multi_key: Option<usize>,
+    /// The start of the open transaction: file offset, index in `pending`, and replication
+    /// position.
+    multi: Option<(u64, usize, LogPosition)>,
+    /// The current replication position, if the file has `#LOG` annotations.
+    log: LogPosition,
     done: Sender<()>,
-    ends: Receiver<()>,
-    /// Lanes that cores are at.
+    completions: Receiver<()>,
+    /// The number of partitions that workers are replaying.
     running: usize,
 }
 
-impl<'a> Player<'a> {
+impl<'a> Replayer<'a> {
     fn new(server: &'a Server, name: &'a str) -> Self {
-        let (done, ends) = channel();
-        let (blocks, steps) = (Vec::new(), Vec::new());
-        let (since_wide, multi) = (None, None);
-        let log = LogPlace::default();
+        let (done, completions) = channel();
+        let (blocks, pending) = (Vec::new(), Vec::new());
+        let (since_multi_key, multi) = (None, None);
+        let log = LogPosition::default();
         let (db, bytes, running) = (0, 0, 0);
-        Self { server, name, db, blocks, bytes, steps, since_wide, multi, log, done, ends, running }
+        Self {
+            server,
+            name,
+            db,
+            blocks,
+            bytes,
+            pending,
+            since_multi_key,
+            multi,
+            log,
+            done,
+            completions,
+            running,
+        }
     }
 
-    /// Runs all commands, or those before a fault.
-    fn play(&mut self, mut commands: Commands<File>) -> Result<(), PlayError> {
+    /// Replays all commands up to the end of the file or the first error.
+    fn replay(&mut self, mut commands: CommandReader<File>) -> Result<(), ReplayError> {
         let mut result = loop {
             match commands.next_block() {
                 Ok(Some(block)) => {
-                    self.server.persistence.loading.note_bytes(block.end() - block.offset);
+                    self.server.persistence.loading.add_loaded_bytes(block.end() - block.offset);
                     if let Err(error) = self.add(Arc::new(block)) {
                         break Err(error);
                     }
                 }
                 Ok(None) => break Ok(()),
-                Err(fault) => break Err(PlayError::Fault(fault)),
+                Err(error) => break Err(ReplayError::Read(error)),
             }
         };
         if let Some((at, first, log)) = self.multi.take() {
-            self.steps.truncate(first);
+            self.pending.truncate(first);
             self.log = log;
-            if matches!(result, Ok(()) | Err(PlayError::Fault(Fault::Truncated { .. }))) {
+            if matches!(result, Ok(()) | Err(ReplayError::Read(ReadError::Truncated { .. }))) {
                 let name = self.name;
                 tracing::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
-                result = Err(PlayError::Fault(Fault::Truncated { at }));
+                result = Err(ReplayError::Read(ReadError::Truncated { at }));
             }
         }
-        self.hand_over()?;
-        self.await_lanes()?;
+        self.dispatch_batch()?;
+        self.wait_for_partitions()?;
         result
     }
 
-    fn add(&mut self, block: Arc<Block>) -> Result<(), PlayError> {
+    fn add(&mut self, block: Arc<Block>) -> Result<(), ReplayError> {
         if self.multi.is_none() && self.bytes >= BATCH_BYTES {
-            self.hand_over()?;
+            self.dispatch_batch()?;
         }
         self.bytes += block.end() - block.offset;
         self.blocks.push(block.clone());
         for (index, item) in block.items.iter().enumerate() {
             let args = block.args(*item);
             if args.is_empty() {
-                if let Some((name, offset)) = block.log_place(*item)
+                if let Some((name, offset)) = block.log_position(*item)
                     && let Some(id) = ReplId::parse(name)
                 {
-                    self.log = LogPlace { id: Some(id), offset: Some(offset), db: self.db };
+                    self.log = LogPosition { id: Some(id), offset: Some(offset), db: self.db };
                 }
                 continue;
             }
@@ -354,22 +385,23 @@ impl<'a> Player<'a> {
             if let Some(offset) = &mut self.log.offset {
                 *offset += block.len_of(index);
             }
-            let logged = match Logged::of(self.server, self.db, &args) {
+            let logged = match ReplayCommand::parse(self.server, self.db, &args) {
                 Ok(logged) => logged,
                 Err(_) if self.server.commands.find(args.at(0)).is_none() => {
-                    return Err(PlayError::Unknown(args.at(0).escape_ascii().to_string()));
+                    return Err(ReplayError::UnknownCommand(args.at(0).escape_ascii().to_string()));
                 }
-                Err(error) => return Err(PlayError::Command(error)),
+                Err(error) => return Err(ReplayError::Command(error)),
             };
             match logged.command.full_name.as_str() {
                 "select" => {
                     let number = crate::protocol::parse_i64(args.at(1)).unwrap_or(-1);
-                    let db = self.server.store.choose(number);
-                    self.db = db
-                        .ok_or(PlayError::Command(CommandError::err("DB index is out of range")))?;
+                    let db = self.server.store.select_db(number);
+                    self.db = db.ok_or(ReplayError::Command(CommandError::err(
+                        "DB index is out of range",
+                    )))?;
                     self.log.db = self.db;
                 }
-                "multi" => self.multi = Some((block.start_of(*item), self.steps.len(), log)),
+                "multi" => self.multi = Some((block.start_of(*item), self.pending.len(), log)),
                 "exec" => self.multi = None,
                 _ => self.push(logged, *item)?,
             }
@@ -377,111 +409,130 @@ impl<'a> Player<'a> {
         Ok(())
     }
 
-    /// Adds a command of the last block.
-    fn push(&mut self, logged: Logged, item: Item) -> Result<(), PlayError> {
-        // A transaction is handed over as a whole, since it may turn out to be unfinished.
-        let may_end = self.multi.is_none();
+    /// Adds a command from the last block to the batch.
+    fn push(&mut self, logged: ReplayCommand, item: BlockItem) -> Result<(), ReplayError> {
+        // A transaction is dispatched only when it is complete, since the file may end before its
+        // EXEC.
+        let may_dispatch = self.multi.is_none();
         if logged.key.is_none() {
-            if may_end && self.since_wide.is_none() && self.steps.len() >= WORTH_SHARING {
-                self.hand_over()?;
+            if may_dispatch
+                && self.since_multi_key.is_none()
+                && self.pending.len() >= PARALLEL_COMMANDS_MIN
+            {
+                self.dispatch_batch()?;
             }
-            self.since_wide = Some(0);
-        } else if let Some(since) = &mut self.since_wide {
+            self.since_multi_key = Some(0);
+        } else if let Some(since) = &mut self.since_multi_key {
             *since += 1;
-            if may_end && *since >= WORTH_SHARING {
-                self.hand_over()?;
+            if may_dispatch && *since >= PARALLEL_COMMANDS_MIN {
+                self.dispatch_batch()?;
             }
         }
         let block = self.blocks.len() as u32 - 1;
-        self.steps.push(Step { logged, block, item });
-        if may_end && self.steps.len() >= BATCH { self.hand_over() } else { Ok(()) }
+        self.pending.push(PendingCommand { logged, block, item });
+        if may_dispatch && self.pending.len() >= BATCH_COMMANDS {
+            self.dispatch_batch()
+        } else {
+            Ok(())
+        }
     }
 
-    /// Gives the batch to the cores, once they have run the one before.
-    fn hand_over(&mut self) -> Result<(), PlayError> {
-        self.await_lanes()?;
+    /// Waits for the previous batch, then sends the current one to the workers.
+    fn dispatch_batch(&mut self) -> Result<(), ReplayError> {
+        self.wait_for_partitions()?;
         let blocks = Arc::new(std::mem::take(&mut self.blocks));
         self.bytes = 0;
-        // The rest of it comes with the next batch.
+        // The remaining commands of the last block belong to the next batch.
         self.blocks.extend(blocks.last().cloned());
-        let steps = std::mem::take(&mut self.steps);
-        let cores = self.server.cores();
-        let lanes = if self.since_wide.take().is_some() || cores == 1 {
-            vec![steps]
+        let pending = std::mem::take(&mut self.pending);
+        let worker_count = self.server.worker_count();
+        let partitions = if self.since_multi_key.take().is_some() || worker_count == 1 {
+            vec![pending]
         } else {
-            let mut lanes = vec![Vec::with_capacity(steps.len() / cores + steps.len() / 8); cores];
-            for step in steps {
-                let core = step.logged.key.map_or(0, |(shard, _)| shard % cores);
-                lanes[core].push(step);
+            let mut partitions =
+                vec![
+                    Vec::with_capacity(pending.len() / worker_count + pending.len() / 8);
+                    worker_count
+                ];
+            for command in pending {
+                let worker = command.logged.key.map_or(0, |(shard, _)| shard % worker_count);
+                partitions[worker].push(command);
             }
-            lanes
+            partitions
         };
-        for (core, steps) in lanes.into_iter().enumerate().filter(|(_, steps)| !steps.is_empty()) {
+        for (worker, pending) in
+            partitions.into_iter().enumerate().filter(|(_, pending)| !pending.is_empty())
+        {
             let (blocks, done) = (blocks.clone(), self.done.clone());
-            let mut lane = Lane { blocks, steps, next: 0, client: stand_in(), done };
+            let mut partition = Partition { blocks, pending, next: 0, client: aof_client(), done };
             self.running += 1;
-            self.server.post(core, Message::Work(Work::in_turns(move |core| lane.go_on(core))));
+            self.server.post(
+                worker,
+                Message::Task(Task::background(move |executor| partition.run_slice(executor))),
+            );
         }
         Ok(())
     }
 
-    fn await_lanes(&mut self) -> Result<(), PlayError> {
+    fn wait_for_partitions(&mut self) -> Result<(), ReplayError> {
         while self.running > 0 {
-            receive(self.server, &self.ends).map_err(PlayError::Ended)?;
+            receive(self.server, &self.completions).map_err(ReplayError::ShuttingDown)?;
             self.running -= 1;
         }
         Ok(())
     }
 }
 
-/// The commands of a batch that one core runs.
-struct Lane {
+/// The commands of a batch that one worker replays.
+struct Partition {
     blocks: Arc<Vec<Arc<Block>>>,
-    steps: Vec<Step>,
+    pending: Vec<PendingCommand>,
     next: usize,
     client: Client,
     done: Sender<()>,
 }
 
-impl Lane {
-    fn go_on(&mut self, core: &mut Core) -> Progress {
-        let begin = core.ticks();
+impl Partition {
+    fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
+        let started = executor.ticks();
         let mut logged = Vec::new();
         loop {
-            let steps = &self.steps[self.next..];
-            if steps.is_empty() {
-                // Nobody listens any more if the server ends.
+            let pending = &self.pending[self.next..];
+            if pending.is_empty() {
+                // The receiver is gone during shutdown.
                 let _ = self.done.send(());
-                return Progress::Done;
+                return TaskProgress::Done;
             }
             logged.clear();
-            let long = |step: &Step| self.blocks[step.block as usize].long();
-            core.request = long(&steps[0]).cloned();
-            let count = if core.request.is_some() { 1 } else { Core::REPLAY_MAX };
-            logged.extend(steps.iter().take(count).map(|step| step.logged));
+            let large_command =
+                |command: &PendingCommand| self.blocks[command.block as usize].large_command();
+            executor.request_buffer = large_command(&pending[0]).cloned();
+            let count =
+                if executor.request_buffer.is_some() { 1 } else { Executor::REPLAY_WINDOW_MAX };
+            logged.extend(pending.iter().take(count).map(|command| command.logged));
             let args = |index: usize| -> Args<'_> {
-                let Step { block, item, .. } = steps[index];
+                let PendingCommand { block, item, .. } = pending[index];
                 self.blocks[block as usize].args(item)
             };
-            let ran = core.replay(&mut self.client, &logged, args);
-            core.request = None;
-            self.next += ran;
-            if ran == 0 {
-                return Progress::Busy;
+            let replayed = executor.replay(&mut self.client, &logged, args);
+            executor.request_buffer = None;
+            self.next += replayed;
+            if replayed == 0 {
+                return TaskProgress::Busy;
             }
-            if core.micros(core.ticks().wrapping_sub(begin)) >= TURN_US {
-                return Progress::More;
+            if executor.micros(executor.ticks().wrapping_sub(started)) >= TASK_SLICE_US {
+                return TaskProgress::More;
             }
         }
     }
 }
 
-/// The client that stands for the file.
-fn stand_in() -> Client {
-    let conn = ConnId { core: 0, slot: 0, client: 0 };
+/// Creates the fake client that executes the commands of the AOF.
+fn aof_client() -> Client {
+    let conn = ConnId { worker: 0, slot: 0, client: 0 };
     let info = Arc::new(ClientInfo::new(conn, String::new(), String::new(), -1, 0));
-    let account = Arc::new(Account::of_log());
+    let account = Arc::new(Account::superuser());
     let mut client = Client::proxy(info, Some(account), 0, RespVersion::Resp2);
-    client.flags.set(ClientFlags::LOG, true);
+    client.flags.set(ClientFlags::REPLAY, true);
     client
 }

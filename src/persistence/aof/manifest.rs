@@ -1,4 +1,4 @@
-//! The manifest of an append-only file: which files it is made of, in the format of Redis 7 and Valkey.
+//! The AOF manifest, which lists the files of an AOF in the format of Redis 7 and Valkey.
 //!
 //! ```text
 //! file appendonly.aof.2.base.rdb seq 2 type b
@@ -6,8 +6,9 @@
 //! file appendonly.aof.2.incr.aof seq 2 type i
 //! ```
 //!
-//! A *base* holds all data of one moment, *increments* what was written since, in the order of their numbers,
-//! and *history* is what a newer base made superfluous. Keys that nobody knows are skipped: there may be more.
+//! The *base* file holds a snapshot. The *incremental* files hold the later writes, in sequence
+//! order. *History* files have been superseded by a newer base. Unknown keys are ignored for
+//! forward compatibility.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -15,32 +16,32 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use crate::config::{quote, split_words};
+use crate::config::{quote, split_args};
 use crate::sys::replace_file;
 
-/// A line of a manifest is no longer, with its end.
+/// The length limit of a manifest line, including the newline.
 const LINE_BYTES_MAX: usize = 1024;
 
-/// One of the files.
+/// A file that the manifest lists.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct ManifestEntry {
     pub(super) name: OsString,
     pub(super) seq: u64,
 }
 
-/// See the module documentation.
+/// The parsed contents of a manifest file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Manifest {
-    pub(super) base: Option<Part>,
-    /// The youngest first.
-    pub(super) history: Vec<Part>,
-    pub(super) increments: Vec<Part>,
-    /// The last numbers that were given away.
+    pub(super) base: Option<ManifestEntry>,
+    /// Newest first.
+    pub(super) history: Vec<ManifestEntry>,
+    pub(super) incr_files: Vec<ManifestEntry>,
+    /// The last sequence numbers assigned.
     base_seq: u64,
-    increment_seq: u64,
+    incr_seq: u64,
 }
 
-/// Why a manifest cannot be used. The texts are those of Valkey's log.
+/// The reason that a manifest is unusable. The messages match Valkey's log.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     #[error("Fatal error: can't open the AOF manifest file {path} for reading: {error}")]
@@ -50,7 +51,7 @@ pub enum ManifestError {
 }
 
 impl Manifest {
-    /// Reads the manifest at `path`; `None` if there is none.
+    /// Reads the manifest at `path`. Returns `None` if it does not exist.
     pub(super) fn read(path: &Path) -> Result<Option<Self>, ManifestError> {
         match fs::read(path) {
             Ok(text) => Self::parse(&text).map(Some),
@@ -60,20 +61,20 @@ impl Manifest {
     }
 
     pub(super) fn parse(text: &[u8]) -> Result<Self, ManifestError> {
-        let mut this = Self::default();
+        let mut manifest = Self::default();
         if text.is_empty() {
             let reason = "Found an empty AOF manifest";
             return Err(ManifestError::Invalid { place: String::new(), reason });
         }
         for (index, line) in text.split_inclusive(|byte| *byte == b'\n').enumerate() {
-            this.add_line(line).map_err(|reason| {
+            manifest.add_line(line).map_err(|reason| {
                 let line = String::from_utf8_lossy(line.trim_ascii());
                 let place =
                     format!("Reading the manifest file, at line {}\n>>> '{line}'", index + 1);
                 ManifestError::Invalid { place, reason }
             })?;
         }
-        Ok(this)
+        Ok(manifest)
     }
 
     fn add_line(&mut self, line: &[u8]) -> Result<(), &'static str> {
@@ -84,12 +85,12 @@ impl Manifest {
         if !line.ends_with(b"\n") || line.len() >= LINE_BYTES_MAX {
             return Err("The AOF manifest file contains too long line");
         }
-        let words = split_words(line.trim_ascii()).ok_or(INVALID)?;
-        if words.len() < 6 || !words.len().is_multiple_of(2) {
+        let tokens = split_args(line.trim_ascii()).ok_or(INVALID)?;
+        if tokens.len() < 6 || !tokens.len().is_multiple_of(2) {
             return Err(INVALID);
         }
         let (mut name, mut seq, mut kind) = (None, 0, None);
-        for pair in words.chunks(2) {
+        for pair in tokens.chunks(2) {
             let value = &pair[1];
             match pair[0].to_ascii_lowercase().as_slice() {
                 b"file" if value.contains(&b'/') => {
@@ -109,20 +110,20 @@ impl Manifest {
         if seq == 0 {
             return Err(INVALID);
         }
-        let part = Part { name, seq };
+        let entry = ManifestEntry { name, seq };
         match kind {
             b'b' if self.base.is_some() => return Err("Found duplicate base file information"),
             b'b' => {
                 self.base_seq = seq;
-                self.base = Some(part);
+                self.base = Some(entry);
             }
-            b'h' => self.history.push(part),
-            b'i' if self.increments.last().is_some_and(|last| last.seq >= seq) => {
+            b'h' => self.history.push(entry),
+            b'i' if self.incr_files.last().is_some_and(|last| last.seq >= seq) => {
                 return Err("Found a non-monotonic sequence number");
             }
             b'i' => {
-                self.increment_seq = seq;
-                self.increments.push(part);
+                self.incr_seq = seq;
+                self.incr_files.push(entry);
             }
             _ => return Err("Unknown AOF file type"),
         }
@@ -130,11 +131,11 @@ impl Manifest {
     }
 
     pub(super) fn to_text(&self) -> Vec<u8> {
-        let base = self.base.iter().map(|part| (part, 'b'));
-        let history = self.history.iter().map(|part| (part, 'h'));
-        let increments = self.increments.iter().map(|part| (part, 'i'));
+        let base = self.base.iter().map(|entry| (entry, 'b'));
+        let history = self.history.iter().map(|entry| (entry, 'h'));
+        let incr_files = self.incr_files.iter().map(|entry| (entry, 'i'));
         let mut text = Vec::new();
-        for (Part { name, seq }, kind) in base.chain(history).chain(increments) {
+        for (ManifestEntry { name, seq }, kind) in base.chain(history).chain(incr_files) {
             let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
             let name = match name.as_bytes().iter().all(is_plain) {
                 true => name.as_bytes().to_vec(),
@@ -147,53 +148,54 @@ impl Manifest {
         text
     }
 
-    /// Replaces the file at `path`: a reader sees the old or the new one, whole.
+    /// Atomically replaces the file at `path`.
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
         replace_file(path, &self.to_text())
     }
 
-    /// The files that hold the data, in the order in which they are loaded.
-    pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
-        self.base.iter().chain(&self.increments)
+    /// Returns the base and incremental files in load order.
+    pub(super) fn files(&self) -> impl Iterator<Item = &ManifestEntry> {
+        self.base.iter().chain(&self.incr_files)
     }
 
-    /// Adds an increment; answers its name. `stem` is `appendfilename`.
-    pub(super) fn add_increment(&mut self, stem: &OsStr) -> OsString {
-        self.increment_seq += 1;
-        let name = file_name(stem, self.increment_seq, "incr.aof");
-        self.increments.push(Part { name: name.clone(), seq: self.increment_seq });
+    /// Adds an incremental file and returns its name. `prefix` is `appendfilename`.
+    pub(super) fn add_incr_file(&mut self, prefix: &OsStr) -> OsString {
+        self.incr_seq += 1;
+        let name = file_name(prefix, self.incr_seq, "incr.aof");
+        self.incr_files.push(ManifestEntry { name: name.clone(), seq: self.incr_seq });
         name
     }
 
-    /// The name that the next base gets, with its number. `suffix` says how it is written: `rdb` or `aof`.
-    pub(super) fn next_base(&self, stem: &OsStr, suffix: &str) -> Part {
+    /// Returns the entry for the next base file. `suffix` is its format: `rdb` or `aof`.
+    pub(super) fn next_base(&self, prefix: &OsStr, suffix: &str) -> ManifestEntry {
         let seq = self.base_seq + 1;
-        Part { name: file_name(stem, seq, &format!("base.{suffix}")), seq }
+        ManifestEntry { name: file_name(prefix, seq, &format!("base.{suffix}")), seq }
     }
 
-    /// Puts a new base in the place of the old one and of the increments before `first_kept`.
-    pub(super) fn replace_base(&mut self, base: Part, first_kept: u64) {
-        let kept = self.increments.partition_point(|part| part.seq < first_kept);
+    /// Installs a new base. The old base and the incremental files before `first_incr_seq` become
+    /// history.
+    pub(super) fn replace_base(&mut self, base: ManifestEntry, first_incr_seq: u64) {
+        let kept = self.incr_files.partition_point(|entry| entry.seq < first_incr_seq);
         self.base_seq = base.seq;
-        let old = self.base.replace(base).into_iter().chain(self.increments.drain(..kept));
-        old.for_each(|part| self.history.insert(0, part));
+        let old = self.base.replace(base).into_iter().chain(self.incr_files.drain(..kept));
+        old.for_each(|entry| self.history.insert(0, entry));
     }
 
-    /// Takes a file over that is all there is: the single file of versions before 7.
-    pub(super) fn of_single_file(name: OsString) -> Self {
-        Self { base: Some(Part { name, seq: 1 }), base_seq: 1, ..Self::default() }
+    /// Creates a manifest whose base is a single-file AOF from before Redis 7.
+    pub(super) fn for_legacy_file(name: OsString) -> Self {
+        Self { base: Some(ManifestEntry { name, seq: 1 }), base_seq: 1, ..Self::default() }
     }
 }
 
-/// `appendonly.aof` and `manifest` make `appendonly.aof.manifest`.
-pub(super) fn manifest_path(folder: &Path, stem: &OsStr) -> PathBuf {
-    let mut name = stem.to_owned();
+/// Returns the path of the manifest, such as `appendonly.aof.manifest` for `appendonly.aof`.
+pub(super) fn manifest_path(dir: &Path, prefix: &OsStr) -> PathBuf {
+    let mut name = prefix.to_owned();
     name.push(".manifest");
-    folder.join(name)
+    dir.join(name)
 }
 
-fn file_name(stem: &OsStr, seq: u64, suffix: &str) -> OsString {
-    let mut name = stem.to_owned();
+fn file_name(prefix: &OsStr, seq: u64, suffix: &str) -> OsString {
+    let mut name = prefix.to_owned();
     name.push(format!(".{seq}.{suffix}"));
     name
 }
@@ -203,10 +205,10 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Manifest {
-        Manifest::parse(text.as_bytes()).expect("a good manifest")
+        Manifest::parse(text.as_bytes()).expect("the manifest is valid")
     }
 
-    fn refusal(text: &str) -> &'static str {
+    fn rejection_reason(text: &str) -> &'static str {
         match Manifest::parse(text.as_bytes()) {
             Err(ManifestError::Invalid { reason, .. }) => reason,
             other => panic!("{other:?}"),
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_reads_back_whatever_the_names() {
+    fn manifest_round_trips_with_quoted_names() {
         let text = "file \"a b\\\"c.2.base.rdb\" seq 2 type b\nfile x.1.incr.aof seq 1 type h\n\
                     file x.2.incr.aof seq 2 type i\nfile x.4.incr.aof seq 4 type i\n";
         let manifest = parsed(text);
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_manifest_is_refused_for_the_reason_that_valkey_names() {
+    fn invalid_manifest_is_rejected_with_valkeys_message() {
         let long = format!("file {} seq 1 type b\n", "a".repeat(1024));
         for (text, reason) in [
             ("", "Found an empty AOF manifest"),
@@ -246,24 +248,28 @@ mod tests {
             ("file a seq 1 type b\nfile b seq 2 type b\n", "Found duplicate base file information"),
             ("file a seq 2 type i\nfile b seq 2 type i\n", "Found a non-monotonic sequence number"),
         ] {
-            assert_eq!(refusal(text), reason, "{text}");
+            assert_eq!(rejection_reason(text), reason, "{text}");
         }
     }
 
     #[test]
-    fn a_new_base_makes_history_of_what_came_before_its_cut() {
-        let stem = OsStr::new("a");
+    fn new_base_moves_earlier_files_to_history() {
+        let prefix = OsStr::new("a");
         let mut manifest = Manifest::default();
-        manifest.replace_base(manifest.next_base(stem, "rdb"), 0);
-        manifest.add_increment(stem);
-        manifest.add_increment(stem);
-        manifest.replace_base(manifest.next_base(stem, "aof"), 2);
+        manifest.replace_base(manifest.next_base(prefix, "rdb"), 0);
+        manifest.add_incr_file(prefix);
+        manifest.add_incr_file(prefix);
+        manifest.replace_base(manifest.next_base(prefix, "aof"), 2);
         assert_eq!(
             String::from_utf8(manifest.to_text()).expect("text"),
             "file a.2.base.aof seq 2 type b\nfile a.1.incr.aof seq 1 type h\n\
              file a.1.base.rdb seq 1 type h\nfile a.2.incr.aof seq 2 type i\n"
         );
-        manifest.replace_base(manifest.next_base(stem, "rdb"), u64::MAX);
-        assert_eq!(manifest.add_increment(stem), "a.3.incr.aof", "a number is used once");
+        manifest.replace_base(manifest.next_base(prefix, "rdb"), u64::MAX);
+        assert_eq!(
+            manifest.add_incr_file(prefix),
+            "a.3.incr.aof",
+            "sequence numbers are not reused"
+        );
     }
 }

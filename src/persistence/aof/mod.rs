@@ -1,22 +1,22 @@
-//! The append-only file: everything that was ever written, to be done again at the next start.
+//! The append-only file (AOF): a durable log of all writes, which is replayed at startup.
 //!
-//! It consists of a base, which holds all data of one moment, and of increments, which hold the log from there on
-//! ([`manifest`]). Cores write the log to the last of them ([`writer`]), and a thread sees to the disk ([`keeper`]). A
-//! rewrite takes a snapshot for a new
-//! base, at whose cut a new increment begins ([`rewrite`]). At the start all of it is loaded ([`load`]), and a tool
-//! looks whether that can be done ([`check`]).
+//! An AOF consists of a base file with a snapshot and of incremental files with the later writes
+//! ([`manifest`]). The workers append the operation log to the last incremental file ([`writer`]),
+//! and a background thread fsyncs it ([`syncer`]). A rewrite takes a snapshot for a new base and
+//! starts a new incremental file at the snapshot point ([`rewrite`]). [`load`] replays the files,
+//! and [`check`] validates them offline.
 
 mod append;
 pub mod check;
 pub(crate) mod commands;
 mod files;
 mod hold;
-mod keeper;
 pub(super) mod load;
 mod manifest;
 mod reader;
 pub mod rewrite;
 pub(super) mod start;
+mod syncer;
 mod writer;
 
 use std::io;
@@ -28,127 +28,128 @@ use std::thread::{JoinHandle, Thread};
 
 use parking_lot::Mutex;
 
-use crate::oplog::Reach;
+use crate::oplog::DurableOffset;
 use crate::replication::ReplId;
 use crate::server::Server;
-use files::Place;
-use keeper::{Keeper, Order};
-use rewrite::Rewrites;
-pub(super) use rewrite::follow_settings;
-pub use start::Unloaded;
-use writer::Writer;
+use files::AofLocation;
+use rewrite::RewriteTracker;
+pub(super) use rewrite::watch_config;
+pub use start::ReloadAofError;
+use syncer::{AofSyncer, SyncerRequest};
+use writer::AofWriter;
 
-/// How often a core that finds the file busy gives way to others, some microseconds each time, before it leaves
-/// writing to the thread.
-const TRIES_MAX: u32 = 200;
+/// How often a worker yields the CPU while the writer is locked before it leaves the write to the
+/// syncer thread. Each attempt takes a few microseconds.
+const LOCK_ATTEMPTS_MAX: u32 = 200;
 
-/// What all threads know of the append-only file.
+/// The AOF state that is shared between threads.
 #[derive(Debug, Default)]
 pub struct Aof {
-    /// The thread that writes it, if it is on.
-    running: Mutex<Option<Running>>,
-    /// The file that the log goes to. Held for no longer than a write takes.
-    writer: Mutex<Option<Writer>>,
-    /// All before this offset of the log is in the files.
-    written: AtomicU64,
+    /// The syncer thread. `None` while the AOF is off.
+    syncer: Mutex<Option<SyncerHandle>>,
+    /// The writer of the current incremental file. Locked only for the duration of a write.
+    writer: Mutex<Option<AofWriter>>,
+    /// The log offset up to which all data has been written to the files.
+    written_offset: AtomicU64,
     is_on: AtomicBool,
-    /// There is a base to which the increments belong: what they hold will be there again.
+    /// Whether a base file exists. Without one, the incremental files are not loaded at startup.
     has_base: AtomicBool,
-    pub rewrites: Rewrites,
-    /// Bytes of all files but the one that is written to.
-    earlier_bytes: AtomicU64,
-    /// Bytes of the one that is written to, and how many of them are on the disk.
-    increment_bytes: AtomicU64,
+    pub rewrites: RewriteTracker,
+    /// The size of all files except the current incremental file.
+    closed_files_bytes: AtomicU64,
+    /// The size of the current incremental file, and how much of it has been fsynced.
+    incr_bytes: AtomicU64,
     synced_bytes: AtomicU64,
-    /// Bytes that the disk has not taken yet.
+    /// The bytes that are queued but not yet written.
     queued_bytes: AtomicU64,
-    /// Bytes of all files after the last rewrite.
+    /// The size of all files after the last rewrite.
     base_bytes: AtomicU64,
-    /// Syncs that took so long that the next one was late.
+    /// The number of fsyncs that took long enough to delay the next one.
     delayed_syncs: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Running {
-    orders: Sender<Order>,
+struct SyncerHandle {
+    requests: Sender<SyncerRequest>,
     thread: JoinHandle<()>,
-    place: Place,
+    location: AofLocation,
 }
 
-/// What INFO tells of the files.
+/// The AOF sizes that INFO reports, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sizes {
+pub struct AofSizes {
     pub current: u64,
-    /// After the last rewrite.
+    /// The size after the last rewrite.
     pub base: u64,
     pub queued: u64,
-    /// How much of the file that is written to is on the disk, and how much is not.
+    /// The fsynced and the not yet fsynced bytes of the current incremental file.
     pub synced: u64,
     pub unsynced: u64,
     pub delayed_syncs: u64,
 }
 
 impl Aof {
-    /// Whether changes are written to a file.
+    /// Returns `true` if writes are being appended to the AOF.
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Acquire)
     }
 
-    /// Whether all before `offset` in the log is on the disk, and will be loaded.
-    pub fn has(&self, reach: &Reach, offset: u64) -> bool {
-        self.has_base() && reach.synced() >= offset
+    /// Returns `true` if the log up to `offset` has been fsynced and would be loaded after a
+    /// restart.
+    pub fn is_durable(&self, durable: &DurableOffset, offset: u64) -> bool {
+        self.has_base() && durable.synced() >= offset
     }
 
-    /// Whether there is a base to which the increments belong.
+    /// Returns `true` if the incremental files have a base file.
     pub fn has_base(&self) -> bool {
         self.has_base.load(Ordering::Acquire)
     }
 
-    /// Returns true while the rewrite that produces the first base is running or about to.
+    /// Returns `true` while the rewrite that produces the first base is running or scheduled.
     pub fn is_writing_first_base(&self) -> bool {
-        let rewrites = self.rewrites.facts();
+        let rewrites = self.rewrites.stats();
         !self.has_base() && (self.is_on() || rewrites.is_scheduled || rewrites.running_s.is_some())
     }
 
-    pub fn sizes(&self) -> Sizes {
+    pub fn sizes(&self) -> AofSizes {
         let get = |size: &AtomicU64| size.load(Ordering::Relaxed);
-        let (increment, synced) = (get(&self.increment_bytes), get(&self.synced_bytes));
-        Sizes {
-            current: get(&self.earlier_bytes) + increment,
+        let (incr, synced) = (get(&self.incr_bytes), get(&self.synced_bytes));
+        AofSizes {
+            current: get(&self.closed_files_bytes) + incr,
             base: get(&self.base_bytes),
             queued: get(&self.queued_bytes),
             synced,
-            unsynced: increment.saturating_sub(synced),
+            unsynced: incr.saturating_sub(synced),
             delayed_syncs: get(&self.delayed_syncs),
         }
     }
 
-    /// Where it is written, if it is on.
-    fn place(&self) -> Option<Place> {
-        self.running.lock().as_ref().map(|running| running.place.clone())
+    /// Returns the location of the files, or `None` if the AOF is off.
+    fn location(&self) -> Option<AofLocation> {
+        self.syncer.lock().as_ref().map(|syncer| syncer.location.clone())
     }
 
-    /// Notes that it is written elsewhere from now on.
-    fn note_place(&self, place: &Place) {
-        if let Some(running) = &mut *self.running.lock() {
-            running.place = place.clone();
+    /// Records that the AOF has moved to another directory.
+    fn set_location(&self, location: &AofLocation) {
+        if let Some(syncer) = &mut *self.syncer.lock() {
+            syncer.location = location.clone();
         }
     }
 
-    /// Notes how many bytes the base has that was loaded: nothing else tells how much the last rewrite has left.
-    fn note_loaded(&self, base_bytes: u64) {
+    /// Records the size of the loaded base file, which stands in for the size after the last
+    /// rewrite.
+    fn set_base_bytes(&self, base_bytes: u64) {
         self.base_bytes.store(base_bytes, Ordering::Relaxed);
     }
 
-    /// Notes how many bytes there are in the files that are not written to any more.
-    fn note_earlier(&self, bytes: u64) {
-        self.earlier_bytes.store(bytes, Ordering::Relaxed);
+    fn set_closed_files_bytes(&self, bytes: u64) {
+        self.closed_files_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Notes that the log has another name from an offset on. Every shard is held.
-    pub fn name_log(&self, offset: u64, name: ReplId) {
+    /// Records that the replication ID changes at `offset`. The caller holds the global barrier.
+    pub fn record_repl_id(&self, offset: u64, repl_id: ReplId) {
         if let Some(writer) = &mut *self.writer.lock() {
-            writer.name(offset, name);
+            writer.set_repl_id_at(offset, repl_id);
         }
     }
 
@@ -160,106 +161,111 @@ impl Aof {
         }
     }
 
-    /// Tells the thread something, if there is one.
-    fn order(&self, order: Order) -> bool {
-        let running = self.running.lock();
-        let Some(Running { orders, thread, .. }) = &*running else { return false };
-        let is_taken = orders.send(order).is_ok();
+    /// Sends a request to the syncer thread. Returns `false` if the thread is not running.
+    fn send_request(&self, request: SyncerRequest) -> bool {
+        let syncer = self.syncer.lock();
+        let Some(SyncerHandle { requests, thread, .. }) = &*syncer else { return false };
+        let is_sent = requests.send(request).is_ok();
         thread.thread().unpark();
-        is_taken
+        is_sent
     }
 
-    /// Has the thread do something that takes long, and waits for it.
-    fn ask<T>(&self, order: impl FnOnce(Sender<io::Result<T>>) -> Order) -> io::Result<T> {
-        let (done, is_done) = channel();
-        self.order(order(done));
-        is_done.recv().unwrap_or_else(|_| Err(io::Error::other("the file was switched off")))
-    }
-
-    /// Has a thread write to the file from now on.
-    fn begin(
+    /// Sends a request to the syncer thread and blocks until it responds.
+    fn request_and_wait<T>(
         &self,
-        place: Place,
-        writer: Writer,
-        keeper: impl FnOnce(Receiver<Order>) -> Keeper,
+        request: impl FnOnce(Sender<io::Result<T>>) -> SyncerRequest,
+    ) -> io::Result<T> {
+        let (sender, receiver) = channel();
+        self.send_request(request(sender));
+        receiver.recv().unwrap_or_else(|_| Err(io::Error::other("the AOF was turned off")))
+    }
+
+    /// Turns the AOF on and spawns the syncer thread.
+    fn start(
+        &self,
+        location: AofLocation,
+        writer: AofWriter,
+        syncer: impl FnOnce(Receiver<SyncerRequest>) -> AofSyncer,
     ) -> io::Result<()> {
-        let (orders, received) = channel();
-        let keeper = keeper(received);
-        let has_base = keeper.provisional.is_none();
-        self.written.store(writer.written(), Ordering::Release);
+        let (requests, receiver) = channel();
+        let syncer = syncer(receiver);
+        let has_base = syncer.temp_incr_name.is_none();
+        self.written_offset.store(writer.written_offset(), Ordering::Release);
         *self.writer.lock() = Some(writer);
-        let thread = std::thread::Builder::new().name("aof".into()).spawn(|| keeper.run())?;
-        *self.running.lock() = Some(Running { orders, thread, place });
+        let thread = std::thread::Builder::new().name("aof".into()).spawn(|| syncer.run())?;
+        *self.syncer.lock() = Some(SyncerHandle { requests, thread, location });
         self.has_base.store(has_base, Ordering::Release);
         self.is_on.store(true, Ordering::Release);
         Ok(())
     }
 
-    /// Writes what there is, and no more. `false`: nothing was written.
-    fn end(&self) -> bool {
-        self.order(Order::End);
-        let Some(Running { thread, .. }) = self.running.lock().take() else { return false };
+    /// Flushes the remaining data and turns the AOF off. Returns `false` if it was already off.
+    fn stop(&self) -> bool {
+        self.send_request(SyncerRequest::Stop);
+        let Some(SyncerHandle { thread, .. }) = self.syncer.lock().take() else { return false };
         if thread.join().is_err() {
-            tracing::error!("The thread of the append-only file has ended by a panic");
+            tracing::error!("The AOF syncer thread panicked");
         }
         self.is_on.store(false, Ordering::Release);
         self.has_base.store(false, Ordering::Release);
         true
     }
 
-    /// Has the file have all that was logged before `end`. `false`: it is busy for long, and the thread sees to it.
+    /// Writes the log up to offset `end` to the file. Returns `false` if the writer stayed locked,
+    /// in which case the syncer thread performs the write.
     pub fn write_through(&self, server: &Server, end: u64) -> bool {
-        let mut tries = 0;
-        while self.is_on() && self.written() < end {
+        let mut attempts = 0;
+        while self.is_on() && self.written_offset() < end {
             let writer = self.writer.try_lock();
-            let is_written = writer
-                .map(|mut writer| writer.as_mut().is_none_or(|writer| writer.write_on(server)));
+            let is_written = writer.map(|mut writer| {
+                writer.as_mut().is_none_or(|writer| writer.write_pending(server))
+            });
             match is_written {
                 Some(true) => break,
-                // Nobody waits for a disk that takes nothing; writes are refused from now on.
+                // Do not hold replies for a failing disk. Further writes are rejected.
                 Some(false) => {
                     self.wake();
                     break;
                 }
-                None if tries < TRIES_MAX => std::thread::yield_now(),
+                None if attempts < LOCK_ATTEMPTS_MAX => std::thread::yield_now(),
                 None => {
                     self.wake();
                     return false;
                 }
             }
-            tries += 1;
+            attempts += 1;
         }
         true
     }
 
-    /// All before this offset of the log is in the files.
-    pub fn written(&self) -> u64 {
-        self.written.load(Ordering::Acquire)
+    /// Returns the log offset up to which all data has been written to the files.
+    pub fn written_offset(&self) -> u64 {
+        self.written_offset.load(Ordering::Acquire)
     }
 
-    /// Has the thread look again at what there is to do.
+    /// Wakes the syncer thread.
     fn wake(&self) {
-        if let Some(Running { thread, .. }) = &*self.running.lock() {
+        if let Some(SyncerHandle { thread, .. }) = &*self.syncer.lock() {
             thread.thread().unpark();
         }
     }
 
-    /// Has everything be on the disk, once nobody can change anything any more.
-    pub fn finish(&self) {
-        self.end();
+    /// Flushes and fsyncs the AOF at shutdown, after all writes have stopped.
+    pub fn shutdown(&self) {
+        self.stop();
     }
 
-    /// Waits until everything that was logged is on the disk.
+    /// Blocks until everything logged so far has been fsynced.
     fn sync(&self) {
-        let (done, is_done) = channel();
-        if self.order(Order::Sync(done)) {
-            // The thread may end instead.
-            let _ = is_done.recv();
+        let (sender, receiver) = channel();
+        if self.send_request(SyncerRequest::Sync(sender)) {
+            // The thread may exit without responding.
+            let _ = receiver.recv();
         }
     }
 }
 
-/// Wakes the thread that writes, once there is one.
+/// Wakes the syncer thread. Does nothing until that thread has registered itself.
 #[derive(Debug, Clone, Default)]
 struct Waker(Arc<OnceLock<Thread>>);
 
@@ -270,9 +276,8 @@ impl Waker {
         }
     }
 
-    /// Says that it is this thread.
-    fn take(&self) {
-        // Only one ever does.
+    fn register_current_thread(&self) {
+        // Only one thread ever registers.
         let _ = self.0.set(std::thread::current());
     }
 }

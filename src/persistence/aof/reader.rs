@@ -1,155 +1,157 @@
-//! Commands out of a file, some thousands at a time.
+//! Parses the commands of an AOF in blocks.
 //!
-//! Between them may stand lines that begin with `#`: `#TS:` with the second at which was written what follows, and
-//! `#LOG:` with its place in the log.
+//! Annotation lines, which start with `#`, may appear between commands. `#TS:` gives the Unix time
+//! at which the following commands were written, and `#LOG:` gives their replication ID and offset.
 
 use std::io::{self, Read};
 use std::mem;
 
 use crate::protocol::{
-    Args, Limits, Progress, ProtocolError, Resume, Span, parse_request, parse_u64,
+    Args, ParseStatus, PartialRequest, ProtocolError, RequestLimits, Span, parse_request, parse_u64,
 };
 use crate::types::{LONG_BYTES, SharedBytes};
 
-/// What is read at once, unless a command is longer.
+/// The read size, unless a command is longer.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// Read behind a long argument, for the short ones that may follow it. So it is alone in its block, which its key can
-/// keep as it is.
+/// The bytes read beyond a large argument, for the short arguments that may follow it. The command
+/// then has a block to itself, which the stored value can share without a copy.
 const TAIL_BYTES: usize = 64;
 
-/// A file has no clients who could ask for too much.
-const LIMITS: Limits = Limits { bulk_bytes_max: i64::MAX, authenticated: true };
+/// The protocol limits for clients do not apply to a file.
+const LIMITS: RequestLimits = RequestLimits { bulk_bytes_max: i64::MAX, authenticated: true };
 
-/// A command, or a line beside the commands, which has no spans.
+/// A command, or an annotation, which has no spans.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Item {
+pub(super) struct BlockItem {
     start: u32,
     first_span: u32,
-    spans: u32,
+    span_count: u32,
 }
 
-/// Whole commands as they lie in the file.
+/// A contiguous range of complete commands from the file.
 #[derive(Debug, Default)]
 pub(super) struct Block {
-    /// Where the block begins in the file.
+    /// The file offset of the block.
     pub(super) offset: u64,
-    pub(super) items: Vec<Item>,
+    pub(super) items: Vec<BlockItem>,
     bytes: Vec<u8>,
-    /// The bytes, if they are those of one long command.
-    long: Option<SharedBytes>,
+    /// Used instead of `bytes` if the block consists of one large command.
+    large_command: Option<SharedBytes>,
     spans: Vec<Span>,
 }
 
 impl Block {
     fn bytes(&self) -> &[u8] {
-        self.long.as_deref().unwrap_or(&self.bytes)
+        self.large_command.as_deref().unwrap_or(&self.bytes)
     }
 
-    /// What the block's only command lies in, for its value to share.
-    pub(super) fn long(&self) -> Option<&SharedBytes> {
-        self.long.as_ref()
+    /// Returns the buffer of a block that consists of one large command, so that its value can
+    /// share it.
+    pub(super) fn large_command(&self) -> Option<&SharedBytes> {
+        self.large_command.as_ref()
     }
 
-    /// No arguments: a line beside the commands.
-    pub(super) fn args(&self, item: Item) -> Args<'_> {
+    /// Returns the arguments of a command. They are empty for an annotation.
+    pub(super) fn args(&self, item: BlockItem) -> Args<'_> {
         let first = item.first_span as usize;
-        Args::new(self.bytes(), &self.spans[first..first + item.spans as usize])
+        Args::new(self.bytes(), &self.spans[first..first + item.span_count as usize])
     }
 
-    /// Where an item begins in the file.
-    pub(super) fn start_of(&self, item: Item) -> u64 {
+    /// Returns the file offset of `item`.
+    pub(super) fn start_of(&self, item: BlockItem) -> u64 {
         self.offset + u64::from(item.start)
     }
 
-    /// Where the block ends in the file.
+    /// Returns the file offset of the end of the block.
     pub(super) fn end(&self) -> u64 {
         self.offset + self.bytes().len() as u64
     }
 
-    /// The second that a line beside the commands names.
-    pub(super) fn timestamp(&self, item: Item) -> Option<i64> {
+    /// Returns the Unix time in seconds if `item` is a `#TS:` annotation.
+    pub(super) fn timestamp(&self, item: BlockItem) -> Option<i64> {
         let line = &self.bytes()[item.start as usize..];
         let line = &line[..memchr::memchr(b'\n', line)?];
         std::str::from_utf8(line.strip_prefix(b"#TS:")?.trim_ascii()).ok()?.parse().ok()
     }
 
-    /// The place in the log that a line beside the commands names: the log's name, and the offset.
-    pub(super) fn log_place(&self, item: Item) -> Option<(&[u8], u64)> {
+    /// Returns the replication ID and offset if `item` is a `#LOG:` annotation.
+    pub(super) fn log_position(&self, item: BlockItem) -> Option<(&[u8], u64)> {
         let line = &self.bytes()[item.start as usize..];
         let line = &line[..memchr::memchr(b'\n', line)?];
         let (id, offset) = line.strip_prefix(b"#LOG:")?.trim_ascii().split_at_checked(40)?;
         Some((id, parse_u64(offset.trim_ascii())?))
     }
 
-    /// How long the item is that comes as number `index`.
+    /// Returns the length in bytes of the item at `index`.
     pub(super) fn len_of(&self, index: usize) -> u64 {
         let end = self.items.get(index + 1).map_or(self.bytes().len(), |next| next.start as usize);
         end as u64 - u64::from(self.items[index].start)
     }
 
-    /// Lines up to `item`.
-    pub(super) fn lines_before(&self, item: Option<Item>) -> usize {
+    /// Counts the lines before `item`, or in the whole block for `None`.
+    pub(super) fn lines_before(&self, item: Option<BlockItem>) -> usize {
         let end = item.map_or(self.bytes().len(), |item| item.start as usize);
         memchr::memchr_iter(b'\n', &self.bytes()[..end]).count()
     }
 }
 
-/// Why reading ended before the end of the file.
+/// The reason that the file could not be read to its end.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Fault {
+pub(super) enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The file ends within a command that begins here.
-    #[error("the file ends within a command")]
+    /// The file ends within the command that starts at `at`.
+    #[error("unexpected end of file within a command")]
     Truncated { at: u64 },
     #[error("{reason}")]
     Malformed { at: u64, reason: String },
 }
 
-/// See the module documentation.
+/// Reads an AOF as a sequence of [`Block`]s.
 #[derive(Debug)]
-pub(super) struct Commands<R> {
+pub(super) struct CommandReader<R> {
     source: R,
-    /// Where the bytes in `rest` begin in the file.
+    /// The file offset of `buffer`.
     offset: u64,
-    /// What was read and is no whole command yet.
-    rest: Vec<u8>,
-    /// How far the command is parsed that `rest` begins with.
-    resume: Option<Box<Resume>>,
-    fault: Option<Fault>,
-    /// How long `rest` is to become.
-    wanted: usize,
+    /// Bytes that have been read but not returned in a block.
+    buffer: Vec<u8>,
+    /// The parser state of the incomplete command at the start of `buffer`.
+    resume: Option<Box<PartialRequest>>,
+    pending_error: Option<ReadError>,
+    /// The length to which the next read fills `buffer`.
+    target_len: usize,
 }
 
-impl<R: Read> Commands<R> {
-    /// Reads on from `source`, which is at `offset` but for `rest`, which was read already.
-    pub(super) fn new(source: R, offset: u64, rest: Vec<u8>) -> Self {
-        Self { source, offset, rest, resume: None, fault: None, wanted: BLOCK_BYTES }
+impl<R: Read> CommandReader<R> {
+    /// Creates a reader. `buffer` holds the bytes already read from `source`, starting at file
+    /// offset `offset`.
+    pub(super) fn new(source: R, offset: u64, buffer: Vec<u8>) -> Self {
+        Self { source, offset, buffer, resume: None, pending_error: None, target_len: BLOCK_BYTES }
     }
 
-    /// The next commands; `None` at the end of the file.
-    pub(super) fn next_block(&mut self) -> Result<Option<Block>, Fault> {
+    /// Returns the next block, or `None` at the end of the file.
+    pub(super) fn next_block(&mut self) -> Result<Option<Block>, ReadError> {
         loop {
-            if let Some(fault) = self.fault.take() {
-                return Err(fault);
+            if let Some(error) = self.pending_error.take() {
+                return Err(error);
             }
-            let missing = self.wanted.saturating_sub(self.rest.len());
-            if missing > self.rest.len() {
-                self.rest.reserve_exact(missing);
+            let missing = self.target_len.saturating_sub(self.buffer.len());
+            if missing > self.buffer.len() {
+                self.buffer.reserve_exact(missing);
             }
             let missing = missing as u64;
-            let got = self.source.by_ref().take(missing).read_to_end(&mut self.rest)?;
-            if self.rest.is_empty() {
+            let read_bytes = self.source.by_ref().take(missing).read_to_end(&mut self.buffer)?;
+            if self.buffer.is_empty() {
                 return Ok(None);
             }
-            let is_at_end = (got as u64) < missing;
-            let (block, is_parsed) = self.cut();
-            let left = self.rest.len();
-            if is_at_end && left > 0 && is_parsed && self.fault.is_none() {
-                self.fault = Some(Fault::Truncated { at: self.offset });
+            let is_eof = (read_bytes as u64) < missing;
+            let (block, is_exhausted) = self.parse_block();
+            let left = self.buffer.len();
+            if is_eof && left > 0 && is_exhausted && self.pending_error.is_none() {
+                self.pending_error = Some(ReadError::Truncated { at: self.offset });
             }
-            self.wanted = match self.resume.as_ref().map(|resume| resume.bytes_wanted()) {
+            self.target_len = match self.resume.as_ref().map(|resume| resume.bytes_needed()) {
                 Some(wanted) if wanted >= left + LONG_BYTES => wanted + TAIL_BYTES,
                 _ => left + BLOCK_BYTES,
             };
@@ -159,44 +161,47 @@ impl<R: Read> Commands<R> {
         }
     }
 
-    /// Takes all whole commands out of what was read, but nothing behind a long one: then the answer is `false`, too.
-    fn cut(&mut self) -> (Block, bool) {
-        let mut bytes = mem::take(&mut self.rest);
-        let mut is_parsed = true;
+    /// Removes the complete commands from the buffer. Stops early after a large command, and
+    /// returns `false` with the block in that case.
+    fn parse_block(&mut self) -> (Block, bool) {
+        let mut bytes = mem::take(&mut self.buffer);
+        let mut is_exhausted = true;
         let (mut items, mut spans, mut at) = (Vec::new(), Vec::new(), 0);
         while at < bytes.len() {
             let (start, first_span) = (at as u32, spans.len() as u32);
             match next_item(&mut bytes, &mut at, &mut spans, &mut self.resume) {
                 Ok(true) => {
                     let spans = spans.len() as u32 - first_span;
-                    items.push(Item { start, first_span, spans });
+                    items.push(BlockItem { start, first_span, span_count: spans });
                     if at >= LONG_BYTES && at + TAIL_BYTES >= bytes.len() {
-                        is_parsed = false;
+                        is_exhausted = false;
                         break;
                     }
                 }
                 Ok(false) => break,
                 Err(reason) => {
-                    self.fault = Some(Fault::Malformed { at: self.offset + at as u64, reason });
+                    self.pending_error =
+                        Some(ReadError::Malformed { at: self.offset + at as u64, reason });
                     break;
                 }
             }
         }
-        self.rest = if at > 0 { bytes.split_off(at) } else { mem::take(&mut bytes) };
+        self.buffer = if at > 0 { bytes.split_off(at) } else { mem::take(&mut bytes) };
         let offset = self.offset;
         self.offset += at as u64;
-        let is_long = items.len() == 1 && bytes.len() >= LONG_BYTES;
-        let long = is_long.then(|| SharedBytes::from(mem::take(&mut bytes)));
-        (Block { offset, items, bytes, long, spans }, is_parsed)
+        let is_large = items.len() == 1 && bytes.len() >= LONG_BYTES;
+        let large_command = is_large.then(|| SharedBytes::from(mem::take(&mut bytes)));
+        (Block { offset, items, bytes, large_command, spans }, is_exhausted)
     }
 }
 
-/// Parses the command or line at `at`, which moves behind it. `false`: it is not whole.
+/// Parses the command or annotation at `at` and advances `at` past it. Returns `false` if it is
+/// incomplete.
 fn next_item(
     bytes: &mut [u8],
     at: &mut usize,
     spans: &mut Vec<Span>,
-    resume: &mut Option<Box<Resume>>,
+    resume: &mut Option<Box<PartialRequest>>,
 ) -> Result<bool, String> {
     match bytes[*at] {
         b'#' => {
@@ -209,12 +214,12 @@ fn next_item(
     }
     let (start, first_span) = (*at, spans.len());
     match parse_request(bytes, at, spans, LIMITS, resume) {
-        Ok(Progress::Request) if spans.len() > first_span => Ok(true),
-        Ok(Progress::Request) => {
+        Ok(ParseStatus::Request) if spans.len() > first_span => Ok(true),
+        Ok(ParseStatus::Request) => {
             *at = start;
             Err("Expected a command, got nothing".to_owned())
         }
-        Ok(Progress::Incomplete) => Ok(false),
+        Ok(ParseStatus::Incomplete) => Ok(false),
         Err(error) => {
             spans.truncate(first_span);
             *at = start;
@@ -230,53 +235,55 @@ fn next_item(
 mod tests {
     use super::*;
 
-    /// The commands of a file, one a line, and how reading it ended.
+    /// Returns the parsed items as text, and a description of the error, if any.
     fn read(text: &[u8]) -> (String, String) {
-        let mut commands = Commands::new(text, 0, Vec::new());
-        let mut shown = String::new();
+        let mut commands = CommandReader::new(text, 0, Vec::new());
+        let mut output = String::new();
         loop {
             let block = match commands.next_block() {
                 Ok(Some(block)) => block,
-                Ok(None) => return (shown, String::new()),
-                Err(Fault::Truncated { at }) => return (shown, format!("truncated at {at}")),
-                Err(Fault::Malformed { at, .. }) => return (shown, format!("malformed at {at}")),
-                Err(Fault::Io(error)) => panic!("{error}"),
+                Ok(None) => return (output, String::new()),
+                Err(ReadError::Truncated { at }) => return (output, format!("truncated at {at}")),
+                Err(ReadError::Malformed { at, .. }) => {
+                    return (output, format!("malformed at {at}"));
+                }
+                Err(ReadError::Io(error)) => panic!("{error}"),
             };
             for item in &block.items {
                 let args = block.args(*item);
                 match block.timestamp(*item) {
-                    Some(second) => shown.push_str(&format!("@{second}")),
+                    Some(timestamp) => output.push_str(&format!("@{timestamp}")),
                     None => args.iter().for_each(|arg| {
                         let arg = &arg[..arg.len().min(5)];
-                        shown.push_str(&String::from_utf8_lossy(arg));
-                        shown.push(' ');
+                        output.push_str(&String::from_utf8_lossy(arg));
+                        output.push(' ');
                     }),
                 }
-                shown.push('|');
+                output.push('|');
             }
         }
     }
 
     #[test]
-    fn commands_and_lines_are_told_apart_and_faults_are_placed() {
-        let good = b"#TS:12\r\n*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n";
-        let whole = good.len();
-        assert_eq!(read(good), ("@12|PING |GET a |".into(), String::new()));
+    fn parses_annotations_and_reports_error_offsets() {
+        let valid = b"#TS:12\r\n*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n";
+        let valid_len = valid.len();
+        assert_eq!(read(valid), ("@12|PING |GET a |".into(), String::new()));
         for (tail, end) in [
-            (&b"*2\r\n$3\r\nGET\r\n$1"[..], format!("truncated at {whole}")),
-            (b"#TS:12", format!("truncated at {whole}")),
-            (b"PING\r\n", format!("malformed at {whole}")),
-            (b"\0\0\0\0", format!("malformed at {whole}")),
-            (b"*0\r\n", format!("malformed at {whole}")),
-            (b"*1\r\n$4\r\nPING__", format!("malformed at {whole}")),
+            (&b"*2\r\n$3\r\nGET\r\n$1"[..], format!("truncated at {valid_len}")),
+            (b"#TS:12", format!("truncated at {valid_len}")),
+            (b"PING\r\n", format!("malformed at {valid_len}")),
+            (b"\0\0\0\0", format!("malformed at {valid_len}")),
+            (b"*0\r\n", format!("malformed at {valid_len}")),
+            (b"*1\r\n$4\r\nPING__", format!("malformed at {valid_len}")),
         ] {
-            let text = [good, tail].concat();
+            let text = [valid, tail].concat();
             assert_eq!(read(&text), ("@12|PING |GET a |".into(), end), "{}", tail.escape_ascii());
         }
     }
 
     #[test]
-    fn a_command_may_be_longer_than_a_block() {
+    fn command_can_exceed_the_block_size() {
         let value = "v".repeat(3 * BLOCK_BYTES + 7);
         let text = format!(
             "*1\r\n$4\r\nPING\r\n*1\r\n${}\r\n{value}\r\n*1\r\n$4\r\nPING\r\n",
@@ -286,20 +293,20 @@ mod tests {
     }
 
     #[test]
-    fn a_long_value_can_keep_its_block() {
+    fn large_value_shares_its_block() {
         let value = "v".repeat(2 * BLOCK_BYTES);
         let set = format!("*5\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len());
         let set = format!("{set}$4\r\nPXAT\r\n$1\r\n9\r\n");
         let text = format!("*1\r\n$4\r\nPING\r\n{set}{set}*1\r\n$4\r\nPING\r\n");
-        let mut commands = Commands::new(text.as_bytes(), 0, Vec::new());
-        let mut kept = Vec::new();
-        while let Some(block) = commands.next_block().expect("nothing is wrong") {
+        let mut commands = CommandReader::new(text.as_bytes(), 0, Vec::new());
+        let mut shared_lens = Vec::new();
+        while let Some(block) = commands.next_block().expect("the input is valid") {
             for item in &block.items {
                 let value = block.args(*item).iter().nth(2);
-                let part = value.and_then(|value| block.long()?.part(value));
-                kept.push(part.map_or(0, |part| part.len()));
+                let part = value.and_then(|value| block.large_command()?.try_share(value));
+                shared_lens.push(part.map_or(0, |part| part.len()));
             }
         }
-        assert_eq!(kept, [0, value.len(), value.len(), 0]);
+        assert_eq!(shared_lens, [0, value.len(), value.len(), 0]);
     }
 }

@@ -1,8 +1,8 @@
-//! Rewriting: a new base of the data as they are, in the place of all that has led to them.
+//! AOF rewrite: replaces the base and incremental files with a snapshot of the current data set.
 //!
-//! At the cut of its snapshot a new increment begins, so base and increments fit together at every moment, whatever
-//! happens. `appendonly yes` at run time is the same without an old base: until there is one, the increment has a
-//! name that nobody loads.
+//! A new incremental file starts at the snapshot point, so the files are consistent whenever the
+//! server crashes. Enabling `appendonly` at runtime is a rewrite without an old base. Until the
+//! base is complete, the incremental file has a temporary name and is not loaded.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -14,19 +14,21 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::commands::{ConvertError, convert};
-use super::files::{Place, open_locked};
+use super::commands::{ConvertError, rdb_to_commands};
+use super::files::{AofLocation, open_locked};
 use super::hold;
-use super::keeper::{Keeper, NewBase, Order, State};
 use super::manifest::{Manifest, ManifestError};
-use super::writer::Writer;
+use super::syncer::{AofSyncer, NewBase, SyncState, SyncerRequest};
+use super::writer::AofWriter;
 use super::{Aof, Waker};
 use crate::config::{AppendFsync, Config};
-use crate::dispatch::Core;
+use crate::dispatch::Executor;
 use crate::oplog::OutOfRange;
-use crate::persistence::load::behind_gate;
-use crate::persistence::save::Synced;
-use crate::persistence::snapshot::{self, AtCut, Course, SnapshotError, Turn};
+use crate::persistence::load::run_exclusive;
+use crate::persistence::save::IncrementalFsyncFile;
+use crate::persistence::snapshot::{
+    self, SnapshotError, SnapshotHandle, SnapshotPermit, SnapshotPointHook,
+};
 use crate::rdb::{Encoder, Format};
 use crate::server::Server;
 use crate::sys::{create_temp_file, error_text, unix_ms};
@@ -34,51 +36,53 @@ use crate::types::Limits;
 
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// Failures after which automatic rewrites wait: a minute at first, and then twice as long each time.
-const FAILURES_MAX: u32 = 3;
-const MINUTES_MAX: u64 = 60;
+/// After this many consecutive failures, automatic rewrites back off exponentially, starting at one
+/// minute.
+const BACKOFF_FAILURES_MIN: u32 = 3;
+const BACKOFF_MINUTES_MAX: u64 = 60;
 
-/// What is known of rewrites.
+/// Tracks the running rewrite and the rewrite statistics.
 #[derive(Debug, Default)]
-pub struct Rewrites(Mutex<Progress>);
+pub struct RewriteTracker(Mutex<RewriteState>);
 
 #[derive(Debug, Default)]
-struct Progress {
-    running: Option<(Instant, Arc<Course>)>,
-    /// What the running one writes its base as; whoever changes the setting meanwhile means the next.
+struct RewriteState {
+    running: Option<(Instant, Arc<SnapshotHandle>)>,
+    /// Whether the running rewrite writes an RDB base. A later change of the setting applies to the
+    /// next rewrite.
     is_rdb: bool,
-    facts: Facts,
-    /// Before this, nobody begins one but who asks for it.
-    rests_until: Option<Instant>,
+    stats: RewriteStats,
+    /// No automatic rewrite starts before this time.
+    backoff_until: Option<Instant>,
 }
 
-/// What INFO tells.
+/// The rewrite statistics that INFO reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Facts {
-    /// One is to begin as soon as nothing else is written.
+pub struct RewriteStats {
+    /// A rewrite will start when the running save or snapshot has finished.
     pub is_scheduled: bool,
-    /// For how long one has been running.
+    /// The elapsed time of the running rewrite.
     pub running_s: Option<u64>,
-    pub took_s: Option<u64>,
-    /// Those that were begun.
+    pub last_duration_s: Option<u64>,
+    /// The number of rewrites started.
     pub count: u64,
-    /// How many have failed since the last that did not.
+    /// The number of consecutive failures.
     pub failures: u32,
 }
 
-/// When a rewrite begins that somebody has asked for.
+/// Whether a requested rewrite started immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Begins {
-    Now,
-    /// When what is being written is complete.
-    Later,
+pub enum RewriteStart {
+    Started,
+    /// The rewrite starts after the running save or snapshot.
+    Scheduled,
 }
 
-/// One is running already.
+/// A rewrite is already in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InProgress;
 
-/// Why there is no new base.
+/// The reason that a rewrite failed.
 #[derive(Debug, thiserror::Error)]
 enum RewriteError {
     #[error(transparent)]
@@ -91,120 +95,123 @@ enum RewriteError {
     Io(#[from] io::Error),
 }
 
-impl Progress {
-    fn begin(&mut self, config: &Config) {
+impl RewriteState {
+    fn start(&mut self, config: &Config) {
         self.running = Some((Instant::now(), Arc::default()));
         self.is_rdb = config.aof_use_rdb_preamble.get();
-        self.facts.count += 1;
+        self.stats.count += 1;
     }
 }
 
-impl Rewrites {
-    pub fn facts(&self) -> Facts {
-        let progress = self.0.lock();
-        let running_s = progress.running.as_ref().map(|(since, _)| since.elapsed().as_secs());
-        Facts { running_s, ..progress.facts }
+impl RewriteTracker {
+    pub fn stats(&self) -> RewriteStats {
+        let state = self.0.lock();
+        let running_s = state.running.as_ref().map(|(started, _)| started.elapsed().as_secs());
+        RewriteStats { running_s, ..state.stats }
     }
 
-    /// Ends the running rewrite, and forgets one that is to come.
+    /// Cancels the running rewrite and any scheduled one.
     pub fn cancel(&self) {
-        let mut progress = self.0.lock();
-        progress.facts.is_scheduled = false;
-        if let Some((_, course)) = &progress.running {
-            course.cancel();
+        let mut state = self.0.lock();
+        state.stats.is_scheduled = false;
+        if let Some((_, handle)) = &state.running {
+            handle.cancel();
         }
     }
 
-    /// Notes how a rewrite has ended that nobody has cancelled.
-    fn note_end(&self, is_done: bool) {
-        let mut progress = self.0.lock();
-        let Some((since, _)) = progress.running.take() else { return };
-        progress.facts.took_s = Some(since.elapsed().as_secs());
-        progress.facts.failures = if is_done { 0 } else { progress.facts.failures + 1 };
-        progress.rests_until = None;
-        if let Some(doublings) = progress.facts.failures.checked_sub(FAILURES_MAX) {
-            let minutes = 1u64.checked_shl(doublings).unwrap_or(MINUTES_MAX).clamp(1, MINUTES_MAX);
+    /// Records the outcome of a rewrite that was not cancelled.
+    fn record_result(&self, succeeded: bool) {
+        let mut state = self.0.lock();
+        let Some((started, _)) = state.running.take() else { return };
+        state.stats.last_duration_s = Some(started.elapsed().as_secs());
+        state.stats.failures = if succeeded { 0 } else { state.stats.failures + 1 };
+        state.backoff_until = None;
+        if let Some(doublings) = state.stats.failures.checked_sub(BACKOFF_FAILURES_MIN) {
+            let minutes = 1u64
+                .checked_shl(doublings)
+                .unwrap_or(BACKOFF_MINUTES_MAX)
+                .clamp(1, BACKOFF_MINUTES_MAX);
             tracing::warn!(
                 "Background AOF rewrite has repeatedly failed and triggered the limit, will retry in \
                  {minutes} minutes"
             );
-            progress.rests_until = Some(Instant::now() + Duration::from_secs(60 * minutes));
+            state.backoff_until = Some(Instant::now() + Duration::from_secs(60 * minutes));
         }
     }
 }
 
 impl Server {
-    /// Begins a rewrite, or has it begin later.
-    pub fn begin_rewrite(&self) -> Result<Begins, InProgress> {
-        let mut progress = self.persistence.aof.rewrites.0.lock();
-        if progress.running.is_some() {
+    /// Starts a rewrite, or schedules it if a save or another snapshot is running.
+    pub fn start_rewrite(&self) -> Result<RewriteStart, InProgress> {
+        let mut state = self.persistence.aof.rewrites.0.lock();
+        if state.running.is_some() {
             return Err(InProgress);
         }
-        if progress.facts.is_scheduled {
-            return Ok(Begins::Later);
+        if state.stats.is_scheduled {
+            return Ok(RewriteStart::Scheduled);
         }
-        // One that was asked for before may have yet to begin.
+        // A requested save may not have started its snapshot yet, so check for both.
         let persistence = &self.persistence;
-        let is_saving = persistence.saves.facts().running_s.is_some();
-        let begins = if is_saving || persistence.is_snapshotting() {
-            progress.facts.is_scheduled = true;
-            Begins::Later
+        let is_saving = persistence.saves.stats().running_s.is_some();
+        let start = if is_saving || persistence.is_snapshotting() {
+            state.stats.is_scheduled = true;
+            RewriteStart::Scheduled
         } else {
-            // Whoever asks from now on is told that it runs, though the thread has yet to hear of it.
-            progress.begin(&self.config);
-            Begins::Now
+            // Report the rewrite as running even before the persistence thread picks it up.
+            state.start(&self.config);
+            RewriteStart::Started
         };
-        self.persistence.run(run);
-        Ok(begins)
+        self.persistence.submit(run);
+        Ok(start)
     }
 
-    /// Begins a rewrite if the files have grown enough: for the cron of the first core.
-    pub fn heed_aof_growth(&self) {
+    /// Starts a rewrite if the AOF has grown past its threshold. Called by the cron of worker 0.
+    pub fn check_auto_rewrite(&self) {
         let (config, aof) = (&self.config, &self.persistence.aof);
         if !config.appendonly.get() || !self.has_complete_data() {
             return;
         }
         {
-            let progress = aof.rewrites.0.lock();
-            let rests = progress.rests_until.is_some_and(|until| Instant::now() < until);
-            if rests || progress.running.is_some() || progress.facts.is_scheduled {
+            let state = aof.rewrites.0.lock();
+            let is_backing_off = state.backoff_until.is_some_and(|until| Instant::now() < until);
+            if is_backing_off || state.running.is_some() || state.stats.is_scheduled {
                 return;
             }
         }
         if !aof.has_base() || self.persistence.has_foreign_file.load(Ordering::Relaxed) {
-            // It was to be switched on, and that has failed.
-            let _ = self.begin_rewrite();
+            // Enabling the AOF failed earlier, so retry.
+            let _ = self.start_rewrite();
             return;
         }
         let sizes = aof.sizes();
         let growth = (sizes.current * 100 / sizes.base.max(1)).saturating_sub(100);
-        let wanted = config.auto_aof_rewrite_percentage.get() as u64;
+        let threshold = config.auto_aof_rewrite_percentage.get() as u64;
         let is_large = sizes.current > config.auto_aof_rewrite_min_size.get() as u64;
-        if wanted > 0 && is_large && growth >= wanted {
+        if threshold > 0 && is_large && growth >= threshold {
             tracing::info!("Starting automatic rewriting of AOF on {growth}% growth");
-            let _ = self.begin_rewrite();
+            let _ = self.start_rewrite();
         }
     }
 }
 
-/// Rewrites, on the thread of persistence.
+/// Runs a rewrite on the persistence thread.
 fn run(server: &Arc<Server>) {
-    let _files = server.persistence.files.lock();
+    let _files = server.persistence.files_lock.lock();
     let rewrites = &server.persistence.aof.rewrites;
-    let (course, is_rdb) = {
-        let mut progress = rewrites.0.lock();
-        if std::mem::take(&mut progress.facts.is_scheduled) {
-            progress.begin(&server.config);
+    let (handle, is_rdb) = {
+        let mut state = rewrites.0.lock();
+        if std::mem::take(&mut state.stats.is_scheduled) {
+            state.start(&server.config);
         }
-        let Some((_, course)) = &progress.running else { return };
-        (course.clone(), progress.is_rdb)
+        let Some((_, handle)) = &state.running else { return };
+        (handle.clone(), state.is_rdb)
     };
     let pid = std::process::id();
     tracing::info!("Background append only file rewriting started by a thread of process {pid}");
-    let result = rewrite(server, &course, is_rdb);
+    let result = rewrite(server, &handle, is_rdb);
     match &result {
         Ok(()) => tracing::info!("Background AOF rewrite finished successfully"),
-        Err(_) if course.is_cancelled() => {
+        Err(_) if handle.is_cancelled() => {
             tracing::info!("Background AOF rewrite was cancelled");
             rewrites.0.lock().running = None;
         }
@@ -213,104 +220,114 @@ fn run(server: &Arc<Server>) {
     if result.is_ok() && server.config.appendonly.get() {
         server.persistence.has_foreign_file.store(false, Ordering::Relaxed);
     }
-    rewrites.note_end(result.is_ok());
+    rewrites.record_result(result.is_ok());
 }
 
-/// Makes a new base and puts it in the place of the old one. If the file is to be on and is not, it is from the
-/// cut on. It lies where `dir` says by now: that is where it is looked for at the next start.
-fn rewrite(server: &Arc<Server>, course: &Arc<Course>, is_rdb: bool) -> Result<(), RewriteError> {
+/// Writes and installs a new base. If `appendonly` is set but the AOF is off, appending starts at
+/// the snapshot point. The files go to the current `dir`, where the next startup looks for them.
+fn rewrite(
+    server: &Arc<Server>,
+    handle: &Arc<SnapshotHandle>,
+    is_rdb: bool,
+) -> Result<(), RewriteError> {
     let aof = &server.persistence.aof;
-    let wanted = Place::of(&server.config);
-    let place = match aof.place() {
-        // The folder that `dir` names was removed.
-        Some(place) if !wanted.folder.is_absolute() => place,
-        _ => wanted,
+    let configured = AofLocation::from_config(&server.config);
+    let location = match aof.location() {
+        // The configured directory was removed.
+        Some(location) if !configured.dir.is_absolute() => location,
+        _ => configured,
     };
-    fs::create_dir_all(&place.folder)?;
-    let temporary = place.folder.join(format!("temp-rewriteaof-bg-{}.aof", std::process::id()));
-    let turn = snapshot::await_turn(server);
-    let (mut is_new, mut first_kept) = (false, u64::MAX);
-    let at_cut: AtCut = if aof.is_on() {
-        // Nothing is to be waited for when the cut is made.
-        first_kept = aof.ask(Order::Prepare)?;
-        Box::new(|core| {
-            let offset = core.cut_log();
-            let db = core.server.replication.db_of_primary();
-            if let Some(writer) = &mut *core.server.persistence.aof.writer.lock() {
-                writer.cut(offset, db);
+    fs::create_dir_all(&location.dir)?;
+    let temp_path = location.dir.join(format!("temp-rewriteaof-bg-{}.aof", std::process::id()));
+    let permit = snapshot::acquire_permit(server);
+    let (mut is_new, mut first_incr_seq) = (false, u64::MAX);
+    let at_snapshot_point: SnapshotPointHook = if aof.is_on() {
+        // Create the file now, so that the snapshot point does not wait for I/O.
+        first_incr_seq = aof.request_and_wait(SyncerRequest::PrepareIncr)?;
+        Box::new(|executor| {
+            let offset = executor.mark_snapshot_point();
+            let db = executor.server.replication.primary_selected_db();
+            if let Some(start_writer) = &mut *executor.server.persistence.aof.writer.lock() {
+                start_writer.rotate_at(offset, db);
             }
-            facts()
+            base_aux_fields()
         })
     } else if server.config.appendonly.get() {
         is_new = true;
-        let mut writer = provisional(server, &place)?;
-        Box::new(move |core| {
-            writer(core);
-            facts()
+        let mut start_writer = prepare_temp_incr(server, &location)?;
+        Box::new(move |executor| {
+            start_writer(executor);
+            base_aux_fields()
         })
     } else {
-        Box::new(|_| facts())
+        Box::new(|_| base_aux_fields())
     };
-    let result = write_base(server, turn, &temporary, is_rdb, course, at_cut).and_then(|suffix| {
-        if !aof.is_on() {
-            return install(server, &place, &temporary, suffix);
-        }
-        let (place, temporary) = (place.clone(), temporary.clone());
-        let base = NewBase { place, temporary, suffix, first_kept };
-        Ok(aof.ask(|done| Order::Base(base, done))?)
-    });
+    let result = write_base(server, permit, &temp_path, is_rdb, handle, at_snapshot_point)
+        .and_then(|suffix| {
+            if !aof.is_on() {
+                return install_base(server, &location, &temp_path, suffix);
+            }
+            let (location, temp_path) = (location.clone(), temp_path.clone());
+            let base = NewBase { location, temp_path, suffix, first_incr_seq };
+            Ok(aof.request_and_wait(|done| SyncerRequest::InstallBase(base, done))?)
+        });
     if result.is_err() {
-        // If it is not there, so much the better.
-        let _ = fs::remove_file(&temporary);
+        // The file may not exist.
+        let _ = fs::remove_file(&temp_path);
         if is_new {
-            end(server);
+            stop_appending(server);
         }
     }
     result
 }
 
-/// What a base says of itself.
-fn facts() -> Vec<(&'static str, String)> {
+/// Returns the aux fields that mark an RDB file as an AOF base.
+fn base_aux_fields() -> Vec<(&'static str, String)> {
     vec![("aof-base", "1".to_owned())]
 }
 
-/// Writes all data to a file. Answers how its name is to end.
+/// Writes a snapshot to `path`. Returns the file extension for its format.
 fn write_base(
     server: &Server,
-    turn: Turn<'_>,
+    permit: SnapshotPermit<'_>,
     path: &Path,
     is_rdb: bool,
-    course: &Arc<Course>,
-    at_cut: AtCut,
+    handle: &Arc<SnapshotHandle>,
+    at_snapshot_point: SnapshotPointHook,
 ) -> Result<&'static str, RewriteError> {
     let config = &server.config;
     let encoder = match is_rdb {
         true => server.rdb_encoder(),
-        // It is read again at once, and has to hold everything.
+        // This file is converted to commands at once, and its format must support every value.
         false => Encoder { format: Format::Valkey80, compress: false },
     };
-    let order = snapshot::Order {
+    let options = snapshot::SnapshotOptions {
         encoder,
         has_checksum: is_rdb && config.rdbchecksum.get(),
-        at_cut,
-        course: course.clone(),
+        at_snapshot_point,
+        handle: handle.clone(),
     };
-    let steady = config.aof_rewrite_incremental_fsync.get();
+    let incremental_fsync = config.aof_rewrite_incremental_fsync.get();
     let create = |path: &Path| {
-        let file = Synced::new(create_temp_file(path)?, steady);
+        let file = IncrementalFsyncFile::new(create_temp_file(path)?, incremental_fsync);
         io::Result::Ok(BufWriter::with_capacity(BUFFER_BYTES, file))
     };
     let mut out = create(path)?;
-    snapshot::take_in_turn(server, turn, order, &mut out)?;
+    snapshot::take_with_permit(server, permit, options, &mut out)?;
     if is_rdb {
         out.get_ref().sync()?;
     } else {
-        let beside = path.with_extension("rdb");
-        fs::rename(path, &beside)?;
+        let rdb_path = path.with_extension("rdb");
+        fs::rename(path, &rdb_path)?;
         let mut out = create(path)?;
-        let second = config.aof_timestamp_enabled.get().then(|| unix_ms() / 1000);
-        let result = convert(File::open(&beside)?, second, &Limits::of(config), &mut out);
-        fs::remove_file(&beside)?;
+        let timestamp = config.aof_timestamp_enabled.get().then(|| unix_ms() / 1000);
+        let result = rdb_to_commands(
+            File::open(&rdb_path)?,
+            timestamp,
+            &Limits::from_config(config),
+            &mut out,
+        );
+        fs::remove_file(&rdb_path)?;
         result?;
         out.get_ref().sync()?;
     }
@@ -319,142 +336,144 @@ fn write_base(
     Ok(if is_rdb { "rdb" } else { "aof" })
 }
 
-/// Writes the base that a new append-only file begins with.
+/// Writes the initial base of a new AOF.
 pub(super) fn write_first_base(server: &Server, path: &Path) -> io::Result<()> {
-    let turn = snapshot::await_turn(server);
+    let permit = snapshot::acquire_permit(server);
     let is_rdb = server.config.aof_use_rdb_preamble.get();
-    let at_cut = Box::new(|_: &mut Core| facts());
-    let written = write_base(server, turn, path, is_rdb, &Arc::default(), at_cut);
+    let at_snapshot_point = Box::new(|_: &mut Executor| base_aux_fields());
+    let written = write_base(server, permit, path, is_rdb, &Arc::default(), at_snapshot_point);
     written.map(|_| ()).map_err(|error| io::Error::other(error.to_string()))
 }
 
-/// Puts a base in its place while nothing is written to the files.
-fn install(
+/// Installs a base while the AOF is off.
+fn install_base(
     server: &Server,
-    place: &Place,
-    temporary: &PathBuf,
+    location: &AofLocation,
+    temp_path: &PathBuf,
     suffix: &str,
 ) -> Result<(), RewriteError> {
-    let mut manifest = Manifest::read(&place.manifest())?.unwrap_or_default();
-    let base = manifest.next_base(&place.stem, suffix);
-    fs::rename(temporary, place.folder.join(&base.name))?;
+    let mut manifest = Manifest::read(&location.manifest_path())?.unwrap_or_default();
+    let base = manifest.next_base(&location.prefix, suffix);
+    fs::rename(temp_path, location.dir.join(&base.name))?;
     manifest.replace_base(base, u64::MAX);
-    manifest.write(&place.manifest())?;
-    place.forget_history(&mut manifest, &server.config);
+    manifest.write(&location.manifest_path())?;
+    location.remove_history_files(&mut manifest, &server.config);
     Ok(())
 }
 
-/// Prepares the writing of an increment without a base. What it answers begins it, with every shard held.
-fn provisional(
+/// Creates an incremental file that has no base yet. Returns a closure that starts appending to it,
+/// which must be called under the global barrier.
+fn prepare_temp_incr(
     server: &Arc<Server>,
-    place: &Place,
-) -> Result<impl FnMut(&mut Core) + Send + use<>, RewriteError> {
-    let manifest = Manifest::read(&place.manifest())?.unwrap_or_default();
-    if let Some(last) = manifest.increments.last() {
-        // If somebody else writes there, the folder is his.
-        open_locked(&place.folder.join(&last.name), false)?;
+    location: &AofLocation,
+) -> Result<impl FnMut(&mut Executor) + Send + use<>, RewriteError> {
+    let manifest = Manifest::read(&location.manifest_path())?.unwrap_or_default();
+    if let Some(last) = manifest.incr_files.last() {
+        // Fails if another server is writing to these files.
+        open_locked(&location.dir.join(&last.name), false)?;
     }
     let mut name = OsString::from("temp-");
-    name.push(&place.stem);
+    name.push(&location.prefix);
     name.push(".incr");
-    let file = open_locked(&place.folder.join(&name), true)?;
+    let file = open_locked(&location.dir.join(&name), true)?;
     tracing::info!("Creating AOF incr file {} on background rewrite", name.display());
-    let mut parts = Some((server.clone(), place.clone(), manifest, file, name));
-    Ok(move |core: &mut Core| {
-        let Some((server, place, manifest, file, name)) = parts.take() else { return };
-        let begun = begin(core, &server, place, manifest, file, 0, Some(name));
-        if let Err(error) = begun {
-            tracing::warn!("Can't begin the append-only file: {}", error_text(&error));
+    let mut parts = Some((server.clone(), location.clone(), manifest, file, name));
+    Ok(move |executor: &mut Executor| {
+        let Some((server, location, manifest, file, name)) = parts.take() else { return };
+        let result = start_appending(executor, &server, location, manifest, file, 0, Some(name));
+        if let Err(error) = result {
+            tracing::warn!("Failed to start the AOF: {}", error_text(&error));
         }
     })
 }
 
-/// Has the log be written to `file` from now on, which has `len` bytes. Every shard is held.
-pub(super) fn begin(
-    core: &mut Core,
+/// Starts appending the log to `file`, which is `len` bytes long. The caller holds the global
+/// barrier.
+pub(super) fn start_appending(
+    executor: &mut Executor,
     server: &Arc<Server>,
-    place: Place,
+    location: AofLocation,
     manifest: Manifest,
     file: File,
     len: u64,
-    provisional: Option<OsString>,
+    temp_incr_name: Option<OsString>,
 ) -> io::Result<()> {
-    core.switch_log(true);
+    executor.set_log_enabled(true);
     let offset = server.oplog.end();
     let waker = Waker::default();
-    let calls = waker.clone();
-    let log = server.oplog.read_from(offset, move || calls.wake());
-    let log = log.map_err(|OutOfRange| io::Error::other("the log has gone on"))?;
-    let (db, name) = (server.replication.db_of_primary(), server.log_name());
-    let writer = Writer::new(log, file, len, db, name);
+    let log_waker = waker.clone();
+    let log = server.oplog.read_from(offset, move || log_waker.wake());
+    let log = log.map_err(|OutOfRange| io::Error::other("the log offset is out of range"))?;
+    let (db, repl_id) = (server.replication.primary_selected_db(), server.known_repl_id());
+    let writer = AofWriter::new(log, file, len, db, repl_id);
     let aof: &Aof = &server.persistence.aof;
     // Replies that are already held for the first base stay held.
-    if provisional.is_none() || !server.reach.holds_replies() {
-        server.reach.begin(offset);
+    if temp_incr_name.is_none() || !server.durable_offset.holds_replies() {
+        server.durable_offset.start(offset);
     }
-    aof.begin(place.clone(), writer, |orders| Keeper {
+    aof.start(location.clone(), writer, |requests| AofSyncer {
         server: server.clone(),
-        place,
+        location,
         manifest,
-        orders,
-        provisional,
+        requests,
+        temp_incr_name,
         waker,
-        state: State::default(),
+        state: SyncState::default(),
     })?;
-    server.reach.hold_replies(server.config.appendfsync.get() == AppendFsync::Always);
+    server.durable_offset.set_holds_replies(server.config.appendfsync.get() == AppendFsync::Always);
     hold::wake_clients(server);
     Ok(())
 }
 
-/// Ends the writing, and the log if nothing else needs it. Replies stay held if the AOF is to be
-/// started again. The caller holds the `files` lock.
-pub(in crate::persistence) fn end(server: &Arc<Server>) {
-    if !server.persistence.aof.end() {
+/// Stops appending, and disables the log if it has no other reader. Replies stay held if the AOF is
+/// to be started again. The caller holds `files_lock`.
+pub(in crate::persistence) fn stop_appending(server: &Arc<Server>) {
+    if !server.persistence.aof.stop() {
         return;
     }
     hold::update(server);
-    // If the server ends, so does the log.
-    let _ = behind_gate(server, hold::settle);
+    // This fails only during shutdown.
+    let _ = run_exclusive(server, hold::apply);
 }
 
 /// Starts a new AOF because the data set was replaced without passing through the log.
 pub(in crate::persistence) fn restart(server: &Arc<Server>) {
-    let _files = server.persistence.files.lock();
-    end(server);
-    // A rewrite that is already queued serves as well.
-    let _ = server.begin_rewrite();
+    let _files = server.persistence.files_lock.lock();
+    stop_appending(server);
+    // A rewrite that is already queued has the same effect.
+    let _ = server.start_rewrite();
 }
 
-/// Follows `appendonly` and `appendfsync`.
-pub(in crate::persistence) fn follow_settings(server: &Arc<Server>) {
-    let server_ref = Arc::downgrade(server);
+/// Applies runtime changes of `appendonly` and `appendfsync`.
+pub(in crate::persistence) fn watch_config(server: &Arc<Server>) {
+    let weak_server = Arc::downgrade(server);
     server.config.on_change(&["appendonly"], move |config| {
-        let Some(server) = server_ref.upgrade() else { return Ok(()) };
+        let Some(server) = weak_server.upgrade() else { return Ok(()) };
         if config.appendonly.get() {
-            let place = Place::of(config);
-            fs::create_dir_all(&place.folder).map_err(|error| {
+            let location = AofLocation::from_config(config);
+            fs::create_dir_all(&location.dir).map_err(|error| {
                 tracing::warn!("Can't open or create append-only dir: {}", error_text(&error));
                 "Unable to turn on AOF. Check server logs.".to_owned()
             })?;
-            let _ = server.begin_rewrite();
+            let _ = server.start_rewrite();
         } else {
             server.persistence.aof.rewrites.cancel();
-            server.persistence.run(|server| {
-                // Somebody may have changed his mind.
+            server.persistence.submit(|server| {
+                // The setting may have been enabled again in the meantime.
                 if !server.config.appendonly.get() {
-                    let _files = server.persistence.files.lock();
-                    end(server);
+                    let _files = server.persistence.files_lock.lock();
+                    stop_appending(server);
                 }
             });
         }
         hold::update(&server);
         Ok(())
     });
-    let server_ref = Arc::downgrade(server);
+    let weak_server = Arc::downgrade(server);
     server.config.on_change(&["appendfsync"], move |_| {
-        if let Some(server) = server_ref.upgrade() {
+        if let Some(server) = weak_server.upgrade() {
             hold::update(&server);
-            // It may have been asleep while others wrote.
+            // The syncer may have been sleeping while the workers wrote the log.
             server.persistence.aof.wake();
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The append-only file when the server starts, and DEBUG LOADAOF.
+//! Loads or creates the AOF at startup, and implements DEBUG LOADAOF.
 
 use std::fs::{self, File};
 use std::io::{self, Seek};
@@ -6,216 +6,243 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-use super::files::{Place, open_locked};
-use super::load::{AofError, Files, find};
-use super::manifest::{Manifest, Part};
+use super::files::{AofLocation, open_locked};
+use super::load::{AofError, AofFiles, find};
+use super::manifest::{Manifest, ManifestEntry};
 use super::rewrite;
-use crate::persistence::load::{LogPlace, Manner, Target, behind_gate, load_part};
-use crate::server::{PauseFor, PauseKind, Server};
-use crate::shard::Release;
+use crate::persistence::load::{
+    LoadMode, LoadOptions, LogPosition, load_without_status, run_exclusive,
+};
+use crate::server::{PauseKind, PausePurpose, Server};
+use crate::shard::WakeSet;
 
-/// What the server starts from.
+/// The AOF that was found at startup, if any.
 #[derive(Debug)]
-pub(in crate::persistence) struct Start(Option<Files>);
+pub(in crate::persistence) struct AofStartup(Option<AofFiles>);
 
-impl Start {
-    /// Looks for the files, before anybody is served.
+impl AofStartup {
+    /// Locates the files. Called before any client is served.
     pub(in crate::persistence) fn find(server: &Server) -> Result<Self, AofError> {
         find(&server.config, true).map(Self)
     }
 
-    /// Whether there is an append-only file; else what was saved otherwise is all there is.
-    pub(in crate::persistence) fn is_there(&self) -> bool {
+    /// Returns `true` if an AOF exists. Otherwise the RDB file is the only source of data.
+    pub(in crate::persistence) fn exists(&self) -> bool {
         self.0.is_some()
     }
 
-    /// How long the append-only file is, if there is one.
+    /// Returns the total size of the AOF, if one exists.
     pub(in crate::persistence) fn bytes(&self) -> Option<u64> {
-        self.0.as_ref().map(Files::bytes)
+        self.0.as_ref().map(AofFiles::bytes)
     }
 
-    /// Loads the files, and writes to them from then on. Where there are none yet, what was saved becomes the base.
+    /// Loads the AOF and starts appending to it. If there is none, creates one with `rdb_file` as
+    /// its base.
     pub(in crate::persistence) fn run(
         self,
         server: &Arc<Server>,
-        saved: Option<File>,
+        rdb_file: Option<File>,
     ) -> Result<(), AofError> {
         let result = match self.0 {
             Some(files) => files.load(server).and_then(|log| {
-                resume(server, log)?;
-                server.persistence.aof.note_loaded(files.base_bytes());
-                go_on(server, files).map_err(|error| AofError::Begin { error })
+                resume_log(server, log)?;
+                server.persistence.aof.set_base_bytes(files.base_bytes());
+                reopen(server, files).map_err(|error| AofError::Start { error })
             }),
-            None => begin(server, saved),
+            None => create(server, rdb_file),
         };
-        server.persistence.saves.note_saved(server.total(|core| core.dirty.get()));
+        server.persistence.saves.mark_saved(server.total(|worker| worker.dirty.get()));
         result
     }
 }
 
-/// Goes on with the log that the file was written from.
-fn resume(server: &Server, log: LogPlace) -> Result<(), AofError> {
-    let LogPlace { id: Some(id), offset: Some(offset), db } = log else { return Ok(()) };
-    let resumed = behind_gate(server, move |core| {
-        core.server.clone().resume_log(&mut core.effects.log, id, offset, db);
+/// Resumes the operation log at the position that the AOF records, if any.
+fn resume_log(server: &Server, log: LogPosition) -> Result<(), AofError> {
+    let LogPosition { id: Some(id), offset: Some(offset), db } = log else { return Ok(()) };
+    let resumed = run_exclusive(server, move |executor| {
+        executor.server.clone().resume_log(&mut executor.effects.log, id, offset, db);
     });
-    resumed.map_err(AofError::Ended)
+    resumed.map_err(AofError::ShuttingDown)
 }
 
-/// Goes on with the last increment. That takes no room on the disk, which may be full: then there is somebody at
-/// least who answers reads.
-fn go_on(server: &Arc<Server>, files: Files) -> io::Result<()> {
-    let Files { place, mut manifest, last, .. } = files;
+/// Continues appending to the last incremental file. This needs no disk space, so a server with a
+/// full disk still starts and serves reads.
+fn reopen(server: &Arc<Server>, files: AofFiles) -> io::Result<()> {
+    let AofFiles { location, mut manifest, last_incr: last, .. } = files;
     let file = match last {
         Some(file) => {
-            let name = manifest.increments.last().map(|part| part.name.display().to_string());
+            let name = manifest.incr_files.last().map(|part| part.name.display().to_string());
             tracing::info!("Opening AOF incr file {} on server start", name.unwrap_or_default());
             file
         }
         None => {
-            let file = first_increment(&place, &mut manifest, true)?;
-            manifest.write(&place.manifest())?;
+            let file = create_incr_file(&location, &mut manifest, true)?;
+            manifest.write(&location.manifest_path())?;
             file
         }
     };
-    place.forget_history(&mut manifest, &server.config);
-    write_on(server, place, manifest, file)
+    location.remove_history_files(&mut manifest, &server.config);
+    start_appending(server, location, manifest, file)
 }
 
-/// Begins an append-only file, with the data that were saved otherwise.
-fn begin(server: &Arc<Server>, saved: Option<File>) -> Result<(), AofError> {
-    if let Some(file) = &saved {
-        // What expires is deleted as if it had expired now, since the base has it.
-        let manner =
-            Manner { target: Target::Beside, bytes_total: 0, drops_expired: false, link: None };
+/// Creates a new AOF, and loads `rdb_file` if there is one.
+fn create(server: &Arc<Server>, rdb_file: Option<File>) -> Result<(), AofError> {
+    if let Some(file) = &rdb_file {
+        // The base contains the expired keys, so they are loaded and their deletion is logged
+        // later.
+        let options = LoadOptions {
+            mode: LoadMode::Replace,
+            bytes_total: 0,
+            drop_expired: false,
+            link_generation: None,
+        };
         let name = || server.config.dbfilename.string();
-        load_part(server, file, manner).map_err(|error| AofError::Base { file: name(), error })?;
+        load_without_status(server, file, options)
+            .map_err(|error| AofError::Base { file: name(), error })?;
     }
-    begin_files(server, saved).map_err(|error| AofError::Begin { error })
+    create_files(server, rdb_file).map_err(|error| AofError::Start { error })
 }
 
-fn begin_files(server: &Arc<Server>, saved: Option<File>) -> io::Result<()> {
-    let place = Place::of(&server.config);
-    fs::create_dir_all(&place.folder)?;
+fn create_files(server: &Arc<Server>, rdb_file: Option<File>) -> io::Result<()> {
+    let location = AofLocation::from_config(&server.config);
+    fs::create_dir_all(&location.dir)?;
     let manifest = Manifest::default();
-    let is_rdb = saved.is_some() || server.config.aof_use_rdb_preamble.get();
-    let base = manifest.next_base(&place.stem, if is_rdb { "rdb" } else { "aof" });
+    let is_rdb = rdb_file.is_some() || server.config.aof_use_rdb_preamble.get();
+    let base = manifest.next_base(&location.prefix, if is_rdb { "rdb" } else { "aof" });
     tracing::info!("Creating AOF base file {} on server start", base.name.display());
-    let path = place.folder.join(&base.name);
-    match saved {
-        // A copy: who restores a backup may write over the file as it lies there.
-        Some(mut saved) => {
-            saved.rewind()?;
+    let path = location.dir.join(&base.name);
+    match rdb_file {
+        // Copy rather than link, because restoring a backup may overwrite the RDB file in place.
+        Some(mut rdb_file) => {
+            rdb_file.rewind()?;
             let mut copy = File::create(&path)?;
-            io::copy(&mut saved, &mut copy)?;
+            io::copy(&mut rdb_file, &mut copy)?;
             copy.sync_all()?;
         }
         None => rewrite::write_first_base(server, &path)?,
     }
-    commit_base(server, place, manifest, base)
+    commit_base(server, location, manifest, base)
 }
 
 /// Replaces the AOF with one whose base is `snapshot`, a synced RDB file of the current data set.
 /// The AOF is off, and the caller keeps the data set from changing.
-pub(in crate::persistence) fn begin_with_base(
+pub(in crate::persistence) fn start_with_base(
     server: &Arc<Server>,
     snapshot: &Path,
 ) -> io::Result<()> {
-    let place = Place::of(&server.config);
-    fs::create_dir_all(&place.folder)?;
-    let manifest = Manifest::read(&place.manifest()).map_err(io::Error::other)?.unwrap_or_default();
-    if let Some(last) = manifest.increments.last() {
+    let location = AofLocation::from_config(&server.config);
+    fs::create_dir_all(&location.dir)?;
+    let manifest =
+        Manifest::read(&location.manifest_path()).map_err(io::Error::other)?.unwrap_or_default();
+    if let Some(last) = manifest.incr_files.last() {
         // Fails if another server is writing to these files.
-        open_locked(&place.folder.join(&last.name), false)?;
+        open_locked(&location.dir.join(&last.name), false)?;
     }
-    let base = manifest.next_base(&place.stem, "rdb");
+    let base = manifest.next_base(&location.prefix, "rdb");
     tracing::info!("Using the primary's RDB as the AOF base file {}", base.name.display());
-    fs::rename(snapshot, place.folder.join(&base.name))?;
-    commit_base(server, place, manifest, base)?;
+    fs::rename(snapshot, location.dir.join(&base.name))?;
+    commit_base(server, location, manifest, base)?;
     // A write error of the previous AOF no longer applies.
-    server.persistence.note_aof_failure(None);
+    server.persistence.set_aof_failure(None);
     Ok(())
 }
 
-/// Switches the manifest to `base` and a new increment in one step, and starts appending.
+/// Atomically switches the manifest to `base` and a new incremental file, and starts appending.
 fn commit_base(
     server: &Arc<Server>,
-    place: Place,
+    location: AofLocation,
     mut manifest: Manifest,
-    base: Part,
+    base: ManifestEntry,
 ) -> io::Result<()> {
-    let base_bytes = fs::metadata(place.folder.join(&base.name))?.len();
+    let base_bytes = fs::metadata(location.dir.join(&base.name))?.len();
     manifest.replace_base(base, u64::MAX);
-    let file = first_increment(&place, &mut manifest, server.persistence.is_starting())?;
-    manifest.write(&place.manifest())?;
-    place.forget_history(&mut manifest, &server.config);
-    server.persistence.aof.note_loaded(base_bytes);
-    write_on(server, place, manifest, file)
+    let file = create_incr_file(&location, &mut manifest, server.persistence.is_starting())?;
+    manifest.write(&location.manifest_path())?;
+    location.remove_history_files(&mut manifest, &server.config);
+    server.persistence.aof.set_base_bytes(base_bytes);
+    start_appending(server, location, manifest, file)
 }
 
-fn first_increment(place: &Place, manifest: &mut Manifest, is_start: bool) -> io::Result<File> {
-    let name = manifest.add_increment(&place.stem);
-    let when = if is_start { "on server start" } else { "after the full synchronization" };
+fn create_incr_file(
+    location: &AofLocation,
+    manifest: &mut Manifest,
+    is_startup: bool,
+) -> io::Result<File> {
+    let name = manifest.add_incr_file(&location.prefix);
+    let when = if is_startup { "on server start" } else { "after the full synchronization" };
     tracing::info!("Creating AOF incr file {} {when}", name.display());
-    open_locked(&place.folder.join(&name), true)
+    open_locked(&location.dir.join(&name), true)
 }
 
-/// Has everything be logged from now on, and written to `file`.
-fn write_on(server: &Arc<Server>, place: Place, manifest: Manifest, file: File) -> io::Result<()> {
+/// Enables the log and starts appending it to `file`.
+fn start_appending(
+    server: &Arc<Server>,
+    location: AofLocation,
+    manifest: Manifest,
+    file: File,
+) -> io::Result<()> {
     let len = file.metadata()?.len();
-    let earlier: u64 = manifest
-        .parts()
-        .filter_map(|part| fs::metadata(place.folder.join(&part.name)).ok())
-        .map(|facts| facts.len())
+    let total_bytes: u64 = manifest
+        .files()
+        .filter_map(|part| fs::metadata(location.dir.join(&part.name)).ok())
+        .map(|metadata| metadata.len())
         .sum();
-    server.persistence.aof.note_earlier(earlier - len);
-    let (begun, result) = channel();
-    let writing = server.clone();
-    let is_done = behind_gate(server, move |core| {
-        // It is waited for below.
-        let _ = begun.send(rewrite::begin(core, &writing, place, manifest, file, len, None));
+    server.persistence.aof.set_closed_files_bytes(total_bytes - len);
+    let (sender, result) = channel();
+    let server_clone = server.clone();
+    let barrier_result = run_exclusive(server, move |executor| {
+        // The result is received below.
+        let _ = sender.send(rewrite::start_appending(
+            executor,
+            &server_clone,
+            location,
+            manifest,
+            file,
+            len,
+            None,
+        ));
     });
-    is_done.map_err(io::Error::other)?;
+    barrier_result.map_err(io::Error::other)?;
     result.recv().map_err(io::Error::other)?
 }
 
-/// Why DEBUG LOADAOF has failed; the log tells more.
+/// DEBUG LOADAOF failed. The cause is in the server log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Unloaded;
+pub struct ReloadAofError;
 
 impl Server {
-    /// DEBUG LOADAOF: loads what is written in the place of the data, while everybody else waits. `then` is told how
-    /// it went.
+    /// Implements DEBUG LOADAOF: replaces the data set with the contents of the AOF while all
+    /// clients are paused. `on_done` receives the result.
     pub fn reload_aof(
         &self,
-        then: impl FnOnce(&Arc<Server>, Result<(), Unloaded>) + Send + 'static,
+        on_done: impl FnOnce(&Arc<Server>, Result<(), ReloadAofError>) + Send + 'static,
     ) {
-        self.pause.hold(PauseFor::Work, PauseKind::All);
-        self.persistence.run(move |server| {
+        self.pause.acquire(PausePurpose::SaveOrLoad, PauseKind::All);
+        self.persistence.submit(move |server| {
             let result = reload(server);
-            server.settle_slots(move |server| {
-                server.pause.release(PauseFor::Work);
-                then(server, result);
-                server.tell(Release::ALL);
+            server.reconcile_slots(move |server| {
+                server.pause.release(PausePurpose::SaveOrLoad);
+                on_done(server, result);
+                server.wake(WakeSet::ALL);
             });
         });
     }
 }
 
-fn reload(server: &Server) -> Result<(), Unloaded> {
+fn reload(server: &Server) -> Result<(), ReloadAofError> {
     let persistence = &server.persistence;
-    let Some(_loading) = persistence.loads.try_lock() else {
+    let Some(_loading) = persistence.load_lock.try_lock() else {
         tracing::warn!("DEBUG LOADAOF refused: a full synchronization is loading the data set");
-        return Err(Unloaded);
+        return Err(ReloadAofError);
     };
     if server.config.appendonly.get() && !persistence.aof.has_base() {
         tracing::warn!("DEBUG LOADAOF refused: the AOF on disk is older than the data set");
-        return Err(Unloaded);
+        return Err(ReloadAofError);
     }
     persistence.aof.sync();
     let result = match find(&server.config, false) {
         Ok(Some(files)) => {
-            persistence.begin_loading(files.bytes(), false);
+            persistence.start_loading(files.bytes(), false);
             let result = files.load(server);
             persistence.end_loading();
             result.map(|_| ())
@@ -227,5 +254,5 @@ fn reload(server: &Server) -> Result<(), Unloaded> {
         Ok(()) => tracing::info!("Append Only File loaded by DEBUG LOADAOF"),
         Err(error) => tracing::warn!("{error}"),
     }
-    result.map_err(|_| Unloaded)
+    result.map_err(|_| ReloadAofError)
 }

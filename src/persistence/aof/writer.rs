@@ -1,9 +1,9 @@
-//! The way of the log into the append-only file.
+//! Writes the operation log to the AOF.
 //!
-//! Unless replies wait for the disk, a core writes what it has changed itself before anybody is told, as Valkey does:
-//! so an end of the process loses nothing, only one of the machine. Whoever comes first writes for all; a core that
-//! finds the file busy waits for a moment, and then leaves the rest to the thread ([`super::keeper`]), for which its
-//! replies wait.
+//! Unless `appendfsync` is `always`, a worker writes its own changes before it replies, as Valkey
+//! does. A process crash therefore loses no acknowledged write, although a machine crash can. The
+//! first worker to lock the writer writes for all of them. A worker that finds it locked retries
+//! briefly, then holds its replies and leaves the write to the syncer thread ([`super::syncer`]).
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -21,110 +21,113 @@ use crate::server::Server;
 use crate::sys::{error_text, unix_ms};
 use crate::types::SharedBytes;
 
-/// How often a failure is logged at the most.
-const TELL_EVERY: Duration = Duration::from_secs(30);
+/// The minimum interval between log messages about write errors.
+const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// After so much the log forgets what everybody has read.
+/// The operation log is trimmed each time this many bytes have been written.
 const TRIM_BYTES: u64 = 1 << 20;
 
-/// See the module documentation.
+/// Copies the operation log to the current incremental file.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(super) struct AofWriter {
     log: Reader,
     file: Appender<Arc<File>>,
-    /// What was read and is in no file yet, and where in the log it begins.
-    read: VecDeque<SharedBytes>,
+    /// Bytes read from the log but not yet queued for the file, and their log offset.
+    pending: VecDeque<SharedBytes>,
     offset: u64,
-    /// All before this is in the files.
-    written: u64,
-    /// Where the log was when it was trimmed last.
-    trimmed: u64,
-    /// What comes at which offset.
-    turns: VecDeque<(u64, Turn)>,
-    /// How the log is called, if others know it.
-    name: Option<ReplId>,
-    /// The increment that begins next.
-    next: Option<File>,
-    /// Those that are complete and maybe not on the disk.
-    complete: Vec<Arc<File>>,
-    /// The second that was noted last in the file.
-    second: u64,
+    /// The log offset up to which all data has been written to the files.
+    written_offset: u64,
+    /// The value of `written_offset` at the last trim.
+    trimmed_offset: u64,
+    /// Scheduled events, with the log offsets at which they apply.
+    events: VecDeque<(u64, Event)>,
+    /// The replication ID, if other servers know it.
+    repl_id: Option<ReplId>,
+    /// The incremental file to switch to at the next snapshot point.
+    next_file: Option<File>,
+    /// Earlier incremental files that may not have been fsynced.
+    closed_files: Vec<Arc<File>>,
+    /// The time of the last `#TS` annotation, in Unix seconds.
+    last_timestamp: u64,
     write_failed: bool,
     pub(super) sync_failed: bool,
-    told_at: Option<Instant>,
+    error_logged_at: Option<Instant>,
 }
 
-/// What a sync is about.
+/// The data that one fsync covers.
 #[derive(Debug)]
-pub(super) struct Unsynced {
+pub(super) struct PendingSync {
     pub(super) files: Vec<Arc<File>>,
-    /// How much of the last of them there is.
+    /// The length of the last of `files`.
     len: u64,
-    /// All before this is in the files.
-    pub(super) written: u64,
+    /// The log offset that is durable once the fsync succeeds.
+    pub(super) written_offset: u64,
 }
 
-/// A choice of a database, for the beginning of a file.
-fn choice(db: u16) -> SharedBytes {
+/// Encodes the SELECT command that starts a file.
+fn select_command(db: u16) -> SharedBytes {
     let mut bytes = Vec::new();
     write_command(&mut bytes, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
     bytes.into()
 }
 
-/// A line that tells where in the log comes what follows.
-fn place_in_log(id: ReplId, offset: u64) -> SharedBytes {
+/// Encodes a `#LOG` annotation, which gives the replication position of the following commands.
+fn log_annotation(id: ReplId, offset: u64) -> SharedBytes {
     format!("#LOG:{id} {offset}\r\n").into_bytes().into()
 }
 
-/// What happens at an offset.
+/// An action that the writer performs when it reaches a log offset.
 #[derive(Debug, Clone, Copy)]
-enum Turn {
-    /// A new increment begins. The log does not say itself which database is chosen there if that is told here.
-    Increment(Option<u16>),
-    /// The log has another name from there on.
-    Name(ReplId),
-    /// The bytes from there to this offset are not written.
+enum Event {
+    /// Switches to the next incremental file. Holds the database to select if the log has no SELECT
+    /// there.
+    NextFile(Option<u16>),
+    /// Changes the replication ID.
+    ReplId(ReplId),
+    /// Skips the log up to this offset.
     Omit(u64),
 }
 
-impl Writer {
-    /// Writes to the end of `file`, which has `len` bytes, what comes in the log from the reader's place on.
+impl AofWriter {
+    /// Creates a writer that appends the log, from the reader's position, to `file`, which is `len`
+    /// bytes long.
     pub(super) fn new(
         log: Reader,
         file: File,
         len: u64,
         db: Option<u16>,
-        name: Option<ReplId>,
+        repl_id: Option<ReplId>,
     ) -> Self {
         let offset = log.position();
         let mut file = Appender::new(Arc::new(file), len);
-        db.into_iter().for_each(|db| file.push(choice(db)));
-        name.into_iter().for_each(|name| file.push(place_in_log(name, offset)));
+        db.into_iter().for_each(|db| file.push(select_command(db)));
+        repl_id.into_iter().for_each(|repl_id| file.push(log_annotation(repl_id, offset)));
         Self {
             log,
             file,
-            read: VecDeque::new(),
+            pending: VecDeque::new(),
             offset,
-            written: offset,
-            trimmed: offset,
-            turns: VecDeque::new(),
-            name,
-            next: None,
-            complete: Vec::new(),
-            second: 0,
+            written_offset: offset,
+            trimmed_offset: offset,
+            events: VecDeque::new(),
+            repl_id,
+            next_file: None,
+            closed_files: Vec::new(),
+            last_timestamp: 0,
             write_failed: false,
             sync_failed: false,
-            told_at: None,
+            error_logged_at: None,
         }
     }
 
-    /// Has an increment ready for the next cut.
-    pub(super) fn prepare(&mut self, increment: File) {
-        self.next = Some(increment);
+    /// Sets the incremental file for the next snapshot point.
+    pub(super) fn set_next_file(&mut self, incr_file: File) {
+        self.next_file = Some(incr_file);
     }
 
-    /// Goes on in another file that has the first `copied` bytes of this one; `rest` reads those behind them.
-    pub(super) fn go_on_in(
+    /// Switches to `file`, which already holds the first `copied` bytes of the current file. The
+    /// remaining bytes are read from `rest`.
+    pub(super) fn switch_file(
         &mut self,
         mut file: File,
         copied: u64,
@@ -132,88 +135,89 @@ impl Writer {
     ) -> io::Result<()> {
         io::copy(&mut rest.take(self.file.len() - copied), &mut file)?;
         file.sync_data()?;
-        self.file.move_to(Arc::new(file));
+        self.file.switch_file(Arc::new(file));
         Ok(())
     }
 
-    /// Whether [`Writer::prepare`] has to come before a cut.
-    pub(super) fn lacks_increment(&self) -> bool {
-        self.next.is_none()
+    /// Returns `true` if [`AofWriter::set_next_file`] must be called before the next snapshot
+    /// point.
+    pub(super) fn needs_next_file(&self) -> bool {
+        self.next_file.is_none()
     }
 
-    /// From `offset` on, the log goes to the new increment. Every shard is held.
-    pub(super) fn cut(&mut self, offset: u64, db: Option<u16>) {
-        self.turns.push_back((offset, Turn::Increment(db)));
+    /// Switches to the next incremental file at `offset`. The caller holds the global barrier.
+    pub(super) fn rotate_at(&mut self, offset: u64, db: Option<u16>) {
+        self.events.push_back((offset, Event::NextFile(db)));
     }
 
-    /// From `offset` on, the log has another name.
-    pub(super) fn name(&mut self, offset: u64, name: ReplId) {
-        self.turns.push_back((offset, Turn::Name(name)));
+    /// Changes the replication ID at `offset`.
+    pub(super) fn set_repl_id_at(&mut self, offset: u64, repl_id: ReplId) {
+        self.events.push_back((offset, Event::ReplId(repl_id)));
     }
 
     /// Leaves a range of the log out of the file.
     pub(super) fn omit(&mut self, range: Range<u64>) {
-        self.turns.push_back((range.start, Turn::Omit(range.end)));
+        self.events.push_back((range.start, Event::Omit(range.end)));
     }
 
-    /// Writes all that was logged. `false`: the disk does not take it now.
-    pub(super) fn write_on(&mut self, server: &Server) -> bool {
-        // All of it, so that it ends with a whole step.
-        self.read.extend(self.log.read(usize::MAX));
+    /// Writes everything logged so far. Returns `false` on a write error.
+    pub(super) fn write_pending(&mut self, server: &Server) -> bool {
+        // Read all of it, so that the data ends at a transaction boundary.
+        self.pending.extend(self.log.read(usize::MAX));
         loop {
-            let turn = self.turns.front().copied();
-            let limit = turn.map_or(u64::MAX, |(offset, _)| offset);
-            self.feed(limit, server);
-            if !self.write(server) {
+            let event = self.events.front().copied();
+            let limit = event.map_or(u64::MAX, |(offset, _)| offset);
+            self.enqueue_until(limit, server);
+            if !self.write_queued(server) {
                 return false;
             }
             if self.offset < limit {
                 break;
             }
-            self.turns.pop_front();
-            match turn {
-                Some((_, Turn::Increment(db))) => {
-                    let Some(next) = self.next.take() else { continue };
+            self.events.pop_front();
+            match event {
+                Some((_, Event::NextFile(db))) => {
+                    let Some(next) = self.next_file.take() else { continue };
                     let aof = &server.persistence.aof;
-                    aof.earlier_bytes.fetch_add(self.file.len(), Ordering::Relaxed);
-                    self.complete.push(self.file.disk().clone());
+                    aof.closed_files_bytes.fetch_add(self.file.len(), Ordering::Relaxed);
+                    self.closed_files.push(self.file.file().clone());
                     self.file = Appender::new(Arc::new(next), 0);
-                    db.into_iter().for_each(|db| self.file.push(choice(db)));
+                    db.into_iter().for_each(|db| self.file.push(select_command(db)));
                 }
-                Some((_, Turn::Name(name))) => self.name = Some(name),
-                Some((_, Turn::Omit(end))) => {
+                Some((_, Event::ReplId(repl_id))) => self.repl_id = Some(repl_id),
+                Some((_, Event::Omit(end))) => {
                     while self.take_part(end).is_some() {}
                     if self.offset < end {
                         // The range is announced before it is appended to the log.
-                        self.turns.push_front((self.offset, Turn::Omit(end)));
+                        self.events.push_front((self.offset, Event::Omit(end)));
                         break;
                     }
-                    // The `#LOG` line below keeps the replication offset right after a restart.
+                    // The `#LOG` line below keeps the replication offset correct after a restart.
                 }
                 None => break,
             }
-            if let Some(name) = self.name {
-                self.file.push(place_in_log(name, self.offset));
+            if let Some(repl_id) = self.repl_id {
+                self.file.push(log_annotation(repl_id, self.offset));
             }
         }
-        if self.written - self.trimmed >= TRIM_BYTES {
-            self.trimmed = self.written;
-            // What replicas may ask for stays, if there are any.
+        if self.written_offset - self.trimmed_offset >= TRIM_BYTES {
+            self.trimmed_offset = self.written_offset;
+            // Trimming preserves the replication backlog, if there is one.
             server.trim_log();
         }
-        self.publish(server);
+        self.publish_sizes(server);
         true
     }
 
-    /// Hands the file what comes before `limit` in the log.
-    fn feed(&mut self, limit: u64, server: &Server) {
+    /// Queues the log up to offset `limit` for writing.
+    fn enqueue_until(&mut self, limit: u64, server: &Server) {
         let mut is_first = true;
         while let Some(part) = self.take_part(limit) {
             if std::mem::take(&mut is_first) && server.config.aof_timestamp_enabled.get() {
-                let second = unix_ms() / 1000;
-                if second > self.second {
-                    self.second = second;
-                    self.file.push(format!("#TS:{second}\r\n").into_bytes().into());
+                let timestamp = unix_ms() / 1000;
+                if timestamp > self.last_timestamp {
+                    self.last_timestamp = timestamp;
+                    self.file.push(format!("#TS:{timestamp}\r\n").into_bytes().into());
                 }
             }
             self.file.push(part);
@@ -225,126 +229,137 @@ impl Writer {
         if self.offset >= limit {
             return None;
         }
-        let part = self.read.pop_front()?;
-        let room = (limit - self.offset).min(part.len() as u64) as usize;
-        if room < part.len() {
-            self.read.push_front(part.slice(room..part.len()));
+        let part = self.pending.pop_front()?;
+        let len = (limit - self.offset).min(part.len() as u64) as usize;
+        if len < part.len() {
+            self.pending.push_front(part.slice(len..part.len()));
         }
-        self.offset += room as u64;
-        Some(part.slice(0..room))
+        self.offset += len as u64;
+        Some(part.slice(0..len))
     }
 
-    /// Writes what the file was handed.
-    fn write(&mut self, server: &Server) -> bool {
-        let begin = Instant::now();
+    /// Writes the queued bytes. Returns `false` on an error.
+    fn write_queued(&mut self, server: &Server) -> bool {
+        let started = Instant::now();
         let result = self.file.write();
-        let millis = begin.elapsed().as_millis() as u64;
+        let millis = started.elapsed().as_millis() as u64;
         if millis > 0 {
-            server.journal.note_delay(&server.config, "aof-write", millis, unix_ms());
+            server.journal.record_latency(&server.config, "aof-write", millis, unix_ms());
         }
         match result {
             Ok(()) => {
-                self.written = self.offset;
-                server.persistence.aof.written.store(self.written, Ordering::Release);
+                self.written_offset = self.offset;
+                server.persistence.aof.written_offset.store(self.written_offset, Ordering::Release);
                 if std::mem::take(&mut self.write_failed) {
                     tracing::warn!("AOF write error looks solved. The server can write again.");
-                    self.judge(server, None);
+                    self.update_failure_state(server, None);
                 }
                 true
             }
             Err(failure) => {
-                self.tell_failure(server, &failure);
+                self.handle_write_failure(server, &failure);
                 false
             }
         }
     }
 
-    fn tell_failure(&mut self, server: &Server, WriteFailure { error, stuck }: &WriteFailure) {
+    fn handle_write_failure(
+        &mut self,
+        server: &Server,
+        WriteFailure { error, truncate_error }: &WriteFailure,
+    ) {
         let text = error_text(error);
         let now = Instant::now();
-        if self.told_at.is_none_or(|told| now - told >= TELL_EVERY) {
-            self.told_at = Some(now);
+        if self.error_logged_at.is_none_or(|logged_at| now - logged_at >= ERROR_LOG_INTERVAL) {
+            self.error_logged_at = Some(now);
             tracing::warn!("Error writing to the AOF file: {text}");
         }
-        if let Some((bytes, flaw)) = stuck {
+        if let Some((bytes, cause)) = truncate_error {
             tracing::warn!(
                 "Could not remove short write of {bytes} bytes from the append-only file. The server may \
                  refuse to load the AOF the next time it starts. ftruncate: {}",
-                error_text(flaw)
+                error_text(cause)
             );
         }
-        let is_awaited = self.offset > self.written;
-        if is_awaited && server.config.appendfsync.get() == AppendFsync::Always {
-            // What clients wait for will not come, and they must not be told that it has.
+        let has_unwritten = self.offset > self.written_offset;
+        if has_unwritten && server.config.appendfsync.get() == AppendFsync::Always {
+            // The writes that clients are waiting for cannot be made durable, so they must not be
+            // acknowledged.
             tracing::warn!(
                 "Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting..."
             );
             std::process::exit(1);
         }
         self.write_failed = true;
-        self.judge(server, Some(text));
+        self.update_failure_state(server, Some(text));
     }
 
-    /// Has writes be refused as long as the disk does not take them.
-    pub(super) fn judge(&self, server: &Server, failure: Option<String>) {
+    /// Rejects writes after a failure. `None` accepts them again, provided that neither writing nor
+    /// fsync is still failing.
+    pub(super) fn update_failure_state(&self, server: &Server, failure: Option<String>) {
         if failure.is_some() || !self.write_failed && !self.sync_failed {
-            server.persistence.note_aof_failure(failure);
+            server.persistence.set_aof_failure(failure);
         }
     }
 
-    /// What the disk has not taken yet; `None`: it has everything.
-    pub(super) fn unsynced(&mut self) -> Option<Unsynced> {
+    /// Returns the files to fsync, or `None` if everything has been fsynced.
+    pub(super) fn start_sync(&mut self) -> Option<PendingSync> {
         if !self.has_unsynced() {
             return None;
         }
-        let mut files = std::mem::take(&mut self.complete);
-        files.push(self.file.disk().clone());
-        Some(Unsynced { files, len: self.file.len(), written: self.written })
+        let mut files = std::mem::take(&mut self.closed_files);
+        files.push(self.file.file().clone());
+        Some(PendingSync { files, len: self.file.len(), written_offset: self.written_offset })
     }
 
     pub(super) fn has_unsynced(&self) -> bool {
-        !self.complete.is_empty() || self.file.synced_len() < self.file.len()
+        !self.closed_files.is_empty() || self.file.synced_len() < self.file.len()
     }
 
-    /// The disk has taken that, or not.
-    pub(super) fn end_sync(&mut self, server: &Server, mut unsynced: Unsynced, is_synced: bool) {
-        if let Some(file) = unsynced.files.pop().filter(|file| Arc::ptr_eq(file, self.file.disk()))
+    /// Records the outcome of an fsync.
+    pub(super) fn finish_sync(
+        &mut self,
+        server: &Server,
+        mut unsynced: PendingSync,
+        is_synced: bool,
+    ) {
+        if let Some(file) = unsynced.files.pop().filter(|file| Arc::ptr_eq(file, self.file.file()))
             && is_synced
         {
             drop(file);
-            self.file.note_synced(unsynced.len);
+            self.file.set_synced_len(unsynced.len);
         }
         if !is_synced {
-            self.complete.append(&mut unsynced.files);
+            self.closed_files.append(&mut unsynced.files);
         }
-        self.publish(server);
+        self.publish_sizes(server);
     }
 
-    /// Shows others how far the file is.
-    fn publish(&self, server: &Server) {
+    /// Publishes the file sizes for INFO.
+    fn publish_sizes(&self, server: &Server) {
         let aof = &server.persistence.aof;
-        aof.increment_bytes.store(self.file.len(), Ordering::Relaxed);
+        aof.incr_bytes.store(self.file.len(), Ordering::Relaxed);
         aof.synced_bytes.store(self.file.synced_len(), Ordering::Relaxed);
         aof.queued_bytes.store(self.file.queued_bytes() as u64, Ordering::Relaxed);
     }
 
-    /// All before this offset of the log is in the files.
-    pub(super) fn written(&self) -> u64 {
-        self.written
+    /// Returns the log offset up to which all data has been written to the files.
+    pub(super) fn written_offset(&self) -> u64 {
+        self.written_offset
     }
 
-    /// Where the log ends for it.
-    pub(super) fn end(&self) -> u64 {
+    /// Returns the end offset of the log, as seen by this reader.
+    pub(super) fn log_end(&self) -> u64 {
         self.log.end()
     }
 
-    /// Bytes in the file that is written to.
+    /// Returns the length of the current incremental file.
     pub(super) fn len(&self) -> u64 {
         self.file.len()
     }
 
-    /// Says that the thread goes to rest until more is logged. `false`: there is more already.
-    pub(super) fn rest(&self) -> bool {
-        self.log.rest()
+    /// Requests a wakeup when more data is logged. Returns `false` if data is already available.
+    pub(super) fn prepare_to_sleep(&self) -> bool {
+        self.log.try_sleep()
     }
 }

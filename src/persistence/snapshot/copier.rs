@@ -1,92 +1,95 @@
-//! What the cores do with entries that they come upon: they encode them where they are, or see to it that somebody
-//! else does.
+//! Encodes the entries that walkers and writers reach. Long strings are passed to the sequencer
+//! thread, and large collections are copied incrementally.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 
-use super::Course;
-use super::large::{Large, Larges};
+use super::SnapshotHandle;
+use super::large::{LargeValue, LargeValueQueue};
 use crate::config::Config;
-use crate::keyspace::{Block, Entry, Obj, Sink, Usage, ValueRef};
+use crate::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef};
 use crate::rdb::{Encoder, Unsupported};
-use crate::sys::Temporary;
+use crate::sys::TemporaryMemory;
 use crate::sys::allocator::thread_balance;
-use crate::types::showing::Show;
+use crate::types::snapshot::IncrementalSnapshot;
 
-/// Walkers rest while more than this is yet to be written.
-const WAITING_BYTES_MAX: usize = 16 << 20;
+/// Walkers pause while more than this many bytes are queued.
+const QUEUED_BYTES_MAX: usize = 16 << 20;
 
-/// From this length on, a string is only copied under its lock, and encoded by the thread that puts all in line.
-const LONG_BYTES: usize = 8 * 1024;
+/// A string of at least this length is only cloned under its latch. The sequencer thread encodes
+/// it.
+const LONG_STRING_BYTES: usize = 8 * 1024;
 
-/// What the copying threads and the others know of each other.
+/// The state that all threads of one snapshot share.
 #[derive(Default)]
-pub(super) struct Feed {
-    /// Bytes that are yet to be put in line, and those that are and have yet to be written.
-    pub(super) waiting: AtomicUsize,
-    pub(super) unwritten: AtomicUsize,
-    /// A key that cannot be written.
-    pub(super) flaw: OnceLock<Unsupported>,
-    pub(super) course: Arc<Course>,
-    /// Nothing more is wanted, since the snapshot has failed.
-    pub(super) has_ended: AtomicBool,
-    pub(super) larges: Larges,
-    /// All memory that only the snapshot needs.
-    pub(super) temporary: Temporary,
+pub(super) struct SharedState {
+    /// The bytes that are waiting to be sequenced, and the sequenced bytes that are waiting to be
+    /// written.
+    pub(super) unsequenced_bytes: AtomicUsize,
+    pub(super) unwritten_bytes: AtomicUsize,
+    /// Set if the RDB format cannot represent a key.
+    pub(super) error: OnceLock<Unsupported>,
+    pub(super) handle: Arc<SnapshotHandle>,
+    /// Set when the snapshot has failed, which stops the copying.
+    pub(super) has_failed: AtomicBool,
+    pub(super) large_values: LargeValueQueue,
+    /// Accounts for the memory that only the snapshot uses.
+    pub(super) temporary: TemporaryMemory,
 }
 
-impl Feed {
-    pub(super) fn end(&self) {
-        self.has_ended.store(true, Ordering::Relaxed);
+impl SharedState {
+    pub(super) fn abort(&self) {
+        self.has_failed.store(true, Ordering::Relaxed);
     }
 
     /// Drops the copy of a long string that has been encoded.
     pub(super) fn release(&self, copy: Entry) {
-        if let Some(Obj::Long(shared)) = copy.obj() {
-            // If this is the last reference, the buffer has counted as data and is freed here.
-            let (bytes, before) = (shared.heap_bytes() as i64, thread_balance());
+        if let Some(Obj::Long(buffer)) = copy.obj() {
+            // If this is the last reference, it frees a buffer that was accounted as data.
+            let (bytes, before) = (buffer.heap_bytes() as i64, thread_balance());
             drop(copy);
             self.temporary.add(before - thread_balance() - bytes);
         }
     }
 
-    /// Whether nothing more is wanted.
-    pub(super) fn is_over(&self) -> bool {
-        self.has_ended.load(Ordering::Relaxed) || self.course.is_cancelled()
+    /// Returns `true` if the snapshot has failed or was cancelled.
+    pub(super) fn is_aborted(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed) || self.handle.is_cancelled()
     }
 
-    /// Whether the disk is so far behind that large values wait, too.
-    pub(super) fn is_crowded(&self) -> bool {
-        self.unwritten.load(Ordering::Relaxed) > WAITING_BYTES_MAX
+    /// Returns `true` if the destination is so far behind that large values must pause too.
+    pub(super) fn has_backpressure(&self) -> bool {
+        self.unwritten_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
     }
 
-    /// Whether there is enough to be written for now.
+    /// Returns `true` if walkers must pause.
     pub(super) fn is_full(&self) -> bool {
-        let waiting = self.waiting.load(Ordering::Relaxed);
-        waiting + self.unwritten.load(Ordering::Relaxed) > WAITING_BYTES_MAX
+        let unsequenced = self.unsequenced_bytes.load(Ordering::Relaxed);
+        unsequenced + self.unwritten_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
     }
 }
 
-/// What is put in line.
-pub(super) enum Piece {
+/// A unit of output for the sequencer thread.
+pub(super) enum Fragment {
     Block(Block),
-    /// A long string, in the database of this number.
-    Long(u16, Entry, Option<Usage>),
-    /// Some of the large value with this number, whose parts stand together.
+    /// An unencoded long string, with its database number.
+    LongString(u16, Entry, Option<Usage>),
+    /// A part of the large value with sequence number `seq`. The parts of a value are contiguous in
+    /// the output.
     Part {
-        number: u64,
+        seq: u64,
         db: u16,
         bytes: Vec<u8>,
         is_last: bool,
     },
 }
 
-impl Piece {
+impl Fragment {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Block(block) => block.bytes.len(),
-            Self::Long(_, entry, _) => match entry.value() {
+            Self::LongString(_, entry, _) => match entry.value() {
                 ValueRef::Bytes(bytes) => bytes.len(),
                 _ => 0,
             },
@@ -95,58 +98,59 @@ impl Piece {
     }
 }
 
-/// Encodes entries where they are met. When the last walk is over, so is the way to whoever puts all in line.
+/// Encodes entries on the thread that reaches them. Dropping the last reference, when iteration
+/// ends, releases its end of the channel to the sequencer thread.
 pub(super) struct Copier {
     pub(super) encoder: Encoder,
     pub(super) config: Arc<Config>,
     pub(super) now_ms: u64,
-    pub(super) feed: Arc<Feed>,
-    pub(super) sender: Sender<Piece>,
+    pub(super) shared: Arc<SharedState>,
+    pub(super) sender: Sender<Fragment>,
 }
 
 impl Copier {
-    fn send(&self, piece: Piece) {
-        self.feed.waiting.fetch_add(piece.len(), Ordering::Relaxed);
-        // If nobody listens, the snapshot has failed.
-        let _ = self.sender.send(piece);
+    fn send(&self, fragment: Fragment) {
+        self.shared.unsequenced_bytes.fetch_add(fragment.len(), Ordering::Relaxed);
+        // The receiver is gone if the snapshot has failed.
+        let _ = self.sender.send(fragment);
     }
 
     fn encode(&self, entry: &mut Entry, block: &mut Block) {
-        let usage = Usage::to_save(entry.access(), self.now_ms, &self.config);
+        let usage = Usage::from_access_bits(entry.access(), self.now_ms, &self.config);
         let long = match entry.obj() {
-            Some(obj @ Obj::Raw(bytes)) if bytes.len() >= LONG_BYTES => Some(obj),
+            Some(obj @ Obj::Raw(bytes)) if bytes.len() >= LONG_STRING_BYTES => Some(obj),
             obj => obj.filter(|obj| matches!(obj, Obj::Long(_))),
         };
         if let Some(obj) = long {
-            let copy = Entry::object(entry.key_bytes(), obj.clone(), entry.deadline());
-            return self.send(Piece::Long(block.db, copy, usage));
+            let copy = Entry::object(entry.key_bytes(), obj.clone(), entry.expires_at_ms());
+            return self.send(Fragment::LongString(block.db, copy, usage));
         }
-        let result = if entry.obj().is_some_and(Show::is_large) {
-            Large::begin(self, entry, usage, block.db)
+        let result = if entry.obj().is_some_and(IncrementalSnapshot::is_large) {
+            LargeValue::start(self, entry, usage, block.db)
         } else {
             let result = self.encoder.entry(&mut block.bytes, entry, usage);
             result.map(|()| block.keys += 1)
         };
-        if let Err(flaw) = result {
-            // One is enough.
-            let _ = self.feed.flaw.set(flaw);
+        if let Err(error) = result {
+            // Only the first error is kept.
+            let _ = self.shared.error.set(error);
         }
     }
 }
 
-impl Sink for Copier {
+impl EntrySink for Copier {
     fn copy(&self, entry: &mut Entry, block: &mut Block) {
-        if self.feed.is_over() {
+        if self.shared.is_aborted() {
             return;
         }
-        if let Some(Obj::Long(shared)) = entry.obj() {
+        if let Some(Obj::Long(buffer)) = entry.obj() {
             // Deleting the key does not free the buffer while the snapshot shares it.
-            self.feed.temporary.add(shared.heap_bytes() as i64);
+            self.shared.temporary.add(buffer.heap_bytes() as i64);
         }
-        self.feed.temporary.measure(|| self.encode(entry, block));
+        self.shared.temporary.measure(|| self.encode(entry, block));
     }
 
-    fn take(&self, block: Block) {
-        self.feed.temporary.measure(|| self.send(Piece::Block(block)));
+    fn write_block(&self, block: Block) {
+        self.shared.temporary.measure(|| self.send(Fragment::Block(block)));
     }
 }

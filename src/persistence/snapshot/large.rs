@@ -1,7 +1,8 @@
-//! Large values, which are shown bit by bit ([`crate::types::showing`]), one after the other.
+//! Copies large values incrementally ([`crate::types::snapshot`]), one at a time.
 //!
-//! A value is found by its key, wherever that is by now. Once nobody needs it any more but we, it is ours, and the
-//! thread that puts everything in line goes on with it.
+//! A value is looked up by its current key, which follows renames. If the key is deleted or
+//! overwritten, the snapshot takes ownership of the value and the sequencer thread finishes the
+//! copy.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,126 +11,130 @@ use std::sync::mpsc::Sender;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use super::copier::{Copier, Feed, Piece};
+use super::copier::{Copier, Fragment, SharedState};
 use crate::keyspace::{Entry, Usage};
-use crate::rdb::{Parts, Unsupported};
-use crate::types::showing::{Part, Show, Viewer};
+use crate::rdb::{PartEncoder, Unsupported};
+use crate::types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
-/// Parts are handed over when they amount to this.
+/// Encoded output is sent to the sequencer thread when it reaches this size.
 const PART_BYTES: usize = 32 * 1024;
 
-/// A value on its way into a snapshot.
-pub(super) struct Large {
-    /// Large values are written in the order of their numbers.
-    number: u64,
-    /// The database that it was in at the cut.
+/// A large value that is being copied into a snapshot.
+pub(super) struct LargeValue {
+    /// Large values are written in the order of their sequence numbers.
+    seq: u64,
+    /// The database that held the key at the snapshot point.
     db: u16,
-    parts: Parts,
-    feed: Arc<Feed>,
-    sender: Sender<Piece>,
-    state: Mutex<State>,
-    /// Held by the core that shows it.
-    turn: Mutex<()>,
+    encoder: PartEncoder,
+    shared: Arc<SharedState>,
+    sender: Sender<Fragment>,
+    state: Mutex<CopyState>,
+    /// Held by the worker that is advancing the copy.
+    copy_lock: Mutex<()>,
 }
 
-struct State {
-    /// Where it is now.
+struct CopyState {
+    /// The current name of the key.
     key: Box<[u8]>,
-    /// What is encoded and was not handed over.
+    /// Encoded output that has not been sent.
     bytes: Vec<u8>,
-    /// The value, if it is ours alone.
-    value: Option<Box<dyn Show + Send>>,
+    /// The value, once the snapshot owns it.
+    owned_value: Option<Box<dyn IncrementalSnapshot + Send>>,
 }
 
-/// Those that have begun and are not complete.
+/// The large values whose copy has started but not finished.
 #[derive(Default)]
-pub(super) struct Larges {
-    queue: Mutex<VecDeque<Arc<Large>>>,
-    begun: AtomicUsize,
+pub(super) struct LargeValueQueue {
+    queue: Mutex<VecDeque<Arc<LargeValue>>>,
+    next_seq: AtomicUsize,
 }
 
-impl Larges {
-    /// The one whose turn it is.
-    pub(super) fn first(&self) -> Option<Arc<Large>> {
+impl LargeValueQueue {
+    /// Returns the value to copy next.
+    pub(super) fn first(&self) -> Option<Arc<LargeValue>> {
         self.queue.lock().front().cloned()
     }
 
-    /// The one whose turn it is, if it is ours alone.
-    pub(super) fn first_inherited(&self) -> Option<(Arc<Large>, Box<dyn Show + Send>)> {
+    /// Takes the value to copy next, if the snapshot owns it.
+    pub(super) fn take_first_owned(
+        &self,
+    ) -> Option<(Arc<LargeValue>, Box<dyn IncrementalSnapshot + Send>)> {
         let large = self.first()?;
-        let value = large.state.lock().value.take()?;
+        let value = large.state.lock().owned_value.take()?;
         Some((large, value))
     }
 }
 
-impl Large {
-    /// Begins to be shown the value of an entry, which is large.
-    pub(super) fn begin(
+impl LargeValue {
+    /// Starts the incremental copy of the large value in `entry`.
+    pub(super) fn start(
         copier: &Copier,
         entry: &mut Entry,
         usage: Option<Usage>,
         db: u16,
     ) -> Result<(), Unsupported> {
         let mut bytes = Vec::new();
-        let Some(parts) = Parts::begin(copier.encoder, &mut bytes, entry, usage)? else {
-            unreachable!("no string is large");
+        let Some(parts) = PartEncoder::start(copier.encoder, &mut bytes, entry, usage)? else {
+            unreachable!("strings are not copied incrementally");
         };
-        let (feed, sender) = (copier.feed.clone(), copier.sender.clone());
-        let state = Mutex::new(State { key: entry.key_bytes().into(), bytes, value: None });
-        let mut queue = copier.feed.larges.queue.lock();
-        let number = copier.feed.larges.begun.fetch_add(1, Ordering::Relaxed) as u64;
-        let large = Self { number, db, parts, feed, sender, state, turn: Mutex::new(()) };
+        let (shared, sender) = (copier.shared.clone(), copier.sender.clone());
+        let state =
+            Mutex::new(CopyState { key: entry.key_bytes().into(), bytes, owned_value: None });
+        let mut queue = copier.shared.large_values.queue.lock();
+        let seq = copier.shared.large_values.next_seq.fetch_add(1, Ordering::Relaxed) as u64;
+        let large =
+            Self { seq, db, encoder: parts, shared, sender, state, copy_lock: Mutex::new(()) };
         let large = Arc::new(large);
         queue.push_back(large.clone());
         drop(queue);
         if let Some(obj) = entry.obj_mut() {
-            obj.show_to(large);
+            obj.start_snapshot(large);
         }
         Ok(())
     }
 
-    /// The key under which it lies now.
+    /// Returns the current name of the key.
     pub(super) fn key(&self) -> Box<[u8]> {
         self.state.lock().key.clone()
     }
 
-    /// Whoever shows it holds this; `None`: another core does.
-    pub(super) fn turn(&self) -> Option<MutexGuard<'_, ()>> {
-        self.turn.try_lock()
+    /// Acquires the right to advance the copy. Returns `None` if another worker has it.
+    pub(super) fn try_lock_copy(&self) -> Option<MutexGuard<'_, ()>> {
+        self.copy_lock.try_lock()
     }
 
-    fn hand_over(&self, bytes: Vec<u8>, is_last: bool) {
-        self.feed.waiting.fetch_add(bytes.len(), Ordering::Relaxed);
-        // If nobody listens, the snapshot has failed.
-        let _ = self.sender.send(Piece::Part { number: self.number, db: self.db, bytes, is_last });
+    fn send_part(&self, bytes: Vec<u8>, is_last: bool) {
+        self.shared.unsequenced_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        // The receiver is gone if the snapshot has failed.
+        let _ = self.sender.send(Fragment::Part { seq: self.seq, db: self.db, bytes, is_last });
     }
 
-    /// Ends a value that was shown to the end, or is not wanted any more.
-    pub(super) fn end(&self, value: &mut dyn Show) {
-        value.end_showing();
+    /// Finishes a copy that is complete or cancelled.
+    pub(super) fn finish(&self, value: &mut dyn IncrementalSnapshot) {
+        value.end_snapshot();
         let bytes = std::mem::take(&mut self.state.lock().bytes);
-        self.hand_over(bytes, true);
-        self.feed.larges.queue.lock().retain(|large| large.number != self.number);
+        self.send_part(bytes, true);
+        self.shared.large_values.queue.lock().retain(|large| large.seq != self.seq);
     }
 }
 
-impl Viewer for Large {
-    fn see(&self, part: Part<'_>) {
+impl SnapshotSink for LargeValue {
+    fn write_part(&self, part: SnapshotPart<'_>) {
         let bytes = &mut self.state.lock().bytes;
-        self.feed.temporary.measure(|| {
-            self.parts.write(bytes, part);
+        self.shared.temporary.measure(|| {
+            self.encoder.write(bytes, part);
             if bytes.len() >= PART_BYTES {
-                self.hand_over(std::mem::take(bytes), false);
+                self.send_part(std::mem::take(bytes), false);
             }
         });
     }
 
-    fn follow(&self, key: &[u8]) {
+    fn on_rename(&self, key: &[u8]) {
         self.state.lock().key = key.into();
     }
 
-    fn inherit(&self, value: Box<dyn Show + Send>, bytes: usize) {
-        self.feed.temporary.add(bytes as i64);
-        self.state.lock().value = Some(value);
+    fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {
+        self.shared.temporary.add(bytes as i64);
+        self.state.lock().owned_value = Some(value);
     }
 }

@@ -1,13 +1,14 @@
-//! Snapshots: all the data as they are at one moment, as a stream of RDB, while everything goes on.
+//! Point-in-time RDB snapshots that are taken without `fork` while clients keep running.
 //!
-//! [`take`] runs on a thread of its own. A core makes the *cut* with every shard held; from then on each core
-//! walks through its home shards whenever it has time ([`walker`]), and writers copy what they are about to change
-//! (see [`crate::keyspace`]'s walk). All encode into blocks of some kilobytes ([`copier`]); large values are shown
-//! bit by bit ([`large`]). A second thread puts the blocks in line and sums them up ([`stream`]), and the first writes
-//! them to whoever wants the snapshot.
+//! [`take`] blocks, so it runs on a service thread. A worker creates the *snapshot point* under the
+//! global barrier. Each worker then iterates over its home shards in time slices ([`walker`]), and
+//! writers copy an entry before they change it (see [`crate::keyspace`]). Entries are encoded into
+//! blocks of a few kilobytes ([`copier`]), and large values are copied incrementally ([`large`]). A
+//! helper thread orders the blocks and computes the checksum ([`stream`]). The calling thread
+//! writes the result to its destination.
 //!
-//! Writers never wait. Walkers do while too much is yet to be written, so what a slow disk makes pile up is
-//! only what is changed meanwhile ([`spool`]).
+//! Writers never wait. Walkers pause while too much output is queued, so a slow destination
+//! accumulates only the entries that clients change in the meantime ([`spool`]).
 
 mod copier;
 mod large;
@@ -24,13 +25,13 @@ use std::time::Duration;
 
 use parking_lot::MutexGuard;
 
-use self::copier::{Copier, Feed, Piece};
+use self::copier::{Copier, Fragment, SharedState};
 use self::spool::Spool;
-use self::stream::{Line, Stream};
+use self::stream::{Sequencer, SnapshotWriter};
 use self::walker::Walker;
-use crate::dispatch::{Core, Work};
-use crate::keyspace::{Block, Sink};
-use crate::migration::slots::SlotMove;
+use crate::dispatch::{Executor, Task};
+use crate::keyspace::{Block, EntrySink};
+use crate::migration::slots::SlotMigration;
 use crate::rdb::{Checksum, Encoder, Unsupported};
 use crate::scripting::functions::Registry;
 use crate::server::Server;
@@ -38,39 +39,39 @@ use crate::session::Message;
 use crate::stats::ScratchThread;
 use crate::sys::unix_ms;
 
-/// What waits for the disk is kept in memory up to this, and beyond it in a file. Only what writers copy can come
-/// to that: walkers rest before.
+/// Queued output beyond this size is spilled to disk. Only entries copied by writers can reach the
+/// limit, because walkers pause earlier.
 const MEMORY_BYTES_MAX: usize = 32 << 20;
 
-/// How often the threads look whether they are still wanted.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// How often the snapshot threads check for cancellation and shutdown.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// See [`Order::at_cut`].
-pub type AtCut = Box<dyn FnOnce(&mut Core) -> Vec<(&'static str, String)> + Send>;
+/// See [`SnapshotOptions::at_snapshot_point`].
+pub type SnapshotPointHook = Box<dyn FnOnce(&mut Executor) -> Vec<(&'static str, String)> + Send>;
 
-/// What a snapshot is to be like.
-pub struct Order {
+/// The options of a snapshot.
+pub struct SnapshotOptions {
     pub encoder: Encoder,
-    /// Whether a checksum is written at the end.
+    /// Whether to write a checksum at the end.
     pub has_checksum: bool,
-    /// Called at the cut, with every shard held: what it answers is written at the head of the stream, as
-    /// names and values.
-    pub at_cut: AtCut,
-    /// Where it can be watched and cancelled.
-    pub course: Arc<Course>,
+    /// Called at the snapshot point, under the global barrier. Returns the names and values of aux
+    /// fields for the RDB header.
+    pub at_snapshot_point: SnapshotPointHook,
+    /// The handle for progress and cancellation.
+    pub handle: Arc<SnapshotHandle>,
 }
 
-/// How a snapshot goes on.
+/// Reports the progress of a snapshot and allows it to be cancelled.
 #[derive(Debug, Default)]
-pub struct Course {
+pub struct SnapshotHandle {
     is_cancelled: AtomicBool,
     keys: AtomicUsize,
     keys_total: AtomicUsize,
     spilled_bytes: AtomicUsize,
 }
 
-impl Course {
-    /// Has the snapshot end soon, with [`SnapshotError::Cancelled`].
+impl SnapshotHandle {
+    /// Requests cancellation. The snapshot then fails with [`SnapshotError::Cancelled`].
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }
@@ -79,21 +80,21 @@ impl Course {
         self.is_cancelled.load(Ordering::Relaxed)
     }
 
-    /// How much of the unwritten part is in spill files.
+    /// Returns the number of queued bytes that are in spill files.
     pub fn spilled_bytes(&self) -> usize {
         self.spilled_bytes.load(Ordering::Relaxed)
     }
 
-    /// Keys that are written, and that there are.
+    /// Returns the number of keys written and the total number of keys.
     pub fn progress(&self) -> (usize, usize) {
         (self.keys.load(Ordering::Relaxed), self.keys_total.load(Ordering::Relaxed))
     }
 }
 
-/// Why there is no snapshot, or half of one.
+/// The reason that a snapshot failed. Its output may be incomplete.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("it was cancelled")]
+    #[error("the snapshot was cancelled")]
     Cancelled,
     #[error(transparent)]
     Unsupported(#[from] Unsupported),
@@ -101,83 +102,89 @@ pub enum SnapshotError {
     Io(#[from] io::Error),
 }
 
-/// What was there at the cut.
+/// The server state that was captured at the snapshot point.
 #[derive(Debug, Clone, Default)]
-pub struct Cut {
-    /// How many changes there have been since the start.
+pub struct SnapshotPoint {
+    /// The number of changes since startup.
     pub changes: u64,
     libraries: Arc<Registry>,
-    /// Keys of each database, and how many of them expire.
-    sizes: Vec<(usize, usize)>,
-    facts: Vec<(&'static str, String)>,
-    /// Slots that were on their way here.
-    arriving: Vec<Arc<SlotMove>>,
+    /// For each database, the number of keys and the number of keys with an expiry time.
+    db_sizes: Vec<(usize, usize)>,
+    aux_fields: Vec<(&'static str, String)>,
+    /// The slot imports that were in progress.
+    importing: Vec<Arc<SlotMigration>>,
 }
 
-/// The right to take a snapshot: there is one at a time.
-pub(crate) struct Turn<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, ()>);
+/// The permission to take a snapshot. Only one exists at a time.
+pub(crate) struct SnapshotPermit<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, ()>);
 
-/// Waits until no other snapshot is being taken.
-pub(crate) fn await_turn(server: &Server) -> Turn<'_> {
+/// Blocks until no other snapshot is running.
+pub(crate) fn acquire_permit(server: &Server) -> SnapshotPermit<'_> {
     let persistence = &server.persistence;
     persistence.waiting_snapshots.fetch_add(1, Ordering::Relaxed);
-    let turn = Turn(persistence.snapshots.lock());
+    let permit = SnapshotPermit(persistence.snapshot_lock.lock());
     persistence.waiting_snapshots.fetch_sub(1, Ordering::Relaxed);
-    turn
+    permit
 }
 
-/// Takes a snapshot and writes it to `out`. Another that is being taken is waited for.
-pub fn take(server: &Server, order: Order, out: &mut dyn Write) -> Result<Cut, SnapshotError> {
-    take_in_turn(server, await_turn(server), order, out)
-}
-
-/// As [`take`], for who has waited already.
-pub(crate) fn take_in_turn(
+/// Takes a snapshot and writes it to `out`. Waits for a running snapshot to finish first.
+pub fn take(
     server: &Server,
-    _turn: Turn<'_>,
-    order: Order,
+    options: SnapshotOptions,
     out: &mut dyn Write,
-) -> Result<Cut, SnapshotError> {
-    let Order { encoder, has_checksum, at_cut, course } = order;
+) -> Result<SnapshotPoint, SnapshotError> {
+    take_with_permit(server, acquire_permit(server), options, out)
+}
+
+/// Like [`take`], for a caller that already holds the permit.
+pub(crate) fn take_with_permit(
+    server: &Server,
+    _permit: SnapshotPermit<'_>,
+    options: SnapshotOptions,
+    out: &mut dyn Write,
+) -> Result<SnapshotPoint, SnapshotError> {
+    let SnapshotOptions { encoder, has_checksum, at_snapshot_point, handle } = options;
     let (sender, pieces) = channel();
-    let feed = Arc::new(Feed { course, ..Feed::default() });
+    let shared = Arc::new(SharedState { handle, ..SharedState::default() });
     let config = server.config.clone();
-    let copier = Copier { encoder, config, now_ms: unix_ms(), feed: feed.clone(), sender };
-    let cut = cut(server, copier, at_cut)?;
-    let scratch = server.accounting.scratch_thread(&feed.temporary);
-    let out = &mut Untracked { out, scratch: &scratch };
-    let spool = Spool::new(server.spill_area(), MEMORY_BYTES_MAX, &feed);
+    let copier = Copier { encoder, config, now_ms: unix_ms(), shared: shared.clone(), sender };
+    let point = request_snapshot_point(server, copier, at_snapshot_point)?;
+    let scratch = server.accounting.scratch_thread(&shared.temporary);
+    let out = &mut UntrackedWriter { out, scratch: &scratch };
+    let spool = Spool::new(server.spill_area(), MEMORY_BYTES_MAX, &shared);
     let (result, pieces) = std::thread::scope(|scope| {
-        let (feed, cut, inlet) = (&*feed, &cut, spool.inlet());
+        let (shared, point, producer) = (&*shared, &point, spool.producer());
         let checksum = has_checksum.then(Checksum::new);
-        let line = scope.spawn(move || {
-            let _scratch = server.accounting.scratch_thread(&feed.temporary);
+        let sequencer = scope.spawn(move || {
+            let _scratch = server.accounting.scratch_thread(&shared.temporary);
             // Declared here so that it is dropped while the thread is a scratch thread.
-            let mut inlet = inlet;
-            let (out, line) = (&mut inlet, Line::default());
-            let result = Stream { out, server, feed, cut, encoder, checksum, line }.run(&pieces);
+            let mut producer = producer;
+            let (out, sequencer) = (&mut producer, Sequencer::default());
+            let result =
+                SnapshotWriter { out, server, shared, point, encoder, checksum, sequencer }
+                    .run(&pieces);
             (result, pieces)
         });
-        let written = spool.drain(out).and_then(|()| out.flush()).inspect_err(|_| feed.end());
-        let (result, pieces) = line.join().expect("it does not panic");
-        // If the disk has failed, that is why the other thread has.
+        let written = spool.drain(out).and_then(|()| out.flush()).inspect_err(|_| shared.abort());
+        let (result, pieces) = sequencer.join().expect("the snapshot thread panicked");
+        // Report the write error first, because it causes the helper thread's error.
         (written.map_err(SnapshotError::from).and(result), pieces)
     });
     if result.is_err() {
-        feed.end();
-        await_walks(server, &feed, &pieces);
+        shared.abort();
+        wait_for_walkers(server, &shared, &pieces);
     }
-    feed.course.spilled_bytes.store(0, Ordering::Relaxed);
-    result.map(|()| cut)
+    shared.handle.spilled_bytes.store(0, Ordering::Relaxed);
+    result.map(|()| point)
 }
 
 /// A destination that may pass buffers to threads outside of the snapshot.
-struct Untracked<'a> {
+struct UntrackedWriter<'a> {
     out: &'a mut dyn Write,
     scratch: &'a ScratchThread<'a>,
 }
 
-impl Write for Untracked<'_> {
+impl Write for UntrackedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.scratch.untracked(|| self.out.write(bytes))
     }
@@ -187,67 +194,85 @@ impl Write for Untracked<'_> {
     }
 }
 
-/// What is left of a walk is gone through without copying, before the next cut.
-fn await_walks(server: &Server, feed: &Feed, pieces: &Receiver<Piece>) {
+/// Waits for the walkers of a failed snapshot. They must visit the remaining entries, without
+/// copying them, before the next snapshot point.
+fn wait_for_walkers(server: &Server, shared: &SharedState, pieces: &Receiver<Fragment>) {
     while !server.is_stopping()
-        && !matches!(pieces.recv_timeout(LOOK_EVERY), Err(RecvTimeoutError::Disconnected))
+        && !matches!(pieces.recv_timeout(POLL_INTERVAL), Err(RecvTimeoutError::Disconnected))
     {
-        while let Some((large, mut value)) = feed.larges.first_inherited() {
-            large.end(&mut *value);
+        while let Some((large, mut value)) = shared.large_values.take_first_owned() {
+            large.finish(&mut *value);
         }
     }
 }
 
-/// Has a core make the cut.
-fn cut(server: &Server, copier: Copier, at_cut: AtCut) -> Result<Cut, SnapshotError> {
+/// Asks worker 0 to create the snapshot point, and waits for it.
+fn request_snapshot_point(
+    server: &Server,
+    copier: Copier,
+    at_snapshot_point: SnapshotPointHook,
+) -> Result<SnapshotPoint, SnapshotError> {
     let (sender, receiver) = channel();
-    let mut parts = Some((copier, at_cut));
-    let work = Work::new(move |core| {
-        core.with_gate(|core| {
-            let (copier, at_cut) = parts.take().expect("the gate is closed for it once");
-            // Nobody listens any more if the process ends.
-            let _ = sender.send(make_cut(core, copier, at_cut));
+    let mut parts = Some((copier, at_snapshot_point));
+    let task = Task::new(move |executor| {
+        executor.with_barrier(|executor| {
+            let (copier, at_snapshot_point) = parts.take().expect("the closure runs once");
+            // The receiver is gone during shutdown.
+            let _ = sender.send(create_snapshot_point(executor, copier, at_snapshot_point));
         })
     });
-    server.post(0, Message::Work(work));
+    server.post(0, Message::Task(task));
     loop {
-        match receiver.recv_timeout(LOOK_EVERY) {
-            Ok(cut) => return cut,
+        match receiver.recv_timeout(POLL_INTERVAL) {
+            Ok(point) => return point,
             Err(_) if server.is_stopping() => return Err(SnapshotError::Cancelled),
             Err(_) => {}
         }
     }
 }
 
-fn make_cut(core: &mut Core, copier: Copier, at_cut: AtCut) -> Result<Cut, SnapshotError> {
-    if core.server.needs_full_sync() {
+fn create_snapshot_point(
+    executor: &mut Executor,
+    copier: Copier,
+    at_snapshot_point: SnapshotPointHook,
+) -> Result<SnapshotPoint, SnapshotError> {
+    if executor.server.needs_full_sync() {
         // An empty snapshot would replace good files, or the data of a chained replica.
         tracing::warn!("Snapshot refused: the data set is incomplete until a full synchronization");
-        copier.feed.course.cancel();
+        copier.shared.handle.cancel();
         return Err(SnapshotError::Cancelled);
     }
-    let (server, copier) = (core.server.clone(), Arc::new(copier));
-    let (shards, cores) = (&server.store.shards, server.cores());
-    let sink: Arc<dyn Sink> = copier.clone();
+    let (server, copier) = (executor.server.clone(), Arc::new(copier));
+    let (shards, worker_count) = (&server.store.shards, server.worker_count());
+    let sink: Arc<dyn EntrySink> = copier.clone();
     let mut sizes = vec![(0, 0); server.store.databases().into()];
     for shard in 0..shards.count() {
-        let data = shards.data_mut(&mut core.held, shard);
+        let data = shards.data_mut(&mut executor.held, shard);
         for (size, db) in sizes.iter_mut().zip(data.dbs()) {
             size.0 += db.len();
             size.1 += db.expires();
         }
-        data.cut(&sink);
+        data.start_snapshot(&sink);
     }
     let keys = sizes.iter().map(|(keys, _)| keys).sum();
-    copier.feed.course.keys_total.store(keys, Ordering::Relaxed);
-    for core in 0..cores {
-        let shards = (core..shards.count()).step_by(cores).collect();
+    copier.shared.handle.keys_total.store(keys, Ordering::Relaxed);
+    for worker in 0..worker_count {
+        let shards = (worker..shards.count()).step_by(worker_count).collect();
         let mut walker =
             Walker { copier: copier.clone(), shards, next: 0, block: Block::default() };
-        server.post(core, Message::Work(Work::in_turns(move |core| walker.go_on(core))));
+        server.post(
+            worker,
+            Message::Task(Task::background(move |executor| walker.run_slice(executor))),
+        );
     }
-    let changes = server.total(|core| core.dirty.get());
-    let arriving = server.migration.slots.arriving();
+    let changes = server.total(|worker| worker.dirty.get());
+    let importing = server.migration.slots.active_imports();
     let libraries = server.scripting.functions.get();
-    Ok(Cut { changes, libraries, sizes, facts: at_cut(core), arriving })
+    Ok(SnapshotPoint {
+        changes,
+        libraries,
+        db_sizes: sizes,
+        aux_fields: at_snapshot_point(executor),
+        importing,
+    })
 }

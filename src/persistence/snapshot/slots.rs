@@ -1,8 +1,8 @@
 //! Incremental snapshots of single slots, encoded as commands, for slot migration.
 //!
-//! This is a [`Sink`] and a [`Viewer`] for the iterator that also serves RDB snapshots. Slots are
-//! copied one after the other, each as of its own snapshot point. The walker stops while the queue
-//! is full; writers never wait. See `docs/internals/slot-migration.md`.
+//! This module plugs into the iterator that also serves RDB snapshots. Slots are copied one after
+//! the other, each as of its own snapshot point. The walker stops while the queue is full; writers
+//! never wait. See `docs/internals/slot-migration.md`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{LOOK_EVERY, await_turn};
+use super::{POLL_INTERVAL, acquire_permit};
 use crate::cluster::SLOTS;
-use crate::dispatch::{Busy, Core, Progress, TURN_US, Work};
-use crate::keyspace::{Block, Entry, Key, Obj, Sink};
+use crate::dispatch::{Busy, Executor, TASK_SLICE_US, Task, TaskProgress};
+use crate::keyspace::{Block, Entry, EntrySink, Key, Obj};
 use crate::persistence::aof::commands::{PartWriter, frame_string, write_entry};
 use crate::server::Server;
 use crate::session::Message;
-use crate::sys::Temporary;
+use crate::sys::TemporaryMemory;
 use crate::types::SharedBytes;
-use crate::types::showing::{Part, Show, Viewer};
+use crate::types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 /// The walker stops while this many bytes are queued.
 pub const QUEUE_BYTES: u64 = 1 << 20;
@@ -46,18 +46,19 @@ impl Default for SnapshotPoints {
 }
 
 impl SnapshotPoints {
-    /// Called under the slot's lock, and therefore before any later change reaches the log.
+    /// Called under the slot's latch, and therefore before any later change reaches the log.
     pub fn set(&self, slot: u16, offset: u64) {
         self.0[usize::from(slot)].store(offset, Ordering::Release);
     }
 
-    /// Whether a change of `slot` that is logged at `offset` follows the slot's snapshot point.
+    /// Returns `true` if a change of `slot` that is logged at `offset` follows the slot's snapshot
+    /// point.
     pub fn precedes(&self, slot: u16, offset: u64) -> bool {
         self.0[usize::from(slot)].load(Ordering::Acquire) <= offset
     }
 }
 
-/// Whole commands for one database.
+/// Complete commands for one database.
 #[derive(Debug, Default)]
 pub struct Chunk {
     pub db: u16,
@@ -67,11 +68,11 @@ pub struct Chunk {
     /// A long string that is shared with the keyspace, and its position in `bytes`.
     shared: Option<(usize, SharedBytes)>,
     /// Evicting a key moves it into a chunk. If chunks counted, eviction would free nothing.
-    temporary: Temporary,
+    temporary: TemporaryMemory,
 }
 
 impl Chunk {
-    /// The commands, as consecutive slices.
+    /// Returns the commands as consecutive slices.
     pub fn slices(&self) -> [&[u8]; 3] {
         match &self.shared {
             None => [&self.bytes, &[], &[]],
@@ -79,15 +80,16 @@ impl Chunk {
         }
     }
 
-    /// One huge value fills the queue, but it must not exceed the hard limit by itself.
+    /// Returns the size that counts against the queue limit. One huge value fills the queue, but it
+    /// must not exceed the hard limit by itself.
     fn cost(&self) -> u64 {
         self.slices().iter().map(|slice| slice.len() as u64).sum::<u64>().min(QUEUE_BYTES)
     }
 }
 
-/// What [`SlotBatch::next`] returns.
+/// An item that [`SlotBatch::next`] returns.
 #[derive(Debug)]
-pub enum Copied {
+pub enum BatchEvent {
     Chunk(Chunk),
     /// The following chunks contain a stream that has used IDMP.
     IdmpStream,
@@ -99,7 +101,7 @@ pub enum Copied {
 
 /// The copy of some slots, in progress. Dropping it cancels the copy.
 pub struct SlotBatch {
-    receiver: UnboundedReceiver<Copied>,
+    receiver: UnboundedReceiver<BatchEvent>,
     queued: Arc<AtomicU64>,
 }
 
@@ -122,36 +124,36 @@ impl SlotBatch {
             has_overflowed: AtomicBool::new(false),
         });
         tokio::task::spawn_blocking(move || {
-            let _turn = await_turn(&server);
+            let _permit = acquire_permit(&server);
             if server.is_stopping() {
                 // The previous snapshot may have left its walk unfinished.
                 return;
             }
             let (_running, ended) = mpsc::channel();
-            let copier = Arc::new(Copier { queue, larges: Mutex::default() });
+            let copier = Arc::new(Copier { queue, large_values: Mutex::default() });
             let block = Block::default();
             let mut walker = Walker { copier, points, slots, shard: None, block, _running };
-            server.post(0, Message::Work(Work::in_turns(move |core| walker.run(core))));
+            server.post(0, Message::Task(Task::background(move |executor| walker.run(executor))));
             while !server.is_stopping()
-                && ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout)
+                && ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
             {}
         });
         Self { receiver, queued }
     }
 
     /// Returns `None` if the server is shutting down. Cancel safe.
-    pub async fn next(&mut self) -> Option<Copied> {
-        let copied = self.receiver.recv().await?;
-        if let Copied::Chunk(chunk) = &copied {
+    pub async fn next(&mut self) -> Option<BatchEvent> {
+        let event = self.receiver.recv().await?;
+        if let BatchEvent::Chunk(chunk) = &event {
             self.queued.fetch_sub(chunk.cost(), Ordering::Relaxed);
         }
-        Some(copied)
+        Some(event)
     }
 }
 
 /// The sending end of a [`SlotBatch`].
 struct Queue {
-    sender: UnboundedSender<Copied>,
+    sender: UnboundedSender<BatchEvent>,
     queued: Arc<AtomicU64>,
     bytes_max: u64,
     /// Bytes that this batch has produced.
@@ -174,10 +176,10 @@ impl Queue {
         self.total.fetch_add(chunk.cost(), Ordering::Relaxed);
         let queued = self.queued.fetch_add(chunk.cost(), Ordering::Relaxed);
         // Without a receiver the copy is cancelled, and nothing needs to be sent.
-        _ = self.sender.send(Copied::Chunk(chunk));
+        _ = self.sender.send(BatchEvent::Chunk(chunk));
         if queued > self.bytes_max {
             // Sent before the flag is set, and so before the walker can report an end.
-            _ = self.sender.send(Copied::Overflow);
+            _ = self.sender.send(BatchEvent::Overflow);
             self.has_overflowed.store(true, Ordering::Release);
         }
     }
@@ -187,16 +189,16 @@ impl Queue {
 struct Copier {
     queue: Arc<Queue>,
     /// Large collections whose copy has started.
-    larges: Mutex<VecDeque<Arc<Large>>>,
+    large_values: Mutex<VecDeque<Arc<LargeValue>>>,
 }
 
-impl Sink for Copier {
+impl EntrySink for Copier {
     fn copy(&self, entry: &mut Entry, block: &mut Block) {
         if self.queue.is_cancelled() {
             return;
         }
         if matches!(entry.obj(), Some(Obj::Stream(stream)) if stream.producers().is_some()) {
-            _ = self.queue.sender.send(Copied::IdmpStream);
+            _ = self.queue.sender.send(BatchEvent::IdmpStream);
         }
         match entry.obj() {
             Some(Obj::Long(value)) => {
@@ -206,16 +208,16 @@ impl Sink for Copier {
                 self.queue.push(Chunk { db: block.db, keys: 1, bytes, shared, ..Chunk::default() });
             }
             Some(obj) if obj.is_large() => {
-                let large = Arc::new(Large {
+                let large = Arc::new(LargeValue {
                     db: block.db,
                     queue: self.queue.clone(),
                     writer: Mutex::new(PartWriter::new(entry)),
                     key: Mutex::new(entry.key_bytes().into()),
                     detached: Mutex::new(None),
-                    temporary: Temporary::default(),
+                    temporary: TemporaryMemory::default(),
                 });
-                self.larges.lock().push_back(large.clone());
-                entry.obj_mut().expect("it is a collection").show_to(large);
+                self.large_values.lock().push_back(large.clone());
+                entry.obj_mut().expect("a large value is a collection").start_snapshot(large);
             }
             _ => {
                 write_entry(&mut block.bytes, entry);
@@ -224,39 +226,39 @@ impl Sink for Copier {
         }
     }
 
-    fn take(&self, Block { db, keys, bytes }: Block) {
+    fn write_block(&self, Block { db, keys, bytes }: Block) {
         self.queue.push(Chunk { db, keys, bytes, ..Chunk::default() });
     }
 }
 
 /// A large collection that is being copied in steps.
-struct Large {
+struct LargeValue {
     db: u16,
     queue: Arc<Queue>,
     writer: Mutex<PartWriter>,
     /// The current name of the key.
     key: Mutex<Box<[u8]>>,
     /// The value, once it has been deleted from the keyspace.
-    detached: Mutex<Option<Box<dyn Show + Send>>>,
+    detached: Mutex<Option<Box<dyn IncrementalSnapshot + Send>>>,
     /// Keeps the deleted value from causing eviction.
-    temporary: Temporary,
+    temporary: TemporaryMemory,
 }
 
-impl Large {
+impl LargeValue {
     /// Copies a few more elements. Returns whether the copy is complete or cancelled.
-    fn step(&self, value: &mut dyn Show) -> bool {
-        if !self.queue.is_cancelled() && !value.show_on(STEP_ELEMENTS) {
+    fn step(&self, value: &mut dyn IncrementalSnapshot) -> bool {
+        if !self.queue.is_cancelled() && !value.snapshot_step(STEP_ELEMENTS) {
             return false;
         }
-        value.end_showing();
+        value.end_snapshot();
         let bytes = self.writer.lock().finish();
         self.queue.push(Chunk { db: self.db, keys: 1, bytes, ..Chunk::default() });
         true
     }
 }
 
-impl Viewer for Large {
-    fn see(&self, part: Part<'_>) {
+impl SnapshotSink for LargeValue {
+    fn write_part(&self, part: SnapshotPart<'_>) {
         if self.queue.is_cancelled() {
             return;
         }
@@ -267,18 +269,18 @@ impl Viewer for Large {
         }
     }
 
-    fn follow(&self, key: &[u8]) {
+    fn on_rename(&self, key: &[u8]) {
         *self.key.lock() = key.into();
     }
 
-    fn inherit(&self, value: Box<dyn Show + Send>, bytes: usize) {
+    fn take_ownership(&self, value: Box<dyn IncrementalSnapshot + Send>, bytes: usize) {
         self.temporary.add(bytes as i64);
         *self.detached.lock() = Some(value);
     }
 }
 
-/// Walks through the slots of a batch in time slices. After a cancellation it still finishes the
-/// current slot, without copying, because the next snapshot relies on the entries' marks.
+/// Iterates over the slots of a batch in time slices. After a cancellation it still finishes the
+/// current slot, without copying, because the next snapshot relies on the entries' copied bits.
 struct Walker {
     copier: Arc<Copier>,
     points: Arc<SnapshotPoints>,
@@ -292,20 +294,20 @@ struct Walker {
 }
 
 impl Walker {
-    fn run(&mut self, core: &mut Core) -> Progress {
-        let begin = core.ticks();
-        while core.micros(core.ticks().wrapping_sub(begin)) < TURN_US {
-            match self.step(core) {
+    fn run(&mut self, executor: &mut Executor) -> TaskProgress {
+        let started = executor.ticks();
+        while executor.micros(executor.ticks().wrapping_sub(started)) < TASK_SLICE_US {
+            match self.step(executor) {
                 Ok(false) => {}
-                Ok(true) => return Progress::Done,
-                Err(Busy) => return Progress::Busy,
+                Ok(true) => return TaskProgress::Done,
+                Err(Busy) => return TaskProgress::Busy,
             }
         }
-        Progress::More
+        TaskProgress::More
     }
 
     /// Returns whether the batch is complete.
-    fn step(&mut self, core: &mut Core) -> Result<bool, Busy> {
+    fn step(&mut self, executor: &mut Executor) -> Result<bool, Busy> {
         let queue = &self.copier.queue;
         if queue.is_full() {
             return Err(Busy);
@@ -313,15 +315,21 @@ impl Walker {
         // A table that was flushed finishes its walk on the lazy-free thread, where it may start
         // further large values. Hence this is read before the list of large values.
         let is_walking = Arc::strong_count(&self.copier) > 1;
-        let large = self.copier.larges.lock().front().cloned();
+        let large = self.copier.large_values.lock().front().cloned();
         if let Some(large) = large {
-            if step_large(core, &large)? {
-                self.copier.larges.lock().pop_front();
+            if step_large(executor, &large)? {
+                self.copier.large_values.lock().pop_front();
             }
         } else if let Some(shard) = self.shard {
             let block = &mut self.block;
-            if with_shard(core, shard, |core| {
-                core.server.clone().store.shards.data_mut(&mut core.held, shard).walk_on(1, block)
+            if with_shard(executor, shard, |executor| {
+                executor
+                    .server
+                    .clone()
+                    .store
+                    .shards
+                    .data_mut(&mut executor.held, shard)
+                    .advance_snapshot(1, block)
             })? {
                 self.shard = None;
             }
@@ -331,24 +339,28 @@ impl Walker {
             && queue.total.load(Ordering::Relaxed) < BATCH_BYTES
             && !queue.is_cancelled()
         {
-            self.start_slot(core, slot)?;
+            self.start_slot(executor, slot)?;
         } else {
-            self.block.hand_over(&*self.copier, 0);
-            _ = queue.sender.send(Copied::End(std::mem::take(&mut self.slots)));
+            self.block.flush(&*self.copier, 0);
+            _ = queue.sender.send(BatchEvent::End(std::mem::take(&mut self.slots)));
             return Ok(true);
         }
         Ok(false)
     }
 
-    fn start_slot(&mut self, core: &mut Core, slot: u16) -> Result<(), Busy> {
-        let server = core.server.clone();
+    fn start_slot(&mut self, executor: &mut Executor, slot: u16) -> Result<(), Busy> {
+        let server = executor.server.clone();
         let shard = server.store.shards.of_slot(slot);
-        let sink: Arc<dyn Sink> = self.copier.clone();
-        with_shard(core, shard, |core| {
-            if !server.store.leaving.is_slot_whole(slot, core.now_ms) {
+        let sink: Arc<dyn EntrySink> = self.copier.clone();
+        with_shard(executor, shard, |executor| {
+            if !server.store.lock_table.is_slot_attached(slot, executor.now_ms) {
                 return Err(Busy);
             }
-            server.store.shards.data_mut(&mut core.held, shard).cut_slot(slot, &sink);
+            server
+                .store
+                .shards
+                .data_mut(&mut executor.held, shard)
+                .start_slot_snapshot(slot, &sink);
             self.points.set(slot, server.oplog.end());
             Ok(())
         })??;
@@ -359,8 +371,8 @@ impl Walker {
 }
 
 /// Continues with a large value, wherever it is by now. Returns whether it is complete.
-fn step_large(core: &mut Core, large: &Arc<Large>) -> Result<bool, Busy> {
-    let server = core.server.clone();
+fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, Busy> {
+    let server = executor.server.clone();
     let detached = large.detached.lock().take();
     if let Some(mut value) = detached {
         let is_complete = large.step(&mut *value);
@@ -371,20 +383,28 @@ fn step_large(core: &mut Core, large: &Arc<Large>) -> Result<bool, Busy> {
         return Ok(is_complete);
     }
     let name = large.key.lock().clone();
-    let (key, viewer): (_, Arc<dyn Viewer>) = (Key::new(&name), large.clone());
+    let (key, sink): (_, Arc<dyn SnapshotSink>) = (Key::new(&name), large.clone());
     let shard = server.store.shards.of_slot(key.slot);
-    with_shard(core, shard, |core| {
+    with_shard(executor, shard, |executor| {
         // The value is missing while an offloaded command or the lazy-free thread has it.
-        let value = server.store.shards.data_mut(&mut core.held, shard).shown_to(&viewer, &key);
+        let value = server
+            .store
+            .shards
+            .data_mut(&mut executor.held, shard)
+            .find_snapshot_value(&sink, &key);
         value.map(|value| large.step(value)).ok_or(Busy)
     })?
 }
 
-fn with_shard<R>(core: &mut Core, shard: usize, f: impl FnOnce(&mut Core) -> R) -> Result<R, Busy> {
-    if !core.server.store.shards.spin_lock(&mut core.held, shard) {
+fn with_shard<R>(
+    executor: &mut Executor,
+    shard: usize,
+    f: impl FnOnce(&mut Executor) -> R,
+) -> Result<R, Busy> {
+    if !executor.server.store.shards.spin_lock(&mut executor.held, shard) {
         return Err(Busy);
     }
-    let result = f(core);
-    core.release();
+    let result = f(executor);
+    executor.release();
     Ok(result)
 }

@@ -1,6 +1,6 @@
-//! The stream as it leaves: puts what the cores copy in line.
+//! The sequencer thread, which assembles the workers' output into an RDB stream.
 //!
-//! A large value comes in parts, which stand together. What else comes meanwhile is set aside.
+//! The parts of a large value must be contiguous. Other output that arrives in between is deferred.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
@@ -8,43 +8,43 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use super::copier::{Feed, Piece};
-use super::{Course, Cut, LOOK_EVERY, SnapshotError};
+use super::copier::{Fragment, SharedState};
+use super::{POLL_INTERVAL, SnapshotError, SnapshotHandle, SnapshotPoint};
 use crate::config::{Config, VALKEY_VERSION};
 use crate::keyspace::Block;
 use crate::rdb::{Checksum, Encoder, Format};
 use crate::server::Server;
 use crate::sys::unix_ms;
 
-/// Elements of an inherited value that are shown between two looks at what else has come.
+/// The number of elements of an owned value that are copied between polls of the channel.
 const STEP_ELEMENTS: usize = 1024;
 
-pub(super) struct Stream<'a> {
+pub(super) struct SnapshotWriter<'a> {
     pub(super) out: &'a mut dyn Write,
     pub(super) server: &'a Server,
-    pub(super) feed: &'a Feed,
-    pub(super) cut: &'a Cut,
+    pub(super) shared: &'a SharedState,
+    pub(super) point: &'a SnapshotPoint,
     pub(super) encoder: Encoder,
     pub(super) checksum: Option<Checksum>,
-    pub(super) line: Line,
+    pub(super) sequencer: Sequencer,
 }
 
-/// Where the stream is.
+/// The ordering state of the stream.
 #[derive(Default)]
-pub(super) struct Line {
-    /// The database that is chosen, and which have been told the sizes of.
+pub(super) struct Sequencer {
+    /// The selected database, and the databases whose sizes have been written.
     db: Option<u16>,
-    told: Vec<u16>,
-    /// The number of the large value that is next, or has begun.
-    large: u64,
-    has_begun: bool,
-    /// What waits for the end of that value.
-    aside: VecDeque<Piece>,
-    /// Parts of values whose turn has not come.
-    early: BTreeMap<u64, Vec<Piece>>,
+    sized_dbs: Vec<u16>,
+    /// The sequence number of the large value that is being written or comes next.
+    current_seq: u64,
+    is_in_large_value: bool,
+    /// Fragments that wait for the end of the current large value.
+    deferred: VecDeque<Fragment>,
+    /// Parts of later large values, by sequence number.
+    early_parts: BTreeMap<u64, Vec<Fragment>>,
 }
 
-impl Stream<'_> {
+impl SnapshotWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         if let Some(checksum) = &mut self.checksum {
             checksum.update(bytes);
@@ -52,147 +52,153 @@ impl Stream<'_> {
         self.out.write_all(bytes)
     }
 
-    /// Writes what the cores copy, up to the end.
-    pub(super) fn run(&mut self, pieces: &Receiver<Piece>) -> Result<(), SnapshotError> {
-        self.write_head()?;
+    /// Writes the complete RDB stream from the fragments that the workers send.
+    pub(super) fn run(&mut self, fragments: &Receiver<Fragment>) -> Result<(), SnapshotError> {
+        self.write_header()?;
         loop {
-            let piece = pieces.recv_timeout(LOOK_EVERY);
-            // Also when the walks are over: who is not wanted any more has copied nothing.
-            if self.feed.is_over() || self.server.is_stopping() {
+            let fragment = fragments.recv_timeout(POLL_INTERVAL);
+            // Check this even if the channel is closed, because aborted walkers finish without
+            // copying.
+            if self.shared.is_aborted() || self.server.is_stopping() {
                 return Err(SnapshotError::Cancelled);
             }
-            if let Some(flaw) = self.feed.flaw.get() {
-                return Err((*flaw).into());
+            if let Some(error) = self.shared.error.get() {
+                return Err((*error).into());
             }
-            match piece {
-                Ok(piece) => self.add(piece)?,
+            match fragment {
+                Ok(fragment) => self.add(fragment)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            self.show_inherited(pieces)?;
+            self.copy_owned_values(fragments)?;
         }
         let mut end = Vec::new();
-        self.encoder.end(&mut end);
+        self.encoder.eof(&mut end);
         self.write(&end)?;
         let checksum = self.checksum.as_ref().map_or(0, Checksum::value);
         self.out.write_all(&checksum.to_le_bytes())?;
         Ok(self.out.flush()?)
     }
 
-    /// Goes on with large values that are ours alone.
-    fn show_inherited(&mut self, pieces: &Receiver<Piece>) -> Result<(), SnapshotError> {
-        while let Some((large, mut value)) = self.feed.larges.first_inherited() {
-            while !self.feed.is_over() && !value.show_on(STEP_ELEMENTS) {
-                while let Ok(piece) = pieces.try_recv() {
-                    self.add(piece)?;
+    /// Finishes the copies of large values that the snapshot owns.
+    fn copy_owned_values(&mut self, fragments: &Receiver<Fragment>) -> Result<(), SnapshotError> {
+        while let Some((large, mut value)) = self.shared.large_values.take_first_owned() {
+            while !self.shared.is_aborted() && !value.snapshot_step(STEP_ELEMENTS) {
+                while let Ok(fragment) = fragments.try_recv() {
+                    self.add(fragment)?;
                 }
             }
-            large.end(&mut *value);
+            large.finish(&mut *value);
         }
         Ok(())
     }
 
-    /// Writes a piece when its turn has come.
-    fn add(&mut self, piece: Piece) -> Result<(), SnapshotError> {
-        match piece {
-            Piece::Part { number, .. } if number != self.line.large => {
-                self.line.early.entry(number).or_default().push(piece);
+    /// Writes a fragment, or defers it until its position in the stream is reached.
+    fn add(&mut self, fragment: Fragment) -> Result<(), SnapshotError> {
+        match fragment {
+            Fragment::Part { seq, .. } if seq != self.sequencer.current_seq => {
+                self.sequencer.early_parts.entry(seq).or_default().push(fragment);
             }
-            Piece::Part { is_last, .. } => {
-                self.write_piece(piece)?;
-                self.line.has_begun = !is_last;
+            Fragment::Part { is_last, .. } => {
+                self.write_fragment(fragment)?;
+                self.sequencer.is_in_large_value = !is_last;
                 if is_last {
-                    self.line.large += 1;
-                    while let Some(piece) = self.line.aside.pop_front() {
-                        self.write_piece(piece)?;
+                    self.sequencer.current_seq += 1;
+                    while let Some(fragment) = self.sequencer.deferred.pop_front() {
+                        self.write_fragment(fragment)?;
                     }
-                    for piece in self.line.early.remove(&self.line.large).unwrap_or_default() {
-                        self.add(piece)?;
+                    for fragment in self
+                        .sequencer
+                        .early_parts
+                        .remove(&self.sequencer.current_seq)
+                        .unwrap_or_default()
+                    {
+                        self.add(fragment)?;
                     }
                 }
             }
-            _ if self.line.has_begun => self.line.aside.push_back(piece),
-            _ => self.write_piece(piece)?,
+            _ if self.sequencer.is_in_large_value => self.sequencer.deferred.push_back(fragment),
+            _ => self.write_fragment(fragment)?,
         }
         Ok(())
     }
 
-    fn write_piece(&mut self, piece: Piece) -> Result<(), SnapshotError> {
-        let len = piece.len();
-        let Block { db, keys, bytes } = match piece {
-            Piece::Block(block) => block,
-            Piece::Long(db, entry, usage) => {
+    fn write_fragment(&mut self, fragment: Fragment) -> Result<(), SnapshotError> {
+        let len = fragment.len();
+        let Block { db, keys, bytes } = match fragment {
+            Fragment::Block(block) => block,
+            Fragment::LongString(db, entry, usage) => {
                 let mut bytes = Vec::new();
                 self.encoder.entry(&mut bytes, &entry, usage)?;
-                self.feed.release(entry);
+                self.shared.release(entry);
                 Block { db, keys: 1, bytes }
             }
-            Piece::Part { db, bytes, is_last, .. } => {
+            Fragment::Part { db, bytes, is_last, .. } => {
                 Block { db, keys: usize::from(is_last), bytes }
             }
         };
-        if !self.line.has_begun {
-            self.choose(db)?;
+        if !self.sequencer.is_in_large_value {
+            self.select_db(db)?;
         }
         self.write(&bytes)?;
-        let Feed { waiting, course, .. } = self.feed;
-        waiting.fetch_sub(len, Ordering::Relaxed);
-        course.keys.fetch_add(keys, Ordering::Relaxed);
-        delay(&self.server.config, keys, course);
+        let SharedState { unsequenced_bytes, handle, .. } = self.shared;
+        unsequenced_bytes.fetch_sub(len, Ordering::Relaxed);
+        handle.keys.fetch_add(keys, Ordering::Relaxed);
+        apply_save_delay(&self.server.config, keys, handle);
         Ok(())
     }
 
-    /// Says which database the next keys are in.
-    fn choose(&mut self, db: u16) -> io::Result<()> {
-        if self.line.db.replace(db) == Some(db) {
+    /// Selects the database for the following keys.
+    fn select_db(&mut self, db: u16) -> io::Result<()> {
+        if self.sequencer.db.replace(db) == Some(db) {
             return Ok(());
         }
-        let mut head = Vec::new();
-        self.encoder.database(&mut head, db.into());
-        if !self.line.told.contains(&db) {
-            self.line.told.push(db);
-            let (keys, expires) = self.cut.sizes[usize::from(db)];
-            self.encoder.sizes(&mut head, keys as u64, expires as u64);
+        let mut header = Vec::new();
+        self.encoder.select_db(&mut header, db.into());
+        if !self.sequencer.sized_dbs.contains(&db) {
+            self.sequencer.sized_dbs.push(db);
+            let (keys, expires) = self.point.db_sizes[usize::from(db)];
+            self.encoder.resize_db(&mut header, keys as u64, expires as u64);
         }
-        self.write(&head)
+        self.write(&header)
     }
 
-    fn write_head(&mut self) -> io::Result<()> {
+    fn write_header(&mut self) -> io::Result<()> {
         let version = match self.encoder.format {
             Format::Valkey80 => ("valkey-ver", VALKEY_VERSION.to_owned()),
             _ => ("redis-ver", self.server.config.redis_version.string()),
         };
-        let mut head = Vec::new();
-        self.encoder.header(&mut head);
-        let facts = [
+        let mut header = Vec::new();
+        self.encoder.header(&mut header);
+        let aux_fields = [
             (version.0, version.1),
             ("redis-bits", usize::BITS.to_string()),
             ("ctime", (unix_ms() / 1000).to_string()),
             ("used-mem", self.server.accounting.used().to_string()),
         ];
-        for (name, value) in facts.iter().chain(&self.cut.facts) {
-            self.encoder.aux(&mut head, name, value);
+        for (name, value) in aux_fields.iter().chain(&self.point.aux_fields) {
+            self.encoder.aux(&mut header, name, value);
         }
-        for one in &self.cut.arriving {
-            self.encoder.slot_import(&mut head, one.name.as_str(), &one.ranges);
+        for import in &self.point.importing {
+            self.encoder.slot_import(&mut header, import.name.as_str(), &import.ranges);
         }
-        let libraries = self.cut.libraries.libraries();
-        libraries.for_each(|it| self.encoder.function(&mut head, &it.code));
-        self.write(&head)
+        let libraries = self.point.libraries.libraries();
+        libraries.for_each(|it| self.encoder.function(&mut header, &it.code));
+        self.write(&header)
     }
 }
 
-/// `rdb-key-save-delay`: holds a snapshot up, so that tests can look at it.
-fn delay(config: &Config, keys: usize, course: &Course) {
-    let begin = Instant::now();
-    while !course.is_cancelled() {
-        // It may be shortened meanwhile.
+/// Applies `rdb-key-save-delay`, which slows a snapshot for tests.
+fn apply_save_delay(config: &Config, keys: usize, handle: &SnapshotHandle) {
+    let started = Instant::now();
+    while !handle.is_cancelled() {
+        // Read the setting on each iteration, because it may be lowered during the wait.
         let micros = u64::try_from(config.rdb_key_save_delay.get()).unwrap_or(0);
-        let wanted = Duration::from_micros(micros.saturating_mul(keys as u64));
-        let left = wanted.saturating_sub(begin.elapsed());
+        let total = Duration::from_micros(micros.saturating_mul(keys as u64));
+        let left = total.saturating_sub(started.elapsed());
         if micros == 0 || left.is_zero() {
             return;
         }
-        std::thread::sleep(left.min(LOOK_EVERY));
+        std::thread::sleep(left.min(POLL_INTERVAL));
     }
 }

@@ -1,132 +1,137 @@
-//! The walk of a core through its home shards, and with the others through large values.
+//! The snapshot iterator of one worker. It visits the worker's home shards and helps to copy large
+//! values.
 
 use std::sync::Arc;
 
 use super::copier::Copier;
-use crate::dispatch::{Core, Progress, TURN_US};
+use crate::dispatch::{Executor, TASK_SLICE_US, TaskProgress};
 use crate::keyspace::{Block, Key};
-use crate::types::showing::{Show, Viewer};
+use crate::types::snapshot::{IncrementalSnapshot, SnapshotSink};
 
-/// Buckets that are looked into between two looks at the clock, and elements of a large value that are shown.
+/// The number of buckets, or of elements of a large value, that are copied between clock checks.
 const STEP_BUCKETS: usize = 4;
 const STEP_ELEMENTS: usize = 64;
 
-/// For how long a walker keeps one shard from others, in microseconds.
-const HOLD_US: u64 = 25;
+/// The maximum time in microseconds for which a walker holds one latch.
+const LATCH_HOLD_US: u64 = 25;
 
 pub(super) struct Walker {
     pub(super) copier: Arc<Copier>,
-    /// The shards that are not done, and which is next: each is held for a short while in turn.
+    /// The unfinished shards and the index of the next one. They are latched briefly, round-robin.
     pub(super) shards: Vec<usize>,
     pub(super) next: usize,
     pub(super) block: Block,
 }
 
-/// What could be done.
+/// The outcome of one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    Done,
-    /// Nothing now.
-    Stuck,
-    /// There is nothing left.
-    Over,
+enum StepResult {
+    Progressed,
+    /// No progress is possible right now.
+    Blocked,
+    /// No work is left.
+    Finished,
 }
 
 impl Walker {
-    pub(super) fn go_on(&mut self, core: &mut Core) -> Progress {
-        let begin = core.ticks();
+    pub(super) fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
+        let started = executor.ticks();
         loop {
-            let step = match self.show_large(core) {
-                Step::Done => Step::Done,
-                large => match self.walk(core) {
-                    Step::Over if large == Step::Stuck => Step::Stuck,
+            let step = match self.copy_large_value(executor) {
+                StepResult::Progressed => StepResult::Progressed,
+                large => match self.walk(executor) {
+                    StepResult::Finished if large == StepResult::Blocked => StepResult::Blocked,
                     step => step,
                 },
             };
             match step {
-                Step::Done => {}
-                Step::Stuck => return Progress::Busy,
-                Step::Over => return Progress::Done,
+                StepResult::Progressed => {}
+                StepResult::Blocked => return TaskProgress::Busy,
+                StepResult::Finished => return TaskProgress::Done,
             }
-            if core.micros(core.ticks().wrapping_sub(begin)) >= TURN_US - HOLD_US {
-                return Progress::More;
+            if executor.micros(executor.ticks().wrapping_sub(started))
+                >= TASK_SLICE_US - LATCH_HOLD_US
+            {
+                return TaskProgress::More;
             }
         }
     }
 
-    /// Shows some of the large value whose turn it is. They come first: the others wait for them in the stream.
-    fn show_large(&mut self, core: &mut Core) -> Step {
-        let feed = &self.copier.feed;
-        let Some(large) = feed.larges.first() else { return Step::Over };
-        let Some(_turn) = large.turn() else { return Step::Stuck };
-        let is_cancelled = feed.is_over();
-        if feed.is_crowded() && !is_cancelled {
-            return Step::Stuck;
+    /// Copies a part of the current large value. Large values take priority, because other output
+    /// waits for them in the stream.
+    fn copy_large_value(&mut self, executor: &mut Executor) -> StepResult {
+        let shared = &self.copier.shared;
+        let Some(large) = shared.large_values.first() else { return StepResult::Finished };
+        let Some(_copy_guard) = large.try_lock_copy() else { return StepResult::Blocked };
+        let is_cancelled = shared.is_aborted();
+        if shared.has_backpressure() && !is_cancelled {
+            return StepResult::Blocked;
         }
-        let (server, name) = (core.server.clone(), large.key());
+        let (server, name) = (executor.server.clone(), large.key());
         let (store, key) = (&server.store.shards, Key::new(&name));
         let shard = store.of_slot(key.slot);
-        if !store.try_lock(&mut core.held, shard) {
-            return Step::Stuck;
+        if !store.try_lock(&mut executor.held, shard) {
+            return StepResult::Blocked;
         }
-        let taken = core.ticks();
-        let is_over = || server.clock.delta_as_nanos(taken, server.clock.raw()) >= HOLD_US * 1000;
-        let viewer: Arc<dyn Viewer> = large.clone();
-        let value = store.data_mut(&mut core.held, shard).shown_to(&viewer, &key);
-        // If it is not there, it is on its way to another place or to us.
-        let is_there = value.is_some();
+        let latched_at = executor.ticks();
+        let is_slice_over =
+            || server.clock.delta_as_nanos(latched_at, server.clock.raw()) >= LATCH_HOLD_US * 1000;
+        let sink: Arc<dyn SnapshotSink> = large.clone();
+        let value = store.data_mut(&mut executor.held, shard).find_snapshot_value(&sink, &key);
+        // The value is missing while it is being moved to another key or handed to the snapshot.
+        let is_found = value.is_some();
         if let Some(value) = value {
             loop {
-                if is_cancelled || value.show_on(STEP_ELEMENTS) {
-                    large.end(value);
+                if is_cancelled || value.snapshot_step(STEP_ELEMENTS) {
+                    large.finish(value);
                     break;
                 }
-                if is_over() {
+                if is_slice_over() {
                     break;
                 }
             }
         }
-        core.release();
-        if is_there { Step::Done } else { Step::Stuck }
+        executor.release();
+        if is_found { StepResult::Progressed } else { StepResult::Blocked }
     }
 
-    /// Goes on in the next shard that is free.
-    fn walk(&mut self, core: &mut Core) -> Step {
-        let feed = &self.copier.feed;
+    /// Continues the iteration in the next shard that can be latched.
+    fn walk(&mut self, executor: &mut Executor) -> StepResult {
+        let shared = &self.copier.shared;
         if self.shards.is_empty() {
-            self.block.hand_over(&*self.copier, 0);
-            return Step::Over;
+            self.block.flush(&*self.copier, 0);
+            return StepResult::Finished;
         }
-        if feed.is_full() && !feed.is_over() {
-            return Step::Stuck;
+        if shared.is_full() && !shared.is_aborted() {
+            return StepResult::Blocked;
         }
-        let server = core.server.clone();
+        let server = executor.server.clone();
         let store = &server.store.shards;
         for _ in 0..self.shards.len() {
             self.next %= self.shards.len();
             let shard = self.shards[self.next];
-            if !store.try_lock(&mut core.held, shard) {
+            if !store.try_lock(&mut executor.held, shard) {
                 self.next += 1;
                 continue;
             }
-            let taken = core.ticks();
+            let latched_at = executor.ticks();
             let is_done = loop {
-                let data = store.data_mut(&mut core.held, shard);
-                if data.walk_on(STEP_BUCKETS, &mut self.block) {
+                let data = store.data_mut(&mut executor.held, shard);
+                if data.advance_snapshot(STEP_BUCKETS, &mut self.block) {
                     break true;
                 }
-                if core.micros(core.ticks().wrapping_sub(taken)) >= HOLD_US {
+                if executor.micros(executor.ticks().wrapping_sub(latched_at)) >= LATCH_HOLD_US {
                     break false;
                 }
             };
-            core.release();
+            executor.release();
             if is_done {
                 self.shards.swap_remove(self.next);
             } else {
                 self.next += 1;
             }
-            return Step::Done;
+            return StepResult::Progressed;
         }
-        Step::Stuck
+        StepResult::Blocked
     }
 }

@@ -1,4 +1,4 @@
-//! The interpreter of one core for functions, with the libraries that it has needed until now.
+//! A worker's Lua interpreter for functions, which loads libraries on demand.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -9,125 +9,128 @@ use smallvec::SmallVec;
 
 use super::environment;
 use super::error::LibraryError;
-use super::library::{Library, LibraryText};
-use super::register::Registered;
-use super::registry::{Functions, Registry};
-use crate::scripting::context::{Context, Identity, ScriptResp};
+use super::library::{Library, LibrarySource};
+use super::register::RegisteredFunction;
+use super::registry::{Registry, SharedRegistry};
+use crate::scripting::context::{LuaContext, ScriptResp, ServerIdentity};
 use crate::scripting::host::{
-    CallEnd, Interrupt, LogLevel, ReplicationTargets, ScriptHost, UnknownCommand,
+    CallOutcome, Interrupt, LogLevel, ReplicationTargets, ScriptHost, UnknownCommand,
 };
 use crate::scripting::interpreter::{self, ScriptCall, ScriptOutcome};
-use crate::scripting::lua::{Frame, FunctionRef, State};
+use crate::scripting::lua::{Frame, FunctionRef, LuaState};
 use crate::scripting::shebang::ScriptFlags;
 use crate::scripting::{api, errors, sandbox};
-use crate::sys::RoomCheck;
+use crate::sys::CapacityCheck;
 
 /// Names up to this length are looked up without an allocation.
-const NAME_BYTES: usize = 64;
+const INLINE_NAME_BYTES: usize = 64;
 
-/// A function that this core can call.
+/// A function that this worker can call.
 #[derive(Debug)]
 pub struct LoadedFunction {
     pub name: Box<str>,
     pub flags: ScriptFlags,
     library: Arc<Library>,
-    /// Which of the library's it is.
+    /// The index of the function in its library.
     index: usize,
-    /// It holds for the engine with this token.
+    /// The Lua function, which is valid only in the engine that has this token.
     callback: (Rc<()>, FunctionRef),
 }
 
-/// A library whose text was run here.
-struct Loaded {
+/// A library whose top-level code has run in this engine.
+struct LoadedLibrary {
     library: Arc<Library>,
     /// In the order of the library's functions.
     callbacks: Vec<FunctionRef>,
 }
 
-/// See the module documentation. It never leaves its thread.
-pub struct Engine {
-    state: State,
-    /// Tells it from other engines.
+/// A sandboxed Lua interpreter for functions. It never leaves its thread.
+pub struct FunctionEngine {
+    state: LuaState,
+    /// Identifies this engine by pointer equality.
     token: Rc<()>,
-    /// Where the registry of the interpreter has the globals that libraries see while they are loaded.
+    /// Lua registry slot of the globals that a library sees while it is loading.
     load_globals: i32,
     epoch: u64,
-    era: u64,
+    generation: u64,
     registry: Arc<Registry>,
-    loaded: Vec<Loaded>,
-    /// So many of these were in the registry. What was created here since may not have come into it.
-    settled: usize,
-    /// The functions that were called here, by their names in lower case.
-    known: HashMap<Box<[u8]>, Rc<LoadedFunction>, ahash::RandomState>,
+    loaded: Vec<LoadedLibrary>,
+    /// Number of entries of `loaded` that are known to be in the registry. Libraries that were
+    /// created later may never have been added to it.
+    verified_len: usize,
+    /// The functions that were called in this engine, by lowercase name.
+    by_name: HashMap<Box<[u8]>, Rc<LoadedFunction>, ahash::RandomState>,
 }
 
-impl Engine {
-    pub fn new(identity: Identity, functions: &Functions) -> Self {
-        // Read first: what changes afterwards is followed at the next call.
-        let (epoch, era) = (functions.epoch(), functions.era());
-        let mut state = State::new(Context::new(identity));
+impl FunctionEngine {
+    pub fn new(identity: ServerIdentity, functions: &SharedRegistry) -> Self {
+        // Read the counters first, so that any later change is detected at the next call.
+        let (epoch, generation) = (functions.epoch(), functions.generation());
+        let mut state = LuaState::new(LuaContext::new(identity));
         let mut load_globals = 0;
         state.configure(|frame| {
             sandbox::install(frame, functions.has_insecure_api(), |frame| {
-                api::add_to_functions(frame);
+                api::register_for_functions(frame);
                 interpreter::add_libraries(frame);
             });
-            load_globals = environment::make(frame);
+            load_globals = environment::create_load_globals(frame);
         });
-        state.set_error_handler(errors::handle);
+        state.set_error_handler(errors::error_handler);
         Self {
             state,
             token: Rc::new(()),
             load_globals,
             epoch,
-            era,
+            generation,
             registry: functions.get(),
             loaded: Vec::new(),
-            settled: 0,
-            known: HashMap::with_hasher(ahash::RandomState::new()),
+            verified_len: 0,
+            by_name: HashMap::with_hasher(ahash::RandomState::new()),
         }
     }
 
-    /// Runs the text of a library, which may take as long as `patience`. It is kept here; for others it is there once the
-    /// registry has it.
-    pub fn create(
+    /// Runs the top-level code of a library for at most `timeout`. The library is loaded in this
+    /// engine, and becomes visible to others once it is added to the registry.
+    pub fn create_library(
         &mut self,
-        text: &LibraryText<'_>,
-        patience: Duration,
+        source: &LibrarySource<'_>,
+        timeout: Duration,
     ) -> Result<Arc<Library>, LibraryError> {
-        let host = LoadHost { until: Instant::now() + patience, is_silent: false };
-        let registered = self.run_text(text.body(), host)?;
+        let host = LoadHost { deadline: Instant::now() + timeout, is_silent: false };
+        let registered = self.run_top_level(source.body(), host)?;
         let callbacks = registered.iter().map(|function| function.callback).collect();
-        match text.with(&registered) {
+        match source.build_library(&registered) {
             Ok(library) => {
                 let library = Arc::new(library);
-                self.loaded.push(Loaded { library: library.clone(), callbacks });
+                self.loaded.push(LoadedLibrary { library: library.clone(), callbacks });
                 Ok(library)
             }
             Err(error) => {
-                callbacks.into_iter().for_each(|callback| self.state.forget(callback));
+                callbacks.into_iter().for_each(|callback| self.state.release_function(callback));
                 Err(error)
             }
         }
     }
 
-    /// The function that FCALL names.
-    pub fn find(&mut self, functions: &Functions, name: &[u8]) -> Option<Rc<LoadedFunction>> {
-        self.follow(functions);
-        let name: SmallVec<[u8; NAME_BYTES]> = name.iter().map(u8::to_ascii_lowercase).collect();
-        if let Some(function) = self.known.get(&*name) {
+    /// Looks up a function by name, ignoring case, and loads its library if necessary.
+    pub fn find(&mut self, functions: &SharedRegistry, name: &[u8]) -> Option<Rc<LoadedFunction>> {
+        self.refresh(functions);
+        let name: SmallVec<[u8; INLINE_NAME_BYTES]> =
+            name.iter().map(u8::to_ascii_lowercase).collect();
+        if let Some(function) = self.by_name.get(&*name) {
             return Some(Rc::clone(function));
         }
-        let (library, index) = self.registry.place(&name)?;
+        let (library, index) = self.registry.locate(&name)?;
         let (library, function) = (library.clone(), &library.functions[index]);
-        let (title, flags) = (function.name.clone(), function.flags);
-        let callback = (self.token.clone(), self.callback(&library, index)?);
-        let function = Rc::new(LoadedFunction { name: title, flags, library, index, callback });
-        self.known.insert(name.into_vec().into(), function.clone());
+        let (function_name, flags) = (function.name.clone(), function.flags);
+        let callback = (self.token.clone(), self.resolve_callback(&library, index)?);
+        let function =
+            Rc::new(LoadedFunction { name: function_name, flags, library, index, callback });
+        self.by_name.insert(name.into_vec().into(), function.clone());
         Some(function)
     }
 
-    /// Runs a function; `host` does what it asks for, and its reply is appended to `out`.
+    /// Runs a function against `host` and appends its reply to `out`.
     pub fn run(
         &mut self,
         function: &LoadedFunction,
@@ -135,10 +138,11 @@ impl Engine {
         host: &mut dyn ScriptHost,
         out: &mut Vec<u8>,
     ) -> ScriptOutcome {
-        // One that begins anew after a pause may do so in another engine.
+        // A call that restarts after a suspension may run in a different engine.
         let (token, callback) = &function.callback;
-        let known = Rc::ptr_eq(token, &self.token).then_some(*callback);
-        let Some(callback) = known.or_else(|| self.callback(&function.library, function.index))
+        let cached = Rc::ptr_eq(token, &self.token).then_some(*callback);
+        let Some(callback) =
+            cached.or_else(|| self.resolve_callback(&function.library, function.index))
         else {
             interpreter::write_error(out, b"ERR Function not found");
             return ScriptOutcome::Failed { counted: false };
@@ -154,60 +158,61 @@ impl Engine {
         })
     }
 
-    /// Brings it up to date: what is no longer in the registry is forgotten.
-    pub fn follow(&mut self, functions: &Functions) {
+    /// Synchronizes with the shared registry and releases libraries that are no longer in it.
+    pub fn refresh(&mut self, functions: &SharedRegistry) {
         let epoch = functions.epoch();
-        if self.epoch == epoch && self.settled == self.loaded.len() {
+        if self.epoch == epoch && self.verified_len == self.loaded.len() {
             return;
         }
         if self.is_flushed(functions) {
             *self = Self::new(self.state.context().identity.clone(), functions);
             return;
         }
-        let before = std::mem::replace(&mut self.registry, functions.get());
+        let previous = std::mem::replace(&mut self.registry, functions.get());
         self.epoch = epoch;
-        self.known.clear();
+        self.by_name.clear();
         let Self { state, registry, loaded, .. } = self;
-        let has_grown = registry.lineage() == before.lineage();
-        let in_doubt =
-            if has_grown { loaded.split_off(self.settled) } else { std::mem::take(loaded) };
-        for Loaded { library, callbacks } in in_doubt {
-            if registry.has(&library) {
-                loaded.push(Loaded { library, callbacks });
+        let is_superset = registry.lineage() == previous.lineage();
+        let unverified =
+            if is_superset { loaded.split_off(self.verified_len) } else { std::mem::take(loaded) };
+        for LoadedLibrary { library, callbacks } in unverified {
+            if registry.contains(&library) {
+                loaded.push(LoadedLibrary { library, callbacks });
             } else {
-                callbacks.into_iter().for_each(|callback| state.forget(callback));
+                callbacks.into_iter().for_each(|callback| state.release_function(callback));
             }
         }
-        self.settled = self.loaded.len();
+        self.verified_len = self.loaded.len();
     }
 
-    /// Whether FUNCTION FLUSH came after this interpreter was made.
-    pub fn is_flushed(&self, functions: &Functions) -> bool {
-        self.era != functions.era()
+    /// Returns `true` if this engine must be recreated, for example after FUNCTION FLUSH.
+    pub fn is_flushed(&self, functions: &SharedRegistry) -> bool {
+        self.generation != functions.generation()
     }
 
-    /// Looks after what functions left, for so long at the most.
-    pub fn tend(&mut self, check: &mut RoomCheck, max: Duration) {
-        self.state.collect_leftovers(max);
-        self.state.context().check_room(check);
+    /// Collects garbage for at most `time_limit` and checks the capacity of the buffers.
+    pub fn maintain(&mut self, check: &mut CapacityCheck, time_limit: Duration) {
+        self.state.collect_garbage(time_limit);
+        self.state.context().check_buffers(check);
     }
 
-    /// Bytes that Lua holds here.
+    /// Returns the size of the Lua heap in bytes.
     pub fn bytes(&self) -> usize {
         self.state.bytes()
     }
 
-    /// The function at `index` of a library, whose text is run if that was not done here.
-    fn callback(&mut self, library: &Arc<Library>, index: usize) -> Option<FunctionRef> {
+    /// Returns the Lua function at `index` of a library, loading the library into this engine if
+    /// necessary. Returns `None` if it does not register the same functions as before.
+    fn resolve_callback(&mut self, library: &Arc<Library>, index: usize) -> Option<FunctionRef> {
         if let Some(loaded) =
             self.loaded.iter().find(|loaded| Arc::ptr_eq(&loaded.library, library))
         {
             return Some(loaded.callbacks[index]);
         }
-        // Whoever created it was told in time if it takes for ever.
-        let host = LoadHost { until: Instant::now() + PATIENCE_AGAIN, is_silent: true };
-        let registered = self.run_text(library.body(), host).unwrap_or_else(|error| {
-            tracing::error!("Library '{}' can't be loaded again: {error}", library.name);
+        // FUNCTION LOAD has already enforced the short timeout.
+        let host = LoadHost { deadline: Instant::now() + RELOAD_TIMEOUT, is_silent: true };
+        let registered = self.run_top_level(library.body(), host).unwrap_or_else(|error| {
+            tracing::error!("Failed to reload library '{}': {error}", library.name);
             Vec::new()
         });
         let is_same = registered.len() == library.functions.len()
@@ -218,68 +223,71 @@ impl Engine {
         let callbacks: Vec<_> = registered.iter().map(|function| function.callback).collect();
         if !is_same {
             tracing::error!(
-                "Library '{}' does not register the same functions again",
+                "Library '{}' registered different functions when it was reloaded",
                 library.name
             );
-            callbacks.into_iter().for_each(|callback| self.state.forget(callback));
+            callbacks.into_iter().for_each(|callback| self.state.release_function(callback));
             return None;
         }
         let callback = callbacks[index];
-        self.loaded.push(Loaded { library: library.clone(), callbacks });
+        self.loaded.push(LoadedLibrary { library: library.clone(), callbacks });
         Some(callback)
     }
 
-    /// Runs the top level of a library's text. Answers what it has registered.
-    fn run_text(
+    /// Runs the top-level code of a library and returns the functions that it registered.
+    fn run_top_level(
         &mut self,
         body: &[u8],
         mut host: LoadHost,
-    ) -> Result<Vec<Registered>, LibraryError> {
+    ) -> Result<Vec<RegisteredFunction>, LibraryError> {
         let lossy = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
         let main = self.state.compile(body, c"@user_function");
         let main = main.map_err(|message| LibraryError::Compile(lossy(&message)))?;
         self.state.context().registered.replace(Some(Vec::new()));
         let load_globals = self.load_globals;
-        self.state.configure(|frame| environment::choose(frame, load_globals));
+        self.state.configure(|frame| environment::switch_globals(frame, load_globals));
         let result = self.state.call(
             main,
             &mut host,
             |_| 0,
             |frame, result| {
-                result.map_err(|_| LibraryError::Register(lossy(&errors::message(frame))))
+                result.map_err(|_| LibraryError::Register(lossy(&errors::error_message(frame))))
             },
         );
-        let usual_globals = self.state.context().globals.get();
-        self.state.configure(|frame| environment::choose(frame, usual_globals));
-        self.state.forget(main);
+        let runtime_globals = self.state.context().globals.get();
+        self.state.configure(|frame| environment::switch_globals(frame, runtime_globals));
+        self.state.release_function(main);
         let registered = self.state.context().registered.take().unwrap_or_default();
         match result {
             Ok(()) => Ok(registered),
             Err(error) => {
-                registered.iter().for_each(|function| self.state.forget(function.callback));
+                registered
+                    .iter()
+                    .for_each(|function| self.state.release_function(function.callback));
                 Err(error)
             }
         }
     }
 }
 
-/// How long a library may take to be loaded on one more core.
-const PATIENCE_AGAIN: Duration = Duration::from_secs(10);
+/// Time limit for loading an existing library into another engine.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The server as the top level of a library sees it.
+/// The restricted host for the top-level code of a library.
 struct LoadHost {
-    until: Instant,
-    /// It was run elsewhere, and has said there what it has to say.
+    deadline: Instant,
+    /// Suppresses log output, which the first run of the library has already produced.
     is_silent: bool,
 }
 
 impl ScriptHost for LoadHost {
-    fn call(&mut self, _argv: &[&[u8]], _resp: ScriptResp, reply: &mut Vec<u8>) -> CallEnd {
-        reply.extend_from_slice(b"-ERR server.call is not there while a library is loaded\r\n");
-        CallEnd::Replied
+    fn call(&mut self, _argv: &[&[u8]], _resp: ScriptResp, reply: &mut Vec<u8>) -> CallOutcome {
+        reply
+            .extend_from_slice(b"-ERR server.call is not available while a library is loading\r\n");
+        CallOutcome::Replied
     }
 
-    fn may_run(&mut self, _argv: &[&[u8]]) -> Result<bool, UnknownCommand> {
+    fn check_acl(&mut self, _argv: &[&[u8]]) -> Result<bool, UnknownCommand> {
         Err(UnknownCommand)
     }
 
@@ -292,7 +300,7 @@ impl ScriptHost for LoadHost {
     fn set_replication(&mut self, _targets: ReplicationTargets) {}
 
     fn tick(&mut self) -> Interrupt {
-        match Instant::now() < self.until {
+        match Instant::now() < self.deadline {
             true => Interrupt::Continue,
             false => Interrupt::Stop("FUNCTION LOAD timeout"),
         }

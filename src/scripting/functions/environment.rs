@@ -1,26 +1,26 @@
-//! The globals of a library while it is loaded: `server` (also `redis`) with little in it, and nothing else.
+//! The globals of a library while it is loading: only a minimal `server` (alias `redis`) table.
 //!
-//! A function looks its globals up when it runs. They are behind a table that stays, so what its text sees while it is
-//! loaded, and what its functions see later, are two tables that take turns behind it.
+//! A function resolves its globals at run time through a proxy that never changes. Loading and
+//! calling use different backing tables, which are swapped behind that proxy.
 
 use super::register::register_function;
 use crate::scripting::lua::Frame;
 use crate::scripting::{api, sandbox};
 
-/// Makes the globals that libraries have while they are loaded. Answers their place in the registry.
-pub(super) fn make(frame: &mut Frame<'_>) -> i32 {
+/// Creates the load-time globals and returns their slot in the Lua registry.
+pub(super) fn create_load_globals(frame: &mut Frame<'_>) -> i32 {
     frame.push_table(0, 2);
     frame.push_table(0, 16);
     sandbox::add_function(frame, "register_function", register_function);
-    api::add_basics(frame);
-    sandbox::refuse_absent(frame);
+    api::register_log_and_version(frame);
+    sandbox::forbid_undefined_reads(frame);
     sandbox::add_library(frame, &["server", "redis"]);
-    sandbox::refuse_absent(frame);
+    sandbox::forbid_undefined_reads(frame);
     frame.pop_to_registry()
 }
 
-/// Has all global names lead to the table at this place in the registry.
-pub(super) fn choose(frame: &mut Frame<'_>, globals: i32) {
+/// Makes the table in the registry slot `globals` the backing table of the globals.
+pub(super) fn switch_globals(frame: &mut Frame<'_>, globals: i32) {
     frame.push_globals();
     let is_protected = frame.push_metatable(-1);
     assert!(is_protected, "the sandbox protects the globals");

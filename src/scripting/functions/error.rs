@@ -1,6 +1,6 @@
-//! Why there is no such library.
+//! Errors in loading function libraries.
 
-/// The texts are those that clients get after `ERR `.
+/// An error in loading a library. The message is sent to the client after `ERR `.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LibraryError {
     #[error("Missing library metadata")]
@@ -10,21 +10,21 @@ pub enum LibraryError {
     #[error("Invalid metadata value given: {0}")]
     UnknownMetadata(String),
     #[error("Invalid metadata value, name argument was given multiple times")]
-    SeveralNames,
+    DuplicateName,
     #[error("Library name was not given")]
     NoName,
     #[error(
         "Library names can only contain letters, numbers, or underscores(_) and must be at least one \
          character long"
     )]
-    LibraryName,
+    InvalidLibraryName,
     #[error("Engine '{0}' not found")]
     UnknownEngine(String),
     #[error("Library '{0}' already exists")]
     LibraryExists(Box<str>),
-    /// The same of one that came with others, whose name stands without quotes.
+    /// Like `LibraryExists`, for FUNCTION RESTORE, which does not quote the name.
     #[error("Library {0} already exists")]
-    LibraryIsThere(Box<str>),
+    RestoredLibraryExists(Box<str>),
     #[error("Error compiling function: {0}")]
     Compile(String),
     #[error("Error registering functions: {0}")]
@@ -35,9 +35,9 @@ pub enum LibraryError {
         "Function names can only contain letters, numbers, or underscores(_) and must be at least one \
          character long"
     )]
-    FunctionName,
+    InvalidFunctionName,
     #[error("Function already exists in the library")]
-    Repeated,
+    DuplicateFunction,
     #[error("Function {0} already exists")]
     FunctionExists(Box<str>),
 }

@@ -1,12 +1,12 @@
-//! A library: its text, and what is known of its functions without an interpreter.
+//! The source and metadata of a library, independent of any interpreter.
 
 use super::error::LibraryError;
-use super::register::Registered;
-use crate::protocol::{shown, split_quoted};
-use crate::scripting::errors::until_zero;
+use super::register::RegisteredFunction;
+use crate::protocol::{escape_arg, split_quoted};
+use crate::scripting::errors::until_nul;
 use crate::scripting::shebang::ScriptFlags;
 
-/// A function as its library has registered it.
+/// The metadata of a registered function.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Function {
     pub name: Box<str>,
@@ -14,69 +14,73 @@ pub struct Function {
     pub flags: ScriptFlags,
 }
 
-/// A library that was loaded.
+/// A successfully loaded library.
 #[derive(Debug)]
 pub struct Library {
     pub name: Box<str>,
-    /// As it came, with its first line.
+    /// The original source, including the shebang line.
     pub code: Box<[u8]>,
-    body_at: usize,
+    body_offset: usize,
     pub functions: Box<[Function]>,
 }
 
-/// The text of a library, of which only the first line was read: `#!lua name=mylib`.
+/// The source of a library that has not run yet. Only its shebang line, such as `#!lua name=mylib`,
+/// has been parsed.
 #[derive(Debug)]
-pub struct LibraryText<'a> {
+pub struct LibrarySource<'a> {
     pub name: Box<str>,
     code: &'a [u8],
-    body_at: usize,
+    body_offset: usize,
 }
 
-impl<'a> LibraryText<'a> {
+impl<'a> LibrarySource<'a> {
     pub fn parse(code: &'a [u8]) -> Result<Self, LibraryError> {
         if !code.starts_with(b"#!") {
             return Err(LibraryError::NoMetadata);
         }
         let end = memchr::memchr2(b'\n', 0, code).filter(|&end| code[end] == b'\n');
         let end = end.ok_or(LibraryError::InvalidMetadata)?;
-        let words = split_quoted(&code[..end]).ok_or(LibraryError::InvalidMetadata)?;
-        let (engine, values) = words.split_first().ok_or(LibraryError::InvalidMetadata)?;
+        let args = split_quoted(&code[..end]).ok_or(LibraryError::InvalidMetadata)?;
+        let (engine, values) = args.split_first().ok_or(LibraryError::InvalidMetadata)?;
         let mut name = None;
         for value in values {
             let given = value.split_at_checked(b"name=".len());
             let Some((_, text)) = given.filter(|(key, _)| key.eq_ignore_ascii_case(b"name="))
             else {
-                return Err(LibraryError::UnknownMetadata(shown(value)));
+                return Err(LibraryError::UnknownMetadata(escape_arg(value)));
             };
             if name.replace(text).is_some() {
-                return Err(LibraryError::SeveralNames);
+                return Err(LibraryError::DuplicateName);
             }
         }
         let name = valid_name(name.ok_or(LibraryError::NoName)?);
-        let name = name.ok_or(LibraryError::LibraryName)?;
+        let name = name.ok_or(LibraryError::InvalidLibraryName)?;
         let engine = engine.get(b"#!".len()..).unwrap_or_default();
         if !engine.eq_ignore_ascii_case(b"lua") {
-            return Err(LibraryError::UnknownEngine(shown(engine)));
+            return Err(LibraryError::UnknownEngine(escape_arg(engine)));
         }
-        Ok(Self { name, code, body_at: end })
+        Ok(Self { name, code, body_offset: end })
     }
 
-    /// What Lua compiles. The end of the first line is part of it, so that lines keep their numbers.
+    /// Returns the source after the shebang line. The newline is kept, to preserve line numbers.
     pub(super) fn body(&self) -> &'a [u8] {
-        body(self.code, self.body_at)
+        body(self.code, self.body_offset)
     }
 
-    /// The library, if what it has registered makes sense.
-    pub(super) fn with(&self, registered: &[Registered]) -> Result<Library, LibraryError> {
+    /// Validates the registered functions and builds the library.
+    pub(super) fn build_library(
+        &self,
+        registered: &[RegisteredFunction],
+    ) -> Result<Library, LibraryError> {
         if registered.is_empty() {
             return Err(LibraryError::NoFunctions);
         }
         let mut functions: Vec<Function> = Vec::with_capacity(registered.len());
-        for Registered { name, description, flags, .. } in registered {
-            let name = valid_name(name).ok_or(LibraryError::FunctionName)?;
-            // In whatever case: FCALL could not tell them apart.
+        for RegisteredFunction { name, description, flags, .. } in registered {
+            let name = valid_name(name).ok_or(LibraryError::InvalidFunctionName)?;
+            // Ignore case, because FCALL does.
             if functions.iter().any(|known| known.name.eq_ignore_ascii_case(&name)) {
-                return Err(LibraryError::Repeated);
+                return Err(LibraryError::DuplicateFunction);
             }
             let description = description.as_deref().map(Box::from);
             functions.push(Function { name, description, flags: *flags });
@@ -84,7 +88,7 @@ impl<'a> LibraryText<'a> {
         Ok(Library {
             name: self.name.clone(),
             code: self.code.into(),
-            body_at: self.body_at,
+            body_offset: self.body_offset,
             functions: functions.into(),
         })
     }
@@ -92,26 +96,26 @@ impl<'a> LibraryText<'a> {
 
 impl Library {
     pub(super) fn body(&self) -> &[u8] {
-        body(&self.code, self.body_at)
+        body(&self.code, self.body_offset)
     }
 
-    /// Bytes that it takes outside of the interpreters.
+    /// Returns the memory used outside the interpreters, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let of_function = |function: &Function| {
+        let function_bytes = |function: &Function| {
             let description = function.description.as_ref().map_or(0, |text| text.len());
             size_of::<Function>() + function.name.len() + description
         };
-        let functions: usize = self.functions.iter().map(of_function).sum();
+        let functions: usize = self.functions.iter().map(function_bytes).sum();
         size_of::<Self>() + self.name.len() + self.code.len() + functions
     }
 }
 
-/// As in Valkey the text ends at its first zero byte.
-fn body(code: &[u8], at: usize) -> &[u8] {
-    until_zero(&code[at..])
+/// Returns the code from `offset` up to the first NUL byte, where it ends as in Valkey.
+fn body(code: &[u8], offset: usize) -> &[u8] {
+    until_nul(&code[offset..])
 }
 
-/// The name as text, if it is one of a library or a function.
+/// Returns the name as a string if it is a valid library or function name.
 fn valid_name(name: &[u8]) -> Option<Box<str>> {
     let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     let name = std::str::from_utf8(name).ok()?;

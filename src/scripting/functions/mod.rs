@@ -1,12 +1,13 @@
-//! Functions: scripts that stay, in libraries, until somebody deletes them.
+//! Functions: named scripts that are organized in libraries and persist until they are deleted.
 //!
-//! The top level of a library's text is run once, when it is loaded, where it can do nothing but register functions.
-//! What it has registered all cores know from a [`Registry`], which is never changed, only replaced as a whole. The
-//! functions themselves live in the interpreter of each core, its [`Engine`]; one that comes upon a library for the first
-//! time runs the text again, for itself alone.
+//! The top-level code of a library runs when the library is loaded, and can only register
+//! functions. All workers share the result through a [`Registry`], which is immutable and replaced
+//! as a whole. The Lua closures live in each worker's [`FunctionEngine`], which runs the top-level
+//! code again when it first needs a library.
 //!
-//! So variables that a library keeps for itself are each interpreter's own. Valkey, which has one, shares them
-//! among all calls, and tells users not to rely on it. Nor are they given back if a call has to begin anew.
+//! Variables that a library keeps between calls are therefore private to one interpreter. Valkey
+//! has a single interpreter and shares them among all calls, but tells users not to rely on that.
+//! They are also not rolled back when a call restarts.
 
 mod engine;
 mod environment;
@@ -17,8 +18,8 @@ mod registry;
 #[cfg(test)]
 mod tests;
 
-pub use engine::{Engine, LoadedFunction};
+pub use engine::{FunctionEngine, LoadedFunction};
 pub use error::LibraryError;
-pub use library::{Function, Library, LibraryText};
-pub(in crate::scripting) use register::Registered;
-pub use registry::{Functions, Registry};
+pub use library::{Function, Library, LibrarySource};
+pub(in crate::scripting) use register::RegisteredFunction;
+pub use registry::{Registry, SharedRegistry};

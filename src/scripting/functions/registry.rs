@@ -1,4 +1,4 @@
-//! All libraries of the server, as they are at one moment.
+//! The registry of all function libraries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,12 +7,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
-use super::engine::Engine;
+use super::engine::FunctionEngine;
 use super::error::LibraryError;
-use super::library::{Function, Library, LibraryText};
+use super::library::{Function, Library, LibrarySource};
 
-/// Libraries by their names, and functions by theirs in lower case: FCALL does not care for the case. A copy costs
-/// nothing, however many there are.
+/// An immutable snapshot of all libraries. Functions are indexed by lowercase name, because FCALL
+/// ignores case. Cloning is O(1).
 #[derive(Debug, Clone, Default)]
 pub struct Registry {
     libraries: RedBlackTreeMapSync<Box<str>, Arc<Library>>,
@@ -20,7 +20,8 @@ pub struct Registry {
     lineage: Lineage,
 }
 
-/// Registries of one lineage have only gained libraries, each all that the ones before it had.
+/// Identifies a sequence of registries in which libraries were only added, so that each is a
+/// superset of the earlier ones.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Lineage(Arc<()>);
 
@@ -47,31 +48,33 @@ impl Registry {
         &self.lineage
     }
 
-    /// The function of this name, whatever its case.
+    /// Looks up a function by name, ignoring case.
     pub fn function(&self, name: &[u8]) -> Option<&Function> {
-        let (library, index) = self.place(&name.to_ascii_lowercase())?;
+        let (library, index) = self.locate(&name.to_ascii_lowercase())?;
         Some(&library.functions[index])
     }
 
-    /// The library with the function of this name in lower case, and which one it is there.
-    pub(super) fn place(&self, name: &[u8]) -> Option<(&Arc<Library>, usize)> {
+    /// Returns the library and the index of the function with the lowercase `name`.
+    pub(super) fn locate(&self, name: &[u8]) -> Option<(&Arc<Library>, usize)> {
         self.functions.get(name).map(|(library, index)| (library, *index))
     }
 
-    /// Whether it has this very library.
-    pub(super) fn has(&self, library: &Arc<Library>) -> bool {
+    /// Returns `true` if the registry contains this exact library, compared by pointer.
+    pub(super) fn contains(&self, library: &Arc<Library>) -> bool {
         self.library(&library.name).is_some_and(|known| Arc::ptr_eq(known, library))
     }
 
-    /// Bytes that all libraries take outside of the interpreters.
+    /// Returns the memory used by all libraries outside the interpreters, in bytes.
     pub fn bytes(&self) -> usize {
-        let names = self.functions.iter().map(|(name, place)| name.len() + size_of_val(place));
+        let names =
+            self.functions.iter().map(|(name, location)| name.len() + size_of_val(location));
         self.libraries().map(|library| library.bytes()).sum::<usize>() + names.sum::<usize>()
     }
 
-    /// With one more library, which takes the place of one of the same name if it `replaces` such.
-    pub fn with(&self, library: Arc<Library>, replaces: bool) -> Result<Self, LibraryError> {
-        if !replaces && self.libraries.contains_key(&library.name) {
+    /// Returns a copy with `library` added. An existing library of that name is an error unless
+    /// `replace` is set.
+    pub fn with_library(&self, library: Arc<Library>, replace: bool) -> Result<Self, LibraryError> {
+        if !replace && self.libraries.contains_key(&library.name) {
             return Err(LibraryError::LibraryExists(library.name.clone()));
         }
         let mut next = self.clone();
@@ -80,35 +83,35 @@ impl Registry {
         Ok(next)
     }
 
-    /// With the library of this code, which is created in `engine`.
-    pub fn created(
+    /// Loads `code` in `engine` and returns a copy with the resulting library added.
+    pub fn with_source(
         &self,
-        engine: &mut Engine,
+        engine: &mut FunctionEngine,
         code: &[u8],
-        patience: Duration,
-        replaces: bool,
+        timeout: Duration,
+        replace: bool,
     ) -> Result<Self, LibraryError> {
-        let text = LibraryText::parse(code)?;
-        if !replaces && self.libraries.contains_key(&text.name) {
-            return Err(LibraryError::LibraryExists(text.name));
+        let source = LibrarySource::parse(code)?;
+        if !replace && self.libraries.contains_key(&source.name) {
+            return Err(LibraryError::LibraryExists(source.name));
         }
-        self.with(engine.create(&text, patience)?, replaces)
+        self.with_library(engine.create_library(&source, timeout)?, replace)
     }
 
-    /// With all libraries of `others`.
-    pub fn joined(&self, others: &Self, replaces: bool) -> Result<Self, LibraryError> {
+    /// Returns a copy with all libraries of `others` added.
+    pub fn merged(&self, others: &Self, replace: bool) -> Result<Self, LibraryError> {
         let mut next = self.clone();
         for library in others.libraries() {
-            if next.remove(&library.name) && !replaces {
-                return Err(LibraryError::LibraryIsThere(library.name.clone()));
+            if next.remove(&library.name) && !replace {
+                return Err(LibraryError::RestoredLibraryExists(library.name.clone()));
             }
         }
         others.libraries().try_for_each(|library| next.add(library.clone()))?;
         Ok(next)
     }
 
-    /// Without the library of this name, if there is one.
-    pub fn without(&self, name: &str) -> Option<Self> {
+    /// Returns a copy without the named library, or `None` if there is no such library.
+    pub fn without_library(&self, name: &str) -> Option<Self> {
         let mut next = self.clone();
         next.remove(name).then_some(next)
     }
@@ -136,42 +139,43 @@ impl Registry {
     }
 }
 
-/// What the cores share: the registry, and whether theirs is out of date.
+/// The current registry, shared by all workers, with counters that let engines detect changes.
 ///
-/// It is changed with every shard held, and so by one at a time.
+/// It is changed only while all shards are held, so changes are serialized.
 #[derive(Debug, Default)]
-pub struct Functions {
+pub struct SharedRegistry {
     registry: ArcSwap<Registry>,
-    /// Counts changes.
+    /// Incremented by every change.
     epoch: AtomicU64,
-    /// Counts those after which interpreters begin anew.
-    era: AtomicU64,
-    /// Whether functions have what `lua-enable-insecure-api` adds.
+    /// Incremented by changes that require the engines to be recreated.
+    generation: AtomicU64,
+    /// Whether engines expose the functions of `lua-enable-insecure-api`.
     insecure_api: AtomicBool,
 }
 
-impl Functions {
+impl SharedRegistry {
     pub fn get(&self) -> Arc<Registry> {
         self.registry.load_full()
     }
 
-    /// Has all cores use another registry from now on. Answers the one before, for whoever is to free it.
+    /// Publishes a new registry. Returns the previous one, so that the caller can choose where to
+    /// free it.
     pub fn replace(&self, registry: Registry) -> Arc<Registry> {
-        let before = self.registry.swap(Arc::new(registry));
+        let previous = self.registry.swap(Arc::new(registry));
         self.epoch.fetch_add(1, Ordering::Release);
-        before
+        previous
     }
 
-    /// FUNCTION FLUSH: nothing stays, also of what functions have left in the interpreters.
+    /// FUNCTION FLUSH: removes all libraries and discards all state in the engines.
     pub fn flush(&self) -> Arc<Registry> {
-        self.era.fetch_add(1, Ordering::Release);
+        self.generation.fetch_add(1, Ordering::Release);
         self.replace(Registry::default())
     }
 
-    /// `lua-enable-insecure-api`. Interpreters begin anew, with the same libraries.
-    pub fn set_insecure_api(&self, has: bool) {
-        self.insecure_api.store(has, Ordering::Relaxed);
-        self.era.fetch_add(1, Ordering::Release);
+    /// Applies `lua-enable-insecure-api`. The engines are recreated with the same libraries.
+    pub fn set_insecure_api(&self, is_enabled: bool) {
+        self.insecure_api.store(is_enabled, Ordering::Relaxed);
+        self.generation.fetch_add(1, Ordering::Release);
         self.epoch.fetch_add(1, Ordering::Release);
     }
 
@@ -184,7 +188,7 @@ impl Functions {
         self.epoch.load(Ordering::Acquire)
     }
 
-    pub(super) fn era(&self) -> u64 {
-        self.era.load(Ordering::Acquire)
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
     }
 }

@@ -1,22 +1,26 @@
-//! Libraries as several cores see them.
+//! Tests for libraries that are shared between engines.
 
 use std::time::Duration;
 
 use super::*;
-use crate::scripting::context::Identity;
+use crate::scripting::context::ServerIdentity;
 
-const IDENTITY: Identity =
-    Identity { server_name: "valkey", version: "9.1.2", redis_version: "7.2.4" };
-const PATIENCE: Duration = Duration::from_millis(50);
+const IDENTITY: ServerIdentity =
+    ServerIdentity { server_name: "valkey", version: "9.1.2", redis_version: "7.2.4" };
+const TIMEOUT: Duration = Duration::from_millis(50);
 
-fn engine(functions: &Functions) -> Engine {
-    Engine::new(IDENTITY, functions)
+fn engine(functions: &SharedRegistry) -> FunctionEngine {
+    FunctionEngine::new(IDENTITY, functions)
 }
 
-/// Loads a library on a core, as FUNCTION LOAD REPLACE does.
-fn load(functions: &Functions, engine: &mut Engine, code: &str) -> Result<(), LibraryError> {
-    engine.follow(functions);
-    let next = functions.get().created(engine, code.as_bytes(), PATIENCE, true)?;
+/// Loads a library in an engine, like FUNCTION LOAD REPLACE.
+fn load(
+    functions: &SharedRegistry,
+    engine: &mut FunctionEngine,
+    code: &str,
+) -> Result<(), LibraryError> {
+    engine.refresh(functions);
+    let next = functions.get().with_source(engine, code.as_bytes(), TIMEOUT, true)?;
     functions.replace(next);
     Ok(())
 }
@@ -27,8 +31,8 @@ fn library(name: &str, functions: &[&str]) -> String {
 }
 
 #[test]
-fn a_core_finds_what_another_has_loaded_until_it_is_gone() {
-    let functions = Functions::default();
+fn engines_see_libraries_loaded_and_removed_by_others() {
+    let functions = SharedRegistry::default();
     let [one, two] = &mut [engine(&functions), engine(&functions)];
     assert!(two.find(&functions, b"f").is_none());
     load(&functions, one, &library("a", &["f", "g"])).unwrap();
@@ -41,30 +45,30 @@ fn a_core_finds_what_another_has_loaded_until_it_is_gone() {
 }
 
 #[test]
-fn a_library_that_is_refused_leaves_everything_as_it_was() {
-    let functions = Functions::default();
+fn rejected_library_changes_nothing() {
+    let functions = SharedRegistry::default();
     let engine = &mut engine(&functions);
     load(&functions, engine, &library("a", &["f"])).unwrap();
     load(&functions, engine, &library("b", &["g"])).unwrap();
     for (code, error) in [
         (library("a", &["h", "G"]), LibraryError::FunctionExists("G".into())),
-        (library("a", &["h", "H"]), LibraryError::Repeated),
-        (library("a", &["h", "no-name"]), LibraryError::FunctionName),
+        (library("a", &["h", "H"]), LibraryError::DuplicateFunction),
+        (library("a", &["h", "no-name"]), LibraryError::InvalidFunctionName),
         (library("a", &[]), LibraryError::NoFunctions),
     ] {
         assert_eq!(load(&functions, engine, &code), Err(error));
     }
     let endless = load(&functions, engine, "#!lua name=a\nwhile true do end");
-    let told = "Error registering functions: ERR FUNCTION LOAD timeout";
-    assert_eq!(endless.map_err(|error| error.to_string()), Err(told.into()));
+    let expected = "Error registering functions: ERR FUNCTION LOAD timeout";
+    assert_eq!(endless.map_err(|error| error.to_string()), Err(expected.into()));
     assert!(engine.find(&functions, b"f").is_some() && engine.find(&functions, b"h").is_none());
     assert_eq!(functions.get().function_count(), 2);
 }
 
-/// However often libraries come and go, nothing of them stays.
+/// Replacing a library many times does not leak memory.
 #[test]
-fn replaced_libraries_give_their_memory_back() {
-    let functions = Functions::default();
+fn replaced_libraries_release_their_memory() {
+    let functions = SharedRegistry::default();
     let engine = &mut engine(&functions);
     let filler = "local text = ('x'):rep(100000)\n";
     let code = |n: usize| {
@@ -80,21 +84,21 @@ fn replaced_libraries_give_their_memory_back() {
 }
 
 #[test]
-fn joining_replaces_only_if_it_may() {
-    let functions = Functions::default();
+fn merge_replaces_libraries_only_if_allowed() {
+    let functions = SharedRegistry::default();
     let engine = &mut engine(&functions);
     load(&functions, engine, &library("a", &["f"])).unwrap();
     let others = Registry::default();
     let others = others
-        .created(engine, library("a", &["g"]).as_bytes(), PATIENCE, false)
-        .and_then(|it| it.created(engine, library("b", &["f"]).as_bytes(), PATIENCE, false))
+        .with_source(engine, library("a", &["g"]).as_bytes(), TIMEOUT, false)
+        .and_then(|it| it.with_source(engine, library("b", &["f"]).as_bytes(), TIMEOUT, false))
         .unwrap();
-    let refused = functions.get().joined(&others, false).map(|_| ());
-    assert_eq!(refused, Err(LibraryError::LibraryIsThere("a".into())));
-    // The name is free by then.
-    let joined = functions.get().joined(&others, true).expect("a goes first");
+    let result = functions.get().merged(&others, false).map(|_| ());
+    assert_eq!(result, Err(LibraryError::RestoredLibraryExists("a".into())));
+    // `f` is available to library `b`, because the old library `a` is removed first.
+    let joined = functions.get().merged(&others, true).expect("the old library is removed first");
     assert_eq!((joined.libraries().len(), joined.function_count()), (2, 2));
     load(&functions, engine, &library("c", &["g"])).unwrap();
-    let refused = functions.get().joined(&others, true).map(|_| ());
-    assert_eq!(refused, Err(LibraryError::FunctionExists("g".into())));
+    let result = functions.get().merged(&others, true).map(|_| ());
+    assert_eq!(result, Err(LibraryError::FunctionExists("g".into())));
 }

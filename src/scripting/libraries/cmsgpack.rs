@@ -1,18 +1,21 @@
-//! `cmsgpack`: MessagePack, after Salvatore Sanfilippo's lua-cmsgpack.
+//! `cmsgpack`: MessagePack, compatible with Salvatore Sanfilippo's lua-cmsgpack.
 //!
-//! This is the old format, without binary and extension types. A table whose keys are exactly 1 to n is an array, any other a map. What MessagePack has no form for
-//! is nil, and so is a table nested deeper than [`NESTING_MAX`].
+//! This is the old format, without binary and extension types. A table whose keys are exactly 1 to
+//! n is packed as an array, and any other table as a map. Unsupported types and tables nested
+//! deeper than [`NESTING_MAX`] are packed as nil.
 
-use crate::scripting::lua::{self, Frame, Kind, LuaResult, NESTING_ROOM, Raised, truncate};
+use crate::scripting::lua::{
+    self, Frame, LuaResult, LuaType, NESTING_STACK_SLOTS, Raised, truncate,
+};
 use crate::scripting::sandbox::{add_function, add_library};
 
 const NESTING_MAX: usize = 16;
 
-/// Bytes of a text that are copied in the time of a step.
+/// Copying this many bytes is charged as one step.
 const BYTES_PER_STEP: usize = 64;
 
 /// Adds the library to the globals on top of the stack.
-pub(in crate::scripting) fn add_to(frame: &mut Frame<'_>) {
+pub(in crate::scripting) fn register(frame: &mut Frame<'_>) {
     frame.push_table(0, 8);
     add_function(frame, "pack", pack);
     add_function(frame, "unpack", unpack);
@@ -36,7 +39,7 @@ fn pack(frame: &mut Frame<'_>) -> LuaResult {
     if frame.arg_count() == 0 {
         return Err(frame.arg_error(0, "MessagePack pack needs input."));
     }
-    if !frame.has_room(frame.arg_count()) {
+    if !frame.check_stack(frame.arg_count()) {
         return Err(frame.arg_error(0, "Too many arguments for MessagePack pack."));
     }
     let mut out = Vec::new();
@@ -51,21 +54,21 @@ fn pack(frame: &mut Frame<'_>) -> LuaResult {
 
 /// Appends the value on top of the stack.
 fn pack_value(frame: &mut Frame<'_>, out: &mut Vec<u8>, depth: usize) -> Result<(), Raised> {
-    frame.spend(1)?;
+    frame.charge_steps(1)?;
     match frame.kind(-1) {
-        Kind::String => {
+        LuaType::String => {
             let text = frame.bytes(-1).unwrap_or_default();
-            frame.spend(text.len() / BYTES_PER_STEP)?;
+            frame.charge_steps(text.len() / BYTES_PER_STEP)?;
             match text.len() {
                 len @ ..32 => out.push(0xa0 | len as u8),
                 len => push_len(out, len, Some(0xd9), 0xda, 0xdb),
             }
             out.extend_from_slice(text);
         }
-        Kind::Boolean => out.push(if frame.boolean(-1) { 0xc3 } else { 0xc2 }),
-        Kind::Number => pack_number(out, frame.number(-1).unwrap_or_default()),
-        Kind::Table if depth < NESTING_MAX => {
-            if !frame.has_room(NESTING_ROOM) {
+        LuaType::Boolean => out.push(if frame.boolean(-1) { 0xc3 } else { 0xc2 }),
+        LuaType::Number => pack_number(out, frame.number(-1).unwrap_or_default()),
+        LuaType::Table if depth < NESTING_MAX => {
+            if !frame.check_stack(NESTING_STACK_SLOTS) {
                 return Err(frame.raise("stack overflow (in function mp_encode_lua_table)"));
             }
             match array_len(frame)? {
@@ -94,7 +97,7 @@ fn push_len(out: &mut Vec<u8>, len: usize, tag8: Option<u8>, tag16: u8, tag32: u
 
 fn pack_number(out: &mut Vec<u8>, number: f64) {
     let integer = truncate(number);
-    // 2^63 does not fit, though its conversion back would say so.
+    // 2^63 does not fit in an `i64`, although a round trip through `f64` suggests that it does.
     if integer as f64 == number && !(integer == i64::MAX || number >= 9_223_372_036_854_775_808.0) {
         return pack_integer(out, integer);
     }
@@ -114,28 +117,28 @@ fn pack_integer(out: &mut Vec<u8>, integer: i64) {
         -32..0 => out.push(integer as u8),
         0x80..=0xff => out.extend_from_slice(&[0xcc, integer as u8]),
         -0x80..-32 => out.extend_from_slice(&[0xd0, integer as u8]),
-        0x100..=0xffff => tagged(out, 0xcd, (integer as u16).to_be_bytes()),
-        -0x8000..-0x80 => tagged(out, 0xd1, (integer as i16).to_be_bytes()),
-        0x1_0000..=0xffff_ffff => tagged(out, 0xce, (integer as u32).to_be_bytes()),
-        -0x8000_0000..-0x8000 => tagged(out, 0xd2, (integer as i32).to_be_bytes()),
-        0x1_0000_0000.. => tagged(out, 0xcf, integer.to_be_bytes()),
-        _ => tagged(out, 0xd3, integer.to_be_bytes()),
+        0x100..=0xffff => push_tagged(out, 0xcd, (integer as u16).to_be_bytes()),
+        -0x8000..-0x80 => push_tagged(out, 0xd1, (integer as i16).to_be_bytes()),
+        0x1_0000..=0xffff_ffff => push_tagged(out, 0xce, (integer as u32).to_be_bytes()),
+        -0x8000_0000..-0x8000 => push_tagged(out, 0xd2, (integer as i32).to_be_bytes()),
+        0x1_0000_0000.. => push_tagged(out, 0xcf, integer.to_be_bytes()),
+        _ => push_tagged(out, 0xd3, integer.to_be_bytes()),
     }
 }
 
-fn tagged<const N: usize>(out: &mut Vec<u8>, tag: u8, bytes: [u8; N]) {
+fn push_tagged<const N: usize>(out: &mut Vec<u8>, tag: u8, bytes: [u8; N]) {
     out.push(tag);
     out.extend_from_slice(&bytes);
 }
 
-/// The length of the table on top if its keys are exactly 1 to n.
+/// Returns the length of the table on top if its keys are exactly 1 to n.
 fn array_len(frame: &mut Frame<'_>) -> Result<Option<usize>, Raised> {
     let (mut count, mut largest): (usize, i64) = (0, 0);
     frame.push_nil();
     while frame.next(-2) {
-        frame.spend(1)?;
+        frame.charge_steps(1)?;
         frame.pop(1);
-        let key = (frame.kind(-1) == Kind::Number).then(|| frame.number(-1)).flatten();
+        let key = (frame.kind(-1) == LuaType::Number).then(|| frame.number(-1)).flatten();
         match key {
             Some(key) if key > 0.0 && truncate(key) as f64 == key => {
                 count += 1;
@@ -172,7 +175,7 @@ fn pack_map(frame: &mut Frame<'_>, out: &mut Vec<u8>, depth: usize) -> Result<()
     let mut len = 0;
     frame.push_nil();
     while frame.next(-2) {
-        frame.spend(1)?;
+        frame.charge_steps(1)?;
         frame.pop(1);
         len += 1;
     }
@@ -199,14 +202,14 @@ fn unpack(frame: &mut Frame<'_>) -> LuaResult {
 
 fn unpack_one(frame: &mut Frame<'_>) -> LuaResult {
     let offset = optional_integer(frame, 2, 0)?;
-    frame.drop_numbers_after(1);
+    frame.truncate_numeric_args(1);
     unpack_some(frame, 1, offset)
 }
 
 fn unpack_limit(frame: &mut Frame<'_>) -> LuaResult {
     let limit = frame.check_integer(2)? as i32;
     let offset = optional_integer(frame, 3, 0)?;
-    frame.drop_numbers_after(1);
+    frame.truncate_numeric_args(1);
     unpack_some(frame, limit, offset)
 }
 
@@ -217,14 +220,14 @@ fn optional_integer(frame: &Frame<'_>, n: usize, default: i32) -> Result<i32, Ra
     frame.check_integer(n).map(|integer| integer as i32)
 }
 
-/// Returns the offset to go on from, -1 at the end, and then the values; only the values if all are asked
-/// for, which limit and offset 0 mean.
+/// Returns to Lua the next offset (-1 at the end), followed by the values. If `limit` and `offset`
+/// are both 0, returns all values and no offset.
 fn unpack_some(frame: &mut Frame<'_>, limit: i32, offset: i32) -> LuaResult {
     let (count, end) = unpack_values(frame, limit, offset)?;
     if limit == 0 && offset == 0 {
         return Ok(count);
     }
-    if !frame.has_room(1) {
+    if !frame.check_stack(1) {
         return Err(frame.raise("stack overflow (in function mp_unpack_full)"));
     }
     frame.push_number(end.map_or(-1.0, |end| end as f64));
@@ -232,7 +235,8 @@ fn unpack_some(frame: &mut Frame<'_>, limit: i32, offset: i32) -> LuaResult {
     Ok(count + 1)
 }
 
-/// Pushes up to `limit` values from `offset` on, all if both are 0; also returns where the input goes on.
+/// Pushes up to `limit` values starting at `offset`, or all values if both are 0. Returns their
+/// count and the next offset, which is `None` at the end of the input.
 fn unpack_values(
     frame: &mut Frame<'_>,
     limit: i32,
@@ -250,30 +254,30 @@ fn unpack_values(
             .raise(format!("Start offset {offset} greater than input length {}.", input.len())));
     }
     let unlimited = limit == 0 && offset == 0;
-    let mut reader = Reader { input, at: offset as usize, depth: 0 };
+    let mut reader = Reader { input, position: offset as usize, depth: 0 };
     let mut count = 0;
-    while reader.at < input.len() && (unlimited || count < limit as usize) {
+    while reader.position < input.len() && (unlimited || count < limit as usize) {
         reader.push_value(frame)?;
         count += 1;
     }
-    let end = (reader.at < input.len()).then_some(reader.at);
+    let end = (reader.position < input.len()).then_some(reader.position);
     Ok((count, end))
 }
 
 struct Reader<'i> {
     input: &'i [u8],
-    at: usize,
+    position: usize,
     depth: u32,
 }
 
 impl<'i> Reader<'i> {
     fn take(&mut self, frame: &Frame<'_>, len: usize) -> Result<&'i [u8], Raised> {
         let bytes = self
-            .at
+            .position
             .checked_add(len)
-            .and_then(|end| self.input.get(self.at..end))
+            .and_then(|end| self.input.get(self.position..end))
             .ok_or_else(|| frame.raise("Missing bytes in input."))?;
-        self.at += len;
+        self.position += len;
         Ok(bytes)
     }
 
@@ -288,14 +292,14 @@ impl<'i> Reader<'i> {
     }
 
     fn push_value(&mut self, frame: &mut Frame<'_>) -> Result<(), Raised> {
-        let room = if self.depth == 0 { 1 } else { NESTING_ROOM };
-        if self.depth >= lua::NESTING_MAX || !frame.has_room(room) {
+        let stack_needed = if self.depth == 0 { 1 } else { NESTING_STACK_SLOTS };
+        if self.depth >= lua::NESTING_MAX || !frame.check_stack(stack_needed) {
             return Err(frame.raise(
                 "stack overflow (too many return values at once; \
                  use unpack_one or unpack_limit instead.)",
             ));
         }
-        frame.spend(1)?;
+        frame.charge_steps(1)?;
         self.depth += 1;
         let pushed = self.push_nested(frame);
         self.depth -= 1;
@@ -328,9 +332,9 @@ impl<'i> Reader<'i> {
                 let value = self.signed(frame, 1 << (tag - 0xd0))?;
                 frame.push_number(value as f64);
             }
-            0xd9..=0xdb => self.sized(frame, 1 << (tag - 0xd9), Self::push_text)?,
-            0xdc | 0xdd => self.sized(frame, 2 << (tag - 0xdc), Self::push_array)?,
-            0xde | 0xdf => self.sized(frame, 2 << (tag - 0xde), Self::push_map)?,
+            0xd9..=0xdb => self.read_length_prefixed(frame, 1 << (tag - 0xd9), Self::push_text)?,
+            0xdc | 0xdd => self.read_length_prefixed(frame, 2 << (tag - 0xdc), Self::push_array)?,
+            0xde | 0xdf => self.read_length_prefixed(frame, 2 << (tag - 0xde), Self::push_map)?,
             0xc1 | 0xc4..=0xc9 | 0xd4..=0xd8 => {
                 return Err(frame.raise("Bad data format in input."));
             }
@@ -338,8 +342,8 @@ impl<'i> Reader<'i> {
         Ok(())
     }
 
-    /// Reads a length and then what has that length.
-    fn sized(
+    /// Reads a length of `len_bytes` bytes and calls `push` with it.
+    fn read_length_prefixed(
         &mut self,
         frame: &mut Frame<'_>,
         len_bytes: usize,
@@ -356,8 +360,8 @@ impl<'i> Reader<'i> {
     }
 
     fn push_array(&mut self, frame: &mut Frame<'_>, len: usize) -> Result<(), Raised> {
-        // A length is only believed as far as there is input for it.
-        frame.push_table(len.min(self.input.len() - self.at), 0);
+        // The length is untrusted, so limit the preallocation to the remaining input.
+        frame.push_table(len.min(self.input.len() - self.position), 0);
         for n in 1..=len {
             self.push_value(frame)?;
             frame.raw_set_item(-2, n as i32);
@@ -366,13 +370,13 @@ impl<'i> Reader<'i> {
     }
 
     fn push_map(&mut self, frame: &mut Frame<'_>, len: usize) -> Result<(), Raised> {
-        frame.push_table(0, len.min((self.input.len() - self.at) / 2));
+        frame.push_table(0, len.min((self.input.len() - self.position) / 2));
         for _ in 0..len {
             self.push_value(frame)?;
             self.push_value(frame)?;
             match frame.kind(-2) {
-                Kind::Nil => return Err(frame.raise_plain("table index is nil")),
-                Kind::Number if frame.number(-2).is_some_and(f64::is_nan) => {
+                LuaType::Nil => return Err(frame.raise_plain("table index is nil")),
+                LuaType::Number if frame.number(-2).is_some_and(f64::is_nan) => {
                     return Err(frame.raise_plain("table index is NaN"));
                 }
                 _ => frame.raw_set(-3),

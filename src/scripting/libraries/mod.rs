@@ -1,5 +1,5 @@
-//! The libraries that scripts find besides Lua's own, as Valkey bundles them; and what replaces functions
-//! of Lua's that nobody could interrupt.
+//! The non-standard Lua libraries that Valkey bundles, and interruptible replacements for standard
+//! functions that can run for a long time.
 
 pub(super) mod bit;
 pub(super) mod cjson;

@@ -1,18 +1,20 @@
-//! `struct`: numbers and strings packed into bytes by a format, after Roberto Ierusalimschy's struct.
+//! `struct`: packs numbers and strings into binary data, compatible with Roberto Ierusalimschy's
+//! struct library.
 //!
-//! A format is a sequence of options: `<` `>` byte order, `!n` alignment, `x` a zero byte, `b` `h` `i`*n* `l`
-//! `T` integers (capitals unsigned), `f` `d` floating point, `s` a zero-terminated string, `c`*n* *n* bytes.
+//! A format is a sequence of options: `<` and `>` set the byte order, `!n` sets the alignment, `x`
+//! is a zero byte, `b` `h` `i`*n* `l` `T` are integers (uppercase is unsigned), `f` and `d` are
+//! floating point, `s` is a NUL-terminated string, and `c`*n* is *n* bytes.
 
-use crate::scripting::lua::{Frame, Kind, LuaResult, Raised, truncate};
+use crate::scripting::lua::{Frame, LuaResult, LuaType, Raised, truncate};
 use crate::scripting::sandbox::{add_function, add_library};
 
 /// The largest `n` of `i`*n* and `I`*n*.
 const INTEGER_BYTES_MAX: usize = 32;
-/// What `!` alone aligns to.
+/// The alignment for `!` without a number.
 const NATIVE_ALIGNMENT: usize = 8;
 
 /// Adds the library to the globals on top of the stack.
-pub(in crate::scripting) fn add_to(frame: &mut Frame<'_>) {
+pub(in crate::scripting) fn register(frame: &mut Frame<'_>) {
     frame.push_table(0, 4);
     add_function(frame, "pack", pack);
     add_function(frame, "unpack", unpack);
@@ -22,36 +24,37 @@ pub(in crate::scripting) fn add_to(frame: &mut Frame<'_>) {
 
 /// One element of a format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Item {
+enum FormatItem {
     Padding,
     Integer {
         signed: bool,
     },
     Float,
     Double,
-    /// Bytes up to a zero.
-    Zero,
-    /// A fixed number of bytes; 0 means "as many as there are", or "as the number before says".
+    /// A NUL-terminated string.
+    CString,
+    /// A fixed number of bytes. A size of 0 means the whole string when packing, and the length
+    /// given by the previous value when unpacking.
     Chars,
 }
 
-/// The formats' settings so far and what remains.
+/// A format parser: the current settings and the remaining options.
 struct Format<'f> {
     rest: &'f [u8],
     big_endian: bool,
     alignment: usize,
-    /// `size` takes an unknown letter for no data at all.
+    /// `struct.size` ignores unknown alphanumeric options.
     skips_unknown_letters: bool,
 }
 
 impl<'f> Format<'f> {
     fn new(text: &'f [u8]) -> Format<'f> {
-        // The format is a C string to the original.
-        let rest = crate::scripting::errors::until_zero(text);
+        // The original library treats the format as a C string.
+        let rest = crate::scripting::errors::until_nul(text);
         Format { rest, big_endian: false, alignment: 1, skips_unknown_letters: false }
     }
 
-    fn count(&mut self, frame: &Frame<'_>, default: usize) -> Result<usize, Raised> {
+    fn parse_count(&mut self, frame: &Frame<'_>, default: usize) -> Result<usize, Raised> {
         if !self.rest.first().is_some_and(u8::is_ascii_digit) {
             return Ok(default);
         }
@@ -69,43 +72,43 @@ impl<'f> Format<'f> {
         Ok(count)
     }
 
-    /// The next element, its size, and the padding that brings it to its alignment at `offset`.
+    /// Returns the next item, its size, and the padding that aligns it at `offset`.
     fn next(
         &mut self,
         frame: &Frame<'_>,
         offset: usize,
-    ) -> Result<Option<(Item, usize, usize)>, Raised> {
+    ) -> Result<Option<(FormatItem, usize, usize)>, Raised> {
         while let Some((&option, rest)) = self.rest.split_first() {
             self.rest = rest;
             let (item, size) = match option {
-                b'x' => (Item::Padding, 1),
-                b'b' | b'B' => (Item::Integer { signed: option == b'b' }, 1),
-                b'h' | b'H' => (Item::Integer { signed: option == b'h' }, 2),
-                b'l' | b'L' => (Item::Integer { signed: option == b'l' }, 8),
-                b'T' => (Item::Integer { signed: false }, 8),
+                b'x' => (FormatItem::Padding, 1),
+                b'b' | b'B' => (FormatItem::Integer { signed: option == b'b' }, 1),
+                b'h' | b'H' => (FormatItem::Integer { signed: option == b'h' }, 2),
+                b'l' | b'L' => (FormatItem::Integer { signed: option == b'l' }, 8),
+                b'T' => (FormatItem::Integer { signed: false }, 8),
                 b'i' | b'I' => {
-                    let size = self.count(frame, 4)?;
+                    let size = self.parse_count(frame, 4)?;
                     if size > INTEGER_BYTES_MAX {
                         return Err(frame.raise(format!(
                             "integral size {size} is larger than limit of {INTEGER_BYTES_MAX}"
                         )));
                     }
-                    (Item::Integer { signed: option == b'i' }, size)
+                    (FormatItem::Integer { signed: option == b'i' }, size)
                 }
-                b'f' => (Item::Float, 4),
-                b'd' => (Item::Double, 8),
-                b's' => (Item::Zero, 0),
-                b'c' => (Item::Chars, self.count(frame, 1)?),
+                b'f' => (FormatItem::Float, 4),
+                b'd' => (FormatItem::Double, 8),
+                b's' => (FormatItem::CString, 0),
+                b'c' => (FormatItem::Chars, self.parse_count(frame, 1)?),
                 _ => {
-                    self.set(frame, option)?;
+                    self.apply_option(frame, option)?;
                     continue;
                 }
             };
-            let padding = if size == 0 || item == Item::Chars {
+            let padding = if size == 0 || item == FormatItem::Chars {
                 0
             } else {
                 let alignment = size.min(self.alignment);
-                // Odd integer sizes are aligned by the same mask, as the original does.
+                // As in the original, this mask is also used for sizes that are not a power of two.
                 alignment.wrapping_sub(offset & (alignment - 1)) & (alignment - 1)
             };
             return Ok(Some((item, size, padding)));
@@ -113,15 +116,15 @@ impl<'f> Format<'f> {
         Ok(None)
     }
 
-    /// An option that stands for no data.
-    fn set(&mut self, frame: &Frame<'_>, option: u8) -> Result<(), Raised> {
+    /// Applies an option that does not describe data.
+    fn apply_option(&mut self, frame: &Frame<'_>, option: u8) -> Result<(), Raised> {
         match option {
             b' ' => {}
             _ if self.skips_unknown_letters && option.is_ascii_alphanumeric() => {}
             b'>' => self.big_endian = true,
             b'<' => self.big_endian = false,
             b'!' => {
-                let alignment = self.count(frame, NATIVE_ALIGNMENT)?;
+                let alignment = self.parse_count(frame, NATIVE_ALIGNMENT)?;
                 if !alignment.is_power_of_two() {
                     return Err(frame.raise(format!("alignment {alignment} is not a power of 2")));
                 }
@@ -143,30 +146,30 @@ fn pack(frame: &mut Frame<'_>) -> LuaResult {
     while let Some((item, size, padding)) = format.next(frame, out.len())? {
         out.resize(out.len() + padding, 0);
         match item {
-            Item::Padding => {
+            FormatItem::Padding => {
                 out.push(0);
                 continue;
             }
-            Item::Integer { .. } => {
+            FormatItem::Integer { .. } => {
                 let number = number_argument(frame, arg)?;
                 push_integer(&mut out, number, size, format.big_endian);
             }
-            Item::Float => {
+            FormatItem::Float => {
                 let bytes = (number_argument(frame, arg)? as f32).to_le_bytes();
                 push_ordered(&mut out, bytes, format.big_endian);
             }
-            Item::Double => {
+            FormatItem::Double => {
                 let bytes = number_argument(frame, arg)?.to_le_bytes();
                 push_ordered(&mut out, bytes, format.big_endian);
             }
-            Item::Zero => {
+            FormatItem::CString => {
                 out.extend_from_slice(text_argument(frame, arg)?);
                 out.push(0);
             }
-            Item::Chars => {
+            FormatItem::Chars => {
                 let text = text_argument(frame, arg)?;
                 let size = if size == 0 { text.len() } else { size };
-                // The original has moved on to the next argument when it complains.
+                // The original reports the index of the next argument in this error.
                 let text =
                     text.get(..size).ok_or_else(|| frame.arg_error(arg + 1, "string too short"))?;
                 out.extend_from_slice(text);
@@ -178,7 +181,7 @@ fn pack(frame: &mut Frame<'_>) -> LuaResult {
     Ok(1)
 }
 
-/// To the original the first missing argument is a nil of its own.
+/// The original reports the first missing argument as nil instead of "no value".
 fn check_present(frame: &Frame<'_>, n: usize, expected: &str) -> Result<(), Raised> {
     if n == frame.arg_count() + 1 {
         return Err(frame.arg_error(n, &format!("{expected} expected, got nil")));
@@ -214,7 +217,7 @@ fn push_integer(out: &mut Vec<u8>, number: f64, size: usize, big_endian: bool) {
     out.extend_from_slice(bytes);
 }
 
-/// The conversion of a non-negative double to 64 unsigned bits that x86-64 makes in C.
+/// Converts a non-negative double to `u64` like a C cast on x86-64.
 fn truncate_unsigned(number: f64) -> u64 {
     const HALF: f64 = 9_223_372_036_854_775_808.0;
     if number < HALF {
@@ -231,62 +234,62 @@ fn unpack(frame: &mut Frame<'_>) -> LuaResult {
     if start == 0 {
         return Err(frame.arg_error(3, "offset must be 1 or greater"));
     }
-    // A negative offset is one beyond any data.
-    let mut at = start.wrapping_sub(1) as usize;
+    // A negative offset wraps around to a position beyond the end of the data.
+    let mut position = start.wrapping_sub(1) as usize;
     let mut value_count: usize = 0;
-    while let Some((item, size, padding)) = format.next(frame, at)? {
-        at = at.saturating_add(padding);
+    while let Some((item, size, padding)) = format.next(frame, position)? {
+        position = position.saturating_add(padding);
         let too_short = |frame: &Frame<'_>| frame.arg_error(2, "data string too short");
-        if size > data.len() || at > data.len() - size {
+        if size > data.len() || position > data.len() - size {
             return Err(too_short(frame));
         }
-        // One for the value, one for the position at the end.
-        if !frame.has_room(2) {
+        // One slot for the value and one for the final position.
+        if !frame.check_stack(2) {
             return Err(frame.raise("stack overflow (too many results)"));
         }
-        let bytes = &data[at..at + size];
-        at += size;
+        let bytes = &data[position..position + size];
+        position += size;
         match item {
-            Item::Padding => continue,
-            Item::Integer { signed } => {
+            FormatItem::Padding => continue,
+            FormatItem::Integer { signed } => {
                 frame.push_number(read_integer(bytes, signed, format.big_endian));
             }
-            Item::Float => {
-                let bytes: [u8; 4] = ordered(bytes, format.big_endian);
+            FormatItem::Float => {
+                let bytes: [u8; 4] = to_little_endian(bytes, format.big_endian);
                 frame.push_number(f32::from_le_bytes(bytes).into());
             }
-            Item::Double => {
-                frame.push_number(f64::from_le_bytes(ordered(bytes, format.big_endian)))
+            FormatItem::Double => {
+                frame.push_number(f64::from_le_bytes(to_little_endian(bytes, format.big_endian)))
             }
-            Item::Zero => {
-                let Some(len) = memchr::memchr(0, &data[at..]) else {
+            FormatItem::CString => {
+                let Some(len) = memchr::memchr(0, &data[position..]) else {
                     return Err(frame.raise("unfinished string in data"));
                 };
-                frame.push_bytes(&data[at..at + len]);
-                at += len + 1;
+                frame.push_bytes(&data[position..position + len]);
+                position += len + 1;
             }
-            Item::Chars if size == 0 => {
-                if value_count == 0 || frame.kind(-1) != Kind::Number {
+            FormatItem::Chars if size == 0 => {
+                if value_count == 0 || frame.kind(-1) != LuaType::Number {
                     return Err(frame.raise("format 'c0' needs a previous size"));
                 }
                 let size = frame.number(-1).map_or(0, truncate) as u64 as usize;
                 frame.pop(1);
-                if size > data.len() || at > data.len() - size {
+                if size > data.len() || position > data.len() - size {
                     return Err(too_short(frame));
                 }
-                frame.push_bytes(&data[at..at + size]);
-                at += size;
-                continue; // in place of the number
+                frame.push_bytes(&data[position..position + size]);
+                position += size;
+                continue; // The string replaces the length, so the count is unchanged.
             }
-            Item::Chars => frame.push_bytes(bytes),
+            FormatItem::Chars => frame.push_bytes(bytes),
         }
         value_count += 1;
     }
-    frame.push_number(at.wrapping_add(1) as i64 as f64);
+    frame.push_number(position.wrapping_add(1) as i64 as f64);
     Ok(value_count + 1)
 }
 
-fn ordered<const N: usize>(bytes: &[u8], big_endian: bool) -> [u8; N] {
+fn to_little_endian<const N: usize>(bytes: &[u8], big_endian: bool) -> [u8; N] {
     let mut little = [0; N];
     little.copy_from_slice(bytes);
     if big_endian {
@@ -318,10 +321,10 @@ fn size(frame: &mut Frame<'_>) -> LuaResult {
     format.skips_unknown_letters = true;
     let mut total: usize = 0;
     while let Some((item, size, padding)) = format.next(frame, total)? {
-        if item == Item::Zero {
+        if item == FormatItem::CString {
             return Err(frame.arg_error(1, "option 's' has no fixed size"));
         }
-        if item == Item::Chars && size == 0 {
+        if item == FormatItem::Chars && size == 0 {
             return Err(frame.arg_error(1, "option 'c0' has no fixed size"));
         }
         total += padding + size;

@@ -1,6 +1,6 @@
-//! What a native function sees: its arguments and a stack.
+//! The arguments and the Lua stack of a native function.
 
-#![expect(unsafe_code, reason = "the C API of Lua; see the promises in the module above")]
+#![expect(unsafe_code, reason = "calls the Lua C API; see the invariants in the parent module")]
 
 use std::any::type_name;
 use std::cell::Cell;
@@ -17,32 +17,32 @@ use super::state::Shared;
 #[derive(Debug)]
 pub(in crate::scripting) struct Raised;
 
-/// How deep native code follows a nested value: each level is a call of its own, on the thread's stack.
+/// Maximum nesting depth of a value in native code, which recurses on the thread's stack.
 pub(in crate::scripting) const NESTING_MAX: u32 = 1500;
 
-/// Room on the stack to ask for before going one level deeper into a value.
-pub(in crate::scripting) const NESTING_ROOM: usize = 16;
+/// Lua stack slots to reserve before descending one level into a value.
+pub(in crate::scripting) const NESTING_STACK_SLOTS: usize = 16;
 
-/// Bytes of source text that Lua's parser can count.
+/// Maximum source length that Lua's parser can handle without integer overflow.
 const SOURCE_MAX: usize = i32::MAX as usize;
 
-/// How many values, from the top of the stack, a native function returns.
+/// The number of values on top of the stack that a native function returns, or an error.
 pub(in crate::scripting) type LuaResult = Result<usize, Raised>;
 
-/// What a native function that has others called does next; see [`Frame::push_calling_function`].
-pub(in crate::scripting) enum Step {
-    /// It returns that many values from the top of the stack.
+/// The next action of a resumable native function. See [`Frame::push_resumable_function`].
+pub(in crate::scripting) enum NativeAction {
+    /// Return this many values from the top of the stack.
     Return(usize),
-    /// It calls the function below so many arguments, and goes on with one result on top.
+    /// Call the function below this many arguments, and resume with one result on top.
     Call(usize),
-    /// It looks up the key on top in the table at this position, as a script would, and goes on with the
-    /// value in its place.
+    /// Index the table at this position with the key on top, honoring metamethods, and resume with
+    /// the value in place of the key.
     Index(i32),
 }
 
 /// The type of a Lua value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::scripting) enum Kind {
+pub(in crate::scripting) enum LuaType {
     None,
     Nil,
     Boolean,
@@ -55,47 +55,48 @@ pub(in crate::scripting) enum Kind {
     Thread,
 }
 
-impl Kind {
-    fn from_raw(raw: c_int) -> Kind {
+impl LuaType {
+    fn from_raw(raw: c_int) -> LuaType {
         match raw {
-            ffi::LUA_TNIL => Kind::Nil,
-            ffi::LUA_TBOOLEAN => Kind::Boolean,
-            ffi::LUA_TLIGHTUSERDATA => Kind::LightUserdata,
-            ffi::LUA_TNUMBER => Kind::Number,
-            ffi::LUA_TSTRING => Kind::String,
-            ffi::LUA_TTABLE => Kind::Table,
-            ffi::LUA_TFUNCTION => Kind::Function,
-            ffi::LUA_TUSERDATA => Kind::Userdata,
-            ffi::LUA_TTHREAD => Kind::Thread,
-            _ => Kind::None,
+            ffi::LUA_TNIL => LuaType::Nil,
+            ffi::LUA_TBOOLEAN => LuaType::Boolean,
+            ffi::LUA_TLIGHTUSERDATA => LuaType::LightUserdata,
+            ffi::LUA_TNUMBER => LuaType::Number,
+            ffi::LUA_TSTRING => LuaType::String,
+            ffi::LUA_TTABLE => LuaType::Table,
+            ffi::LUA_TFUNCTION => LuaType::Function,
+            ffi::LUA_TUSERDATA => LuaType::Userdata,
+            ffi::LUA_TTHREAD => LuaType::Thread,
+            _ => LuaType::None,
         }
     }
 
-    /// The name that error messages use.
+    /// Returns the name used in error messages.
     pub(in crate::scripting) fn name(self) -> &'static str {
         match self {
-            Kind::None => "no value",
-            Kind::Nil => "nil",
-            Kind::Boolean => "boolean",
-            Kind::LightUserdata | Kind::Userdata => "userdata",
-            Kind::Number => "number",
-            Kind::String => "string",
-            Kind::Table => "table",
-            Kind::Function => "function",
-            Kind::Thread => "thread",
+            LuaType::None => "no value",
+            LuaType::Nil => "nil",
+            LuaType::Boolean => "boolean",
+            LuaType::LightUserdata | LuaType::Userdata => "userdata",
+            LuaType::Number => "number",
+            LuaType::String => "string",
+            LuaType::Table => "table",
+            LuaType::Function => "function",
+            LuaType::Thread => "thread",
         }
     }
 }
 
-/// The function running at some level of the call stack.
-pub(in crate::scripting) struct Caller {
+/// Debug information about one level of the call stack.
+pub(in crate::scripting) struct CallInfo {
     pub(in crate::scripting) source: Vec<u8>,
     pub(in crate::scripting) line: i32,
-    pub(in crate::scripting) native: bool,
+    pub(in crate::scripting) is_native: bool,
 }
 
-/// The stack of one native function. Its arguments are at 1 to [`Frame::arg_count`] and stay there;
-/// what the function pushes comes above. Negative positions count from the top, as in Lua's API.
+/// The stack of one native function. Its arguments are at positions 1 to [`Frame::arg_count`] and
+/// stay there, and pushed values go above them. Negative positions count from the top, as in the C
+/// API.
 pub(in crate::scripting) struct Frame<'l> {
     raw: *mut ffi::lua_State,
     arg_count: c_int,
@@ -103,8 +104,11 @@ pub(in crate::scripting) struct Frame<'l> {
 }
 
 impl<'l> Frame<'l> {
+    /// Creates a frame whose arguments are the values currently on the stack.
+    ///
     /// # Safety
-    /// `raw` is a live state, and nobody else pops what is on its stack now while the frame is used.
+    /// `raw` must be a live state, and no other code may pop those values while the frame is in
+    /// use.
     pub(super) unsafe fn new(raw: *mut ffi::lua_State) -> Frame<'l> {
         // SAFETY: a live state, by contract.
         let arg_count = unsafe { ffi::lua_gettop(raw) };
@@ -119,19 +123,19 @@ impl<'l> Frame<'l> {
         self.arg_count as usize
     }
 
-    /// What belongs to the interpreter as a whole.
+    /// Returns the state that all frames of the interpreter share.
     pub(super) fn shared(&self) -> &'l Shared {
         let mut data: *mut c_void = ptr::null_mut();
-        // SAFETY: every state of ours was made with its `Shared` as allocator data (`State::new`), and
-        // it outlives the interpreter, hence every call in it.
+        // SAFETY: `LuaState::new` passes the `Shared` as allocator data, and it outlives the
+        // interpreter and therefore every call in it.
         unsafe {
             ffi::lua_getallocf(self.raw, &mut data);
             &*data.cast::<Shared>()
         }
     }
 
-    /// What the interpreter was made with, for its native functions.
-    pub(in crate::scripting) fn context(&self) -> &'l crate::scripting::context::Context {
+    /// Returns the context with which the interpreter was created.
+    pub(in crate::scripting) fn context(&self) -> &'l crate::scripting::context::LuaContext {
         &self.shared().context
     }
 
@@ -142,35 +146,36 @@ impl<'l> Frame<'l> {
         let top = unsafe { ffi::lua_gettop(self.raw) };
         assert!(
             (index > 0) || (index < 0 && -index <= top) || index <= ffi::LUA_REGISTRYINDEX,
-            "no such stack position"
+            "invalid stack position"
         );
     }
 
-    /// Positive positions are arguments: one that was not given has no kind, whatever was pushed since.
-    pub(in crate::scripting) fn kind(&self, index: i32) -> Kind {
+    /// Returns the type of the value at `index`. Positive positions refer to arguments only: a
+    /// missing argument is `None`, even if values have been pushed since.
+    pub(in crate::scripting) fn kind(&self, index: i32) -> LuaType {
         self.check_index(index);
         if index > self.arg_count {
-            return Kind::None;
+            return LuaType::None;
         }
-        // SAFETY: any positive index may be asked for its type; negative ones are within the stack.
-        Kind::from_raw(unsafe { ffi::lua_type(self.raw, index) })
+        // SAFETY: `lua_type` accepts any positive index, and negative ones were checked above.
+        LuaType::from_raw(unsafe { ffi::lua_type(self.raw, index) })
     }
 
     pub(in crate::scripting) fn is_nil_or_none(&self, index: i32) -> bool {
-        matches!(self.kind(index), Kind::Nil | Kind::None)
+        matches!(self.kind(index), LuaType::Nil | LuaType::None)
     }
 
     pub(in crate::scripting) fn boolean(&self, index: i32) -> bool {
-        if self.kind(index) == Kind::None {
+        if self.kind(index) == LuaType::None {
             return false;
         }
         // SAFETY: as in `kind`.
         unsafe { ffi::lua_toboolean(self.raw, index) != 0 }
     }
 
-    /// The number at `index`, or the number that the string there spells.
+    /// Returns the number at `index`, converting a numeric string.
     pub(in crate::scripting) fn number(&self, index: i32) -> Option<f64> {
-        if self.kind(index) == Kind::None {
+        if self.kind(index) == LuaType::None {
             return None;
         }
         // SAFETY: as in `kind`.
@@ -180,49 +185,50 @@ impl<'l> Frame<'l> {
     }
 
     pub(in crate::scripting) fn light_userdata(&self, index: i32) -> Option<usize> {
-        (self.kind(index) == Kind::LightUserdata)
+        (self.kind(index) == LuaType::LightUserdata)
             // SAFETY: the kind was checked.
             .then(|| unsafe { ffi::lua_touserdata(self.raw, index) } as usize)
     }
 
-    /// The string at `index`; numbers are not converted.
+    /// Returns the string at `index`. Numbers are not converted.
     pub(in crate::scripting) fn bytes(&self, index: i32) -> Option<&[u8]> {
-        if self.kind(index) != Kind::String {
+        if self.kind(index) != LuaType::String {
             return None;
         }
         let mut len = 0;
-        // SAFETY: a string, which Lua does not move and which the stack keeps alive; popping it needs
-        // the frame mutably, which the returned borrow prevents.
+        // SAFETY: the value is a string, which Lua does not move and the stack keeps alive. Popping
+        // it requires `&mut self`, which the returned borrow prevents.
         unsafe {
             let data = ffi::lua_tolstring(self.raw, index, &mut len);
             Some(std::slice::from_raw_parts(data.cast(), len))
         }
     }
 
-    /// The string that is argument `n`. A number is turned into a string in place.
+    /// Returns argument `n` as a string. A number is converted to a string in place.
     pub(in crate::scripting) fn arg_bytes(&self, n: usize) -> Option<&'l [u8]> {
         if n == 0 || n > self.arg_count() {
             return None;
         }
         let mut len = 0;
-        // SAFETY: a position within the arguments, which are neither popped nor replaced once they are
-        // strings (see `pop` and `drop_numbers_after`), so it lives until the native function returns.
+        // SAFETY: the position is an argument. String arguments are never popped or replaced (see
+        // `pop` and `truncate_numeric_args`), so the string lives until the native function
+        // returns.
         unsafe {
             let data = ffi::lua_tolstring(self.raw, n as c_int, &mut len);
             (!data.is_null()).then(|| std::slice::from_raw_parts(data.cast(), len))
         }
     }
 
-    /// Length of the string or of the array part of the table at `index`.
+    /// Returns the length of the string, or of the array part of the table, at `index`.
     pub(in crate::scripting) fn len(&self, index: i32) -> usize {
-        if self.kind(index) == Kind::None {
+        if self.kind(index) == LuaType::None {
             return 0;
         }
         // SAFETY: as in `kind`; metamethods are not consulted.
         unsafe { ffi::lua_objlen(self.raw, index) }
     }
 
-    /// How many values are on the stack.
+    /// Returns the number of values on the stack.
     pub(in crate::scripting) fn top(&self) -> i32 {
         // SAFETY: a live state.
         unsafe { ffi::lua_gettop(self.raw) }
@@ -230,50 +236,51 @@ impl<'l> Frame<'l> {
 
     // Pushing ----------------------------------------------------------------------------------
 
-    /// Whether `count` more values fit. A function that pushes more than a few asks first.
-    pub(in crate::scripting) fn has_room(&self, count: usize) -> bool {
-        // SAFETY: a live state; the check itself is protected and cannot raise.
+    /// Grows the stack for `count` more values and returns `false` if that is impossible. Call this
+    /// before pushing more than a few values.
+    pub(in crate::scripting) fn check_stack(&self, count: usize) -> bool {
+        // SAFETY: a live state; the check is protected and cannot raise an error.
         c_int::try_from(count).is_ok_and(|n| unsafe { ffi::lua_checkstack(self.raw, n) != 0 })
     }
 
     fn reserve(&self) {
         // SAFETY: a live state.
         let top = unsafe { ffi::lua_gettop(self.raw) };
-        // Lua promises LUA_MINSTACK free positions above the arguments.
+        // Lua guarantees LUA_MINSTACK free slots above the arguments.
         if top - self.arg_count >= ffi::LUA_MINSTACK - 4 {
-            let has_room = self.has_room(4) || self.has_room(1);
-            assert!(has_room, "the Lua stack is full; ask has_room before nesting");
+            let check_stack = self.check_stack(4) || self.check_stack(1);
+            assert!(check_stack, "the Lua stack is full; call check_stack before nesting");
         }
     }
 
     pub(in crate::scripting) fn push_nil(&self) {
         self.reserve();
-        // SAFETY: there is room.
+        // SAFETY: a stack slot is reserved.
         unsafe { ffi::lua_pushnil(self.raw) }
     }
 
     pub(in crate::scripting) fn push_boolean(&self, value: bool) {
         self.reserve();
-        // SAFETY: there is room.
+        // SAFETY: a stack slot is reserved.
         unsafe { ffi::lua_pushboolean(self.raw, value.into()) }
     }
 
     pub(in crate::scripting) fn push_number(&self, value: f64) {
         self.reserve();
-        // SAFETY: there is room.
+        // SAFETY: a stack slot is reserved.
         unsafe { ffi::lua_pushnumber(self.raw, value) }
     }
 
     pub(in crate::scripting) fn push_bytes(&self, value: &[u8]) {
         self.reserve();
-        // SAFETY: there is room; Lua copies the bytes. Its only error is a length near usize::MAX, which no
-        // slice has.
+        // SAFETY: a stack slot is reserved, and Lua copies the bytes. It fails only for a length
+        // near `usize::MAX`, which no slice has.
         unsafe { ffi::lua_pushlstring_(self.raw, value.as_ptr().cast(), value.len()) }
     }
 
     pub(in crate::scripting) fn push_light_userdata(&self, value: usize) {
         self.reserve();
-        // SAFETY: there is room; the value is never dereferenced.
+        // SAFETY: a stack slot is reserved, and the pointer is never dereferenced.
         unsafe { ffi::lua_pushlightuserdata(self.raw, value as *mut c_void) }
     }
 
@@ -281,7 +288,7 @@ impl<'l> Frame<'l> {
     pub(in crate::scripting) fn push_copy(&self, index: i32) {
         self.reserve();
         self.check_index(index);
-        // SAFETY: there is room, and the position exists.
+        // SAFETY: a stack slot is reserved, and the position exists.
         unsafe {
             if index > self.arg_count {
                 ffi::lua_pushnil(self.raw);
@@ -294,11 +301,12 @@ impl<'l> Frame<'l> {
     pub(in crate::scripting) fn push_table(&self, array_len: usize, field_count: usize) {
         self.reserve();
         let clamp = |n: usize| c_int::try_from(n.min(1 << 24)).unwrap_or(0);
-        // SAFETY: there is room; sizes are hints, bounded so that Lua cannot refuse them.
+        // SAFETY: a stack slot is reserved. The sizes are hints, clamped so that Lua cannot reject
+        // them.
         unsafe { ffi::lua_createtable(self.raw, clamp(array_len), clamp(field_count)) }
     }
 
-    /// Pushes a native function that owns the top `upvalue_count` values, which it pops.
+    /// Pops `upvalue_count` values and pushes a native function with them as upvalues.
     ///
     /// `function` must be a function item or a closure that captures nothing.
     pub(in crate::scripting) fn push_function<F>(&mut self, _function: F, upvalue_count: usize)
@@ -308,41 +316,45 @@ impl<'l> Frame<'l> {
         const { assert!(size_of::<F>() == 0) };
         self.reserve();
         self.check_pop(upvalue_count);
-        // SAFETY: the values exist and there is room; the trampoline needs no data since F is zero-sized.
+        // SAFETY: the upvalues exist and a stack slot is reserved. The trampoline needs no data,
+        // since F is zero-sized.
         unsafe { ffi::lua_pushcclosure(self.raw, trampoline::<F>, upvalue_count as c_int) }
     }
 
-    /// Pushes a native function that calls its first argument with the others and returns true and the
-    /// results. An error goes, as its only argument, to `on_error`, which says what to return.
+    /// Pushes a `pcall` implementation: it calls its first argument with the others and returns
+    /// true and the results. On an error, it returns the results of `on_error`, which receives the
+    /// error as its only argument.
     ///
-    /// The arguments are not copied, so the stack holds as many as in Lua's own `pcall`.
+    /// The arguments are not copied, so it accepts as many as Lua's own `pcall`.
     pub(in crate::scripting) fn push_protected_call<F>(&mut self, _on_error: F)
     where
         F: Fn(&mut Frame<'_>) -> LuaResult + Copy + 'static,
     {
         const { assert!(size_of::<F>() == 0) };
         self.reserve();
-        // SAFETY: there is room; `catch` needs no data since F is zero-sized.
-        unsafe { ffi::lua_pushcclosure(self.raw, catch::<F>, 0) }
+        // SAFETY: a stack slot is reserved. The trampoline needs no data, since F is zero-sized.
+        unsafe { ffi::lua_pushcclosure(self.raw, pcall_trampoline::<F>, 0) }
     }
 
-    /// Pushes a native function that has others called, each as a [`Step`], and is entered again after it.
+    /// Pushes a native function that calls back into Lua by returning a [`NativeAction`], and is
+    /// called again afterwards.
     ///
-    /// Errors of theirs pass it by, so that a handler sees where they were raised, which it would not with
-    /// [`Frame::protected_call`]. All that `function` has to remember is an `S`, which is then lost.
-    pub(in crate::scripting) fn push_calling_function<S, F>(&mut self, _function: F)
+    /// Unlike with [`Frame::protected_call`], errors propagate directly, so the error handler sees
+    /// where they were raised. `function` keeps its state in an `S`, which is discarded without
+    /// being dropped on an error.
+    pub(in crate::scripting) fn push_resumable_function<S, F>(&mut self, _function: F)
     where
         S: Copy + 'static,
-        F: Fn(&mut Frame<'_>, &mut Option<S>) -> Result<Step, Raised> + Copy + 'static,
+        F: Fn(&mut Frame<'_>, &mut Option<S>) -> Result<NativeAction, Raised> + Copy + 'static,
     {
         const { assert!(size_of::<F>() == 0) };
         self.reserve();
-        // SAFETY: there is room; `take_steps` needs no data since F is zero-sized.
-        unsafe { ffi::lua_pushcclosure(self.raw, take_steps::<S, F>, 0) }
+        // SAFETY: a stack slot is reserved. The trampoline needs no data, since F is zero-sized.
+        unsafe { ffi::lua_pushcclosure(self.raw, resumable_trampoline::<S, F>, 0) }
     }
 
-    /// Pushes a userdata that holds `value`; for [`Frame::upvalue`].
-    pub(in crate::scripting) fn push_data<T: Copy + 'static>(&self, value: T) {
+    /// Pushes a userdata that contains `value`, for use with [`Frame::upvalue`].
+    pub(in crate::scripting) fn push_userdata<T: Copy + 'static>(&self, value: T) {
         const { assert!(!needs_drop::<T>() && align_of::<T>() <= 8) };
         self.reserve();
         // SAFETY: Lua returns a fresh block of that size, aligned for any basic type.
@@ -351,50 +363,50 @@ impl<'l> Frame<'l> {
         }
     }
 
-    /// The value in the userdata that is upvalue `n` of the running function.
+    /// Returns the value in the userdata that is upvalue `n` of the running function.
     pub(in crate::scripting) fn upvalue<T: Copy + 'static>(&self, n: usize) -> &'l Cell<T> {
         let index = ffi::lua_upvalueindex(n as c_int);
-        // SAFETY: asking an upvalue for its type and size is always allowed.
+        // SAFETY: the type and size of any upvalue may be queried.
         let (kind, len) =
             unsafe { (ffi::lua_type(self.raw, index), ffi::lua_objlen(self.raw, index)) };
         assert!(kind == ffi::LUA_TUSERDATA && len == size_of::<T>(), "{}", type_name::<T>());
-        // SAFETY: our own userdata (scripts cannot make or change one, nor reach a native function's
-        // upvalues), written by `push_data` with a T; it lives while the function runs.
+        // SAFETY: `push_userdata` wrote a T to this userdata. Scripts cannot create or modify one,
+        // or access the upvalues of a native function. It lives while the function runs.
         unsafe { &*ffi::lua_touserdata(self.raw, index).cast::<Cell<T>>() }
     }
 
-    /// The string that is upvalue `n` of the running function.
+    /// Returns upvalue `n` of the running function as a string.
     pub(in crate::scripting) fn upvalue_bytes(&self, n: usize) -> Option<&'l [u8]> {
         let index = ffi::lua_upvalueindex(n as c_int);
         let mut len = 0;
-        // SAFETY: any upvalue may be asked for its text. It lives while the function runs, since only
-        // numbers are replaced in upvalues.
+        // SAFETY: any upvalue may be read as a string. It lives while the function runs, since only
+        // numeric upvalues are ever replaced.
         unsafe {
             let data = ffi::lua_tolstring(self.raw, index, &mut len);
             (!data.is_null()).then(|| std::slice::from_raw_parts(data.cast(), len))
         }
     }
 
-    /// The number that is upvalue `n` of the running function, 0 if it is none.
+    /// Returns upvalue `n` of the running function as a number, or 0 if it is not one.
     pub(in crate::scripting) fn upvalue_number(&self, n: usize) -> f64 {
-        // SAFETY: any upvalue may be asked for its number.
+        // SAFETY: any upvalue may be read as a number.
         unsafe { ffi::lua_tonumber(self.raw, ffi::lua_upvalueindex(n as c_int)) }
     }
 
-    /// Puts a number in the place of the one that is upvalue `n` of the running function.
+    /// Replaces the numeric upvalue `n` of the running function.
     pub(in crate::scripting) fn set_upvalue_number(&self, n: usize, number: f64) {
         let index = ffi::lua_upvalueindex(n as c_int);
-        // SAFETY: any upvalue may be asked for its type.
+        // SAFETY: the type of any upvalue may be queried.
         assert!(unsafe { ffi::lua_type(self.raw, index) } == ffi::LUA_TNUMBER, "not a number");
         self.push_number(number);
-        // SAFETY: the number is on top, and nobody has a reference to the one before.
+        // SAFETY: the new number is on top, and the old one cannot be borrowed.
         unsafe { ffi::lua_replace(self.raw, index) }
     }
 
     /// Pushes upvalue `n` of the running function.
     pub(in crate::scripting) fn push_upvalue(&self, n: usize) {
         self.reserve();
-        // SAFETY: there is room; a missing upvalue reads as nil.
+        // SAFETY: a stack slot is reserved, and a missing upvalue is read as nil.
         unsafe {
             let index = ffi::lua_upvalueindex(n as c_int);
             if ffi::lua_type(self.raw, index) == ffi::LUA_TNONE {
@@ -408,22 +420,22 @@ impl<'l> Frame<'l> {
     /// Pushes the table of globals.
     pub(in crate::scripting) fn push_globals(&self) {
         self.reserve();
-        // SAFETY: there is room.
+        // SAFETY: a stack slot is reserved.
         unsafe { ffi::lua_pushvalue(self.raw, ffi::LUA_GLOBALSINDEX) }
     }
 
-    /// Pops a table and makes it the table of globals of this thread.
+    /// Pops a table and installs it as the globals of this Lua thread.
     pub(in crate::scripting) fn pop_globals(&mut self) {
-        assert!(self.kind(-1) == Kind::Table);
+        assert!(self.kind(-1) == LuaType::Table);
         self.check_pop(1);
         // SAFETY: a table is on top.
         unsafe { ffi::lua_replace(self.raw, ffi::LUA_GLOBALSINDEX) }
     }
 
-    /// Pushes a slot of the registry, which scripts cannot see.
+    /// Pushes the value in a slot of the Lua registry, which scripts cannot access.
     pub(in crate::scripting) fn push_registry(&self, slot: i32) {
         self.reserve();
-        // SAFETY: there is room, and the registry is a table.
+        // SAFETY: a stack slot is reserved, and the registry is a table.
         unsafe { ffi::lua_rawgeti_(self.raw, ffi::LUA_REGISTRYINDEX, slot) }
     }
 
@@ -442,10 +454,10 @@ impl<'l> Frame<'l> {
     // Tables -----------------------------------------------------------------------------------
 
     fn check_table(&self, index: i32) {
-        assert!(self.kind(index) == Kind::Table, "not a table");
+        assert!(self.kind(index) == LuaType::Table, "not a table");
     }
 
-    /// Pops a key and pushes what the table at `index` holds under it.
+    /// Pops a key and pushes its value in the table at `index`.
     pub(in crate::scripting) fn raw_get(&mut self, index: i32) {
         self.check_table(index);
         self.check_pop(1);
@@ -464,21 +476,22 @@ impl<'l> Frame<'l> {
     pub(in crate::scripting) fn raw_get_item(&self, index: i32, n: i32) {
         self.check_table(index);
         self.reserve();
-        // SAFETY: a table, and room for the value.
+        // SAFETY: the value is a table, and a stack slot is reserved.
         unsafe { ffi::lua_rawgeti_(self.raw, index, n) }
     }
 
-    /// Pops a value and a key and stores them in the table at `index`. The key is neither nil nor NaN.
+    /// Pops a value and a key and stores them in the table at `index`. Panics if the key is nil or
+    /// NaN.
     pub(in crate::scripting) fn raw_set(&mut self, index: i32) {
         self.check_table(index);
         self.check_pop(2);
-        // Lua would raise for these.
+        // Lua would raise an error for these keys.
         let key_is_valid = match self.kind(-2) {
-            Kind::Nil | Kind::None => false,
-            Kind::Number => self.number(-2).is_some_and(|n| !n.is_nan()),
+            LuaType::Nil | LuaType::None => false,
+            LuaType::Number => self.number(-2).is_some_and(|n| !n.is_nan()),
             _ => true,
         };
-        assert!(key_is_valid, "not a key");
+        assert!(key_is_valid, "table key is nil or NaN");
         // SAFETY: a table, a valid key and a value.
         unsafe { ffi::lua_rawset(self.raw, index) }
     }
@@ -501,27 +514,29 @@ impl<'l> Frame<'l> {
         unsafe { ffi::lua_rawseti_(self.raw, index, n) }
     }
 
-    /// Pops a key and pushes the next key and its value, or nothing at the end (then false). The key
-    /// is one that this table gave, or nil to begin.
+    /// Pops a key and pushes the next key and its value. At the end, pushes nothing and returns
+    /// `false`. The key must come from this table, or be nil to start.
     pub(in crate::scripting) fn next(&mut self, index: i32) -> bool {
         self.check_table(index);
         self.check_pop(1);
         self.reserve();
-        // SAFETY: a table and a key of it; it is not changed during a walk by native code.
+        // SAFETY: a table and one of its keys. Native code does not modify a table while iterating
+        // over it.
         unsafe { ffi::lua_next(self.raw, index) != 0 }
     }
 
-    /// Pushes the metatable of the value at `index`; nothing and false if it has none.
+    /// Pushes the metatable of the value at `index`. Pushes nothing and returns `false` if it has
+    /// none.
     pub(in crate::scripting) fn push_metatable(&self, index: i32) -> bool {
         self.reserve();
         self.check_index(index);
-        // SAFETY: there is room.
+        // SAFETY: a stack slot is reserved.
         unsafe { ffi::lua_getmetatable(self.raw, index) != 0 }
     }
 
     /// Pops a table (or nil) and makes it the metatable of the value at `index`.
     pub(in crate::scripting) fn pop_metatable(&mut self, index: i32) {
-        assert!(matches!(self.kind(-1), Kind::Table | Kind::Nil), "not a metatable");
+        assert!(matches!(self.kind(-1), LuaType::Table | LuaType::Nil), "not a metatable");
         self.check_index(index);
         self.check_pop(1);
         // SAFETY: a table or nil is on top.
@@ -533,30 +548,32 @@ impl<'l> Frame<'l> {
     fn check_pop(&self, count: usize) {
         // SAFETY: a live state.
         let top = unsafe { ffi::lua_gettop(self.raw) };
-        assert!((top - self.arg_count) as usize >= count, "arguments are not popped");
+        assert!((top - self.arg_count) as usize >= count, "cannot pop arguments");
     }
 
     pub(in crate::scripting) fn pop(&mut self, count: usize) {
         self.check_pop(count);
-        // SAFETY: that many values are above the arguments.
+        // SAFETY: at least `count` values are above the arguments.
         unsafe { ffi::lua_settop(self.raw, -(count as c_int) - 1) }
     }
 
-    /// Pops down to `top`, a value that [`Frame::top`] gave.
+    /// Pops values until the stack has the size `top`, as returned earlier by [`Frame::top`].
     pub(in crate::scripting) fn pop_to(&mut self, top: i32) {
         assert!(top >= self.arg_count && top <= self.top());
-        // SAFETY: between the arguments and the present top.
+        // SAFETY: `top` is between the argument count and the current top.
         unsafe { ffi::lua_settop(self.raw, top) }
     }
 
-    /// Drops the arguments after the first `count`, so that results have their room. Where one of them is
-    /// a string they stay: its bytes may be lent. Asked before anything is pushed.
-    pub(in crate::scripting) fn drop_numbers_after(&mut self, count: usize) {
-        assert!(self.top() == self.arg_count, "something was pushed");
+    /// Drops the arguments after the first `count` to free stack space for results, if they are all
+    /// numbers or nil. A string may still be borrowed. Must be called before anything is pushed.
+    pub(in crate::scripting) fn truncate_numeric_args(&mut self, count: usize) {
+        assert!(self.top() == self.arg_count, "values were pushed above the arguments");
         let kept = count as c_int;
-        if ((kept + 1)..=self.arg_count).all(|n| matches!(self.kind(n), Kind::Number | Kind::Nil)) {
+        if ((kept + 1)..=self.arg_count)
+            .all(|n| matches!(self.kind(n), LuaType::Number | LuaType::Nil))
+        {
             self.arg_count = self.arg_count.min(kept);
-            // SAFETY: no more than there are, and nobody has a reference to a number.
+            // SAFETY: the stack only shrinks, and the dropped values cannot be borrowed.
             unsafe { ffi::lua_settop(self.raw, self.arg_count) }
         }
     }
@@ -565,7 +582,7 @@ impl<'l> Frame<'l> {
     pub(in crate::scripting) fn remove(&mut self, index: i32) {
         assert!(index < 0);
         self.check_pop(index.unsigned_abs() as usize);
-        // SAFETY: the position exists and is no argument.
+        // SAFETY: the position exists and is not an argument.
         unsafe { ffi::lua_remove(self.raw, index) }
     }
 
@@ -573,26 +590,27 @@ impl<'l> Frame<'l> {
     pub(in crate::scripting) fn insert(&mut self, index: i32) {
         assert!(index < 0);
         self.check_pop(index.unsigned_abs() as usize);
-        // SAFETY: the position exists and is no argument.
+        // SAFETY: the position exists and is not an argument.
         unsafe { ffi::lua_insert(self.raw, index) }
     }
 
     // Calls and errors -------------------------------------------------------------------------
 
-    /// Calls the function below the top `arg_count` values, catching errors. On success the results are
-    /// on the stack in place of function and arguments, otherwise the error value is.
+    /// Calls the function below the top `arg_count` values in protected mode. The function and its
+    /// arguments are replaced with the results, or with the error value.
     pub(in crate::scripting) fn protected_call(&mut self, arg_count: usize) -> Result<(), Raised> {
         self.check_pop(arg_count + 1);
-        // SAFETY: function and arguments are on the stack; errors inside end in this call.
+        // SAFETY: the function and its arguments are on the stack, and this call catches all
+        // errors.
         let status = unsafe { ffi::lua_pcall(self.raw, arg_count as c_int, ffi::LUA_MULTRET, 0) };
         if status == ffi::LUA_OK { Ok(()) } else { Err(Raised) }
     }
 
-    /// Compiles source text; pushes the function, or the error message.
+    /// Compiles source code and pushes the function, or the error message.
     ///
-    /// The collector rests meanwhile: at first the parser of Lua 5.1 holds the name of the chunk where
-    /// the collector does not see it (CVE-2025-49844). And no text is longer than the parser can
-    /// count in a bracket of `=` (CVE-2025-46819).
+    /// The garbage collector is stopped meanwhile, because the Lua 5.1 parser does not anchor the
+    /// chunk name at first (CVE-2025-49844). The source length is limited, because the parser's
+    /// count of `=` in a long bracket can overflow (CVE-2025-46819).
     pub(in crate::scripting) fn load(&mut self, source: &[u8], name: &CStr) -> Result<(), Raised> {
         self.reserve();
         if source.len() > SOURCE_MAX {
@@ -610,33 +628,34 @@ impl<'l> Frame<'l> {
         if status == ffi::LUA_OK { Ok(()) } else { Err(Raised) }
     }
 
-    /// Who is running at `level`: 0 is this native function, 1 its caller.
-    pub(in crate::scripting) fn caller(&self, level: i32) -> Option<Caller> {
+    /// Returns the function at `level` of the call stack: 0 is this native function, and 1 its
+    /// caller.
+    pub(in crate::scripting) fn call_info(&self, level: i32) -> Option<CallInfo> {
         self.reserve();
-        // SAFETY: lua_Debug is plain data that getstack and getinfo fill; the strings they point to live
-        // while the function is active, and are copied here.
+        // SAFETY: `lua_Debug` is plain data that `lua_getstack` and `lua_getinfo` fill in. Its
+        // strings live while the function is active, and are copied here.
         unsafe {
             let mut debug = std::mem::zeroed::<ffi::lua_Debug>();
             if ffi::lua_getstack(self.raw, level, &mut debug) == 0 {
                 return None;
             }
             ffi::lua_getinfo(self.raw, c"nSl".as_ptr(), &mut debug);
-            Some(Caller {
+            Some(CallInfo {
                 source: c_bytes(debug.source).to_vec(),
                 line: debug.currentline,
-                native: c_bytes(debug.what) == b"C",
+                is_native: c_bytes(debug.what) == b"C",
             })
         }
     }
 
-    /// An error whose message begins with the position of the caller, as Lua's own do.
+    /// Pushes an error message that starts with the position of the caller, like `luaL_error`.
     pub(in crate::scripting) fn raise(&self, message: impl AsRef<[u8]>) -> Raised {
         self.raise_at(1, message.as_ref())
     }
 
-    /// An error with the position of the function at `level`.
+    /// Pushes an error message that starts with the position of the function at `level`.
     pub(in crate::scripting) fn raise_at(&self, level: i32, message: &[u8]) -> Raised {
-        self.make_room_for_error();
+        self.reserve_for_error();
         // SAFETY: luaL_where pushes one string.
         unsafe { ffi::luaL_where(self.raw, level) };
         let mut text = self.bytes(-1).unwrap_or_default().to_vec();
@@ -645,27 +664,29 @@ impl<'l> Frame<'l> {
         Raised
     }
 
-    /// An error without a position.
+    /// Pushes an error message without a position.
     pub(in crate::scripting) fn raise_plain(&self, message: impl AsRef<[u8]>) -> Raised {
-        self.make_room_for_error();
+        self.reserve_for_error();
         self.push_bytes(message.as_ref());
         Raised
     }
 
-    /// Drops what the function has pushed if the stack is full: an error is all that is left of it.
-    fn make_room_for_error(&self) {
-        if !self.has_room(4) {
-            // SAFETY: the arguments stay, and nothing refers to values above them by position any more.
+    /// If the stack is full, drops everything that the function has pushed. Only the error is
+    /// needed.
+    fn reserve_for_error(&self) {
+        if !self.check_stack(4) {
+            // SAFETY: the arguments stay, and the values above them are no longer referred to by
+            // position.
             unsafe { ffi::lua_settop(self.raw, self.arg_count) };
         }
         self.reserve();
     }
 
-    /// `bad argument #n to 'function' (message)`.
+    /// Pushes the error `bad argument #n to 'function' (message)`.
     pub(in crate::scripting) fn arg_error(&self, n: usize, message: &str) -> Raised {
         let (mut n, mut is_self) = (n, false);
         let mut name = b"?".to_vec();
-        // SAFETY: as in `caller`.
+        // SAFETY: as in `call_info`.
         unsafe {
             let mut debug = std::mem::zeroed::<ffi::lua_Debug>();
             if ffi::lua_getstack(self.raw, 0, &mut debug) == 0 {
@@ -696,7 +717,7 @@ impl<'l> Frame<'l> {
         self.number(n as i32).ok_or_else(|| self.type_error(n, "number"))
     }
 
-    /// An integer argument, truncated as C does it.
+    /// Returns argument `n` as an integer, truncated like a C cast.
     pub(in crate::scripting) fn check_integer(&self, n: usize) -> Result<i64, Raised> {
         self.check_number(n).map(truncate)
     }
@@ -706,20 +727,24 @@ impl<'l> Frame<'l> {
     }
 
     pub(in crate::scripting) fn check_table_arg(&self, n: usize) -> Result<(), Raised> {
-        if self.kind(n as i32) == Kind::Table { Ok(()) } else { Err(self.type_error(n, "table")) }
+        if self.kind(n as i32) == LuaType::Table {
+            Ok(())
+        } else {
+            Err(self.type_error(n, "table"))
+        }
     }
 }
 
-/// The conversion of a double to an integer that x86-64 makes in C: what does not fit is the minimum.
+/// Converts a double to an integer like a C cast on x86-64: out-of-range values become `i64::MIN`.
 pub(in crate::scripting) fn truncate(number: f64) -> i64 {
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
     if (-LIMIT..LIMIT).contains(&number) { number as i64 } else { i64::MIN }
 }
 
-/// The bytes of a C string; empty for null.
+/// Returns the bytes of a C string, or an empty slice for a null pointer.
 ///
 /// # Safety
-/// `data` is null or a C string that lives for `'a`.
+/// `data` must be null or a C string that lives for `'a`.
 unsafe fn c_bytes<'a>(data: *const c_char) -> &'a [u8] {
     if data.is_null() {
         return b"";
@@ -728,18 +753,19 @@ unsafe fn c_bytes<'a>(data: *const c_char) -> &'a [u8] {
     unsafe { CStr::from_ptr(data) }.to_bytes()
 }
 
-/// The C function behind [`Frame::push_protected_call`].
-unsafe extern "C-unwind" fn catch<F>(raw: *mut ffi::lua_State) -> c_int
+/// The C function for [`Frame::push_protected_call`].
+unsafe extern "C-unwind" fn pcall_trampoline<F>(raw: *mut ffi::lua_State) -> c_int
 where
     F: Fn(&mut Frame<'_>) -> LuaResult + Copy + 'static,
 {
-    // SAFETY: Lua calls with a live state, whose stack holds the arguments and has LUA_MINSTACK free
-    // places; there is no `Frame` yet whose arguments would be popped.
+    // SAFETY: Lua passes a live state whose stack holds the arguments and has LUA_MINSTACK free
+    // slots. No `Frame` exists yet, so no borrowed argument is popped.
     unsafe {
         let arg_count = ffi::lua_gettop(raw);
         ffi::lua_pushboolean(raw, 1);
         if arg_count == 0 {
-            // Valkey calls its own first result here, and so reports a boolean.
+            // Without arguments, Valkey calls its own first result and so reports an attempt to
+            // call a boolean.
             ffi::lua_pushboolean(raw, 1);
         } else {
             ffi::lua_insert(raw, 1);
@@ -752,18 +778,19 @@ where
     }
 }
 
-/// The C function behind a native function. It owns nothing when it raises.
+/// The C function for a native function. It owns nothing when it raises an error.
 unsafe extern "C-unwind" fn trampoline<F>(raw: *mut ffi::lua_State) -> c_int
 where
     F: Fn(&mut Frame<'_>) -> LuaResult + Copy + 'static,
 {
-    // SAFETY: F is zero-sized (checked where it is pushed), so any aligned pointer is a reference to it.
+    // SAFETY: F is zero-sized (checked where it is pushed), so any aligned pointer is a reference
+    // to it.
     let function = unsafe { ptr::NonNull::<F>::dangling().as_ref() };
-    // SAFETY: Lua calls with a live state whose stack holds the arguments.
+    // SAFETY: Lua passes a live state whose stack holds the arguments.
     let mut frame = unsafe { Frame::new(raw) };
     match function(&mut frame) {
         Ok(count) => {
-            assert!(count <= frame.top() as usize, "no such results");
+            assert!(count <= frame.top() as usize, "result count exceeds the stack size");
             count as c_int
         }
         // SAFETY: the error value is on top, and nothing here needs dropping.
@@ -771,12 +798,12 @@ where
     }
 }
 
-/// The C function behind [`Frame::push_calling_function`]. What it owns is plain data, so any error may
-/// pass through.
-unsafe extern "C-unwind" fn take_steps<S, F>(raw: *mut ffi::lua_State) -> c_int
+/// The C function for [`Frame::push_resumable_function`]. It owns only plain data, so errors may
+/// unwind through it.
+unsafe extern "C-unwind" fn resumable_trampoline<S, F>(raw: *mut ffi::lua_State) -> c_int
 where
     S: Copy + 'static,
-    F: Fn(&mut Frame<'_>, &mut Option<S>) -> Result<Step, Raised> + Copy + 'static,
+    F: Fn(&mut Frame<'_>, &mut Option<S>) -> Result<NativeAction, Raised> + Copy + 'static,
 {
     // SAFETY: as in `trampoline`.
     let function = unsafe { ptr::NonNull::<F>::dangling().as_ref() };
@@ -785,16 +812,16 @@ where
     let mut state = None;
     loop {
         match function(&mut frame, &mut state) {
-            Ok(Step::Return(count)) => {
+            Ok(NativeAction::Return(count)) => {
                 frame.check_pop(count);
                 return count as c_int;
             }
-            Ok(Step::Call(arg_count)) => {
+            Ok(NativeAction::Call(arg_count)) => {
                 frame.check_pop(arg_count + 1);
                 // SAFETY: function and arguments are on the stack, and nothing here needs dropping.
                 unsafe { ffi::lua_call(raw, arg_count as c_int, 1) }
             }
-            Ok(Step::Index(table)) => {
+            Ok(NativeAction::Index(table)) => {
                 frame.check_table(table);
                 frame.check_pop(1);
                 // SAFETY: a table, and a key on top; nothing here needs dropping.

@@ -1,20 +1,24 @@
-//! The Lua interpreter behind an interface that the rest of the server can use without `unsafe`.
+//! A safe wrapper around the Lua C API.
 //!
-//! [`State`] owns one interpreter; [`Frame`] is what a native function sees of it: its arguments and
-//! a stack to push on. This folder is the only place that touches the C API, and it keeps two promises:
+//! [`LuaState`] owns one interpreter. [`Frame`] is the view of a native function: its arguments and
+//! the stack above them. This module is the only user of the C API, and it maintains two
+//! invariants:
 //!
-//! - No Lua error is raised while Rust values that need dropping are alive. Lua raises by `longjmp`,
-//!   which runs no destructors, so a native function *returns* [`Raised`] and the trampoline, which
-//!   owns nothing, raises. The calls that a [`Frame`] makes cannot raise on their own: they
-//!   are raw (no metamethods), their keys are checked, and the allocator never reports failure.
-//! - A slice of an argument lives as long as the argument: the arguments at the bottom of a frame are
-//!   never popped, which every pop checks.
+//! - No Lua error is raised while Rust values that need dropping are alive. Lua raises errors with
+//!   `longjmp`, which runs no destructors. A native function therefore *returns* [`Raised`], and a
+//!   trampoline that owns nothing raises the error. The operations of a [`Frame`] cannot raise
+//!   errors themselves: they are raw (no metamethods), their keys are checked, and the allocator
+//!   never reports failure.
+//! - A slice of an argument is valid for the whole call, because arguments are never popped. Every
+//!   pop checks this.
 //!
-//! Knows nothing of commands, replies or scripts.
+//! This module does not know about commands, replies or scripts.
 
 mod frame;
 mod sort;
 mod state;
 
-pub(super) use frame::{Frame, Kind, LuaResult, NESTING_MAX, NESTING_ROOM, Raised, Step, truncate};
-pub(super) use state::{FunctionRef, State};
+pub(super) use frame::{
+    Frame, LuaResult, LuaType, NESTING_MAX, NESTING_STACK_SLOTS, NativeAction, Raised, truncate,
+};
+pub(super) use state::{FunctionRef, LuaState};

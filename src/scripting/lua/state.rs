@@ -1,6 +1,6 @@
-//! An interpreter: its memory, its functions, its calls.
+//! A Lua interpreter: memory management, compilation and calls.
 
-#![expect(unsafe_code, reason = "the C API of Lua; see the promises in the module above")]
+#![expect(unsafe_code, reason = "calls the Lua C API; see the invariants in the parent module")]
 
 use std::alloc::{self, Layout};
 use std::cell::Cell;
@@ -11,50 +11,50 @@ use std::time::{Duration, Instant};
 use mlua::ffi;
 
 use super::frame::{Frame, LuaResult, Raised};
-use crate::scripting::context::Context;
+use crate::scripting::context::LuaContext;
 use crate::scripting::host::{Interrupt, ScriptHost};
-use crate::sys::{RoomCheck, temporary};
+use crate::sys::{CapacityCheck, temporary};
 use crate::types::size_class;
 
-/// How many virtual-machine instructions run between two looks at the clock.
+/// Number of VM instructions between calls to the host's `tick`.
 const INSTRUCTIONS_PER_TICK: c_int = 1000;
 
-/// Lua collects its garbage while scripts run. It is worth a look once it may be as much as all that lives, and this:
-/// with more, what scripts take would not stay in the core's own caches.
+/// A collection starts once the garbage may exceed the live data by this many bytes. With a larger
+/// value, the working set of scripts would not fit in the CPU core's private caches.
 const GARBAGE_MIN: usize = 64 << 10;
 
-/// Between two looks at the clock, in Lua's unit of a kilobyte.
-const COLLECTED_AT_ONCE: c_int = 64;
+/// The size of one incremental GC step, in kilobytes. The clock is checked between steps.
+const GC_STEP_KB: c_int = 64;
 
-/// What belongs to one interpreter and is reached from every frame of it.
+/// The per-interpreter state that every frame can access.
 pub(super) struct Shared {
-    pub(super) context: Context,
+    pub(super) context: LuaContext,
     bytes: Cell<usize>,
-    /// The host of the call in progress. Taken out while it runs, so it is never borrowed twice.
+    /// The host of the current call. It is taken out while in use, so it is never borrowed twice.
     host: Cell<Option<NonNull<dyn ScriptHost>>>,
-    /// What native functions did since one of them last had the host asked; see [`Frame::spend`].
+    /// Work done by native functions since the last tick. See [`Frame::charge_steps`].
     steps: Cell<usize>,
 }
 
-/// A function kept in the registry of one interpreter.
+/// A reference to a function in the Lua registry of one interpreter.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::scripting) struct FunctionRef(i32);
 
-/// One Lua interpreter. It stays on the thread that made it.
-pub(in crate::scripting) struct State {
+/// A Lua interpreter. It stays on the thread that created it.
+pub(in crate::scripting) struct LuaState {
     raw: NonNull<ffi::lua_State>,
     shared: NonNull<Shared>,
     error_handler: Option<FunctionRef>,
-    /// Bytes that were left when the garbage was last collected.
-    living: usize,
-    /// There may be more: what became garbage while it was collected, and the table of strings, which
-    /// halves each time.
+    /// The heap size after the last collection.
+    live_bytes: usize,
+    /// Set while further collection cycles may free more: objects that became garbage during a
+    /// cycle, and the string table, which halves in each one.
     is_collecting: bool,
 }
 
-impl State {
-    /// Makes an interpreter with Lua's base, table, string, math, os and debug libraries and no other.
-    pub(in crate::scripting) fn new(context: Context) -> State {
+impl LuaState {
+    /// Creates an interpreter with only the base, table, string, math and os libraries.
+    pub(in crate::scripting) fn new(context: LuaContext) -> LuaState {
         let shared = Box::new(Shared {
             context,
             bytes: Cell::new(0),
@@ -65,10 +65,10 @@ impl State {
         // SAFETY: `allocate` follows lua_Alloc's contract, and its data outlives the interpreter.
         let raw = unsafe { ffi::lua_newstate(allocate, shared.as_ptr().cast()) };
         let raw = NonNull::new(raw).expect("the allocator never returns null");
-        // SAFETY: a fresh state. The libraries are opened as their documentation demands, each by a call
-        // with its name; they raise only for lack of memory, which does not happen.
+        // SAFETY: a fresh state. Each library is opened as documented, by a call with its name.
+        // That can only fail for lack of memory, which the allocator never reports.
         unsafe {
-            ffi::lua_atpanic(raw.as_ptr(), die);
+            ffi::lua_atpanic(raw.as_ptr(), on_panic);
             for (name, open) in [
                 (c"", ffi::luaopen_base as ffi::lua_CFunction),
                 (c"table", ffi::luaopen_table),
@@ -81,19 +81,20 @@ impl State {
                 ffi::lua_call(raw.as_ptr(), 1, 0);
             }
         }
-        State { raw, shared, error_handler: None, living: 0, is_collecting: false }
+        LuaState { raw, shared, error_handler: None, live_bytes: 0, is_collecting: false }
     }
 
-    /// Lets `build` work on the bare interpreter.
+    /// Calls `build` with direct access to the interpreter, outside any script.
     pub(in crate::scripting) fn configure(&mut self, build: impl FnOnce(&mut Frame<'_>)) {
         let mut frame = self.frame();
         let top = frame.top();
         build(&mut frame);
         frame.pop_to(top);
-        self.plan_collection(self.bytes());
+        self.set_gc_pause(self.bytes());
     }
 
-    /// The function that sees every error of [`State::call`] first and may replace it.
+    /// Sets the message handler for [`LuaState::call`], which sees every error first and may
+    /// replace it.
     pub(in crate::scripting) fn set_error_handler<F>(&mut self, handler: F)
     where
         F: Fn(&mut Frame<'_>) -> LuaResult + Copy + 'static,
@@ -104,7 +105,7 @@ impl State {
         self.error_handler = Some(handler);
     }
 
-    /// Compiles source text; the error is Lua's message.
+    /// Compiles source code. On failure, returns Lua's error message.
     pub(in crate::scripting) fn compile(
         &mut self,
         source: &[u8],
@@ -121,13 +122,13 @@ impl State {
         }
     }
 
-    /// Lets go of a compiled function.
-    pub(in crate::scripting) fn forget(&mut self, function: FunctionRef) {
+    /// Releases a function, so that it can be garbage collected.
+    pub(in crate::scripting) fn release_function(&mut self, function: FunctionRef) {
         self.frame().free_registry(function.0);
     }
 
-    /// Calls `function` with the values that `push_arguments` pushes and counts. `finish` finds the one
-    /// result, or the error value, on top of the stack.
+    /// Calls `function`. `push_arguments` pushes the arguments and returns their count. `finish` is
+    /// called with the single result, or the error value, on top of the stack.
     pub(in crate::scripting) fn call<'h, R>(
         &mut self,
         function: FunctionRef,
@@ -137,8 +138,8 @@ impl State {
     ) -> R {
         let raw = self.raw.as_ptr();
         let host = NonNull::from(host);
-        // SAFETY: only the lifetime changes. The pointer is removed again below, before this function
-        // returns, hence while the borrow of `host` still lasts.
+        // SAFETY: only the lifetime changes. The pointer is removed again before this function
+        // returns, while `host` is still borrowed.
         let host = unsafe {
             std::mem::transmute::<NonNull<dyn ScriptHost + 'h>, NonNull<dyn ScriptHost>>(host)
         };
@@ -156,9 +157,10 @@ impl State {
         let arg_count = push_arguments(&mut frame);
         assert!(frame.top() == base + 2 + arg_count as i32);
         let handler_index = if error_handler.is_some() { base + 1 } else { 0 };
-        // SAFETY: handler, function and arguments are on the stack; errors inside end in this call.
+        // SAFETY: the handler, the function and its arguments are on the stack, and this call
+        // catches all errors.
         let status = unsafe {
-            ffi::lua_sethook(raw, Some(tick), ffi::LUA_MASKCOUNT, INSTRUCTIONS_PER_TICK);
+            ffi::lua_sethook(raw, Some(count_hook), ffi::LUA_MASKCOUNT, INSTRUCTIONS_PER_TICK);
             let status = ffi::lua_pcall(raw, arg_count as c_int, 1, handler_index);
             ffi::lua_sethook(raw, None, 0, 0);
             status
@@ -168,45 +170,46 @@ impl State {
         shared.host.set(outer);
         frame.context().random.end_script();
         frame.pop_to(base);
-        shared.context.check_room(&mut RoomCheck::new(false));
+        shared.context.check_buffers(&mut CapacityCheck::new(false));
         finished
     }
 
-    /// Has Lua begin its next collection when there may be enough garbage beside so many bytes that live.
-    fn plan_collection(&mut self, living: usize) {
-        let percent = 200 + GARBAGE_MIN * 100 / living.max(GARBAGE_MIN / 100);
+    /// Sets the GC pause so that the next cycle starts at twice `live_bytes` plus [`GARBAGE_MIN`].
+    fn set_gc_pause(&mut self, live_bytes: usize) {
+        let percent = 200 + GARBAGE_MIN * 100 / live_bytes.max(GARBAGE_MIN / 100);
         // SAFETY: a live state.
         unsafe { ffi::lua_gc(self.raw.as_ptr(), ffi::LUA_GCSETPAUSE, percent as c_int) };
     }
 
-    /// Collects the garbage that scripts left, if that may be much, for so long at the most. To be called
-    /// again and again.
-    pub(in crate::scripting) fn collect_leftovers(&mut self, max: Duration) {
-        if !self.is_collecting && self.bytes() > 2 * self.living + GARBAGE_MIN {
-            (self.is_collecting, self.living) = (true, usize::MAX);
+    /// Collects garbage incrementally for at most `time_limit`, if the heap has grown enough. Must
+    /// be called periodically.
+    pub(in crate::scripting) fn collect_garbage(&mut self, time_limit: Duration) {
+        if !self.is_collecting && self.bytes() > 2 * self.live_bytes + GARBAGE_MIN {
+            (self.is_collecting, self.live_bytes) = (true, usize::MAX);
         }
-        let begin = Instant::now();
-        while self.is_collecting && begin.elapsed() < max {
-            // SAFETY: a live state; there are no finalizers, so nothing of a script runs.
-            let is_end =
-                unsafe { ffi::lua_gc(self.raw.as_ptr(), ffi::LUA_GCSTEP, COLLECTED_AT_ONCE) } == 1;
-            if is_end {
-                let before = self.living;
-                self.living = self.bytes();
-                // It may also be more, if a script ran meanwhile.
-                self.is_collecting = self.living.abs_diff(before) > before / 8;
-                self.plan_collection(self.living);
+        let start = Instant::now();
+        while self.is_collecting && start.elapsed() < time_limit {
+            // SAFETY: a live state. There are no finalizers, so no script code runs.
+            let is_cycle_complete =
+                unsafe { ffi::lua_gc(self.raw.as_ptr(), ffi::LUA_GCSTEP, GC_STEP_KB) } == 1;
+            if is_cycle_complete {
+                let before = self.live_bytes;
+                self.live_bytes = self.bytes();
+                // Continue until the size is stable. It may also have grown, if a script ran in the
+                // meantime.
+                self.is_collecting = self.live_bytes.abs_diff(before) > before / 8;
+                self.set_gc_pause(self.live_bytes);
             }
         }
     }
 
-    /// Bytes that the interpreter holds.
+    /// Returns the size of the Lua heap in bytes.
     pub(in crate::scripting) fn bytes(&self) -> usize {
         // SAFETY: `shared` lives as long as `self`.
         unsafe { self.shared.as_ref() }.bytes.get()
     }
 
-    pub(in crate::scripting) fn context(&self) -> &Context {
+    pub(in crate::scripting) fn context(&self) -> &LuaContext {
         // SAFETY: `shared` lives as long as `self`.
         &unsafe { self.shared.as_ref() }.context
     }
@@ -217,10 +220,10 @@ impl State {
     }
 }
 
-impl Drop for State {
+impl Drop for LuaState {
     fn drop(&mut self) {
-        // SAFETY: both were made in `new` and are used no more; the interpreter goes first since its
-        // last deallocations count in `shared`.
+        // SAFETY: both were created in `new` and are no longer used. The interpreter is closed
+        // first, because its last deallocations update `shared`.
         unsafe {
             ffi::lua_close(self.raw.as_ptr());
             drop(Box::from_raw(self.shared.as_ptr()));
@@ -229,31 +232,32 @@ impl Drop for State {
 }
 
 impl Frame<'_> {
-    /// Pops a function to keep it.
+    /// Pops a function and stores it in the Lua registry.
     pub(in crate::scripting) fn pop_function(&mut self) -> FunctionRef {
         FunctionRef(self.pop_to_registry())
     }
 
-    /// Lets go of a function that was kept.
-    pub(in crate::scripting) fn forget(&self, function: FunctionRef) {
+    /// Releases a function, so that it can be garbage collected.
+    pub(in crate::scripting) fn release_function(&self, function: FunctionRef) {
         self.free_registry(function.0);
     }
 
-    /// Lends the host of the call in progress; `None` outside of one.
+    /// Calls `f` with the host of the current call. Returns `None` outside a call.
     pub(in crate::scripting) fn with_host<R>(
         &self,
-        work: impl FnOnce(&mut dyn ScriptHost) -> R,
+        f: impl FnOnce(&mut dyn ScriptHost) -> R,
     ) -> Option<R> {
         let shared = self.shared();
         let mut host = shared.host.take()?;
-        // SAFETY: `State::call` borrows the host mutably until after it removed this pointer, and having
-        // taken it here nobody else reaches it during `work`.
-        let result = work(unsafe { host.as_mut() });
+        // SAFETY: `LuaState::call` borrows the host mutably until it has removed this pointer. The
+        // pointer was taken above, so no other code can use it during `f`.
+        let result = f(unsafe { host.as_mut() });
         shared.host.set(Some(host));
         Some(result)
     }
 
-    /// Asks the host whether the script may go on. The error if not: the script cannot catch it.
+    /// Calls the host's `tick`. If the host stops the script, returns an error that it cannot
+    /// catch.
     pub(in crate::scripting) fn tick(&self) -> Result<(), Raised> {
         match self.with_host(|host| host.tick()) {
             Some(Interrupt::Stop(message)) => Err(self.stop(message)),
@@ -261,9 +265,9 @@ impl Frame<'_> {
         }
     }
 
-    /// A native function that can take long tells here what it did, in steps that take about as long as
-    /// an instruction of Lua: no hook is called meanwhile.
-    pub(in crate::scripting) fn spend(&self, steps: usize) -> Result<(), Raised> {
+    /// Accounts for work in a native function, where the instruction hook does not run, and ticks
+    /// when enough has accumulated. One step is roughly the cost of one Lua instruction.
+    pub(in crate::scripting) fn charge_steps(&self, steps: usize) -> Result<(), Raised> {
         let shared = self.shared();
         let steps = shared.steps.get().saturating_add(steps);
         if steps < INSTRUCTIONS_PER_TICK as usize {
@@ -274,19 +278,19 @@ impl Frame<'_> {
         self.tick()
     }
 
-    /// An error that the script cannot catch: the next line raises it again, wherever that is.
+    /// Stops the script with an error that it cannot catch: a line hook raises the error again.
     pub(in crate::scripting) fn abandon(&self) -> Raised {
         self.stop("abandoned")
     }
 
     fn stop(&self, message: &str) -> Raised {
         // SAFETY: a live state.
-        unsafe { ffi::lua_sethook(self.raw(), Some(tick), ffi::LUA_MASKLINE, 0) };
+        unsafe { ffi::lua_sethook(self.raw(), Some(count_hook), ffi::LUA_MASKLINE, 0) };
         self.raise_plain(message)
     }
 }
 
-/// Lua's allocator. Running out of memory ends the process, so Lua never sees it.
+/// The Lua allocator. Running out of memory aborts the process, so Lua never sees a failure.
 unsafe extern "C" fn allocate(
     data: *mut c_void,
     block: *mut c_void,
@@ -294,12 +298,14 @@ unsafe extern "C" fn allocate(
     new_len: usize,
 ) -> *mut c_void {
     // Lua needs alignment for doubles and pointers.
-    let layout = |len| Layout::from_size_align(len, 8).expect("Lua asks for less than isize::MAX");
+    let layout =
+        |len| Layout::from_size_align(len, 8).expect("allocation size is below isize::MAX");
     // SAFETY: `data` is the `Shared` given to lua_newstate.
     let bytes = unsafe { &(*data.cast::<Shared>()).bytes };
     let old_len = if block.is_null() { 0 } else { old_len };
     bytes.set(bytes.get() + new_len - old_len);
-    // Most of Lua's heap is garbage, and no eviction would shrink the rest.
+    // Exclude the Lua heap from `maxmemory`: most of it is garbage, and eviction cannot shrink the
+    // rest.
     let allocated = |len| if len == 0 { 0 } else { size_class(len) as i64 };
     temporary::exclude(allocated(new_len) - allocated(old_len));
     if new_len == 0 {
@@ -309,27 +315,27 @@ unsafe extern "C" fn allocate(
         }
         return ptr::null_mut();
     }
-    let fresh = if old_len == 0 {
+    let new_block = if old_len == 0 {
         // SAFETY: the size is not zero.
         unsafe { alloc::alloc(layout(new_len)) }
     } else {
-        // SAFETY: allocated here with the old size; the new one is not zero.
+        // SAFETY: the block was allocated here with the old size, and the new size is not zero.
         unsafe { alloc::realloc(block.cast(), layout(old_len), new_len) }
     };
-    if fresh.is_null() {
+    if new_block.is_null() {
         alloc::handle_alloc_error(layout(new_len));
     }
-    fresh.cast()
+    new_block.cast()
 }
 
-/// Reached by an error outside of every protected call: the interpreter cannot go on.
-unsafe extern "C-unwind" fn die(_raw: *mut ffi::lua_State) -> c_int {
+/// Handles an error outside any protected call, from which the interpreter cannot recover.
+unsafe extern "C-unwind" fn on_panic(_raw: *mut ffi::lua_State) -> c_int {
     std::process::abort()
 }
 
-/// The count hook: asks the host whether the script may go on.
-unsafe extern "C-unwind" fn tick(raw: *mut ffi::lua_State, _: *mut ffi::lua_Debug) {
-    // SAFETY: Lua calls hooks with a live state and LUA_MINSTACK room.
+/// The instruction hook, which lets the host suspend or stop the script.
+unsafe extern "C-unwind" fn count_hook(raw: *mut ffi::lua_State, _: *mut ffi::lua_Debug) {
+    // SAFETY: Lua calls hooks with a live state and LUA_MINSTACK free slots.
     let frame = unsafe { Frame::new(raw) };
     if let Err(Raised) = frame.tick() {
         // SAFETY: the error value is on top, and nothing here needs dropping.

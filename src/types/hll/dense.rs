@@ -1,38 +1,39 @@
-//! Dense registers, 6 bits each and lowest first, from and to a byte each.
+//! The dense encoding: 6 bits per register, least significant first. Converts from and to one byte
+//! per register.
 #![cfg_attr(
     target_arch = "x86_64",
-    expect(unsafe_code, reason = "calls code for AVX2 where there is that")
+    expect(unsafe_code, reason = "calls AVX2 code after runtime detection")
 )]
 
 use super::REGISTERS;
 
-/// Bytes of all registers where they are dense.
+/// Size of all registers in the dense encoding.
 pub(super) const DENSE_BYTES: usize = REGISTERS * 6 / 8;
 
-/// Raises each register to what it is in `dense`.
+/// Sets each register to the maximum of itself and the corresponding register in `dense`.
 pub(super) fn merge(registers: &mut [u8; REGISTERS], dense: &[u8; DENSE_BYTES]) {
     #[cfg(target_arch = "x86_64")]
     if std::arch::is_x86_feature_detected!("avx2") {
-        // SAFETY: just looked.
+        // SAFETY: AVX2 support was detected above.
         return unsafe { avx2::merge(registers, dense) };
     }
-    merge_by_eight(registers, dense);
+    merge_scalar(registers, dense);
 }
 
-/// Writes all registers.
+/// Packs all registers into `dense`.
 pub(super) fn write(registers: &[u8; REGISTERS], dense: &mut [u8; DENSE_BYTES]) {
     #[cfg(target_arch = "x86_64")]
     if std::arch::is_x86_feature_detected!("avx2") {
-        // SAFETY: just looked.
+        // SAFETY: AVX2 support was detected above.
         return unsafe { avx2::write(registers, dense) };
     }
-    write_by_eight(registers, dense);
+    write_scalar(registers, dense);
 }
 
-/// Raises one register to `rank` if it is lower; whether it was.
-pub(super) fn raise(dense: &mut [u8], index: usize, rank: u8) -> bool {
+/// Raises one register to `rank` if it is lower. Returns `true` if it changed.
+pub(super) fn raise_register(dense: &mut [u8], index: usize, rank: u8) -> bool {
     let (at, shift) = (index * 6 / 8, index * 6 % 8);
-    // The last register ends with its byte.
+    // The last register ends on a byte boundary and has no next byte.
     let next = dense.get(at + 1).copied().unwrap_or(0);
     let both = u16::from_le_bytes([dense[at], next]);
     if (both >> shift & 63) as u8 >= rank {
@@ -46,7 +47,7 @@ pub(super) fn raise(dense: &mut [u8], index: usize, rank: u8) -> bool {
     true
 }
 
-fn merge_by_eight(registers: &mut [u8; REGISTERS], dense: &[u8; DENSE_BYTES]) {
+fn merge_scalar(registers: &mut [u8; REGISTERS], dense: &[u8; DENSE_BYTES]) {
     for (registers, group) in registers.as_chunks_mut::<8>().0.iter_mut().zip(dense.as_chunks().0) {
         for (register, other) in registers.iter_mut().zip(unpack(group)) {
             *register = other.max(*register);
@@ -54,13 +55,14 @@ fn merge_by_eight(registers: &mut [u8; REGISTERS], dense: &[u8; DENSE_BYTES]) {
     }
 }
 
-fn write_by_eight(registers: &[u8; REGISTERS], dense: &mut [u8; DENSE_BYTES]) {
+fn write_scalar(registers: &[u8; REGISTERS], dense: &mut [u8; DENSE_BYTES]) {
     for (group, registers) in dense.as_chunks_mut().0.iter_mut().zip(registers.as_chunks().0) {
         *group = pack(registers);
     }
 }
 
-/// Eight registers from 48 bits: halved three times, and the upper half moved away from the lower.
+/// Unpacks eight registers from 48 bits. Each of the three steps splits the groups in half and
+/// shifts the upper half away from the lower.
 fn unpack(group: &[u8; 6]) -> [u8; 8] {
     let [a, b, c, d, e, f] = *group;
     let bits = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
@@ -70,7 +72,7 @@ fn unpack(group: &[u8; 6]) -> [u8; 8] {
     bits.to_le_bytes()
 }
 
-/// The reverse of [`unpack`].
+/// The inverse of [`unpack`].
 fn pack(registers: &[u8; 8]) -> [u8; 6] {
     let bits = u64::from_le_bytes(*registers);
     let bits = bits & 0x003f_003f_003f_003f | (bits & 0x3f00_3f00_3f00_3f00) >> 2;
@@ -80,7 +82,8 @@ fn pack(registers: &[u8; 8]) -> [u8; 6] {
     [a, b, c, d, e, f]
 }
 
-/// 32 registers at a time: 24 bytes, three of which make a word of four registers.
+/// Processes 32 registers (24 bytes) at a time. Every three bytes expand to a word of four
+/// registers.
 #[cfg(target_arch = "x86_64")]
 mod avx2 {
     use std::arch::x86_64::*;
@@ -89,7 +92,7 @@ mod avx2 {
 
     #[target_feature(enable = "avx2")]
     pub(super) fn merge(registers: &mut [u8; REGISTERS], dense: &[u8; DENSE_BYTES]) {
-        // The upper half has bytes 8 to 23.
+        // The upper lane holds bytes 8 to 23.
         let spread = _mm256_setr_epi8(
             0, 1, 2, -1, 3, 4, 5, -1, 6, 7, 8, -1, 9, 10, 11, -1, //
             4, 5, 6, -1, 7, 8, 9, -1, 10, 11, 12, -1, 13, 14, 15, -1,
@@ -122,7 +125,7 @@ mod avx2 {
         for (block, registers) in blocks.iter_mut().zip(registers.as_chunks::<32>().0) {
             let (&[a, b, c, d], _) = registers.as_chunks::<8>() else { unreachable!("32 bytes") };
             let [a, b, c, d] = [a, b, c, d].map(i64::from_le_bytes);
-            // Two neighbours make 12 bits, and two of these 24.
+            // Combine adjacent registers into 12 bits, then adjacent pairs into 24 bits.
             let pairs =
                 _mm256_maddubs_epi16(_mm256_set_epi64x(d, c, b, a), _mm256_set1_epi16(64 << 8 | 1));
             let words = _mm256_madd_epi16(pairs, _mm256_set1_epi32(4096 << 16 | 1));
@@ -151,19 +154,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn however_many_are_worked_on_at_once_the_registers_are_the_same() {
+    fn simd_and_scalar_results_match() {
         let mut rng = StdRng::seed_from_u64(14);
         let mut random = || std::array::from_fn(|_| rng.random_range(0..64));
         let (first, second): ([u8; REGISTERS], _) = (random(), random());
-        let (mut dense, mut slowly) = ([0; DENSE_BYTES], [0; DENSE_BYTES]);
+        let (mut dense, mut scalar) = ([0; DENSE_BYTES], [0; DENSE_BYTES]);
         write(&second, &mut dense);
-        write_by_eight(&second, &mut slowly);
-        assert_eq!(dense, slowly);
-        let (mut merged, mut slowly) = (first, first);
+        write_scalar(&second, &mut scalar);
+        assert_eq!(dense, scalar);
+        let (mut merged, mut scalar) = (first, first);
         merge(&mut merged, &dense);
-        merge_by_eight(&mut slowly, &dense);
-        assert_eq!(merged, slowly);
-        let greatest = first.iter().zip(&second).map(|(a, b)| a.max(b));
-        assert!(merged.iter().eq(greatest));
+        merge_scalar(&mut scalar, &dense);
+        assert_eq!(merged, scalar);
+        let maximums = first.iter().zip(&second).map(|(a, b)| a.max(b));
+        assert!(merged.iter().eq(maximums));
     }
 }

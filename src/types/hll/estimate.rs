@@ -1,10 +1,11 @@
-//! From registers to a count: O. Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", 2017.
+//! Cardinality estimation, following O. Ertl, "New cardinality estimation algorithms for
+//! HyperLogLog sketches", 2017.
 //!
-//! Each step is rounded as with the peers, so that the same registers give the same count.
+//! Each step rounds as in Redis and Valkey, so the same registers give the same count.
 
 use super::{RANK_MAX, REGISTERS};
 
-/// The count that registers stand for of which `histogram[n]` are `n`.
+/// Estimates the cardinality. `histogram[n]` is the number of registers with value `n`.
 pub(super) fn estimate(histogram: &[u32; 64]) -> u64 {
     /// 1 / (2 ln 2).
     const ALPHA: f64 = 0.721_347_520_444_481_7;
@@ -17,7 +18,7 @@ pub(super) fn estimate(histogram: &[u32; 64]) -> u64 {
     (ALPHA * m * m / sum).round() as u64
 }
 
-/// Of registers that are still zero.
+/// The correction term for registers that are still zero.
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
@@ -25,16 +26,16 @@ fn sigma(mut x: f64) -> f64 {
     let (mut y, mut z) = (1.0, x);
     loop {
         x *= x;
-        let before = z;
+        let previous = z;
         z += x * y;
         y += y;
-        if z == before {
+        if z == previous {
             return z;
         }
     }
 }
 
-/// Of registers that can grow no more.
+/// The correction term for saturated registers.
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
@@ -42,10 +43,10 @@ fn tau(mut x: f64) -> f64 {
     let (mut y, mut z) = (1.0, 1.0 - x);
     loop {
         x = x.sqrt();
-        let before = z;
+        let previous = z;
         y *= 0.5;
         z -= (1.0 - x) * (1.0 - x) * y;
-        if z == before {
+        if z == previous {
             return z / 3.0;
         }
     }

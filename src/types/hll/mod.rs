@@ -1,5 +1,5 @@
-//! HyperLogLog: about how many different elements were added, in at most 12 KB. It is a string, and the
-//! same one byte for byte as with the peers.
+//! HyperLogLog: estimates the number of distinct elements in at most 12 KB. The value is a string,
+//! byte-compatible with Redis and Valkey.
 //!
 //! ```text
 //!   0      4        5       8            16
@@ -8,11 +8,13 @@
 //!   +------+--------+-------+------------+-----------------------+
 //! ```
 //!
-//! An element's hash chooses one of 16,384 registers and offers it a rank from 1 to 51, each half as likely
-//! as the one before; the register keeps the greatest. *Dense* (0), registers take 6 bits each, lowest
-//! first. *Sparse* (1), they are runs of equal ones (`sparse.rs`), until these take more than
-//! `hll-sparse-max-bytes`. The count is the one that was estimated last; its top bit says that a register
-//! has changed since. Knows nothing of keys, clients or RESP.
+//! The hash of an element selects one of 16,384 registers and yields a rank from 1 to 51, each half
+//! as likely as the previous one. A register stores the highest rank it has seen. The *dense*
+//! encoding (0) uses 6 bits per register, least significant first. The *sparse* encoding (1) is
+//! run-length encoded (`sparse.rs`), and is used until it exceeds `hll-sparse-max-bytes`. The count
+//! field caches the last estimate. Its top bit is set if a register has changed since then.
+//!
+//! This module does not depend on keys, clients or RESP.
 
 mod dense;
 mod estimate;
@@ -21,74 +23,75 @@ mod sparse;
 
 use rand::RngCore;
 
-use self::dense::{DENSE_BYTES, raise};
+use self::dense::{DENSE_BYTES, raise_register};
 use self::estimate::estimate;
 pub use self::registers::Registers;
 
 const INDEX_BITS: u32 = 14;
 pub const REGISTERS: usize = 1 << INDEX_BITS;
-/// The greatest number that an element can offer.
+/// The highest possible rank of an element.
 const RANK_MAX: usize = 64 - INDEX_BITS as usize + 1;
 
 const MAGIC: &[u8] = b"HYLL";
-const ENCODING_AT: usize = 4;
-const COUNT_AT: usize = 8;
+const ENCODING_OFFSET: usize = 4;
+const COUNT_OFFSET: usize = 8;
 const HEADER_BYTES: usize = 16;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-/// In the last byte of the count: it is out of date.
+/// Flag in the last byte of the cached count that marks it as stale.
 const STALE: u8 = 0x80;
 
-/// The header is fine, but not what follows.
+/// Error for a value with a valid header but invalid register data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Corrupt;
 
-/// A new one, without elements.
+/// Returns an empty HyperLogLog in the sparse encoding.
 pub fn empty() -> Vec<u8> {
     let mut value = vec![0; HEADER_BYTES];
     value[..MAGIC.len()].copy_from_slice(MAGIC);
-    value[ENCODING_AT] = SPARSE;
+    value[ENCODING_OFFSET] = SPARSE;
     sparse::push_run(&mut value, 0, REGISTERS);
     value
 }
 
-/// Whether a string looks like one.
+/// Returns `true` if the string has a valid header and, if it is dense, the correct length.
 pub fn is_valid(value: &[u8]) -> bool {
     value.len() >= HEADER_BYTES
         && value.starts_with(MAGIC)
-        && match value[ENCODING_AT] {
+        && match value[ENCODING_OFFSET] {
             DENSE => value.len() == HEADER_BYTES + DENSE_BYTES,
             encoding => encoding == SPARSE,
         }
 }
 
 pub fn is_dense(value: &[u8]) -> bool {
-    value[ENCODING_AT] == DENSE
+    value[ENCODING_OFFSET] == DENSE
 }
 
-/// Adds an element. Whether a register has changed: then the count is out of date.
+/// Adds an element. Returns `true` if a register changed, which invalidates the cached count.
 pub fn add(value: &mut Vec<u8>, element: &[u8], sparse_bytes_max: usize) -> Result<bool, Corrupt> {
-    let (index, rank) = place_of(element);
-    offer(value, index, rank, sparse_bytes_max)
+    let (index, rank) = register_and_rank(element);
+    update_register(value, index, rank, sparse_bytes_max)
 }
 
-/// Raises a register to `rank` if it is lower.
-fn offer(
+/// Raises a register to `rank` if it is lower, converting to the dense encoding if necessary.
+/// Returns `true` if the register changed.
+fn update_register(
     value: &mut Vec<u8>,
     index: usize,
     rank: u8,
     sparse_bytes_max: usize,
 ) -> Result<bool, Corrupt> {
     if !is_dense(value) {
-        if let Some(is_changed) = sparse::raise(value, index, rank, sparse_bytes_max)? {
+        if let Some(is_changed) = sparse::raise_register(value, index, rank, sparse_bytes_max)? {
             return Ok(is_changed);
         }
         make_dense(value)?;
     }
-    Ok(raise(&mut value[HEADER_BYTES..], index, rank))
+    Ok(raise_register(&mut value[HEADER_BYTES..], index, rank))
 }
 
-/// Turns runs into registers; whether there was anything to do.
+/// Converts to the dense encoding. Returns `false` if the value was already dense.
 pub fn make_dense(value: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if is_dense(value) {
         return Ok(false);
@@ -99,23 +102,23 @@ pub fn make_dense(value: &mut Vec<u8>) -> Result<bool, Corrupt> {
     Ok(true)
 }
 
-/// The count as it was estimated last, unless a register has changed since.
-pub fn known_count(value: &[u8]) -> Option<u64> {
-    let count = value[COUNT_AT..].first_chunk::<8>().expect("a header is longer");
+/// Returns the cached count, or `None` if it is stale.
+pub fn cached_count(value: &[u8]) -> Option<u64> {
+    let count = value[COUNT_OFFSET..].first_chunk::<8>().expect("the header contains the count");
     (count[7] & STALE == 0).then(|| u64::from_le_bytes(*count))
 }
 
-/// Keeps an estimated count in the header.
-pub fn keep_count(value: &mut [u8], count: u64) {
-    value[COUNT_AT..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
+/// Caches an estimate in the header.
+pub fn set_cached_count(value: &mut [u8], count: u64) {
+    value[COUNT_OFFSET..HEADER_BYTES].copy_from_slice(&count.to_le_bytes());
 }
 
-/// Notes that a register has changed.
+/// Invalidates the cached count.
 pub fn mark_stale(value: &mut [u8]) {
     value[HEADER_BYTES - 1] |= STALE;
 }
 
-/// Estimates how many different elements were added.
+/// Estimates the number of distinct elements that were added.
 pub fn count(value: &[u8]) -> Result<u64, Corrupt> {
     if is_dense(value) {
         let mut registers = Registers::new();
@@ -129,21 +132,21 @@ pub fn count(value: &[u8]) -> Result<u64, Corrupt> {
     Ok(estimate(&histogram))
 }
 
-/// The runs as PFDEBUG DECODE tells them: `Z:1000 v:2,1 z:19`, zeros in two bytes and in one, and others with
-/// their value.
+/// Formats the sparse runs for `PFDEBUG DECODE`, for example `Z:1000 v:2,1 z:19`. `Z` and `z` are
+/// zero runs with two-byte and one-byte opcodes, and `v` is a value with its run length.
 pub fn describe(value: &[u8]) -> String {
     sparse::describe(&value[HEADER_BYTES..])
 }
 
-/// The register that an element belongs to, and what it offers it: the number of zeros at the end of the other
-/// bits of its hash, and one.
-fn place_of(element: &[u8]) -> (usize, u8) {
+/// Returns the register index and the rank of an element. The rank is one plus the number of
+/// trailing zeros in the remaining bits of the hash.
+fn register_and_rank(element: &[u8]) -> (usize, u8) {
     let hash = hash(element);
     let zeros = (hash >> INDEX_BITS).trailing_zeros().min(u64::BITS - INDEX_BITS);
     (hash as usize % REGISTERS, zeros as u8 + 1)
 }
 
-/// MurmurHash64A (A. Appleby), with the seed that is in every HyperLogLog of the peers.
+/// MurmurHash64A (A. Appleby), with the seed that Redis and Valkey use for HyperLogLogs.
 fn hash(bytes: &[u8]) -> u64 {
     const SEED: u64 = 0xadc8_3b19;
     const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
@@ -164,32 +167,38 @@ fn hash(bytes: &[u8]) -> u64 {
     hash ^ (hash >> SHIFT)
 }
 
-/// Checks on this machine what PFSELFTEST promises: registers keep what they are given and touch no other, both
-/// representations count alike, and the count is near the truth. The error says what is not so.
+/// Implements `PFSELFTEST`. Checks that registers round-trip without affecting their neighbors,
+/// that both encodings give the same count, and that the error is within bounds. The returned error
+/// describes the failed check.
 pub fn self_test(rng: &mut impl RngCore, sparse_bytes_max: usize) -> Result<(), String> {
     const ROUNDS: usize = 100;
     const ELEMENTS: u64 = 1_000_000;
     let mut dense = empty();
-    make_dense(&mut dense).map_err(|Corrupt| "an empty one is corrupt")?;
+    make_dense(&mut dense).map_err(|Corrupt| "empty HyperLogLog is corrupt")?;
     for _ in 0..ROUNDS {
-        let mut wanted = Registers::new();
-        rng.fill_bytes(wanted.all_mut());
-        wanted.all_mut().iter_mut().for_each(|register| *register &= 63);
-        wanted.write_dense(&mut dense);
-        let mut found = Registers::new();
-        found.merge(&dense).map_err(|Corrupt| "registers are corrupt")?;
-        if let Some(index) = (0..REGISTERS).find(|&index| found.all()[index] != wanted.all()[index])
+        let mut expected = Registers::new();
+        rng.fill_bytes(expected.as_array_mut());
+        expected.as_array_mut().iter_mut().for_each(|register| *register &= 63);
+        expected.write_dense(&mut dense);
+        let mut actual = Registers::new();
+        actual.merge(&dense).map_err(|Corrupt| "registers are corrupt")?;
+        if let Some(index) =
+            (0..REGISTERS).find(|&index| actual.as_array()[index] != expected.as_array()[index])
         {
-            let (is, should) = (found.all()[index], wanted.all()[index]);
-            return Err(format!("Register {index} should be {should} but is {is}"));
+            let (actual_value, expected_value) =
+                (actual.as_array()[index], expected.as_array()[index]);
+            return Err(format!(
+                "Register {index} should be {expected_value} but is {actual_value}"
+            ));
         }
     }
     Registers::new().write_dense(&mut dense);
     let (mut sparse, seed, mut checkpoint) = (empty(), rng.next_u64(), 1);
     for number in 1..=ELEMENTS {
         let element = (number ^ seed).to_le_bytes();
-        add(&mut dense, &element, 0).map_err(|Corrupt| "dense one is corrupt")?;
-        add(&mut sparse, &element, sparse_bytes_max).map_err(|Corrupt| "sparse one is corrupt")?;
+        add(&mut dense, &element, 0).map_err(|Corrupt| "dense HyperLogLog is corrupt")?;
+        add(&mut sparse, &element, sparse_bytes_max)
+            .map_err(|Corrupt| "sparse HyperLogLog is corrupt")?;
         if number < checkpoint {
             continue;
         }
@@ -197,13 +206,13 @@ pub fn self_test(rng: &mut impl RngCore, sparse_bytes_max: usize) -> Result<(), 
         if is_dense(&sparse) && number < sparse_bytes_max as u64 / 2 {
             return Err("sparse encoding not used".to_owned());
         }
-        let counted = count(&dense).map_err(|Corrupt| "dense one is corrupt")?;
-        if count(&sparse) != Ok(counted) {
+        let estimated = count(&dense).map_err(|Corrupt| "dense HyperLogLog is corrupt")?;
+        if count(&sparse) != Ok(estimated) {
             return Err("dense/sparse disagree".to_owned());
         }
         // Six times the standard error.
         let allowed = (6.0 * 1.04 / (REGISTERS as f64).sqrt() * number as f64).ceil() as u64;
-        let error = number.abs_diff(counted);
+        let error = number.abs_diff(estimated);
         if error > allowed {
             return Err(format!("Too big error. card:{number} abserr:{error}"));
         }

@@ -1,4 +1,4 @@
-//! Registers as runs of equal ones, for HyperLogLogs with few elements.
+//! The sparse encoding: run-length encoded registers, for HyperLogLogs with few elements.
 //!
 //! ```text
 //! | 00llllll          | l + 1 registers are 0           |
@@ -6,8 +6,9 @@
 //! | 1vvvvvll          | l + 1 registers are v + 1       |
 //! ```
 //!
-//! Which runs there are depends on the order of changes, not only on the registers. A change does to them
-//! exactly what it does with the peers, so that strings are equal, and become dense at the same moment.
+//! The runs depend on the order of updates, not only on the register values. An update changes them
+//! exactly as in Redis and Valkey, so the strings are identical and convert to the dense encoding
+//! at the same point.
 
 use smallvec::SmallVec;
 
@@ -16,24 +17,24 @@ use super::{Corrupt, HEADER_BYTES, REGISTERS, mark_stale};
 
 const LONG_ZEROS: u8 = 0x40;
 const VALUES: u8 = 0x80;
-/// The greatest value that a run can have; beyond it registers are dense.
+/// The highest value that a run can encode. A higher value requires the dense encoding.
 const RANK_MAX: u8 = 32;
 const VALUES_LEN_MAX: usize = 4;
 const SHORT_ZEROS_LEN_MAX: usize = 64;
-/// After a change so many runs are looked at that may have become one.
+/// Number of runs to check for merging after an update.
 const MERGE_RUNS: usize = 5;
 
-/// Registers in a row that are equal.
+/// Consecutive registers with the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Run {
     pub rank: u8,
     pub len: usize,
-    /// Of its code.
+    /// Length of the opcode.
     bytes: usize,
 }
 
 impl Run {
-    /// The run whose code `runs` begins with; `None` if that is cut off.
+    /// Decodes the first opcode of `runs`. Returns `None` if it is missing or truncated.
     fn read(runs: &[u8]) -> Option<Self> {
         let first = *runs.first()?;
         Some(if first & VALUES != 0 {
@@ -47,18 +48,19 @@ impl Run {
     }
 }
 
-/// Runs that are passed together.
+/// Several runs that are skipped together.
 #[derive(Debug, Clone, Copy)]
-struct Stretch {
+struct RunBlock {
     registers: usize,
     bytes: usize,
-    /// Where the code of the last begins.
-    last_at: usize,
+    /// Offset of the last opcode.
+    last_offset: usize,
 }
 
-impl Stretch {
-    /// The runs whose codes lie within the first eight bytes, summed up in one word: which kind of code comes next
-    /// is nothing that a processor could guess. `None` if there are fewer bytes, or may be two long codes in a row.
+impl RunBlock {
+    /// Sums the runs whose opcodes lie within the first eight bytes. Uses word arithmetic, because
+    /// branches on the opcode type are unpredictable. Returns `None` if fewer than eight bytes
+    /// remain, or if there may be two consecutive two-byte opcodes.
     #[inline]
     fn read(runs: &[u8]) -> Option<Self> {
         const ONES: u64 = 0x0101_0101_0101_0101;
@@ -68,7 +70,8 @@ impl Stretch {
             (pairs.wrapping_mul(0x0001_0001_0001_0001) >> 48) as usize
         };
         let codes = u64::from_le_bytes(*runs.first_chunk()?);
-        // Each of these has a 1 in the bytes that it is true of. A second byte may look like anything.
+        // Each mask has a 1 in the bytes that it applies to. The second byte of an opcode can look
+        // like any opcode.
         let like_value = codes >> 7 & ONES;
         let like_long = codes >> 6 & ONES & !like_value;
         if like_long & like_long << 8 & like_long << 16 != 0 {
@@ -83,24 +86,25 @@ impl Stretch {
         Some(Self {
             registers: sum(low) + 256 * sum(codes & (whole_long * 63)),
             bytes,
-            last_at: bytes - 1 - (second >> (8 * (bytes - 1)) & 1) as usize,
+            last_offset: bytes - 1 - (second >> (8 * (bytes - 1)) & 1) as usize,
         })
     }
 }
 
-/// Adds the code of a run; none if it is empty.
+/// Appends the opcode of a run, unless the run is empty.
 pub(super) fn push_run(out: &mut impl Extend<u8>, rank: u8, len: usize) {
-    let Some(less) = len.checked_sub(1) else { return };
+    let Some(len_minus_one) = len.checked_sub(1) else { return };
     if rank > 0 {
-        out.extend([VALUES | (rank - 1) << 2 | less as u8]);
+        out.extend([VALUES | (rank - 1) << 2 | len_minus_one as u8]);
     } else if len <= SHORT_ZEROS_LEN_MAX {
-        out.extend([less as u8]);
+        out.extend([len_minus_one as u8]);
     } else {
-        out.extend([LONG_ZEROS | (less >> 8) as u8, less as u8]);
+        out.extend([LONG_ZEROS | (len_minus_one >> 8) as u8, len_minus_one as u8]);
     }
 }
 
-/// Calls `visit` with the first register of each run and the run. They must be all registers.
+/// Calls `visit` with the first register index of each run and the run. Fails unless the runs cover
+/// exactly all registers.
 pub(super) fn for_each_run(
     mut runs: &[u8],
     mut visit: impl FnMut(usize, Run),
@@ -115,9 +119,10 @@ pub(super) fn for_each_run(
     if first == REGISTERS { Ok(()) } else { Err(Corrupt) }
 }
 
-/// Raises a register to `rank` if it is lower; whether it was, or `None` if that would take too many bytes or
-/// cannot be said: then it has to become dense.
-pub(super) fn raise(
+/// Raises a register to `rank` if it is lower, and returns whether it changed. Returns `None` if
+/// the value must be converted to the dense encoding, because it would exceed `bytes_max` or the
+/// rank is too high to encode.
+pub(super) fn raise_register(
     value: &mut Vec<u8>,
     index: usize,
     rank: u8,
@@ -126,18 +131,18 @@ pub(super) fn raise(
     if rank > RANK_MAX {
         return Ok(None);
     }
-    let (mut before, mut at, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
-    while let Some(passed) = Stretch::read(&value[at..])
-        && first + passed.registers <= index
+    let (mut previous, mut at, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
+    while let Some(block) = RunBlock::read(&value[at..])
+        && first + block.registers <= index
     {
-        (before, at, first) = (at + passed.last_at, at + passed.bytes, first + passed.registers);
+        (previous, at, first) = (at + block.last_offset, at + block.bytes, first + block.registers);
     }
     let run = loop {
         let run = Run::read(&value[at..]).ok_or(Corrupt)?;
         if index < first + run.len {
             break run;
         }
-        (before, at, first) = (at, at + run.bytes, first + run.len);
+        (previous, at, first) = (at, at + run.bytes, first + run.len);
     };
     if run.rank >= rank {
         return Ok(Some(false));
@@ -146,19 +151,20 @@ pub(super) fn raise(
     push_run(&mut codes, run.rank, index - first);
     push_run(&mut codes, rank, 1);
     push_run(&mut codes, run.rank, first + run.len - index - 1);
-    let more = codes.len().saturating_sub(run.bytes);
-    if more > 0 && value.len() + more > bytes_max {
+    let growth = codes.len().saturating_sub(run.bytes);
+    if growth > 0 && value.len() + growth > bytes_max {
         return Ok(None);
     }
-    // It grows by a byte or two: twice the room would mostly stay empty.
-    value.reserve_exact(size_class(value.len() + more) - value.len());
+    // The value grows by only a byte or two, so doubling the capacity would waste memory.
+    value.reserve_exact(size_class(value.len() + growth) - value.len());
     drop(value.splice(at..at + run.bytes, codes));
-    merge_runs(value, before);
+    merge_runs(value, previous);
     mark_stale(value);
     Ok(Some(true))
 }
 
-/// Makes one of neighbours with the same value where that fits a code, among the few runs from `at` on.
+/// Merges adjacent runs with the same value if the result fits one opcode. Checks only a few runs,
+/// starting at `at`.
 fn merge_runs(value: &mut Vec<u8>, mut at: usize) {
     for _ in 0..MERGE_RUNS {
         let Some(run) = Run::read(&value[at..]) else { return };
@@ -179,16 +185,16 @@ fn merge_runs(value: &mut Vec<u8>, mut at: usize) {
 
 /// See [`super::describe`].
 pub(super) fn describe(mut runs: &[u8]) -> String {
-    let mut words = Vec::new();
+    let mut parts = Vec::new();
     while let Some(run) = Run::read(runs) {
-        words.push(match run {
+        parts.push(match run {
             Run { rank: 0, len, bytes: 1 } => format!("z:{len}"),
             Run { rank: 0, len, .. } => format!("Z:{len}"),
             Run { rank, len, .. } => format!("v:{rank},{len}"),
         });
         runs = &runs[run.bytes..];
     }
-    words.join(" ")
+    parts.join(" ")
 }
 
 #[cfg(test)]
@@ -199,14 +205,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_stretch_is_its_runs_one_by_one(codes in any::<[u8; 8]>()) {
-            let (mut registers, mut bytes, mut last_at) = (0, 0, 0);
+        fn run_block_matches_decoding_runs_individually(codes in any::<[u8; 8]>()) {
+            let (mut registers, mut bytes, mut last_offset) = (0, 0, 0);
             while let Some(run) = Run::read(&codes[bytes..]) {
-                (registers, last_at, bytes) = (registers + run.len, bytes, bytes + run.bytes);
+                (registers, last_offset, bytes) = (registers + run.len, bytes, bytes + run.bytes);
             }
-            let is_unclear = codes.windows(3).any(|three| three.iter().all(|code| code >> 6 == 1));
-            let found = Stretch::read(&codes).map(|all| (all.registers, all.bytes, all.last_at));
-            prop_assert_eq!(found, (!is_unclear).then_some((registers, bytes, last_at)));
+            let is_ambiguous = codes.windows(3).any(|three| three.iter().all(|code| code >> 6 == 1));
+            let found = RunBlock::read(&codes).map(|all| (all.registers, all.bytes, all.last_offset));
+            prop_assert_eq!(found, (!is_ambiguous).then_some((registers, bytes, last_offset)));
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Making a listpack of many entries.
+//! Bulk construction of listpacks.
 
 use super::encoding::Encoded;
 use super::value::Value;
 use super::{COUNT_UNKNOWN, END, HEADER, Listpack};
 use crate::types::thin::Thin;
 
-/// Builds a listpack of many entries with one final allocation.
+/// Builds a listpack of many entries in a temporary buffer, and allocates the result once.
 pub struct Builder {
     pub(super) bytes: Vec<u8>,
     pub(super) count: usize,
@@ -22,7 +22,7 @@ impl Builder {
         Self { bytes: vec![0; HEADER], count: 0 }
     }
 
-    /// For a listpack of so many bytes.
+    /// Creates a builder for a listpack of `capacity` bytes.
     pub fn with_capacity(capacity: usize) -> Self {
         let mut bytes = Vec::with_capacity(capacity);
         bytes.resize(HEADER, 0);
@@ -41,7 +41,7 @@ impl Builder {
         }
     }
 
-    /// Adds `count` whole, well-formed entries as they are encoded.
+    /// Appends `count` entries that are already encoded. They must be complete and well-formed.
     #[inline]
     pub(crate) fn extend_encoded(&mut self, entries: &[u8], count: usize) {
         self.bytes.extend_from_slice(entries);
@@ -52,7 +52,7 @@ impl Builder {
         self.push_encoded(&value.into());
     }
 
-    /// Length of the listpack that [`Builder::finish`] would give.
+    /// Returns the length in bytes of the listpack that [`Builder::finish`] would return.
     pub fn bytes(&self) -> usize {
         self.bytes.len() + 1
     }
@@ -61,10 +61,10 @@ impl Builder {
         Listpack { bytes: Thin::new(&self.into_bytes()) }
     }
 
-    /// The bytes of the listpack.
+    /// Returns the encoded listpack.
     pub fn into_bytes(mut self) -> Vec<u8> {
         self.bytes.push(END);
-        let total = u32::try_from(self.bytes.len()).expect("a listpack ends at 4 GiB");
+        let total = u32::try_from(self.bytes.len()).expect("a listpack must be smaller than 4 GiB");
         let count = u16::try_from(self.count).unwrap_or(COUNT_UNKNOWN);
         self.bytes[..4].copy_from_slice(&total.to_le_bytes());
         self.bytes[4..6].copy_from_slice(&count.to_le_bytes());

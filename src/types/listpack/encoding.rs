@@ -1,20 +1,21 @@
-//! The bytes of one entry.
+//! Encoding and decoding of single listpack entries.
 
 use super::value::{Value, canonical_int};
 use super::{END, HEADER};
 
-/// Bytes that `value` will take as an entry.
+/// Returns the encoded size of `value` in bytes.
 pub fn encoded_size(value: &[u8]) -> usize {
     Encoded::new(value).size()
 }
 
-/// Bytes that an integer will take as an entry.
+/// Returns the encoded size of an integer in bytes.
 #[inline]
 pub fn encoded_int_size(value: i64) -> usize {
     if (0..=127).contains(&value) { 2 } else { Encoded::int(value).size() }
 }
 
-/// An entry about to be written: encoding byte(s) or whole integer, string payload, backlen.
+/// An entry that is ready to be written: the encoding bytes (which include an integer value), the
+/// string payload and the backlen.
 pub(crate) struct Encoded<'a> {
     payload: &'a [u8],
     head: [u8; 9],
@@ -39,11 +40,13 @@ impl<'a> Encoded<'a> {
         }
         let len = value.len();
         match len {
-            0..64 => Self::with(&[0x80 | len as u8], value),
-            64..4096 => Self::with(&[0xE0 | (len >> 8) as u8, len as u8], value),
+            0..64 => Self::from_parts(&[0x80 | len as u8], value),
+            64..4096 => Self::from_parts(&[0xE0 | (len >> 8) as u8, len as u8], value),
             _ => {
-                let len = u32::try_from(len).expect("a listpack ends at 4 GiB").to_le_bytes();
-                Self::with(&[0xF0, len[0], len[1], len[2], len[3]], value)
+                let len = u32::try_from(len)
+                    .expect("a listpack must be smaller than 4 GiB")
+                    .to_le_bytes();
+                Self::from_parts(&[0xF0, len[0], len[1], len[2], len[3]], value)
             }
         }
     }
@@ -51,33 +54,35 @@ impl<'a> Encoded<'a> {
     pub(super) fn int(value: i64) -> Self {
         let b = value.to_le_bytes();
         match value {
-            0..=127 => Self::with(&[b[0]], &[]),
-            -4096..=4095 => Self::with(&[0xC0 | (b[1] & 0x1F), b[0]], &[]),
-            -0x8000..=0x7FFF => Self::with(&[0xF1, b[0], b[1]], &[]),
-            -0x80_0000..=0x7F_FFFF => Self::with(&[0xF2, b[0], b[1], b[2]], &[]),
-            -0x8000_0000..=0x7FFF_FFFF => Self::with(&[0xF3, b[0], b[1], b[2], b[3]], &[]),
-            _ => Self::with(&[0xF4, b[0], b[1], b[2], b[3], b[4], b[5], b[6], b[7]], &[]),
+            0..=127 => Self::from_parts(&[b[0]], &[]),
+            -4096..=4095 => Self::from_parts(&[0xC0 | (b[1] & 0x1F), b[0]], &[]),
+            -0x8000..=0x7FFF => Self::from_parts(&[0xF1, b[0], b[1]], &[]),
+            -0x80_0000..=0x7F_FFFF => Self::from_parts(&[0xF2, b[0], b[1], b[2]], &[]),
+            -0x8000_0000..=0x7FFF_FFFF => Self::from_parts(&[0xF3, b[0], b[1], b[2], b[3]], &[]),
+            _ => Self::from_parts(&[0xF4, b[0], b[1], b[2], b[3], b[4], b[5], b[6], b[7]], &[]),
         }
     }
 
-    fn with(encoding: &[u8], payload: &'a [u8]) -> Self {
+    fn from_parts(encoding: &[u8], payload: &'a [u8]) -> Self {
         let mut head = [0; 9];
         head[..encoding.len()].copy_from_slice(encoding);
         let (tail, tail_len) = encode_backlen(encoding.len() + payload.len());
         Self { payload, head, head_len: encoding.len() as u8, tail, tail_len: tail_len as u8 }
     }
 
-    /// Writes the entry to the beginning of `to`; answers the rest of it, which is yet to be written.
+    /// Writes the entry at the start of `to`, and returns the rest of the slice. The first bytes of
+    /// the rest may be clobbered.
     #[inline]
     pub(crate) fn write<'t>(&self, to: &'t mut [u8]) -> &'t mut [u8] {
         let payload_at = usize::from(self.head_len);
         let tail_at = payload_at + self.payload.len();
         let end = tail_at + usize::from(self.tail_len);
-        if let Some(room) = to.get_mut(..end + self.head.len()) {
-            // Copies of constant length are no calls; what they write too much is written over.
-            room[..self.head.len()].copy_from_slice(&self.head);
-            room[payload_at..tail_at].copy_from_slice(self.payload);
-            room[tail_at..][..self.tail.len()].copy_from_slice(&self.tail);
+        if let Some(buffer) = to.get_mut(..end + self.head.len()) {
+            // Fixed-length copies are inlined instead of calling `memcpy`. The excess bytes are
+            // overwritten later.
+            buffer[..self.head.len()].copy_from_slice(&self.head);
+            buffer[payload_at..tail_at].copy_from_slice(self.payload);
+            buffer[tail_at..][..self.tail.len()].copy_from_slice(&self.tail);
         } else {
             let put = |to: &mut [u8], from: &[u8]| match (to, from) {
                 ([to], [from]) => *to = *from,
@@ -99,7 +104,7 @@ pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// Bytes that the backlen of an entry of `len` bytes takes: as few as hold it.
+/// Returns the minimal size of the backlen for an entry of `len` bytes.
 pub(super) fn backlen_size(len: usize) -> usize {
     match len {
         0..0x80 => 1,
@@ -124,7 +129,7 @@ pub(super) fn backlen_of_size(len: usize, size: usize) -> [u8; 5] {
     out
 }
 
-/// Encoding byte(s) and payload length of the entry at `pos`, without its backlen.
+/// Returns the length of the entry at `pos`: its encoding bytes and payload, without the backlen.
 pub(super) fn entry_len(bytes: &[u8], pos: usize) -> usize {
     match bytes[pos] {
         0..=0x7F => 1,
@@ -149,7 +154,7 @@ pub(super) fn entry_size(bytes: &[u8], pos: usize) -> usize {
     len + backlen_size(len)
 }
 
-/// Position of the entry that ends at `pos`.
+/// Returns the position of the entry that ends at `pos`.
 pub(super) fn entry_before(bytes: &[u8], pos: usize) -> usize {
     let (mut len, mut shift, mut at) = (0, 0, pos - 1);
     loop {
@@ -162,10 +167,10 @@ pub(super) fn entry_before(bytes: &[u8], pos: usize) -> usize {
     }
 }
 
-/// The entry at `pos` and the position behind it.
+/// Returns the entry at `pos` and the position after it.
 #[inline]
 pub(super) fn decode(bytes: &[u8], pos: usize) -> (Value<'_>, usize) {
-    // Nearly all entries are of these kinds, whose backlen takes one byte.
+    // Fast path for the most common encodings, whose backlen is one byte.
     match bytes[pos] {
         head @ 0..=0x7F => (Value::Int(i64::from(head)), pos + 2),
         head @ 0x80..=0xBF => {

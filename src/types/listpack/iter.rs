@@ -1,9 +1,9 @@
-//! Walking over entries.
+//! Iterators over listpack entries.
 
 use super::encoding::{decode, entry_before, entry_size};
 use super::value::Value;
 
-/// Entries of a listpack, from both ends.
+/// A double-ended iterator over the entries of a listpack.
 #[derive(Clone)]
 pub struct Iter<'a> {
     pub(super) bytes: &'a [u8],
@@ -12,20 +12,20 @@ pub struct Iter<'a> {
 }
 
 impl<'a> Iter<'a> {
-    /// Over whole, well-formed entries that stand in no listpack.
-    pub(crate) fn over(bytes: &'a [u8]) -> Self {
+    /// Iterates over complete, well-formed entries that have no listpack header or terminator.
+    pub(crate) fn from_encoded(bytes: &'a [u8]) -> Self {
         Self { bytes, front: 0, back: bytes.len() }
     }
 
-    /// The next `count` entries as they are encoded, if there are so many.
+    /// Returns the next `count` entries in encoded form, or `None` if there are fewer.
     pub(crate) fn next_encoded(&mut self, count: usize) -> Option<&'a [u8]> {
         let start = self.front;
-        let pass = |at, _| (at < self.back).then(|| at + entry_size(self.bytes, at));
-        self.front = (0..count).try_fold(start, pass)?;
+        let skip = |at, _| (at < self.back).then(|| at + entry_size(self.bytes, at));
+        self.front = (0..count).try_fold(start, skip)?;
         Some(&self.bytes[start..self.front])
     }
 
-    /// Offset in the listpack of what `next` will return.
+    /// Returns the position of the entry that `next` will return.
     pub fn offset(&self) -> usize {
         self.front
     }
@@ -56,7 +56,7 @@ impl DoubleEndedIterator for Iter<'_> {
 
 impl std::iter::FusedIterator for Iter<'_> {}
 
-/// Entries two by two.
+/// An iterator over pairs of entries.
 #[derive(Clone)]
 pub struct Pairs<'a> {
     pub(super) iter: Iter<'a>,

@@ -2,7 +2,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What Valkey 9.1 dumps for `RPUSH l` with one string or integer of every width.
+/// One string or integer of every width. `EVERY_WIDTH_DUMPED` is the listpack that Valkey 9.1 dumps
+/// after an `RPUSH` of these.
 const EVERY_WIDTH: &[&[u8]] = &[
     b"hello",
     b"1",
@@ -44,7 +45,7 @@ fn contents(list: &Listpack) -> Vec<Vec<u8>> {
     list.iter().map(Value::to_vec).collect()
 }
 
-/// Everything that can be read must agree with the model, and the bytes must pass validation.
+/// Checks that all reads match the model and that the bytes pass validation.
 fn check(list: &Listpack, model: &[Vec<u8>]) {
     assert_eq!(contents(list), model);
     let mut backward: Vec<_> = list.iter().rev().map(Value::to_vec).collect();
@@ -57,7 +58,7 @@ fn check(list: &Listpack, model: &[Vec<u8>]) {
 }
 
 #[test]
-fn every_encoding_has_the_bytes_of_valkey() {
+fn bytes_match_valkey_for_every_encoding() {
     let mut list = Listpack::new();
     EVERY_WIDTH.iter().for_each(|value| list.push_back(value));
     assert_eq!(list.as_bytes(), EVERY_WIDTH_DUMPED);
@@ -68,7 +69,7 @@ fn every_encoding_has_the_bytes_of_valkey() {
 }
 
 #[test]
-fn backlens_have_the_widths_of_valkey() {
+fn backlen_widths_match_valkey() {
     for (len, tail) in [
         (4095, &b"\x20\x81"[..]),
         (4096, b"\x20\x85"),
@@ -90,10 +91,11 @@ fn backlens_have_the_widths_of_valkey() {
 }
 
 #[test]
-fn the_wider_backlen_of_redis_is_accepted_and_rewritten() {
+fn wider_redis_backlen_is_accepted_and_rewritten() {
     let ours: Listpack = [&b"one"[..], &[b'a'; 16378], b"two"].iter().collect();
     let mut theirs = ours.as_bytes().to_vec();
-    let at = theirs.windows(2).position(|pair| pair == b"\x7f\xff").expect("the backlen");
+    let at =
+        theirs.windows(2).position(|pair| pair == b"\x7f\xff").expect("the backlen is present");
     theirs.splice(at..at + 2, *b"\x00\xff\xff");
     let total = (theirs.len() as u32).to_le_bytes();
     theirs[..4].copy_from_slice(&total);
@@ -143,7 +145,7 @@ fn indexes_count_from_both_ends() {
 }
 
 #[test]
-fn find_looks_only_where_it_is_told() {
+fn find_honors_skip() {
     let list: Listpack = ["f", "v", "v", "12", "12", "f"].iter().collect();
     let index = |pos: Option<usize>| pos.map(|pos| list.iter_until(pos).count());
     assert_eq!(index(list.find(b"v", 0)), Some(1));
@@ -155,7 +157,7 @@ fn find_looks_only_where_it_is_told() {
 }
 
 #[test]
-fn find_tells_strings_apart_that_differ_in_any_one_byte_or_in_length() {
+fn find_distinguishes_strings_by_any_byte_or_length() {
     let mut values = Vec::new();
     for len in (0..12).chain(62..66) {
         values.push(vec![b'a'; len]);
@@ -168,7 +170,7 @@ fn find_tells_strings_apart_that_differ_in_any_one_byte_or_in_length() {
 }
 
 #[test]
-fn a_count_beyond_16_bits_is_found_by_walking() {
+fn count_beyond_16_bits_is_found_by_scanning() {
     let mut list: Listpack = (0..65_536).map(|i: u32| (i % 100).to_string()).collect();
     assert_eq!(list.as_bytes()[4..6], [0xFF, 0xFF]);
     assert_eq!(list.len(), 65_536);
@@ -183,7 +185,7 @@ fn a_count_beyond_16_bits_is_found_by_walking() {
 }
 
 #[test]
-fn damaged_bytes_are_refused() {
+fn corrupt_bytes_are_rejected() {
     let list: Listpack = EVERY_WIDTH.iter().collect();
     let good = list.as_bytes();
     assert!(Listpack::from_bytes(b"").is_err());
@@ -239,14 +241,14 @@ impl Op {
             }
             Op::SplitAndJoin(at) => {
                 let at = at % (len + 1);
-                let rest = list.split(at);
+                let rest = list.split_off(at);
                 check(list, &model[..at]);
                 check(&rest, &model[at..]);
                 list.concat(&rest);
             }
             Op::Swap(at) => {
                 let at = at % (len + 1);
-                let mut rest = list.split(at);
+                let mut rest = list.split_off(at);
                 rest.concat(list);
                 *list = rest;
                 model.rotate_left(at);
@@ -311,24 +313,23 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    /// Whatever is done to it, a listpack holds what a plain vector would hold.
     #[test]
-    fn agrees_with_a_vector(ops in proptest::collection::vec(op(), 0..60)) {
+    fn listpack_matches_a_vec(ops in proptest::collection::vec(op(), 0..60)) {
         let (mut list, mut model) = (Listpack::new(), Vec::new());
         for op in ops {
             op.apply(&mut list, &mut model);
             check(&list, &model);
         }
         for (index, value) in model.iter().enumerate() {
-            let pos = list.find(value, 0).expect("it is there");
+            let pos = list.find(value, 0).expect("the value is in the listpack");
             prop_assert!(list.at(pos) == **value);
             prop_assert!(list.iter_until(pos).count() <= index);
         }
     }
 
-    /// Arbitrary bytes are either refused or can be read to both ends.
+    /// Arbitrary bytes are either rejected or can be iterated in both directions.
     #[test]
-    fn no_bytes_make_a_reader_panic(mut bytes in proptest::collection::vec(any::<u8>(), 7..64)) {
+    fn arbitrary_bytes_never_cause_a_panic(mut bytes in proptest::collection::vec(any::<u8>(), 7..64)) {
         let total = (bytes.len() as u32).to_le_bytes();
         bytes[..4].copy_from_slice(&total);
         bytes[4..6].copy_from_slice(&[0xFF, 0xFF]);

@@ -1,20 +1,22 @@
-//! Checking bytes from outside, and where those of Redis differ.
+//! Validation of untrusted listpacks, and conversion of the backlens that Redis encodes
+//! differently.
 
 use super::encoding::{backlen_of_size, backlen_size, decode, entry_len, u32_at};
 use super::{Builder, COUNT_UNKNOWN, END, HEADER, Listpack};
 
-/// Why bytes from outside are not a listpack.
+/// Error for untrusted bytes that are not a valid listpack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed listpack at byte {at}")]
 pub struct ListpackError {
-    /// Offset of the entry that is wrong; 0 for the header.
+    /// Offset of the invalid entry, or 0 for the header.
     pub at: usize,
 }
 
-/// Checks the header, the end mark, and of every entry its encoding, bounds and backlen.
+/// Checks the header, the terminator, and the encoding, bounds and backlen of every entry.
 ///
-/// Redis gives an entry whose length just fits into its backlen a byte more (16383, 2097151 and so on;
-/// Valkey did until 9.0). That is accepted: the answer then is the same list in our form.
+/// Redis uses an extra backlen byte for an entry whose length just fits (16383, 2097151 and so on),
+/// as did Valkey until 9.0. Such input is accepted, and `Some` is returned with the listpack
+/// rewritten to minimal backlens.
 pub(super) fn validate(bytes: &[u8]) -> Result<Option<Listpack>, ListpackError> {
     let fail = |at| Err(ListpackError { at });
     if bytes.len() < HEADER + 1 || u32_at(bytes, 0) as usize != bytes.len() {
@@ -65,9 +67,10 @@ pub(super) fn validate(bytes: &[u8]) -> Result<Option<Listpack>, ListpackError> 
     Ok(rewritten.map(Builder::finish))
 }
 
-/// One of our listpacks in the form of Redis (see [`validate`]), if that is another.
+/// Converts a listpack to the backlen encoding of Redis (see [`validate`]). Returns `None` if no
+/// entry differs.
 pub fn with_wider_backlens(bytes: &[u8]) -> Option<Vec<u8>> {
-    // Nearly all are too short to have an entry that differs.
+    // Almost all listpacks are too short to contain an affected entry.
     if backlen_size(bytes.len()) <= 2 {
         return None;
     }
@@ -76,7 +79,7 @@ pub fn with_wider_backlens(bytes: &[u8]) -> Option<Vec<u8>> {
         let len = entry_len(bytes, pos);
         let size = backlen_size(len);
         pos += len + size;
-        // Up to one byte all agree.
+        // One-byte backlens are the same in both encodings.
         if size > 1 && backlen_size(len + 1) > size {
             wider.extend_from_slice(&bytes[copied..pos - size]);
             wider.extend_from_slice(&backlen_of_size(len, size + 1)[..=size]);

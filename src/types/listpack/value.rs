@@ -1,6 +1,6 @@
-//! Entries as they are read, and compared.
+//! Decoded listpack entries, and comparisons with them.
 
-/// One entry as read: integers come out as such.
+/// A decoded entry. Integers are not converted to strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Value<'a> {
     Str(&'a [u8]),
@@ -8,7 +8,7 @@ pub enum Value<'a> {
 }
 
 impl<'a> Value<'a> {
-    /// The value as its bytes, written into `digits` if it is an integer.
+    /// Returns the value as bytes. An integer is formatted into `digits`.
     pub fn bytes<'b>(self, digits: &'b mut itoa::Buffer) -> &'b [u8]
     where
         'a: 'b,
@@ -19,7 +19,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The same as a listpack has it, where no integer is a string.
+    /// Returns the form in which a listpack stores the value: a canonical decimal string becomes an
+    /// integer.
     pub fn canonical(self) -> Self {
         match self {
             Value::Str(bytes) => canonical_int(bytes).map_or(self, Value::Int),
@@ -36,7 +37,7 @@ impl<'a> Value<'a> {
         out.extend_from_slice(self.bytes(&mut itoa::Buffer::new()));
     }
 
-    /// Length in bytes of the string form.
+    /// Returns the length of the string form in bytes.
     pub fn len(self) -> usize {
         self.bytes(&mut itoa::Buffer::new()).len()
     }
@@ -52,7 +53,7 @@ impl PartialEq<[u8]> for Value<'_> {
     }
 }
 
-/// The integer whose canonical decimal form `bytes` is: no sign but `-`, no leading zeros, in range.
+/// Parses a canonical decimal `i64`: an optional `-`, no `+`, no leading zeros, and within range.
 pub fn canonical_int(bytes: &[u8]) -> Option<i64> {
     let (negative, digits) = match bytes {
         [b'-', rest @ ..] => (true, rest),
@@ -75,32 +76,33 @@ pub fn canonical_int(bytes: &[u8]) -> Option<i64> {
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// A value prepared for comparison: parsed once, not once per entry.
+/// A search value that is parsed once, instead of once per comparison.
 pub struct Needle<'a> {
     bytes: &'a [u8],
-    /// The last eight bytes of its entry as a short string, where names mostly differ: seven of its own and the backlen.
-    end: u64,
-    /// Which bits of these count: it may have fewer.
-    end_mask: u64,
+    /// The last eight bytes of the value encoded as a short string: seven data bytes and the
+    /// backlen. Names usually differ at the end.
+    suffix: u64,
+    /// The significant bits of `suffix`, because the value may be shorter than seven bytes.
+    suffix_mask: u64,
     int: Option<i64>,
 }
 
 impl<'a> Needle<'a> {
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
-        let own = match bytes.last_chunk() {
+        let last_bytes = match bytes.last_chunk() {
             Some(last) => u64::from_le_bytes(*last),
             None => bytes.iter().fold(0, |word, byte| word >> 8 | u64::from(*byte) << 56),
         };
-        let end = own >> 8 | (bytes.len() as u64 + 1) << 56;
-        let end_mask = u64::MAX << (8 * 7usize.saturating_sub(bytes.len()));
-        Self { bytes, end, end_mask, int: canonical_int(bytes) }
+        let suffix = last_bytes >> 8 | (bytes.len() as u64 + 1) << 56;
+        let suffix_mask = u64::MAX << (8 * 7usize.saturating_sub(bytes.len()));
+        Self { bytes, suffix, suffix_mask, int: canonical_int(bytes) }
     }
 
-    /// Whether it may be the short string whose entry ends with these bytes.
+    /// Returns `true` if a short string entry that ends with these bytes may equal the value.
     #[inline]
-    pub(super) fn ends_as(&self, end: [u8; 8]) -> bool {
-        u64::from_le_bytes(end) & self.end_mask == self.end
+    pub(super) fn matches_suffix(&self, suffix: [u8; 8]) -> bool {
+        u64::from_le_bytes(suffix) & self.suffix_mask == self.suffix
     }
 
     pub fn matches(&self, value: Value<'_>) -> bool {

@@ -1,7 +1,8 @@
-//! What a stream holds: its entries in the order of their ids, and what is remembered of those that went.
+//! The entries of a stream in ID order, and the metadata about deleted entries.
 //!
-//! Nodes stand in a B-tree under the id of their first entry. So adding at the end, trimming at the head and
-//! finding an id take no longer in a long stream, and no single addition has to move what is there already.
+//! Nodes are stored in a B-tree, keyed by the ID of their first entry. Appending, trimming at the
+//! head and finding an ID therefore stay fast in a long stream, and an append never has to move
+//! existing nodes.
 
 use std::collections::BTreeMap;
 
@@ -10,78 +11,78 @@ use smallvec::{SmallVec, smallvec};
 use super::id::StreamId;
 use super::node::{Entry, Field, Node};
 use super::radix;
-use super::showing::ByNode;
-use crate::types::journal::Journal;
+use super::snapshot::NodesSnapshot;
 use crate::types::listpack;
+use crate::types::undo_log::UndoLog;
 
-/// How large a node may get, as `stream-node-max-bytes` and `stream-node-max-entries` say; 0 is no limit.
+/// The node size limits `stream-node-max-bytes` and `stream-node-max-entries`. 0 means no limit.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeLimits {
     pub bytes: usize,
     pub entries: usize,
 }
 
-/// What is known of a stream without looking at its entries.
+/// The counters and IDs of a stream that are available without reading its entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Summary {
+pub struct StreamMetadata {
     pub len: u64,
-    /// All that were ever added.
-    pub added: u64,
-    /// Of the first entry that there is; zero if there is none.
+    /// Number of entries that were ever added.
+    pub entries_added: u64,
+    /// ID of the first entry, or zero if the stream is empty.
     pub first_id: StreamId,
-    /// The highest id that the stream has had or was given.
+    /// The highest ID that was added or set explicitly.
     pub last_id: StreamId,
-    /// The highest id that was deleted by name, not by trimming.
+    /// The highest ID that was deleted explicitly. Trimming does not update it.
     pub max_deleted_id: StreamId,
 }
 
-/// What is to be left of a stream.
+/// Selects the entries that trimming keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kept {
-    /// So many of the latest entries.
-    Latest(u64),
-    /// Those from an id on.
-    From(StreamId),
+pub enum TrimStrategy {
+    /// Keeps this many of the newest entries.
+    MaxLen(u64),
+    /// Keeps the entries with this ID or a higher one.
+    MinId(StreamId),
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Trim {
-    pub kept: Kept,
-    /// Only nodes that can go as a whole go.
-    pub whole_nodes: bool,
-    /// How many entries may go at most; 0 is no limit.
+pub struct TrimOptions {
+    pub strategy: TrimStrategy,
+    /// Only removes whole nodes (the `~` option).
+    pub is_approximate: bool,
+    /// Maximum number of entries to delete. 0 means no limit.
     pub limit: u64,
 }
 
-/// What undoes a change.
-pub(super) enum Note {
-    /// The stream was like this when the recording began.
-    Was(Summary),
-    /// An entry was added at the end.
-    Added,
-    /// Entries were marked as deleted: their node, and their places there.
-    Deleted(StreamId, SmallVec<[usize; 1]>),
-    Removed(StreamId, Node),
+/// The information needed to revert one change.
+pub(super) enum UndoRecord {
+    /// The metadata when recording started.
+    Metadata(StreamMetadata),
+    /// An entry was appended.
+    EntryAdded,
+    /// Entries were marked as deleted. Holds the key of their node and their offsets in it.
+    EntriesDeleted(StreamId, SmallVec<[usize; 1]>),
+    NodeRemoved(StreamId, Node),
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Entries {
     pub(super) nodes: BTreeMap<StreamId, Node>,
-    summary: Summary,
-    pub(super) journal: Journal<Note, ByNode>,
+    metadata: StreamMetadata,
+    pub(super) undo_log: UndoLog<UndoRecord, NodesSnapshot>,
 }
 
 impl Entries {
-    pub fn summary(&self) -> Summary {
-        self.summary
+    pub fn metadata(&self) -> StreamMetadata {
+        self.metadata
     }
 
-    /// Changes what is remembered beside the entries; the caller has looked whether it fits them.
-    pub fn set_summary(&mut self, summary: Summary) {
-        self.summary = summary;
+    /// Replaces the metadata. The caller must check that it is consistent with the entries.
+    pub fn set_metadata(&mut self, metadata: StreamMetadata) {
+        self.metadata = metadata;
     }
 
-    /// Fetches the last node into the cache, which entries are added to and most readers want.
+    /// Prefetches the last node, which appends and most reads access.
     #[inline]
     pub fn prefetch_last(&self, depth: u32) {
         if let Some((_, node)) = self.nodes.last_key_value() {
@@ -93,56 +94,58 @@ impl Entries {
         self.nodes.len()
     }
 
-    /// The nodes under the ids of their first entries, as RDB has them.
+    /// Returns the nodes with the IDs of their first entries, as stored in RDB.
     pub fn nodes(&self) -> impl DoubleEndedIterator<Item = (StreamId, &Node)> {
         self.nodes.iter().map(|(first, node)| (*first, node))
     }
 
-    /// How many nodes the radix tree has in which the peers keep this stream.
-    pub fn radix_nodes(&self) -> usize {
+    /// Returns the number of nodes that the radix tree of Redis or Valkey would have for this
+    /// stream.
+    pub fn radix_node_count(&self) -> usize {
         radix::node_count(self.nodes.keys().copied())
     }
 
-    /// Heap bytes, estimated from the first `samples` nodes.
+    /// Returns the heap usage in bytes, estimated from the first `samples` nodes.
     pub fn heap_bytes(&self, samples: usize) -> usize {
         let count = self.nodes.len();
-        let measured = count.min(samples);
-        let bytes: usize = self.nodes.values().take(measured).map(Node::heap_bytes).sum();
-        let all = (bytes as u64 * count as u64).checked_div(measured as u64);
-        all.unwrap_or(0) as usize + super::tree_bytes::<(StreamId, Node)>(count)
+        let sampled = count.min(samples);
+        let bytes: usize = self.nodes.values().take(sampled).map(Node::heap_bytes).sum();
+        let estimate = (bytes as u64 * count as u64).checked_div(sampled as u64);
+        estimate.unwrap_or(0) as usize + super::btree_bytes::<(StreamId, Node)>(count)
     }
 
     // --- reading --------------------------------------------------------------------------------
 
-    /// The id under which the node is kept where `id` is, or would be.
-    fn node_of(&self, id: StreamId) -> Option<StreamId> {
+    /// Returns the key of the node that contains `id`, or would contain it.
+    fn node_key_for(&self, id: StreamId) -> Option<StreamId> {
         self.nodes.range(..=id).next_back().map(|(first, _)| *first)
     }
 
-    /// The entries with ids between two, both included.
+    /// Returns the entries with IDs in `from..=to`.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let nodes = self.nodes.range(self.node_of(from).unwrap_or(from)..);
+        let nodes = self.nodes.range(self.node_key_for(from).unwrap_or(from)..);
         nodes
             .flat_map(|(first, node)| node.entries(*first))
             .skip_while(move |entry| entry.id < from)
             .take_while(move |entry| entry.id <= to)
     }
 
-    /// The same entries, the last first.
-    pub fn range_back(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    /// Returns the entries with IDs in `from..=to`, in reverse order.
+    pub fn range_rev(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         let nodes = self.nodes.range(..=to).rev();
         nodes
-            .flat_map(|(first, node)| node.entries_back(*first))
+            .flat_map(|(first, node)| node.entries_rev(*first))
             .skip_while(move |entry| entry.id > to)
             .take_while(move |entry| entry.id >= from)
     }
 
-    /// How many entries the nodes have that this range lies in, counted until they are `enough`.
-    pub fn count_roughly(&self, from: StreamId, to: StreamId, enough: usize) -> usize {
+    /// Returns the number of entries in the nodes that overlap the range. Stops counting once
+    /// `limit` is reached.
+    pub fn estimate_count(&self, from: StreamId, to: StreamId, limit: usize) -> usize {
         let mut count = 0;
         for (first, node) in self.nodes.range(..=to).rev() {
-            count += node.live();
-            if *first <= from || count >= enough {
+            count += node.live_count();
+            if *first <= from || count >= limit {
                 break;
             }
         }
@@ -157,49 +160,52 @@ impl Entries {
         self.range(id, id).next()
     }
 
-    /// The id of the last entry that there is.
+    /// Returns the ID of the last entry that is not deleted.
     pub fn last_entry_id(&self) -> Option<StreamId> {
-        self.range_back(StreamId::ZERO, StreamId::MAX).next().map(|entry| entry.id)
+        self.range_rev(StreamId::ZERO, StreamId::MAX).next().map(|entry| entry.id)
     }
 
-    /// Whether an entry may be missing behind `id` or at it, so that reading on from there says nothing of how
-    /// many were added.
-    pub fn may_lack_after(&self, id: StreamId) -> bool {
-        let Summary { len, first_id, max_deleted_id, .. } = self.summary;
+    /// Returns `true` if an entry at or after `id` may have been deleted. In that case, counting
+    /// the entries read from there does not track the number of entries added.
+    pub fn has_tombstones_from(&self, id: StreamId) -> bool {
+        let StreamMetadata { len, first_id, max_deleted_id, .. } = self.metadata;
         len > 0
             && max_deleted_id != StreamId::ZERO
             && first_id <= max_deleted_id
             && id <= max_deleted_id
     }
 
-    /// How many entries had been added when the one with this id was; `None` where that cannot be told, since
-    /// it lies between others or behind deleted ones.
-    pub fn added_until(&self, id: StreamId) -> Option<i64> {
-        let Summary { len, added, first_id, last_id, max_deleted_id } = self.summary;
+    /// Returns the number of entries that had been added up to and including `id`. Returns `None`
+    /// if that is unknown, because `id` is in the middle of the stream or deletions have left gaps.
+    pub fn estimate_entries_read(&self, id: StreamId) -> Option<i64> {
+        let StreamMetadata { len, entries_added: added, first_id, last_id, max_deleted_id } =
+            self.metadata;
         let (len, added) = (len as i64, added as i64);
         if added == 0 || id == last_id || len == 0 && id < last_id {
             return Some(added);
         }
-        let is_whole = max_deleted_id == StreamId::ZERO || max_deleted_id < first_id;
-        // Some that were deleted may have come behind an id before the last of them, unless that is before all.
-        let is_behind = id == StreamId::ZERO || id >= max_deleted_id;
-        if id > first_id || !is_whole || !is_behind {
+        let has_no_gaps = max_deleted_id == StreamId::ZERO || max_deleted_id < first_id;
+        // For an ID below the highest deleted ID, an unknown number of deleted entries follow it.
+        // ID zero is the exception, because it precedes all entries.
+        let is_past_deleted = id == StreamId::ZERO || id >= max_deleted_id;
+        if id > first_id || !has_no_gaps || !is_past_deleted {
             return None;
         }
         Some(added - len + i64::from(id == first_id))
     }
 
-    // --- changing -------------------------------------------------------------------------------
+    // --- modification ---------------------------------------------------------------------------
 
-    /// The id for an entry that is added at this time: as Valkey, never lower than the last.
+    /// Returns the ID for an entry added at `now_ms`, or `None` if IDs are exhausted. As in Valkey,
+    /// it is always above the last ID.
     pub fn next_id(&self, now_ms: u64) -> Option<StreamId> {
-        let last = self.summary.last_id;
+        let last = self.metadata.last_id;
         if now_ms > last.ms { Some(StreamId::new(now_ms, 0)) } else { last.next() }
     }
 
-    /// Adds an entry; its id is above all that the stream has had.
+    /// Appends an entry. `id` must be greater than the last ID of the stream.
     pub fn push(&mut self, id: StreamId, fields: &[Field<'_>], limits: NodeLimits) {
-        debug_assert!(id > self.summary.last_id, "entries come in the order of their ids");
+        debug_assert!(id > self.metadata.last_id, "entry IDs must increase");
         let bytes: usize = fields.iter().map(|(name, value)| name.len() + value.len()).sum();
         let bytes_max = match limits.bytes {
             0 => listpack::BYTES_MAX,
@@ -208,13 +214,13 @@ impl Entries {
         let last = self.nodes.last_entry().filter(|last| {
             let node = last.get();
             node.listpack_bytes() + bytes < bytes_max
-                && (limits.entries == 0 || node.total() < limits.entries)
+                && (limits.entries == 0 || node.total_count() < limits.entries)
         });
         match last {
             Some(mut last) => {
                 let first = *last.key();
-                if let Some(showing) = self.journal.showing_mut() {
-                    showing.save(first, last.get());
+                if let Some(snapshot) = self.undo_log.snapshot_mut() {
+                    snapshot.save(first, last.get());
                 }
                 last.get_mut().push(first, id, fields);
             }
@@ -224,163 +230,167 @@ impl Entries {
                 self.nodes.insert(id, node);
             }
         }
-        self.summary.len += 1;
-        self.summary.added = self.summary.added.wrapping_add(1);
-        self.summary.last_id = id;
-        if self.summary.len == 1 {
-            self.summary.first_id = id;
+        self.metadata.len += 1;
+        self.metadata.entries_added = self.metadata.entries_added.wrapping_add(1);
+        self.metadata.last_id = id;
+        if self.metadata.len == 1 {
+            self.metadata.first_id = id;
         }
-        self.journal.note(|| Note::Added);
+        self.undo_log.record(|| UndoRecord::EntryAdded);
     }
 
-    /// Adds a node from outside behind the others; `false` if it is damaged or does not belong there. Its entries
-    /// count, and the last of them gives the last id, until [`Entries::set_summary`] knows better.
+    /// Appends a node from an untrusted listpack. Returns `false` if it is corrupt or out of order.
+    /// Updates the length and the last ID from its entries; [`Entries::set_metadata`] can override
+    /// them later.
     pub fn push_node(&mut self, first: StreamId, bytes: &[u8]) -> bool {
         let Some(node) = Node::from_listpack(first, bytes) else { return false };
-        if !self.nodes.is_empty() && first <= self.summary.last_id {
+        if !self.nodes.is_empty() && first <= self.metadata.last_id {
             return false;
         }
-        self.summary.last_id = node.last_id(first);
-        self.summary.len += node.live() as u64;
+        self.metadata.last_id = node.last_id(first);
+        self.metadata.len += node.live_count() as u64;
         self.nodes.insert(first, node);
-        if self.summary.first_id == StreamId::ZERO {
-            self.find_first();
+        if self.metadata.first_id == StreamId::ZERO {
+            self.update_first_id();
         }
         true
     }
 
-    /// Deletes an entry; `false` if there is none with this id.
+    /// Deletes an entry. Returns `false` if it does not exist.
     pub fn remove(&mut self, id: StreamId) -> bool {
         let Some((&first, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
         let Some(at) = node.find(first, id) else { return false };
-        if node.live() == 1 {
+        if node.live_count() == 1 {
             self.remove_node(first);
         } else {
-            if let Some(showing) = self.journal.showing_mut() {
-                showing.save(first, node);
+            if let Some(snapshot) = self.undo_log.snapshot_mut() {
+                snapshot.save(first, node);
             }
             node.delete(&[at]);
-            self.journal.note(|| Note::Deleted(first, smallvec![at]));
+            self.undo_log.record(|| UndoRecord::EntriesDeleted(first, smallvec![at]));
         }
-        self.summary.len -= 1;
-        self.summary.max_deleted_id = self.summary.max_deleted_id.max(id);
-        if id == self.summary.first_id {
-            self.find_first();
+        self.metadata.len -= 1;
+        self.metadata.max_deleted_id = self.metadata.max_deleted_id.max(id);
+        if id == self.metadata.first_id {
+            self.update_first_id();
         }
         true
     }
 
     fn remove_node(&mut self, first: StreamId) {
         let Some(node) = self.nodes.remove(&first) else { return };
-        let is_recording = self.journal.is_recording();
-        if let Some(showing) = self.journal.showing_mut() {
+        let is_recording = self.undo_log.is_recording();
+        if let Some(snapshot) = self.undo_log.snapshot_mut() {
             if !is_recording {
-                return showing.take(first, node);
+                return snapshot.save_removed(first, node);
             }
-            showing.save(first, &node);
+            snapshot.save(first, &node);
         }
-        self.journal.note(|| Note::Removed(first, node));
+        self.undo_log.record(|| UndoRecord::NodeRemoved(first, node));
     }
 
-    fn find_first(&mut self) {
+    fn update_first_id(&mut self) {
         let first = self.iter().next().map(|entry| entry.id);
-        self.summary.first_id = first.unwrap_or(StreamId::ZERO);
+        self.metadata.first_id = first.unwrap_or(StreamId::ZERO);
     }
 
-    /// Deletes entries from the head on; answers how many. If there is a `may_go`, it is asked of each entry,
-    /// and those that may not stay; it may be asked twice.
+    /// Deletes entries from the head and returns their number. If `can_delete` is given, entries
+    /// for which it returns `false` are kept. It may be called twice for an entry.
     ///
-    /// Nodes go and stay as in Valkey, where one may be left whose entries are all marked as deleted.
+    /// Nodes are removed as in Valkey, which can leave a node whose entries are all marked as
+    /// deleted.
     pub fn trim(
         &mut self,
-        trim: &Trim,
-        mut may_go: Option<&mut dyn FnMut(StreamId) -> bool>,
+        trim: &TrimOptions,
+        mut can_delete: Option<&mut dyn FnMut(StreamId) -> bool>,
     ) -> u64 {
-        let (mut gone, mut next) = (0, StreamId::ZERO);
+        let (mut deleted, mut next) = (0, StreamId::ZERO);
         while let Some((&first, node)) = self.nodes.range(next..).next() {
-            let (len, live) = (self.summary.len, node.live() as u64);
-            let (is_done, is_whole) = match trim.kept {
-                Kept::Latest(kept) => (len <= kept, len.saturating_sub(live) >= kept),
-                Kept::From(id) => (first >= id, node.last_id(first) < id),
+            let (len, live) = (self.metadata.len, node.live_count() as u64);
+            let (is_done, removes_node) = match trim.strategy {
+                TrimStrategy::MaxLen(threshold) => {
+                    (len <= threshold, len.saturating_sub(live) >= threshold)
+                }
+                TrimStrategy::MinId(id) => (first >= id, node.last_id(first) < id),
             };
-            if is_done || trim.limit > 0 && gone + live > trim.limit {
+            if is_done || trim.limit > 0 && deleted + live > trim.limit {
                 break;
             }
-            let is_whole = is_whole
-                && may_go.as_mut().is_none_or(|may_go| {
-                    node.entries(first).map(|entry| entry.id).all(&mut **may_go)
+            let removes_node = removes_node
+                && can_delete.as_mut().is_none_or(|can_delete| {
+                    node.entries(first).map(|entry| entry.id).all(&mut **can_delete)
                 });
-            if is_whole {
+            if removes_node {
                 self.remove_node(first);
-                self.summary.len -= live;
-                gone += live;
-            } else if trim.whole_nodes {
+                self.metadata.len -= live;
+                deleted += live;
+            } else if trim.is_approximate {
                 break;
             } else {
-                let surplus = match trim.kept {
-                    Kept::Latest(kept) => (len - kept) as usize,
-                    Kept::From(_) => usize::MAX,
+                let surplus = match trim.strategy {
+                    TrimStrategy::MaxLen(threshold) => (len - threshold) as usize,
+                    TrimStrategy::MinId(_) => usize::MAX,
                 };
-                let places = node
-                    .places(first)
-                    .take_while(|(_, id)| match trim.kept {
-                        Kept::Latest(_) => true,
-                        Kept::From(kept) => *id < kept,
+                let offsets = node
+                    .offsets(first)
+                    .take_while(|(_, id)| match trim.strategy {
+                        TrimStrategy::MaxLen(_) => true,
+                        TrimStrategy::MinId(threshold) => *id < threshold,
                     })
-                    .filter(|(_, id)| may_go.as_mut().is_none_or(|may_go| may_go(*id)))
+                    .filter(|(_, id)| can_delete.as_mut().is_none_or(|can_delete| can_delete(*id)))
                     .map(|(at, _)| at);
-                let places: SmallVec<[usize; 1]> = places.take(surplus).collect();
-                self.summary.len -= places.len() as u64;
-                gone += places.len() as u64;
-                if let Some(node) = self.nodes.get_mut(&first).filter(|_| !places.is_empty()) {
-                    if let Some(showing) = self.journal.showing_mut() {
-                        showing.save(first, node);
+                let offsets: SmallVec<[usize; 1]> = offsets.take(surplus).collect();
+                self.metadata.len -= offsets.len() as u64;
+                deleted += offsets.len() as u64;
+                if let Some(node) = self.nodes.get_mut(&first).filter(|_| !offsets.is_empty()) {
+                    if let Some(snapshot) = self.undo_log.snapshot_mut() {
+                        snapshot.save(first, node);
                     }
-                    node.delete(&places);
-                    self.journal.note(|| Note::Deleted(first, places));
+                    node.delete(&offsets);
+                    self.undo_log.record(|| UndoRecord::EntriesDeleted(first, offsets));
                 }
             }
-            let Some(behind) = first.next() else { break };
-            next = behind;
+            let Some(successor) = first.next() else { break };
+            next = successor;
         }
-        if gone > 0 {
-            self.find_first();
+        if deleted > 0 {
+            self.update_first_id();
         }
-        gone
+        deleted
     }
 
-    // --- taking changes back --------------------------------------------------------------------
+    // --- rollback -------------------------------------------------------------------------------
 
-    pub(super) fn record(&mut self) {
-        if !self.journal.is_recording() {
-            self.journal.begin();
-            self.journal.note(|| Note::Was(self.summary));
+    pub(super) fn start_recording(&mut self) {
+        if !self.undo_log.is_recording() {
+            self.undo_log.start_recording();
+            self.undo_log.record(|| UndoRecord::Metadata(self.metadata));
         }
     }
 
     pub(super) fn is_recording(&self) -> bool {
-        self.journal.is_recording()
+        self.undo_log.is_recording()
     }
 
-    pub(super) fn keep(&mut self) {
-        self.journal.forget();
+    pub(super) fn commit(&mut self) {
+        self.undo_log.commit();
     }
 
-    pub(super) fn undo(&mut self) {
-        for note in self.journal.end() {
-            match note {
-                Note::Was(summary) => self.summary = summary,
-                Note::Added => {
-                    let mut last = self.nodes.last_entry().expect("the entry is there");
+    pub(super) fn rollback(&mut self) {
+        for record in self.undo_log.take_records() {
+            match record {
+                UndoRecord::Metadata(metadata) => self.metadata = metadata,
+                UndoRecord::EntryAdded => {
+                    let mut last = self.nodes.last_entry().expect("the added entry exists");
                     last.get_mut().pop();
-                    if last.get().total() == 0 {
+                    if last.get().total_count() == 0 {
                         last.remove();
                     }
                 }
-                Note::Deleted(first, places) => {
-                    self.nodes.get_mut(&first).expect("the node is there").restore(&places);
+                UndoRecord::EntriesDeleted(first, offsets) => {
+                    self.nodes.get_mut(&first).expect("the node exists").restore(&offsets);
                 }
-                Note::Removed(first, node) => {
+                UndoRecord::NodeRemoved(first, node) => {
                     self.nodes.insert(first, node);
                 }
             }

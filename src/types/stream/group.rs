@@ -1,32 +1,32 @@
-//! A consumer group: how far its consumers have read together, and what each has not yet acknowledged.
+//! A consumer group: its read position, its consumers and its pending entries list (PEL).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use slab::Slab;
 
-use super::entries::{Entries, Summary};
+use super::entries::{Entries, StreamMetadata};
 use super::id::StreamId;
-use super::showing_groups::AsItWas;
+use super::snapshot_groups::GroupSnapshot;
 use crate::sys::lazy_free;
-use crate::types::journal::Journal;
-use crate::types::showing::Viewer;
+use crate::types::snapshot::SnapshotSink;
+use crate::types::undo_log::UndoLog;
 
-/// A consumer within its group.
+/// Identifies a consumer within its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ConsumerId(u32);
 
-/// Has what consumers were given and gave back. Such entries stand in line: what tells when others were delivered is
-/// their place there.
-pub const NOBODY: ConsumerId = ConsumerId(u32::MAX);
+/// The pseudo-consumer that owns entries released with `XNACK`. These entries form a queue: their
+/// `delivered_at_ms` holds a position in that queue instead of a time.
+pub const UNOWNED: ConsumerId = ConsumerId(u32::MAX);
 
 #[derive(Debug, Clone)]
 pub struct Consumer {
     pub name: Box<[u8]>,
-    /// When it last asked for something, in Unix milliseconds.
+    /// Time of the last attempted interaction, in Unix milliseconds.
     pub seen_ms: u64,
-    /// When it last got something.
+    /// Time at which the consumer last received an entry, in Unix milliseconds.
     pub active_ms: Option<u64>,
-    /// What it was given and has not acknowledged.
+    /// IDs that were delivered to this consumer and not yet acknowledged.
     pending: BTreeSet<StreamId>,
 }
 
@@ -35,70 +35,70 @@ impl Consumer {
         &self.pending
     }
 
-    /// The consumer as if it had acknowledged everything.
+    /// Returns a copy of the consumer without its pending entries.
     pub(super) fn without_pending(&self) -> Self {
         Self { name: self.name.clone(), pending: BTreeSet::new(), ..*self }
     }
 }
 
-/// An entry that was delivered and not yet acknowledged.
+/// An entry that was delivered but not yet acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Delivery {
-    /// When it was last delivered, in Unix milliseconds.
-    pub at_ms: u64,
-    pub count: u64,
+pub struct PendingEntry {
+    /// Time of the last delivery, in Unix milliseconds.
+    pub delivered_at_ms: u64,
+    pub delivery_count: u64,
     pub consumer: ConsumerId,
 }
 
-impl Delivery {
-    /// How long ago that was; negative if the clock was set back.
+impl PendingEntry {
+    /// Returns the time since the last delivery. It is negative if the clock was set back.
     pub fn idle_ms(&self, now_ms: u64) -> i64 {
-        now_ms.wrapping_sub(self.at_ms) as i64
+        now_ms.wrapping_sub(self.delivered_at_ms) as i64
     }
 }
 
-/// What undoes a change.
-pub(super) enum Note {
-    /// The group had read so far when the recording began.
-    Was {
+/// The information needed to revert one change.
+pub(super) enum UndoRecord {
+    /// The read position of the group when recording started.
+    Position {
         last_id: StreamId,
-        read: Option<i64>,
+        entries_read: Option<i64>,
     },
-    /// An entry was pending like this, or not at all.
+    /// The previous state of a pending entry, or `None` if it was not pending.
     Pending {
         id: StreamId,
-        was: Option<Delivery>,
+        previous: Option<PendingEntry>,
     },
-    Times {
+    ConsumerTimes {
         consumer: ConsumerId,
         seen_ms: u64,
         active_ms: Option<u64>,
     },
-    Joined(ConsumerId),
-    Left(ConsumerId, Consumer),
+    ConsumerCreated(ConsumerId),
+    ConsumerDeleted(ConsumerId, Consumer),
 }
 
 #[derive(Debug, Clone)]
 pub struct Group {
-    /// The last entry that was delivered.
+    /// ID of the last delivered entry.
     pub last_id: StreamId,
-    /// How many entries had been added to the stream by then, if that is known.
-    pub read: Option<i64>,
-    pending: BTreeMap<StreamId, Delivery>,
-    /// The same by the time of their delivery, from the first moment on that somebody has asked for it.
+    /// Number of entries that were added to the stream up to `last_id`, if known.
+    pub entries_read: Option<i64>,
+    pending: BTreeMap<StreamId, PendingEntry>,
+    /// An index of `pending` by delivery time, built on first use.
     by_time: Option<BTreeSet<(u64, StreamId)>>,
     consumers: Slab<Consumer>,
-    nobody: Consumer,
-    /// Where the line ends of what was given back.
-    line_end: u64,
-    /// The consumers by name.
-    order: Vec<ConsumerId>,
-    journal: Journal<Note, AsItWas>,
+    unowned: Consumer,
+    /// The queue position for the next entry released with `XNACK`.
+    next_nack_seq: u64,
+    /// Consumer IDs, sorted by name.
+    sorted_consumers: Vec<ConsumerId>,
+    undo_log: UndoLog<UndoRecord, GroupSnapshot>,
 }
 
 impl Group {
-    pub fn new(last_id: StreamId, read: Option<i64>) -> Self {
-        let nobody = Consumer {
+    pub fn new(last_id: StreamId, entries_read: Option<i64>) -> Self {
+        let unowned = Consumer {
             name: Box::default(),
             seen_ms: 0,
             active_ms: None,
@@ -106,63 +106,68 @@ impl Group {
         };
         Self {
             last_id,
-            read,
+            entries_read,
             pending: BTreeMap::new(),
             by_time: None,
             consumers: Slab::new(),
-            nobody,
-            line_end: 0,
-            order: Vec::new(),
-            journal: Journal::default(),
+            unowned,
+            next_nack_seq: 0,
+            sorted_consumers: Vec::new(),
+            undo_log: UndoLog::default(),
         }
     }
 
-    /// Everything that is pending, in the order of ids.
-    pub fn pending(&self) -> &BTreeMap<StreamId, Delivery> {
+    /// Returns the pending entries in ID order.
+    pub fn pending(&self) -> &BTreeMap<StreamId, PendingEntry> {
         &self.pending
     }
 
-    /// What is pending by the time of its delivery: first what was given back, in the order in which it was.
+    /// Returns the pending entries ordered by delivery time. Entries released with `XNACK` come
+    /// first, in the order of their release.
     pub fn by_time(&mut self) -> &BTreeSet<(u64, StreamId)> {
         let pending = &self.pending;
         self.by_time.get_or_insert_with(|| {
-            pending.iter().map(|(id, delivery)| (delivery.at_ms, *id)).collect()
+            pending.iter().map(|(id, pending_entry)| (pending_entry.delivered_at_ms, *id)).collect()
         })
     }
 
-    /// Leaves pending entries out of [`Group::by_time`] that are deleted from the stream, unless that may be undone.
-    pub fn pass_over(&mut self, deleted: &[(u64, StreamId)]) {
-        if let Some(by_time) = self.by_time.as_mut().filter(|_| !self.journal.is_on()) {
-            deleted.iter().for_each(|place| _ = by_time.remove(place));
+    /// Removes pending entries that were deleted from the stream from [`Group::by_time`]. Does
+    /// nothing while the undo log is active, because the deletion could be rolled back.
+    pub fn prune_time_index(&mut self, deleted: &[(u64, StreamId)]) {
+        if let Some(by_time) = self.by_time.as_mut().filter(|_| !self.undo_log.is_active()) {
+            deleted.iter().for_each(|key| _ = by_time.remove(key));
         }
     }
 
-    /// How many entries the group has still to read, if that can be told.
+    /// Returns the number of entries that the group has yet to read, or `None` if it is unknown.
     pub fn lag(&self, entries: &Entries) -> Option<i64> {
-        let Summary { len, added, max_deleted_id, .. } = entries.summary();
+        let StreamMetadata { len, entries_added: added, max_deleted_id, .. } = entries.metadata();
         let added = added as i64;
         if added == 0 {
             return Some(0);
         }
-        // Of what was deleted behind the last entry read, Valkey does not say how much it was, be it before all
-        // that are left.
-        let is_sure = len == 0 || max_deleted_id == StreamId::ZERO || self.last_id > max_deleted_id;
-        let read = self.read.filter(|_| is_sure);
-        read.or_else(|| entries.added_until(self.last_id)).map(|read| added.wrapping_sub(read))
+        // Like Valkey, distrust the counter if an entry at or after the last one read was deleted,
+        // even if it precedes all remaining entries.
+        let is_counter_valid =
+            len == 0 || max_deleted_id == StreamId::ZERO || self.last_id > max_deleted_id;
+        let entries_read = self.entries_read.filter(|_| is_counter_valid);
+        entries_read
+            .or_else(|| entries.estimate_entries_read(self.last_id))
+            .map(|entries_read| added.wrapping_sub(entries_read))
     }
 
-    /// Notes that an entry is delivered, if it is the first time.
+    /// Advances the read position to `id`, unless that entry was delivered before.
     pub fn advance(&mut self, entries: &Entries, id: StreamId) {
         if id <= self.last_id {
             return;
         }
-        // What was counted holds where the group has begun to read, and nothing is missing from there on.
-        let is_among = self.last_id >= entries.summary().first_id;
-        self.read = match self.read {
-            Some(read) if is_among && !entries.may_lack_after(self.last_id) => {
-                Some(read.wrapping_add(1))
+        // The counter stays valid if the group has started reading and no later entry was deleted.
+        let has_started = self.last_id >= entries.metadata().first_id;
+        self.entries_read = match self.entries_read {
+            Some(entries_read) if has_started && !entries.has_tombstones_from(self.last_id) => {
+                Some(entries_read.wrapping_add(1))
             }
-            _ => entries.added_until(id),
+            _ => entries.estimate_entries_read(id),
         };
         self.last_id = id;
     }
@@ -170,33 +175,33 @@ impl Group {
     // --- consumers ------------------------------------------------------------------------------
 
     pub fn consumer(&self, id: ConsumerId) -> &Consumer {
-        if id == NOBODY { &self.nobody } else { &self.consumers[id.0 as usize] }
+        if id == UNOWNED { &self.unowned } else { &self.consumers[id.0 as usize] }
     }
 
     fn consumer_mut(&mut self, id: ConsumerId) -> &mut Consumer {
-        if id == NOBODY { &mut self.nobody } else { &mut self.consumers[id.0 as usize] }
+        if id == UNOWNED { &mut self.unowned } else { &mut self.consumers[id.0 as usize] }
     }
 
-    /// The consumers in the order of their names.
+    /// Returns the consumers, sorted by name.
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &Consumer> {
-        self.order.iter().map(|id| self.consumer(*id))
+        self.sorted_consumers.iter().map(|id| self.consumer(*id))
     }
 
     pub(super) fn consumer_ids(&self) -> impl Iterator<Item = ConsumerId> {
-        self.order.iter().copied()
+        self.sorted_consumers.iter().copied()
     }
 
-    fn place_of(&self, name: &[u8]) -> Result<usize, usize> {
-        self.order.binary_search_by(|id| (*self.consumer(*id).name).cmp(name))
+    fn search_consumer(&self, name: &[u8]) -> Result<usize, usize> {
+        self.sorted_consumers.binary_search_by(|id| (*self.consumer(*id).name).cmp(name))
     }
 
-    pub fn find(&self, name: &[u8]) -> Option<ConsumerId> {
-        self.place_of(name).ok().map(|place| self.order[place])
+    pub fn find_consumer(&self, name: &[u8]) -> Option<ConsumerId> {
+        self.search_consumer(name).ok().map(|index| self.sorted_consumers[index])
     }
 
-    /// Adds a consumer, if there is none of this name.
-    pub fn join(&mut self, name: &[u8], now_ms: u64) -> Option<ConsumerId> {
-        let place = self.place_of(name).err()?;
+    /// Creates a consumer. Returns `None` if the name already exists.
+    pub fn create_consumer(&mut self, name: &[u8], now_ms: u64) -> Option<ConsumerId> {
+        let index = self.search_consumer(name).err()?;
         let consumer = Consumer {
             name: name.into(),
             seen_ms: now_ms,
@@ -204,165 +209,183 @@ impl Group {
             pending: BTreeSet::new(),
         };
         let id = ConsumerId(self.consumers.insert(consumer) as u32);
-        self.order.insert(place, id);
-        self.journal.note(|| Note::Joined(id));
+        self.sorted_consumers.insert(index, id);
+        self.undo_log.record(|| UndoRecord::ConsumerCreated(id));
         Some(id)
     }
 
-    /// Sets when a consumer last got something, of one that comes from outside.
+    /// Sets the active time of a consumer that is being loaded or restored.
     pub fn set_active(&mut self, id: ConsumerId, active_ms: Option<u64>) {
         self.consumers[id.0 as usize].active_ms = active_ms;
     }
 
-    /// Takes a consumer out with all that it has not acknowledged; answers how much that was.
-    pub fn leave(&mut self, id: ConsumerId) -> usize {
+    /// Deletes a consumer and its pending entries. Returns the number of pending entries it had.
+    pub fn delete_consumer(&mut self, id: ConsumerId) -> usize {
         let pending: Vec<StreamId> = self.consumer(id).pending.iter().copied().collect();
         for entry in &pending {
-            self.release(*entry);
+            self.remove_pending(*entry);
         }
-        let consumer = self.take_out(id);
-        self.journal.note(|| Note::Left(id, consumer));
+        let consumer = self.unlink_consumer(id);
+        self.undo_log.record(|| UndoRecord::ConsumerDeleted(id, consumer));
         pending.len()
     }
 
-    fn take_out(&mut self, id: ConsumerId) -> Consumer {
-        self.order.retain(|other| *other != id);
+    fn unlink_consumer(&mut self, id: ConsumerId) -> Consumer {
+        self.sorted_consumers.retain(|other| *other != id);
         self.consumers.remove(id.0 as usize)
     }
 
-    /// Notes that a consumer has asked, and maybe was given something.
-    pub fn note_seen(&mut self, id: ConsumerId, now_ms: u64, is_active: bool) {
+    /// Updates the seen time of a consumer, and also its active time if `is_active` is set.
+    pub fn record_seen(&mut self, id: ConsumerId, now_ms: u64, is_active: bool) {
         let consumer = &mut self.consumers[id.0 as usize];
         let (seen_ms, active_ms) = (consumer.seen_ms, consumer.active_ms);
         consumer.seen_ms = now_ms;
         if is_active {
             consumer.active_ms = Some(now_ms);
         }
-        self.journal.note(|| Note::Times { consumer: id, seen_ms, active_ms });
+        self.undo_log.record(|| UndoRecord::ConsumerTimes { consumer: id, seen_ms, active_ms });
     }
 
-    // --- deliveries -----------------------------------------------------------------------------
+    // --- pending entries ------------------------------------------------------------------------
 
-    /// Notes a delivery, in place of what was known of this entry.
-    pub fn deliver(&mut self, id: StreamId, delivery: Delivery) {
-        let was = self.pending.insert(id, delivery);
-        if was.map(|was| was.consumer) != Some(delivery.consumer) {
-            if let Some(was) = was {
-                self.consumer_mut(was.consumer).pending.remove(&id);
+    /// Inserts or replaces the pending entry for `id`.
+    pub fn set_pending(&mut self, id: StreamId, pending_entry: PendingEntry) {
+        let previous = self.pending.insert(id, pending_entry);
+        if previous.map(|previous| previous.consumer) != Some(pending_entry.consumer) {
+            if let Some(previous) = previous {
+                self.consumer_mut(previous.consumer).pending.remove(&id);
             }
-            if delivery.consumer == NOBODY && self.nobody.pending.is_empty() {
-                self.line_end = 0;
+            if pending_entry.consumer == UNOWNED && self.unowned.pending.is_empty() {
+                self.next_nack_seq = 0;
             }
-            self.consumer_mut(delivery.consumer).pending.insert(id);
+            self.consumer_mut(pending_entry.consumer).pending.insert(id);
         }
-        if delivery.consumer == NOBODY {
+        if pending_entry.consumer == UNOWNED {
             // Released entries are loaded in the order of their IDs, not of their positions.
-            self.line_end = self.line_end.max(delivery.at_ms.saturating_add(1));
+            self.next_nack_seq =
+                self.next_nack_seq.max(pending_entry.delivered_at_ms.saturating_add(1));
         }
         if let Some(by_time) = &mut self.by_time {
-            was.map(|was| by_time.remove(&(was.at_ms, id)));
-            by_time.insert((delivery.at_ms, id));
+            previous.map(|previous| by_time.remove(&(previous.delivered_at_ms, id)));
+            by_time.insert((pending_entry.delivered_at_ms, id));
         }
-        self.journal.note(|| Note::Pending { id, was });
+        self.undo_log.record(|| UndoRecord::Pending { id, previous });
     }
 
-    /// The delivery of an entry that is given back now: it comes to the end of the line.
-    pub fn given_back(&self, count: u64) -> Delivery {
-        let place = if self.nobody.pending.is_empty() { 0 } else { self.line_end };
-        Delivery { at_ms: place, count, consumer: NOBODY }
+    /// Returns the state for an entry that is released with `XNACK`, positioned at the end of the
+    /// unowned queue.
+    pub fn nacked_entry(&self, delivery_count: u64) -> PendingEntry {
+        let seq = if self.unowned.pending.is_empty() { 0 } else { self.next_nack_seq };
+        PendingEntry { delivered_at_ms: seq, delivery_count, consumer: UNOWNED }
     }
 
-    /// Forgets that an entry is pending; answers what was known of it.
-    pub fn release(&mut self, id: StreamId) -> Option<Delivery> {
-        let was = self.pending.remove(&id)?;
-        self.consumer_mut(was.consumer).pending.remove(&id);
+    /// Removes `id` from the pending entries and returns its previous state.
+    pub fn remove_pending(&mut self, id: StreamId) -> Option<PendingEntry> {
+        let previous = self.pending.remove(&id)?;
+        self.consumer_mut(previous.consumer).pending.remove(&id);
         if let Some(by_time) = &mut self.by_time {
-            by_time.remove(&(was.at_ms, id));
+            by_time.remove(&(previous.delivered_at_ms, id));
         }
-        self.journal.note(|| Note::Pending { id, was: Some(was) });
-        Some(was)
+        self.undo_log.record(|| UndoRecord::Pending { id, previous: Some(previous) });
+        Some(previous)
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
         let consumers = self.consumers().map(|consumer| {
-            let pending = super::tree_bytes::<StreamId>(consumer.pending.len());
+            let pending = super::btree_bytes::<StreamId>(consumer.pending.len());
             consumer.name.len() + size_of::<Consumer>() + size_of::<ConsumerId>() + pending
         });
         let by_time = self.by_time.as_ref().map_or(0, BTreeSet::len);
-        super::tree_bytes::<(StreamId, Delivery)>(self.pending.len())
-            + super::tree_bytes::<(u64, StreamId)>(by_time)
-            + super::tree_bytes::<StreamId>(self.nobody.pending.len())
+        super::btree_bytes::<(StreamId, PendingEntry)>(self.pending.len())
+            + super::btree_bytes::<(u64, StreamId)>(by_time)
+            + super::btree_bytes::<StreamId>(self.unowned.pending.len())
             + consumers.sum::<usize>()
     }
 
-    // --- showing --------------------------------------------------------------------------------
+    // --- incremental snapshot -------------------------------------------------------------------
 
-    pub(super) fn begin_showing(&mut self) {
-        self.journal.show(AsItWas::new(self));
+    pub(super) fn start_snapshot(&mut self) {
+        self.undo_log.start_snapshot(GroupSnapshot::new(self));
     }
 
-    pub(super) fn is_shown(&self) -> bool {
-        self.journal.showing().is_some()
+    pub(super) fn has_snapshot(&self) -> bool {
+        self.undo_log.snapshot().is_some()
     }
 
-    /// Shows up to `left` deliveries more of what it was. `true`: that was all.
-    pub(super) fn show_on(&mut self, name: &[u8], viewer: &dyn Viewer, left: &mut usize) -> bool {
-        let (pending, journal) = (&self.pending, &mut self.journal);
-        journal.showing_mut().is_none_or(|showing| showing.go_on(name, pending, viewer, left))
+    /// Copies up to `budget` more pending entries to the snapshot. Returns `true` if the group is
+    /// complete.
+    pub(super) fn snapshot_step(
+        &mut self,
+        name: &[u8],
+        sink: &dyn SnapshotSink,
+        budget: &mut usize,
+    ) -> bool {
+        let (pending, undo_log) = (&self.pending, &mut self.undo_log);
+        undo_log.snapshot_mut().is_none_or(|snapshot| snapshot.step(name, pending, sink, budget))
     }
 
-    pub(super) fn end_showing(&mut self) {
-        self.journal.end_showing();
+    pub(super) fn end_snapshot(&mut self) {
+        self.undo_log.end_snapshot();
     }
 
-    // --- taking changes back --------------------------------------------------------------------
+    // --- rollback -------------------------------------------------------------------------------
 
-    pub(super) fn record(&mut self) {
-        if !self.journal.is_recording() {
-            self.journal.begin();
-            self.journal.note(|| Note::Was { last_id: self.last_id, read: self.read });
+    pub(super) fn start_recording(&mut self) {
+        if !self.undo_log.is_recording() {
+            self.undo_log.start_recording();
+            self.undo_log.record(|| UndoRecord::Position {
+                last_id: self.last_id,
+                entries_read: self.entries_read,
+            });
         }
     }
 
-    pub(super) fn keep(&mut self) {
-        self.journal.forget();
+    pub(super) fn commit(&mut self) {
+        self.undo_log.commit();
     }
 
-    pub(super) fn undo(&mut self) {
-        for note in self.journal.end() {
-            match note {
-                Note::Was { last_id, read } => (self.last_id, self.read) = (last_id, read),
-                Note::Pending { id, was: Some(was) } => self.deliver(id, was),
-                Note::Pending { id, was: None } => {
-                    self.release(id);
+    pub(super) fn rollback(&mut self) {
+        for record in self.undo_log.take_records() {
+            match record {
+                UndoRecord::Position { last_id, entries_read } => {
+                    (self.last_id, self.entries_read) = (last_id, entries_read)
                 }
-                Note::Times { consumer, seen_ms, active_ms } => {
+                UndoRecord::Pending { id, previous: Some(previous) } => {
+                    self.set_pending(id, previous)
+                }
+                UndoRecord::Pending { id, previous: None } => {
+                    self.remove_pending(id);
+                }
+                UndoRecord::ConsumerTimes { consumer, seen_ms, active_ms } => {
                     let consumer = &mut self.consumers[consumer.0 as usize];
                     (consumer.seen_ms, consumer.active_ms) = (seen_ms, active_ms);
                 }
-                Note::Joined(id) => drop(self.take_out(id)),
-                Note::Left(id, consumer) => {
-                    let place = self.place_of(&consumer.name).expect_err("it has left");
-                    // A slab gives the place that was left last, and changes go back in their order.
-                    let back = self.consumers.insert(consumer);
-                    assert_eq!(back, id.0 as usize, "a consumer comes back to its place");
-                    self.order.insert(place, id);
+                UndoRecord::ConsumerCreated(id) => drop(self.unlink_consumer(id)),
+                UndoRecord::ConsumerDeleted(id, consumer) => {
+                    let index =
+                        self.search_consumer(&consumer.name).expect_err("the consumer was deleted");
+                    // The slab reuses the most recently freed slot, and changes are reverted in
+                    // reverse order.
+                    let slot = self.consumers.insert(consumer);
+                    assert_eq!(slot, id.0 as usize, "a restored consumer must get its old ID");
+                    self.sorted_consumers.insert(index, id);
                 }
             }
         }
     }
 }
 
-/// From so many deliveries on, a group is freed where nobody waits for it.
-const FREED_APART: usize = 1000;
+/// A group with at least this many pending entries is freed on the lazy-free thread.
+const LAZY_FREE_PENDING_MIN: usize = 1000;
 
 impl Drop for Group {
     fn drop(&mut self) {
-        if self.pending.len() >= FREED_APART {
+        if self.pending.len() >= LAZY_FREE_PENDING_MIN {
             let consumers = std::mem::take(&mut self.consumers);
-            let (by_time, nobody) = (self.by_time.take(), std::mem::take(&mut self.nobody.pending));
+            let (by_time, unowned) =
+                (self.by_time.take(), std::mem::take(&mut self.unowned.pending));
             let pending = std::mem::take(&mut self.pending);
-            lazy_free::discard_many((pending, by_time, nobody, consumers));
+            lazy_free::free_in_background((pending, by_time, unowned, consumers));
         }
     }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use super::group::Group;
 use super::id::StreamId;
-use super::showing_groups::ByName;
-use crate::types::journal::Journal;
+use super::snapshot_groups::GroupsSnapshot;
+use crate::types::undo_log::UndoLog;
 
-/// What undoes a change. What happens inside of a group, that notes itself.
-pub(super) enum Note {
+/// The information needed to revert one change. Each group logs its internal changes itself.
+pub(super) enum UndoRecord {
     Added(Box<[u8]>),
     Removed(Box<[u8]>, Box<Group>),
 }
@@ -16,7 +16,7 @@ pub(super) enum Note {
 #[derive(Debug, Clone, Default)]
 pub struct Groups {
     pub(super) by_name: BTreeMap<Box<[u8]>, Group>,
-    pub(super) journal: Journal<Note, ByName>,
+    pub(super) undo_log: UndoLog<UndoRecord, GroupsSnapshot>,
 }
 
 impl Groups {
@@ -28,7 +28,7 @@ impl Groups {
         self.by_name.is_empty()
     }
 
-    /// The groups in the order of their names.
+    /// Returns the groups, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Group)> {
         self.by_name.iter().map(|(name, group)| (&**name, group))
     }
@@ -39,91 +39,93 @@ impl Groups {
 
     pub fn get_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
         let mut group = self.by_name.get_mut(name);
-        if let Some(showing) = self.journal.showing_mut() {
-            showing.meet(name, group.as_deref_mut());
+        if let Some(snapshot) = self.undo_log.snapshot_mut() {
+            snapshot.before_change(name, group.as_deref_mut());
         }
         group
     }
 
-    /// How many deliveries, consumers and groups there are in all.
-    pub(super) fn weight(&self) -> usize {
+    /// Returns the total number of groups, consumers and pending entries.
+    pub(super) fn item_count(&self) -> usize {
         let groups = self.by_name.values();
         groups.map(|group| 1 + group.pending().len() + group.consumers().len()).sum()
     }
 
-    /// Adds a group; `false` if there is one of this name.
+    /// Adds a group. Returns `false` if the name already exists.
     pub fn add(&mut self, name: &[u8], group: Group) -> bool {
         if self.by_name.contains_key(name) {
             return false;
         }
-        if let Some(showing) = self.journal.showing_mut() {
-            showing.meet(name, None);
+        if let Some(snapshot) = self.undo_log.snapshot_mut() {
+            snapshot.before_change(name, None);
         }
         self.by_name.insert(name.into(), group);
-        self.journal.note(|| Note::Added(name.into()));
+        self.undo_log.record(|| UndoRecord::Added(name.into()));
         true
     }
 
-    /// Takes a group out; `false` if there is none of this name.
+    /// Removes a group. Returns `false` if it does not exist.
     pub fn remove(&mut self, name: &[u8]) -> bool {
         if self.get_mut(name).is_none() {
             return false;
         }
         let Some((name, group)) = self.by_name.remove_entry(name) else { return false };
-        if self.journal.is_recording() {
-            self.journal.note(|| Note::Removed(name, Box::new(group)));
-        } else if let Some(showing) = self.journal.showing_mut() {
-            showing.take(&name, group);
+        if self.undo_log.is_recording() {
+            self.undo_log.record(|| UndoRecord::Removed(name, Box::new(group)));
+        } else if let Some(snapshot) = self.undo_log.snapshot_mut() {
+            snapshot.save_removed(&name, group);
         }
         true
     }
 
-    /// Whether a group has still to read an entry, or a consumer to acknowledge it.
-    pub fn need(&self, id: StreamId) -> bool {
+    /// Returns `true` if any group has not yet read or acknowledged the entry.
+    pub fn is_referenced(&self, id: StreamId) -> bool {
         self.by_name.values().any(|group| id > group.last_id || group.pending().contains_key(&id))
     }
 
-    /// Forgets in every group that an entry is pending; `false` if it was in none.
-    pub fn release(&mut self, id: StreamId) -> bool {
-        let Self { by_name, journal } = self;
-        let released = by_name.iter_mut().filter_map(|(name, group)| {
-            if let Some(showing) = journal.showing_mut() {
-                showing.meet(name, Some(group));
+    /// Removes `id` from the pending entries of every group. Returns `false` if it was not pending
+    /// in any.
+    pub fn remove_pending(&mut self, id: StreamId) -> bool {
+        let Self { by_name, undo_log } = self;
+        let removed = by_name.iter_mut().filter_map(|(name, group)| {
+            if let Some(snapshot) = undo_log.snapshot_mut() {
+                snapshot.before_change(name, Some(group));
             }
-            group.release(id)
+            group.remove_pending(id)
         });
-        released.count() > 0
+        removed.count() > 0
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
         let groups = self.iter().map(|(name, group)| name.len() + group.heap_bytes());
-        super::tree_bytes::<(Box<[u8]>, Group)>(self.len()) + groups.sum::<usize>()
+        super::btree_bytes::<(Box<[u8]>, Group)>(self.len()) + groups.sum::<usize>()
     }
 
-    // --- taking changes back --------------------------------------------------------------------
+    // --- rollback -------------------------------------------------------------------------------
 
-    pub(super) fn record(&mut self) {
-        self.journal.begin();
-        self.by_name.values_mut().for_each(Group::record);
+    pub(super) fn start_recording(&mut self) {
+        self.undo_log.start_recording();
+        self.by_name.values_mut().for_each(Group::start_recording);
     }
 
-    pub(super) fn keep(&mut self) {
-        for note in self.journal.end() {
-            if let (Note::Removed(name, group), Some(showing)) = (note, self.journal.showing_mut())
+    pub(super) fn commit(&mut self) {
+        for record in self.undo_log.take_records() {
+            if let (UndoRecord::Removed(name, group), Some(snapshot)) =
+                (record, self.undo_log.snapshot_mut())
             {
-                showing.take(&name, *group);
+                snapshot.save_removed(&name, *group);
             }
         }
-        self.by_name.values_mut().for_each(Group::keep);
+        self.by_name.values_mut().for_each(Group::commit);
     }
 
-    pub(super) fn undo(&mut self) {
-        for note in self.journal.end() {
-            match note {
-                Note::Added(name) => drop(self.by_name.remove(&name)),
-                Note::Removed(name, group) => drop(self.by_name.insert(name, *group)),
+    pub(super) fn rollback(&mut self) {
+        for record in self.undo_log.take_records() {
+            match record {
+                UndoRecord::Added(name) => drop(self.by_name.remove(&name)),
+                UndoRecord::Removed(name, group) => drop(self.by_name.insert(name, *group)),
             }
         }
-        self.by_name.values_mut().for_each(Group::undo);
+        self.by_name.values_mut().for_each(Group::rollback);
     }
 }

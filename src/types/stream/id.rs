@@ -1,4 +1,4 @@
-//! Ids of entries: a time in Unix milliseconds, and a number within it.
+//! Stream entry IDs: a time in Unix milliseconds and a sequence number.
 
 use std::fmt;
 use std::ops::Deref;
@@ -10,7 +10,7 @@ pub struct StreamId {
 }
 
 impl StreamId {
-    /// No entry has it: what comes before all of them.
+    /// Sorts before all entries. No entry can have this ID.
     pub const ZERO: Self = Self { ms: 0, seq: 0 };
     pub const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
 
@@ -32,13 +32,13 @@ impl StreamId {
         }
     }
 
-    /// The id of an entry by what it is from the first of its node.
-    pub(super) fn plus(self, ms: i64, seq: i64) -> Self {
+    /// Returns the ID of an entry from its delta to this ID, the first of its node.
+    pub(super) fn add_delta(self, ms: i64, seq: i64) -> Self {
         Self { ms: self.ms.wrapping_add_signed(ms), seq: self.seq.wrapping_add_signed(seq) }
     }
 
-    /// The id as clients see it, `1526919030474-55`.
-    pub fn text(self) -> IdText {
+    /// Formats the ID as clients see it, for example `1526919030474-55`.
+    pub fn to_text(self) -> IdText {
         let mut text = IdText { bytes: [0; IdText::LEN_MAX], len: 0 };
         let mut digits = itoa::Buffer::new();
         text.push(digits.format(self.ms).as_bytes());
@@ -54,14 +54,14 @@ impl fmt::Display for StreamId {
     }
 }
 
-/// The text of an id, which needs no allocation.
+/// A formatted ID, stored inline to avoid an allocation.
 pub struct IdText {
     bytes: [u8; Self::LEN_MAX],
     len: usize,
 }
 
 impl IdText {
-    /// Two numbers of 20 digits.
+    /// Two numbers of up to 20 digits and a dash.
     const LEN_MAX: usize = 41;
 
     fn push(&mut self, part: &[u8]) {
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_follow_one_another_across_milliseconds() {
+    fn next_and_previous_carry_across_milliseconds() {
         for (id, next) in [((0, 0), (0, 1)), ((3, 7), (3, 8)), ((3, u64::MAX), (4, 0))] {
             let (id, next) = (StreamId::new(id.0, id.1), StreamId::new(next.0, next.1));
             assert_eq!((id.next(), next.previous()), (Some(next), Some(id)));
@@ -93,9 +93,9 @@ mod tests {
     }
 
     #[test]
-    fn the_text_is_what_is_displayed() {
+    fn to_text_matches_display() {
         for id in [StreamId::ZERO, StreamId::MAX, StreamId::new(1_526_919_030_474, 55)] {
-            assert_eq!(*id.text(), *id.to_string().as_bytes());
+            assert_eq!(*id.to_text(), *id.to_string().as_bytes());
         }
     }
 }

@@ -1,10 +1,12 @@
-//! Stream: the value of a STREAM key.
+//! The stream type.
 //!
-//! A log of entries in the order of their ids, each a few named values, and the consumer groups that read it.
-//! Adding an entry, trimming at the head and finding an id are O(log n) in the number of nodes, each of which holds
-//! up to a hundred entries. The two parts know nothing of each other: a group may have entries pending that are
-//! deleted, and deleting asks the groups only where the command wants that.
-//! Knows nothing of keys, clients or RESP.
+//! A stream is a log of entries in ID order, each with field-value pairs, plus the consumer groups
+//! that read it. Appending, trimming at the head and finding an ID are O(log n) in the number of
+//! nodes. A node holds up to about 100 entries.
+//!
+//! Entries and groups are independent. A group can have pending entries that were deleted, and a
+//! deletion consults the groups only if the command requests it. This module does not depend on
+//! keys, clients or RESP.
 
 mod entries;
 mod group;
@@ -13,73 +15,76 @@ mod id;
 mod node;
 mod producers;
 mod radix;
-mod showing;
-mod showing_groups;
+mod snapshot;
+mod snapshot_groups;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
-pub use self::entries::{Entries, Kept, NodeLimits, Summary, Trim};
-pub use self::group::{Consumer, ConsumerId, Delivery, Group, NOBODY};
+pub use self::entries::{Entries, NodeLimits, StreamMetadata, TrimOptions, TrimStrategy};
+pub use self::group::{Consumer, ConsumerId, Group, PendingEntry, UNOWNED};
 pub use self::groups::Groups;
 pub use self::id::{IdText, StreamId};
 pub use self::node::{Entry, Field};
-pub use self::producers::{MarkLimits, Marks, Producers};
-pub use self::showing::{StreamPart, for_each_in_node};
+pub use self::producers::{IdmpLimits, ProducerIids, Producers};
+pub use self::snapshot::{StreamPart, for_each_in_node};
 use super::table::prefetch_all;
 use super::thin::size_class;
 
-/// A stream of one node with no more consumers and pending entries than this is copied rather than recorded.
-const GROUP_PARTS_COPIED_MAX: usize = 64;
+/// A single-node stream with at most this many consumers and pending entries is copied for a
+/// rollback instead of using an undo log.
+const COPIED_GROUP_ITEMS_MAX: usize = 64;
 
-/// See the module documentation. Unlike other collections, an empty one stays.
+/// A stream value. Unlike other collections, an empty stream is not deleted.
 #[derive(Debug, Clone, Default)]
 pub struct Stream {
     pub entries: Entries,
     pub groups: Groups,
-    /// Where a producer has marked an entry, or may mark them otherwise than everywhere.
+    /// State for idempotent producers. `None` until a producer adds an entry or the stream gets its
+    /// own limits.
     producers: Option<Arc<Producers>>,
-    /// What they were when the recording began.
-    producers_before: Option<Option<Arc<Producers>>>,
+    /// The value of `producers` when recording started.
+    saved_producers: Option<Option<Arc<Producers>>>,
 }
 
-/// What becomes of deliveries that are pending when their entry is deleted.
+/// How deleting an entry treats references to it in pending entries lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum References {
-    /// They stay.
+pub enum RefPolicy {
+    /// Keeps the references.
     #[default]
-    Kept,
-    /// They go as well.
-    Deleted,
-    /// Only entries go that every group has read and acknowledged.
-    Acknowledged,
+    KeepRef,
+    /// Also removes the references.
+    DelRef,
+    /// Only deletes entries that every group has read and acknowledged.
+    Acked,
 }
 
-impl References {
-    /// The option that asks for it, where that must be said.
-    pub fn word(self) -> Option<&'static [u8]> {
+impl RefPolicy {
+    /// Returns the command option that selects this policy, or `None` for the default.
+    pub fn as_option_arg(self) -> Option<&'static [u8]> {
         match self {
-            Self::Kept => None,
-            Self::Deleted => Some(b"DELREF"),
-            Self::Acknowledged => Some(b"ACKED"),
+            Self::KeepRef => None,
+            Self::DelRef => Some(b"DELREF"),
+            Self::Acked => Some(b"ACKED"),
         }
     }
 }
 
-/// What came of deleting an entry.
+/// The result of deleting an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Deletion {
-    NoSuchEntry,
-    /// There is none, but a group had it pending, and has no longer.
-    Forgotten,
-    Done,
-    /// A group still needs it.
-    Needed,
+pub enum DeleteOutcome {
+    NotFound,
+    /// The entry does not exist, but it was pending in a group and that reference was removed.
+    RefsRemoved,
+    Deleted,
+    /// A group has not yet read or acknowledged the entry.
+    StillReferenced,
 }
 
 impl Stream {
-    /// Fetches what lies `depth` pointers behind the object into the cache; whether there is more.
+    /// Prefetches the data that is `depth` pointers away from the object. Returns `true` if there
+    /// is a further level.
     #[inline]
     pub fn prefetch(&self, depth: u32) -> bool {
         match depth {
@@ -89,32 +94,33 @@ impl Stream {
         depth < 2
     }
 
-    /// Deletes an entry, as far as its references allow it.
-    pub fn delete(&mut self, id: StreamId, references: References) -> Deletion {
-        if references == References::Acknowledged && self.groups.need(id) {
-            return Deletion::Needed;
+    /// Deletes an entry if the reference policy allows it.
+    pub fn delete(&mut self, id: StreamId, ref_policy: RefPolicy) -> DeleteOutcome {
+        if ref_policy == RefPolicy::Acked && self.groups.is_referenced(id) {
+            return DeleteOutcome::StillReferenced;
         }
-        let was_pending = references == References::Deleted && self.groups.release(id);
+        let was_pending = ref_policy == RefPolicy::DelRef && self.groups.remove_pending(id);
         match (self.entries.remove(id), was_pending) {
-            (true, _) => Deletion::Done,
-            (false, true) => Deletion::Forgotten,
-            (false, false) => Deletion::NoSuchEntry,
+            (true, _) => DeleteOutcome::Deleted,
+            (false, true) => DeleteOutcome::RefsRemoved,
+            (false, false) => DeleteOutcome::NotFound,
         }
     }
 
-    /// Deletes entries from the head on, as far as their references allow it; answers how many.
-    pub fn trim(&mut self, trim: &Trim, references: References) -> u64 {
+    /// Deletes entries from the head, subject to the reference policy. Returns the number of
+    /// deleted entries.
+    pub fn trim(&mut self, trim: &TrimOptions, ref_policy: RefPolicy) -> u64 {
         let Self { entries, groups, .. } = self;
-        match references {
-            References::Kept => entries.trim(trim, None),
-            References::Deleted => entries.trim(
+        match ref_policy {
+            RefPolicy::KeepRef => entries.trim(trim, None),
+            RefPolicy::DelRef => entries.trim(
                 trim,
                 Some(&mut |id| {
-                    groups.release(id);
+                    groups.remove_pending(id);
                     true
                 }),
             ),
-            References::Acknowledged => entries.trim(trim, Some(&mut |id| !groups.need(id))),
+            RefPolicy::Acked => entries.trim(trim, Some(&mut |id| !groups.is_referenced(id))),
         }
     }
 
@@ -122,94 +128,98 @@ impl Stream {
         self.producers.as_deref()
     }
 
-    /// The producers, to be changed.
+    /// Returns the producers for modification, creating or unsharing them if necessary.
     pub fn producers_mut(&mut self) -> &mut Producers {
         Arc::make_mut(self.producers.get_or_insert_default())
     }
 
-    /// The entry that a producer has marked with this name and comes to add again.
-    pub fn find_marked(&mut self, producer: &[u8], mark: &[u8], now_ms: u64) -> Option<StreamId> {
-        let id = self.producers()?.find(producer, mark, now_ms)?;
+    /// Returns the ID of the entry that `producer` already added with this idempotent ID, and
+    /// counts the duplicate.
+    pub fn find_duplicate(&mut self, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
+        let id = self.producers()?.find(producer, iid, now_ms)?;
         self.producers_mut().duplicates += 1;
         Some(id)
     }
 
-    /// How many separate allocations freeing it takes, roughly.
+    /// Returns the approximate number of allocations that dropping the stream frees.
     pub fn free_effort(&self) -> usize {
         let producers = self.producers().map_or(0, Producers::len);
-        self.entries.node_count() + self.group_parts() + producers
+        self.entries.node_count() + self.group_item_count() + producers
     }
 
-    /// Consumers and pending entries of all groups.
-    fn group_parts(&self) -> usize {
+    /// Returns the total number of consumers and pending entries in all groups.
+    fn group_item_count(&self) -> usize {
         self.groups.iter().map(|(_, group)| group.consumers().len() + group.pending().len()).sum()
     }
 
-    /// Heap bytes, estimated from the first `samples` nodes.
+    /// Returns the heap usage in bytes, estimated from the first `samples` nodes.
     pub fn heap_bytes(&self, samples: usize) -> usize {
         let producers = self.producers().map_or(0, Producers::heap_bytes);
         size_of::<Self>() + self.entries.heap_bytes(samples) + self.groups.heap_bytes() + producers
     }
 
-    /// All that can be told of it, its bytes included.
+    /// Formats the complete state, including the encoded nodes.
     #[cfg(test)]
-    pub(crate) fn shown(&self) -> String {
+    pub(crate) fn debug_dump(&self) -> String {
         let entries = &self.entries;
         let nodes: Vec<_> = entries.nodes().map(|(id, node)| (id, node.to_listpack())).collect();
-        let mut text = format!("{:?} {nodes:?} {:?}", entries.summary(), self.producers);
+        let mut text = format!("{:?} {nodes:?} {:?}", entries.metadata(), self.producers);
         for (name, group) in self.groups.iter() {
-            text += &format!("\n{name:?} {} {:?}", group.last_id, group.read);
-            for (id, delivery) in group.pending() {
-                let consumer = &group.consumer(delivery.consumer).name;
-                text += &format!(" {id} {} {} {consumer:?}", delivery.at_ms, delivery.count);
+            text += &format!("\n{name:?} {} {:?}", group.last_id, group.entries_read);
+            for (id, pending_entry) in group.pending() {
+                let consumer = &group.consumer(pending_entry.consumer).name;
+                text += &format!(
+                    " {id} {} {} {consumer:?}",
+                    pending_entry.delivered_at_ms, pending_entry.delivery_count
+                );
             }
             group.consumers().for_each(|consumer| text += &format!("\n{consumer:?}"));
         }
         text
     }
 
-    // --- taking changes back --------------------------------------------------------------------
+    // --- rollback -------------------------------------------------------------------------------
 
-    /// Begins to keep what undoes each change, if the stream is large; `false` for a small one, of which
-    /// the caller keeps a copy. While it records, this changes nothing and answers true.
-    pub fn record(&mut self) -> bool {
+    /// Starts recording undo information. Returns `false` for a small stream, which the caller must
+    /// copy instead. If the stream is already recording, does nothing and returns `true`.
+    pub fn start_recording(&mut self) -> bool {
         let is_small =
-            self.entries.node_count() <= 1 && self.group_parts() <= GROUP_PARTS_COPIED_MAX;
+            self.entries.node_count() <= 1 && self.group_item_count() <= COPIED_GROUP_ITEMS_MAX;
         if is_small && !self.is_recording() {
             return false;
         }
         if !self.is_recording() {
-            self.producers_before = Some(self.producers.clone());
+            self.saved_producers = Some(self.producers.clone());
         }
-        self.entries.record();
-        self.groups.record();
+        self.entries.start_recording();
+        self.groups.start_recording();
         true
     }
 
-    /// Whether changes are being recorded.
+    /// Returns `true` if changes are being recorded.
     pub fn is_recording(&self) -> bool {
         self.entries.is_recording()
     }
 
-    /// Keeps the changes: forgets how to undo them.
-    pub fn keep(&mut self) {
-        self.entries.keep();
-        self.groups.keep();
-        self.producers_before = None;
+    /// Keeps the changes and discards the undo log.
+    pub fn commit(&mut self) {
+        self.entries.commit();
+        self.groups.commit();
+        self.saved_producers = None;
     }
 
-    /// Takes back every change since [`Stream::record`].
-    pub fn undo(&mut self) {
-        self.entries.undo();
-        self.groups.undo();
-        if let Some(producers) = self.producers_before.take() {
+    /// Reverts all changes since [`Stream::start_recording`].
+    pub fn rollback(&mut self) {
+        self.entries.rollback();
+        self.groups.rollback();
+        if let Some(producers) = self.saved_producers.take() {
             self.producers = producers;
         }
     }
 }
 
-/// What a B-tree of the standard library takes for `len` elements that came in order: its nodes have room for 11
-/// and split in such a way that 7 are left for each.
-fn tree_bytes<T>(len: usize) -> usize {
+/// Estimates the heap usage of a standard library B-tree with `len` elements inserted in order. Its
+/// nodes have a capacity of 11, and splits leave 7 elements per node.
+fn btree_bytes<T>(len: usize) -> usize {
     len.div_ceil(7) * size_class(11 * size_of::<T>() + 16)
 }

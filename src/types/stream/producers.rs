@@ -1,9 +1,10 @@
-//! What producers have added lately, so that one that asks once more, since it never heard the answer, adds nothing
-//! twice.
+//! Deduplication for idempotent producers (`XADD IDMP`), so that a retry after a lost reply does
+//! not add an entry twice.
 //!
-//! A producer *marks* an entry with a name of its choice. The mark goes when it is old, or when the producer has set so
-//! many newer ones. A stream shares all of this with who keeps it as it was: a snapshot, or what undoes a script. What
-//! changes meanwhile is copied, the marks of one producer at a time.
+//! A producer tags an entry with an *idempotent ID* (IID) of its choice. An IID is dropped when it
+//! expires, or when the producer exceeds its limit with newer ones. Snapshots and the undo log
+//! share this state with the stream. It is copied on write, with the IIDs of one producer at a
+//! time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -11,97 +12,101 @@ use std::sync::Arc;
 
 use super::id::StreamId;
 
-/// How long a stream knows marks.
+/// Limits on how long a stream remembers IIDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MarkLimits {
+pub struct IdmpLimits {
     pub duration_s: u64,
-    /// So many of each producer.
-    pub marks: u64,
+    /// Maximum number of IIDs per producer.
+    pub max_size: u64,
 }
 
-/// As in Redis.
-impl Default for MarkLimits {
+/// The defaults of Redis.
+impl Default for IdmpLimits {
     fn default() -> Self {
-        Self { duration_s: 100, marks: 100 }
+        Self { duration_s: 100, max_size: 100 }
     }
 }
 
-impl MarkLimits {
-    /// Marks of entries that were added before this are old.
-    pub fn horizon_ms(self, now_ms: u64) -> u64 {
+impl IdmpLimits {
+    /// Returns the time before which the IIDs of added entries have expired.
+    pub fn cutoff_ms(self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.duration_s.saturating_mul(1000))
     }
 }
 
-/// The marks of a producer.
+/// The recent IIDs of one producer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Marks {
-    by_name: BTreeMap<Arc<[u8]>, StreamId>,
-    /// The oldest first.
+pub struct ProducerIids {
+    by_iid: BTreeMap<Arc<[u8]>, StreamId>,
+    /// Oldest first.
     order: VecDeque<Arc<[u8]>>,
 }
 
-impl Marks {
-    /// The marks with the ids of their entries, the oldest first.
+impl ProducerIids {
+    /// Returns the IIDs with their entry IDs, oldest first.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], StreamId)> {
-        self.order.iter().map(|name| (&**name, self.by_name[name]))
+        self.order.iter().map(|name| (&**name, self.by_iid[name]))
     }
 
-    fn set(&mut self, name: &[u8], id: StreamId) {
-        let name = Arc::<[u8]>::from(name);
-        if self.by_name.insert(Arc::clone(&name), id).is_some() {
-            self.order.retain(|other| *other != name);
+    fn set(&mut self, iid: &[u8], id: StreamId) {
+        let iid = Arc::<[u8]>::from(iid);
+        if self.by_iid.insert(Arc::clone(&iid), id).is_some() {
+            self.order.retain(|other| *other != iid);
         }
-        self.order.push_back(name);
+        self.order.push_back(iid);
     }
 
-    /// Forgets those from before a time, and the oldest of more than `len`.
-    fn shrink(&mut self, horizon_ms: u64, len: u64) {
+    /// Removes the IIDs from before `cutoff_ms`, and the oldest ones in excess of `max_len`.
+    fn evict(&mut self, cutoff_ms: u64, max_len: u64) {
         while let Some(oldest) = self.order.front() {
-            if self.by_name[oldest].ms >= horizon_ms && self.order.len() as u64 <= len {
+            if self.by_iid[oldest].ms >= cutoff_ms && self.order.len() as u64 <= max_len {
                 break;
             }
-            self.by_name.remove(oldest);
+            self.by_iid.remove(oldest);
             self.order.pop_front();
         }
     }
 
-    fn is_old(&self, horizon_ms: u64) -> bool {
-        self.order.back().is_none_or(|name| self.by_name[name].ms < horizon_ms)
+    fn is_expired(&self, cutoff_ms: u64) -> bool {
+        self.order.back().is_none_or(|name| self.by_iid[name].ms < cutoff_ms)
     }
 
-    /// How many are from a time on.
-    fn count(&self, horizon_ms: u64) -> usize {
-        self.order.len() - self.order.partition_point(|name| self.by_name[name].ms < horizon_ms)
+    /// Returns the number of IIDs from `cutoff_ms` or later.
+    fn count(&self, cutoff_ms: u64) -> usize {
+        self.order.len() - self.order.partition_point(|name| self.by_iid[name].ms < cutoff_ms)
     }
 }
 
-/// See the module documentation.
+/// The idempotent producers of a stream. See the module documentation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Producers {
-    pub limits: MarkLimits,
-    by_name: BTreeMap<Arc<[u8]>, Arc<Marks>>,
-    /// Where old producers are looked for next.
-    sweep_behind: Option<Arc<[u8]>>,
-    /// Marks that were ever set.
-    pub added: u64,
-    /// How often a mark was there already.
+    pub limits: IdmpLimits,
+    by_name: BTreeMap<Arc<[u8]>, Arc<ProducerIids>>,
+    /// The next sweep for expired producers starts after this name.
+    sweep_cursor: Option<Arc<[u8]>>,
+    /// Number of IIDs that were ever recorded.
+    pub iids_added: u64,
+    /// Number of duplicates that were detected.
     pub duplicates: u64,
 }
 
-/// How many producers a new mark looks at, whether they are old.
-const SWEPT: usize = 2;
+/// Number of producers that are checked for expiry each time an IID is recorded.
+const SWEEP_BATCH: usize = 2;
 
 impl Producers {
-    pub fn new(limits: MarkLimits) -> Self {
+    pub fn new(limits: IdmpLimits) -> Self {
         Self { limits, ..Self::default() }
     }
 
-    /// The producers in the order of their names, from the first behind a name on.
-    pub fn iter_behind(&self, name: Option<&[u8]>) -> impl Iterator<Item = (&Arc<[u8]>, &Marks)> {
+    /// Returns the producers in name order, starting after `name`, or from the first if it is
+    /// `None`.
+    pub fn iter_after(
+        &self,
+        name: Option<&[u8]>,
+    ) -> impl Iterator<Item = (&Arc<[u8]>, &ProducerIids)> {
         let from = name.map_or(Bound::Unbounded, Bound::Excluded);
-        let behind = self.by_name.range::<[u8], _>((from, Bound::Unbounded));
-        behind.map(|(name, marks)| (name, &**marks))
+        let after = self.by_name.range::<[u8], _>((from, Bound::Unbounded));
+        after.map(|(name, iids)| (name, &**iids))
     }
 
     pub fn len(&self) -> usize {
@@ -112,53 +117,53 @@ impl Producers {
         self.by_name.is_empty()
     }
 
-    /// How many producers have marks that are not old, and how many these are.
+    /// Returns the number of producers with unexpired IIDs, and the number of those IIDs.
     pub fn count(&self, now_ms: u64) -> (usize, usize) {
-        let horizon_ms = self.limits.horizon_ms(now_ms);
-        let counts = self.by_name.values().map(|marks| marks.count(horizon_ms));
+        let cutoff_ms = self.limits.cutoff_ms(now_ms);
+        let counts = self.by_name.values().map(|iids| iids.count(cutoff_ms));
         counts.filter(|count| *count > 0).fold((0, 0), |(all, sum), count| (all + 1, sum + count))
     }
 
-    /// The entry with this mark.
-    pub fn find(&self, producer: &[u8], mark: &[u8], now_ms: u64) -> Option<StreamId> {
-        let id = *self.by_name.get(producer)?.by_name.get(mark)?;
-        (id.ms >= self.limits.horizon_ms(now_ms)).then_some(id)
+    /// Returns the ID of the entry that was added with this IID, unless the IID has expired.
+    pub fn find(&self, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
+        let id = *self.by_name.get(producer)?.by_iid.get(iid)?;
+        (id.ms >= self.limits.cutoff_ms(now_ms)).then_some(id)
     }
 
-    /// Marks an entry that is newer than what this producer has marked.
-    pub fn mark(&mut self, producer: &[u8], mark: &[u8], id: StreamId, now_ms: u64) {
-        let horizon_ms = self.limits.horizon_ms(now_ms);
-        self.sweep(horizon_ms);
-        self.added += 1;
-        self.restore(producer, mark, id);
-        if let Some(marks) = self.by_name.get_mut(producer) {
-            Arc::make_mut(marks).shrink(horizon_ms, self.limits.marks);
+    /// Records the IID of an entry. The entry must be newer than all others of this producer.
+    pub fn record_iid(&mut self, producer: &[u8], iid: &[u8], id: StreamId, now_ms: u64) {
+        let cutoff_ms = self.limits.cutoff_ms(now_ms);
+        self.sweep(cutoff_ms);
+        self.iids_added += 1;
+        self.restore(producer, iid, id);
+        if let Some(iids) = self.by_name.get_mut(producer) {
+            Arc::make_mut(iids).evict(cutoff_ms, self.limits.max_size);
         }
     }
 
-    /// Sets a mark that was there before.
-    pub fn restore(&mut self, producer: &[u8], mark: &[u8], id: StreamId) {
+    /// Inserts an IID without updating counters or applying limits, as when loading.
+    pub fn restore(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
         if !self.by_name.contains_key(producer) {
             self.by_name.insert(producer.into(), Arc::default());
         }
-        if let Some(marks) = self.by_name.get_mut(producer) {
-            Arc::make_mut(marks).set(mark, id);
+        if let Some(iids) = self.by_name.get_mut(producer) {
+            Arc::make_mut(iids).set(iid, id);
         }
     }
 
-    /// Forgets some producers that have set no mark for long; all of them in time.
-    fn sweep(&mut self, horizon_ms: u64) {
-        let looked_at = self.iter_behind(self.sweep_behind.as_deref()).take(SWEPT);
-        let looked_at: Vec<_> =
-            looked_at.map(|(name, marks)| (Arc::clone(name), marks.is_old(horizon_ms))).collect();
-        for (name, _) in looked_at.iter().filter(|(_, is_old)| *is_old) {
+    /// Removes a few producers whose IIDs have all expired. Repeated calls visit all producers.
+    fn sweep(&mut self, cutoff_ms: u64) {
+        let checked = self.iter_after(self.sweep_cursor.as_deref()).take(SWEEP_BATCH);
+        let checked: Vec<_> =
+            checked.map(|(name, iids)| (Arc::clone(name), iids.is_expired(cutoff_ms))).collect();
+        for (name, _) in checked.iter().filter(|(_, is_expired)| *is_expired) {
             self.by_name.remove(name);
         }
-        self.sweep_behind = looked_at.into_iter().nth(SWEPT - 1).map(|(name, _)| name);
+        self.sweep_cursor = checked.into_iter().nth(SWEEP_BATCH - 1).map(|(name, _)| name);
     }
 
-    /// Changes how long marks are known. Those that there are go, unless nothing changes.
-    pub fn set_limits(&mut self, limits: MarkLimits) {
+    /// Sets the limits. If they differ from the current ones, all IIDs are discarded.
+    pub fn set_limits(&mut self, limits: IdmpLimits) {
         if limits != self.limits {
             self.limits = limits;
             self.by_name = BTreeMap::new();
@@ -167,15 +172,15 @@ impl Producers {
 
     pub(super) fn heap_bytes(&self) -> usize {
         let name = |name: &[u8]| name.len() + 2 * size_of::<usize>();
-        let marks = |marks: &Marks| -> usize {
-            let names: usize = marks.order.iter().map(|mark| name(mark)).sum();
+        let iids = |iids: &ProducerIids| -> usize {
+            let names: usize = iids.order.iter().map(|iid| name(iid)).sum();
             names
-                + super::tree_bytes::<(Arc<[u8]>, StreamId)>(marks.by_name.len())
-                + marks.order.capacity() * size_of::<Arc<[u8]>>()
+                + super::btree_bytes::<(Arc<[u8]>, StreamId)>(iids.by_iid.len())
+                + iids.order.capacity() * size_of::<Arc<[u8]>>()
         };
-        let all = self.iter_behind(None).map(|(producer, all)| name(producer) + marks(all));
+        let all = self.iter_after(None).map(|(producer, all)| name(producer) + iids(all));
         size_of::<Self>()
-            + super::tree_bytes::<(Arc<[u8]>, Arc<Marks>)>(self.len())
+            + super::btree_bytes::<(Arc<[u8]>, Arc<ProducerIids>)>(self.len())
             + all.sum::<usize>()
     }
 }
@@ -186,44 +191,44 @@ mod tests {
 
     fn names(producers: &Producers) -> Vec<String> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let all = producers.iter_behind(None);
-        all.map(|(name, marks)| {
-            marks.iter().fold(text(name), |all, (mark, id)| format!("{all} {}={id}", text(mark)))
+        let all = producers.iter_after(None);
+        all.map(|(name, iids)| {
+            iids.iter().fold(text(name), |all, (iid, id)| format!("{all} {}={id}", text(iid)))
         })
         .collect()
     }
 
     #[test]
-    fn marks_go_when_they_are_old_or_too_many() {
-        let mut producers = Producers::new(MarkLimits { duration_s: 10, marks: 2 });
-        for (producer, mark, at_ms) in
+    fn iids_are_evicted_by_age_and_count() {
+        let mut producers = Producers::new(IdmpLimits { duration_s: 10, max_size: 2 });
+        for (producer, iid, at_ms) in
             [("a", "1", 1000), ("b", "1", 1001), ("a", "2", 2000), ("a", "3", 3000)]
         {
             let id = StreamId::new(at_ms, 0);
-            producers.mark(producer.as_bytes(), mark.as_bytes(), id, at_ms);
+            producers.record_iid(producer.as_bytes(), iid.as_bytes(), id, at_ms);
         }
         assert_eq!(names(&producers), ["a 2=2000-0 3=3000-0", "b 1=1001-0"]);
         assert_eq!(producers.find(b"b", b"1", 11_001), Some(StreamId::new(1001, 0)));
         assert_eq!(producers.find(b"b", b"1", 11_002), None);
         assert_eq!(producers.count(11_001), (2, 3));
         assert_eq!(producers.count(11_002), (1, 2));
-        // Whoever marks something also clears up behind others.
+        // Recording an IID also sweeps other producers.
         (4..8).for_each(|at_s| {
-            producers.mark(b"c", b"x", StreamId::new(20_000, at_s), 20_000);
+            producers.record_iid(b"c", b"x", StreamId::new(20_000, at_s), 20_000);
         });
         assert_eq!(names(&producers), ["c x=20000-7"]);
     }
 
     #[test]
-    fn a_copy_stays_as_it_was() {
-        let mut producers = Producers::new(MarkLimits { duration_s: 10, marks: 100 });
-        producers.mark(b"a", b"1", StreamId::new(1, 0), 1);
+    fn clone_is_unaffected_by_later_changes() {
+        let mut producers = Producers::new(IdmpLimits { duration_s: 10, max_size: 100 });
+        producers.record_iid(b"a", b"1", StreamId::new(1, 0), 1);
         let copy = producers.clone();
-        producers.mark(b"a", b"2", StreamId::new(2, 0), 2);
+        producers.record_iid(b"a", b"2", StreamId::new(2, 0), 2);
         assert_eq!(names(&copy), ["a 1=1-0"]);
         producers.set_limits(producers.limits);
         assert_eq!(names(&producers), ["a 1=1-0 2=2-0"]);
-        producers.set_limits(MarkLimits { duration_s: 11, marks: 100 });
+        producers.set_limits(IdmpLimits { duration_s: 11, max_size: 100 });
         assert!(producers.is_empty());
     }
 }

@@ -1,19 +1,20 @@
-//! How many nodes a radix tree has that maps the ids of a stream's nodes: what XINFO tells.
+//! Computes the `radix-tree-nodes` value of `XINFO`: the size of a radix tree over the IDs of a
+//! stream's nodes.
 //!
-//! Such a tree compares ids byte by byte. It has a node for each key, one for each fork, and one for each
-//! run of bytes between them that leaves no choice.
+//! Such a tree compares IDs byte by byte. It has one node for each key, one for each fork, and one
+//! for each compressed run of bytes between them.
 
 use super::id::StreamId;
 
 const KEY_BYTES: u32 = 16;
 
-/// The nodes for ids that come in ascending order.
+/// Returns the number of radix tree nodes. `ids` must be in ascending order.
 pub(super) fn node_count(ids: impl Iterator<Item = StreamId>) -> usize {
-    // What stands at a depth below a fork, with the run that leads there.
+    // Counts the node at `depth` below a fork, plus the compressed run that leads to it, if any.
     let nodes_at =
         |depth: u32, fork: Option<u32>| 1 + usize::from(fork.map_or(0, |fork| fork + 1) < depth);
     let mut nodes = 0;
-    // The depths of the forks above the last key.
+    // The depths of the forks on the path to the last key.
     let mut forks: Vec<u32> = Vec::new();
     let mut last: Option<u128> = None;
     for id in ids {
@@ -47,9 +48,9 @@ pub(super) fn node_count(ids: impl Iterator<Item = StreamId>) -> usize {
 mod tests {
     use super::*;
 
-    /// Seen at Valkey 9.1, with one entry in each node.
+    /// The expected values were observed in Valkey 9.1, with one entry per node.
     #[test]
-    fn nodes_are_as_many_as_in_valkey() {
+    fn node_count_matches_valkey() {
         let ids =
             |seqs: &[(u64, u64)]| node_count(seqs.iter().map(|&(ms, seq)| StreamId::new(ms, seq)));
         assert_eq!(ids(&[]), 1);

@@ -1,4 +1,4 @@
-//! A bucket: nine 48-bit pointers, a one-byte tag for each, and one byte of overflow marks, in
+//! A bucket: nine 48-bit pointers, a one-byte tag for each, and one byte of overflow bits, in
 //! exactly one cache line.
 //!
 //! ```text
@@ -6,8 +6,8 @@
 //!       | tags×9 | over | pointer 0 (6 B) | pointer 1 | …       | pointer 8  |
 //! ```
 //!
-//! Tag 0 means "vacant", so a zeroed line is an empty bucket. `over` of a home bucket has bit *i*
-//! set while an entry at home here may live in spare *i* (bit 7: in spare 7 or any later one).
+//! Tag 0 means "vacant", so a zeroed line is an empty bucket. In a home bucket, bit *i* of `over`
+//! is set if one of its entries may be in spare *i*. Bit 7 covers spare 7 and all later ones.
 
 #![expect(
     unsafe_code,
@@ -46,7 +46,7 @@ impl SlotMask {
     }
 
     #[inline]
-    pub(super) fn has(self, slot: usize) -> bool {
+    pub(super) fn contains(self, slot: usize) -> bool {
         self.0 >> slot & 1 != 0
     }
 }
@@ -62,14 +62,14 @@ impl Iterator for SlotMask {
     }
 }
 
-/// The tag of a hash: its low byte, never 0.
+/// Returns the tag of a hash: its low byte, with 0 mapped to 1.
 #[inline]
 pub(super) fn tag_of(hash: u64) -> u8 {
     (hash as u8).max(1)
 }
 
 impl Bucket {
-    /// The slots whose tag is `tag`.
+    /// Returns the slots whose tag is `tag`.
     #[inline]
     pub(super) fn matches(&self, tag: u8) -> SlotMask {
         SlotMask(self.equal_bytes(tag) & ALL_SLOTS)
@@ -108,12 +108,13 @@ impl Bucket {
         mask
     }
 
-    /// The pointer in an occupied slot.
+    /// Returns the pointer in an occupied slot.
     #[inline]
     pub(super) fn pointer(&self, slot: usize) -> NonNull<u8> {
         debug_assert!(slot < SLOTS && self.tags[slot] != 0);
-        // Read the 8 bytes that end with the pointer: they lie inside the bucket for every slot.
-        // SAFETY: byte 8 + 6·slot to 16 + 6·slot is within 64 bytes for slot < 9.
+        // Read the 8 bytes that end with the pointer. They are inside the bucket for every slot.
+        //
+        // SAFETY: bytes 8 + 6·slot to 16 + 6·slot are within the 64 bytes for slot < 9.
         let word = unsafe {
             std::ptr::from_ref(self).cast::<u8>().add(8 + 6 * slot).cast::<u64>().read_unaligned()
         };
@@ -128,7 +129,7 @@ impl Bucket {
     #[inline]
     pub(super) fn set_pointer(&mut self, slot: usize, pointer: NonNull<u8>) {
         let address = pointer.as_ptr().expose_provenance() as u64;
-        assert!(address >> 48 == 0, "a table holds pointers of 48 bits");
+        assert!(address >> 48 == 0, "table pointers must fit in 48 bits");
         let [a, b, c, d, e, f, ..] = address.to_le_bytes();
         self.pointers[slot] = [a, b, c, d, e, f];
     }
@@ -148,14 +149,14 @@ impl Bucket {
     }
 }
 
-/// Asks for all cache lines of a value.
+/// Prefetches all cache lines of a value.
 #[inline]
 pub fn prefetch_all<T>(value: &T) {
     let start: *const u8 = (&raw const *value).cast();
     (0..size_of::<T>()).step_by(64).for_each(|at| prefetch_line(start.wrapping_add(at)));
 }
 
-/// Asks for the cache line at `address`; never faults, whatever the address.
+/// Prefetches the cache line at `address`. Never faults, even if the address is invalid.
 #[inline]
 pub fn prefetch_line(address: *const u8) {
     #[cfg(target_arch = "x86_64")]

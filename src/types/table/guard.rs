@@ -1,4 +1,4 @@
-//! What lookups return: an entry seen, or borrowed to be changed, in place.
+//! The guards that lookups return, for shared or mutable access to an entry in place.
 
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
@@ -8,7 +8,7 @@ use std::ptr::NonNull;
 use super::segment::{Segment, Slot};
 use super::{Pointer, Table};
 
-/// An entry of a table, shared.
+/// A shared reference to an entry of a table.
 pub struct Ref<'t, P: Pointer> {
     entry: ManuallyDrop<P>,
     raw: NonNull<u8>,
@@ -17,23 +17,25 @@ pub struct Ref<'t, P: Pointer> {
 
 impl<'t, P: Pointer> Ref<'t, P> {
     /// # Safety
-    /// `raw` is in a slot of a table that is not written to during `'t`.
+    /// `raw` must be stored in a slot of a table that is not modified during `'t`.
     #[inline]
     pub(super) unsafe fn new(raw: NonNull<u8>) -> Self {
-        // SAFETY: by the caller. Never dropped: the slot keeps the ownership.
+        // SAFETY: guaranteed by the caller. The handle is never dropped, so the slot keeps
+        // ownership.
         let entry = ManuallyDrop::new(unsafe { P::from_raw(raw) });
         Self { entry, raw, table: PhantomData }
     }
 
-    /// The entry's key, for as long as the table is borrowed (unlike what `Deref` gives).
+    /// Returns the key. Unlike access through `Deref`, it borrows from the table and can outlive
+    /// the guard.
     #[inline]
     pub fn key(&self) -> &'t [u8] {
         let key: *const [u8] = self.entry.key();
-        // SAFETY: `Pointer` promises that the bytes are in the allocation, which outlives `'t`.
+        // SAFETY: `Pointer` guarantees that the bytes are in the allocation, which outlives `'t`.
         unsafe { &*key }
     }
 
-    /// The address of the allocation, which stays as it is for `'t`.
+    /// Returns the address of the allocation, which is stable for `'t`.
     #[inline]
     pub fn raw(&self) -> NonNull<u8> {
         self.raw
@@ -49,7 +51,8 @@ impl<P: Pointer> Deref for Ref<'_, P> {
     }
 }
 
-/// An entry of a table, to be changed. When the guard goes, the table has the entry's new address.
+/// A mutable reference to an entry of a table. On drop, it writes the address of the entry back to
+/// the table, in case it has changed.
 pub struct RefMut<'t, P: Pointer> {
     entry: ManuallyDrop<P>,
     table: &'t mut Table<P>,
@@ -63,45 +66,46 @@ impl<'t, P: Pointer> RefMut<'t, P> {
     pub(super) fn new(table: &'t mut Table<P>, hash: u64, segment: Segment, slot: Slot) -> Self {
         // SAFETY: callers found the slot occupied in a live segment of this table.
         let raw = unsafe { segment.bucket(slot.bucket) }.pointer(slot.slot);
-        // SAFETY: the pointer of an occupied slot; the slot is written again on drop.
+        // SAFETY: the pointer comes from an occupied slot, and is written back on drop.
         let entry = ManuallyDrop::new(unsafe { P::from_raw(raw) });
         Self { entry, table, hash, segment, slot }
     }
 
-    /// The same guard with a lifetime of the caller's choice.
+    /// Returns the same guard with an unbounded lifetime.
     ///
     /// # Safety
-    /// The caller binds it to a borrow of the table that holds the entry.
+    /// The caller must bind the lifetime to a borrow of the table that holds the entry.
     #[inline]
-    pub unsafe fn unbound<'b>(self) -> RefMut<'b, P> {
-        // SAFETY: only the lifetime changes, which the caller vouches for.
+    pub unsafe fn unbind_lifetime<'b>(self) -> RefMut<'b, P> {
+        // SAFETY: only the lifetime changes, and the caller guarantees that it is valid.
         unsafe { std::mem::transmute::<RefMut<'t, P>, RefMut<'b, P>>(self) }
     }
 
-    /// Notes a new deadline of this entry, as [`Table::note_deadline`] does.
-    pub fn note_deadline(&mut self, at: u64) {
-        self.table.note_deadline(self.hash, at);
+    /// Reports a new expiry time of this entry. See [`Table::record_expiry`].
+    pub fn record_expiry(&mut self, expires_at_ms: u64) {
+        self.table.record_expiry(self.hash, expires_at_ms);
     }
 
-    /// Takes the entry out of the table.
+    /// Removes the entry from the table and returns it.
     pub fn remove(mut self) -> P {
         self.write_back();
         let this = ManuallyDrop::new(self);
-        // SAFETY: `this` is not used or dropped again, so the reference is moved out once.
+        // SAFETY: `this` is not dropped and the field is not used again, so the reference is moved
+        // out only once.
         let table = unsafe { std::ptr::read(&raw const this.table) };
         table.remove_at(this.hash, this.segment, this.slot)
     }
 
-    /// Puts `entry`, of the same key, in this one's place and returns this one.
+    /// Replaces this entry with `entry`, which must have the same key. Returns the old entry.
     pub fn replace(&mut self, entry: P) -> P {
         std::mem::replace(&mut *self.entry, entry)
     }
 
     #[inline]
     fn write_back(&mut self) {
-        // SAFETY: called once, when the guard ends; `entry` is not used after.
+        // SAFETY: this is called once, when the guard ends, and `entry` is not used afterwards.
         let raw = unsafe { ManuallyDrop::take(&mut self.entry) }.into_raw();
-        // SAFETY: nothing moved in the table since the slot was found, as the guard borrows it.
+        // SAFETY: the guard borrows the table, so nothing has moved since the slot was found.
         let bucket = unsafe { self.segment.bucket_mut(self.slot.bucket) };
         if bucket.pointer(self.slot.slot) != raw {
             bucket.set_pointer(self.slot.slot, raw);

@@ -1,6 +1,6 @@
-//! The process-wide keyed hash of the tables.
+//! The process-wide keyed hash function of the tables.
 //!
-//! Keyed, because clients choose the keys: without a secret they could choose keys that collide.
+//! Clients choose the keys, so without a secret they could force collisions (hash flooding).
 
 use std::hash::{BuildHasher, Hasher};
 use std::sync::OnceLock;
@@ -9,8 +9,8 @@ use ahash::RandomState;
 
 static STATE: OnceLock<RandomState> = OnceLock::new();
 
-fn state_from(seed: u64) -> RandomState {
-    // Any four words will do; these come from the seed by the steps of splitmix64.
+fn state_from_seed(seed: u64) -> RandomState {
+    // Expand the seed to four words with splitmix64.
     let mut x = seed;
     let mut next = || {
         x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -21,16 +21,17 @@ fn state_from(seed: u64) -> RandomState {
     RandomState::with_seeds(next(), next(), next(), next())
 }
 
-/// Fixes the key of the hash, so that runs can be repeated (`hash-seed`). Only the first use
-/// counts: returns false when a seed was set, or a hash computed, before.
+/// Sets the hash key, to make runs reproducible (`hash-seed`). Returns `false` and has no effect if
+/// a seed was already set or a hash was already computed.
 pub fn set_hash_seed(seed: u64) -> bool {
-    STATE.set(state_from(seed)).is_ok()
+    STATE.set(state_from_seed(seed)).is_ok()
 }
 
-/// The hash by which tables place `bytes`; random per process unless [`set_hash_seed`] came first.
+/// Returns the table hash of `bytes`. The hash key is random per process unless [`set_hash_seed`]
+/// was called first.
 #[inline]
 pub fn hash_bytes(bytes: &[u8]) -> u64 {
-    let mut hasher = STATE.get_or_init(|| state_from(rand::random())).build_hasher();
+    let mut hasher = STATE.get_or_init(|| state_from_seed(rand::random())).build_hasher();
     hasher.write(bytes);
     hasher.finish()
 }

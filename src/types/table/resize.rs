@@ -1,11 +1,13 @@
-//! How a table grows and shrinks: a segment at a time.
+//! Grows and shrinks a table, one segment at a time.
 //!
-//! Every step builds new segments beside the old ones, puts them into the directory, and frees the
-//! old: about 550 entries are re-placed at most, which takes tens of microseconds. Only entries whose
-//! hashes agree in the top 31 bits cannot be parted; they share a segment, however many there are.
+//! Each step builds new segments, links them into the directory, and frees the old ones. It moves
+//! at most about 550 entries, which takes tens of microseconds. The exception is entries whose
+//! hashes agree in the top 31 bits. They cannot be separated, and share one segment regardless of
+//! their number.
 //!
-//! A step splits as often as it takes to part the entries. Where that would make the directory large
-//! for what the table holds, a nested one goes on below it, until there are entries enough.
+//! A step splits as many times as needed to separate the entries. If that would make the directory
+//! too large for the number of entries, a nested directory is used until the table has grown
+//! enough.
 
 #![expect(
     unsafe_code,
@@ -16,32 +18,34 @@ use std::ptr::NonNull;
 use std::sync::atomic::Ordering;
 
 use super::bucket::{SLOTS, tag_of};
-use super::directory::{Directory, Mark};
+use super::directory::{Directory, SegmentInfo};
 use super::segment::{DEPTH_MAX, SPARES_MAX, Segment, Shape, depth_of};
-use super::{Place, Pointer, Table};
+use super::{Pointer, SegmentRef, Table};
 
-/// Merged segments hold at most this many entries: a comfortable 32 buckets.
+/// Maximum number of entries in a merged segment: 32 buckets at 75% load.
 const MERGED_ENTRIES_MAX: usize = 216;
-/// The table's own directory has one word for so many entries at most. Spread evenly, about 150
-/// share one.
+/// The top-level directory has at most one word per this many entries. With evenly spread hashes,
+/// about 150 entries share a word.
 const ENTRIES_PER_WORD: usize = 32;
-/// Nested directories have 32 words: enough for an order that becomes even in the end.
+/// Nested directories have 32 words, which is enough for an insertion order that ends up evenly
+/// spread.
 const NESTED_DEPTH: u32 = 5;
 pub(super) const NESTED_BYTES: usize = Directory::bytes(NESTED_DEPTH);
 
 #[derive(Clone, Copy)]
-pub(super) struct Hashed {
+pub(super) struct HashedEntry {
     pub(super) hash: u64,
     pub(super) raw: NonNull<u8>,
 }
 
-/// Segments for entries that are yet to come are meant for so many each at most: they grow once more
-/// before they split.
+/// Maximum number of entries per segment that `reserve` plans for. Such a segment can grow once
+/// more before it splits.
 const EXPECTED_ENTRIES_MAX: usize = 320;
 
 impl<P: Pointer> Table<P> {
-    /// Makes room for so many entries, if the table never had any: it need not grow in steps then,
-    /// which takes longest for those that come in the order of their hashes.
+    /// Reserves capacity for `entries` entries. Does nothing if the table has already allocated
+    /// segments. This avoids incremental growth, which is slowest when entries arrive in hash
+    /// order.
     pub fn reserve(&mut self, entries: usize) {
         if entries == 0 || self.root.load(Ordering::Relaxed) != 0 {
             return;
@@ -54,91 +58,103 @@ impl<P: Pointer> Table<P> {
             let directory = self.new_directory(depth);
             for index in 0..1 << depth {
                 directory.set(index, Segment::allocate(shape, depth).word());
-                directory.set_mark(index, Mark::new(0, Mark::NO_DEADLINE));
+                directory.set_info(index, SegmentInfo::new(0, SegmentInfo::NO_EXPIRY));
             }
-            self.deepest = 1 << depth;
+            self.deepest_count = 1 << depth;
             directory.word()
         };
         self.root.store(word, Ordering::Release);
     }
 
-    /// Makes room for an entry that its segment cannot place, and places it.
+    /// Grows or splits a segment that cannot fit `entry`, and inserts the entry.
     #[cold]
-    pub(super) fn grow(&mut self, place: Place, entry: Hashed) {
-        let shape = place.segment.shape().grown();
-        self.rebuild(entry.hash, &[place], place.segment.local_depth(), shape, Some(entry));
-        while self.nested > 0 && self.may_double_directory() {
+    pub(super) fn grow(&mut self, location: SegmentRef, entry: HashedEntry) {
+        let shape = location.segment.shape().grown();
+        self.rebuild(entry.hash, &[location], location.segment.local_depth(), shape, Some(entry));
+        while self.nested_count > 0 && self.can_double_directory() {
             self.double_directory();
         }
     }
 
-    /// Builds anew what has the entries of `places` and one more: the segment of `depth` that `hash`
-    /// belongs to.
+    /// Rebuilds the segment of `depth` that covers `hash` from the entries of `locations` and the
+    /// optional `entry`.
     fn rebuild(
         &mut self,
         hash: u64,
-        places: &[Place],
+        locations: &[SegmentRef],
         depth: u32,
         shape: Option<Shape>,
-        entry: Option<Hashed>,
+        entry: Option<HashedEntry>,
     ) {
-        let (mut entries, mut deadline) = (Vec::from_iter(entry), Mark::NO_DEADLINE);
-        for &place in places {
-            Self::add_hashed_entries(place.segment, &mut entries);
-            deadline = deadline.min(self.mark(place).deadline());
+        let (mut entries, mut min_expiry_ms) = (Vec::from_iter(entry), SegmentInfo::NO_EXPIRY);
+        for &location in locations {
+            Self::collect_hashed_entries(location.segment, &mut entries);
+            min_expiry_ms = min_expiry_ms.min(self.segment_info(location).min_expiry_ms());
         }
-        self.settle(&mut entries, first_of(hash, depth), depth, shape, deadline);
-        for place in places {
-            // SAFETY: its entries were copied, and the directory names it no more.
-            unsafe { place.segment.free() };
+        self.distribute(&mut entries, first_hash_of(hash, depth), depth, shape, min_expiry_ms);
+        for location in locations {
+            // SAFETY: its entries were copied, and the directory no longer points to it.
+            unsafe { location.segment.free() };
         }
     }
 
-    /// Builds segments for the entries of the hashes from `start` on that agree in `depth` bits: one
-    /// of `shape` if it can hold them, else two or more. The entries are copied: the segments that
-    /// had them are to be freed by the caller.
-    fn settle(
+    /// Builds segments for the entries whose hashes share the top `depth` bits of `start`. Builds
+    /// one segment of `shape` if they fit, otherwise two or more. The entries are copied, so the
+    /// caller must free the old segments.
+    fn distribute(
         &mut self,
-        entries: &mut [Hashed],
+        entries: &mut [HashedEntry],
         start: u64,
         depth: u32,
         shape: Option<Shape>,
-        deadline: u64,
+        min_expiry_ms: u64,
     ) {
         let mut shape =
-            shape.or_else(|| (!can_part(entries)).then(|| Shape::for_entries(entries.len())));
-        while let Some(tried) = shape {
-            if let Some(segment) = Self::build(entries, depth, tried) {
-                return self.link(start, segment.word(), Mark::new(entries.len(), deadline));
+            shape.or_else(|| (!can_split(entries)).then(|| Shape::for_entries(entries.len())));
+        while let Some(candidate) = shape {
+            if let Some(segment) = Self::try_build_segment(entries, depth, candidate) {
+                return self.link(
+                    start,
+                    segment.word(),
+                    SegmentInfo::new(entries.len(), min_expiry_ms),
+                );
             }
-            shape = Some(tried.with_more_spares())
-                .filter(|shape| shape.spares() <= SPARES_MAX || !can_part(entries));
+            shape = Some(candidate.with_more_spares())
+                .filter(|shape| shape.spares() <= SPARES_MAX || !can_split(entries));
         }
-        self.deepen(start, depth + 1);
+        self.ensure_depth(start, depth + 1);
         let bit = 1 << (63 - depth);
         entries.sort_unstable_by_key(|entry| entry.hash & bit);
         let (low, high) = entries.split_at_mut(entries.partition_point(|e| e.hash & bit == 0));
         for (half, start) in [(low, start), (high, start | bit)] {
-            self.settle(half, start, depth + 1, Some(Shape::for_entries(half.len())), deadline);
+            self.distribute(
+                half,
+                start,
+                depth + 1,
+                Some(Shape::for_entries(half.len())),
+                min_expiry_ms,
+            );
         }
     }
 
-    /// A segment of this shape with these entries, or `None` if too many of them share few homes.
-    fn build(entries: &[Hashed], depth: u32, shape: Shape) -> Option<Segment> {
+    /// Builds a segment of this shape. Returns `None` if too many entries map to the same home
+    /// buckets.
+    fn try_build_segment(entries: &[HashedEntry], depth: u32, shape: Shape) -> Option<Segment> {
         let segment = Segment::allocate(shape, depth);
-        let fits = entries.iter().all(|&Hashed { hash, raw }| {
-            // SAFETY: just allocated, ours alone.
-            unsafe { segment.place(hash, tag_of(hash), raw) }
+        let fits = entries.iter().all(|&HashedEntry { hash, raw }| {
+            // SAFETY: the segment was just allocated and is not shared.
+            unsafe { segment.try_insert(hash, tag_of(hash), raw) }
         });
         if !fits {
-            // SAFETY: live and named nowhere; its entries still belong to the old segments.
+            // SAFETY: the segment is live and not linked. Its entries still belong to the old
+            // segments.
             unsafe { segment.free() };
         }
         fits.then_some(segment)
     }
 
-    /// Has the directories name a segment for the hashes from `start` on that it is for.
-    fn link(&mut self, start: u64, word: u64, mark: Mark) {
+    /// Points the directory words for the hash range that begins at `start` to the segment `word`.
+    fn link(&mut self, start: u64, word: u64, info: SegmentInfo) {
         let depth = depth_of(word);
         let Some(mut directory) = Directory::from_word(self.root.load(Ordering::Relaxed)) else {
             return self.root.store(word, Ordering::Release);
@@ -150,89 +166,93 @@ impl<P: Pointer> Table<P> {
             directory = nested;
             first = nested.index_of(start);
         }
-        for index in first..first + directory.run(depth) {
+        for index in first..first + directory.span(depth) {
             if let Some(nested) = Directory::from_word(directory.get(index))
-                && (index + 1) % directory.run(nested.base()) == 0
+                && (index + 1) % directory.span(nested.base()) == 0
             {
                 self.free_nested(nested);
             }
             self.set_word(directory, index, word);
         }
-        directory.set_mark(first, mark);
+        directory.set_info(first, info);
     }
 
     fn set_word(&mut self, directory: Directory, index: usize, word: u64) {
         if directory.base() == 0 {
-            self.deepest -= u32::from(depth_of(directory.get(index)) == directory.depth());
-            self.deepest += u32::from(depth_of(word) == directory.depth());
+            self.deepest_count -= u32::from(depth_of(directory.get(index)) == directory.depth());
+            self.deepest_count += u32::from(depth_of(word) == directory.depth());
         }
         directory.set(index, word);
     }
 
-    /// Frees a nested directory and what is nested in it, but no segments.
+    /// Frees a nested directory and the directories nested in it, but not their segments.
     fn free_nested(&mut self, nested: Directory) {
         nested.words().filter_map(Directory::from_word).for_each(|inner| self.free_nested(inner));
-        self.nested -= 1;
-        // SAFETY: callers put something else in its place. Other threads do not follow nested ones.
+        self.nested_count -= 1;
+        // SAFETY: callers overwrite the words that point to it, and other threads do not follow
+        // nested directories.
         unsafe { nested.free() };
     }
 
-    /// Sees to it that a segment of `depth` can be linked, where one of a smaller depth was.
-    fn deepen(&mut self, start: u64, depth: u32) {
-        let Some(Place { home, .. }) = self.place(start) else { return };
-        match home {
+    /// Deepens the directory if necessary, so that a segment of `depth` can replace the shallower
+    /// one at `start`.
+    fn ensure_depth(&mut self, start: u64, depth: u32) {
+        let Some(SegmentRef { parent, .. }) = self.locate(start) else { return };
+        match parent {
             None => {
                 let directory = self.new_directory(1);
                 let segment = self.root.load(Ordering::Relaxed);
                 (0..2).for_each(|index| directory.set(index, segment));
                 self.root.store(directory.word(), Ordering::Release);
             }
-            Some((directory, _)) if depth <= directory.end() => {}
-            Some((directory, _)) if directory.base() == 0 && self.may_double_directory() => {
+            Some((directory, _)) if depth <= directory.end_depth() => {}
+            Some((directory, _)) if directory.base() == 0 && self.can_double_directory() => {
                 self.double_directory();
             }
             Some((directory, _)) => {
                 let index = directory.index_of(start);
-                let nested = Directory::allocate(directory.end(), NESTED_DEPTH);
+                let nested = Directory::allocate(directory.end_depth(), NESTED_DEPTH);
                 (0..1 << NESTED_DEPTH).for_each(|i| nested.set(i, directory.get(index)));
                 self.set_word(directory, index, nested.word());
-                self.nested += 1;
+                self.nested_count += 1;
             }
         }
     }
 
-    fn may_double_directory(&self) -> bool {
+    fn can_double_directory(&self) -> bool {
         let directory = Directory::from_word(self.root.load(Ordering::Relaxed));
         directory.is_some_and(|directory| ENTRIES_PER_WORD << (directory.depth() + 1) <= self.len)
     }
 
-    /// Makes the table's directory a bit deeper. Nested ones that it is then as deep as dissolve.
+    /// Increases the depth of the top-level directory by one bit. Nested directories that it now
+    /// fully resolves are flattened into it.
     fn double_directory(&mut self) {
         let Some(old) = Directory::from_word(self.root.load(Ordering::Relaxed)) else { return };
         let depth = old.depth() + 1;
         let directory = self.new_directory(depth);
-        self.deepest = 0;
-        let mut dissolving = None;
+        self.deepest_count = 0;
+        let mut flattening = None;
         for index in 0..1 << depth {
-            let (mut word, mut mark) = (old.get(index / 2), old.mark(index / 2));
+            let (mut word, mut info) = (old.get(index / 2), old.info(index / 2));
             if let Some(nested) = Directory::from_word(word) {
-                let run = directory.run(nested.base());
-                if index % run == 0 {
-                    dissolving = Some(nested).filter(|nested| nested.deepest() <= depth);
+                let span = directory.span(nested.base());
+                if index % span == 0 {
+                    flattening = Some(nested).filter(|nested| nested.max_depth() <= depth);
                 }
-                if dissolving.is_some() {
+                if flattening.is_some() {
                     let inner = nested.index_of((index as u64) << (64 - depth));
-                    (word, mark) = (nested.get(inner), nested.mark(inner));
-                    if (index + 1) % run == 0 {
-                        self.nested -= 1;
-                        // SAFETY: all of it was copied; other threads do not follow nested ones.
+                    (word, info) = (nested.get(inner), nested.info(inner));
+                    if (index + 1) % span == 0 {
+                        self.nested_count -= 1;
+                        // SAFETY: all of its words were copied, and other threads do not follow
+                        // nested directories.
                         unsafe { nested.free() };
                     }
                 }
             }
-            self.deepest += u32::from(depth_of(word) == depth);
+            self.deepest_count += u32::from(depth_of(word) == depth);
             directory.set(index, word);
-            directory.set_mark(index, mark);
+            directory.set_info(index, info);
         }
         self.root.store(directory.word(), Ordering::Release);
         self.retired = old.retire(self.retired);
@@ -242,41 +262,41 @@ impl<P: Pointer> Table<P> {
         Directory::reuse(&mut self.retired, depth).unwrap_or_else(|| Directory::allocate(0, depth))
     }
 
-    /// Gives memory back where `hash` belongs, if few entries are left there.
+    /// Shrinks the segment of `hash` if it is less than a quarter full.
     #[inline]
     pub(super) fn shrink(&mut self, hash: u64) {
-        let Some(place) = self.place(hash) else { return };
-        if self.mark(place).count() * 4 < place.segment.shape().buckets() * SLOTS {
-            self.shrink_sparse(hash, place);
+        let Some(location) = self.locate(hash) else { return };
+        if self.segment_info(location).count() * 4 < location.segment.shape().buckets() * SLOTS {
+            self.shrink_sparse(hash, location);
         }
     }
 
-    /// Undoes splits whose parts have few entries together, and takes the buckets that those need.
+    /// Merges buddy segments that have few entries in total, and resizes the result to fit them.
     #[cold]
-    fn shrink_sparse(&mut self, hash: u64, place: Place) {
+    fn shrink_sparse(&mut self, hash: u64, location: SegmentRef) {
         if self.len == 0 {
             return self.free_segments();
         }
-        let (mut places, mut depth) = (vec![place], place.segment.local_depth());
-        let mut count = self.mark(place).count();
+        let (mut locations, mut depth) = (vec![location], location.segment.local_depth());
+        let mut count = self.segment_info(location).count();
         while depth > 0
-            && let Some(buddy) = self.place(hash ^ 1 << (64 - depth))
+            && let Some(buddy) = self.locate(hash ^ 1 << (64 - depth))
             && buddy.segment.local_depth() == depth
-            && count + self.mark(buddy).count() <= MERGED_ENTRIES_MAX
+            && count + self.segment_info(buddy).count() <= MERGED_ENTRIES_MAX
         {
-            count += self.mark(buddy).count();
-            places.push(buddy);
+            count += self.segment_info(buddy).count();
+            locations.push(buddy);
             depth -= 1;
         }
         let shape = Shape::for_entries(count);
-        if places.len() > 1 || shape.buckets() < place.segment.shape().buckets() {
-            self.rebuild(hash, &places, depth, Some(shape), None);
+        if locations.len() > 1 || shape.buckets() < location.segment.shape().buckets() {
+            self.rebuild(hash, &locations, depth, Some(shape), None);
             self.halve_directory();
         }
     }
 
     fn halve_directory(&mut self) {
-        while self.deepest == 0
+        while self.deepest_count == 0
             && let Some(old) = Directory::from_word(self.root.load(Ordering::Relaxed))
         {
             let word = match old.depth() - 1 {
@@ -285,9 +305,9 @@ impl<P: Pointer> Table<P> {
                     let directory = self.new_directory(depth);
                     for index in 0..1 << depth {
                         let word = old.get(2 * index);
-                        self.deepest += u32::from(depth_of(word) == depth);
+                        self.deepest_count += u32::from(depth_of(word) == depth);
                         directory.set(index, word);
-                        directory.set_mark(index, old.mark(2 * index));
+                        directory.set_info(index, old.info(2 * index));
                     }
                     directory.word()
                 }
@@ -297,64 +317,64 @@ impl<P: Pointer> Table<P> {
         }
     }
 
-    /// Frees all segments, whose entries are gone, and empties the table.
+    /// Frees all segments and resets the table. The entries must already be removed.
     pub(super) fn free_segments(&mut self) {
         let root = self.root.swap(0, Ordering::AcqRel);
         if root != 0 {
             self.free_all(root);
         }
         self.len = 0;
-        self.deepest = 0;
-        self.nested = 0;
-        self.min_deadline = Mark::NO_DEADLINE;
+        self.deepest_count = 0;
+        self.nested_count = 0;
+        self.min_expiry_ms = SegmentInfo::NO_EXPIRY;
     }
 
     fn free_all(&mut self, word: u64) {
         let Some(directory) = Directory::from_word(word) else {
-            // SAFETY: live, and only `word` named it, which is out of use.
+            // SAFETY: the segment is live, and only `word`, which is no longer used, pointed to it.
             return unsafe { Segment::from_word(word).free() };
         };
         directory.words().for_each(|word| self.free_all(word));
         if directory.base() == 0 {
             self.retired = directory.retire(self.retired);
         } else {
-            // SAFETY: as above; no other thread follows nested directories.
+            // SAFETY: as above, and other threads do not follow nested directories.
             unsafe { directory.free() };
         }
     }
 
-    /// Adds the entries of a segment with their hashes. Misses overlap, as the entries whose keys
-    /// are to be hashed are asked for two buckets ahead.
-    fn add_hashed_entries(segment: Segment, entries: &mut Vec<Hashed>) {
-        const AHEAD: usize = 2;
+    /// Appends the entries of a segment with their hashes. Prefetches the entries two buckets
+    /// ahead, so that the cache misses of hashing their keys overlap.
+    fn collect_hashed_entries(segment: Segment, entries: &mut Vec<HashedEntry>) {
+        const PREFETCH_DISTANCE: usize = 2;
         let buckets = segment.shape().buckets();
         entries.reserve(buckets * SLOTS);
-        for index in 0..buckets + AHEAD {
+        for index in 0..buckets + PREFETCH_DISTANCE {
             if index < buckets {
-                // SAFETY: in bounds of a live segment; callers hold the table.
+                // SAFETY: the index is in bounds of a live segment, and callers borrow the table.
                 let bucket = unsafe { segment.bucket(index) };
                 bucket.occupied().for_each(|slot| P::prefetch(bucket.pointer(slot)));
             }
-            if let Some(index) = index.checked_sub(AHEAD) {
+            if let Some(index) = index.checked_sub(PREFETCH_DISTANCE) {
                 // SAFETY: as above.
                 let bucket = unsafe { segment.bucket(index) };
                 entries.extend(bucket.occupied().map(|slot| {
                     let raw = bucket.pointer(slot);
-                    // SAFETY: the pointer of an occupied slot.
-                    Hashed { hash: unsafe { Self::hash_of(raw) }, raw }
+                    // SAFETY: the pointer comes from an occupied slot.
+                    HashedEntry { hash: unsafe { Self::hash_of(raw) }, raw }
                 }));
             }
         }
     }
 }
 
-/// The first hash that agrees with `hash` in `depth` bits.
-fn first_of(hash: u64, depth: u32) -> u64 {
+/// Returns the smallest hash that shares its top `depth` bits with `hash`.
+fn first_hash_of(hash: u64, depth: u32) -> u64 {
     hash & !(u64::MAX >> depth)
 }
 
-/// Whether there is a depth at which not all of the entries are in one segment.
-fn can_part(entries: &[Hashed]) -> bool {
-    let different = entries.iter().fold(0, |bits, entry| bits | entry.hash ^ entries[0].hash);
-    different.leading_zeros() < DEPTH_MAX
+/// Returns `true` if splitting can separate the entries within the maximum depth.
+fn can_split(entries: &[HashedEntry]) -> bool {
+    let differing_bits = entries.iter().fold(0, |bits, entry| bits | entry.hash ^ entries[0].hash);
+    differing_bits.leading_zeros() < DEPTH_MAX
 }

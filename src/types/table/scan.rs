@@ -1,4 +1,4 @@
-//! Visiting entries: cursors, iteration and fair sampling.
+//! Scanning, iteration and uniform random sampling.
 
 use std::sync::atomic::Ordering;
 
@@ -11,40 +11,40 @@ use super::guard::{Ref, RefMut};
 use super::segment::{BUCKETS_MAX, DEPTH_MAX, Segment, Slot};
 use super::{Pointer, Table};
 
-/// Bits of the hash below those that order a cursor.
+/// Number of low hash bits that are not part of a cursor.
 const CURSOR_SHIFT: u32 = 16;
 
-/// Bits of a cursor of [`Table::scan_page`].
+/// Number of bits in a cursor of [`Table::scan_page`].
 pub const PAGE_CURSOR_BITS: u32 = 32;
 
-/// The cursor from which on [`Table::scan`] comes to an entry of this hash.
-pub fn cursor_of(hash: u64) -> u64 {
+/// Returns the position of this hash as a cursor of [`Table::scan`].
+pub fn cursor_for_hash(hash: u64) -> u64 {
     hash >> CURSOR_SHIFT
 }
 
 impl<P: Pointer> Table<P> {
-    /// Visits the entries of one bucket and returns the cursor of the next; starts with 0 and ends
-    /// by returning 0.
+    /// Visits the entries of one home bucket and returns the next cursor. A scan starts with cursor
+    /// 0 and is complete when 0 is returned.
     ///
-    /// A cursor says that all entries whose hash has smaller top 48 bits were visited; entries that
-    /// agree in these bits are visited together, and a cursor is below 2^48, so that a caller may
-    /// pack something of its own above. An entry that is in the table throughout a scan is visited
-    /// at least once, whatever the table does between the calls; seldom more than once.
+    /// A cursor means that all entries whose top 48 hash bits are smaller have been visited.
+    /// Entries that agree in these bits are visited together. A cursor is below 2^48, so a caller
+    /// can use the upper bits. An entry that is present for the whole scan is visited at least
+    /// once, however the table changes between calls, and rarely more than once.
     pub fn scan(&self, cursor: u64, mut visit: impl FnMut(&P)) -> u64 {
         let hash = cursor << CURSOR_SHIFT;
         let Some(segment) = self.segment(hash) else { return 0 };
         let home = segment.home_of(hash);
-        // All of this bucket together, and those of the next meanwhile.
+        // Prefetch the entries of this bucket and of the next one.
         for ahead in home..segment.homes().min(home + 2) {
-            // SAFETY: a home of a live segment, shared under `&self`.
+            // SAFETY: this is a home bucket of a live segment, and `&self` excludes writers.
             let bucket = unsafe { segment.bucket(ahead) };
             bucket.occupied().for_each(|slot| P::prefetch(bucket.pointer(slot)));
         }
-        self.each_of_home(segment, home, |entry| visit(&entry));
+        self.for_each_in_home(segment, home, |entry| visit(&entry));
         segment.end_of_home(hash, home).map_or(0, |end| end >> CURSOR_SHIFT)
     }
 
-    /// As [`Table::scan`], with a cursor below 2^32, for cursors that are sent to clients.
+    /// Like [`Table::scan`], but with a cursor below 2^32, for cursors that are sent to clients.
     ///
     /// Many clients keep a cursor in a double, and Lua formats it with 14 digits. Together with a
     /// slot number this cursor stays below 10^14. It resolves single buckets in tables of up to
@@ -61,18 +61,20 @@ impl<P: Pointer> Table<P> {
         }
     }
 
-    /// As [`Table::scan`]; `visit` may change the entries as [`Table::find_mut`] allows.
+    /// Like [`Table::scan`], but `visit` may modify the entries under the rules of
+    /// [`Table::find_mut`].
     pub fn scan_mut(&mut self, cursor: u64, mut visit: impl FnMut(&mut P)) -> u64 {
         let hash = cursor << CURSOR_SHIFT;
         let Some(segment) = self.segment(hash) else { return 0 };
         let home = segment.home_of(hash);
         let mut found = SmallVec::<[Slot; 2 * SLOTS]>::new();
-        self.slots_of_home(segment, home, |slot| found.push(slot));
+        self.for_each_slot_in_home(segment, home, |slot| found.push(slot));
         found.into_iter().for_each(|slot| visit(&mut RefMut::new(self, hash, segment, slot)));
         segment.end_of_home(hash, home).map_or(0, |end| end >> CURSOR_SHIFT)
     }
 
-    /// All entries, in no order. Asks for the entries of a bucket while the one before is visited.
+    /// Returns all entries in unspecified order. Prefetches the entries of the next bucket during
+    /// iteration.
     pub fn iter(&self) -> Iter<'_, P> {
         Iter {
             table: self,
@@ -80,18 +82,19 @@ impl<P: Pointer> Table<P> {
             segment: None,
             bucket: 0,
             slots: SlotMask::EMPTY,
-            left: self.len(),
+            remaining: self.len(),
         }
     }
 
-    /// Calls `f` with each entry, which it may change as [`Table::find_mut`] allows.
+    /// Calls `f` with each entry, which it may modify under the rules of [`Table::find_mut`].
     pub fn for_each_mut(&mut self, mut f: impl FnMut(&mut P)) {
         let mut next = (!self.is_empty()).then_some(0);
         while let Some(hash) = next {
             let Some(segment) = self.segment(hash) else { return };
-            next = segment.end(hash);
+            next = segment.end_hash(hash);
             for bucket in 0..segment.shape().buckets() {
-                // SAFETY: in bounds of a live segment; `f` cannot reach the table.
+                // SAFETY: the index is in bounds of a live segment, and `f` has no access to the
+                // table.
                 let occupied = unsafe { segment.bucket(bucket) }.occupied();
                 for slot in occupied {
                     f(&mut RefMut::new(self, hash, segment, Slot { bucket, slot }));
@@ -100,35 +103,35 @@ impl<P: Pointer> Table<P> {
         }
     }
 
-    /// An entry, each with the same probability.
+    /// Returns a uniformly random entry.
     pub fn random<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<Ref<'_, P>> {
         if self.is_empty() {
             return None;
         }
-        // Tables are at least a quarter full but for corner cases, so a few throws suffice.
+        // Tables are almost always at least a quarter full, so a few attempts suffice.
         for _ in 0..64 {
             let Some((segment, bucket)) = self.random_bucket(rng) else { break };
-            // SAFETY: in bounds of a live segment, shared under `&self`.
+            // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.
             let bucket = unsafe { segment.bucket(bucket) };
             let slot = rng.random_range(0..SLOTS);
-            if bucket.occupied().has(slot) {
-                // SAFETY: the pointer of an occupied slot of the borrowed table.
+            if bucket.occupied().contains(slot) {
+                // SAFETY: the pointer comes from an occupied slot of the borrowed table.
                 return Some(unsafe { Ref::new(bucket.pointer(slot)) });
             }
         }
         self.random_by_count(rng)
     }
 
-    /// A bucket, each with the same probability; `None` if the entries have so few of the hashes
-    /// that throwing does not find them.
+    /// Returns a uniformly random bucket, or `None` if the entries cover too little of the hash
+    /// space for random probing to find them.
     fn random_bucket<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<(Segment, usize)> {
         let depth = match Directory::from_word(self.root.load(Ordering::Relaxed)) {
-            Some(_) if self.nested > 0 => return None,
+            Some(_) if self.nested_count > 0 => return None,
             directory => directory.map_or(0, Directory::depth),
         };
         for _ in 0..256 {
-            // A random hash finds a segment in proportion to its share of the hashes; accepting it
-            // in proportion to buckets per share makes up for that.
+            // Rejection sampling: a random hash selects a segment in proportion to its share of the
+            // hash space. Accepting it in proportion to its buckets per share corrects for that.
             let segment = self.segment(rng.next_u64())?;
             let buckets = segment.shape().buckets();
             let densest = BUCKETS_MAX << (depth - segment.local_depth());
@@ -139,23 +142,23 @@ impl<P: Pointer> Table<P> {
         None
     }
 
-    /// As `random`, by counting.
+    /// The fallback of `random`: picks a random index and counts up to it.
     #[cold]
     fn random_by_count<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<Ref<'_, P>> {
         let mut skip = rng.random_range(0..self.len());
-        for (_, place) in self.places() {
-            match self.mark(place).exact_count() {
+        for (_, location) in self.segments() {
+            match self.segment_info(location).exact_count() {
                 Some(count) if count <= skip => {
                     skip -= count;
                     continue;
                 }
                 _ => {}
             }
-            for index in 0..place.segment.shape().buckets() {
-                // SAFETY: in bounds of a live segment, shared under `&self`.
-                let bucket = unsafe { place.segment.bucket(index) };
+            for index in 0..location.segment.shape().buckets() {
+                // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.
+                let bucket = unsafe { location.segment.bucket(index) };
                 match bucket.occupied().nth(skip) {
-                    // SAFETY: the pointer of an occupied slot of the borrowed table.
+                    // SAFETY: the pointer comes from an occupied slot of the borrowed table.
                     Some(slot) => return Some(unsafe { Ref::new(bucket.pointer(slot)) }),
                     None => skip -= bucket.occupied().count(),
                 }
@@ -164,25 +167,30 @@ impl<P: Pointer> Table<P> {
         None
     }
 
-    /// Calls `f` with the entries of a home, wherever they are.
-    fn each_of_home<'t>(&'t self, segment: Segment, home: usize, mut f: impl FnMut(Ref<'t, P>)) {
-        self.slots_of_home(segment, home, |Slot { bucket, slot }| {
-            // SAFETY: in bounds of a live segment, shared under `&self`.
+    /// Calls `f` with each entry of a home bucket, including those that overflowed into spares.
+    fn for_each_in_home<'t>(
+        &'t self,
+        segment: Segment,
+        home: usize,
+        mut f: impl FnMut(Ref<'t, P>),
+    ) {
+        self.for_each_slot_in_home(segment, home, |Slot { bucket, slot }| {
+            // SAFETY: the index is in bounds of a live segment, and `&self` excludes writers.
             let bucket = unsafe { segment.bucket(bucket) };
-            // SAFETY: the pointer of an occupied slot of the borrowed table.
+            // SAFETY: the pointer comes from an occupied slot of the borrowed table.
             f(unsafe { Ref::new(bucket.pointer(slot)) });
         });
     }
 
-    fn slots_of_home(&self, segment: Segment, home: usize, mut f: impl FnMut(Slot)) {
-        // SAFETY: a home of a live segment, shared under `&self`.
+    fn for_each_slot_in_home(&self, segment: Segment, home: usize, mut f: impl FnMut(Slot)) {
+        // SAFETY: this is a home bucket of a live segment, and `&self` excludes writers.
         let bucket = unsafe { segment.bucket(home) };
         bucket.occupied().into_iter().for_each(|slot| f(Slot { bucket: home, slot }));
         for index in segment.overflow_buckets(bucket.overflow) {
-            // SAFETY: a spare of a live segment, shared under `&self`.
+            // SAFETY: this is a spare of a live segment, and `&self` excludes writers.
             let spare = unsafe { segment.bucket(index) };
             for slot in spare.occupied() {
-                // SAFETY: the pointer of an occupied slot of the borrowed table.
+                // SAFETY: the pointer comes from an occupied slot of the borrowed table.
                 let entry: Ref<'_, P> = unsafe { Ref::new(spare.pointer(slot)) };
                 if segment.home_of(entry.hash()) == home {
                     f(Slot { bucket: index, slot });
@@ -198,10 +206,10 @@ pub struct Iter<'t, P: Pointer> {
     /// The first hash of the next segment, `None` after the last.
     next_hash: Option<u64>,
     segment: Option<Segment>,
-    /// The bucket after the one that `slots` is about.
+    /// One past the index of the bucket that `slots` belongs to.
     bucket: usize,
     slots: SlotMask,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'t, P: Pointer> Iterator for Iter<'t, P> {
@@ -211,19 +219,19 @@ impl<'t, P: Pointer> Iterator for Iter<'t, P> {
         loop {
             if let Some(segment) = self.segment {
                 if let Some(slot) = self.slots.next() {
-                    self.left -= 1;
-                    // SAFETY: `slots` is about this bucket of a live segment.
+                    self.remaining -= 1;
+                    // SAFETY: `slots` belongs to this bucket of a live segment.
                     let raw = unsafe { segment.bucket(self.bucket - 1) }.pointer(slot);
-                    // SAFETY: the pointer of an occupied slot of the borrowed table.
+                    // SAFETY: the pointer comes from an occupied slot of the borrowed table.
                     return Some(unsafe { Ref::new(raw) });
                 }
                 let buckets = segment.shape().buckets();
                 if self.bucket < buckets {
-                    // SAFETY: in bounds of a live segment.
+                    // SAFETY: the index is in bounds of a live segment.
                     self.slots = unsafe { segment.bucket(self.bucket) }.occupied();
                     self.bucket += 1;
                     if self.bucket < buckets {
-                        // SAFETY: in bounds of a live segment.
+                        // SAFETY: the index is in bounds of a live segment.
                         let ahead = unsafe { segment.bucket(self.bucket) };
                         ahead.occupied().for_each(|slot| P::prefetch(ahead.pointer(slot)));
                     }
@@ -232,14 +240,14 @@ impl<'t, P: Pointer> Iterator for Iter<'t, P> {
             }
             let hash = self.next_hash?;
             let segment = self.table.segment(hash)?;
-            self.next_hash = segment.end(hash);
+            self.next_hash = segment.end_hash(hash);
             self.segment = Some(segment);
             self.bucket = 0;
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 

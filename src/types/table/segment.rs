@@ -1,12 +1,13 @@
-//! A segment: up to 64 buckets in one allocation, the part of a table that grows and splits.
+//! A segment: up to 64 buckets in one allocation. It is the unit in which a table grows and splits.
 //!
-//! Of its buckets the first are *homes*, the others *spares*. The hash bits below the segment's
-//! share of the directory choose the home by multiply-shift, so every home covers a contiguous
-//! interval of hashes, and homes are in hash order. An entry whose home is full goes to a spare,
-//! and the home's overflow byte says which.
+//! The first buckets are *home* buckets, and the rest are *spares* for overflow. The hash bits
+//! after the segment's directory prefix select the home by multiply-shift. Each home therefore
+//! covers a contiguous range of hashes, and the homes are in hash order. An entry whose home is
+//! full is stored in a spare, which the overflow byte of the home records.
 //!
-//! [`Segment`] is the packed word that a directory holds: the address of the buckets (64-byte
-//! aligned) and, in the bits that leaves free, all that is needed to compute a bucket's address.
+//! [`Segment`] is the packed word that a directory holds. It contains the 64-byte aligned address
+//! of the buckets. The remaining bits hold everything that is needed to compute the address of a
+//! bucket.
 //!
 //! ```text
 //! bit 0..6 homes − 1 | 6..48 address | 48..53 local depth | 53..58 spares (coded) | 63 is 0
@@ -19,20 +20,21 @@ use std::ptr::NonNull;
 
 use super::bucket::{Bucket, SLOTS};
 
-/// A segment of this many buckets is split when it cannot place an entry.
+/// A segment with this many buckets is split when it cannot fit an entry.
 pub(super) const BUCKETS_MAX: usize = 64;
-/// Entries that take more spares are parted, if their hashes are not the same: every spare is a line
-/// more to read.
+/// A segment that needs more spares is split if its hashes can be separated, because each spare is
+/// another cache line to read.
 pub(super) const SPARES_MAX: usize = BUCKETS_MAX / 8;
-/// Directory bits. With it the home of an entry depends on the top 47 bits of its hash at most.
+/// Maximum number of hash bits that directories use. The home of an entry then depends on at most
+/// the top 47 bits of its hash.
 pub(super) const DEPTH_MAX: u32 = 31;
 
 const ADDRESS_MASK: u64 = ((1 << 48) - 1) & !63;
 /// Bucket counts that a segment grows through. Each is a size class of the allocator.
-const STEPS: [usize; 18] =
+const GROWTH_STEPS: [usize; 18] =
     [1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 48, BUCKETS_MAX];
 
-/// How many homes and spares a segment has.
+/// The number of home and spare buckets in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Shape {
     homes: usize,
@@ -40,33 +42,35 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    fn of_buckets(buckets: usize) -> Self {
+    fn with_buckets(buckets: usize) -> Self {
         let spares = if buckets == 1 { 0 } else { (buckets / 8).max(1) };
         Self { homes: buckets - spares, spare_code: spares as u32 }
     }
 
-    /// A comfortable shape for `entries`: at most three quarters full.
+    /// Returns the smallest shape that holds `entries` at no more than 75% load, or the largest
+    /// shape.
     pub(super) fn for_entries(entries: usize) -> Self {
         let fits = |buckets: &usize| entries * 4 <= buckets * SLOTS * 3;
-        Self::of_buckets(STEPS.into_iter().find(fits).unwrap_or(BUCKETS_MAX))
+        Self::with_buckets(GROWTH_STEPS.into_iter().find(fits).unwrap_or(BUCKETS_MAX))
     }
 
-    /// The next larger shape, or `None` when the segment is to be split.
+    /// Returns the next larger shape, or `None` if the segment must be split.
     pub(super) fn grown(self) -> Option<Self> {
-        // Compare homes, not buckets: a flood may have given this shape more spares than usual.
-        STEPS.into_iter().map(Self::of_buckets).find(|next| {
+        // Compare homes, not buckets, because many collisions may have given this shape extra
+        // spares.
+        GROWTH_STEPS.into_iter().map(Self::with_buckets).find(|next| {
             next.homes > self.homes || next.homes == self.homes && next.spares() > self.spares()
         })
     }
 
-    /// Twice the spares, for entries that share few homes.
+    /// Returns a shape with twice as many spares, for entries that are concentrated in a few homes.
     pub(super) fn with_more_spares(self) -> Self {
         let spare_code = match self.spare_code {
             0 => 1,
             code @ 1..8 => (code * 2).min(8),
             code => code + 1,
         };
-        assert!(spare_code < 32, "spares of one segment are limited by memory");
+        assert!(spare_code < 32, "the number of spares is bounded by available memory");
         Self { spare_code, ..self }
     }
 
@@ -82,24 +86,25 @@ impl Shape {
     }
 
     fn layout(self) -> Layout {
-        Layout::array::<Bucket>(self.buckets()).expect("far below the limit of an allocation")
+        Layout::array::<Bucket>(self.buckets())
+            .expect("a segment is far smaller than the allocation limit")
     }
 }
 
-/// Where in a segment an entry is.
+/// The position of an entry within a segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
     pub(super) bucket: usize,
     pub(super) slot: usize,
 }
 
-/// The local depth in the word of a segment, and the base in that of a directory.
+/// Returns the local depth of a segment word, or the base of a directory word.
 #[inline]
 pub(super) fn depth_of(word: u64) -> u32 {
     (word >> 48) as u32 & 31
 }
 
-/// The packed word. Copying it copies the reference, not the buckets; the table owns those.
+/// A packed pointer to a segment. Copying it does not copy the buckets, which the table owns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Segment(u64);
 
@@ -113,7 +118,10 @@ impl Segment {
             handle_alloc_error(layout);
         }
         let address = buckets.expose_provenance() as u64;
-        assert!(address & !ADDRESS_MASK == 0, "buckets lie in the low 48 bits, on cache lines");
+        assert!(
+            address & !ADDRESS_MASK == 0,
+            "bucket addresses must fit in 48 bits and be cache-line aligned"
+        );
         Self(
             (shape.homes as u64 - 1)
                 | address
@@ -122,12 +130,12 @@ impl Segment {
         )
     }
 
-    /// Gives the buckets back. Their entries must have been moved out.
+    /// Frees the buckets. Their entries must have been moved out.
     ///
     /// # Safety
-    /// The segment is live, and no copy of this word is used afterwards.
+    /// The segment must be live, and no copy of this word may be used afterwards.
     pub(super) unsafe fn free(self) {
-        // SAFETY: `allocate` made it with the same layout; the caller says it is still live.
+        // SAFETY: `allocate` used the same layout, and the caller guarantees that it is live.
         unsafe { dealloc(self.base().cast::<u8>(), self.shape().layout()) };
     }
 
@@ -163,15 +171,16 @@ impl Segment {
         self.shape().layout().size()
     }
 
-    /// The home of a hash: 16 bits below the directory's, scaled to the number of homes.
+    /// Returns the home bucket of a hash: the 16 bits after the directory prefix, scaled to the
+    /// number of homes.
     #[inline]
     pub(super) fn home_of(self, hash: u64) -> usize {
         let fraction = (hash << self.local_depth()) >> 48;
         ((fraction * self.homes() as u64) >> 16) as usize
     }
 
-    /// The first hash beyond home `home` of the segment that `hash` belongs to; `None` at the end
-    /// of the hash space. A multiple of 2^17.
+    /// Returns the first hash after bucket `home` of this segment, which must cover `hash`. The
+    /// result is a multiple of 2^17, or `None` at the end of the hash space.
     pub(super) fn end_of_home(self, hash: u64, home: usize) -> Option<u64> {
         // The smallest 16-bit fraction that maps to the next home; 2^16 for the last one.
         let fraction = (((home as u64 + 1) << 16).div_ceil(self.homes() as u64)) as u128;
@@ -180,61 +189,62 @@ impl Segment {
         u64::try_from(u128::from(start) + (fraction << (48 - depth))).ok()
     }
 
-    /// The first hash beyond the segment that `hash` belongs to; `None` at the end.
-    pub(super) fn end(self, hash: u64) -> Option<u64> {
+    /// Returns the first hash after this segment, which must cover `hash`. Returns `None` at the
+    /// end of the hash space.
+    pub(super) fn end_hash(self, hash: u64) -> Option<u64> {
         self.end_of_home(hash, self.homes() - 1)
     }
 
-    /// Where a bucket is in memory. Does not access it.
+    /// Returns the address of a bucket without accessing it.
     #[inline]
     pub(super) fn bucket_address(self, index: usize) -> *const u8 {
         self.base().wrapping_add(index).cast_const().cast()
     }
 
     /// # Safety
-    /// The segment is live, `index` is below its number of buckets, and nobody writes to the
-    /// bucket during `'a`.
+    /// The segment must be live, `index` must be in bounds, and the bucket must not be written
+    /// during `'a`.
     #[inline]
     pub(super) unsafe fn bucket<'a>(self, index: usize) -> &'a Bucket {
         debug_assert!(index < self.shape().buckets());
-        // SAFETY: in bounds and shared for reading, by the caller.
+        // SAFETY: the caller guarantees that the index is in bounds and that there are no writers.
         unsafe { &*self.base().add(index) }
     }
 
     /// # Safety
-    /// The segment is live, `index` is below its number of buckets, and nobody else uses the
-    /// bucket during `'a`.
+    /// The segment must be live, `index` must be in bounds, and the caller must have exclusive
+    /// access to the bucket during `'a`.
     #[inline]
     pub(super) unsafe fn bucket_mut<'a>(self, index: usize) -> &'a mut Bucket {
         debug_assert!(index < self.shape().buckets());
-        // SAFETY: in bounds and exclusive, by the caller.
+        // SAFETY: the caller guarantees that the index is in bounds and that access is exclusive.
         unsafe { &mut *self.base().add(index) }
     }
 
-    /// The spares that `overflow` of a home bucket names, as bucket indexes.
+    /// Returns the bucket indexes of the spares that the overflow byte of a home indicates.
     pub(super) fn overflow_buckets(self, overflow: u8) -> impl Iterator<Item = usize> {
         let homes = self.homes();
         let spares = if overflow == 0 { 0 } else { self.shape().spares() };
         (0..spares).filter(move |&spare| overflow >> spare.min(7) & 1 != 0).map(move |s| homes + s)
     }
 
-    /// Puts an entry in its home or a spare; false when neither has room.
+    /// Stores an entry in its home bucket or in a spare. Returns `false` if all of them are full.
     ///
     /// # Safety
-    /// The segment is live and nobody else uses it.
-    pub(super) unsafe fn place(self, hash: u64, tag: u8, pointer: NonNull<u8>) -> bool {
+    /// The segment must be live, and the caller must have exclusive access to it.
+    pub(super) unsafe fn try_insert(self, hash: u64, tag: u8, pointer: NonNull<u8>) -> bool {
         let home_index = self.home_of(hash);
-        // SAFETY: a home is below the number of homes; the segment is the caller's alone.
+        // SAFETY: the home index is in bounds, and the caller has exclusive access.
         let home = unsafe { self.bucket_mut(home_index) };
         if let Some(slot) = home.vacant().first() {
             home.put(slot, tag, pointer);
             return true;
         }
         let (homes, spares) = (self.homes(), self.shape().spares());
-        // Neighbours share a spare, so that a home seldom needs more than one.
-        let favourite = home_index * spares / homes;
-        for spare in (favourite..spares).chain(0..favourite) {
-            // SAFETY: a spare is below the number of buckets, and it is not `home`.
+        // Adjacent homes prefer the same spare, so that a home rarely needs more than one.
+        let preferred = home_index * spares / homes;
+        for spare in (preferred..spares).chain(0..preferred) {
+            // SAFETY: the spare index is in bounds, and the bucket does not alias `home`.
             let bucket = unsafe { self.bucket_mut(homes + spare) };
             if let Some(slot) = bucket.vacant().first() {
                 bucket.put(slot, tag, pointer);

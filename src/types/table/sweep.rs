@@ -1,59 +1,61 @@
-//! Removing many entries at once: by predicate, and those whose deadline has passed.
+//! Bulk removal of entries, by predicate or by expiry time.
 
 use std::ptr::NonNull;
 
 use rand::Rng;
 
-use super::directory::Mark;
+use super::directory::SegmentInfo;
 use super::guard::Ref;
 use super::segment::Segment;
-use super::{Place, Pointer, Table};
+use super::{Pointer, SegmentRef, Table};
 
-/// Random attempts to find a segment with a deadline, before the segments are searched in order.
-const EXPIRING_THROWS: usize = 256;
+/// Number of random attempts to find a segment with expiring entries, before the segments are
+/// searched in order.
+const EXPIRING_PROBES: usize = 256;
 
-/// How far a sweep of expired entries came.
+/// The progress of a sweep for expired entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Sweep {
-    /// Where to go on; 0 when the end of the table was reached.
+pub struct SweepProgress {
+    /// The cursor to resume from, or 0 if the end of the table was reached.
     pub cursor: u64,
-    /// Entries whose deadline was read.
+    /// Number of entries whose expiry time was checked.
     pub examined: usize,
     pub removed: usize,
 }
 
 impl<P: Pointer> Table<P> {
-    /// A time before which no entry expires (it may be early), or `None` when none ever does.
+    /// Returns a lower bound for the expiry times in the table, or `None` if no entry expires.
     #[inline]
-    pub fn min_deadline(&self) -> Option<u64> {
-        (self.min_deadline < Mark::NO_DEADLINE).then_some(self.min_deadline)
+    pub fn min_expiry_ms(&self) -> Option<u64> {
+        (self.min_expiry_ms < SegmentInfo::NO_EXPIRY).then_some(self.min_expiry_ms)
     }
 
-    /// Notes that the entry with this hash expires at `at`, in unix ms. To be called when an entry
-    /// in the table gets an earlier deadline; insertion does it by itself.
-    pub fn note_deadline(&mut self, hash: u64, at: u64) {
-        self.min_deadline = self.min_deadline.min(at);
-        if let Some(place) = self.place(hash)
-            && let Some((directory, index)) = place.home
+    /// Records that the entry with this hash expires at the given time, in Unix milliseconds. Must
+    /// be called when an entry in the table gets an earlier expiry time. Insertion calls it
+    /// automatically.
+    pub fn record_expiry(&mut self, hash: u64, expires_at_ms: u64) {
+        self.min_expiry_ms = self.min_expiry_ms.min(expires_at_ms);
+        if let Some(location) = self.locate(hash)
+            && let Some((directory, index)) = location.parent
         {
-            let mut mark = directory.mark(index);
-            mark.lower_deadline(at);
-            directory.set_mark(index, mark);
+            let mut info = directory.info(index);
+            info.lower_min_expiry(expires_at_ms);
+            directory.set_info(index, info);
         }
     }
 
-    /// Takes out entries whose deadline is `now_ms` or earlier, going on at `cursor` (0 starts),
-    /// until the end of the table or until about `budget` entries were examined. Segments without
-    /// due entries cost next to nothing.
+    /// Removes entries that expire at or before `now_ms` and passes them to `expired`. Resumes at
+    /// `cursor` (0 to start), and stops at the end of the table or after examining about `budget`
+    /// entries. Segments in which nothing is due are skipped cheaply.
     pub fn sweep_expired(
         &mut self,
         now_ms: u64,
         budget: usize,
         cursor: u64,
         mut expired: impl FnMut(P),
-    ) -> Sweep {
-        let mut sweep = Sweep::default();
-        if self.min_deadline > now_ms {
+    ) -> SweepProgress {
+        let mut sweep = SweepProgress::default();
+        if self.min_expiry_ms > now_ms {
             return sweep;
         }
         let mut next = Some(cursor << 16);
@@ -62,71 +64,72 @@ impl<P: Pointer> Table<P> {
                 sweep.cursor = hash >> 16;
                 return sweep;
             }
-            let Some(place) = self.place(hash) else { return sweep };
-            next = place.segment.end(hash);
-            if self.mark(place).deadline() > now_ms {
+            let Some(location) = self.locate(hash) else { return sweep };
+            next = location.segment.end_hash(hash);
+            if self.segment_info(location).min_expiry_ms() > now_ms {
                 continue;
             }
-            let mut earliest = Mark::NO_DEADLINE;
-            let (examined, removed) = self.remove_in(
+            let mut earliest = SegmentInfo::NO_EXPIRY;
+            let (examined, removed) = self.remove_in_segment(
                 hash,
-                place,
+                location,
                 |entry| {
-                    let deadline = entry.deadline().unwrap_or(Mark::NO_DEADLINE);
-                    let due = deadline <= now_ms;
-                    if !due {
-                        earliest = earliest.min(deadline);
+                    let expiry = entry.expires_at_ms().unwrap_or(SegmentInfo::NO_EXPIRY);
+                    let is_expired = expiry <= now_ms;
+                    if !is_expired {
+                        earliest = earliest.min(expiry);
                     }
-                    due
+                    is_expired
                 },
                 &mut expired,
             );
             sweep.examined += examined;
             sweep.removed += removed;
-            self.set_segment_deadline(place, earliest);
+            self.set_segment_min_expiry(location, earliest);
             self.shrink(hash);
         }
-        self.refresh_min_deadline();
+        self.refresh_min_expiry();
         sweep
     }
 
-    /// A random entry with a deadline, for tables in which few entries have one.
+    /// Returns a random entry with an expiry time, for tables in which few entries have one.
     ///
-    /// Chooses among the segments that are marked as having a deadline, and then among the entries
-    /// of that segment. Stale marks are cleared on the way, so each costs only one visit.
+    /// Chooses among the segments whose metadata indicates an expiry time, and then among the
+    /// entries of that segment. Stale metadata is cleared on the way, so it costs only one visit.
     pub fn random_expiring(&mut self, rng: &mut impl Rng) -> Option<Ref<'_, P>> {
-        // Random throws are fair, but only a search in hash order is certain to succeed.
-        let mut found = (0..EXPIRING_THROWS).find_map(|_| self.expiring_at(rng.next_u64(), rng));
+        // Random probes are unbiased, but only a search in hash order is certain to succeed.
+        let mut found =
+            (0..EXPIRING_PROBES).find_map(|_| self.random_expiring_in_segment(rng.next_u64(), rng));
         for start in [rng.next_u64(), 0] {
             let mut next = Some(start);
             while let Some(hash) = next.filter(|_| found.is_none()) {
-                found = self.expiring_at(hash, rng);
-                next = self.segment(hash)?.end(hash);
+                found = self.random_expiring_in_segment(hash, rng);
+                next = self.segment(hash)?.end_hash(hash);
             }
         }
-        // SAFETY: the pointer of an occupied slot of the borrowed table.
+        // SAFETY: the pointer comes from an occupied slot of the borrowed table.
         found.map(|raw| unsafe { Ref::new(raw) })
     }
 
-    /// A random entry with a deadline in the segment of `hash`.
-    fn expiring_at(&mut self, hash: u64, rng: &mut impl Rng) -> Option<NonNull<u8>> {
-        let place = self.place(hash)?;
-        if self.mark(place).deadline() == Mark::NO_DEADLINE {
+    /// Returns a random entry with an expiry time from the segment of `hash`.
+    fn random_expiring_in_segment(&mut self, hash: u64, rng: &mut impl Rng) -> Option<NonNull<u8>> {
+        let location = self.locate(hash)?;
+        if self.segment_info(location).min_expiry_ms() == SegmentInfo::NO_EXPIRY {
             return None;
         }
-        let segment = place.segment;
+        let segment = location.segment;
         let buckets = segment.shape().buckets();
         let (mut chosen, mut seen) = (None, 0u32);
         for index in 0..buckets {
             if index + 1 < buckets {
                 Self::prefetch_entries(segment, index + 1);
             }
-            // SAFETY: in bounds of a live segment of the borrowed table.
+            // SAFETY: the index is in bounds of a live segment of the borrowed table.
             let bucket = unsafe { segment.bucket(index) };
             for raw in bucket.occupied().map(|slot| bucket.pointer(slot)) {
-                // SAFETY: the pointer of an occupied slot of the borrowed table.
+                // SAFETY: the pointer comes from an occupied slot of the borrowed table.
                 let entry: Ref<'_, P> = unsafe { Ref::new(raw) };
-                if entry.deadline().is_some() {
+                if entry.expires_at_ms().is_some() {
                     seen += 1;
                     if rng.random_range(0..seen) == 0 {
                         chosen = Some(raw);
@@ -135,12 +138,12 @@ impl<P: Pointer> Table<P> {
             }
         }
         if chosen.is_none() {
-            self.set_segment_deadline(place, Mark::NO_DEADLINE);
+            self.set_segment_min_expiry(location, SegmentInfo::NO_EXPIRY);
         }
         chosen
     }
 
-    /// Takes out the entries for which `matches` is true and hands them to `removed`.
+    /// Removes the entries for which `matches` returns `true` and passes them to `removed`.
     pub fn remove_matching(
         &mut self,
         mut matches: impl FnMut(&P) -> bool,
@@ -148,29 +151,29 @@ impl<P: Pointer> Table<P> {
     ) {
         let mut next = Some(0);
         while let Some(hash) = next {
-            let Some(place) = self.place(hash) else { return };
-            next = place.segment.end(hash);
-            if self.remove_in(hash, place, &mut matches, &mut removed).1 > 0 {
+            let Some(location) = self.locate(hash) else { return };
+            next = location.segment.end_hash(hash);
+            if self.remove_in_segment(hash, location, &mut matches, &mut removed).1 > 0 {
                 self.shrink(hash);
             }
         }
     }
 
-    /// Keeps the entries for which `keep` is true and drops the others.
+    /// Keeps the entries for which `keep` returns `true` and drops the others.
     pub fn retain(&mut self, mut keep: impl FnMut(&P) -> bool) {
         self.remove_matching(|entry| !keep(entry), drop);
     }
 
-    /// Takes matching entries out of one segment; returns how many were seen and how many taken.
-    /// The caller shrinks the segment.
-    fn remove_in(
+    /// Removes the matching entries of one segment. Returns the numbers of examined and removed
+    /// entries. The caller must shrink the segment.
+    fn remove_in_segment(
         &mut self,
         hash: u64,
-        place: Place,
+        location: SegmentRef,
         mut matches: impl FnMut(&P) -> bool,
         mut removed: impl FnMut(P),
     ) -> (usize, usize) {
-        let segment = place.segment;
+        let segment = location.segment;
         let buckets = segment.shape().buckets();
         let (mut seen, mut taken) = (0, 0);
         Self::prefetch_entries(segment, 0);
@@ -178,11 +181,13 @@ impl<P: Pointer> Table<P> {
             if index + 1 < buckets {
                 Self::prefetch_entries(segment, index + 1);
             }
-            // SAFETY: in bounds of a live segment; ours alone under `&mut self`.
+            // SAFETY: the index is in bounds of a live segment, and `&mut self` gives exclusive
+            // access.
             let bucket = unsafe { segment.bucket_mut(index) };
             for slot in bucket.occupied() {
                 seen += 1;
-                // SAFETY: the pointer of an occupied slot, seen before anything is removed.
+                // SAFETY: the pointer comes from an occupied slot, and is only used before the
+                // entry is removed.
                 let entry: Ref<'_, P> = unsafe { Ref::new(bucket.pointer(slot)) };
                 if !matches(&entry) {
                     continue;
@@ -190,12 +195,13 @@ impl<P: Pointer> Table<P> {
                 let raw = bucket.take(slot);
                 taken += 1;
                 self.len -= 1;
-                if let Some((directory, first)) = place.home {
-                    let mut mark = directory.mark(first);
-                    mark.subtract();
-                    directory.set_mark(first, mark);
+                if let Some((directory, first)) = location.parent {
+                    let mut info = directory.info(first);
+                    info.decrement();
+                    directory.set_info(first, info);
                 }
-                // SAFETY: the slot owned it and was vacated. A stale overflow mark is harmless.
+                // SAFETY: the slot owned the entry and was vacated. A stale overflow bit is
+                // harmless.
                 removed(unsafe { P::from_raw(raw) });
             }
         }
@@ -209,17 +215,18 @@ impl<P: Pointer> Table<P> {
         bucket.occupied().for_each(|slot| P::prefetch(bucket.pointer(slot)));
     }
 
-    fn set_segment_deadline(&mut self, place: Place, deadline: u64) {
-        match place.home {
+    fn set_segment_min_expiry(&mut self, location: SegmentRef, expiry: u64) {
+        match location.parent {
             Some((directory, index)) => {
-                directory.set_mark(index, Mark::new(directory.mark(index).count(), deadline));
+                directory.set_info(index, SegmentInfo::new(directory.info(index).count(), expiry));
             }
-            None => self.min_deadline = deadline,
+            None => self.min_expiry_ms = expiry,
         }
     }
 
-    fn refresh_min_deadline(&mut self) {
-        let deadlines = self.places().map(|(_, place)| self.mark(place).deadline());
-        self.min_deadline = deadlines.min().unwrap_or(Mark::NO_DEADLINE);
+    fn refresh_min_expiry(&mut self) {
+        let expiries =
+            self.segments().map(|(_, location)| self.segment_info(location).min_expiry_ms());
+        self.min_expiry_ms = expiries.min().unwrap_or(SegmentInfo::NO_EXPIRY);
     }
 }

@@ -10,22 +10,22 @@ use rand::{Rng, SeedableRng};
 use super::*;
 
 thread_local! {
-    /// How often an entry in a table was hashed, as it is when it is moved.
-    static HASHED: Cell<usize> = const { Cell::new(0) };
+    /// Counts calls to `Item::hash`. The table hashes an entry whenever it moves it.
+    static HASH_CALLS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// A boxed entry whose hash a test may choose.
-struct Item(Box<Body>);
+/// A boxed entry whose hash the test can choose.
+struct Item(Box<ItemData>);
 
-struct Body {
+struct ItemData {
     key: Vec<u8>,
     hash: u64,
     value: u64,
-    deadline: Option<u64>,
-    alive: Option<Rc<Cell<isize>>>,
+    expires_at_ms: Option<u64>,
+    live_count: Option<Rc<Cell<isize>>>,
 }
 
-// SAFETY: a box's address comes back as a box; the key is behind it.
+// SAFETY: the box round-trips through its address, and the key is on the heap.
 unsafe impl Pointer for Item {
     fn into_raw(self) -> NonNull<u8> {
         let this = ManuallyDrop::new(self);
@@ -34,8 +34,8 @@ unsafe impl Pointer for Item {
 
     unsafe fn from_raw(raw: NonNull<u8>) -> Self {
         raw.as_ptr().expose_provenance();
-        // SAFETY: `into_raw` took it from a box.
-        Self(unsafe { Box::from_raw(raw.cast::<Body>().as_ptr()) })
+        // SAFETY: `into_raw` took the pointer from a box.
+        Self(unsafe { Box::from_raw(raw.cast::<ItemData>().as_ptr()) })
     }
 
     fn key(&self) -> &[u8] {
@@ -43,80 +43,88 @@ unsafe impl Pointer for Item {
     }
 
     fn hash(&self) -> u64 {
-        HASHED.set(HASHED.get() + 1);
+        HASH_CALLS.set(HASH_CALLS.get() + 1);
         self.0.hash
     }
 
-    fn deadline(&self) -> Option<u64> {
-        self.0.deadline
+    fn expires_at_ms(&self) -> Option<u64> {
+        self.0.expires_at_ms
     }
 }
 
-impl Drop for Body {
+impl Drop for ItemData {
     fn drop(&mut self) {
-        if let Some(alive) = &self.alive {
-            alive.set(alive.get() - 1);
+        if let Some(live_count) = &self.live_count {
+            live_count.set(live_count.get() - 1);
         }
     }
 }
 
-fn item_hashed(key: &[u8], hash: u64, value: u64) -> Item {
-    Item(Box::new(Body { key: key.to_vec(), hash, value, deadline: None, alive: None }))
+fn item_with_hash(key: &[u8], hash: u64, value: u64) -> Item {
+    Item(Box::new(ItemData {
+        key: key.to_vec(),
+        hash,
+        value,
+        expires_at_ms: None,
+        live_count: None,
+    }))
 }
 
 fn item(key: &[u8], value: u64) -> Item {
-    item_hashed(key, hash_bytes(key), value)
+    item_with_hash(key, hash_bytes(key), value)
 }
 
-fn number(n: u64) -> [u8; 8] {
+fn key_for(n: u64) -> [u8; 8] {
     n.to_le_bytes()
 }
 
 fn insert(table: &mut Table<Item>, n: u64) {
-    let key = number(n);
+    let key = key_for(n);
     table.insert_unique(hash_bytes(&key), item(&key, n));
 }
 
 fn remove(table: &mut Table<Item>, n: u64) -> Option<u64> {
-    table.remove(hash_bytes(&number(n)), &number(n)).map(|entry| entry.0.value)
+    table.remove(hash_bytes(&key_for(n)), &key_for(n)).map(|entry| entry.0.value)
 }
 
 fn find(table: &Table<Item>, n: u64) -> Option<u64> {
-    table.find(hash_bytes(&number(n)), &number(n)).map(|entry| entry.0.value)
+    table.find(hash_bytes(&key_for(n)), &key_for(n)).map(|entry| entry.0.value)
 }
 
-/// Checks what the module documentation calls invariants, and the book-keeping.
-fn check(table: &Table<Item>) {
+/// Checks the invariants in the module documentation, and the counters.
+fn check_invariants(table: &Table<Item>) {
     let (mut entries, mut deepest, mut nested) = (0, 0, 0);
-    for (_, place) in table.places() {
-        let segment = place.segment;
+    for (_, location) in table.segments() {
+        let segment = location.segment;
         let mut in_segment = 0;
         for index in 0..segment.shape().buckets() {
-            // SAFETY: in bounds of a live segment.
+            // SAFETY: the index is in bounds of a live segment.
             let bucket = unsafe { segment.bucket(index) };
             for slot in bucket.occupied() {
-                // SAFETY: an occupied slot of the borrowed table.
+                // SAFETY: the pointer comes from an occupied slot of the borrowed table.
                 let entry: Ref<'_, Item> = unsafe { Ref::new(bucket.pointer(slot)) };
                 let home = segment.home_of(entry.hash());
                 assert_eq!(table.segment(entry.hash()), Some(segment));
-                assert!(bucket.matches(tag_of(entry.hash())).has(slot));
+                assert!(bucket.matches(tag_of(entry.hash())).contains(slot));
                 if index >= segment.homes() {
                     let bit = (index - segment.homes()).min(7);
-                    // SAFETY: a home of a live segment.
+                    // SAFETY: this is a home bucket of a live segment.
                     assert!(unsafe { segment.bucket(home) }.overflow >> bit & 1 == 1);
                 } else {
                     assert_eq!(home, index);
                 }
-                let mark = table.mark(place);
-                assert!(entry.deadline().is_none_or(|at| at >= mark.deadline()));
-                assert!(entry.deadline().is_none_or(|at| at >= table.min_deadline));
+                let info = table.segment_info(location);
+                assert!(entry.expires_at_ms().is_none_or(|at| at >= info.min_expiry_ms()));
+                assert!(entry.expires_at_ms().is_none_or(|at| at >= table.min_expiry_ms));
                 in_segment += 1;
             }
         }
-        let mark = table.mark(place).count();
-        assert!(mark == in_segment || mark == 0xffff, "{mark} of {in_segment}");
+        let info = table.segment_info(location).count();
+        assert!(info == in_segment || info == 0xffff, "{info} of {in_segment}");
         entries += in_segment;
-        assert!(place.home.is_none_or(|(directory, _)| segment.local_depth() > directory.base()));
+        assert!(
+            location.parent.is_none_or(|(directory, _)| segment.local_depth() > directory.base())
+        );
     }
     let mut directories = Vec::from_iter(Directory::from_word(table.root.load(Ordering::Relaxed)));
     while let Some(directory) = directories.pop() {
@@ -127,12 +135,12 @@ fn check(table: &Table<Item>) {
         directories.extend(directory.words().filter_map(Directory::from_word));
     }
     assert_eq!(entries, table.len());
-    assert_eq!((deepest as u32, nested), (table.deepest, table.nested));
+    assert_eq!((deepest as u32, nested), (table.deepest_count, table.nested_count));
     assert_eq!(entries == 0, table.root.load(Ordering::Relaxed) == 0);
 }
 
 #[test]
-fn is_small_and_allocates_by_the_bucket() {
+fn table_is_small_and_allocates_one_bucket_first() {
     assert!(size_of::<Table<Item>>() <= 40);
     let mut table = Table::new();
     assert_eq!(table.allocated_bytes(), 0);
@@ -143,12 +151,12 @@ fn is_small_and_allocates_by_the_bucket() {
 }
 
 #[test]
-fn holds_every_size_up_to_a_hundred_thousand_and_down_again() {
+fn grows_to_100k_entries_and_shrinks_back() {
     let mut table = Table::new();
     for n in 0..100_000 {
         insert(&mut table, n);
         if n.is_power_of_two() || n % 9973 == 0 {
-            check(&table);
+            check_invariants(&table);
         }
     }
     assert!((0..100_000).all(|n| find(&table, n) == Some(n)));
@@ -157,7 +165,7 @@ fn holds_every_size_up_to_a_hundred_thousand_and_down_again() {
     for n in 0..100_000 {
         assert_eq!(remove(&mut table, n), Some(n));
         if n.is_power_of_two() || n % 9973 == 0 || n > 99_990 {
-            check(&table);
+            check_invariants(&table);
         }
     }
     assert!(table.is_empty());
@@ -166,7 +174,7 @@ fn holds_every_size_up_to_a_hundred_thousand_and_down_again() {
 }
 
 #[test]
-fn a_million_entries_cost_little_more_than_their_pointers() {
+fn million_entries_have_low_memory_overhead() {
     let mut table = Table::new();
     let (mut sum, mut worst, mut points) = (0.0, 0.0f64, 0);
     for n in 0..1_000_000u64 {
@@ -177,8 +185,8 @@ fn a_million_entries_cost_little_more_than_their_pointers() {
         }
     }
     let mean = sum / f64::from(points);
-    assert!(mean < 10.5, "{mean} bytes an entry on average");
-    assert!(worst < 12.0, "{worst} bytes an entry at worst");
+    assert!(mean < 10.5, "{mean} bytes per entry on average");
+    assert!(worst < 12.0, "{worst} bytes per entry at worst");
     for n in 0..999_000 {
         remove(&mut table, n);
     }
@@ -189,8 +197,8 @@ fn a_million_entries_cost_little_more_than_their_pointers() {
 }
 
 #[test]
-fn what_is_expected_is_not_moved() {
-    for (expected, coming) in
+fn reserve_avoids_moving_entries() {
+    for (expected, inserted) in
         [(1, 1), (50, 50), (700, 700), (40_000, 40_000), (5000, 9000), (9000, 50)]
     {
         let mut table = Table::new();
@@ -198,49 +206,49 @@ fn what_is_expected_is_not_moved() {
         table.reserve(1_000_000);
         let reserved = table.allocated_bytes();
         assert!(reserved <= 64 + expected * 14, "{reserved} bytes for {expected} entries");
-        let mut hashes = Vec::from_iter((0..coming as u64).map(|n| (hash_bytes(&number(n)), n)));
+        let mut hashes = Vec::from_iter((0..inserted as u64).map(|n| (hash_bytes(&key_for(n)), n)));
         hashes.sort_unstable();
-        let before = HASHED.get();
+        let before = HASH_CALLS.get();
         hashes.iter().for_each(|&(_, n)| insert(&mut table, n));
-        // Where entries are checked, each is hashed as it comes.
-        let moved = HASHED.get() - before - if cfg!(debug_assertions) { coming } else { 0 };
-        assert!(coming > expected || moved <= coming / 10, "{moved} of {coming} moved");
-        check(&table);
-        assert!((0..coming as u64).all(|n| find(&table, n) == Some(n)));
-        (0..coming as u64).for_each(|n| assert_eq!(remove(&mut table, n), Some(n)));
+        // A debug assertion hashes each entry once on insertion.
+        let moved = HASH_CALLS.get() - before - if cfg!(debug_assertions) { inserted } else { 0 };
+        assert!(inserted > expected || moved <= inserted / 10, "{moved} of {inserted} moved");
+        check_invariants(&table);
+        assert!((0..inserted as u64).all(|n| find(&table, n) == Some(n)));
+        (0..inserted as u64).for_each(|n| assert_eq!(remove(&mut table, n), Some(n)));
         table.reclaim();
         assert_eq!(table.allocated_bytes(), 0);
     }
     let mut table = Table::<Item>::new();
     table.reserve(10_000);
-    assert!(table.iter().next().is_none() && !table.contains(hash_bytes(&number(1)), &number(1)));
+    assert!(table.iter().next().is_none() && !table.contains(hash_bytes(&key_for(1)), &key_for(1)));
     table.clear();
     table.reclaim();
     assert_eq!(table.allocated_bytes(), 0);
 }
 
 #[test]
-fn equal_hashes_chain_spares() {
+fn equal_hashes_overflow_into_spares() {
     let mut table = Table::new();
     for n in 0..3000 {
         insert(&mut table, n);
     }
     for n in 0..5000u64 {
-        table.insert_unique(42, item_hashed(&number(n + 1_000_000), 42, n));
+        table.insert_unique(42, item_with_hash(&key_for(n + 1_000_000), 42, n));
     }
-    check(&table);
+    check_invariants(&table);
     for n in 0..5000u64 {
-        assert_eq!(table.find(42, &number(n + 1_000_000)).map(|e| e.0.value), Some(n));
+        assert_eq!(table.find(42, &key_for(n + 1_000_000)).map(|e| e.0.value), Some(n));
     }
     assert!(table.allocated_bytes() < 8000 * 40, "{} bytes", table.allocated_bytes());
-    // All of one hash are visited by one step of a scan.
+    // One scan step visits all entries with the same hash.
     let mut seen = 0;
     table.scan(42 >> 16, |entry| seen += usize::from(entry.hash() == 42));
     assert_eq!(seen, 5000);
     for n in 0..5000u64 {
-        assert!(table.remove(42, &number(n + 1_000_000)).is_some());
+        assert!(table.remove(42, &key_for(n + 1_000_000)).is_some());
     }
-    check(&table);
+    check_invariants(&table);
     assert!((0..3000).all(|n| find(&table, n) == Some(n)));
 }
 
@@ -250,8 +258,8 @@ fn page_cursors_fit_in_32_bits_and_visit_each_entry_once() {
     for shared_bits in [0, 12, 20, 28, 40] {
         let mut table = Table::new();
         for n in 0..5000u64 {
-            let hash = hash_bytes(&number(n)) >> shared_bits;
-            table.insert_unique(hash, item_hashed(&number(n), hash, n));
+            let hash = hash_bytes(&key_for(n)) >> shared_bits;
+            table.insert_unique(hash, item_with_hash(&key_for(n), hash, n));
         }
         let (mut seen, mut cursor) = (Vec::new(), 0);
         loop {
@@ -268,79 +276,82 @@ fn page_cursors_fit_in_32_bits_and_visit_each_entry_once() {
 }
 
 #[test]
-fn hashes_that_share_their_top_bits_do_not_explode_the_directory() {
+fn common_hash_prefix_keeps_the_directory_small() {
     let mut table = Table::new();
     for n in 0..20_000u64 {
-        table.insert_unique(n, item_hashed(&number(n), n, n));
+        table.insert_unique(n, item_with_hash(&key_for(n), n, n));
     }
-    check(&table);
+    check_invariants(&table);
     assert!(table.allocated_bytes() < 20_000 * 40, "{} bytes", table.allocated_bytes());
-    assert!((0..20_000).all(|n| table.contains(n, &number(n))));
+    assert!((0..20_000).all(|n| table.contains(n, &key_for(n))));
 }
 
 #[test]
-fn the_guard_notes_where_a_grown_entry_went() {
+fn guard_writes_back_the_new_address() {
     let mut table = Table::new();
     (0..1000).for_each(|n| insert(&mut table, n));
-    let hash = hash_bytes(&number(7));
-    let mut guard = table.find_mut(hash, &number(7)).unwrap();
-    let moved = item(&number(7), 700);
+    let hash = hash_bytes(&key_for(7));
+    let mut guard = table.find_mut(hash, &key_for(7)).unwrap();
+    let moved = item(&key_for(7), 700);
     let old = std::mem::replace(&mut *guard, moved);
     assert_eq!(old.0.value, 7);
     drop(guard);
     assert_eq!(find(&table, 7), Some(700));
-    assert_eq!(table.find_mut(hash, &number(7)).unwrap().remove().0.value, 700);
+    assert_eq!(table.find_mut(hash, &key_for(7)).unwrap().remove().0.value, 700);
     assert_eq!(find(&table, 7), None);
     assert_eq!(table.len(), 999);
     table.for_each_mut(|entry| *entry = item(&entry.0.key, entry.0.value + 1));
     assert!((0..1000).filter(|n| *n != 7).all(|n| find(&table, n) == Some(n + 1)));
-    assert_eq!(table.replace(hash_bytes(&number(8)), item(&number(8), 0)).unwrap().0.value, 9);
-    check(&table);
+    assert_eq!(table.replace(hash_bytes(&key_for(8)), item(&key_for(8), 0)).unwrap().0.value, 9);
+    check_invariants(&table);
 }
 
 #[test]
 fn every_entry_is_dropped_once() {
-    let alive = Rc::new(Cell::new(0));
+    let live_count = Rc::new(Cell::new(0));
     let counted = |n: u64| {
-        alive.set(alive.get() + 1);
-        let mut item = item(&number(n), n);
-        item.0.alive = Some(alive.clone());
+        live_count.set(live_count.get() + 1);
+        let mut item = item(&key_for(n), n);
+        item.0.live_count = Some(live_count.clone());
         item
     };
     let mut table = Table::new();
     for n in 0..5000 {
-        table.insert_unique(hash_bytes(&number(n)), counted(n));
+        table.insert_unique(hash_bytes(&key_for(n)), counted(n));
     }
     for n in 0..1000 {
         remove(&mut table, n);
-        table.replace(hash_bytes(&number(n + 1000)), counted(n + 1000));
+        table.replace(hash_bytes(&key_for(n + 1000)), counted(n + 1000));
     }
-    assert_eq!(alive.get(), 4000);
+    assert_eq!(live_count.get(), 4000);
     table.retain(|entry| entry.0.value % 2 == 0);
-    assert_eq!(alive.get(), 2000);
-    check(&table);
+    assert_eq!(live_count.get(), 2000);
+    check_invariants(&table);
     table.clear();
-    assert_eq!(alive.get(), 0);
-    table.insert_unique(hash_bytes(&number(1)), counted(1));
+    assert_eq!(live_count.get(), 0);
+    table.insert_unique(hash_bytes(&key_for(1)), counted(1));
     drop(table);
-    assert_eq!(alive.get(), 0);
+    assert_eq!(live_count.get(), 0);
 }
 
 #[test]
-fn a_sweep_removes_what_is_due_and_skips_what_is_not() {
+fn sweep_removes_only_expired_entries() {
     let mut table = Table::new();
     for n in 0..50_000u64 {
-        let mut entry = item(&number(n), n);
-        entry.0.deadline = (n % 3 == 0).then_some(1000 + n);
-        table.insert_unique(hash_bytes(&number(n)), entry);
+        let mut entry = item(&key_for(n), n);
+        entry.0.expires_at_ms = (n % 3 == 0).then_some(1000 + n);
+        table.insert_unique(hash_bytes(&key_for(n)), entry);
     }
-    check(&table);
-    assert_eq!(table.min_deadline(), Some(1000));
-    assert_eq!(table.sweep_expired(999, usize::MAX, 0, |_| unreachable!()), Sweep::default());
-    let (mut gone, mut cursor, mut calls) = (HashSet::new(), 0, 0);
+    check_invariants(&table);
+    assert_eq!(table.min_expiry_ms(), Some(1000));
+    assert_eq!(
+        table.sweep_expired(999, usize::MAX, 0, |_| unreachable!()),
+        SweepProgress::default()
+    );
+    let (mut expired, mut cursor, mut calls) = (HashSet::new(), 0, 0);
     loop {
         let sweep = table.sweep_expired(20_999, 2000, cursor, |entry| {
-            assert!(gone.insert(entry.0.value));
+            assert!(expired.insert(entry.0.value));
         });
         assert!(sweep.examined < 4000);
         (cursor, calls) = (sweep.cursor, calls + 1);
@@ -349,22 +360,23 @@ fn a_sweep_removes_what_is_due_and_skips_what_is_not() {
         }
     }
     assert!(calls > 10);
-    assert_eq!(gone, (0..20_000).filter(|n| n % 3 == 0).collect());
-    check(&table);
-    assert_eq!(table.min_deadline(), Some(21_001));
-    // A hint lowered by hand makes the segment be looked at, and is then put right.
-    table.note_deadline(hash_bytes(&number(1)), 5);
-    assert_eq!(table.min_deadline(), Some(5));
+    assert_eq!(expired, (0..20_000).filter(|n| n % 3 == 0).collect());
+    check_invariants(&table);
+    assert_eq!(table.min_expiry_ms(), Some(21_001));
+    // A bound that is too low causes one visit to the segment, which corrects it.
+    table.record_expiry(hash_bytes(&key_for(1)), 5);
+    assert_eq!(table.min_expiry_ms(), Some(5));
     let sweep = table.sweep_expired(6, usize::MAX, 0, |_| unreachable!());
     assert!(sweep.examined > 0 && sweep.examined < 600, "{sweep:?}");
-    assert_eq!(table.min_deadline(), Some(21_001));
+    assert_eq!(table.min_expiry_ms(), Some(21_001));
     table.sweep_expired(u64::MAX >> 20, usize::MAX, 0, drop);
-    assert_eq!(table.min_deadline(), None);
+    assert_eq!(table.min_expiry_ms(), None);
     assert_eq!(table.len(), (0..50_000).filter(|n| n % 3 != 0).count());
 }
 
-/// Chi-square of the draws of each entry against equal shares; its mean is `n - 1`.
-fn check_fairness(n: u64, draw: impl Fn(&Table<Item>, &mut StdRng, &mut dyn FnMut(u64))) {
+/// Runs a chi-square test of the draws against a uniform distribution. The mean of the statistic is
+/// `n - 1`.
+fn check_uniform(n: u64, draw: impl Fn(&Table<Item>, &mut StdRng, &mut dyn FnMut(u64))) {
     let seed = rand::random();
     let mut rng = StdRng::seed_from_u64(seed);
     let mut table = Table::new();
@@ -379,21 +391,21 @@ fn check_fairness(n: u64, draw: impl Fn(&Table<Item>, &mut StdRng, &mut dyn FnMu
     }
     let expected = draws as f64 / n as f64;
     let chi: f64 = counts.iter().map(|&c| (f64::from(c) - expected).powi(2) / expected).sum();
-    let freedom = (n - 1) as f64;
-    // Passed by chance once in a million runs, also where there are few entries.
-    let limit = freedom + 6.0 * (2.0 * freedom).sqrt() + 15.0;
+    let degrees_of_freedom = (n - 1) as f64;
+    // Exceeded by chance about once in a million runs, even with few entries.
+    let limit = degrees_of_freedom + 6.0 * (2.0 * degrees_of_freedom).sqrt() + 15.0;
     assert!(chi <= limit, "seed {seed}: chi-square {chi} of {n} entries, limit {limit}");
 }
 
 #[test]
-fn random_is_fair() {
+fn random_is_uniform() {
     for n in [2, 10, 100, 3000, 20_000] {
-        check_fairness(n, |table, rng, take| take(table.random(rng).unwrap().0.value));
+        check_uniform(n, |table, rng, take| take(table.random(rng).unwrap().0.value));
     }
 }
 
 #[test]
-fn random_is_fair_after_most_entries_were_removed() {
+fn random_is_uniform_after_most_entries_were_removed() {
     let mut table = Table::new();
     (0..10_000).for_each(|n| insert(&mut table, n));
     (0..9900).for_each(|n| assert!(remove(&mut table, n).is_some()));
@@ -407,7 +419,7 @@ fn random_is_fair_after_most_entries_were_removed() {
 }
 
 #[test]
-fn sampling_reaches_everything() {
+fn random_reaches_every_entry() {
     let mut table = Table::new();
     assert!(table.random(&mut rand::rng()).is_none());
     (0..5000).for_each(|n| insert(&mut table, n));
@@ -417,9 +429,9 @@ fn sampling_reaches_everything() {
 }
 
 #[test]
-fn a_prefetch_may_race_with_growth() {
+fn prefetch_can_race_with_resizing() {
     struct Shared(std::cell::UnsafeCell<Table<Item>>);
-    // SAFETY: the test's other thread only calls `prefetch_racy`.
+    // SAFETY: the other thread only calls `prefetch_racy`.
     unsafe impl Sync for Shared {}
     let shared = Shared(std::cell::UnsafeCell::new(Table::new()));
     let done = std::sync::atomic::AtomicBool::new(false);
@@ -435,7 +447,7 @@ fn a_prefetch_may_race_with_growth() {
         });
         for _ in 0..5 {
             for n in 0..20_000 {
-                // SAFETY: this thread alone changes the table.
+                // SAFETY: only this thread modifies the table.
                 insert(unsafe { &mut *shared.0.get() }, n);
             }
             for n in 0..20_000 {
@@ -471,8 +483,8 @@ fn op() -> impl Strategy<Value = Op> {
 impl Op {
     fn apply(&self, table: &mut Table<Item>, model: &mut HashMap<u64, u64>) {
         let add = |table: &mut Table<Item>, model: &mut HashMap<u64, u64>, n: u64| {
-            let new = item(&number(n), n ^ 1);
-            let old = table.replace(hash_bytes(&number(n)), new);
+            let new = item(&key_for(n), n ^ 1);
+            let old = table.replace(hash_bytes(&key_for(n)), new);
             assert_eq!(old.map(|entry| entry.0.value), model.insert(n, n ^ 1));
         };
         match *self {
@@ -500,25 +512,24 @@ impl Op {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// A table holds what a map would hold.
     #[test]
-    fn agrees_with_a_map(ops in vec(op(), 0..60)) {
+    fn table_matches_a_hash_map(ops in vec(op(), 0..60)) {
         let (mut table, mut model) = (Table::new(), HashMap::new());
         for op in ops {
             op.apply(&mut table, &mut model);
-            check(&table);
+            check_invariants(&table);
         }
-        let held: HashMap<u64, u64> = table
+        let contents: HashMap<u64, u64> = table
             .iter()
             .map(|e| (u64::from_le_bytes(e.key().try_into().unwrap()), e.0.value))
             .collect();
-        prop_assert_eq!(held, model);
+        prop_assert_eq!(contents, model);
     }
 
-    /// A scan visits all entries that are there from its start to its end, however the table grows
-    /// and shrinks meanwhile, and nothing that never was there.
+    /// A scan visits all entries that are present throughout, however the table grows and shrinks,
+    /// and no entry that was never inserted.
     #[test]
-    fn a_scan_misses_nothing(
+    fn scan_visits_all_stable_entries(
         base in 0u64..3000,
         ops in vec((op(), 1usize..60), 1..40),
     ) {
@@ -535,7 +546,7 @@ proptest! {
             next
         };
         'scan: for (op, steps) in ops {
-            // `retain` would take the stable keys as well.
+            // `retain` would also remove the stable keys.
             if !matches!(op, Op::Retain(_)) {
                 op.apply(&mut table, &mut model);
             }
@@ -553,9 +564,8 @@ proptest! {
         prop_assert!(seen.iter().all(|n| stable.contains(n) || *n <= 0xffff));
     }
 
-    /// A scan of a table that does not change visits each entry exactly once.
     #[test]
-    fn an_undisturbed_scan_visits_once(count in 0u64..5000) {
+    fn scan_of_unchanged_table_visits_each_entry_once(count in 0u64..5000) {
         let mut table = Table::new();
         (0..count).for_each(|n| insert(&mut table, n));
         let (mut seen, mut cursor) = (Vec::new(), 0);
@@ -571,7 +581,7 @@ proptest! {
 }
 
 #[test]
-fn a_batch_can_be_prefetched_in_any_state() {
+fn prefetch_works_at_any_table_size() {
     let mut table = Table::new();
     let mut rng = StdRng::seed_from_u64(3);
     for n in 0..3000 {
@@ -582,8 +592,8 @@ fn a_batch_can_be_prefetched_in_any_state() {
     }
 }
 
-/// Orders in which a table may be filled with `count` hashes.
-fn orders(count: usize, rng: &mut StdRng) -> Vec<(&'static str, Vec<u64>)> {
+/// Returns `count` hashes in various named insertion orders.
+fn insertion_orders(count: usize, rng: &mut StdRng) -> Vec<(&'static str, Vec<u64>)> {
     let mut hashes: Vec<u64> = (0..count).map(|_| rng.random()).collect();
     let random = hashes.clone();
     hashes.sort_unstable();
@@ -601,69 +611,75 @@ fn orders(count: usize, rng: &mut StdRng) -> Vec<(&'static str, Vec<u64>)> {
         ("from both ends", by(|index, hash| if index % 2 == 0 { hash } else { !hash })),
         ("with a common prefix", random.iter().map(|hash| hash >> 17 | 0xabc << 52).collect()),
         ("ascending with a common prefix", hashes.iter().map(|hash| hash >> 13).collect()),
-        ("in two heaps", random.iter().map(|hash| hash >> 20 | hash << 63).collect()),
+        ("in two clusters", random.iter().map(|hash| hash >> 20 | hash << 63).collect()),
         ("random", random),
     ]
 }
 
-/// What filling and emptying a table took: entries moved and buckets read.
+/// The cost of filling or emptying a table: entries moved and buckets read, in total and per
+/// operation.
 #[derive(Debug, Default)]
-struct Work {
+struct Cost {
     moved: usize,
-    moved_at_once: usize,
+    moved_max: usize,
     read: usize,
-    read_at_once: usize,
+    read_max: usize,
 }
 
-impl Work {
-    fn add(&mut self, table: &mut Table<Item>, hash: u64, change: impl FnOnce(&mut Table<Item>)) {
+impl Cost {
+    fn measure(
+        &mut self,
+        table: &mut Table<Item>,
+        hash: u64,
+        change: impl FnOnce(&mut Table<Item>),
+    ) {
         if let Some(segment) = table.segment(hash) {
-            // SAFETY: a home of a live segment.
+            // SAFETY: this is a home bucket of a live segment.
             let home = unsafe { segment.bucket(segment.home_of(hash)) };
             let read = 1 + segment.overflow_buckets(home.overflow).count();
             self.read += read;
-            self.read_at_once = self.read_at_once.max(read);
+            self.read_max = self.read_max.max(read);
         }
-        HASHED.set(0);
+        HASH_CALLS.set(0);
         change(table);
-        self.moved += HASHED.get();
-        self.moved_at_once = self.moved_at_once.max(HASHED.get());
+        self.moved += HASH_CALLS.get();
+        self.moved_max = self.moved_max.max(HASH_CALLS.get());
     }
 }
 
-/// Copying a table goes through its hashes in order, and so does whoever writes back what a scan
-/// gave out. All entries were once in the spares of one segment then: a copy of 400,000 took 47 s.
+/// Copying a table or reinserting the output of a scan proceeds in hash order. Regression test: all
+/// entries used to end up in the spares of one segment, and copying 400,000 entries took 47 s.
 #[test]
-fn no_order_of_insertion_or_removal_is_much_work() {
+fn cost_is_bounded_for_any_insertion_or_removal_order() {
     let seed = rand::random();
     let mut rng = StdRng::seed_from_u64(seed);
     for count in [700, 5000, 60_000] {
-        for (name, hashes) in orders(count, &mut rng) {
+        for (name, hashes) in insertion_orders(count, &mut rng) {
             let case = format!("seed {seed}: {count} {name}");
             let (mut table, mut filling, mut emptying) =
-                (Table::new(), Work::default(), Work::default());
+                (Table::new(), Cost::default(), Cost::default());
             for &hash in &hashes {
-                let item = item_hashed(&number(hash), hash, hash);
-                filling.add(&mut table, hash, |table| table.insert_unique(hash, item));
+                let item = item_with_hash(&key_for(hash), hash, hash);
+                filling.measure(&mut table, hash, |table| table.insert_unique(hash, item));
             }
-            check(&table);
+            check_invariants(&table);
             table.reclaim();
             let bytes = table.allocated_bytes();
             assert!(bytes < count * 13 + 6000, "{case}: {bytes} bytes");
-            assert!(hashes.iter().all(|&hash| table.contains(hash, &number(hash))), "{case}");
+            assert!(hashes.iter().all(|&hash| table.contains(hash, &key_for(hash))), "{case}");
             for (index, &hash) in hashes.iter().enumerate() {
-                emptying.add(&mut table, hash, |table| {
-                    assert!(table.remove(hash, &number(hash)).is_some(), "{case}");
+                emptying.measure(&mut table, hash, |table| {
+                    assert!(table.remove(hash, &key_for(hash)).is_some(), "{case}");
                 });
                 if index % (count / 5) == 0 {
-                    check(&table);
+                    check_invariants(&table);
                 }
             }
-            for work in [filling, emptying] {
-                assert!(work.moved < 8 * count, "{case}: {work:?}");
-                assert!(work.moved_at_once <= 600, "{case}: {work:?}");
-                assert!(work.read < 4 * count, "{case}: {work:?}");
-                assert!(work.read_at_once <= 9, "{case}: {work:?}");
+            for cost in [filling, emptying] {
+                assert!(cost.moved < 8 * count, "{case}: {cost:?}");
+                assert!(cost.moved_max <= 600, "{case}: {cost:?}");
+                assert!(cost.read < 4 * count, "{case}: {cost:?}");
+                assert!(cost.read_max <= 9, "{case}: {cost:?}");
             }
         }
     }

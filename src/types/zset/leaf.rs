@@ -1,14 +1,16 @@
-//! Leaves of the tree: 512 bytes for up to 62 members in order.
+//! The leaves of the tree. A leaf is 512 bytes and holds up to 62 sorted members.
 //!
-//! Of the score a leaf holds a *digest*: 16 bits that say where between the leaf's first and last score
-//! it lies, `(key - base) >> shift`. Searching compares digests, which are two cache lines, and goes to the
-//! members only where digests are equal. Compared with whole scores in the leaf that saves 6 bytes
-//! a member, and reads less.
+//! Instead of a score, a leaf stores a 16-bit *digest*, `(key - base) >> shift`, which locates the
+//! score within the range of the leaf. A search compares the digests, which take two cache lines,
+//! and only reads members whose digests are equal. Compared with storing full scores, this saves 6
+//! bytes per member and reads less memory.
 //!
 //! # Invariants
-//! - Members ascend by score, then bytes; `digests[i]` is that of `members[i]`, so digests ascend too.
-//! - `base` is a multiple of 2^`shift`, which makes widening a shift of the digests: the members are not read.
-#![expect(unsafe_code, reason = "unpacks the members that it packed")]
+//! - Members are sorted by score, then by bytes. `digests[i]` belongs to `members[i]`, so the
+//!   digests are sorted too.
+//! - `base` is a multiple of 2^`shift`. Widening the range therefore only shifts the digests,
+//!   without reading the members.
+#![expect(unsafe_code, reason = "unpacks the member pointers that it packed")]
 
 use std::cmp::Ordering;
 
@@ -17,27 +19,32 @@ use super::member::MemberRef;
 
 pub(super) const CAPACITY: usize = 62;
 const DIGEST_MAX: u64 = u16::MAX as u64;
-/// The span of a new encoding, a quarter of what would fit, so that neighbours can be added.
-const FRESH_SPAN: u64 = DIGEST_MAX / 4;
+/// The digest range that is used after recomputing. It is a quarter of the maximum, to leave
+/// headroom for nearby scores.
+const INITIAL_SPAN: u64 = DIGEST_MAX / 4;
 
-/// Where something would be in the order.
+/// A position in the sort order.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Bound<'a> {
     /// Before all entries with this order key.
     Key(u64),
     /// At this entry.
     Entry(u64, &'a [u8]),
-    /// At this member, which is in the tree: a leaf knows it by its address, and reads no other.
+    /// At this member, which must be in the tree. A leaf finds it by address, without reading other
+    /// members.
     Member(MemberRef),
 }
 
 impl Bound<'_> {
-    /// How an entry lies to the bound: `Less` is before it. Reads the member only if it must.
-    pub(super) fn order_of(self, key: impl FnOnce() -> u64, member: MemberRef) -> Ordering {
+    /// Compares an entry with the bound. `Less` means that the entry is before it. Reads the member
+    /// only if necessary.
+    pub(super) fn compare_entry(self, key: impl FnOnce() -> u64, member: MemberRef) -> Ordering {
         match self {
             Bound::Key(bound) => key().cmp(&bound).then(Ordering::Greater),
             Bound::Entry(bound, bytes) => key().cmp(&bound).then_with(|| member.bytes().cmp(bytes)),
-            Bound::Member(own) => Bound::Entry(own.key(), own.bytes()).order_of(key, member),
+            Bound::Member(target) => {
+                Bound::Entry(target.key(), target.bytes()).compare_entry(key, member)
+            }
         }
     }
 
@@ -77,7 +84,7 @@ impl Leaf {
         u16::try_from(key.checked_sub(self.base)? >> self.shift).ok()
     }
 
-    /// Number of entries before the bound.
+    /// Returns the number of entries before the bound.
     pub(super) fn rank(&self, bound: Bound<'_>) -> usize {
         prefetch_all(self);
         let digests = &self.digests[..self.len()];
@@ -88,21 +95,24 @@ impl Leaf {
         if let Bound::Member(member) = bound {
             let mut rest = self.members[low..self.len()].iter();
             return low
-                + rest.position(|other| *other == member.pack()).expect("it is in the tree");
+                + rest
+                    .position(|other| *other == member.pack())
+                    .expect("the member is in the tree");
         }
         let equal = digests[low..].iter().take_while(|other| **other == digest).count();
-        low + partition(equal, |index| {
+        low + partition_point(equal, |index| {
             let member = self.member(low + index);
-            bound.order_of(|| member.key(), member) == Ordering::Less
+            bound.compare_entry(|| member.key(), member) == Ordering::Less
         })
     }
 
-    /// Number of entries for which `before` holds; it must hold for a prefix.
-    pub(super) fn rank_by(&self, mut before: impl FnMut(MemberRef) -> bool) -> usize {
-        partition(self.len(), |index| before(self.member(index)))
+    /// Returns the number of entries that satisfy `is_before`, which must hold for a prefix of the
+    /// entries.
+    pub(super) fn rank_by(&self, mut is_before: impl FnMut(MemberRef) -> bool) -> usize {
+        partition_point(self.len(), |index| is_before(self.member(index)))
     }
 
-    /// Inserts at `index`, which [`Leaf::rank`] gave; the leaf has room.
+    /// Inserts at `index`, as returned by [`Leaf::rank`]. The leaf must not be full.
     pub(super) fn insert_at(&mut self, index: usize, key: u64, member: MemberRef) {
         let len = self.len();
         if self.digest(key).is_none() || len == 0 {
@@ -110,12 +120,12 @@ impl Leaf {
         }
         self.digests.copy_within(index..len, index + 1);
         self.members.copy_within(index..len, index + 1);
-        self.digests[index] = self.digest(key).expect("the leaf was widened for it");
+        self.digests[index] = self.digest(key).expect("the digest range was widened for the key");
         self.members[index] = member.pack();
         self.len += 1;
     }
 
-    /// Removes `count` entries from `index` on.
+    /// Removes `count` entries, starting at `index`.
     pub(super) fn remove_at(&mut self, index: usize, count: usize) {
         let len = self.len();
         self.digests.copy_within(index + count..len, index);
@@ -123,7 +133,7 @@ impl Leaf {
         self.len -= count as u8;
     }
 
-    /// Moves the entries from `index` on to a new leaf.
+    /// Moves the entries at and after `index` to a new leaf.
     pub(super) fn split_off(&mut self, index: usize) -> Box<Leaf> {
         let mut right = Box::new(Leaf::new());
         let moved = self.len() - index;
@@ -133,39 +143,41 @@ impl Leaf {
         if index == 0 {
             (right.base, right.shift, right.digests) = (self.base, self.shift, self.digests);
         } else if moved > 0 {
-            self.encode();
-            right.encode();
+            self.recompute_digests();
+            right.recompute_digests();
         }
         right
     }
 
-    /// Takes the entries of the next leaf; there is room for them.
-    pub(super) fn take_all(&mut self, next: &Leaf) {
-        let (len, more) = (self.len(), next.len());
-        self.members[len..len + more].copy_from_slice(&next.members[..more]);
+    /// Appends the entries of the next leaf. They must fit.
+    pub(super) fn append_leaf(&mut self, next: &Leaf) {
+        let (len, next_len) = (self.len(), next.len());
+        self.members[len..len + next_len].copy_from_slice(&next.members[..next_len]);
         self.len += next.len;
-        self.encode();
+        self.recompute_digests();
     }
 
-    /// Chooses base and shift for the scores as they are and computes all digests.
-    fn encode(&mut self) {
+    /// Chooses `base` and `shift` for the current scores and recomputes all digests.
+    fn recompute_digests(&mut self) {
         let len = self.len();
         if len == 0 {
             return;
         }
         (0..len).for_each(|index| self.member(index).prefetch());
         let (low, high) = (self.member(0).key(), self.member(len - 1).key());
-        let shift = shift_for(high - low, FRESH_SPAN);
+        let shift = shift_for(high - low, INITIAL_SPAN);
         self.shift = shift;
-        // A third of the room below, the rest above: scores grow more often than they fall.
-        self.base = align(low.saturating_sub(FRESH_SPAN << shift), shift);
+        // Leave a third of the headroom below and the rest above, because scores rise more often
+        // than they fall.
+        self.base = align(low.saturating_sub(INITIAL_SPAN << shift), shift);
         for index in 0..len {
             let key = self.member(index).key();
-            self.digests[index] = self.digest(key).expect("the span was chosen for it");
+            self.digests[index] = self.digest(key).expect("the digest range covers all keys");
         }
     }
 
-    /// Changes base and shift so that `key` has a digest, with room for more on its side.
+    /// Adjusts `base` and `shift` so that `key` has a digest, with headroom on its side of the
+    /// range.
     fn widen(&mut self, key: u64) {
         let len = self.len();
         if len == 0 {
@@ -176,14 +188,14 @@ impl Leaf {
         let (old_base, old_shift) = (self.base, self.shift);
         let first = old_base + (u64::from(self.digests[0]) << old_shift);
         let last = old_base + (u64::from(self.digests[len - 1]) << old_shift);
-        // The last may be anything up to the next digest.
+        // The last key can be any value below that of the next digest.
         let (low, high) = (first.min(key), key.max(last | ((1 << old_shift) - 1)));
         let shift = shift_for(high - low, DIGEST_MAX / 2).max(old_shift);
         self.base = if key > low {
             align(low, shift)
         } else {
-            let room = (DIGEST_MAX - 1).saturating_mul(1 << shift);
-            align(high.saturating_sub(room), shift)
+            let headroom = (DIGEST_MAX - 1).saturating_mul(1 << shift);
+            align(high.saturating_sub(headroom), shift)
         };
         self.shift = shift;
         let base = self.base;
@@ -208,10 +220,10 @@ impl Leaf {
     }
 }
 
-/// The least shift that brings `span` to `max` or less.
+/// Returns the smallest shift that reduces `span` to at most `max`.
 fn shift_for(span: u64, max: u64) -> u8 {
     let bits = u64::BITS - (span / (max + 1)).leading_zeros();
-    // The estimate may be one short or long.
+    // The estimate may be off by one.
     let start = bits.saturating_sub(1);
     (start..=64 - 14).find(|&shift| span >> shift <= max).unwrap_or(50) as u8
 }
@@ -220,12 +232,13 @@ fn align(key: u64, shift: u8) -> u64 {
     key >> shift << shift
 }
 
-/// Number of indices for which `before` holds, which are the first ones.
-pub(super) fn partition(len: usize, mut before: impl FnMut(usize) -> bool) -> usize {
+/// Returns the number of indexes that satisfy `is_before`, which must hold for a prefix of
+/// `0..len`.
+pub(super) fn partition_point(len: usize, mut is_before: impl FnMut(usize) -> bool) -> usize {
     let (mut low, mut high) = (0, len);
     while low < high {
         let middle = low.midpoint(high);
-        if before(middle) {
+        if is_before(middle) {
             low = middle + 1;
         } else {
             high = middle;

@@ -1,25 +1,27 @@
-//! Zset: the value of a sorted set.
+//! The sorted set type.
 //!
-//! Members are ordered by score, then by their bytes. While small it is one listpack (`listpack` to OBJECT
-//! ENCODING); beyond `zset-max-listpack-entries` or `-value` a table of members beside a B+tree with counts,
-//! which OBJECT ENCODING calls `skiplist` as the peers do. Score by member is one lookup; rank, range
-//! and removal of a range are O(log n) plus what they return. A member of 16 bytes takes about 54
-//! bytes: 32 for itself and its score, 10 in the table, 12 in the tree.
+//! Members are ordered by score, then by their bytes. A small set is one listpack. Beyond
+//! `zset-max-listpack-entries` or `zset-max-listpack-value`, it becomes a hash table of members
+//! plus a counted B+ tree, which `OBJECT ENCODING` reports as `skiplist` for compatibility. Finding
+//! a score takes one lookup. Rank queries, range reads and range removals are O(log n) plus the
+//! size of the result. A 16-byte member takes about 54 bytes: 32 for itself and its score, 10 in
+//! the table and 12 in the tree.
 //!
-//! Everything positional works with *ranks*: a range of scores or of bytes is turned into a `Range` of
-//! ranks ([`Zset::score_range`], [`Zset::lex_range`]), which can be counted, cut, read in both
-//! directions and removed. Knows nothing of keys, clients or RESP.
+//! All positional operations use *ranks*. A score range or lexicographic range is converted to a
+//! `Range` of ranks ([`Zset::score_range`], [`Zset::lex_range`]), which can be counted, narrowed,
+//! iterated in both directions and removed. This module does not depend on keys, clients or RESP.
 //!
 //! # Invariants
 //! - Scores are not NaN.
-//! - A large set's tree names exactly the members of its table, and a member is not changed while it does.
-#![expect(unsafe_code, reason = "lets the tree name the members that the table owns")]
+//! - The tree of a large set references exactly the members of its table. A member is not modified
+//!   while it is in the tree.
+#![expect(unsafe_code, reason = "the tree references members that the table owns")]
 
 mod leaf;
 mod member;
 mod packed;
 mod score;
-mod showing;
+mod snapshot;
 mod tree;
 
 use std::ops::Range;
@@ -29,11 +31,11 @@ use rand::RngCore;
 use self::leaf::Bound;
 use self::member::{Member, MemberRef};
 pub use self::score::{LexBound, ScoreBound, order_key};
-use self::showing::ByRank;
-use self::tree::{Cursor, Removed, Tree};
-use super::journal::Journal;
+use self::snapshot::ZsetSnapshot;
+use self::tree::{Cursor, RemovedMembers, Tree};
 use super::listpack::{self, Listpack, Value};
 use super::table::{Table, hash_bytes, prefetch_all};
+use super::undo_log::UndoLog;
 
 /// `zset-max-listpack-entries` and `zset-max-listpack-value`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,70 +44,70 @@ pub struct Limits {
     pub value_bytes: usize,
 }
 
-/// Conditions and mode of an addition, as ZADD has them.
+/// The options of `ZADD`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AddFlags {
-    /// Only add.
+    /// Only add new members.
     pub nx: bool,
-    /// Only update.
+    /// Only update existing members.
     pub xx: bool,
-    /// Update only to a greater score.
+    /// Only update if the new score is greater.
     pub gt: bool,
-    /// Update only to a lesser score.
+    /// Only update if the new score is less.
     pub lt: bool,
     /// The score is an increment.
     pub incr: bool,
 }
 
-/// What an addition did.
+/// The result of [`Zset::add`].
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Outcome {
+pub enum AddOutcome {
     Added(f64),
     Updated(f64),
-    /// The member had that score.
+    /// The member already had that score.
     Unchanged(f64),
-    /// The flags forbade it.
-    Refused,
+    /// A condition in the flags was not met.
+    Skipped,
 }
 
-impl Outcome {
-    /// The score after the operation, unless it was refused.
+impl AddOutcome {
+    /// Returns the score after the operation, or `None` if it was skipped.
     pub fn score(self) -> Option<f64> {
         match self {
             Self::Added(score) | Self::Updated(score) | Self::Unchanged(score) => Some(score),
-            Self::Refused => None,
+            Self::Skipped => None,
         }
     }
 }
 
-/// An increment would have made the score NaN (infinities of different signs).
+/// An increment would have made the score NaN, by adding infinities of opposite signs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("resulting score is not a number (NaN)")]
 pub struct ScoreIsNan;
 
 enum Repr {
     Packed(Listpack),
-    Tree(Box<Large>),
+    Tree(Box<LargeZset>),
 }
 
-struct Large {
+struct LargeZset {
     members: Table<Member>,
     tree: Tree,
-    /// Sum of the members' allocations.
+    /// Total allocated size of the members in bytes.
     member_bytes: usize,
-    journal: Journal<Undo, ByRank>,
+    undo_log: UndoLog<UndoRecord, ZsetSnapshot>,
 }
 
-/// What undoes a change of a large set. A member that was taken out is kept here as it is, so what was
-/// noted of it before stays true.
-enum Undo {
+/// The information needed to revert one change to a large set. A removed member is kept alive here,
+/// so earlier records that reference it stay valid.
+enum UndoRecord {
     Added(MemberRef),
-    /// The member had this score.
-    Scored(MemberRef, f64),
+    /// The previous score of the member.
+    ScoreChanged(MemberRef, f64),
     Removed(Member),
 }
 
-/// See the module documentation. An empty one means that the key is to be deleted.
+/// A sorted set value. The caller must delete the key when the set becomes empty.
 pub struct Zset {
     repr: Repr,
 }
@@ -121,7 +123,7 @@ impl Clone for Zset {
         match &self.repr {
             Repr::Packed(pack) => Self { repr: Repr::Packed(pack.clone()) },
             Repr::Tree(large) => {
-                let mut copy = Large::new();
+                let mut copy = LargeZset::new();
                 copy.members.reserve(large.tree.len());
                 for (member, score) in self.iter(0..large.tree.len()) {
                     copy.insert(score, member.bytes(&mut itoa::Buffer::new()));
@@ -138,13 +140,13 @@ impl std::fmt::Debug for Zset {
     }
 }
 
-impl Large {
+impl LargeZset {
     fn new() -> Self {
         Self {
             members: Table::new(),
             tree: Tree::new(),
             member_bytes: 0,
-            journal: Journal::default(),
+            undo_log: UndoLog::default(),
         }
     }
 
@@ -152,40 +154,41 @@ impl Large {
         self.members.find(hash_bytes(member), member).map(|member| member.score())
     }
 
-    /// Adds a member that is not there.
+    /// Adds a member that is not in the set.
     fn insert(&mut self, score: f64, bytes: &[u8]) {
-        let shared = self.take_in(hash_bytes(bytes), Member::new(score, bytes));
-        self.journal.note(|| Undo::Added(shared));
+        let handle = self.link_member(hash_bytes(bytes), Member::new(score, bytes));
+        self.undo_log.record(|| UndoRecord::Added(handle));
     }
 
-    fn take_in(&mut self, hash: u64, member: Member) -> MemberRef {
+    fn link_member(&mut self, hash: u64, member: Member) -> MemberRef {
         self.member_bytes += member.heap_bytes();
-        // SAFETY: the table owns the member from here on. `remove_ranks` removes it from the tree first, and
-        // the journal, while it names the member, keeps it.
-        let shared = unsafe { member.share() };
+        // SAFETY: the table owns the member from here on. `remove_ranks` removes it from the tree
+        // first, and the undo log keeps it alive while any record references it.
+        let handle = unsafe { member.handle() };
         self.members.insert_unique(hash, member);
-        self.tree.insert(shared);
-        shared
+        self.tree.insert(handle);
+        handle
     }
 
-    /// The rank and the score of a member.
+    /// Returns the rank and the score of a member.
     fn rank(&self, bytes: &[u8]) -> Option<(usize, f64)> {
         let member = self.members.find(hash_bytes(bytes), bytes)?;
-        // SAFETY: the handle ends here, while the table is borrowed.
-        Some((self.tree.rank(Bound::Member(unsafe { member.share() })), member.score()))
+        // SAFETY: the handle is only used here, while the table is borrowed.
+        Some((self.tree.rank(Bound::Member(unsafe { member.handle() })), member.score()))
     }
 
-    /// Changes the score of a member that is there.
+    /// Changes the score of an existing member.
     fn update(&mut self, new: f64, bytes: &[u8]) {
         let Some(mut member) = self.members.find_mut(hash_bytes(bytes), bytes) else { return };
-        // SAFETY: as in `take_in`. The tree does not read the member while its score is set.
-        let shared = unsafe { member.share() };
-        let old = shared.score();
-        let rank = self.tree.rank(Bound::Member(shared));
-        self.tree.remove_ranks(rank, 1, &mut Removed::new());
+        // SAFETY: as in `link_member`. The tree does not read the member while its score is being
+        // set.
+        let handle = unsafe { member.handle() };
+        let old = handle.score();
+        let rank = self.tree.rank(Bound::Member(handle));
+        self.tree.remove_ranks(rank, 1, &mut RemovedMembers::new());
         member.set_score(new);
-        self.tree.insert(shared);
-        self.journal.note(|| Undo::Scored(shared, old));
+        self.tree.insert(handle);
+        self.undo_log.record(|| UndoRecord::ScoreChanged(handle, old));
     }
 
     fn remove(&mut self, member: &[u8]) -> Option<f64> {
@@ -195,26 +198,26 @@ impl Large {
     }
 
     fn remove_ranks(&mut self, ranks: Range<usize>) {
-        let mut removed = Removed::with_capacity(ranks.len());
+        let mut removed = RemovedMembers::with_capacity(ranks.len());
         self.tree.remove_ranks(ranks.start, ranks.len(), &mut removed);
-        for shared in removed {
-            let bytes: &[u8] = shared.bytes();
+        for handle in removed {
+            let bytes: &[u8] = handle.bytes();
             if let Some(member) = self.members.remove(hash_bytes(bytes), bytes) {
                 self.member_bytes -= member.heap_bytes();
-                self.journal.note(|| Undo::Removed(member));
+                self.undo_log.record(|| UndoRecord::Removed(member));
             }
         }
     }
 
-    fn undo(&mut self) {
-        for undo in self.journal.end() {
-            match undo {
-                Undo::Added(member) => {
+    fn rollback(&mut self) {
+        for record in self.undo_log.take_records() {
+            match record {
+                UndoRecord::Added(member) => {
                     self.remove(member.bytes());
                 }
-                Undo::Scored(member, old) => self.update(old, member.bytes()),
-                Undo::Removed(member) => {
-                    self.take_in(hash_bytes(member.bytes()), member);
+                UndoRecord::ScoreChanged(member, old) => self.update(old, member.bytes()),
+                UndoRecord::Removed(member) => {
+                    self.link_member(hash_bytes(member.bytes()), member);
                 }
             }
         }
@@ -222,8 +225,8 @@ impl Large {
 }
 
 impl Zset {
-    /// Fetches what lies `depth` pointers behind the sorted set into the cache, on the way to a member; whether there
-    /// is more.
+    /// Prefetches the data that is `depth` pointers away from the set, on the path to `member`.
+    /// Returns `true` if there is a further level.
     #[inline]
     pub fn prefetch(&self, depth: u32, member: Option<&[u8]>) -> bool {
         match &self.repr {
@@ -232,7 +235,7 @@ impl Zset {
                 prefetch_all(&**large);
                 true
             }
-            Repr::Tree(large) => large.members.prefetch_way(depth - 1, member),
+            Repr::Tree(large) => large.members.prefetch_stage(depth - 1, member),
         }
     }
 
@@ -240,19 +243,19 @@ impl Zset {
         Self { repr: Repr::Packed(Listpack::new()) }
     }
 
-    /// A set that is about to get `entries` members of at most `value_bytes`: large at once if they would
-    /// not fit a listpack.
-    pub fn with_expected(entries: usize, value_bytes: usize, limits: Limits) -> Self {
+    /// Creates a set for `entries` members of at most `value_bytes` each. It starts in the large
+    /// encoding if they would not fit a listpack.
+    pub fn with_size_hint(entries: usize, value_bytes: usize, limits: Limits) -> Self {
         let mut set = Self::new();
-        set.expect_growth(entries, value_bytes, limits);
+        set.convert_for_size_hint(entries, value_bytes, limits);
         set.reserve(entries);
         set
     }
 
-    /// A set of entries that are in order, each member once.
-    pub fn from_ordered(entries: &[(Vec<u8>, f64)], limits: Limits) -> Self {
+    /// Creates a set from entries that are sorted and have unique members.
+    pub fn from_sorted(entries: &[(Vec<u8>, f64)], limits: Limits) -> Self {
         let longest = entries.iter().map(|(member, _)| member.len()).max().unwrap_or(0);
-        let mut set = Self::with_expected(entries.len(), longest, limits);
+        let mut set = Self::with_size_hint(entries.len(), longest, limits);
         if matches!(set.repr, Repr::Packed(_)) && entries.len() * longest <= listpack::BYTES_MAX / 2
         {
             let entries = entries.iter().map(|(member, score)| (Value::Str(member), *score));
@@ -264,12 +267,12 @@ impl Zset {
         set
     }
 
-    /// Takes over a listpack of members and scores, in order, as RDB has it.
+    /// Wraps a sorted listpack of members and scores, as stored in RDB.
     pub fn from_listpack(pack: Listpack) -> Self {
         Self { repr: Repr::Packed(pack) }
     }
 
-    /// The listpack, while there is one: what RDB writes.
+    /// Returns the listpack if the set uses that encoding.
     pub fn as_listpack(&self) -> Option<&Listpack> {
         match &self.repr {
             Repr::Packed(pack) => Some(pack),
@@ -288,7 +291,7 @@ impl Zset {
         self.len() == 0
     }
 
-    /// What OBJECT ENCODING says.
+    /// Returns the name that `OBJECT ENCODING` reports.
     pub fn encoding(&self) -> &'static str {
         match &self.repr {
             Repr::Packed(_) => "listpack",
@@ -296,12 +299,12 @@ impl Zset {
         }
     }
 
-    /// Heap bytes.
+    /// Returns the heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         match &self.repr {
             Repr::Packed(pack) => pack.heap_bytes(),
             Repr::Tree(large) => {
-                size_of::<Large>()
+                size_of::<LargeZset>()
                     + large.members.allocated_bytes()
                     + large.tree.heap_bytes()
                     + large.member_bytes
@@ -309,39 +312,42 @@ impl Zset {
         }
     }
 
-    // --- representation -------------------------------------------------------------------------
+    // --- encoding -------------------------------------------------------------------------------
 
-    /// Leaves the listpack now if this many members, or one so long, are about to be added.
-    pub fn expect_growth(&mut self, entries: usize, value_bytes: usize, limits: Limits) {
+    /// Converts to the large encoding up front if the number or length of the members to be added
+    /// exceeds the limits.
+    pub fn convert_for_size_hint(&mut self, entries: usize, value_bytes: usize, limits: Limits) {
         if entries > limits.entries || value_bytes > limits.value_bytes {
-            self.unpack();
+            self.convert_to_tree();
         }
     }
 
-    /// Makes room for so many members, if this is a large one that never had any.
+    /// Reserves capacity for `count` members. Only affects a large set whose table has not
+    /// allocated yet.
     pub fn reserve(&mut self, count: usize) {
         if let Repr::Tree(large) = &mut self.repr {
             large.members.reserve(count);
         }
     }
 
-    /// Becomes a listpack again if the members fit; for a set just built, so not for one that records.
+    /// Converts back to a listpack if the members fit. Intended for a newly built set; does nothing
+    /// while the undo log is active.
     pub fn pack_if_small(&mut self, limits: Limits) {
         let Repr::Tree(large) = &self.repr else { return };
         let len = large.tree.len();
         let too_long = |(member, _): (Value<'_>, f64)| member.len() > limits.value_bytes;
-        if large.journal.is_on() || len > limits.entries || self.iter(0..len).any(too_long) {
+        if large.undo_log.is_active() || len > limits.entries || self.iter(0..len).any(too_long) {
             return;
         }
         self.repr = Repr::Packed(packed::pack(self.iter(0..len)));
     }
 
-    fn unpack(&mut self) {
+    fn convert_to_tree(&mut self) {
         if let Repr::Packed(pack) = &self.repr {
-            let mut large = Large::new();
+            let mut large = LargeZset::new();
             for (member, score) in pack.pairs() {
                 let mut digits = itoa::Buffer::new();
-                large.insert(packed::score_of(score), member.bytes(&mut digits));
+                large.insert(packed::decode_score(score), member.bytes(&mut digits));
             }
             self.repr = Repr::Tree(Box::new(large));
         }
@@ -356,70 +362,70 @@ impl Zset {
         }
     }
 
-    /// Rank from the lowest score on, and the score.
+    /// Returns the ascending rank and the score of a member.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         match &self.repr {
             Repr::Packed(pack) => {
-                packed::find(pack, member).map(|(pos, score)| (packed::rank_of(pack, pos), score))
+                packed::find(pack, member).map(|(pos, score)| (packed::rank_at(pack, pos), score))
             }
             Repr::Tree(large) => large.rank(member),
         }
     }
 
-    /// Adds a member or changes its score. `score` is not NaN.
+    /// Adds a member or updates its score. `score` must not be NaN.
     pub fn add(
         &mut self,
         score: f64,
         member: &[u8],
         flags: AddFlags,
         limits: Limits,
-    ) -> Result<Outcome, ScoreIsNan> {
+    ) -> Result<AddOutcome, ScoreIsNan> {
         if let Repr::Packed(pack) = &mut self.repr {
             match packed::find(pack, member) {
                 Some((pos, old)) => {
-                    let outcome = decide(old, score, flags)?;
-                    if let Outcome::Updated(new) = outcome {
+                    let outcome = resolve_update(old, score, flags)?;
+                    if let AddOutcome::Updated(new) = outcome {
                         packed::remove(pack, pos);
                         packed::insert(pack, new, member);
                     }
                     return Ok(outcome);
                 }
-                None if flags.xx => return Ok(Outcome::Refused),
+                None if flags.xx => return Ok(AddOutcome::Skipped),
                 None => {
-                    let grows_too_long = pack.len() / 2 + 1 > limits.entries
+                    let exceeds_limits = pack.len() / 2 + 1 > limits.entries
                         || member.len() > limits.value_bytes
                         || pack.bytes() + member.len() > listpack::BYTES_MAX;
-                    if !grows_too_long {
+                    if !exceeds_limits {
                         packed::insert(pack, score, member);
-                        return Ok(Outcome::Added(score));
+                        return Ok(AddOutcome::Added(score));
                     }
-                    self.unpack();
+                    self.convert_to_tree();
                 }
             }
         }
         let Repr::Tree(large) = &mut self.repr else {
-            unreachable!("a listpack was handled or unpacked above")
+            unreachable!("a listpack was handled or converted above")
         };
         match large.score(member) {
             Some(old) => {
-                let outcome = decide(old, score, flags)?;
-                if let Outcome::Updated(new) = outcome {
+                let outcome = resolve_update(old, score, flags)?;
+                if let AddOutcome::Updated(new) = outcome {
                     large.update(new, member);
                 }
                 Ok(outcome)
             }
-            None if flags.xx => Ok(Outcome::Refused),
+            None if flags.xx => Ok(AddOutcome::Skipped),
             None => {
                 large.insert(score, member);
-                Ok(Outcome::Added(score))
+                Ok(AddOutcome::Added(score))
             }
         }
     }
 
-    /// Sets a member's score without conditions.
-    pub fn insert(&mut self, score: f64, member: &[u8], limits: Limits) -> Outcome {
+    /// Adds a member or sets its score unconditionally.
+    pub fn insert(&mut self, score: f64, member: &[u8], limits: Limits) -> AddOutcome {
         debug_assert!(!score.is_nan());
-        self.add(score, member, AddFlags::default(), limits).unwrap_or(Outcome::Refused)
+        self.add(score, member, AddFlags::default(), limits).unwrap_or(AddOutcome::Skipped)
     }
 
     /// Removes a member and returns its score.
@@ -436,7 +442,7 @@ impl Zset {
 
     // --- by rank --------------------------------------------------------------------------------
 
-    /// Ranks of the members with scores from `min` to `max`.
+    /// Returns the ranks of the members with scores from `min` to `max`.
     pub fn score_range(&self, min: ScoreBound, max: ScoreBound) -> Range<usize> {
         let (first, end) = (min.first_key(), max.end_key());
         let rank = |bound| match &self.repr {
@@ -447,75 +453,77 @@ impl Zset {
         start..if end > first { rank(end) } else { start }
     }
 
-    /// Ranks of the members from `min` to `max` by bytes. Means something if all scores are equal; if
-    /// not, there are none where the last member lies before the range or the first after it, as with
-    /// Valkey.
+    /// Returns the ranks of the members in the lexicographic range from `min` to `max`.
+    ///
+    /// The result is only meaningful if all scores are equal. Otherwise, as in Valkey, it is empty
+    /// if the last member is below the range or the first member is above it.
     pub fn lex_range(&self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
-        let member_is = |rank, what: &dyn Fn(&[u8]) -> bool| {
+        let member_is = |rank, predicate: &dyn Fn(&[u8]) -> bool| {
             self.by_rank(rank)
-                .is_some_and(|(member, _)| what(member.bytes(&mut itoa::Buffer::new())))
+                .is_some_and(|(member, _)| predicate(member.bytes(&mut itoa::Buffer::new())))
         };
-        let is_below = member_is(self.len().wrapping_sub(1), &|last| min.excludes_below(last));
-        if is_below || !member_is(0, &|first| max.includes_below(first)) {
+        let is_below = member_is(self.len().wrapping_sub(1), &|last| min.is_above_member(last));
+        if is_below || !member_is(0, &|first| max.is_upper_bound_of(first)) {
             return 0..0;
         }
-        let rank = |before: &dyn Fn(&[u8]) -> bool| match &self.repr {
+        let rank = |is_before: &dyn Fn(&[u8]) -> bool| match &self.repr {
             Repr::Packed(pack) => {
-                packed::rank_by(pack, |_, member| before(member.bytes(&mut itoa::Buffer::new())))
+                packed::rank_by(pack, |_, member| is_before(member.bytes(&mut itoa::Buffer::new())))
             }
-            Repr::Tree(large) => large.tree.rank_by(|member| before(member.bytes())),
+            Repr::Tree(large) => large.tree.rank_by(|member| is_before(member.bytes())),
         };
-        let start = rank(&|member| min.excludes_below(member));
-        let end = rank(&|member| max.includes_below(member));
+        let start = rank(&|member| min.is_above_member(member));
+        let end = rank(&|member| max.is_upper_bound_of(member));
         start..end.max(start)
     }
 
-    /// Member and score of a rank.
+    /// Returns the member and score at a rank.
     pub fn by_rank(&self, rank: usize) -> Option<(Value<'_>, f64)> {
         (rank < self.len()).then(|| self.iter(rank..rank + 1).next()).flatten()
     }
 
-    /// Members and scores of these ranks in ascending order; ranks beyond the end are left out.
+    /// Returns the members and scores at these ranks in ascending order. Ranks past the end are
+    /// ignored.
     pub fn iter(&self, ranks: Range<usize>) -> Iter<'_> {
-        let ranks = self.clip(ranks);
+        let ranks = self.clamp_ranks(ranks);
         let source = match &self.repr {
             Repr::Packed(pack) => {
                 let entries = match pack.seek(2 * ranks.start as isize) {
                     Some(pos) => pack.iter_from(pos),
                     None => pack.iter_until(0),
                 };
-                Source::Packed(entries)
+                IterSource::Packed(entries)
             }
-            Repr::Tree(large) => Source::Tree(large.tree.cursor(ranks.start)),
+            Repr::Tree(large) => IterSource::Tree(large.tree.cursor(ranks.start)),
         };
-        Iter { source, left: ranks.len(), forward: true }
+        Iter { source, remaining: ranks.len(), is_forward: true }
     }
 
-    /// As [`Zset::iter`], from the highest of the ranks down.
+    /// Like [`Zset::iter`], but in descending order.
     pub fn iter_rev(&self, ranks: Range<usize>) -> Iter<'_> {
-        let ranks = self.clip(ranks);
+        let ranks = self.clamp_ranks(ranks);
         let source = match &self.repr {
             Repr::Packed(pack) => {
                 let entries = match pack.seek(2 * ranks.end as isize) {
                     Some(pos) => pack.iter_until(pos),
                     None => pack.iter(),
                 };
-                Source::Packed(entries)
+                IterSource::Packed(entries)
             }
-            Repr::Tree(large) => Source::Tree(large.tree.cursor(ranks.end)),
+            Repr::Tree(large) => IterSource::Tree(large.tree.cursor(ranks.end)),
         };
-        Iter { source, left: ranks.len(), forward: false }
+        Iter { source, remaining: ranks.len(), is_forward: false }
     }
 
-    fn clip(&self, ranks: Range<usize>) -> Range<usize> {
+    fn clamp_ranks(&self, ranks: Range<usize>) -> Range<usize> {
         let len = self.len();
         let end = ranks.end.min(len);
         ranks.start.min(end)..end
     }
 
-    /// Removes the members of these ranks; returns how many.
+    /// Removes the members at these ranks and returns their number.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) -> usize {
-        let ranks = self.clip(ranks);
+        let ranks = self.clamp_ranks(ranks);
         let count = ranks.len();
         if count > 0 {
             match &mut self.repr {
@@ -526,7 +534,7 @@ impl Zset {
         count
     }
 
-    /// A member, each with the same probability.
+    /// Returns a uniformly random member with its score.
     pub fn random<R: RngCore + ?Sized>(&self, rng: &mut R) -> Option<(Value<'_>, f64)> {
         use rand::Rng;
         match self.len() {
@@ -535,22 +543,23 @@ impl Zset {
         }
     }
 
-    /// Calls `visit` with about `count` members and returns where to go on; starts with cursor 0 and ends by
-    /// returning 0. A member that is there throughout is visited at least once.
+    /// Calls `visit` with about `count` members and returns the next cursor. A scan starts with
+    /// cursor 0 and is complete when 0 is returned. A member that is present throughout is visited
+    /// at least once.
     pub fn scan(&self, mut cursor: u64, count: usize, mut visit: impl FnMut(&[u8], f64)) -> u64 {
         let large = match &self.repr {
-            // A small set is visited at once, so that no change can come between.
+            // A small set is visited in one call, so it cannot change during the scan.
             Repr::Packed(pack) => {
                 for (member, score) in pack.pairs() {
                     let mut digits = itoa::Buffer::new();
-                    visit(member.bytes(&mut digits), packed::score_of(score));
+                    visit(member.bytes(&mut digits), packed::decode_score(score));
                 }
                 return 0;
             }
             Repr::Tree(large) => large,
         };
         let mut seen = 0;
-        // Most buckets have members; the bound is for a table of which hardly any are left.
+        // Most buckets have members. The bound limits the work in a nearly empty table.
         for _ in 0..count.saturating_mul(10) {
             cursor = large.members.scan_page(cursor, |member| {
                 seen += 1;
@@ -563,32 +572,32 @@ impl Zset {
         cursor
     }
 
-    // --- taking changes back --------------------------------------------------------------------
+    // --- rollback -------------------------------------------------------------------------------
 
-    /// Begins to keep what undoes each change, if the set is large; `false` for a small one, of which
-    /// the caller keeps a copy. While it records, this changes nothing and answers true.
-    pub fn record(&mut self) -> bool {
+    /// Starts recording undo information. Returns `false` for a small set, which the caller must
+    /// copy instead. If the set is already recording, does nothing and returns `true`.
+    pub fn start_recording(&mut self) -> bool {
         let Repr::Tree(large) = &mut self.repr else { return false };
-        large.journal.begin();
+        large.undo_log.start_recording();
         true
     }
 
-    /// Whether changes are being recorded.
+    /// Returns `true` if changes are being recorded.
     pub fn is_recording(&self) -> bool {
-        matches!(&self.repr, Repr::Tree(large) if large.journal.is_recording())
+        matches!(&self.repr, Repr::Tree(large) if large.undo_log.is_recording())
     }
 
-    /// Keeps the changes: forgets how to undo them.
-    pub fn keep(&mut self) {
+    /// Keeps the changes and discards the undo log.
+    pub fn commit(&mut self) {
         if let Repr::Tree(large) = &mut self.repr {
-            large.journal.forget();
+            large.undo_log.commit();
         }
     }
 
-    /// Takes back every change since [`Zset::record`].
-    pub fn undo(&mut self) {
+    /// Reverts all changes since [`Zset::start_recording`].
+    pub fn rollback(&mut self) {
         if let Repr::Tree(large) = &mut self.repr {
-            large.undo();
+            large.rollback();
         }
     }
 
@@ -603,60 +612,60 @@ impl Zset {
     }
 }
 
-/// What an addition to a member with the score `old` means.
-fn decide(old: f64, score: f64, flags: AddFlags) -> Result<Outcome, ScoreIsNan> {
+/// Returns the outcome of `ZADD` for an existing member whose score is `old`.
+fn resolve_update(old: f64, score: f64, flags: AddFlags) -> Result<AddOutcome, ScoreIsNan> {
     if flags.nx {
-        return Ok(Outcome::Refused);
+        return Ok(AddOutcome::Skipped);
     }
     let new = if flags.incr { old + score } else { score };
     if new.is_nan() {
         return Err(ScoreIsNan);
     }
     if (flags.lt && new >= old) || (flags.gt && new <= old) {
-        return Ok(Outcome::Refused);
+        return Ok(AddOutcome::Skipped);
     }
-    Ok(if new == old { Outcome::Unchanged(new) } else { Outcome::Updated(new) })
+    Ok(if new == old { AddOutcome::Unchanged(new) } else { AddOutcome::Updated(new) })
 }
 
 #[derive(Clone)]
-enum Source<'a> {
+enum IterSource<'a> {
     Packed(listpack::Iter<'a>),
     Tree(Cursor<'a>),
 }
 
-/// Members and scores in one direction.
+/// An iterator over members and scores, in either direction.
 #[derive(Clone)]
 pub struct Iter<'a> {
-    source: Source<'a>,
-    left: usize,
-    forward: bool,
+    source: IterSource<'a>,
+    remaining: usize,
+    is_forward: bool,
 }
 
 impl<'a> Iterator for Iter<'a> {
     type Item = (Value<'a>, f64);
 
     fn next(&mut self) -> Option<(Value<'a>, f64)> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         match &mut self.source {
-            Source::Packed(entries) => {
-                let (member, score) = if self.forward {
+            IterSource::Packed(entries) => {
+                let (member, score) = if self.is_forward {
                     let member = entries.next()?;
                     (member, entries.next()?)
                 } else {
                     let score = entries.next_back()?;
                     (entries.next_back()?, score)
                 };
-                Some((member, packed::score_of(score)))
+                Some((member, packed::decode_score(score)))
             }
-            Source::Tree(cursor) => {
-                let member = if self.forward { cursor.next() } else { cursor.prev() }?;
+            IterSource::Tree(cursor) => {
+                let member = if self.is_forward { cursor.next() } else { cursor.prev() }?;
                 Some((Value::Str(member.bytes()), member.score()))
             }
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 

@@ -1,7 +1,7 @@
-//! Small sorted sets: a listpack of member, score, member, score in order.
+//! Small sorted sets: a sorted listpack of alternating members and scores.
 //!
-//! A score that is an integer is stored as one, any other as [`format_double`] prints it, as the peers do;
-//! so -0 becomes 0 here.
+//! As in Redis and Valkey, an integral score is stored as an integer, and any other as the text
+//! from [`format_double`]. This turns -0 into 0.
 
 use std::ops::Range;
 
@@ -9,11 +9,11 @@ use super::super::double::{as_integer, format_double};
 use super::super::listpack::{Builder, Listpack, Value};
 use super::score::order_key;
 
-/// The score after a member.
-pub(super) fn score_of(value: Value<'_>) -> f64 {
+/// Decodes the listpack entry that follows a member.
+pub(super) fn decode_score(value: Value<'_>) -> f64 {
     match value {
         Value::Int(int) => int as f64,
-        // From outside only: what is no number sorts first instead of failing.
+        // Only external data can be invalid. Sort it first instead of failing.
         Value::Str(text) => std::str::from_utf8(text)
             .ok()
             .and_then(|text| text.parse().ok())
@@ -22,7 +22,7 @@ pub(super) fn score_of(value: Value<'_>) -> f64 {
     }
 }
 
-/// A listpack of entries that are in order.
+/// Builds a listpack from sorted entries.
 pub(super) fn pack<'a>(entries: impl Iterator<Item = (Value<'a>, f64)>) -> Listpack {
     let mut pack = Builder::new();
     for (member, score) in entries {
@@ -35,24 +35,24 @@ pub(super) fn pack<'a>(entries: impl Iterator<Item = (Value<'a>, f64)>) -> Listp
     pack.finish()
 }
 
-/// Position of the member, and its score.
+/// Returns the position and the score of a member.
 pub(super) fn find(pack: &Listpack, member: &[u8]) -> Option<(usize, f64)> {
     let pos = pack.find(member, 1)?;
-    let score = pack.next(pos).map(|pos| score_of(pack.at(pos)))?;
+    let score = pack.next(pos).map(|pos| decode_score(pack.at(pos)))?;
     Some((pos, score))
 }
 
-/// Number of pairs before the one at `pos`.
-pub(super) fn rank_of(pack: &Listpack, pos: usize) -> usize {
+/// Returns the number of pairs before the one at `pos`.
+pub(super) fn rank_at(pack: &Listpack, pos: usize) -> usize {
     pack.iter_until(pos).count() / 2
 }
 
-/// Number of pairs that `before` accepts; it must accept a prefix.
-pub(super) fn rank_by(pack: &Listpack, mut before: impl FnMut(f64, Value<'_>) -> bool) -> usize {
-    pack.pairs().take_while(|&(member, score)| before(score_of(score), member)).count()
+/// Returns the number of pairs that satisfy `is_before`, which must hold for a prefix of the pairs.
+pub(super) fn rank_by(pack: &Listpack, mut is_before: impl FnMut(f64, Value<'_>) -> bool) -> usize {
+    pack.pairs().take_while(|&(member, score)| is_before(decode_score(score), member)).count()
 }
 
-/// Inserts a member that is not there where it belongs.
+/// Inserts a new member at its sorted position.
 pub(super) fn insert(pack: &mut Listpack, score: f64, member: &[u8]) {
     let key = order_key(score);
     let mut digits = itoa::Buffer::new();
@@ -60,7 +60,7 @@ pub(super) fn insert(pack: &mut Listpack, score: f64, member: &[u8]) {
     let at = loop {
         let at = entries.offset();
         let (Some(other), Some(other_score)) = (entries.next(), entries.next()) else { break at };
-        let other_key = order_key(score_of(other_score));
+        let other_key = order_key(decode_score(other_score));
         if other_key > key || (other_key == key && other.bytes(&mut digits) > member) {
             break at;
         }

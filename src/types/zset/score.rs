@@ -1,15 +1,16 @@
-//! The order of scores as the order of integers.
+//! Order-preserving integer keys for scores, and range bounds.
 
-/// Maps a score to an integer that sorts the same; -0 and 0 are one score. Never NaN.
+/// Maps a score to an integer with the same sort order. -0 and 0 map to the same key. The score
+/// must not be NaN.
 #[inline]
 pub fn order_key(score: f64) -> u64 {
     debug_assert!(!score.is_nan());
-    // Adding zero turns -0 into 0 and leaves the rest as it is.
+    // Adding zero turns -0 into 0 and leaves other values unchanged.
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
-/// An end of a range of scores.
+/// One end of a score range.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ScoreBound {
     pub score: f64,
@@ -25,31 +26,31 @@ impl ScoreBound {
         Self { score, exclusive: true }
     }
 
-    /// The first order key in the range of which this is the lower end.
+    /// Returns the first order key in a range that has this lower bound.
     pub(super) fn first_key(self) -> u64 {
         order_key(self.score) + u64::from(self.exclusive)
     }
 
-    /// The first order key behind the range of which this is the upper end.
+    /// Returns the first order key after a range that has this upper bound.
     pub(super) fn end_key(self) -> u64 {
         order_key(self.score) + u64::from(!self.exclusive)
     }
 }
 
-/// An end of a range of members of equal score.
+/// One end of a lexicographic range of members with equal scores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LexBound<'a> {
     /// `-`: before all members.
     Min,
-    /// `+`: behind all members.
+    /// `+`: after all members.
     Max,
     Inclusive(&'a [u8]),
     Exclusive(&'a [u8]),
 }
 
 impl LexBound<'_> {
-    /// Whether `member` lies before the range of which this is the lower end.
-    pub(super) fn excludes_below(self, member: &[u8]) -> bool {
+    /// Returns `true` if `member` is below a range that has this lower bound.
+    pub(super) fn is_above_member(self, member: &[u8]) -> bool {
         match self {
             Self::Min => false,
             Self::Max => true,
@@ -58,8 +59,8 @@ impl LexBound<'_> {
         }
     }
 
-    /// Whether `member` is not yet beyond the range of which this is the upper end.
-    pub(super) fn includes_below(self, member: &[u8]) -> bool {
+    /// Returns `true` if `member` is not above a range that has this upper bound.
+    pub(super) fn is_upper_bound_of(self, member: &[u8]) -> bool {
         match self {
             Self::Min => false,
             Self::Max => true,
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_sort_as_scores_do() {
+    fn order_keys_sort_like_scores() {
         let scores = [
             f64::NEG_INFINITY,
             f64::MIN,

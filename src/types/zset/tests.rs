@@ -8,7 +8,7 @@ const SMALL: Limits = Limits { entries: 8, value_bytes: 12 };
 const ALWAYS_LARGE: Limits = Limits { entries: 0, value_bytes: 64 };
 const ALWAYS_PACKED: Limits = Limits { entries: 1 << 20, value_bytes: 1 << 20 };
 
-/// Score by member, and the order: what a sorted set means.
+/// A reference model of a sorted set: the score of each member, and the sort order.
 #[derive(Default)]
 struct Model {
     scores: BTreeMap<Vec<u8>, f64>,
@@ -44,7 +44,7 @@ fn check(set: &Zset, model: &Model) {
     assert_eq!(set.iter(0..usize::MAX).map(owned).collect::<Vec<_>>(), entries);
 }
 
-fn filled(limits: Limits, entries: &[(f64, &str)]) -> Zset {
+fn zset_with(limits: Limits, entries: &[(f64, &str)]) -> Zset {
     let mut set = Zset::new();
     for &(score, member) in entries {
         set.insert(score, member.as_bytes(), limits);
@@ -53,13 +53,13 @@ fn filled(limits: Limits, entries: &[(f64, &str)]) -> Zset {
 }
 
 #[test]
-fn a_sorted_set_is_two_words() {
+fn zset_is_two_words() {
     assert_eq!(size_of::<Zset>(), 16);
 }
 
 #[test]
-fn the_encoding_changes_beyond_entries_or_length_and_not_back() {
-    let mut set = filled(SMALL, &[(1.0, "a"), (2.0, "twelve bytes")]);
+fn exceeding_a_limit_converts_and_removal_does_not_revert() {
+    let mut set = zset_with(SMALL, &[(1.0, "a"), (2.0, "twelve bytes")]);
     assert_eq!(set.encoding(), "listpack");
     set.insert(3.0, b"thirteen byte", SMALL);
     assert_eq!(set.encoding(), "skiplist");
@@ -72,15 +72,15 @@ fn the_encoding_changes_beyond_entries_or_length_and_not_back() {
         set.insert(f64::from(i), format!("m{i}").as_bytes(), SMALL);
         assert_eq!((before, set.encoding() == "skiplist"), ("listpack", i == 6));
     }
-    assert_eq!(Zset::with_expected(9, 0, SMALL).encoding(), "skiplist");
-    assert_eq!(Zset::with_expected(8, 13, SMALL).encoding(), "skiplist");
-    assert_eq!(Zset::with_expected(8, 12, SMALL).encoding(), "listpack");
+    assert_eq!(Zset::with_size_hint(9, 0, SMALL).encoding(), "skiplist");
+    assert_eq!(Zset::with_size_hint(8, 13, SMALL).encoding(), "skiplist");
+    assert_eq!(Zset::with_size_hint(8, 12, SMALL).encoding(), "listpack");
 }
 
-/// What Valkey 9.1 dumps for ZADD z 1 a 2.5 b -0 7.
+/// The expected bytes are from a Valkey 9.1 dump after `ZADD z 1 a 2.5 b -0 7`.
 #[test]
-fn the_listpack_has_the_bytes_of_valkey() {
-    let set = filled(ALWAYS_PACKED, &[(1.0, "a"), (2.5, "b"), (-0.0, "7")]);
+fn listpack_bytes_match_valkey() {
+    let set = zset_with(ALWAYS_PACKED, &[(1.0, "a"), (2.5, "b"), (-0.0, "7")]);
     assert_eq!(
         set.as_listpack().map(Listpack::as_bytes),
         Some(&b"\x18\0\0\0\x06\0\x07\x01\0\x01\x81a\x02\x01\x01\x81b\x02\x832.5\x04\xff"[..])
@@ -88,31 +88,31 @@ fn the_listpack_has_the_bytes_of_valkey() {
 }
 
 #[test]
-fn additions_obey_their_flags() {
+fn add_honors_its_flags() {
     for limits in [ALWAYS_PACKED, ALWAYS_LARGE] {
         let none = AddFlags::default();
         let mut set = Zset::new();
         let mut add = |score, flags| set.add(score, b"m", flags, limits);
-        assert_eq!(add(1.0, AddFlags { xx: true, ..none }), Ok(Outcome::Refused));
-        assert_eq!(add(1.0, AddFlags { gt: true, ..none }), Ok(Outcome::Added(1.0)));
-        assert_eq!(add(2.0, AddFlags { nx: true, ..none }), Ok(Outcome::Refused));
-        assert_eq!(add(1.0, none), Ok(Outcome::Unchanged(1.0)));
-        assert_eq!(add(0.5, AddFlags { gt: true, ..none }), Ok(Outcome::Refused));
-        assert_eq!(add(1.0, AddFlags { lt: true, ..none }), Ok(Outcome::Refused));
-        assert_eq!(add(0.5, AddFlags { lt: true, ..none }), Ok(Outcome::Updated(0.5)));
-        assert_eq!(add(2.0, AddFlags { incr: true, ..none }), Ok(Outcome::Updated(2.5)));
+        assert_eq!(add(1.0, AddFlags { xx: true, ..none }), Ok(AddOutcome::Skipped));
+        assert_eq!(add(1.0, AddFlags { gt: true, ..none }), Ok(AddOutcome::Added(1.0)));
+        assert_eq!(add(2.0, AddFlags { nx: true, ..none }), Ok(AddOutcome::Skipped));
+        assert_eq!(add(1.0, none), Ok(AddOutcome::Unchanged(1.0)));
+        assert_eq!(add(0.5, AddFlags { gt: true, ..none }), Ok(AddOutcome::Skipped));
+        assert_eq!(add(1.0, AddFlags { lt: true, ..none }), Ok(AddOutcome::Skipped));
+        assert_eq!(add(0.5, AddFlags { lt: true, ..none }), Ok(AddOutcome::Updated(0.5)));
+        assert_eq!(add(2.0, AddFlags { incr: true, ..none }), Ok(AddOutcome::Updated(2.5)));
         let incr_gt = AddFlags { incr: true, gt: true, ..none };
-        assert_eq!(add(-1.0, incr_gt), Ok(Outcome::Refused));
-        assert_eq!(add(f64::INFINITY, incr_gt), Ok(Outcome::Updated(f64::INFINITY)));
+        assert_eq!(add(-1.0, incr_gt), Ok(AddOutcome::Skipped));
+        assert_eq!(add(f64::INFINITY, incr_gt), Ok(AddOutcome::Updated(f64::INFINITY)));
         assert_eq!(add(f64::NEG_INFINITY, AddFlags { incr: true, ..none }), Err(ScoreIsNan));
         assert_eq!(set.score(b"m"), Some(f64::INFINITY));
     }
 }
 
 #[test]
-fn ranges_include_what_their_bounds_say() {
+fn ranges_honor_inclusive_and_exclusive_bounds() {
     for limits in [ALWAYS_PACKED, ALWAYS_LARGE] {
-        let set = filled(limits, &[(1.0, "a"), (2.0, "b"), (2.0, "c"), (3.0, "d")]);
+        let set = zset_with(limits, &[(1.0, "a"), (2.0, "b"), (2.0, "c"), (3.0, "d")]);
         let (inc, exc) = (ScoreBound::inclusive, ScoreBound::exclusive);
         assert_eq!(set.score_range(inc(2.0), inc(3.0)), 1..4);
         assert_eq!(set.score_range(exc(2.0), inc(3.0)), 3..4);
@@ -132,9 +132,9 @@ fn ranges_include_what_their_bounds_say() {
 }
 
 #[test]
-fn with_several_scores_the_ends_decide_whether_bytes_are_looked_for() {
+fn lex_range_with_mixed_scores_checks_first_and_last_member() {
     for limits in [ALWAYS_PACKED, ALWAYS_LARGE] {
-        let set = filled(limits, &[(1.0, "x"), (2.0, "m"), (3.0, "c")]);
+        let set = zset_with(limits, &[(1.0, "x"), (2.0, "m"), (3.0, "c")]);
         assert!(set.lex_range(LexBound::Inclusive(b"d"), LexBound::Max).is_empty());
         assert!(set.lex_range(LexBound::Min, LexBound::Inclusive(b"m")).is_empty());
         assert_eq!(set.lex_range(LexBound::Min, LexBound::Max), 0..3);
@@ -143,15 +143,15 @@ fn with_several_scores_the_ends_decide_whether_bytes_are_looked_for() {
 
 #[test]
 fn minus_zero_keeps_its_sign_only_in_a_large_set() {
-    let small = filled(ALWAYS_PACKED, &[(-0.0, "m")]);
+    let small = zset_with(ALWAYS_PACKED, &[(-0.0, "m")]);
     assert!(small.score(b"m").is_some_and(f64::is_sign_positive));
-    let large = filled(ALWAYS_LARGE, &[(-0.0, "m")]);
+    let large = zset_with(ALWAYS_LARGE, &[(-0.0, "m")]);
     assert!(large.score(b"m").is_some_and(f64::is_sign_negative));
     assert_eq!(large.score_range(ScoreBound::inclusive(0.0), ScoreBound::inclusive(0.0)), 0..1);
 }
 
 #[test]
-fn every_member_is_scanned_and_can_be_drawn() {
+fn scan_and_random_reach_every_member() {
     for limits in [ALWAYS_PACKED, ALWAYS_LARGE] {
         let mut set = Zset::new();
         for i in 0..300 {
@@ -171,14 +171,14 @@ fn every_member_is_scanned_and_can_be_drawn() {
         let mut rng = rand::rng();
         let drawn: BTreeSet<_> =
             (0..6000).filter_map(|_| set.random(&mut rng)).map(|(m, _)| m.to_vec()).collect();
-        assert_eq!(drawn.len(), 300, "a miss has a chance of one in a million");
+        assert_eq!(drawn.len(), 300, "a member is missed by chance once in a million runs");
     }
     assert!(Zset::new().random(&mut rand::rng()).is_none());
 }
 
-/// Grows three levels by every pattern of insertion, then takes it apart in pieces.
+/// Grows the tree to three levels with each insertion pattern, then empties it range by range.
 #[test]
-fn large_sets_keep_order_however_they_grow_and_shrink() {
+fn large_set_stays_sorted_while_growing_and_shrinking() {
     let mut state = 1u64;
     let mut random = move || {
         state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -197,7 +197,7 @@ fn large_sets_keep_order_however_they_grow_and_shrink() {
             let score = if score.is_nan() { 0.5 } else { score };
             let member = format!("{:x}", random());
             assert_eq!(
-                matches!(set.insert(score, member.as_bytes(), ALWAYS_LARGE), Outcome::Added(_)),
+                matches!(set.insert(score, member.as_bytes(), ALWAYS_LARGE), AddOutcome::Added(_)),
                 !model.scores.contains_key(member.as_bytes())
             );
             model.set(score, member.as_bytes());
@@ -217,7 +217,7 @@ fn large_sets_keep_order_however_they_grow_and_shrink() {
                 model.remove(member);
             }
             check(&set, &model);
-            // Removing one by one takes too long for all of them.
+            // Removing all members one by one would take too long.
             let rest = set.len() / 2;
             if random() % 16 == 0 {
                 for (member, _) in &model.entries()[..rest] {
@@ -230,7 +230,7 @@ fn large_sets_keep_order_however_they_grow_and_shrink() {
 }
 
 #[test]
-fn a_member_costs_less_than_at_the_peers() {
+fn member_uses_less_than_55_bytes() {
     let mut set = Zset::new();
     let mut state = 1u64;
     let count = 200_000;
@@ -238,8 +238,8 @@ fn a_member_costs_less_than_at_the_peers() {
         state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         set.insert((state >> 40) as f64, format!("{i:016}").as_bytes(), ALWAYS_LARGE);
     }
-    let each = set.heap_bytes() as f64 / count as f64;
-    assert!(each < 55.0, "{each} bytes a member");
+    let bytes_per_member = set.heap_bytes() as f64 / count as f64;
+    assert!(bytes_per_member < 55.0, "{bytes_per_member} bytes per member");
 }
 
 #[derive(Debug, Clone)]
@@ -255,7 +255,7 @@ fn score() -> impl Strategy<Value = f64> {
     prop_oneof![
         4 => (-4i32..4).prop_map(f64::from),
         3 => (-400i32..400).prop_map(|n| f64::from(n) / 8.0),
-        2 => any::<f64>().prop_filter("a score", |score| !score.is_nan()),
+        2 => any::<f64>().prop_filter("a score is not NaN", |score| !score.is_nan()),
         1 => prop_oneof![Just(f64::INFINITY), Just(f64::NEG_INFINITY), Just(0.0), Just(1e300)],
     ]
 }
@@ -288,21 +288,21 @@ fn apply(op: Op, set: &mut Zset, model: &mut Model, limits: Limits) {
     match op {
         Op::Add(score, member, flags) => {
             let expected = match model.scores.get(&member) {
-                Some(&old) => decide(old, score, flags),
-                None if flags.xx => Ok(Outcome::Refused),
-                None => Ok(Outcome::Added(score)),
+                Some(&old) => resolve_update(old, score, flags),
+                None if flags.xx => Ok(AddOutcome::Skipped),
+                None => Ok(AddOutcome::Added(score)),
             };
             assert_eq!(set.add(score, &member, flags, limits), expected);
-            if let Ok(Outcome::Added(new) | Outcome::Updated(new)) = expected {
+            if let Ok(AddOutcome::Added(new) | AddOutcome::Updated(new)) = expected {
                 model.set(new, &member);
             }
             assert_eq!(set.score(&member), model.scores.get(&member).copied());
         }
         Op::Remove(member) => assert_eq!(set.remove(&member), model.remove(&member)),
         Op::RemoveRanks(start, count) => {
-            let gone: Vec<_> = model.entries().into_iter().skip(start).take(count).collect();
-            assert_eq!(set.remove_ranks(start..start + count), gone.len());
-            gone.iter().for_each(|(member, _)| {
+            let removed: Vec<_> = model.entries().into_iter().skip(start).take(count).collect();
+            assert_eq!(set.remove_ranks(start..start + count), removed.len());
+            removed.iter().for_each(|(member, _)| {
                 model.remove(member);
             });
         }
@@ -314,10 +314,10 @@ fn apply(op: Op, set: &mut Zset, model: &mut Model, limits: Limits) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// While it records, and when that is kept, a large set answers as the model does; taken back, it is as
-    /// it was.
+    /// A large set matches the model while recording and after a commit. A rollback restores its
+    /// previous contents.
     #[test]
-    fn changes_are_kept_or_taken_back(
+    fn commit_keeps_and_rollback_reverts_changes(
         before in proptest::collection::vec(op(), 0..300),
         after in proptest::collection::vec(op(), 0..200),
     ) {
@@ -327,20 +327,20 @@ proptest! {
             apply(op, &mut set, &mut model, ALWAYS_LARGE);
         }
         let old = model.entries();
-        for undone in [true, false] {
-            prop_assert!(set.record() && set.is_recording() && !set.clone().is_recording());
+        for should_roll_back in [true, false] {
+            prop_assert!(set.start_recording() && set.is_recording() && !set.clone().is_recording());
             for op in after.iter().filter(|op| !matches!(op, Op::Clone)).cloned() {
-                // What would be a listpack stays large.
+                // The set stays in the large encoding, even if it would fit a listpack.
                 apply(op, &mut set, &mut model, SMALL);
-                prop_assert!(set.record());
+                prop_assert!(set.start_recording());
             }
             check(&set, &model);
-            if undone {
-                set.undo();
+            if should_roll_back {
+                set.rollback();
                 model = Model::default();
                 old.iter().for_each(|(member, score)| model.set(*score, member));
             } else {
-                set.keep();
+                set.commit();
             }
             prop_assert!(!set.is_recording());
             check(&set, &model);
@@ -348,9 +348,9 @@ proptest! {
         }
     }
 
-    /// In every representation a sorted set answers as the model does.
+    /// A sorted set matches the model in every encoding.
     #[test]
-    fn agrees_with_the_model(
+    fn zset_matches_the_model(
         limits in prop_oneof![Just(SMALL), Just(ALWAYS_LARGE), Just(ALWAYS_PACKED)],
         ops in proptest::collection::vec(op(), 0..500),
         bounds in any::<[bool; 2]>(),
@@ -385,7 +385,7 @@ proptest! {
         let range = set.score_range(min, max);
         prop_assert_eq!(set.iter(range).map(owned).collect::<Vec<_>>(), expected);
 
-        // With equal scores the order is that of the bytes.
+        // With equal scores, the order is lexicographic.
         let mut flat = Zset::new();
         for (member, _) in &entries {
             flat.insert(1.0, member, limits);

@@ -1,16 +1,19 @@
-//! The order of a large sorted set: a B+tree with counts.
+//! A counted B+ tree that orders the members of a large sorted set.
 //!
-//! Leaves name members in order of score, then bytes. Inner nodes have up to 36 children, and of each the
-//! number of members below it and its first entry; so the rank of an entry, or the entry of a rank,
-//! is found on the way down, in three or four nodes for a million members. Ranges of score or
-//! of bytes are turned into ranges of rank, and there is one way to read or to remove those.
-//! Members are owned by somebody else ([`super::member`]).
+//! Leaves reference members in order of score, then bytes. An inner node has up to 36 children, and
+//! stores the member count and the first entry of each. One descent therefore finds the rank of an
+//! entry or the entry at a rank, in three or four nodes for a million members. Score ranges and
+//! lexicographic ranges are converted to rank ranges, so there is only one way to read or remove a
+//! range. The tree does not own the members ([`super::member`]).
 //!
-//! Compared with the peers' skiplist: no pointers per level and no 20 dependent misses a lookup.
+//! Unlike the skiplist of Redis and Valkey, it needs no per-level pointers and avoids about 20
+//! dependent cache misses per lookup.
 //!
 //! # Invariants
-//! - All leaves are at the same depth. No node is empty; an inner root has at least two children.
-//! - `counts[i]` is the number of members below child `i`; `keys[i]` and `firsts[i]` are its first entry.
+//! - All leaves are at the same depth. No node is empty, and an inner root has at least two
+//!   children.
+//! - `counts[i]` is the number of members below child `i`. `keys[i]` and `firsts[i]` are its first
+//!   entry.
 
 mod cursor;
 mod inner;
@@ -21,11 +24,11 @@ use smallvec::SmallVec;
 pub(super) use self::cursor::Cursor;
 use self::inner::{Child, Children, FAN_OUT, Inner, node};
 use self::node::{Edges, Node};
-use super::leaf::{Bound, Leaf, partition};
+use super::leaf::{Bound, Leaf, partition_point};
 use super::member::MemberRef;
 
-/// Members that were taken out: mostly one.
-pub(super) type Removed = SmallVec<[MemberRef; 2]>;
+/// Members that were removed from the tree. Usually there is only one.
+pub(super) type RemovedMembers = SmallVec<[MemberRef; 2]>;
 
 enum Root {
     Leaf(Box<Leaf>),
@@ -46,17 +49,17 @@ impl Tree {
         self.len
     }
 
-    /// Adds a member that is not in the tree, with the score it has now.
+    /// Inserts a member that is not in the tree, at its current score.
     pub(super) fn insert(&mut self, member: MemberRef) {
         let key = member.key();
         let edges = Edges { left: true, right: true };
         self.len += 1;
-        let grown = match &mut self.root {
+        let split = match &mut self.root {
             Root::Leaf(leaf) => leaf.insert(key, member, edges).map(Child::Leaf),
             Root::Inner(inner) => inner.insert(key, member, edges).map(Child::Inner),
         };
-        let Some(right) = grown else { return };
-        // The root was split: a new one above the two halves.
+        let Some(right) = split else { return };
+        // The root was split, so add a new root above the two halves.
         let empty = Root::Leaf(Box::new(Leaf::new()));
         let mut root = match std::mem::replace(&mut self.root, empty) {
             Root::Leaf(left) => {
@@ -79,7 +82,12 @@ impl Tree {
     }
 
     /// Removes the members with ranks `start..start + count` and appends them to `removed`.
-    pub(super) fn remove_ranks(&mut self, start: usize, count: usize, removed: &mut Removed) {
+    pub(super) fn remove_ranks(
+        &mut self,
+        start: usize,
+        count: usize,
+        removed: &mut RemovedMembers,
+    ) {
         if count == 0 {
             return;
         }
@@ -101,13 +109,17 @@ impl Tree {
             && inner.len == 1
         {
             self.root = match &mut inner.children {
-                Children::Leaves(leaves) => Root::Leaf(leaves[0].take().expect("the only child")),
-                Children::Inners(inners) => Root::Inner(inners[0].take().expect("the only child")),
+                Children::Leaves(leaves) => {
+                    Root::Leaf(leaves[0].take().expect("the root has one child"))
+                }
+                Children::Inners(inners) => {
+                    Root::Inner(inners[0].take().expect("the root has one child"))
+                }
             };
         }
     }
 
-    /// Number of members before the bound.
+    /// Returns the number of members before the bound.
     pub(super) fn rank(&self, bound: Bound<'_>) -> usize {
         let mut inner = match &self.root {
             Root::Leaf(leaf) => return leaf.rank(bound),
@@ -115,37 +127,41 @@ impl Tree {
         };
         let mut rank = 0;
         loop {
-            let index = inner.child_at(bound);
+            let index = inner.child_for_bound(bound);
             rank += inner.count_before(index);
             match &inner.children {
                 Children::Leaves(leaves) => return rank + node(leaves, index).rank(bound),
                 Children::Inners(inners) => {
-                    inner = inners[index].as_ref().expect("a child in each of the first slots");
+                    inner =
+                        inners[index].as_ref().expect("the first `len` child slots are occupied");
                 }
             }
         }
     }
 
-    /// Number of members for which `before` holds; it must hold for a prefix.
-    pub(super) fn rank_by(&self, mut before: impl FnMut(MemberRef) -> bool) -> usize {
+    /// Returns the number of members that satisfy `is_before`, which must hold for a prefix of the
+    /// members.
+    pub(super) fn rank_by(&self, mut is_before: impl FnMut(MemberRef) -> bool) -> usize {
         let mut inner = match &self.root {
-            Root::Leaf(leaf) => return leaf.rank_by(before),
+            Root::Leaf(leaf) => return leaf.rank_by(is_before),
             Root::Inner(inner) => inner,
         };
         let mut rank = 0;
         loop {
-            let index = partition(inner.len, |index| before(inner.first(index))).saturating_sub(1);
+            let index =
+                partition_point(inner.len, |index| is_before(inner.first(index))).saturating_sub(1);
             rank += inner.count_before(index);
             match &inner.children {
-                Children::Leaves(leaves) => return rank + node(leaves, index).rank_by(before),
+                Children::Leaves(leaves) => return rank + node(leaves, index).rank_by(is_before),
                 Children::Inners(inners) => {
-                    inner = inners[index].as_ref().expect("a child in each of the first slots");
+                    inner =
+                        inners[index].as_ref().expect("the first `len` child slots are occupied");
                 }
             }
         }
     }
 
-    /// A place between the member of this rank and the one before it.
+    /// Returns a cursor that is positioned just before the member at `rank`.
     pub(super) fn cursor(&self, rank: usize) -> Cursor<'_> {
         debug_assert!(rank <= self.len);
         let mut path = SmallVec::new();
@@ -153,24 +169,25 @@ impl Tree {
             Root::Leaf(leaf) => return Cursor { path, leaf, at: rank },
             Root::Inner(inner) => inner,
         };
-        // Behind the last member means behind the last of its leaf.
-        let (mut rest, behind) = if rank == self.len { (rank - 1, 1) } else { (rank, 0) };
+        // The position after the last member is at the end of the last leaf.
+        let (mut rest, past_end) = if rank == self.len { (rank - 1, 1) } else { (rank, 0) };
         loop {
-            let (index, within) = inner.child_of_rank(rest);
+            let (index, within) = inner.child_for_rank(rest);
             path.push((&**inner, index));
             rest = within;
             match &inner.children {
                 Children::Leaves(leaves) => {
-                    return Cursor { path, leaf: node(leaves, index), at: rest + behind };
+                    return Cursor { path, leaf: node(leaves, index), at: rest + past_end };
                 }
                 Children::Inners(inners) => {
-                    inner = inners[index].as_ref().expect("a child in each of the first slots");
+                    inner =
+                        inners[index].as_ref().expect("the first `len` child slots are occupied");
                 }
             }
         }
     }
 
-    /// Bytes of the nodes.
+    /// Returns the total size of the nodes in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         fn inner_bytes(inner: &Inner) -> usize {
             let below = match &inner.children {

@@ -1,31 +1,32 @@
-//! Whether two servers' replies to one command agree, under the rule of the command.
+//! Compares two servers' replies to a command under the command's rule.
 
 use super::templates::Rule;
 use crate::support::Reply;
 
-const TIME_LEFT_SLACK_MS: i64 = 2000;
+const TTL_TOLERANCE_MS: i64 = 2000;
 
 pub(crate) fn agree(rule: Rule, ours: &Reply, theirs: &Reply) -> bool {
     if ours == theirs || same_error(ours, theirs) {
         return true;
     }
-    // An error, a null or a wrong type is never a matter of order.
+    // The rules never excuse a mismatch that involves an error, a null or a wrong type.
     match rule {
         Rule::Exact | Rule::MultisetIfTable | Rule::PairsIfTable => false,
         Rule::Multiset => sorted(ours) == sorted(theirs) && is_collection(ours),
-        Rule::Pairs => in_pairs(ours).is_some() && in_pairs(ours) == in_pairs(theirs),
+        Rule::Pairs => sorted_pairs(ours).is_some() && sorted_pairs(ours) == sorted_pairs(theirs),
         Rule::EncodingAfterScript => is_short_string(ours) && is_short_string(theirs),
-        Rule::Scan => scan(ours, theirs, Rule::Multiset),
-        Rule::ScanPairs => scan(ours, theirs, Rule::Pairs),
-        Rule::CommandTable => with_sorted_subcommands(ours) == with_sorted_subcommands(theirs),
+        Rule::Scan => same_scan_page(ours, theirs, Rule::Multiset),
+        Rule::ScanPairs => same_scan_page(ours, theirs, Rule::Pairs),
+        Rule::CommandTable => normalize_command_info(ours) == normalize_command_info(theirs),
         Rule::Shape => same_shape(ours, theirs),
-        Rule::Deadline => same_deadlines(ours, theirs),
-        Rule::Clock => without_times(ours) == without_times(theirs),
-        Rule::TimeLeft => within_slack(ours, theirs),
+        Rule::ExpiryTime => same_expiry_times(ours, theirs),
+        Rule::IgnoreTimes => without_times(ours) == without_times(theirs),
+        Rule::Ttl => within_tolerance(ours, theirs),
     }
 }
 
-/// An error is text: bytes of a request that are no UTF-8 are shown as replacement characters.
+/// Compares errors as text, because Tsubame replaces invalid UTF-8 from the request with
+/// replacement characters.
 fn same_error(ours: &Reply, theirs: &Reply) -> bool {
     match (ours, theirs) {
         (Reply::Error(ours), Reply::Error(theirs)) => {
@@ -62,8 +63,8 @@ fn sorted_items(items: &[Reply]) -> Vec<Reply> {
     items
 }
 
-/// The sorted pairs of a map, or of a flat array that stands for one.
-fn in_pairs(reply: &Reply) -> Option<Reply> {
+/// Returns the sorted pairs of a map, or of a flat array that represents one.
+fn sorted_pairs(reply: &Reply) -> Option<Reply> {
     match reply {
         Reply::Map(_) => Some(sorted(reply)),
         Reply::Array(items) if items.len() % 2 == 0 => {
@@ -76,37 +77,38 @@ fn in_pairs(reply: &Reply) -> Option<Reply> {
     }
 }
 
-/// COMMAND DOCS names the subcommands, in COMMAND INFO they are the tenth element of an entry.
-fn with_sorted_subcommands(reply: &Reply) -> Reply {
-    let named = |key: &Reply| *key == Reply::Bulk(b"subcommands".to_vec());
-    let sentence = |key: &Reply| {
+/// Sorts subcommands, and removes descriptive texts and Redis-only arguments. COMMAND DOCS has a
+/// `subcommands` field; in COMMAND INFO they are the tenth element of an entry.
+fn normalize_command_info(reply: &Reply) -> Reply {
+    let is_subcommands = |key: &Reply| *key == Reply::Bulk(b"subcommands".to_vec());
+    let is_prose = |key: &Reply| {
         [b"summary".as_slice(), b"complexity", b"history", b"notes"]
             .iter()
             .any(|name| *key == Reply::Bulk(name.to_vec()))
     };
-    let arranged = |key: &Reply, value: &Reply| {
-        let value = with_sorted_subcommands(value);
-        if named(key) { in_pairs(&value).unwrap_or(value) } else { value }
+    let normalize = |key: &Reply, value: &Reply| {
+        let value = normalize_command_info(value);
+        if is_subcommands(key) { sorted_pairs(&value).unwrap_or(value) } else { value }
     };
     match reply {
         Reply::Map(pairs) => {
-            let kept = pairs.iter().filter(|(key, _)| !sentence(key));
-            Reply::Map(kept.map(|(key, value)| (key.clone(), arranged(key, value))).collect())
+            let kept = pairs.iter().filter(|(key, _)| !is_prose(key));
+            Reply::Map(kept.map(|(key, value)| (key.clone(), normalize(key, value))).collect())
         }
         Reply::Array(items) => {
             let mut kept: Vec<Reply> = Vec::new();
             let mut index = 0;
             while index < items.len() {
-                if sentence(&items[index]) {
+                if is_prose(&items[index]) {
                     index += 2;
                     continue;
                 }
-                if is_of_redis_alone(&items[index]) {
+                if is_redis_only_argument(&items[index]) {
                     index += 1;
                     continue;
                 }
                 let before = kept.last().cloned().unwrap_or(Reply::Null);
-                kept.push(arranged(&before, &items[index]));
+                kept.push(normalize(&before, &items[index]));
                 index += 1;
             }
             if kept.len() == 10 && matches!(kept[9], Reply::Array(_) | Reply::Set(_)) {
@@ -114,14 +116,15 @@ fn with_sorted_subcommands(reply: &Reply) -> Reply {
             }
             Reply::Array(kept)
         }
-        Reply::Set(items) => Reply::Set(items.iter().map(with_sorted_subcommands).collect()),
+        Reply::Set(items) => Reply::Set(items.iter().map(normalize_command_info).collect()),
         other => other.clone(),
     }
 }
 
-/// An argument that came with a release of Redis after the two parted: Valkey has no such versions.
-fn is_of_redis_alone(argument: &Reply) -> bool {
-    let came = |name: &Reply, version: &Reply| match (name, version) {
+/// Returns `true` for an argument that Redis added after the fork. Valkey has no releases with
+/// these version numbers.
+fn is_redis_only_argument(argument: &Reply) -> bool {
+    let is_newer_release = |name: &Reply, version: &Reply| match (name, version) {
         (Reply::Bulk(name), Reply::Bulk(version)) => {
             name == b"since"
                 && ["8.2.", "8.4.", "8.6.", "8.8.", "8.10."]
@@ -131,13 +134,13 @@ fn is_of_redis_alone(argument: &Reply) -> bool {
         _ => false,
     };
     match argument {
-        Reply::Map(pairs) => pairs.iter().any(|(name, value)| came(name, value)),
-        Reply::Array(items) => items.windows(2).any(|pair| came(&pair[0], &pair[1])),
+        Reply::Map(pairs) => pairs.iter().any(|(name, value)| is_newer_release(name, value)),
+        Reply::Array(items) => items.windows(2).any(|pair| is_newer_release(&pair[0], &pair[1])),
         _ => false,
     }
 }
 
-fn scan(ours: &Reply, theirs: &Reply, elements: Rule) -> bool {
+fn same_scan_page(ours: &Reply, theirs: &Reply, elements: Rule) -> bool {
     match (ours, theirs) {
         (Reply::Array(ours), Reply::Array(theirs)) => match (ours.as_slice(), theirs.as_slice()) {
             ([our_cursor, ours], [their_cursor, theirs]) => {
@@ -163,8 +166,8 @@ fn same_shape(ours: &Reply, theirs: &Reply) -> bool {
     }
 }
 
-/// The generator's absolute times lie beyond what its relative ones reach, in seconds and in
-/// milliseconds, but for the longest of these.
+/// Returns `true` if an expiry time was set as an absolute time. The generator's absolute times, in
+/// seconds or milliseconds, lie beyond the reach of all but its longest relative times.
 fn is_absolute(reply: &Reply) -> bool {
     match reply {
         Reply::Int(time) => {
@@ -175,18 +178,20 @@ fn is_absolute(reply: &Reply) -> bool {
     }
 }
 
-/// Each deadline by itself: fields of one hash may have got theirs in both ways.
-fn same_deadlines(ours: &Reply, theirs: &Reply) -> bool {
+/// Compares each expiry time separately, because one hash may have fields with absolute and with
+/// relative times.
+fn same_expiry_times(ours: &Reply, theirs: &Reply) -> bool {
     match (ours, theirs) {
         (Reply::Array(ours), Reply::Array(theirs)) => {
             ours.len() == theirs.len()
-                && ours.iter().zip(theirs).all(|(ours, theirs)| same_deadlines(ours, theirs))
+                && ours.iter().zip(theirs).all(|(ours, theirs)| same_expiry_times(ours, theirs))
         }
-        _ => ours == theirs || (!is_absolute(theirs) && within_slack(ours, theirs)),
+        _ => ours == theirs || (!is_absolute(theirs) && within_tolerance(ours, theirs)),
     }
 }
 
-/// What XINFO and XPENDING tell, without when it was. That something never was is told by -1.
+/// Removes the timestamps and idle times from an XINFO or XPENDING reply. Keeps -1, which means
+/// "never".
 fn without_times(reply: &Reply) -> Reply {
     let is_time = |name: &Reply| {
         [b"idle".as_slice(), b"inactive", b"seen-time", b"active-time"]
@@ -203,9 +208,11 @@ fn without_times(reply: &Reply) -> Reply {
             Reply::Map(pairs.collect())
         }
         Reply::Array(items) => match items.as_slice() {
-            // A delivery: of what, maybe to whom, when, how often.
-            [id @ Reply::Bulk(_), to @ .., Reply::Int(_), Reply::Int(count)] if to.len() < 2 => {
-                Reply::Array([std::slice::from_ref(id), to, &[Reply::Int(*count)]].concat())
+            // A pending entry: ID, optional consumer, time and delivery count.
+            [id @ Reply::Bulk(_), consumer @ .., Reply::Int(_), Reply::Int(count)]
+                if consumer.len() < 2 =>
+            {
+                Reply::Array([std::slice::from_ref(id), consumer, &[Reply::Int(*count)]].concat())
             }
             items => {
                 let names = std::iter::once(&Reply::Null).chain(items);
@@ -216,17 +223,17 @@ fn without_times(reply: &Reply) -> Reply {
     }
 }
 
-fn within_slack(ours: &Reply, theirs: &Reply) -> bool {
+fn within_tolerance(ours: &Reply, theirs: &Reply) -> bool {
     match (ours, theirs) {
         (Reply::Int(ours), Reply::Int(theirs)) => {
-            *ours > 0 && *theirs > 0 && ours.abs_diff(*theirs) <= TIME_LEFT_SLACK_MS as u64
+            *ours > 0 && *theirs > 0 && ours.abs_diff(*theirs) <= TTL_TOLERANCE_MS as u64
         }
         (Reply::Array(ours), Reply::Array(theirs)) => {
             ours.len() == theirs.len()
                 && ours
                     .iter()
                     .zip(theirs)
-                    .all(|(ours, theirs)| ours == theirs || within_slack(ours, theirs))
+                    .all(|(ours, theirs)| ours == theirs || within_tolerance(ours, theirs))
         }
         _ => false,
     }

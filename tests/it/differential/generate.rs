@@ -1,4 +1,5 @@
-//! Random commands: templates filled with arguments that sit on edges, then sometimes broken on purpose.
+//! Generates random commands. Templates are filled with boundary values, and some commands are then
+//! mutated to be invalid.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -8,14 +9,14 @@ use tsubame::rdb::Checksum;
 
 use super::templates::{self, Rule, Template};
 
-/// One request and how its reply is compared.
+/// A request and the rule for comparing its replies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Command {
-    pub(crate) words: Vec<Vec<u8>>,
+    pub(crate) args: Vec<Vec<u8>>,
     pub(crate) rule: Rule,
 }
 
-/// A seeded run of commands: the same seed gives the same case.
+/// A sequence of commands that is determined by a seed.
 #[derive(Debug, Clone)]
 pub(crate) struct Case {
     pub(crate) resp3: bool,
@@ -24,7 +25,7 @@ pub(crate) struct Case {
 
 /// The columns of the reference table that the generator needs.
 #[derive(Debug, Clone)]
-pub(crate) struct Known {
+pub(crate) struct KnownCommand {
     pub(crate) name: String,
     pub(crate) arity: i64,
 }
@@ -124,7 +125,7 @@ const TEXTS: &[&str] = &[
     "foo:bar",
 ];
 
-/// Values as DUMP answers them, without version and checksum.
+/// DUMP payloads without the version and checksum.
 const PAYLOADS: &[&[u8]] = &[
     b"\x00\xC0\x01",
     b"\x00\x05hello",
@@ -140,7 +141,8 @@ const PAYLOADS: &[&[u8]] = &[
     b"\x12\x02\x02\x0D\x0D\0\0\0\x02\0\x81a\x02\x81b\x02\xFF\x01\x05plain",
     b"\x14\x0D\x0D\0\0\0\x02\0\x81a\x02\x81b\x02\xFF",
     b"\x16\x01\x01a\x01x\x00\x50\x39\x27\x8C\x04\x00\x00",
-    // Damaged: elements twice, none, an odd number of them, no such type, no such length.
+    // Corrupt payloads: duplicate elements, no elements, an odd element count, an unknown type, an
+    // invalid length.
     b"\x02\x02\x01a\x01a",
     b"\x04\x00",
     b"\x10\x0A\x0A\0\0\0\x01\0\x81a\x02\xFF",
@@ -152,25 +154,26 @@ const PAYLOADS: &[&[u8]] = &[
 pub(crate) struct Generator<'a> {
     rng: StdRng,
     with_scripts: bool,
-    known: &'a [Known],
-    /// The milliseconds of the last id that was made for a stream.
+    known: &'a [KnownCommand],
+    /// The milliseconds part of the last generated stream ID.
     last_ms: u64,
 }
 
-/// Changes what Valkey alone makes something of that is not worth having: it saturates the smallest numbers to the
-/// wrong end, has no memory for XAUTOCLAIM of millions, and stores a sorted set in another form once SORT has read it.
-fn avoid_quirks(words: &mut [Vec<u8>]) {
-    match words[0].as_slice() {
+/// Rewrites arguments that trigger Valkey quirks that are not worth copying. Valkey saturates
+/// BITFIELD to the wrong end for the minimum integer, runs out of memory for an XAUTOCLAIM count in
+/// the millions, and changes the encoding of a sorted set that SORT has read.
+fn avoid_quirks(args: &mut [Vec<u8>]) {
+    match args[0].as_slice() {
         b"BITFIELD" => {
-            let least = words.iter_mut().filter(|word| *word == b"-9223372036854775808");
-            least.for_each(|word| *word = b"-9223372036854".to_vec());
+            let minimums = args.iter_mut().filter(|arg| *arg == b"-9223372036854775808");
+            minimums.for_each(|arg| *arg = b"-9223372036854".to_vec());
         }
         b"XAUTOCLAIM" => {
-            let counts = words.iter_mut().skip(6).filter(|word| word.len() > 6);
-            counts.for_each(|word| *word = b"1000".to_vec());
+            let counts = args.iter_mut().skip(6).filter(|arg| arg.len() > 6);
+            counts.for_each(|arg| *arg = b"1000".to_vec());
         }
         b"SORT" | b"SORT_RO" => {
-            let set = words.get_mut(1).filter(|key| key.starts_with(b"z"));
+            let set = args.get_mut(1).filter(|key| key.starts_with(b"z"));
             set.into_iter().for_each(|key| key[0] = b'l');
         }
         _ => {}
@@ -178,13 +181,13 @@ fn avoid_quirks(words: &mut [Vec<u8>]) {
 }
 
 impl<'a> Generator<'a> {
-    pub(crate) fn new(seed: u64, known: &'a [Known]) -> Self {
+    pub(crate) fn new(seed: u64, known: &'a [KnownCommand]) -> Self {
         Generator { rng: StdRng::seed_from_u64(seed), with_scripts: false, known, last_ms: 0 }
     }
 
     pub(crate) fn case(&mut self, length: usize) -> Case {
         let resp3 = self.rng.random_bool(0.5);
-        // A case stays with few families, so that its commands meet on the same keys.
+        // A case uses only a few command families, so that its commands share keys.
         let families: &[&[Template]] = match self.rng.random_range(0..24) {
             0 => &[templates::STRINGS],
             1 => &[templates::STRINGS, templates::GENERIC],
@@ -213,8 +216,8 @@ impl<'a> Generator<'a> {
             18 => &[templates::BITMAPS, templates::STRINGS, templates::GENERIC],
             19 => &[templates::HYPERLOGLOGS],
             20 => &[templates::HYPERLOGLOGS, templates::BITMAPS, templates::GENERIC],
-            21 => &[templates::PLACES],
-            22 => &[templates::PLACES, templates::ZSETS, templates::GENERIC],
+            21 => &[templates::GEO],
+            22 => &[templates::GEO, templates::ZSETS, templates::GENERIC],
             _ => &[
                 templates::STRINGS,
                 templates::GENERIC,
@@ -226,7 +229,7 @@ impl<'a> Generator<'a> {
                 templates::STREAMS,
                 templates::BITMAPS,
                 templates::HYPERLOGLOGS,
-                templates::PLACES,
+                templates::GEO,
             ],
         };
         let with_transactions = self.rng.random_bool(0.3);
@@ -260,17 +263,18 @@ impl<'a> Generator<'a> {
             })
             .expect("the weights add up");
         let tokens: Vec<&str> = template.text.split_whitespace().collect();
-        let mut words = Vec::new();
-        self.expand(&tokens, &mut words);
-        // A broken HSETEX or HGETEX takes its key for an option in Valkey;
-        // a broken SPOP pops at random, a broken count of random picks could ask for billions;
-        // a broken idle time may be one that has passed on one server and not yet on the other;
-        // a broken BLPOP may wait for ever, a broken HELLO or CLIENT may tell of the process itself;
-        // a broken SETBIT or BITFIELD could make strings of hundreds of megabytes;
-        // a broken PFDEBUG SIMD gets two replies from Valkey.
-        let fragile = std::ptr::eq(family.as_ptr(), templates::BLOCKING.as_ptr())
+        let mut args = Vec::new();
+        self.expand(&tokens, &mut args);
+        // Some commands are unsafe to mutate:
+        // - HSETEX and HGETEX: Valkey may parse the key as an option.
+        // - SPOP would pop at random, and a count of random picks could be in the billions.
+        // - An idle time may have elapsed on one server but not yet on the other.
+        // - BLPOP may block forever, and HELLO or CLIENT may report process details.
+        // - SETBIT and BITFIELD could create strings of hundreds of megabytes.
+        // - PFDEBUG SIMD gets two replies from Valkey.
+        let is_fragile = std::ptr::eq(family.as_ptr(), templates::BLOCKING.as_ptr())
             || matches!(
-                words[0].as_slice(),
+                args[0].as_slice(),
                 b"HELLO"
                     | b"CLIENT"
                     | b"COMMAND"
@@ -292,24 +296,24 @@ impl<'a> Generator<'a> {
                     | b"PFDEBUG"
             )
             || template.rule == Rule::Shape;
-        if !fragile && self.rng.random_bool(0.06) {
-            self.mutate(&mut words);
-            // The servers would choose two ids.
-            if words[0] == b"XADD" {
-                words.iter_mut().filter(|word| *word == b"*").for_each(|word| word.push(b'*'));
+        if !is_fragile && self.rng.random_bool(0.06) {
+            self.mutate(&mut args);
+            // With `*`, the servers would generate different IDs.
+            if args[0] == b"XADD" {
+                args.iter_mut().filter(|arg| *arg == b"*").for_each(|arg| arg.push(b'*'));
             }
         }
-        avoid_quirks(&mut words);
+        avoid_quirks(&mut args);
         if self.rng.random_bool(0.1) {
-            words[0].make_ascii_lowercase();
+            args[0].make_ascii_lowercase();
         }
-        let asks_encoding = template.text.starts_with("OBJECT ENCODING") && self.with_scripts;
-        let rule = if asks_encoding { Rule::EncodingAfterScript } else { template.rule };
-        Command { words, rule }
+        let is_encoding_query = template.text.starts_with("OBJECT ENCODING") && self.with_scripts;
+        let rule = if is_encoding_query { Rule::EncodingAfterScript } else { template.rule };
+        Command { args, rule }
     }
 
-    /// Fills one level of a template; brackets hold a level each.
-    fn expand(&mut self, tokens: &[&str], words: &mut Vec<Vec<u8>>) {
+    /// Expands one nesting level of a template, and recurses into brackets.
+    fn expand(&mut self, tokens: &[&str], args: &mut Vec<Vec<u8>>) {
         let mut index = 0;
         while index < tokens.len() {
             let token = tokens[index];
@@ -319,34 +323,35 @@ impl<'a> Generator<'a> {
                 "{" => "}",
                 "{{" => "}}",
                 _ => {
-                    let word = self.argument(token);
-                    words.push(word);
+                    let arg = self.argument(token);
+                    args.push(arg);
                     index += 1;
                     continue;
                 }
             };
-            let end = matching(tokens, index, token, closing);
+            let end = find_closing_token(tokens, index, token, closing);
             let inside = &tokens[index + 1..end];
             match token {
                 "[" => {
                     if self.rng.random_bool(0.35) {
-                        self.expand(inside, words);
+                        self.expand(inside, args);
                     }
                 }
                 "(" => {
                     let choices = alternatives(inside);
-                    let choice = *choices.choose(&mut self.rng).expect("split gives one or more");
-                    self.expand(choice, words);
+                    let choice =
+                        *choices.choose(&mut self.rng).expect("there is at least one alternative");
+                    self.expand(choice, args);
                 }
                 "{" => {
                     for _ in 0..self.rng.random_range(1..=3) {
-                        self.expand(inside, words);
+                        self.expand(inside, args);
                     }
                 }
-                // Enough to leave the packed encodings.
+                // Enough repetitions to outgrow the compact encodings.
                 _ => {
                     for _ in 0..self.rng.random_range(20..=160) {
-                        self.expand(inside, words);
+                        self.expand(inside, args);
                     }
                 }
             }
@@ -362,7 +367,7 @@ impl<'a> Generator<'a> {
             "#dump" => {
                 let content = PAYLOADS.choose(rng).expect("not empty");
                 let mut payload = [content, &b"\x50\x00"[..]].concat();
-                let checksum = Checksum::of(&payload) ^ u64::from(rng.random_ratio(1, 20));
+                let checksum = Checksum::compute(&payload) ^ u64::from(rng.random_ratio(1, 20));
                 payload.extend_from_slice(&checksum.to_le_bytes());
                 return payload;
             }
@@ -373,7 +378,7 @@ impl<'a> Generator<'a> {
                 1..4 => format!("{}.{}", rng.random_range(-9..99), rng.random_range(0..999)),
                 _ => rng.random_range(-5..30).to_string(),
             },
-            // A count of random picks: a negative one is answered in full, so it stays small.
+            // A count of random picks. A negative count is returned in full, so keep it small.
             "#rnd" => match rng.random_range(0..8) {
                 0 => (*["abc", "-9223372036854775808", "9223372036854775807", ""]
                     .choose(rng)
@@ -389,7 +394,7 @@ impl<'a> Generator<'a> {
                 0 => (*INTEGERS.choose(rng).expect("not empty")).to_owned(),
                 _ => rng.random_range(0..6).to_string(),
             },
-            // A number of entries, some more than the nodes of streams hold.
+            // A number of entries, sometimes more than a stream node holds.
             "#len" => match rng.random_range(0..20) {
                 0 => (*INTEGERS.choose(rng).expect("not empty")).to_owned(),
                 _ => rng.random_range(0..24).to_string(),
@@ -420,14 +425,14 @@ impl<'a> Generator<'a> {
             "#group" => format!("g{}", rng.random_range(0..12) / 5),
             "#consumer" => format!("c{}", rng.random_range(0..4)),
             "#offset" => match rng.random_range(0..12) {
-                // Never a valid offset of hundreds of megabytes: both servers would really allocate it.
+                // Never a valid offset of hundreds of megabytes, which both servers would allocate.
                 0 => (*["-1", "536870912", "9223372036854775807", "abc", "2147483648"]
                     .choose(rng)
                     .expect("not empty"))
                 .to_owned(),
                 _ => rng.random_range(0..40).to_string(),
             },
-            // Far away, so that it does not pass during the run, or long past.
+            // Either far enough in the future not to elapse during the run, or already in the past.
             "#secs" => match rng.random_range(0..16) {
                 0 => (*[
                     "0",
@@ -483,7 +488,7 @@ impl<'a> Generator<'a> {
                     (b'a' + rng.random_range(0..12)) as char
                 ),
             },
-            // The last are of no string that is allowed.
+            // The last two offsets exceed the maximum string size.
             "#bit" => match rng.random_range(0..14) {
                 0 => (*["-1", "abc", "", "01", "4294967296", "9223372036854775807"]
                     .choose(rng)
@@ -510,8 +515,8 @@ impl<'a> Generator<'a> {
                 n if n < 8 => format!("u{}", rng.random_range(1..64)),
                 _ => format!("i{}", rng.random_range(1..65)),
             },
-            // Most places are near each other, so that something is found. They have digits enough to be
-            // no two in the same place: the order of equal distances is not defined.
+            // Most locations are close together, so that searches find some. They have enough
+            // digits to be distinct, because the order of equal distances is undefined.
             "#lon" => match rng.random_range(0..30) {
                 0 => (*["180.0001", "-180.0001", "abc", "", "nan", "inf", "1e400"]
                     .choose(rng)
@@ -552,19 +557,22 @@ impl<'a> Generator<'a> {
         text.into_bytes()
     }
 
-    /// A key of the family, now and then of another one so that types are wrong.
+    /// Returns a key of the token's type, or occasionally of another type to provoke WRONGTYPE.
     fn key(&mut self, token: &str) -> Vec<u8> {
         let family = match token {
-            // A set or a sorted set: the commands that read both.
+            // A set or a sorted set, for commands that accept both.
             "$u" => *["t", "z", "z"].choose(&mut self.rng).expect("not empty"),
             "$k" => *["s", "s", "l", "l", "h", "h", "t", "t", "z", "z", "m", "m", "b", "p", "g"]
                 .choose(&mut self.rng)
                 .expect("not empty"),
-            // Members of one score: only these have an order that ranges by member are defined on.
+            // Sorted sets whose members all have the same score. Lexicographic ranges are defined
+            // only on these.
             "$x" => "x",
-            // Short strings: LCS takes the product of two lengths, and a debug build its time.
+            // Short strings, because LCS takes time proportional to the product of both lengths,
+            // and debug builds are slow.
             "$c" => "c",
-            // Lists and sets that nearly always hold numbers alone, so that they can be sorted by them.
+            // Lists and sets that nearly always hold only numbers, so that they can be sorted
+            // numerically.
             "$n" => "n",
             "$q" => "q",
             own if self.rng.random_bool(0.96) => &own[1..],
@@ -593,34 +601,34 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Breaks a request: what must be refused is refused alike.
-    fn mutate(&mut self, words: &mut Vec<Vec<u8>>) {
-        let at = self.rng.random_range(0..words.len());
+    /// Corrupts a request, to check that both servers reject it in the same way.
+    fn mutate(&mut self, args: &mut Vec<Vec<u8>>) {
+        let at = self.rng.random_range(0..args.len());
         match self.rng.random_range(0..5) {
-            0 if words.len() > 1 => {
-                words.remove(at.max(1));
+            0 if args.len() > 1 => {
+                args.remove(at.max(1));
             }
-            1 => words.insert(at.max(1), words[at].clone()),
-            2 if at > 0 => words[at] = self.value(),
-            3 if at > 1 => words.swap(at, at - 1),
+            1 => args.insert(at.max(1), args[at].clone()),
+            2 if at > 0 => args[at] = self.value(),
+            3 if at > 1 => args.swap(at, at - 1),
             _ => {
                 let junk = self.value();
-                words.push(junk);
+                args.push(junk);
             }
         }
     }
 
     fn wrong_arity(&mut self) -> Command {
         let known = self.known.choose(&mut self.rng).expect("the table is not empty").clone();
-        let mut words: Vec<Vec<u8>> =
-            known.name.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+        let mut args: Vec<Vec<u8>> =
+            known.name.split(' ').map(|arg| arg.as_bytes().to_vec()).collect();
         let bare = templates::NEVER_BARE.contains(&known.name.as_str())
-            || known.arity.abs() <= words.len() as i64;
-        let wanted = if bare {
-            // A few words too many, which only an exact arity refuses.
+            || known.arity.abs() <= args.len() as i64;
+        let arg_count = if bare {
+            // Use too many arguments, which only a fixed arity rejects.
             if known.arity < 0 {
                 return Command {
-                    words: vec![b"PING".to_vec(), b"1".to_vec(), b"2".to_vec()],
+                    args: vec![b"PING".to_vec(), b"1".to_vec(), b"2".to_vec()],
                     rule: Rule::Exact,
                 };
             }
@@ -630,20 +638,20 @@ impl<'a> Generator<'a> {
         } else {
             known.arity.abs() - 1
         };
-        while (words.len() as i64) < wanted {
-            words.push(b"1".to_vec());
+        while (args.len() as i64) < arg_count {
+            args.push(b"1".to_vec());
         }
-        Command { words, rule: Rule::Exact }
+        Command { args, rule: Rule::Exact }
     }
 
     fn transaction(&mut self, families: &[&[Template]], commands: &mut Vec<Command>) {
         let plain = |text: &str| Command {
-            words: text.split(' ').map(|word| word.as_bytes().to_vec()).collect(),
+            args: text.split(' ').map(|arg| arg.as_bytes().to_vec()).collect(),
             rule: Rule::Exact,
         };
         if self.rng.random_bool(0.3) {
             let mut watch = plain("WATCH");
-            watch.words.push(self.key("$k"));
+            watch.args.push(self.key("$k"));
             commands.push(watch);
             if self.rng.random_bool(0.5) {
                 commands.push(self.command(families));
@@ -678,14 +686,16 @@ impl<'a> Generator<'a> {
         let (body, rule, rest) = match self.rng.random_range(0..10) {
             0..4 => {
                 let body = *templates::SCRIPTS.choose(&mut self.rng).expect("not empty");
-                // A table with string keys has no order in Lua, and scripts that may return one say so.
+                // A Lua table with string keys is unordered, so ignore the order for scripts that
+                // may return one.
                 let rule = if body.contains("HGETALL") { Rule::Pairs } else { Rule::Exact };
                 (body, rule, None)
             }
             _ => {
                 let mut inner = self.command(families);
-                // From a script, Valkey does not always turn what MSETNX stores into an integer.
-                while inner.words[0].eq_ignore_ascii_case(b"MSETNX") {
+                // When called from a script, Valkey's MSETNX does not always use the integer
+                // encoding.
+                while inner.args[0].eq_ignore_ascii_case(b"MSETNX") {
                     inner = self.command(families);
                 }
                 let body = if self.rng.random_bool(0.5) {
@@ -698,29 +708,29 @@ impl<'a> Generator<'a> {
                     Rule::PairsIfTable => Rule::Pairs,
                     other => other,
                 };
-                (body, rule, Some(inner.words))
+                (body, rule, Some(inner.args))
             }
         };
         let name = if self.rng.random_bool(0.15) { "EVAL_RO" } else { "EVAL" };
-        let mut words = vec![name.as_bytes().to_vec(), body.as_bytes().to_vec()];
+        let mut args = vec![name.as_bytes().to_vec(), body.as_bytes().to_vec()];
         match rest {
             Some(inner) => {
-                words.push(b"0".to_vec());
-                words.extend(inner);
+                args.push(b"0".to_vec());
+                args.extend(inner);
             }
             None => {
-                words.push(b"1".to_vec());
+                args.push(b"1".to_vec());
                 let key = self.key("$k");
-                words.push(key);
+                args.push(key);
                 let value = self.value();
-                words.push(value);
+                args.push(value);
             }
         }
-        Command { words, rule }
+        Command { args, rule }
     }
 }
 
-fn matching(tokens: &[&str], open: usize, opening: &str, closing: &str) -> usize {
+fn find_closing_token(tokens: &[&str], open: usize, opening: &str, closing: &str) -> usize {
     let mut depth = 0;
     for (index, token) in tokens.iter().enumerate().skip(open) {
         if *token == opening {

@@ -1,4 +1,4 @@
-//! The hit ratio of a full cache beside Valkey's, at the same number of keys.
+//! Compares the hit ratio of a full cache with Valkey's, at the same number of keys.
 //!
 //! Both servers get the same requests in lockstep, so they see the same LRU clock however slow the
 //! machine is. A miss is followed by a write. The two servers need different amounts of memory for
@@ -18,9 +18,9 @@ use super::first_seed;
 use crate::eviction::{call, info, pipeline};
 use crate::support::{Client, Reply, Server};
 
-/// Keys in a full cache, and keys that are requested.
+/// The number of keys in a full cache, and the number of distinct keys that are requested.
 const CAPACITY: usize = 1000;
-const UNIVERSE: usize = 4000;
+const DISTINCT_KEYS: usize = 4000;
 
 const ROUNDS: usize = 400;
 /// Rounds that are not counted, while the cache and its limit settle.
@@ -30,9 +30,9 @@ const ROUND_REQUESTS: usize = 100;
 const ROUND_TIME: Duration = Duration::from_millis(30);
 
 const VALUE_BYTES: usize = 1000;
-/// In percentage points.
+/// Allowed shortfall of the hit ratio, in percentage points.
 const TOLERANCE: f64 = 1.0;
-/// Combinations that run at the same time.
+/// Number of combinations that run at the same time.
 const PARALLEL: usize = 7;
 
 const POLICIES: [&str; 7] = [
@@ -79,10 +79,10 @@ impl Distribution {
     fn key(self, rng: &mut StdRng, round: usize) -> String {
         let rank = match self {
             Self::MovingHotSet if rng.random_ratio(9, 10) => {
-                (round * 2 + rng.random_range(0..CAPACITY / 2)) % UNIVERSE
+                (round * 2 + rng.random_range(0..CAPACITY / 2)) % DISTINCT_KEYS
             }
-            Self::MovingHotSet | Self::Uniform => rng.random_range(0..UNIVERSE),
-            _ => (UNIVERSE as f64).powf(rng.random()) as usize,
+            Self::MovingHotSet | Self::Uniform => rng.random_range(0..DISTINCT_KEYS),
+            _ => (DISTINCT_KEYS as f64).powf(rng.random()) as usize,
         };
         match (self, rank < CAPACITY / 4) {
             (Self::ColdTag, false) | (Self::HotTag, true) => format!("{{tag}}:{rank}"),
@@ -116,16 +116,17 @@ impl Cache {
         call(&mut this.client, &format!("CONFIG SET maxmemory-policy {}", workload.policy));
         // Decay happens when the minute changes, which may fall between the two servers' rounds.
         call(&mut this.client, "CONFIG SET lfu-decay-time 0 maxmemory-eviction-tenacity 100");
-        let keys: Vec<String> = (0..CAPACITY).map(|n| format!("key:{}", UNIVERSE - n)).collect();
+        let keys: Vec<String> =
+            (0..CAPACITY).map(|n| format!("key:{}", DISTINCT_KEYS - n)).collect();
         this.write(&keys, 0);
         this.maxmemory = info(&mut this.client, "used_memory") as i64;
         this
     }
 
-    /// A few keys at a time, so that the request buffers stay small.
+    /// Writes the keys in small batches, so that the request buffers stay small.
     fn write(&mut self, keys: &[String], round: usize) {
         let (value, at) = ("v".repeat(VALUE_BYTES), (4_000_000_000 + round).to_string());
-        let (name, rest) = self.workload.write.split_first().expect("it has a name");
+        let (name, rest) = self.workload.write.split_first().expect("the command has a name");
         for keys in keys.chunks(12) {
             let mut commands = Vec::new();
             for key in keys {
@@ -146,16 +147,16 @@ impl Cache {
         let missed = || keys.iter().zip(&replies).filter(|(_, reply)| **reply == Reply::Int(0));
         let distinct: BTreeSet<&String> = missed().map(|(key, _)| key).collect();
         self.write(&distinct.into_iter().cloned().collect::<Vec<_>>(), round);
-        let Reply::Int(held) = self.client.call(&["DBSIZE"]) else { panic!("not a number") };
-        self.maxmemory += (CAPACITY as i64 - held) * VALUE_BYTES as i64 / 2;
+        let Reply::Int(key_count) = self.client.call(&["DBSIZE"]) else { panic!("not a number") };
+        self.maxmemory += (CAPACITY as i64 - key_count) * VALUE_BYTES as i64 / 2;
         call(&mut self.client, &format!("CONFIG SET maxmemory {}", self.maxmemory));
         if round >= WARM_UP_ROUNDS {
             self.hits += keys.len() - missed().count();
-            self.keys += held as usize;
+            self.keys += key_count as usize;
         }
     }
 
-    /// The hit ratio in percent, and the mean number of keys.
+    /// Returns the hit ratio in percent and the mean number of keys.
     fn result(&self) -> (f64, usize) {
         let rounds = ROUNDS - WARM_UP_ROUNDS;
         (100.0 * self.hits as f64 / (rounds * ROUND_REQUESTS) as f64, self.keys / rounds)
@@ -187,7 +188,8 @@ fn run(reference: &Path, workload: Workload, seed: u64) -> Option<String> {
 #[test]
 #[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
 fn hit_ratios_agree_against_reference() {
-    let reference = std::env::var_os("TSUBAME_REFERENCE").expect("it names a valkey-server");
+    let reference = std::env::var_os("TSUBAME_REFERENCE")
+        .expect("TSUBAME_REFERENCE must name a valkey-server binary");
     let (reference, seed) = (&PathBuf::from(reference), first_seed());
     println!("seed {seed}");
     let workload = |policy: usize, kind: usize, distribution: usize| {
@@ -210,7 +212,9 @@ fn hit_ratios_agree_against_reference() {
                 scope.spawn(move || run(reference, workload, seed))
             };
             let runs: Vec<_> = group.iter().map(start).collect();
-            failures.extend(runs.into_iter().filter_map(|run| run.join().expect("it ran")));
+            failures.extend(
+                runs.into_iter().filter_map(|run| run.join().expect("a workload thread panicked")),
+            );
         });
     }
     assert!(failures.is_empty(), "{failures:#?}");

@@ -1,36 +1,40 @@
-//! One random script to two servers, and their replies, events and counts compared.
+//! The differential test: sends the same random commands to two servers and compares their replies,
+//! keyspace events and counters.
 //!
-//! The candidate is the server under test, the reference is named by `TSUBAME_REFERENCE` (Valkey 9.1).
-//! Another test compares what both tell their replicas and AOF of it (`stream`).
-//! `TSUBAME_DIFF_STEPS` is the number of commands, `TSUBAME_DIFF_SEED` the first seed (a number, or `random`),
-//! `TSUBAME_DIFF_FAILURES` how many different commands may fail before the run stops. A failing case
-//! is shrunk to the few commands that still show the difference.
+//! The candidate is the server under test. `TSUBAME_REFERENCE` names the reference binary (Valkey
+//! 9.1). The `propagation` module compares what both servers write to replicas and the AOF. A
+//! failing case is shrunk to the few commands that still show the difference.
+//!
+//! * `TSUBAME_DIFF_STEPS`: the number of commands.
+//! * `TSUBAME_DIFF_SEED`: the first seed, a number or `random`.
+//! * `TSUBAME_DIFF_FAILURES`: how many distinct commands may fail before the run stops.
 
-mod access;
+mod acl;
 mod compare;
 mod generate;
 mod hit_ratio;
+mod key_access;
 mod observe;
+mod propagation;
 mod shrink;
-mod stream;
 mod templates;
-mod users;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use self::generate::{Case, Command, Generator, Known};
+use self::generate::{Case, Command, Generator, KnownCommand};
 use self::observe::Observer;
 use self::templates::Rule;
 use crate::support::{Client, Reply, Server, encode};
 
 const CASE_COMMANDS: usize = 150;
-/// Requests in flight: far fewer bytes than the socket buffers hold, so neither side waits for the other.
+/// Number of requests in flight. They are far smaller than the socket buffers, so neither side
+/// blocks.
 const CHUNK_COMMANDS: usize = 40;
-/// Valkey looks at timeouts as often as its timer fires: at 10 Hz every BLPOP of the run would take 100 ms.
-/// Streams have small nodes, which show in what is trimmed.
+/// Valkey checks timeouts on its timer, so at 10 Hz every BLPOP would take 100 ms. Small stream
+/// nodes make approximate trimming observable.
 const OPTIONS: &[&str] = &[
     "--hz",
     "500",
@@ -42,10 +46,11 @@ const OPTIONS: &[&str] = &[
     "5",
 ];
 const STEPS_DEFAULT: usize = 100_000;
-const SHRINK_FOR: Duration = Duration::from_secs(6);
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Commands of the table that this server does not have yet; each leaves this list when it lands.
-const LATER: &[&str] = &[
+/// Commands of the reference table that are left out of the arity and metadata checks. Remove an
+/// entry once the command matches the reference.
+const EXCLUDED: &[&str] = &[
     "MIGRATE",
     "WAIT",
     "WAITAOF",
@@ -57,8 +62,9 @@ const LATER: &[&str] = &[
     "CLIENT GETREDIR",
     "SCRIPT DEBUG",
 ];
-/// What COMMAND tells of these differs: they lack one of those subcommands, or have options of Redis 8.2.
-const PARTIAL: &[&str] = &["CLIENT", "SCRIPT", "XADD", "XTRIM"];
+/// Commands whose COMMAND metadata differs: they have an excluded subcommand, or options from Redis
+/// 8.2.
+const METADATA_DIFFERS: &[&str] = &["CLIENT", "SCRIPT", "XADD", "XTRIM"];
 const GROUPS: &[&str] = &[
     "string",
     "bitmap",
@@ -77,7 +83,7 @@ const GROUPS: &[&str] = &[
     "stream",
 ];
 
-fn known() -> Vec<Known> {
+fn known_commands() -> Vec<KnownCommand> {
     let table = include_str!("../../data/commands-valkey-9.1.2.tsv");
     table
         .lines()
@@ -85,41 +91,43 @@ fn known() -> Vec<Known> {
         .filter_map(|line| {
             let columns: Vec<&str> = line.split('\t').collect();
             let (name, arity, group) = (columns[0], columns[2], columns[9]);
-            let later = PARTIAL.contains(&name)
-                || LATER
+            let excluded = METADATA_DIFFERS.contains(&name)
+                || EXCLUDED
                     .iter()
-                    .any(|later| name == *later || name.starts_with(&format!("{later} ")));
+                    .any(|excluded| name == *excluded || name.starts_with(&format!("{excluded} ")));
             let arity = arity.parse().expect("the table has an arity in every row");
-            (GROUPS.contains(&group) && !later).then(|| Known { name: name.to_uppercase(), arity })
+            (GROUPS.contains(&group) && !excluded)
+                .then(|| KnownCommand { name: name.to_uppercase(), arity })
         })
         .collect()
 }
 
-/// The two servers. One that ended is started again, so that a crash is one mismatch and not the rest of them.
-struct Pair {
+/// The two servers. A server that exits is restarted, so that a crash counts as a single mismatch.
+struct ServerPair {
     reference_binary: PathBuf,
-    /// What the reference is told beside `OPTIONS`.
+    /// Options for the reference in addition to `OPTIONS`.
     reference_options: &'static [&'static str],
     candidate: Server,
     reference: Server,
 }
 
-impl Pair {
+impl ServerPair {
     fn start(reference_options: &'static [&'static str]) -> Self {
         let binary = std::env::var_os("TSUBAME_REFERENCE");
-        let reference_binary = PathBuf::from(binary.expect("it names a valkey-server"));
+        let reference_binary =
+            PathBuf::from(binary.expect("TSUBAME_REFERENCE must name a valkey-server binary"));
         let candidate = Server::start(OPTIONS);
         let options = [OPTIONS, reference_options].concat();
         let reference = Server::start_binary(&reference_binary, &options);
-        Pair { reference_binary, reference_options, candidate, reference }
+        ServerPair { reference_binary, reference_options, candidate, reference }
     }
 
-    fn revive(&mut self) {
-        if self.candidate.has_ended() {
-            println!("the candidate ended; its log:\n{}", self.candidate.log());
+    fn restart_if_exited(&mut self) {
+        if self.candidate.has_exited() {
+            println!("the candidate exited; its log:\n{}", self.candidate.log());
             self.candidate = Server::start(OPTIONS);
         }
-        if self.reference.has_ended() {
+        if self.reference.has_exited() {
             let options = [OPTIONS, self.reference_options].concat();
             self.reference = Server::start_binary(&self.reference_binary, &options);
         }
@@ -134,12 +142,12 @@ struct Mismatch {
     reference: String,
 }
 
-/// One connection of a case.
-struct Side {
+/// The connection to one server during a case.
+struct Connection {
     client: Client,
 }
 
-impl Side {
+impl Connection {
     fn open(port: u16, resp3: bool) -> io::Result<Self> {
         let mut client = Client::connect(port)?;
         client.send(&["FLUSHALL"])?;
@@ -150,10 +158,11 @@ impl Side {
             client.send(&["HELLO", "3"])?;
             client.read()?;
         }
-        Ok(Side { client })
+        Ok(Connection { client })
     }
 
-    /// Replies to as many requests as the server answered; `Err` in the last place if it stopped.
+    /// Sends `request` and reads up to `count` replies. The last element is `Err` if the connection
+    /// failed.
     fn exchange(&mut self, request: &[u8], count: usize) -> Vec<Result<Reply, String>> {
         let mut replies = Vec::with_capacity(count);
         if let Err(error) = self.client.send_raw(request) {
@@ -171,14 +180,15 @@ impl Side {
     }
 }
 
-/// Sends a case to both servers and tells in what they differ, if they do.
-type RunCase<'a> = dyn FnMut(&mut Pair, &Case) -> Option<Mismatch> + 'a;
+/// Runs a case on both servers and returns the first mismatch, if any.
+type RunCase<'a> = dyn FnMut(&mut ServerPair, &Case) -> Option<Mismatch> + 'a;
 
-/// Sends a case to both servers; `None` if they agree to its end.
-fn run_case(pair: &mut Pair, case: &Case) -> Option<Mismatch> {
-    pair.revive();
-    let open =
-        |port| Side::open(port, case.resp3).map_err(|error| format!("(no connection: {error})"));
+/// Runs a case on both servers. Returns `None` if they agree throughout.
+fn run_case(pair: &mut ServerPair, case: &Case) -> Option<Mismatch> {
+    pair.restart_if_exited();
+    let open = |port| {
+        Connection::open(port, case.resp3).map_err(|error| format!("(no connection: {error})"))
+    };
     let (mut candidate, mut reference) =
         match (open(pair.candidate.port), open(pair.reference.port)) {
             (Ok(candidate), Ok(reference)) => (candidate, reference),
@@ -189,54 +199,53 @@ fn run_case(pair: &mut Pair, case: &Case) -> Option<Mismatch> {
                 return Some(Mismatch { index: 0, candidate: String::new(), reference });
             }
         };
-    let observers = Observer::begin(pair.candidate.port)
-        .and_then(|ours| Ok((ours, Observer::begin(pair.reference.port)?)));
+    let observers = Observer::start(pair.candidate.port)
+        .and_then(|ours| Ok((ours, Observer::start(pair.reference.port)?)));
     let mut queued = Vec::new();
     let mut inside_multi = false;
     for (chunk_number, chunk) in case.commands.chunks(CHUNK_COMMANDS).enumerate() {
         let mut request = Vec::new();
-        // Which replies of the chunk tell the encoding for the command after them.
+        // For each reply, the offset of its command in the chunk. `None` marks an OBJECT ENCODING
+        // probe for the next command.
         let mut plan: Vec<Option<usize>> = Vec::new();
         for (offset, command) in chunk.iter().enumerate() {
-            let name = command.words[0].to_ascii_uppercase();
+            let name = command.args[0].to_ascii_uppercase();
             let by_encoding = matches!(command.rule, Rule::MultisetIfTable | Rule::PairsIfTable);
-            if by_encoding && !inside_multi && command.words.len() > 1 {
-                encode(&mut request, &[b"OBJECT".as_slice(), b"ENCODING", &command.words[1]]);
+            if by_encoding && !inside_multi && command.args.len() > 1 {
+                encode(&mut request, &[b"OBJECT".as_slice(), b"ENCODING", &command.args[1]]);
                 plan.push(None);
             }
-            encode(&mut request, &command.words);
+            encode(&mut request, &command.args);
             plan.push(Some(offset));
             match name.as_slice() {
-                b"MULTI" if command.words.len() == 1 => inside_multi = true,
-                // With an argument too many it is an error that ends the transaction all the same.
+                b"MULTI" if command.args.len() == 1 => inside_multi = true,
+                // With an extra argument, EXEC fails but still ends the transaction.
                 b"EXEC" => inside_multi = false,
-                b"DISCARD" if command.words.len() == 1 => inside_multi = false,
+                b"DISCARD" if command.args.len() == 1 => inside_multi = false,
                 _ => {}
             }
         }
         let ours = candidate.exchange(&request, plan.len());
         let theirs = reference.exchange(&request, plan.len());
         let mut table_encoded = false;
-        for (place, step) in plan.iter().enumerate() {
-            let missing = || Err("(the connection was closed before)".to_owned());
-            let ours = ours.get(place).cloned().unwrap_or_else(missing);
-            let theirs = theirs.get(place).cloned().unwrap_or_else(missing);
+        for (position, step) in plan.iter().enumerate() {
+            let missing = || Err("(the connection was already closed)".to_owned());
+            let ours = ours.get(position).cloned().unwrap_or_else(missing);
+            let theirs = theirs.get(position).cloned().unwrap_or_else(missing);
             let Some(offset) = step else {
                 table_encoded = theirs == Ok(Reply::Bulk(b"hashtable".to_vec()));
                 continue;
             };
             let command = &chunk[*offset];
-            let rule = rule_now(command.rule, table_encoded, &theirs);
-            let same = match (&ours, &theirs) {
-                (Ok(ours), Ok(theirs)) => {
-                    agree_after_exec(command, rule, &mut queued, ours, theirs)
-                }
+            let rule = resolve_rule(command.rule, table_encoded, &theirs);
+            let is_same = match (&ours, &theirs) {
+                (Ok(ours), Ok(theirs)) => replies_agree(command, rule, &mut queued, ours, theirs),
                 _ => false,
             };
-            if !same {
+            if !is_same {
                 let show = |reply: &Result<Reply, String>| match reply {
                     Ok(reply) => reply.to_string(),
-                    Err(why) => why.clone(),
+                    Err(error) => error.clone(),
                 };
                 let index = chunk_number * CHUNK_COMMANDS + offset;
                 return Some(Mismatch { index, candidate: show(&ours), reference: show(&theirs) });
@@ -244,14 +253,15 @@ fn run_case(pair: &mut Pair, case: &Case) -> Option<Mismatch> {
             table_encoded = false;
         }
     }
-    let seen = observers.and_then(|(ours, theirs)| Ok((ours.end()?, theirs.end()?)));
-    let (ours, theirs) = seen.unwrap_or_else(|error| (vec![error.to_string()], Vec::new()));
-    let (candidate, reference) = observe::difference(&ours, &theirs)?;
+    let observed = observers.and_then(|(ours, theirs)| Ok((ours.finish()?, theirs.finish()?)));
+    let (ours, theirs) = observed.unwrap_or_else(|error| (vec![error.to_string()], Vec::new()));
+    let (candidate, reference) = observe::first_difference(&ours, &theirs)?;
     Some(Mismatch { index: case.commands.len() - 1, candidate, reference })
 }
 
-/// What `…IfTable` means for this reply. Inside MULTI the encoding is not known in time.
-fn rule_now(rule: Rule, table_encoded: bool, theirs: &Result<Reply, String>) -> Rule {
+/// Resolves the `…IfTable` rules for this reply. Inside MULTI the encoding is not known in advance,
+/// so the order is ignored.
+fn resolve_rule(rule: Rule, table_encoded: bool, theirs: &Result<Reply, String>) -> Rule {
     let queued = *theirs == Ok(Reply::Simple(b"QUEUED".to_vec()));
     match rule {
         Rule::MultisetIfTable if table_encoded || queued => Rule::Multiset,
@@ -260,15 +270,16 @@ fn rule_now(rule: Rule, table_encoded: bool, theirs: &Result<Reply, String>) -> 
     }
 }
 
-/// Compares, and for EXEC compares every reply under the rule of the command that was queued.
-fn agree_after_exec(
+/// Compares two replies. Each element of an EXEC reply is compared under the rule of its queued
+/// command.
+fn replies_agree(
     command: &Command,
     rule: Rule,
     queued: &mut Vec<Rule>,
     ours: &Reply,
     theirs: &Reply,
 ) -> bool {
-    let name = command.words[0].to_ascii_uppercase();
+    let name = command.args[0].to_ascii_uppercase();
     if *theirs == Reply::Simple(b"QUEUED".to_vec()) {
         queued.push(rule);
         return ours == theirs;
@@ -289,24 +300,24 @@ fn agree_after_exec(
     compare::agree(rule, ours, theirs)
 }
 
-/// A request as redis-cli would take it.
-fn as_line(command: &Command) -> String {
-    let quote = |word: &Vec<u8>| {
-        let plain = !word.is_empty()
-            && word.iter().all(|byte| byte.is_ascii_graphic() && !b"\"'\\".contains(byte));
-        let text = if word.len() > 400 { &word[..400] } else { word };
-        let cut =
-            if word.len() > 400 { format!("...({} bytes)", word.len()) } else { String::new() };
-        if plain {
-            format!("{}{cut}", String::from_utf8_lossy(text))
+/// Formats a command in redis-cli syntax.
+fn format_command(command: &Command) -> String {
+    let quote = |arg: &Vec<u8>| {
+        let is_plain = !arg.is_empty()
+            && arg.iter().all(|byte| byte.is_ascii_graphic() && !b"\"'\\".contains(byte));
+        let text = if arg.len() > 400 { &arg[..400] } else { arg };
+        let truncated =
+            if arg.len() > 400 { format!("...({} bytes)", arg.len()) } else { String::new() };
+        if is_plain {
+            format!("{}{truncated}", String::from_utf8_lossy(text))
         } else {
-            format!("\"{}{cut}\"", text.escape_ascii().to_string().replace("\\'", "'"))
+            format!("\"{}{truncated}\"", text.escape_ascii().to_string().replace("\\'", "'"))
         }
     };
-    command.words.iter().map(quote).collect::<Vec<_>>().join(" ")
+    command.args.iter().map(quote).collect::<Vec<_>>().join(" ")
 }
 
-fn number_from(name: &str, default: usize) -> usize {
+fn env_number(name: &str, default: usize) -> usize {
     match std::env::var(name) {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} must be a number")),
         Err(_) => default,
@@ -324,16 +335,16 @@ fn first_seed() -> u64 {
 #[test]
 #[ignore = "needs a reference server in TSUBAME_REFERENCE; scripts/test runs it"]
 fn replies_agree_against_reference() {
-    compare(Pair::start(&[]), STEPS_DEFAULT, &mut run_case);
+    run_cases(ServerPair::start(&[]), STEPS_DEFAULT, &mut run_case);
 }
 
-/// Sends cases to both servers until `run` has found as many differences as may be, or enough were sent.
-fn compare(mut pair: Pair, steps: usize, run: &mut RunCase<'_>) {
-    let steps = number_from("TSUBAME_DIFF_STEPS", steps);
-    let failures_max = number_from("TSUBAME_DIFF_FAILURES", 1);
+/// Runs cases on both servers until enough commands were sent or the failure limit is reached.
+fn run_cases(mut pair: ServerPair, steps: usize, run: &mut RunCase<'_>) {
+    let steps = env_number("TSUBAME_DIFF_STEPS", steps);
+    let failures_max = env_number("TSUBAME_DIFF_FAILURES", 1);
     let first_seed = first_seed();
-    let known = known();
-    assert!(known.len() > 150, "the table of commands was read");
+    let known = known_commands();
+    assert!(known.len() > 150, "the command table is incomplete");
     let started = Instant::now();
     let (mut sent, mut seed) = (0, first_seed);
     let mut failures = BTreeSet::new();
@@ -353,9 +364,9 @@ fn compare(mut pair: Pair, steps: usize, run: &mut RunCase<'_>) {
     );
 }
 
-/// Shrinks a failing case and prints it, once per command.
+/// Shrinks a failing case and prints it, at most once per command name.
 fn report(
-    pair: &mut Pair,
+    pair: &mut ServerPair,
     run: &mut RunCase<'_>,
     seed: u64,
     case: &Case,
@@ -363,10 +374,10 @@ fn report(
     failures: &mut BTreeSet<String>,
 ) {
     let name = |command: &Command| {
-        let first = String::from_utf8_lossy(&command.words[0]).to_uppercase();
-        // A script that only forwards counts as what it forwards.
-        match (first.as_str(), command.words.get(3)) {
-            ("EVAL" | "EVAL_RO", Some(inner)) if command.words[2] == b"0" => {
+        let first = String::from_utf8_lossy(&command.args[0]).to_uppercase();
+        // A script that only forwards a command is named after that command.
+        match (first.as_str(), command.args.get(3)) {
+            ("EVAL" | "EVAL_RO", Some(inner)) if command.args[2] == b"0" => {
                 format!("{first} of {}", String::from_utf8_lossy(inner).to_uppercase())
             }
             _ => first,
@@ -375,11 +386,12 @@ fn report(
     if failures.contains(&name(&case.commands[mismatch.index])) {
         return;
     }
-    let deadline = Instant::now() + SHRINK_FOR;
+    let deadline = Instant::now() + SHRINK_TIMEOUT;
     let head = Case { resp3: case.resp3, commands: case.commands[..=mismatch.index].to_vec() };
-    let small = shrink::shrink(head, |case| Instant::now() < deadline && run(pair, case).is_some());
-    let (shown, mismatch) = match run(pair, &small) {
-        Some(mismatch) => (&small, mismatch),
+    let shrunk =
+        shrink::shrink(head, |case| Instant::now() < deadline && run(pair, case).is_some());
+    let (shown, mismatch) = match run(pair, &shrunk) {
+        Some(mismatch) => (&shrunk, mismatch),
         None => (case, mismatch.clone()),
     };
     if !failures.insert(name(&shown.commands[mismatch.index])) {
@@ -387,12 +399,12 @@ fn report(
     }
     println!("\nseed {seed}, RESP{}:", if case.resp3 { 3 } else { 2 });
     for command in &shown.commands[..=mismatch.index] {
-        println!("    {}", as_line(command));
+        println!("    {}", format_command(command));
     }
-    let cut = |text: &str| text.chars().take(600).collect::<String>();
+    let truncate = |text: &str| text.chars().take(600).collect::<String>();
     println!(
         "  candidate: {}\n  reference: {}",
-        cut(&mismatch.candidate),
-        cut(&mismatch.reference)
+        truncate(&mismatch.candidate),
+        truncate(&mismatch.reference)
     );
 }

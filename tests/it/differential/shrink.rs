@@ -1,16 +1,17 @@
-//! Delta debugging: the fewest commands of a case that still fail.
+//! Delta debugging: reduces a failing case to a minimal set of commands.
 
 use super::generate::Case;
 
-/// Removes ever smaller runs of commands while `fails` says that the rest still fails.
+/// Removes progressively smaller chunks of commands, as long as `fails` reports that the rest still
+/// fails.
 pub(crate) fn shrink(case: Case, mut fails: impl FnMut(&Case) -> bool) -> Case {
     let mut best = case;
-    let mut run = best.commands.len().div_ceil(2);
-    while run > 0 {
+    let mut chunk_len = best.commands.len().div_ceil(2);
+    while chunk_len > 0 {
         let mut removed = false;
         let mut start = 0;
         while start < best.commands.len() {
-            let end = (start + run).min(best.commands.len());
+            let end = (start + chunk_len).min(best.commands.len());
             let mut candidate = best.clone();
             candidate.commands.drain(start..end);
             if !candidate.commands.is_empty() && fails(&candidate) {
@@ -20,11 +21,11 @@ pub(crate) fn shrink(case: Case, mut fails: impl FnMut(&Case) -> bool) -> Case {
                 start = end;
             }
         }
-        // At single commands, go round until nothing more can go.
-        if run == 1 && !removed {
+        // At chunk size 1, repeat until no command can be removed.
+        if chunk_len == 1 && !removed {
             break;
         }
-        run = if run == 1 { 1 } else { run.div_ceil(2) };
+        chunk_len = if chunk_len == 1 { 1 } else { chunk_len.div_ceil(2) };
     }
     best
 }
@@ -36,15 +37,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_commands_that_matter_stay() {
+    fn shrink_keeps_only_the_required_commands() {
         let command = |number: usize| Command {
-            words: vec![number.to_string().into_bytes()],
+            args: vec![number.to_string().into_bytes()],
             rule: Rule::Exact,
         };
         let case = Case { resp3: false, commands: (0..97).map(command).collect() };
         let needed = [command(13), command(14), command(80)];
-        let small =
+        let shrunk =
             shrink(case, |case| needed.iter().all(|command| case.commands.contains(command)));
-        assert_eq!(small.commands, needed);
+        assert_eq!(shrunk.commands, needed);
     }
 }

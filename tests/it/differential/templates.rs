@@ -1,37 +1,40 @@
-//! What the generator can say: one template per command and form, with its weight and how its reply is
-//! compared.
+//! Templates for the generator: one per command and form, with a weight and a comparison rule.
 //!
-//! A template is words divided by blanks. `[ … ]` is optional, `( … | … )` is a choice, `{ … }` repeats
-//! once to a few times; words that begin with `$` are keys, with `#` other arguments (see
-//! `generate::Generator::argument`). Anything else is sent as it stands.
+//! A template is a list of tokens separated by spaces. `[ … ]` is optional, `( … | … )` is a
+//! choice, `{ … }` repeats one to three times, and `{{ … }}` repeats many times. Tokens that start
+//! with `$` are keys, and those that start with `#` are other arguments (see
+//! `generate::Generator::argument`). Anything else is sent literally.
 
-/// How two servers' replies to a command are compared. Anything but `Exact` needs its reason here.
+/// How two servers' replies to a command are compared. Every rule other than `Exact` must state its
+/// reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
     Exact,
     /// The order of a reply from a hash table is unspecified, so its elements are a multiset.
     Multiset,
-    /// The same, where RESP2 sends a map as a flat array: pairs are a multiset.
+    /// Like `Multiset`, but for pairs. RESP2 sends a map as a flat array.
     Pairs,
-    /// `Multiset` if the key (argument 1) is table-encoded, else `Exact`: packed values keep an order.
+    /// `Multiset` if the key (argument 1) has the hashtable encoding, otherwise `Exact`. Compact
+    /// encodings preserve order.
     MultisetIfTable,
     PairsIfTable,
-    /// An encoding in a case with scripts, from which Valkey stores a number as `int` or `embstr`
-    /// depending on which of its cached argument objects it had at hand.
+    /// OBJECT ENCODING in a case with scripts. Valkey stores a number from a script as `int` or
+    /// `embstr`, depending on which cached argument object it reuses.
     EncodingAfterScript,
-    /// A cursor, then elements (or pairs) in unspecified order.
+    /// A cursor, followed by elements (or pairs) in unspecified order.
     Scan,
     ScanPairs,
-    /// The server chooses at random: only type and number of elements can agree.
+    /// The reply is random, so only the types and the number of elements are compared.
     Shape,
-    /// What COMMAND tells: subcommands come in any order, and sentences are our own.
+    /// COMMAND replies. Subcommands are unordered, and the descriptive texts differ from Valkey's.
     CommandTable,
-    /// Time left: two servers read two clocks, so a second of difference is allowed.
-    TimeLeft,
-    /// Where it says when something was, or how long ago: two servers read two clocks.
-    Clock,
-    /// A deadline: exact if it was given as one, within the same second or two if it was given as time left.
-    Deadline,
+    /// A time to live. Each server reads its own clock, so a small difference is allowed.
+    Ttl,
+    /// The reply contains timestamps or idle times, which depend on each server's clock.
+    IgnoreTimes,
+    /// An expiry time. It must be exact if it was set as an absolute time, and close if it was set
+    /// as a TTL.
+    ExpiryTime,
 }
 
 pub(crate) struct Template {
@@ -44,7 +47,7 @@ const fn exact(weight: u32, text: &'static str) -> Template {
     Template { weight, rule: Rule::Exact, text }
 }
 
-const fn by(rule: Rule, weight: u32, text: &'static str) -> Template {
+const fn with_rule(rule: Rule, weight: u32, text: &'static str) -> Template {
     Template { weight, rule, text }
 }
 
@@ -131,20 +134,20 @@ pub(crate) static GENERIC: &[Template] = &[
     exact(1, "PEXPIREAT $k ( 9223372036854775807 | 0 | 1 | -1 ) [ ( NX | XX | GT | LT ) ]"),
     exact(1, "OBJECT ( REFCOUNT $k | ENCODING $k $k | FREQ | REFCOUNT nosuch | IDLETIME nosuch )"),
     exact(1, "COPY $k $k ( DB 1 DB 0 | REPLACE REPLACE | DB | NOSUCH | DB 0 REPLACE DB 1 )"),
-    by(
+    with_rule(
         Rule::Multiset,
         1,
         "KEYS ( [a- | [^ | \\ | [\\]]* | *a**b* | [z-a]? | [^\\x]* | *[0-3] | ?* | h?l*o | [a-] )",
     ),
-    by(
+    with_rule(
         Rule::Scan,
         1,
         "SCAN 0 COUNT 100000 ( MATCH * MATCH #pat | TYPE string TYPE list | TYPE STRING | MATCH k* TYPE set | COUNT 20000 )",
     ),
-    by(Rule::Deadline, 3, "EXPIRETIME $k"),
-    by(Rule::Deadline, 4, "PEXPIRETIME $k"),
-    by(Rule::TimeLeft, 2, "TTL $k"),
-    by(Rule::TimeLeft, 2, "PTTL $k"),
+    with_rule(Rule::ExpiryTime, 3, "EXPIRETIME $k"),
+    with_rule(Rule::ExpiryTime, 4, "PEXPIRETIME $k"),
+    with_rule(Rule::Ttl, 2, "TTL $k"),
+    with_rule(Rule::Ttl, 2, "PTTL $k"),
     exact(3, "PERSIST $k"),
     exact(3, "RENAME $k $k"),
     exact(2, "RENAMENX $k $k"),
@@ -155,13 +158,13 @@ pub(crate) static GENERIC: &[Template] = &[
         2,
         "RESTORE $k ( 0 | -1 | abc | #secs ) #dump [ REPLACE ] [ ABSTTL ] [ ( IDLETIME #i | FREQ #i | IDLETIME 1 FREQ 1 | NOSUCH ) ]",
     ),
-    // Its bytes depend on how hash tables lie and how well strings are compressed.
-    by(Rule::Shape, 1, "DUMP $k"),
+    // The payload depends on the hash table layout and on string compression.
+    with_rule(Rule::Shape, 1, "DUMP $k"),
     exact(6, "DEBUG DIGEST-VALUE { $k }"),
-    // RANDOMKEY is not among them: which keys that are due it meets, and so removes, is chance.
+    // RANDOMKEY is left out, because it deletes the expired keys that it happens to pick.
     exact(3, "DBSIZE"),
-    by(Rule::Multiset, 3, "KEYS #pat"),
-    by(
+    with_rule(Rule::Multiset, 3, "KEYS #pat"),
+    with_rule(
         Rule::Scan,
         3,
         "SCAN 0 COUNT 100000 [ MATCH #pat ] [ TYPE ( string | list | hash | set | zset | stream | nosuch ) ]",
@@ -219,7 +222,8 @@ pub(crate) static SORTING: &[Template] = &[
     exact(2, "RPUSH $n {{ #cnt }}"),
     exact(1, "RPUSH $n {{ #score }}"),
     exact(4, "SADD $q { #cnt }"),
-    // Few enough to stay packed: what is looked at for a table comes in no order.
+    // Few enough members to keep a compact encoding. The lookups for a hashtable-encoded set happen
+    // in unspecified order.
     exact(1, "SADD $q #cnt #cnt #cnt"),
     exact(2, "RPUSH $l { #v }"),
     exact(1, "RPUSH $l {{ #fld }}"),
@@ -243,15 +247,16 @@ pub(crate) static SORTING: &[Template] = &[
         4,
         "SORT ( $n | $q ) BY ( s* | h*->a ) [ DESC ] [ LIMIT #idx #cnt ] [ { GET ( s* | h*->b | # | s1 ) } ] STORE ( $l | $n | $s )",
     ),
-    // What is missing is all the same, and what a part of a sort leaves of that is chance.
+    // Missing BY keys compare equal, and a partial sort with LIMIT returns an arbitrary subset of
+    // them.
     exact(4, "SORT ( $n | $q ) BY ( s* | h*->b ) ALPHA [ DESC ] GET # [ GET s* ] [ STORE $l ]"),
-    by(Rule::Shape, 1, "SORT ( $n | $q ) BY ( s* | h*->b ) ALPHA LIMIT #idx #cnt GET #"),
+    with_rule(Rule::Shape, 1, "SORT ( $n | $q ) BY ( s* | h*->b ) ALPHA LIMIT #idx #cnt GET #"),
     exact(
         4,
         "( SORT | SORT_RO ) ( $n | $l | $z ) BY nosort [ DESC ] [ LIMIT #idx #cnt ] [ GET # ] [ GET s* ]",
     ),
     exact(2, "SORT ( $n | $l | $z | $q | $t ) BY nosort [ DESC ] [ LIMIT #idx #cnt ] STORE $l"),
-    by(Rule::MultisetIfTable, 2, "SORT ( $q | $t ) BY nosort [ DESC ] [ GET # ]"),
+    with_rule(Rule::MultisetIfTable, 2, "SORT ( $q | $t ) BY nosort [ DESC ] [ GET # ]"),
     exact(
         2,
         "( SORT | SORT_RO ) $k ( LIMIT 1 | LIMIT a 1 | LIMIT 1 x NOSUCH | BY | GET | STORE | NOSUCH | NOSUCH LIMIT a 1 | LIMIT 0 1 LIMIT 1 1 | ASC DESC | BY nosort BY s* | STORE l1 STORE l2 )",
@@ -264,7 +269,7 @@ pub(crate) static SORTING: &[Template] = &[
     ),
 ];
 
-/// Blocking commands, which only ever wait a moment; their timeouts are never mutated.
+/// Blocking commands with very short timeouts. They are never mutated.
 pub(crate) static BLOCKING: &[Template] = &[
     exact(2, "BLPOP { $l } ( 0.001 | 0.002 )"),
     exact(2, "BRPOP { $l } 0.001"),
@@ -281,7 +286,8 @@ pub(crate) static BLOCKING: &[Template] = &[
     exact(1, "XREAD BLOCK ( -1 | abc | 1.5 | 9223372036854775807 ) STREAMS $m $"),
 ];
 
-/// Ids are given, since the servers would choose others. Idle times are none or more than a case lasts.
+/// IDs are explicit, because the servers would generate different ones. Idle times are zero or
+/// longer than a case lasts.
 pub(crate) static STREAMS: &[Template] = &[
     exact(16, "XADD $m #new a #v b #v"),
     exact(10, "XADD $m [ NOMKSTREAM ] #new { #fld #v }"),
@@ -324,8 +330,8 @@ pub(crate) static STREAMS: &[Template] = &[
     exact(1, "XREADGROUP GROUP #group #consumer STREAMS $m ( $ | + | - | abc )"),
     exact(8, "XACK $m #group { #id }"),
     exact(4, "XPENDING $m #group"),
-    by(
-        Rule::Clock,
+    with_rule(
+        Rule::IgnoreTimes,
         6,
         "XPENDING $m #group [ IDLE ( 0 | 10000000 ) ] #start #end #len [ #consumer ]",
     ),
@@ -347,14 +353,14 @@ pub(crate) static STREAMS: &[Template] = &[
         "XAUTOCLAIM $m #group #consumer ( abc 0 | 0 abc | 0 0 COUNT 0 | 0 0 NOSUCH | 0 0 COUNT )",
     ),
     exact(5, "XINFO STREAM $m"),
-    by(Rule::Clock, 5, "XINFO STREAM $m FULL [ COUNT #len ]"),
-    by(
-        Rule::Clock,
+    with_rule(Rule::IgnoreTimes, 5, "XINFO STREAM $m FULL [ COUNT #len ]"),
+    with_rule(
+        Rule::IgnoreTimes,
         1,
         "XINFO STREAM $m ( NOSUCH | FULL COUNT | FULL NOSUCH 1 | FULL COUNT abc | FULL COUNT 1 1 )",
     ),
     exact(6, "XINFO GROUPS $m"),
-    by(Rule::Clock, 3, "XINFO CONSUMERS $m #group"),
+    with_rule(Rule::IgnoreTimes, 3, "XINFO CONSUMERS $m #group"),
 ];
 
 pub(crate) static HASHES: &[Template] = &[
@@ -370,12 +376,12 @@ pub(crate) static HASHES: &[Template] = &[
     exact(3, "HEXISTS $h #fld"),
     exact(4, "HINCRBY $h #fld #i"),
     exact(4, "HINCRBYFLOAT $h #fld #f"),
-    by(Rule::PairsIfTable, 6, "HGETALL $h"),
-    by(Rule::MultisetIfTable, 3, "HKEYS $h"),
-    by(Rule::MultisetIfTable, 3, "HVALS $h"),
-    by(Rule::Shape, 2, "HRANDFIELD $h [ #rnd [ WITHVALUES ] ]"),
-    by(Rule::ScanPairs, 3, "HSCAN $h 0 COUNT 100000 [ MATCH #pat ]"),
-    by(Rule::Scan, 1, "HSCAN $h 0 COUNT 100000 NOVALUES"),
+    with_rule(Rule::PairsIfTable, 6, "HGETALL $h"),
+    with_rule(Rule::MultisetIfTable, 3, "HKEYS $h"),
+    with_rule(Rule::MultisetIfTable, 3, "HVALS $h"),
+    with_rule(Rule::Shape, 2, "HRANDFIELD $h [ #rnd [ WITHVALUES ] ]"),
+    with_rule(Rule::ScanPairs, 3, "HSCAN $h 0 COUNT 100000 [ MATCH #pat ]"),
+    with_rule(Rule::Scan, 1, "HSCAN $h 0 COUNT 100000 NOVALUES"),
     exact(3, "HGETDEL $h FIELDS 1 #fld"),
     exact(3, "HSETEX $h [ ( FNX | FXX ) ] [ ( EXAT #at | PXAT #ms | KEEPTTL ) ] FIELDS 1 #fld #v"),
     exact(2, "HSETEX $h [ ( EXAT #at | PXAT #ms ) ] FIELDS 2 #fld #v #fld #v"),
@@ -383,20 +389,20 @@ pub(crate) static HASHES: &[Template] = &[
     exact(4, "HPEXPIREAT $h #ms [ ( NX | XX | GT | LT ) ] FIELDS 2 #fld #fld"),
     exact(2, "HEXPIREAT $h #at [ ( NX | XX | GT | LT ) ] FIELDS 1 #fld"),
     exact(1, "HEXPIRE $h #secs FIELDS 1 #fld"),
-    by(Rule::Deadline, 3, "HPEXPIRETIME $h FIELDS 2 #fld #fld"),
-    by(Rule::Deadline, 2, "HEXPIRETIME $h FIELDS 1 #fld"),
+    with_rule(Rule::ExpiryTime, 3, "HPEXPIRETIME $h FIELDS 2 #fld #fld"),
+    with_rule(Rule::ExpiryTime, 2, "HEXPIRETIME $h FIELDS 1 #fld"),
     exact(2, "HPERSIST $h FIELDS 1 #fld"),
-    by(Rule::TimeLeft, 1, "HTTL $h FIELDS 1 #fld"),
+    with_rule(Rule::Ttl, 1, "HTTL $h FIELDS 1 #fld"),
     exact(1, "HPEXPIREAT $h #ms FIELDS #i #fld"),
     exact(2, "HEXPIRE $h #secs [ ( NX | XX | GT | LT ) ] FIELDS 2 #fld #fld"),
-    // The time is another one each time: of two that are the same the servers' clocks may make the later
-    // one greater, or not.
+    // The TTL differs each time. With two equal TTLs, whether the second expiry time is greater
+    // depends on the clock.
     exact(1, "HPEXPIRE $h #secs [ ( NX | XX | GT | LT ) ] FIELDS 2 #fld #fld"),
     exact(
         2,
         "( HEXPIREAT | HPEXPIREAT ) $h ( 0 | 1 | -1 | 9223372036854775807 | 9223372036854775 | abc ) [ ( NX | XX | GT | LT ) ] FIELDS ( 1 #fld | 2 #fld #fld | 3 #fld #fld #fld )",
     ),
-    // No time so short that it may be over on one server and not yet on the other.
+    // Avoids TTLs so short that they may have elapsed on only one server.
     exact(
         2,
         "( HEXPIRE | HPEXPIRE ) $h ( 0 | -1 | 9223372036854775807 | 9223372036854775 | abc ) [ ( NX | XX | GT | LT ) ] FIELDS ( 1 #fld | 2 #fld #fld | 3 #fld #fld #fld )",
@@ -405,7 +411,7 @@ pub(crate) static HASHES: &[Template] = &[
         1,
         "HEXPIREAT $h #at ( FIELDS 0 #fld | FIELDS 3 #fld #fld | FIELDS -1 #fld | FIELDS abc #fld | NX XX FIELDS 1 #fld | GT LT FIELDS 1 #fld | FIELDS 1 #fld NX | NOSUCH 1 #fld | FIELDS 1 #fld FIELDS 1 #fld )",
     ),
-    by(Rule::TimeLeft, 2, "HPTTL $h FIELDS 2 #fld #fld"),
+    with_rule(Rule::Ttl, 2, "HPTTL $h FIELDS 2 #fld #fld"),
     exact(1, "( HTTL | HPTTL | HPERSIST | HEXPIRETIME | HPEXPIRETIME ) nosuch FIELDS 2 #fld #fld"),
     exact(
         1,
@@ -427,7 +433,7 @@ pub(crate) static HASHES: &[Template] = &[
     ),
     exact(2, "HINCRBY $h #fld #cnt"),
     exact(2, "HINCRBYFLOAT $h #fld #idx"),
-    by(Rule::Multiset, 1, "HRANDFIELD $h 1000000 [ WITHVALUES ]"),
+    with_rule(Rule::Multiset, 1, "HRANDFIELD $h 1000000 [ WITHVALUES ]"),
     exact(
         1,
         "HRANDFIELD $h ( 0 | abc | 1 NOSUCH | -9223372036854775808 | -4611686018427387905 WITHVALUES )",
@@ -444,20 +450,20 @@ pub(crate) static SETS: &[Template] = &[
     exact(4, "SISMEMBER $t #mem"),
     exact(3, "SMISMEMBER $t { #mem }"),
     exact(3, "SMOVE $t $t #mem"),
-    by(Rule::Multiset, 6, "SMEMBERS $t"),
-    by(Rule::Multiset, 2, "SPOP $t 1000000"),
+    with_rule(Rule::Multiset, 6, "SMEMBERS $t"),
+    with_rule(Rule::Multiset, 2, "SPOP $t 1000000"),
     exact(1, "SPOP $t ( 0 | -1 | abc )"),
-    by(Rule::Shape, 2, "SRANDMEMBER $t [ #rnd ]"),
-    by(Rule::Multiset, 2, "SRANDMEMBER $t 1000000"),
-    by(Rule::Multiset, 3, "SINTER { $t }"),
-    by(Rule::Multiset, 3, "SUNION { $t }"),
-    by(Rule::Multiset, 3, "SDIFF { $t }"),
+    with_rule(Rule::Shape, 2, "SRANDMEMBER $t [ #rnd ]"),
+    with_rule(Rule::Multiset, 2, "SRANDMEMBER $t 1000000"),
+    with_rule(Rule::Multiset, 3, "SINTER { $t }"),
+    with_rule(Rule::Multiset, 3, "SUNION { $t }"),
+    with_rule(Rule::Multiset, 3, "SDIFF { $t }"),
     exact(3, "SINTERSTORE $t { $t }"),
     exact(3, "SUNIONSTORE $t { $t }"),
     exact(3, "SDIFFSTORE $t { $t }"),
     exact(3, "SINTERCARD 2 $t $t [ LIMIT #cnt ]"),
     exact(1, "SINTERCARD #i $t $t [ LIMIT #i ]"),
-    by(Rule::Scan, 2, "SSCAN $t 0 COUNT 100000 [ MATCH #pat ]"),
+    with_rule(Rule::Scan, 2, "SSCAN $t 0 COUNT 100000 [ MATCH #pat ]"),
     exact(1, "SSCAN $t ( abc | -1 | 0 COUNT 0 | 0 NOSUCH | 0 MATCH | 0 COUNT abc )"),
     exact(2, "SADD $t {{ #idx }}"),
     exact(
@@ -465,7 +471,7 @@ pub(crate) static SETS: &[Template] = &[
         "SINTERCARD ( 0 $t | 1 $t LIMIT -1 | 1 $t LIMIT | 2 $t | 1 $t LIMIT 0 | 3 $t $t $t LIMIT 1 | abc $t | 1 $t NOSUCH 1 | 1 $t LIMIT 1 LIMIT 2 )",
     ),
     exact(1, "SRANDMEMBER $t ( 0 | abc | 1 1 | -9223372036854775808 )"),
-    by(Rule::Multiset, 2, "( SINTER | SUNION | SDIFF ) $t $t $t $t $t"),
+    with_rule(Rule::Multiset, 2, "( SINTER | SUNION | SDIFF ) $t $t $t $t $t"),
 ];
 
 pub(crate) static ZSETS: &[Template] = &[
@@ -500,7 +506,7 @@ pub(crate) static ZSETS: &[Template] = &[
     exact(3, "ZPOPMIN $z [ #cnt ]"),
     exact(3, "ZPOPMAX $z [ #cnt ]"),
     exact(3, "ZMPOP 2 $z $z ( MIN | MAX ) [ COUNT #cnt ]"),
-    by(Rule::Shape, 2, "ZRANDMEMBER $z [ #rnd [ WITHSCORES ] ]"),
+    with_rule(Rule::Shape, 2, "ZRANDMEMBER $z [ #rnd [ WITHSCORES ] ]"),
     exact(
         3,
         "ZUNION 2 $z $z [ WEIGHTS #score #score ] [ AGGREGATE ( SUM | MIN | MAX ) ] [ WITHSCORES ]",
@@ -553,19 +559,19 @@ pub(crate) static ZSETS: &[Template] = &[
         "ZMPOP ( 1 $z NOSUCH | 1 $z MIN COUNT 0 | 1 $z MIN COUNT -1 | 0 $z MIN | 2 $z MIN | 1 $z MAX COUNT 2 COUNT 1 | 3 $z $z $z MAX COUNT #cnt )",
     ),
     exact(1, "( ZPOPMIN | ZPOPMAX ) $z ( 0 | -1 | abc | 9223372036854775807 | 1 1 )"),
-    by(Rule::Multiset, 1, "ZRANDMEMBER $z 1000000"),
+    with_rule(Rule::Multiset, 1, "ZRANDMEMBER $z 1000000"),
     exact(1, "ZRANDMEMBER $z ( 0 | abc | 1 NOSUCH | -9223372036854775808 | 0 WITHSCORES )"),
     exact(1, "ZSCAN $z ( abc | -1 | 0 COUNT 0 | 0 NOSUCH | 0 MATCH )"),
-    by(Rule::Scan, 1, "ZSCAN $z 0 COUNT 100000 NOSCORES"),
+    with_rule(Rule::Scan, 1, "ZSCAN $z 0 COUNT 100000 NOSCORES"),
     exact(1, "( ZREMRANGEBYRANK | ZREVRANGE ) $z #i #i"),
     exact(
         1,
         "( ZRANGEBYSCORE | ZREVRANGEBYSCORE ) $z #bound #bound LIMIT ( #i #i | 0 | 0 -1 | -1 1 | 0 0 )",
     ),
-    by(Rule::ScanPairs, 2, "ZSCAN $z 0 COUNT 100000 [ MATCH #pat ]"),
+    with_rule(Rule::ScanPairs, 2, "ZSCAN $z 0 COUNT 100000 [ MATCH #pat ]"),
 ];
 
-/// What only Redis has (BITOP DIFF and its kin) is not among them.
+/// Leaves out Redis-only operations such as BITOP DIFF.
 pub(crate) static BITMAPS: &[Template] = &[
     exact(12, "SETBIT $b #bit ( 0 | 1 | 1 )"),
     exact(1, "SETBIT $b #bit ( 2 | -1 | abc | | 01 | 1 1 )"),
@@ -623,7 +629,7 @@ pub(crate) static HYPERLOGLOGS: &[Template] = &[
     exact(4, "PFCOUNT $p { $p }"),
     exact(5, "PFMERGE $p { $p }"),
     exact(1, "PFMERGE $p"),
-    // The whole of it: bytes and order of runs are the peers' own.
+    // Compares the raw representation, which must match Valkey's byte for byte.
     exact(10, "GET $p"),
     exact(2, "STRLEN $p"),
     exact(2, "OBJECT ENCODING $p"),
@@ -636,7 +642,7 @@ pub(crate) static HYPERLOGLOGS: &[Template] = &[
     exact(1, "PFDEBUG SIMD ON"),
 ];
 
-pub(crate) static PLACES: &[Template] = &[
+pub(crate) static GEO: &[Template] = &[
     exact(6, "GEOADD $g { #lon #lat #mem }"),
     exact(6, "GEOADD $g {{ #lon #lat #mem }}"),
     exact(4, "GEOADD $g [ ( NX | XX ) ] [ CH ] { #lon #lat #mem }"),
@@ -689,7 +695,7 @@ pub(crate) static PLACES: &[Template] = &[
     exact(1, "ZREM $g { #mem }"),
     exact(2, "OBJECT ENCODING $g"),
     exact(1, "DEL $g"),
-    // Scores that are no places.
+    // Scores that are not valid geohashes.
     exact(1, "ZADD $g { #score #mem }"),
     exact(2, "( GEOPOS | GEOHASH ) $z { #mem }"),
     exact(1, "GEODIST $z #mem #mem"),
@@ -723,18 +729,18 @@ pub(crate) static CONNECTION: &[Template] = &[
     exact(1, "NOSUCHCOMMAND { #v }"),
     exact(1, "PUBLISH channel #v"),
     exact(1, "SPUBLISH channel #v"),
-    by(Rule::Multiset, 1, "PUBSUB CHANNELS [ #pat ]"),
+    with_rule(Rule::Multiset, 1, "PUBSUB CHANNELS [ #pat ]"),
     exact(1, "PUBSUB NUMSUB a b"),
     exact(1, "PUBSUB ( NUMPAT | NOSUCH )"),
     exact(1, "OBJECT ( NOSUCH $k | ENCODING )"),
 ];
 
 pub(crate) static METADATA: &[Template] = &[
-    by(Rule::CommandTable, 6, "COMMAND INFO #name"),
-    by(Rule::CommandTable, 3, "COMMAND INFO #name #name nosuch"),
-    by(Rule::CommandTable, 6, "COMMAND DOCS #name"),
+    with_rule(Rule::CommandTable, 6, "COMMAND INFO #name"),
+    with_rule(Rule::CommandTable, 3, "COMMAND INFO #name #name nosuch"),
+    with_rule(Rule::CommandTable, 6, "COMMAND DOCS #name"),
     exact(1, "COMMAND LIST FILTERBY ( NOSUCH x | ACLCAT nosuch | PATTERN | MODULE nosuch )"),
-    by(Rule::Multiset, 1, "COMMAND LIST FILTERBY PATTERN ( hget* | z* | l?op | set )"),
+    with_rule(Rule::Multiset, 1, "COMMAND LIST FILTERBY PATTERN ( hget* | z* | l?op | set )"),
     exact(
         2,
         "COMMAND GETKEYS ( EVAL x | EVALSHA_RO x | LMPOP | SINTERCARD | ZUNION ) ( 0 | 1 | 2 | -1 | abc ) $k $k",
@@ -746,7 +752,7 @@ pub(crate) static METADATA: &[Template] = &[
     exact(1, "COMMAND ( NOSUCH | GETKEYS | GETKEYSANDFLAGS | GETKEYS NOSUCH | GETKEYS PING )"),
 ];
 
-/// Lua that shows one rule of conversion or of the API each.
+/// Scripts that each exercise one conversion rule or API function.
 pub(crate) static SCRIPTS: &[&str] = &[
     "return {1, 2.9, -3.9, 'text', true, false, nil, 4}",
     "return 9007199254740993",
@@ -1006,8 +1012,8 @@ pub(crate) static SCRIPTS: &[&str] = &[
     "for i = 1, 30 do redis.call('RPUSH', KEYS[1], i) end return redis.call('LRANGE', KEYS[1], 0, -1)",
 ];
 
-/// Commands that a bare call must not reach: they end, stop, block or slow the server, are about this
-/// very process or connection, or belong to a part that is compared elsewhere.
+/// Commands that must not be sent without arguments. They stop, block or slow down the server,
+/// report details of the process or connection, or are compared by other tests.
 pub(crate) static NEVER_BARE: &[&str] = &[
     "SHUTDOWN",
     "MONITOR",

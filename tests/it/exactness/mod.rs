@@ -1,24 +1,25 @@
-//! What clients see of each other while a server of 1, 2 and 4 threads is under load.
+//! Concurrency tests: check what clients observe of each other on a loaded server with 1, 2 and 4
+//! threads.
 //!
-//! Each check runs rounds: clients do what their seed says and note what they sent and saw; then what all
-//! of them saw is judged as a whole. No judgement depends on how fast anything was. A round is bounded in
-//! commands, and a check in time: `TSUBAME_EXACTNESS_SECONDS` is what each takes (one second), for hours if
-//! wished. A failure tells the seed of its round, which `TSUBAME_EXACTNESS_SEED` sets, how often the fault
-//! was seen in it, and the few commands that show it first.
+//! Each test runs in rounds. In a round, clients send commands chosen by a seed and record their
+//! requests and replies. The combined history is then checked. No check depends on speed. A round
+//! is limited in commands and a test in time: `TSUBAME_EXACTNESS_SECONDS` (default 1) sets the
+//! duration of each test. A failure reports the seed of its round, the number of violations and the
+//! commands around the first one. `TSUBAME_EXACTNESS_SEED` repeats a seed.
 //!
-//! A server that executes one command at a time passes by construction: with `TSUBAME_TEST_SERVER` the same runs
-//! against Valkey.
+//! A server that executes one command at a time passes by construction. Set `TSUBAME_TEST_SERVER`
+//! to run the tests against Valkey.
 
-mod caches;
-mod counters;
+mod acl;
+mod blocking;
+mod client_caching;
 mod expiry;
-mod handover;
+mod harness;
 mod heavy;
-mod leaving;
-mod load;
-mod order;
+mod keyspace_wide;
+mod lost_updates;
+mod oplog_replay;
 mod pipelines;
-mod replay;
-mod rights;
-mod sums;
-mod whole;
+mod pubsub_order;
+mod transfers;
+mod unsubscribe;

@@ -1,7 +1,9 @@
-//! The ways between nodes and clients, each of which can be broken: every connection goes through here.
+//! A proxy for all connections between nodes and clients. It can hold back, slow down or cut each
+//! link.
 //!
-//! A node tells others to find it at a port of this proxy, and calls them from an address of its own. So each
-//! connection says whose it is, be it for the bus, for replication or for slots on their way.
+//! Each node announces a port of this proxy and connects from its own source address. The proxy
+//! therefore knows both ends of every connection, whether it is for the cluster bus, replication or
+//! slot migration.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,92 +20,98 @@ use tokio::task::LocalSet;
 use crate::support::free_port;
 
 pub(super) const NODES: usize = 6;
-/// Who is no node.
+/// The party index that stands for all clients.
 pub(super) const CLIENTS: usize = NODES;
 const PARTIES: usize = NODES + 1;
 
-/// Added to a port for that of the bus.
-const BUS: u16 = 10_000;
+/// Offset from a client port to its cluster bus port.
+const BUS_PORT_OFFSET: u16 = 10_000;
 
-/// What a slow way lets through at a time, and how long that takes it.
-const SLOW_BYTES: usize = 4096;
-const SLOW_FOR: Duration = Duration::from_millis(20);
+/// A slow link forwards this many bytes at a time, each chunk after this delay.
+const SLOW_CHUNK_BYTES: usize = 4096;
+const SLOW_CHUNK_DELAY: Duration = Duration::from_millis(20);
 
-/// What becomes of bytes from one party to another.
+/// The state of the link from one party to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum LinkState {
     Open,
-    /// They wait until it is open again, as where packets are lost.
+    /// Data is held until the link opens again, as with packet loss.
     Held,
     Slow,
-    /// There is no connection.
+    /// Connections are closed.
     Cut,
 }
 
-type Ways = [[Way; PARTIES]; PARTIES];
+type LinkStates = [[LinkState; PARTIES]; PARTIES];
 
 pub(super) struct Network {
-    ways: Sender<Ways>,
-    /// Where everybody finds the nodes.
+    links: Sender<LinkStates>,
+    /// The proxy ports, which the nodes announce.
     pub(super) ports: [u16; NODES],
-    /// Where they listen.
-    doors: Arc<[AtomicU16; NODES]>,
+    /// The ports on which the nodes really listen.
+    node_ports: Arc<[AtomicU16; NODES]>,
 }
 
 impl Network {
     pub(super) fn start() -> Self {
-        let (ways, seen) = channel([[Way::Open; PARTIES]; PARTIES]);
-        let doors: Arc<[AtomicU16; NODES]> = Arc::default();
+        let (links, links_rx) = channel([[LinkState::Open; PARTIES]; PARTIES]);
+        let node_ports: Arc<[AtomicU16; NODES]> = Arc::default();
         let mut listeners = Vec::new();
         let ports = std::array::from_fn(|node| {
             let port = free_port();
-            for (port, offset) in [(port, 0), (port + BUS, BUS)] {
+            for (port, offset) in [(port, 0), (port + BUS_PORT_OFFSET, BUS_PORT_OFFSET)] {
                 let listener = std::net::TcpListener::bind(("127.0.0.1", port));
-                let listener = listener.expect("nobody else takes ports of these");
-                listener.set_nonblocking(true).expect("any socket can");
+                let listener = listener.expect("the port is free");
+                listener.set_nonblocking(true).expect("failed to make the socket non-blocking");
                 listeners.push((node, offset, listener));
             }
             port
         });
-        let behind = doors.clone();
+        let backend_ports = node_ports.clone();
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.expect("there are descriptors for it");
+            let runtime = runtime.expect("failed to create the runtime");
             LocalSet::new().block_on(&runtime, async {
-                let mut end = seen.clone();
+                let mut shutdown_rx = links_rx.clone();
                 for (node, offset, listener) in listeners {
-                    let listener = TcpListener::from_std(listener).expect("it is a socket");
-                    let (doors, seen) = (behind.clone(), seen.clone());
+                    let listener =
+                        TcpListener::from_std(listener).expect("failed to register the listener");
+                    let (node_ports, links_rx) = (backend_ports.clone(), links_rx.clone());
                     tokio::task::spawn_local(async move {
                         while let Ok((socket, from)) = listener.accept().await {
-                            let door = doors[node].load(Ordering::Relaxed) + offset;
-                            let ends = (party(from), node);
-                            tokio::task::spawn_local(carry(socket, door, ends, seen.clone()));
+                            let node_port = node_ports[node].load(Ordering::Relaxed) + offset;
+                            let ends = (party_index(from), node);
+                            tokio::task::spawn_local(proxy_connection(
+                                socket,
+                                node_port,
+                                ends,
+                                links_rx.clone(),
+                            ));
                         }
                     });
                 }
-                while end.changed().await.is_ok() {}
+                while shutdown_rx.changed().await.is_ok() {}
             });
         });
-        Self { ways, ports, doors }
+        Self { links, ports, node_ports }
     }
 
-    /// The address from which a node calls others.
-    pub(super) fn source(node: usize) -> String {
+    /// Returns the source address of a node's outgoing connections.
+    pub(super) fn source_addr(node: usize) -> String {
         format!("127.0.2.{}", node + 1)
     }
 
-    pub(super) fn place(&self, node: usize, port: u16) {
-        self.doors[node].store(port, Ordering::Relaxed);
+    pub(super) fn set_node_port(&self, node: usize, port: u16) {
+        self.node_ports[node].store(port, Ordering::Relaxed);
     }
 
-    /// Changes the way of all bytes for whose ends `is_meant`.
-    pub(super) fn set(&self, way: Way, is_meant: impl Fn(usize, usize) -> bool) {
-        self.ways.send_modify(|ways| {
-            for (from, ways) in ways.iter_mut().enumerate() {
-                for (to, old) in ways.iter_mut().enumerate() {
-                    if from != to && is_meant(from, to) {
-                        *old = way;
+    /// Sets the state of every link for which `is_selected(from, to)` returns `true`.
+    pub(super) fn set(&self, state: LinkState, is_selected: impl Fn(usize, usize) -> bool) {
+        self.links.send_modify(|links| {
+            for (from, links) in links.iter_mut().enumerate() {
+                for (to, old) in links.iter_mut().enumerate() {
+                    if from != to && is_selected(from, to) {
+                        *old = state;
                     }
                 }
             }
@@ -111,58 +119,64 @@ impl Network {
     }
 
     pub(super) fn heal(&self) {
-        self.set(Way::Open, |_, _| true);
+        self.set(LinkState::Open, |_, _| true);
     }
 }
 
-fn party(from: SocketAddr) -> usize {
+fn party_index(from: SocketAddr) -> usize {
     match from.ip() {
         IpAddr::V4(ip) if ip.octets()[2] == 2 => usize::from(ip.octets()[3]) - 1,
         _ => CLIENTS,
     }
 }
 
-/// Connects a caller with a node until one of them ends that, or the network does.
-async fn carry(caller: TcpStream, door: u16, (from, to): (usize, usize), mut ways: Receiver<Ways>) {
-    let is_cut = |ways: &Ways| ways[from][to] == Way::Cut || ways[to][from] == Way::Cut;
-    if is_cut(&ways.borrow()) {
+/// Proxies a connection to a node until either side closes it or the link is cut.
+async fn proxy_connection(
+    caller: TcpStream,
+    node_port: u16,
+    (from, to): (usize, usize),
+    mut links: Receiver<LinkStates>,
+) {
+    let is_cut =
+        |links: &LinkStates| links[from][to] == LinkState::Cut || links[to][from] == LinkState::Cut;
+    if is_cut(&links.borrow()) {
         return;
     }
-    let Ok(called) = TcpStream::connect((Ipv4Addr::LOCALHOST, door)).await else { return };
-    if caller.set_nodelay(true).and(called.set_nodelay(true)).is_err() {
+    let Ok(callee) = TcpStream::connect((Ipv4Addr::LOCALHOST, node_port)).await else { return };
+    if caller.set_nodelay(true).and(callee.set_nodelay(true)).is_err() {
         return;
     }
-    let ((caller_says, caller_hears), (called_says, called_hears)) =
-        (caller.into_split(), called.into_split());
-    // How it ends is all the same: both lose their connection.
+    let ((caller_reader, caller_writer), (callee_reader, callee_writer)) =
+        (caller.into_split(), callee.into_split());
+    // Whichever future completes first, both sides are disconnected.
     tokio::select! {
-        _ = pass_on(caller_says, called_hears, (from, to), ways.clone()) => {}
-        _ = pass_on(called_says, caller_hears, (to, from), ways.clone()) => {}
-        _ = ways.wait_for(is_cut) => {}
+        _ = forward(caller_reader, callee_writer, (from, to), links.clone()) => {}
+        _ = forward(callee_reader, caller_writer, (to, from), links.clone()) => {}
+        _ = links.wait_for(is_cut) => {}
     }
 }
 
-async fn pass_on(
+async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     (sender, receiver): (usize, usize),
-    mut ways: Receiver<Ways>,
+    mut links: Receiver<LinkStates>,
 ) -> io::Result<()> {
-    let mut room = vec![0; 64 * 1024];
+    let mut buffer = vec![0; 64 * 1024];
     loop {
-        let len = from.read(&mut room).await?;
-        // The end of a connection is held back like anything else.
-        let way = ways.wait_for(|ways| ways[sender][receiver] != Way::Held).await;
-        let is_slow = way.map_err(io::Error::other)?[sender][receiver] == Way::Slow;
+        let len = from.read(&mut buffer).await?;
+        // EOF is held back like data.
+        let state = links.wait_for(|links| links[sender][receiver] != LinkState::Held).await;
+        let is_slow = state.map_err(io::Error::other)?[sender][receiver] == LinkState::Slow;
         if len == 0 {
             return Ok(());
         }
         if !is_slow {
-            to.write_all(&room[..len]).await?;
+            to.write_all(&buffer[..len]).await?;
             continue;
         }
-        for part in room[..len].chunks(SLOW_BYTES) {
-            tokio::time::sleep(SLOW_FOR).await;
+        for part in buffer[..len].chunks(SLOW_CHUNK_BYTES) {
+            tokio::time::sleep(SLOW_CHUNK_DELAY).await;
             to.write_all(part).await?;
         }
     }

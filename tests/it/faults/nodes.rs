@@ -1,4 +1,4 @@
-//! The nodes of a schedule, what they say of themselves, and waiting for them to agree.
+//! Starts and inspects the nodes of a schedule, and waits for them to converge.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
@@ -10,29 +10,29 @@ use super::network::{NODES, Network};
 use super::writers::connect;
 use crate::support::{Reply, Server};
 
-/// A cluster that nobody disturbs is well after this, also on a busy machine.
-const HEALS_WITHIN: Duration = Duration::from_secs(90);
+/// The time within which an undisturbed cluster must stabilize, even on a loaded machine.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Where nodes are and who: all that who talks to them needs.
+/// Sends commands to the nodes. Holds their ports and IDs.
 #[derive(Debug, Clone)]
-pub(super) struct Places {
-    /// Their own ports, which no fault of the network reaches.
-    pub(super) doors: [u16; NODES],
-    /// Where others find them.
+pub(super) struct ClusterClient {
+    /// The nodes' own ports, which bypass the proxy and its faults.
+    pub(super) node_ports: [u16; NODES],
+    /// The proxy ports, which the nodes announce.
     pub(super) ports: [u16; NODES],
     pub(super) ids: [String; NODES],
 }
 
-/// A node as another sees it.
+/// One line of CLUSTER NODES.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Seen {
+pub(super) struct NodeInfo {
     pub(super) node: usize,
-    /// Whom it follows.
+    /// The node's primary, if it is a replica.
     pub(super) primary: Option<usize>,
     pub(super) slots: Vec<(u16, u16)>,
 }
 
-/// A slot on its way, key by key.
+/// A slot that is being migrated key by key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct OpenSlot {
     pub(super) slot: u16,
@@ -40,19 +40,19 @@ pub(super) struct OpenSlot {
     pub(super) to: usize,
 }
 
-/// A primary and the replica that it has.
+/// A primary and its replica.
 pub(super) type Pair = (usize, usize);
 
-impl Places {
-    /// Asks a node that may not answer.
-    pub(super) fn ask(&self, node: usize, line: &str) -> Option<Reply> {
-        let mut client = connect(self.doors[node])?;
+impl ClusterClient {
+    /// Sends a command to a node. Returns `None` if the node does not reply.
+    pub(super) fn call(&self, node: usize, line: &str) -> Option<Reply> {
+        let mut client = connect(self.node_ports[node])?;
         client.send(&line.split(' ').collect::<Vec<_>>()).ok()?;
         client.read().ok()
     }
 
-    pub(super) fn text(&self, node: usize, line: &str) -> String {
-        match self.ask(node, line) {
+    pub(super) fn call_text(&self, node: usize, line: &str) -> String {
+        match self.call(node, line) {
             Some(Reply::Bulk(text) | Reply::Verbatim(text)) => {
                 String::from_utf8_lossy(&text).into_owned()
             }
@@ -61,47 +61,50 @@ impl Places {
         }
     }
 
-    /// How a node sees the cluster, and which slots it has open itself.
-    pub(super) fn view(&self, node: usize) -> (Vec<Seen>, Vec<OpenSlot>) {
+    /// Returns a node's view of the cluster, and the slots that it is migrating or importing.
+    pub(super) fn view(&self, node: usize) -> (Vec<NodeInfo>, Vec<OpenSlot>) {
         let number = |id: &str| self.ids.iter().position(|known| known == id);
         let (mut view, mut open) = (Vec::new(), Vec::new());
-        for line in self.text(node, "CLUSTER NODES").lines() {
-            let words: Vec<&str> = line.split(' ').collect();
-            let Some(seen) = words.first().and_then(|id| number(id)).filter(|_| words.len() > 7)
+        for line in self.call_text(node, "CLUSTER NODES").lines() {
+            let fields: Vec<&str> = line.split(' ').collect();
+            let Some(listed_node) =
+                fields.first().and_then(|id| number(id)).filter(|_| fields.len() > 7)
             else {
                 continue;
             };
             let mut slots = Vec::new();
-            for word in &words[8..] {
-                let Some(word) = word.strip_prefix('[') else {
-                    let (first, last) = word.split_once('-').unwrap_or((word, word));
+            for field in &fields[8..] {
+                let Some(field) = field.strip_prefix('[') else {
+                    let (first, last) = field.split_once('-').unwrap_or((field, field));
                     slots.extend(first.parse().ok().zip(last.parse().ok()));
                     continue;
                 };
-                let word = word.trim_end_matches(']');
-                let (goes, comes) = (word.split_once("->-"), word.split_once("-<-"));
-                let Some((slot, other)) = goes.or(comes) else { continue };
+                let field = field.trim_end_matches(']');
+                let (migrating, importing) = (field.split_once("->-"), field.split_once("-<-"));
+                let Some((slot, other)) = migrating.or(importing) else { continue };
                 let (Ok(slot), Some(other)) = (slot.parse(), number(other)) else { continue };
-                let (from, to) = if goes.is_some() { (seen, other) } else { (other, seen) };
+                let (from, to) =
+                    if migrating.is_some() { (listed_node, other) } else { (other, listed_node) };
                 open.push(OpenSlot { slot, from, to });
             }
-            view.push(Seen { node: seen, primary: number(words[3]), slots });
+            view.push(NodeInfo { node: listed_node, primary: number(fields[3]), slots });
         }
         view.sort();
         (view, open)
     }
 
-    /// Which primary says that it serves a slot.
+    /// Returns a primary that claims the slot.
     pub(super) fn owner(&self, slot: u16) -> Option<usize> {
-        let serves = |seen: &Seen| seen.slots.iter().any(|(a, b)| (*a..=*b).contains(&slot));
+        let serves = |info: &NodeInfo| info.slots.iter().any(|(a, b)| (*a..=*b).contains(&slot));
         (0..NODES).find(|node| {
             let (view, _) = self.view(*node);
-            view.iter().any(|seen| seen.node == *node && seen.primary.is_none() && serves(seen))
+            view.iter().any(|info| info.node == *node && info.primary.is_none() && serves(info))
         })
     }
 
-    /// The primaries with their replicas, if all is well; otherwise what is not.
-    pub(super) fn look(&self) -> Result<Vec<Pair>, String> {
+    /// Returns the primaries with their replicas if the cluster is stable, or the reason why it is
+    /// not. Also repairs open slots and orphaned primaries.
+    pub(super) fn check_stable(&self) -> Result<Vec<Pair>, String> {
         let (view, mut open) = self.view(0);
         for node in 0..NODES {
             let (other, more) = self.view(node);
@@ -109,96 +112,102 @@ impl Places {
                 return Err(format!("node {node} sees {other:?}, node 0 {view:?}"));
             }
             open.extend(more);
-            if !self.text(node, "CLUSTER INFO").contains("cluster_state:ok") {
-                return Err(format!("node {node} holds the cluster for down"));
+            if !self.call_text(node, "CLUSTER INFO").contains("cluster_state:ok") {
+                return Err(format!("node {node} reports that the cluster is down"));
             }
         }
         if !open.is_empty() {
-            open.iter().for_each(|open| self.finish(*open));
+            open.iter().for_each(|open| self.finish_migration(*open));
             return Err(format!("slots are open: {open:?}"));
         }
         let mut pairs = Vec::new();
         for replica in view.iter() {
             let (Some(primary), replica) = (replica.primary, replica.node) else { continue };
-            if !self.text(replica, "INFO replication").contains("master_link_status:up") {
+            if !self.call_text(replica, "INFO replication").contains("master_link_status:up") {
                 return Err(format!("node {replica} has no link to {primary}"));
             }
-            let [his, its] = [primary, replica].map(|node| self.text(node, "DEBUG DIGEST"));
-            if his != its || his.is_empty() {
-                return Err(format!("{replica} has other data than {primary}: {its}, {his}"));
+            let [primary_digest, replica_digest] =
+                [primary, replica].map(|node| self.call_text(node, "DEBUG DIGEST"));
+            if primary_digest != replica_digest || primary_digest.is_empty() {
+                return Err(format!(
+                    "the digest of {replica} differs from that of {primary}: {replica_digest}, {primary_digest}"
+                ));
             }
             pairs.push((primary, replica));
         }
         let slots =
-            |seen: &Seen| seen.slots.iter().map(|(a, b)| usize::from(b - a) + 1).sum::<usize>();
+            |info: &NodeInfo| info.slots.iter().map(|(a, b)| usize::from(b - a) + 1).sum::<usize>();
         if pairs.len() != NODES / 2 || view.iter().map(slots).sum::<usize>() != 16384 {
-            self.reunite(&view);
-            return Err(format!("the cluster is not what it was: {view:?}"));
+            self.merge_orphaned_primary(&view);
+            return Err(format!("unexpected cluster topology: {view:?}"));
         }
         Ok(pairs)
     }
 
-    /// A primary that had taken slots in the moment when it stood still was replaced without them, and has them yet. It gives
-    /// them to who leads its shard, as an operator would have it do, and follows him.
-    fn reunite(&self, view: &[Seen]) {
-        let has_replica = |node: usize| view.iter().any(|seen| seen.primary == Some(node));
-        let is_alone = |seen: &&Seen| seen.primary.is_none() && !has_replica(seen.node);
-        let mut alone: Vec<&Seen> = view.iter().filter(is_alone).collect();
-        alone.sort_by_key(|seen| seen.slots.iter().map(|(a, b)| b - a + 1).sum::<u16>());
-        if let [few, most] = alone[..] {
-            let ranges: Vec<String> = few.slots.iter().map(|(a, b)| format!("{a} {b}")).collect();
-            let (ranges, id) = (ranges.join(" "), &self.ids[most.node]);
-            self.ask(few.node, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges} NODE {id}"));
+    /// Repairs a shard with two primaries. This happens when a primary takes over slots just as it
+    /// is suspended, and its replica is promoted without them. As an operator would, this migrates
+    /// the slots to the new primary, which turns the old one into its replica.
+    fn merge_orphaned_primary(&self, view: &[NodeInfo]) {
+        let has_replica = |node: usize| view.iter().any(|info| info.primary == Some(node));
+        let is_alone = |info: &&NodeInfo| info.primary.is_none() && !has_replica(info.node);
+        let mut alone: Vec<&NodeInfo> = view.iter().filter(is_alone).collect();
+        alone.sort_by_key(|info| info.slots.iter().map(|(a, b)| b - a + 1).sum::<u16>());
+        if let [smaller, larger] = alone[..] {
+            let ranges: Vec<String> =
+                smaller.slots.iter().map(|(a, b)| format!("{a} {b}")).collect();
+            let (ranges, id) = (ranges.join(" "), &self.ids[larger.node]);
+            self.call(smaller.node, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges} NODE {id}"));
         }
     }
 
-    /// Waits until all is well: one owner for each slot, and replicas that have what their primaries have.
+    /// Waits until the cluster is stable: each slot has one owner, and each replica has the data of
+    /// its primary.
     pub(super) fn settle(&self) -> Result<Vec<Pair>, String> {
-        let deadline = Instant::now() + HEALS_WITHIN;
+        let deadline = Instant::now() + HEAL_TIMEOUT;
         loop {
-            match self.look() {
-                Err(why) if Instant::now() > deadline => return Err(why),
+            match self.check_stable() {
+                Err(reason) if Instant::now() > deadline => return Err(reason),
                 Err(_) => std::thread::sleep(Duration::from_millis(30)),
-                well => return well,
+                stable => return stable,
             }
         }
     }
 
-    /// Who leads the shard of a node.
-    fn leader(&self, node: usize) -> usize {
+    /// Returns the primary of a node's shard.
+    fn primary_of(&self, node: usize) -> usize {
         let (view, _) = self.view(node);
-        let seen = view.iter().find(|seen| seen.node == node);
-        seen.and_then(|seen| seen.primary).unwrap_or(node)
+        let info = view.iter().find(|info| info.node == node);
+        info.and_then(|info| info.primary).unwrap_or(node)
     }
 
-    /// Brings the move of a slot to its end, as an operator would who finds it open.
-    pub(super) fn finish(&self, OpenSlot { slot, from, to }: OpenSlot) {
-        let (from, to) = (self.leader(from), self.leader(to));
+    /// Completes the migration of an open slot, as an operator would.
+    pub(super) fn finish_migration(&self, OpenSlot { slot, from, to }: OpenSlot) {
+        let (from, to) = (self.primary_of(from), self.primary_of(to));
         let (from_id, to_id) = (&self.ids[from], &self.ids[to]);
         match self.owner(slot) {
             Some(owner) if owner == from => {}
             Some(_) => {
                 for end in [from, to] {
-                    self.ask(end, &format!("CLUSTER SETSLOT {slot} STABLE"));
+                    self.call(end, &format!("CLUSTER SETSLOT {slot} STABLE"));
                 }
                 return;
             }
             None => return,
         }
-        let is_done = |node: usize, order: String| {
-            self.ask(node, &order).is_some_and(|reply| !matches!(reply, Reply::Error(_)))
+        let succeeds = |node: usize, command: String| {
+            self.call(node, &command).is_some_and(|reply| !matches!(reply, Reply::Error(_)))
         };
-        if !is_done(to, format!("CLUSTER SETSLOT {slot} IMPORTING {from_id}")) {
+        if !succeeds(to, format!("CLUSTER SETSLOT {slot} IMPORTING {from_id}")) {
             return;
         }
-        // Otherwise keys are made where those that have gone were.
-        if !is_done(from, format!("CLUSTER SETSLOT {slot} MIGRATING {to_id}")) {
-            self.ask(to, &format!("CLUSTER SETSLOT {slot} STABLE"));
+        // Without the MIGRATING state, clients would recreate migrated keys on the source.
+        if !succeeds(from, format!("CLUSTER SETSLOT {slot} MIGRATING {to_id}")) {
+            self.call(to, &format!("CLUSTER SETSLOT {slot} STABLE"));
             return;
         }
         loop {
             let Some(Reply::Array(keys)) =
-                self.ask(from, &format!("CLUSTER GETKEYSINSLOT {slot} 5"))
+                self.call(from, &format!("CLUSTER GETKEYSINSLOT {slot} 5"))
             else {
                 return;
             };
@@ -207,18 +216,18 @@ impl Places {
             }
             let keys: Vec<String> =
                 keys.iter().map(|key| key.to_string().trim_matches('"').to_owned()).collect();
-            // Between the two blanks is the key that stands for KEYS.
-            let order = format!(
+            // The two spaces produce the empty key argument that the KEYS option requires.
+            let command = format!(
                 "MIGRATE 127.0.0.1 {}  0 500 REPLACE KEYS {}",
                 self.ports[to],
                 keys.join(" ")
             );
-            if self.ask(from, &order).is_none_or(|reply| matches!(reply, Reply::Error(_))) {
+            if self.call(from, &command).is_none_or(|reply| matches!(reply, Reply::Error(_))) {
                 return;
             }
         }
         for end in [to, from] {
-            self.ask(end, &format!("CLUSTER SETSLOT {slot} NODE {to_id}"));
+            self.call(end, &format!("CLUSTER SETSLOT {slot} NODE {to_id}"));
         }
     }
 }
@@ -226,14 +235,14 @@ impl Places {
 pub(super) struct Nodes {
     pub(super) servers: Vec<Server>,
     pub(super) network: Network,
-    pub(super) places: Places,
+    pub(super) cluster: ClusterClient,
     options: Vec<Vec<String>>,
-    /// How much of each log was read.
-    read: [u64; NODES],
+    /// Number of bytes already read from each log.
+    log_offsets: [u64; NODES],
 }
 
 impl Nodes {
-    /// Three primaries with a replica each.
+    /// Starts three primaries with one replica each.
     pub(super) fn start(timeout: Duration, extra: &[&str]) -> Self {
         let timeout_ms = timeout.as_millis();
         let network = Network::start();
@@ -245,56 +254,60 @@ impl Nodes {
                  --cluster-announce-ip 127.0.0.1 --cluster-announce-port {port} \
                  --cluster-announce-bus-port {bus} --bind-source-addr {} \
                  --repl-diskless-sync-delay 0 --repl-ping-replica-period 1",
-                Network::source(node)
+                Network::source_addr(node)
             );
             let all: Vec<String> =
                 own.split(' ').chain(extra.iter().copied()).map(str::to_owned).collect();
             servers.push(Server::start(&all.iter().map(String::as_str).collect::<Vec<_>>()));
-            network.place(node, servers[node].port);
+            network.set_node_port(node, servers[node].port);
             options.push(all);
         }
-        let doors = std::array::from_fn(|node| servers[node].port);
+        let node_ports = std::array::from_fn(|node| servers[node].port);
         let (ports, ids) = (network.ports, std::array::from_fn(|_| String::new()));
-        let mut places = Places { doors, ports, ids };
-        places.ids = std::array::from_fn(|node| places.text(node, "CLUSTER MYID"));
-        let this = Self { servers, network, places, options, read: [0; NODES] };
-        this.join();
+        let mut cluster = ClusterClient { node_ports, ports, ids };
+        cluster.ids = std::array::from_fn(|node| cluster.call_text(node, "CLUSTER MYID"));
+        let this = Self { servers, network, cluster, options, log_offsets: [0; NODES] };
+        this.form_cluster();
         this
     }
 
-    fn join(&self) {
-        let places = &self.places;
+    fn form_cluster(&self) {
+        let cluster = &self.cluster;
         for node in 0..NODES {
             let (first, last) = (16384 * node / 3, 16384 * (node + 1) / 3 - 1);
             if node < 3 {
-                places.ask(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}"));
-                places.ask(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", node + 1));
+                cluster.call(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}"));
+                cluster.call(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", node + 1));
             }
             if node > 0 {
-                places.ask(0, &format!("CLUSTER MEET 127.0.0.1 {}", places.ports[node]));
+                cluster.call(0, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.ports[node]));
             }
         }
-        let deadline = Instant::now() + HEALS_WITHIN;
-        while places.look().is_err() {
+        let deadline = Instant::now() + HEAL_TIMEOUT;
+        while cluster.check_stable().is_err() {
             for node in 3..NODES {
-                // Refused until it knows its primary.
-                if places
+                // CLUSTER REPLICATE fails until the node knows its primary, so retry.
+                if cluster
                     .view(node)
                     .0
                     .iter()
-                    .any(|seen| seen.node == node && seen.primary.is_none())
+                    .any(|info| info.node == node && info.primary.is_none())
                 {
-                    places.ask(node, &format!("CLUSTER REPLICATE {}", places.ids[node - 3]));
+                    cluster.call(node, &format!("CLUSTER REPLICATE {}", cluster.ids[node - 3]));
                 }
             }
-            assert!(Instant::now() < deadline, "the cluster forms: {:?}", places.look());
+            assert!(
+                Instant::now() < deadline,
+                "the cluster did not form: {:?}",
+                cluster.check_stable()
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     pub(super) fn signal(&self, node: usize, signal: Signal) {
-        let pid = Pid::from_raw(self.servers[node].pid() as i32).expect("a process");
-        kill_process(pid, signal).expect("ours");
+        let pid = Pid::from_raw(self.servers[node].pid() as i32).expect("a valid PID");
+        kill_process(pid, signal).expect("the server is a child process");
     }
 
     pub(super) fn start_again(&mut self, node: usize) {
@@ -302,35 +315,32 @@ impl Nodes {
         self.servers[node].start_again(&options);
     }
 
-    /// Which nodes others have held for failed since this was asked last.
-    pub(super) fn held_for_failed(&mut self) -> Vec<usize> {
+    /// Returns the nodes that other nodes have marked as failing since the previous call.
+    pub(super) fn newly_failed_nodes(&mut self) -> Vec<usize> {
         let mut failed = Vec::new();
-        for (server, read) in self.servers.iter().zip(&mut self.read) {
+        for (server, offset) in self.servers.iter().zip(&mut self.log_offsets) {
             let mut text = Vec::new();
-            let file = std::fs::File::open(server.folder().join("server.log"));
+            let file = std::fs::File::open(server.dir().join("server.log"));
             let mut file = file.expect("every server has a log");
-            file.seek(SeekFrom::Start(*read)).expect("it only grows");
-            *read += file.read_to_end(&mut text).expect("it is ours") as u64;
+            file.seek(SeekFrom::Start(*offset)).expect("failed to seek in the log");
+            *offset += file.read_to_end(&mut text).expect("failed to read the log") as u64;
             for line in String::from_utf8_lossy(&text).lines() {
                 let marked =
                     line.split("Marking node ").nth(1).filter(|_| line.contains("failing"));
                 let Some(id) = marked.and_then(|rest| rest.split(' ').next()) else { continue };
-                failed.extend(self.places.ids.iter().position(|known| known == id));
+                failed.extend(self.cluster.ids.iter().position(|known| known == id));
             }
         }
         failed
     }
 
-    /// Keeps what the nodes have said.
-    pub(super) fn keep_logs(&self, folder: &Path) {
-        std::fs::create_dir_all(folder).expect("a folder for results can be made");
+    /// Copies the log and `nodes.conf` of each node to `dir`.
+    pub(super) fn save_logs(&self, dir: &Path) {
+        std::fs::create_dir_all(dir).expect("failed to create the log directory");
         for (node, server) in self.servers.iter().enumerate() {
             for name in ["server.log", "nodes.conf"] {
-                // There may be none yet.
-                _ = std::fs::copy(
-                    server.folder().join(name),
-                    folder.join(format!("{node}-{name}")),
-                );
+                // The file may not exist yet.
+                _ = std::fs::copy(server.dir().join(name), dir.join(format!("{node}-{name}")));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Clients that write, and note what became of each write.
+//! Clients that write to the cluster and record the outcome of each write.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,74 +11,75 @@ use rand::{Rng, SeedableRng};
 use super::network::NODES;
 use crate::support::{Client, Reply};
 
-/// After this a client gives a connection up.
-const PATIENCE: Duration = Duration::from_millis(1000);
-/// For so long it looks for somebody who serves it.
-const SEARCH: Duration = Duration::from_millis(1500);
+/// A client drops a connection after this timeout.
+const IO_TIMEOUT: Duration = Duration::from_millis(1000);
+/// How long a client keeps looking for a node that accepts a request.
+const RETRY_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// What a client knows of a write.
+/// What a client knows about a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
-    /// Nobody has done it.
+pub(super) enum WriteState {
+    /// No node executed the write.
     Refused,
     /// The connection broke before the reply.
     Unknown,
     Acknowledged {
         by: usize,
-        /// WAIT has counted a replica that has it.
+        /// Whether WAIT confirmed that a replica has the write.
         is_confirmed: bool,
     },
-    /// It was seen when all was well.
+    /// The write was found by a check of the stable cluster.
     Kept {
-        /// It was acknowledged before what was written next.
-        in_turn: bool,
+        /// Whether it was acknowledged before the next write was sent.
+        is_ordered: bool,
     },
-    /// It was gone then.
+    /// The write was acknowledged, but missing in a check of the stable cluster.
     Lost,
 }
 
-/// One element of a list, whose place here is its number.
+/// The write of one list element. Its index in the history is the element's value.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Write {
     pub(super) ended: Instant,
-    pub(super) fate: Fate,
+    pub(super) state: WriteState,
 }
 
 /// How an element is appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Form {
-    /// By RPUSH.
+pub(super) enum WriteKind {
+    /// With a plain RPUSH.
     Plain,
-    /// With a transfer between two accounts and a count, by MULTI or a script.
+    /// In a transaction or script that also transfers an amount between two accounts and increments
+    /// a counter.
     Transfer,
 }
 
-/// All that one client has written, by tag.
-pub(super) type Diary = HashMap<(String, Form), Vec<Write>>;
+/// All writes of one client, by hash tag and kind.
+pub(super) type History = HashMap<(String, WriteKind), Vec<Write>>;
 
-pub(super) fn list(tag: &str, form: Form, writer: usize) -> String {
-    match form {
-        Form::Plain => format!("{{{tag}}}:list:{writer}"),
-        Form::Transfer => format!("{{{tag}}}:transfers:{writer}"),
+pub(super) fn list_key(tag: &str, kind: WriteKind, writer: usize) -> String {
+    match kind {
+        WriteKind::Plain => format!("{{{tag}}}:list:{writer}"),
+        WriteKind::Transfer => format!("{{{tag}}}:transfers:{writer}"),
     }
 }
 
 const SCRIPT: &str = "redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1]) \
     redis.call('INCR', KEYS[3]) return redis.call('RPUSH', KEYS[4], ARGV[2])";
 
-/// What all clients share.
-pub(super) struct Load<'c> {
-    /// Where everybody finds the nodes.
+/// The state that all writers share.
+pub(super) struct Workload<'c> {
+    /// The proxy ports of the nodes.
     pub(super) ports: [u16; NODES],
     pub(super) tags: &'c [String],
     pub(super) seed: u64,
-    pub(super) diaries: Vec<Mutex<Diary>>,
-    /// Who judges holds it alone.
-    pub(super) turn: RwLock<()>,
-    pub(super) is_over: AtomicBool,
+    pub(super) histories: Vec<Mutex<History>>,
+    /// The checker takes the write lock to pause all writers.
+    pub(super) pause: RwLock<()>,
+    pub(super) is_done: AtomicBool,
 }
 
-/// What came of a request.
+/// The result of a request.
 enum Outcome {
     Done { replies: Vec<Reply>, by: usize },
     Refused,
@@ -87,166 +88,171 @@ enum Outcome {
 
 struct Writer<'c> {
     ports: &'c [u16; NODES],
-    links: HashMap<usize, Client>,
-    /// Where each tag was served last.
-    homes: HashMap<String, usize>,
+    connections: HashMap<usize, Client>,
+    /// The node that last served each hash tag.
+    owners: HashMap<String, usize>,
 }
 
-impl Load<'_> {
-    /// Writes until it is over.
-    pub(super) fn write(&self, number: usize) {
-        let mut random = StdRng::seed_from_u64(self.seed << 8 | number as u64);
+impl Workload<'_> {
+    /// Writes until `is_done` is set.
+    pub(super) fn run_writer(&self, number: usize) {
+        let mut rng = StdRng::seed_from_u64(self.seed << 8 | number as u64);
         let mut writer =
-            Writer { ports: &self.ports, links: HashMap::new(), homes: HashMap::new() };
-        while !self.is_over.load(Ordering::Relaxed) {
-            std::thread::sleep(Duration::from_micros(random.random_range(0..4000)));
-            let _turn = self.turn.read().expect("nobody panics with it");
-            let tag = &self.tags[random.random_range(0..self.tags.len())];
-            let form = if random.random_ratio(1, 3) { Form::Transfer } else { Form::Plain };
-            let place = (tag.clone(), form);
-            let diary = &self.diaries[number];
-            let count = diary.lock().expect("as above").get(&place).map_or(0, Vec::len);
-            let requests = requests(tag, form, number, count, &mut random);
-            let fate = match writer.run(tag, &requests) {
-                Outcome::Refused => Fate::Refused,
-                Outcome::Unknown => Fate::Unknown,
+            Writer { ports: &self.ports, connections: HashMap::new(), owners: HashMap::new() };
+        while !self.is_done.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_micros(rng.random_range(0..4000)));
+            let _guard = self.pause.read().expect("the lock is not poisoned");
+            let tag = &self.tags[rng.random_range(0..self.tags.len())];
+            let kind = if rng.random_ratio(1, 3) { WriteKind::Transfer } else { WriteKind::Plain };
+            let key = (tag.clone(), kind);
+            let history = &self.histories[number];
+            let count =
+                history.lock().expect("the lock is not poisoned").get(&key).map_or(0, Vec::len);
+            let requests = build_requests(tag, kind, number, count, &mut rng);
+            let state = match writer.run(tag, &requests) {
+                Outcome::Refused => WriteState::Refused,
+                Outcome::Unknown => WriteState::Unknown,
                 Outcome::Done { replies, by } => {
                     check_replies(&replies);
-                    Fate::Acknowledged { by, is_confirmed: false }
+                    WriteState::Acknowledged { by, is_confirmed: false }
                 }
             };
-            let mut write = Write { ended: Instant::now(), fate };
-            if let Fate::Acknowledged { by, .. } = fate
-                && random.random_ratio(1, 3)
+            let mut write = Write { ended: Instant::now(), state };
+            if let WriteState::Acknowledged { by, .. } = state
+                && rng.random_ratio(1, 3)
             {
-                write.fate = Fate::Acknowledged { by, is_confirmed: writer.confirm(by) };
+                write.state = WriteState::Acknowledged { by, is_confirmed: writer.confirm(by) };
             }
-            diary.lock().expect("as above").entry(place).or_default().push(write);
+            history.lock().expect("the lock is not poisoned").entry(key).or_default().push(write);
         }
     }
 }
 
-fn requests(
+fn build_requests(
     tag: &str,
-    form: Form,
+    kind: WriteKind,
     writer: usize,
     number: usize,
-    random: &mut StdRng,
+    rng: &mut StdRng,
 ) -> Vec<Vec<String>> {
-    let (list, number) = (list(tag, form, writer), number.to_string());
-    let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-    if form == Form::Plain {
-        return vec![words(&["RPUSH", &list, &number])];
+    let (list, number) = (list_key(tag, kind, writer), number.to_string());
+    let args = |args: &[&str]| args.iter().map(|arg| (*arg).to_owned()).collect::<Vec<_>>();
+    if kind == WriteKind::Plain {
+        return vec![args(&["RPUSH", &list, &number])];
     }
     let accounts = ["from", "to", "count"].map(|name| format!("{{{tag}}}:{name}"));
     let [from, to, count] = &accounts;
-    let amount = random.random_range(1..100).to_string();
-    if random.random() {
-        return vec![words(&["EVAL", SCRIPT, "4", from, to, count, &list, &amount, &number])];
+    let amount = rng.random_range(1..100).to_string();
+    if rng.random() {
+        return vec![args(&["EVAL", SCRIPT, "4", from, to, count, &list, &amount, &number])];
     }
     vec![
-        words(&["MULTI"]),
-        words(&["DECRBY", from, &amount]),
-        words(&["INCRBY", to, &amount]),
-        words(&["INCR", count]),
-        words(&["RPUSH", &list, &number]),
-        words(&["EXEC"]),
+        args(&["MULTI"]),
+        args(&["DECRBY", from, &amount]),
+        args(&["INCRBY", to, &amount]),
+        args(&["INCR", count]),
+        args(&["RPUSH", &list, &number]),
+        args(&["EXEC"]),
     ]
 }
 
-/// What was done was done in whole.
+/// Asserts that every command of an acknowledged write succeeded.
 fn check_replies(replies: &[Reply]) {
     let last = replies.last().expect("a reply to each request");
-    let is_whole = match last {
+    let is_complete = match last {
         Reply::Array(parts) => {
             parts.len() == 4 && parts.iter().all(|part| matches!(part, Reply::Int(_)))
         }
         other => matches!(other, Reply::Int(_)),
     };
-    assert!(is_whole, "{last}");
+    assert!(is_complete, "{last}");
 }
 
 impl Writer<'_> {
-    /// Sends requests to who serves them, wherever it is sent. An error in the middle leaves open whether they were run.
+    /// Sends requests to the owner of `tag`, following redirections. If the connection fails
+    /// midway, the outcome is unknown.
     fn run(&mut self, tag: &str, requests: &[Vec<String>]) -> Outcome {
-        let deadline = Instant::now() + SEARCH;
-        let mut asked = None;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut ask_target = None;
         while Instant::now() < deadline {
-            let home = self.homes.get(tag).copied().unwrap_or(0);
-            let at = asked.unwrap_or(home);
-            let Some(mut link) = self.links.remove(&at).or_else(|| connect(self.ports[at])) else {
+            let cached_owner = self.owners.get(tag).copied().unwrap_or(0);
+            let node = ask_target.unwrap_or(cached_owner);
+            let Some(mut connection) =
+                self.connections.remove(&node).or_else(|| connect(self.ports[node]))
+            else {
                 std::thread::sleep(Duration::from_millis(5));
-                self.homes.insert(tag.to_owned(), (home + 1) % NODES);
-                asked = None;
+                self.owners.insert(tag.to_owned(), (cached_owner + 1) % NODES);
+                ask_target = None;
                 continue;
             };
-            let replies = exchange(&mut link, asked.take().is_some(), requests);
+            let replies = exchange(&mut connection, ask_target.take().is_some(), requests);
             let Ok(replies) = replies else {
-                self.homes.insert(tag.to_owned(), (home + 1) % NODES);
+                self.owners.insert(tag.to_owned(), (cached_owner + 1) % NODES);
                 return Outcome::Unknown;
             };
-            self.links.insert(at, link);
-            let refusal = replies.iter().find_map(|reply| match reply {
+            self.connections.insert(node, connection);
+            let error = replies.iter().find_map(|reply| match reply {
                 Reply::Error(text) => Some(String::from_utf8_lossy(text).into_owned()),
                 _ => None,
             });
-            let Some(refusal) = refusal else { return Outcome::Done { replies, by: at } };
-            let place = || {
-                let port = refusal.rsplit(':').next().and_then(|port| port.parse().ok());
+            let Some(error) = error else { return Outcome::Done { replies, by: node } };
+            let redirect_target = || {
+                let port = error.rsplit(':').next().and_then(|port| port.parse().ok());
                 self.ports.iter().position(|known| Some(*known) == port)
             };
-            match refusal.split(' ').next().unwrap_or_default() {
+            match error.split(' ').next().unwrap_or_default() {
                 "MOVED" => {
-                    let owner = place().unwrap_or_else(|| panic!("{refusal}"));
-                    self.homes.insert(tag.to_owned(), owner);
+                    let owner = redirect_target().unwrap_or_else(|| panic!("{error}"));
+                    self.owners.insert(tag.to_owned(), owner);
                 }
-                "ASK" => asked = place(),
+                "ASK" => ask_target = redirect_target(),
                 "TRYAGAIN" => std::thread::sleep(Duration::from_millis(2)),
                 "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "READONLY" => {
                     std::thread::sleep(Duration::from_millis(10));
-                    self.homes.insert(tag.to_owned(), (home + 1) % NODES);
+                    self.owners.insert(tag.to_owned(), (cached_owner + 1) % NODES);
                 }
-                _ => panic!("{refusal}"),
+                _ => panic!("{error}"),
             }
         }
         Outcome::Refused
     }
 
-    /// Whether a replica has what was just written through this connection.
+    /// Returns `true` if WAIT confirms that a replica has the last write on the connection to node
+    /// `by`.
     fn confirm(&mut self, by: usize) -> bool {
-        let Some(mut link) = self.links.remove(&by) else { return false };
-        let answer = link.send(&["WAIT", "1", "300"]).and_then(|()| link.read());
-        let is_confirmed = matches!(answer, Ok(Reply::Int(count)) if count > 0);
-        if answer.is_ok() {
-            self.links.insert(by, link);
+        let Some(mut connection) = self.connections.remove(&by) else { return false };
+        let reply = connection.send(&["WAIT", "1", "300"]).and_then(|()| connection.read());
+        let is_confirmed = matches!(reply, Ok(Reply::Int(count)) if count > 0);
+        if reply.is_ok() {
+            self.connections.insert(by, connection);
         }
         is_confirmed
     }
 }
 
 fn exchange(
-    link: &mut Client,
-    asks: bool,
+    connection: &mut Client,
+    is_asking: bool,
     requests: &[Vec<String>],
 ) -> std::io::Result<Vec<Reply>> {
     let mut bytes = Vec::new();
-    if asks {
+    if is_asking {
         crate::support::encode(&mut bytes, &["ASKING"]);
     }
-    requests.iter().for_each(|words| crate::support::encode(&mut bytes, words));
-    link.send_raw(&bytes)?;
-    if asks {
-        link.read()?;
+    requests.iter().for_each(|args| crate::support::encode(&mut bytes, args));
+    connection.send_raw(&bytes)?;
+    if is_asking {
+        connection.read()?;
     }
-    requests.iter().map(|_| link.read()).collect()
+    requests.iter().map(|_| connection.read()).collect()
 }
 
-/// A connection that is not waited for long.
+/// Opens a connection with short read and write timeouts.
 pub(super) fn connect(port: u16) -> Option<Client> {
     let layer = |socket: std::net::TcpStream| {
-        socket.set_read_timeout(Some(PATIENCE))?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(IO_TIMEOUT))?;
+        socket.set_write_timeout(Some(IO_TIMEOUT))?;
         Ok(Box::new(socket) as Box<dyn crate::support::Stream>)
     };
-    Client::connect_through(port, layer).ok()
+    Client::connect_with_layer(port, layer).ok()
 }

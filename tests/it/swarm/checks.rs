@@ -1,4 +1,4 @@
-//! What must hold once the clients have stopped.
+//! The invariants that are checked once the clients have stopped.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Instant;
@@ -7,7 +7,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::deployment::{
-    Deployment, Router, ask, command, counted_memory, eventually, expect_ok, info, text,
+    Deployment, Router, call_once, command, counted_memory, eventually, expect_ok, info, text,
 };
 use super::operator::shut_down;
 use super::plan::{Feature, Persistence, Plan};
@@ -30,7 +30,7 @@ pub(super) fn after_phase(
     lost_after: Option<Instant>,
 ) {
     for server in &mut deployment.servers {
-        assert!(!server.has_ended(), "the server on port {} has crashed", server.port);
+        assert!(!server.has_exited(), "the server on port {} has crashed", server.port);
         expect_ok(server.port, "DEBUG FAULT-INJECTION 0");
     }
     deployment.wait_until_stable();
@@ -47,7 +47,8 @@ pub(super) fn after_phase(
     }
     check_writes(history, found, lost_after);
     for (replica, primary) in deployment.replicas() {
-        let digest = |node| ask(deployment.port(node), "DEBUG DIGEST").map(|reply| text(&reply));
+        let digest =
+            |node| call_once(deployment.port(node), "DEBUG DIGEST").map(|reply| text(&reply));
         eventually(|| match (digest(replica), digest(primary)) {
             (Some(ours), Some(theirs)) if ours == theirs && !ours.starts_with('-') => Ok(()),
             digests => Err(format!("replica {} differs: {digests:?}", deployment.port(replica))),
@@ -59,17 +60,13 @@ pub(super) fn after_phase(
 }
 
 /// Stops every server and checks that the primaries load the same data from their own files.
-pub(super) fn restart_from_files(
-    plan: &Plan,
-    deployment: &mut Deployment<'_>,
-    random: &mut StdRng,
-) {
+pub(super) fn restart_from_files(plan: &Plan, deployment: &mut Deployment<'_>, rng: &mut StdRng) {
     for (replica, _) in deployment.replicas() {
         deployment.servers[replica].kill();
     }
     for node in deployment.primaries() {
         let before = digests(&deployment.servers[node]);
-        if plan.persistence == Persistence::Rdb || random.random() {
+        if plan.persistence == Persistence::Rdb || rng.random() {
             shut_down(&mut deployment.servers[node], Some("SHUTDOWN NOW"));
         } else {
             deployment.servers[node].kill();
@@ -168,7 +165,7 @@ fn check_writes(
     mut found: HashMap<u64, usize>,
     lost_after: Option<Instant>,
 ) {
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for (id, outcome) in &mut history.outcomes {
         let may_be_lost = |at| lost_after.is_some_and(|limit| at >= limit);
         *outcome = match (*outcome, found.remove(id).unwrap_or(0)) {
@@ -177,18 +174,18 @@ fn check_writes(
             (Outcome::Unknown, 1) => Outcome::Acknowledged(Instant::now()),
             (Outcome::Unknown | Outcome::Refused, 0) => Outcome::Refused,
             (outcome, times) => {
-                faults.push(format!("write {id} ({outcome:?}) is stored {times} times"));
+                violations.push(format!("write {id} ({outcome:?}) is stored {times} times"));
                 outcome
             }
         };
     }
-    faults.extend(found.keys().map(|id| format!("write {id} never completed, but is stored")));
-    faults.sort_unstable();
+    violations.extend(found.keys().map(|id| format!("write {id} never completed, but is stored")));
+    violations.sort_unstable();
     assert!(
-        faults.is_empty(),
+        violations.is_empty(),
         "{} wrong writes: {:#?}",
-        faults.len(),
-        &faults[..faults.len().min(8)]
+        violations.len(),
+        &violations[..violations.len().min(8)]
     );
 }
 

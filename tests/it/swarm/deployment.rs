@@ -7,7 +7,7 @@ use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use super::plan::{Feature, Plan};
-use crate::support::{Client, PATIENCE, Reply, Server, encode};
+use crate::support::{Client, Reply, Server, TEST_TIMEOUT, encode};
 
 /// Bytes that a primary may grow by in one phase before it evicts. Connections and scripts need
 /// most of this.
@@ -22,7 +22,7 @@ macro_rules! command {
 pub(super) use command;
 
 /// Sends one command on a new connection. Returns `None` if the server is down.
-pub(super) fn ask(port: u16, line: &str) -> Option<Reply> {
+pub(super) fn call_once(port: u16, line: &str) -> Option<Reply> {
     let command: Command = line.split(' ').map(str::to_owned).collect();
     let mut client = Client::connect(port).ok()?;
     exchange(&mut client, &[command]).ok()?.pop()
@@ -31,7 +31,7 @@ pub(super) fn ask(port: u16, line: &str) -> Option<Reply> {
 /// Returns a field of INFO, or an empty string if there is none.
 pub(super) fn info(port: u16, field: &str) -> String {
     let text =
-        ask(port, "INFO memory persistence replication errorstats").map(|reply| text(&reply));
+        call_once(port, "INFO memory persistence replication errorstats").map(|reply| text(&reply));
     let value = |line: &str| Some(line.strip_prefix(field)?.strip_prefix(':')?.to_owned());
     text.unwrap_or_default().lines().find_map(value).unwrap_or_default()
 }
@@ -45,7 +45,7 @@ pub(super) fn text(reply: &Reply) -> String {
 
 /// Retries `attempt` until it succeeds. Panics with its last error after the test timeout.
 pub(super) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         match attempt() {
             Ok(value) => return value,
@@ -104,7 +104,7 @@ impl Router {
         self.owners.get(&group).copied().unwrap_or(primary)
     }
 
-    /// Sends a pipeline and notes any redirection of the key group. Returns `None` if the
+    /// Sends a pipeline and records any redirection of the key group. Returns `None` if the
     /// connection failed.
     pub(super) fn send(
         &mut self,
@@ -200,7 +200,7 @@ impl<'a> Deployment<'a> {
     }
 
     /// Records that FAILOVER has promoted a standalone replica.
-    pub(super) fn note_promotion(&mut self, replica: usize, primary: usize) {
+    pub(super) fn record_promotion(&mut self, replica: usize, primary: usize) {
         (self.primary_of[replica], self.primary_of[primary]) = (None, Some(replica));
         self.primary.store(self.port(replica), Ordering::Relaxed);
     }
@@ -271,7 +271,7 @@ impl<'a> Deployment<'a> {
     }
 
     pub(super) fn cluster_id(&self, node: usize) -> String {
-        text(&ask(self.port(node), "CLUSTER MYID").expect("the server runs"))
+        text(&call_once(self.port(node), "CLUSTER MYID").expect("the server runs"))
     }
 
     fn options(&self, node: usize) -> Vec<String> {
@@ -301,7 +301,7 @@ impl<'a> Deployment<'a> {
 
 /// Retries a command until the server replies OK.
 pub(super) fn expect_ok(port: u16, line: &str) {
-    eventually(|| match ask(port, line).map(|reply| text(&reply)) {
+    eventually(|| match call_once(port, line).map(|reply| text(&reply)) {
         Some(reply) if reply == "OK" => Ok(()),
         reply => Err(format!("{line} on port {port}: {reply:?}")),
     });
@@ -320,7 +320,7 @@ pub(super) fn counted_memory(port: u16) -> u64 {
 }
 
 fn cluster_is_stable(port: u16) -> Result<(), String> {
-    let reply = |line| ask(port, line).map(|reply| reply.to_string()).unwrap_or_default();
+    let reply = |line| call_once(port, line).map(|reply| reply.to_string()).unwrap_or_default();
     let state = reply("CLUSTER INFO");
     if !state.contains("cluster_state:ok") {
         return Err(format!("the cluster is down on port {port}: {state}"));

@@ -1,9 +1,9 @@
 //! Moves a slot key by key, with the commands that `redis-cli --cluster reshard` sends.
 
 use super::checks::items;
-use super::deployment::{Deployment, ask, eventually, expect_ok, text};
+use super::deployment::{Deployment, call_once, eventually, expect_ok, text};
 use super::plan::slot_of;
-use crate::support::PATIENCE;
+use crate::support::TEST_TIMEOUT;
 
 /// Moves the slot of a key group to the other primary, `batch` keys at a time.
 pub(super) fn move_group(deployment: &mut Deployment<'_>, group: usize, batch: usize) {
@@ -26,7 +26,7 @@ pub(super) fn move_group(deployment: &mut Deployment<'_>, group: usize, batch: u
 /// and epochs. A node that took a slot earlier could choose an epoch that is too low.
 fn source_and_target(deployment: &Deployment<'_>, group: usize) -> Result<[usize; 2], String> {
     let [first, second] = deployment.primaries()[..] else { panic!("expected two primaries") };
-    let reply = |node, line: &str| text(&ask(deployment.port(node), line).expect("it runs"));
+    let reply = |node, line: &str| text(&call_once(deployment.port(node), line).expect("it runs"));
     let view = |node| {
         let nodes = reply(node, "CLUSTER NODES");
         let claim = |line: &str| {
@@ -51,7 +51,7 @@ fn source_and_target(deployment: &Deployment<'_>, group: usize) -> Result<[usize
 /// Migrates some keys. Returns whether the source has none left.
 fn move_batch(source: u16, target: u16, slot: u16, batch: usize) -> Result<bool, String> {
     let call = |line: &str| {
-        let reply = ask(source, line).expect("the source runs");
+        let reply = call_once(source, line).expect("the source runs");
         if text(&reply).starts_with('-') { Err(text(&reply)) } else { Ok(reply) }
     };
     let keys = items(call(&format!("CLUSTER GETKEYSINSLOT {slot} {batch}"))?);
@@ -60,7 +60,7 @@ fn move_batch(source: u16, target: u16, slot: u16, batch: usize) -> Result<bool,
     }
     let keys = keys.iter().map(text).collect::<Vec<_>>().join(" ");
     // Two spaces enclose the empty key argument. Without REPLACE, a duplicate key is an error.
-    let line = format!("MIGRATE 127.0.0.1 {target}  0 {} KEYS {keys}", PATIENCE.as_millis());
+    let line = format!("MIGRATE 127.0.0.1 {target}  0 {} KEYS {keys}", TEST_TIMEOUT.as_millis());
     call(&line).map(|_| false).inspect_err(|error| {
         assert!(!error.contains("BUSYKEY"), "a key exists on both nodes: {keys}");
         if error.contains("OOM") {

@@ -45,13 +45,13 @@ fn features_in_random_combination_lose_no_data() {
 }
 
 fn run_seed(seed: u64) {
-    let random = &mut StdRng::seed_from_u64(seed);
-    let plan = Plan::random(random);
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let plan = Plan::random(rng);
     println!("seed {seed}: {plan:?}");
-    let began = Instant::now();
+    let started = Instant::now();
     let mut deployment = Deployment::start(&plan);
     workload::prefill_cache(&plan, &deployment.addresses());
-    let mut operator = Operator::new(&plan, random.random());
+    let mut operator = Operator::new(&plan, rng.random());
     let mut history = History::default();
     // A slow machine gets more phases, so that no seed passes without a write.
     let mut phase = 0;
@@ -60,15 +60,15 @@ fn run_seed(seed: u64) {
         workload::create_fixed_keys(&plan, &deployment.addresses());
         workload::create_streams(&plan, &deployment.addresses());
         deployment.prepare_for_load();
-        history.extend(run_phase(&plan, &mut deployment, &mut operator, random));
+        history.extend(run_phase(&plan, &mut deployment, &mut operator, rng));
         let lost_after = operator.recover(&mut deployment);
         checks::after_phase(&plan, &mut deployment, &mut history, lost_after);
-        operator.note_checked();
+        operator.mark_checked();
         phase += 1;
     }
-    checks::restart_from_files(&plan, &mut deployment, random);
+    checks::restart_from_files(&plan, &mut deployment, rng);
     let (kept, sent) = (history.acknowledged(), history.outcomes.len());
-    let (elapsed, failures) = (began.elapsed(), history.failures);
+    let (elapsed, failures) = (started.elapsed(), history.failures);
     println!("seed {seed}: {kept} of {sent} writes kept, {elapsed:.1?}, failures: {failures:?}");
 }
 
@@ -77,16 +77,16 @@ fn run_phase(
     plan: &Plan,
     deployment: &mut Deployment<'_>,
     operator: &mut Operator<'_>,
-    random: &mut StdRng,
+    rng: &mut StdRng,
 ) -> History {
-    let (addresses, is_over) = (deployment.addresses(), AtomicBool::new(false));
+    let (addresses, is_done) = (deployment.addresses(), AtomicBool::new(false));
     let acknowledged = &AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let start = |_| {
-            let mut workload = Workload::new(plan, &addresses, acknowledged, random.random());
-            let is_over = &is_over;
+            let mut workload = Workload::new(plan, &addresses, acknowledged, rng.random());
+            let is_done = &is_done;
             scope.spawn(move || {
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     workload.step();
                 }
                 workload.into_history()
@@ -95,7 +95,7 @@ fn run_phase(
         let clients: Vec<_> = (0..CLIENTS).map(start).collect();
         let operated =
             catch_unwind(AssertUnwindSafe(|| operator.run_phase(deployment, acknowledged)));
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         let histories: Vec<_> = clients.into_iter().map(|client| client.join()).collect();
         operated.unwrap_or_else(|panic| resume_unwind(panic));
         let histories = histories.into_iter().map(|it| it.unwrap_or_else(|p| resume_unwind(p)));

@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
-use super::deployment::{Deployment, Router, ask, eventually, info, text};
+use super::deployment::{Deployment, Router, call_once, eventually, info, text};
 use super::key_migration;
 use super::plan::{Feature, Persistence, Plan, slot_of};
 use super::workload::{TRANSFER_LOOP, transfer_script};
@@ -19,7 +19,7 @@ const PHASE_MAX: Duration = Duration::from_secs(2);
 
 /// How a phase ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ending {
+enum PhaseEnd {
     Nothing,
     Shutdown,
     Sigterm,
@@ -32,9 +32,10 @@ enum Ending {
 
 pub(super) struct Operator<'a> {
     plan: &'a Plan,
-    random: StdRng,
-    /// Chooses how phases end. The number of draws from `random` depends on timing.
-    endings: StdRng,
+    rng: StdRng,
+    /// Chooses how phases end. It is separate because the number of draws from `rng` depends on
+    /// timing.
+    ending_rng: StdRng,
     /// The primary that the last phase stopped, and whether it had no chance to save.
     stopped: Option<(usize, bool)>,
     /// The primary's snapshot file holds every write that was acknowledged before this time.
@@ -45,11 +46,11 @@ pub(super) struct Operator<'a> {
 
 impl<'a> Operator<'a> {
     pub(super) fn new(plan: &'a Plan, seed: u64) -> Self {
-        let [random, endings] = [seed, !seed].map(StdRng::seed_from_u64);
+        let [rng, ending_rng] = [seed, !seed].map(StdRng::seed_from_u64);
         Self {
             plan,
-            random,
-            endings,
+            rng,
+            ending_rng,
             stopped: None,
             saved_until: Instant::now(),
             saving_since: None,
@@ -63,7 +64,7 @@ impl<'a> Operator<'a> {
         acknowledged: &AtomicUsize,
     ) {
         let ending = self.choose_ending();
-        let (wanted, deadline) = (self.random.random_range(500..4000), Instant::now() + PHASE_MAX);
+        let (wanted, deadline) = (self.rng.random_range(500..4000), Instant::now() + PHASE_MAX);
         while acknowledged.load(Ordering::Relaxed) < wanted && Instant::now() < deadline {
             if self.plan.has(Feature::Eviction) {
                 deployment.raise_exhausted_limits();
@@ -72,7 +73,7 @@ impl<'a> Operator<'a> {
             self.let_clients_run(8);
         }
         for server in &mut deployment.servers {
-            assert!(!server.has_ended(), "the server on port {} has crashed", server.port);
+            assert!(!server.has_exited(), "the server on port {} has crashed", server.port);
         }
         self.end_phase(deployment, ending);
     }
@@ -84,52 +85,52 @@ impl<'a> Operator<'a> {
         (has_crashed && self.plan.persistence == Persistence::Rdb).then_some(self.saved_until)
     }
 
-    /// Notes that the data was checked. After a restart, all of it came from the files.
-    pub(super) fn note_checked(&mut self) {
+    /// Records that the data was checked. After a restart, all of it came from the files.
+    pub(super) fn mark_checked(&mut self) {
         if self.stopped.take().is_some() {
             (self.saved_until, self.saving_since) = (Instant::now(), None);
         }
     }
 
-    fn choose_ending(&mut self) -> Ending {
+    fn choose_ending(&mut self) -> PhaseEnd {
         let has = |feature| self.plan.has(feature);
         let may_crash = self.plan.allows_crash();
         let may_promote = has(Feature::Replicas) && !self.plan.is_cluster();
         let endings = [
-            (Ending::Nothing, true),
-            (Ending::Shutdown, has(Feature::Shutdown)),
-            (Ending::Sigterm, has(Feature::Shutdown)),
+            (PhaseEnd::Nothing, true),
+            (PhaseEnd::Shutdown, has(Feature::Shutdown)),
+            (PhaseEnd::Sigterm, has(Feature::Shutdown)),
             (
-                Ending::ShutdownDuringScript,
+                PhaseEnd::ShutdownDuringScript,
                 has(Feature::Shutdown) && has(Feature::Scripts) && may_crash,
             ),
-            (Ending::Kill, has(Feature::Kill) && may_crash),
-            (Ending::KillAfterPromotion, has(Feature::Kill) && may_promote),
+            (PhaseEnd::Kill, has(Feature::Kill) && may_crash),
+            (PhaseEnd::KillAfterPromotion, has(Feature::Kill) && may_promote),
         ];
-        let enabled: Vec<Ending> = endings.iter().filter(|it| it.1).map(|it| it.0).collect();
-        *enabled.choose(&mut self.endings).expect("one is always enabled")
+        let enabled: Vec<PhaseEnd> = endings.iter().filter(|it| it.1).map(|it| it.0).collect();
+        *enabled.choose(&mut self.ending_rng).expect("one is always enabled")
     }
 
     /// Starts one random operation, if the plan enables it. A server may refuse it.
     fn operate(&mut self, deployment: &mut Deployment<'_>) {
-        let node = self.random.random_range(0..deployment.servers.len());
+        let node = self.rng.random_range(0..deployment.servers.len());
         let port = deployment.port(node);
         let has = |feature| self.plan.has(feature);
-        match self.random.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..45 if has(Feature::Bgsave) => self.bgsave(port, deployment.primaries() == [node]),
-            45..65 if has(Feature::AofRewrite) => _ = ask(port, "BGREWRITEAOF"),
+            45..65 if has(Feature::AofRewrite) => _ = call_once(port, "BGREWRITEAOF"),
             65..75 if has(Feature::Pause) => {
-                let mode = ["WRITE", "ALL"].choose(&mut self.random).expect("some");
-                ask(port, &format!("CLIENT PAUSE {} {mode}", self.random.random_range(1..5)));
+                let mode = ["WRITE", "ALL"].choose(&mut self.rng).expect("some");
+                call_once(port, &format!("CLIENT PAUSE {} {mode}", self.rng.random_range(1..5)));
             }
-            75..77 if has(Feature::Replicas) => _ = ask(port, "CLIENT KILL TYPE replica"),
+            75..77 if has(Feature::Replicas) => _ = call_once(port, "CLIENT KILL TYPE replica"),
             77..80 if has(Feature::Replicas) => {
-                let (replica, _) = *deployment.replicas().choose(&mut self.random).expect("some");
-                restart_replica(deployment, replica, self.random.random());
+                let (replica, _) = *deployment.replicas().choose(&mut self.rng).expect("some");
+                restart_replica(deployment, replica, self.rng.random());
             }
             80..90 if has(Feature::KeyMigration) => {
-                let group = self.random.random_range(0..self.plan.groups);
-                key_migration::move_group(deployment, group, self.random.random_range(5..60));
+                let group = self.rng.random_range(0..self.plan.groups);
+                key_migration::move_group(deployment, group, self.rng.random_range(5..60));
             }
             80..100 if has(Feature::SlotMigration) => self.migrate_slot(deployment),
             _ => {}
@@ -145,44 +146,44 @@ impl<'a> Operator<'a> {
             self.saved_until = since;
         }
         let now = Instant::now();
-        let reply = ask(port, "BGSAVE").map(|reply| text(&reply));
+        let reply = call_once(port, "BGSAVE").map(|reply| text(&reply));
         if is_only_primary && reply.is_some_and(|reply| reply.starts_with("Background saving")) {
             self.saving_since = Some(now);
         }
     }
 
     fn migrate_slot(&mut self, deployment: &Deployment<'_>) {
-        let group = self.random.random_range(0..self.plan.groups);
+        let group = self.rng.random_range(0..self.plan.groups);
         let slot = slot_of(group);
         let primaries = deployment.primaries();
-        let [source, target] = primaries.choose_multiple_array(&mut self.random).expect("two");
+        let [source, target] = primaries.choose_multiple_array(&mut self.rng).expect("two");
         let target = deployment.cluster_id(target);
         let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}");
-        ask(deployment.port(source), &line);
+        call_once(deployment.port(source), &line);
     }
 
-    fn end_phase(&mut self, deployment: &mut Deployment<'_>, ending: Ending) {
-        let mut node = *deployment.primaries().choose(&mut self.random).expect("some");
+    fn end_phase(&mut self, deployment: &mut Deployment<'_>, ending: PhaseEnd) {
+        let mut node = *deployment.primaries().choose(&mut self.rng).expect("some");
         println!("  {ending:?} (port {})", deployment.port(node));
         match ending {
-            Ending::Nothing => return,
-            Ending::Shutdown => shut_down(&mut deployment.servers[node], Some("SHUTDOWN")),
-            Ending::Sigterm => shut_down(&mut deployment.servers[node], None),
-            Ending::ShutdownDuringScript => node = self.shut_down_during_script(deployment),
-            Ending::Kill => deployment.servers[node].kill(),
-            Ending::KillAfterPromotion => {
+            PhaseEnd::Nothing => return,
+            PhaseEnd::Shutdown => shut_down(&mut deployment.servers[node], Some("SHUTDOWN")),
+            PhaseEnd::Sigterm => shut_down(&mut deployment.servers[node], None),
+            PhaseEnd::ShutdownDuringScript => node = self.shut_down_during_script(deployment),
+            PhaseEnd::Kill => deployment.servers[node].kill(),
+            PhaseEnd::KillAfterPromotion => {
                 node = self.promote_new_replica(deployment);
                 self.let_clients_run(30);
                 deployment.servers[node].kill();
             }
         }
-        self.stopped = Some((node, !matches!(ending, Ending::Shutdown | Ending::Sigterm)));
+        self.stopped = Some((node, !matches!(ending, PhaseEnd::Shutdown | PhaseEnd::Sigterm)));
     }
 
     /// Returns the node that was stopped.
     fn shut_down_during_script(&mut self, deployment: &mut Deployment<'_>) -> usize {
         // The id is in no history, so the checks reject any trace of this script.
-        let (id, mut script) = transfer_script(self.plan, 0, 0, &mut self.random);
+        let (id, mut script) = transfer_script(self.plan, 0, 0, &mut self.rng);
         let marker = format!("script {id} is stuck");
         let endless = format!("redis.log(redis.LOG_WARNING, '{marker}') while true do end");
         script[1] =
@@ -196,13 +197,13 @@ impl<'a> Operator<'a> {
         });
         let node = eventually(|| {
             let has_marker = |server: &Server| {
-                let log = std::fs::read_to_string(server.folder().join("server.log"));
+                let log = std::fs::read_to_string(server.dir().join("server.log"));
                 log.is_ok_and(|log| log.contains(&marker))
             };
-            deployment.servers.iter().position(has_marker).ok_or("the script does not run".into())
+            deployment.servers.iter().position(has_marker).ok_or("the script did not start".into())
         });
         let lines = ["SHUTDOWN NOSAVE", "SHUTDOWN NOSAVE NOW"];
-        shut_down(&mut deployment.servers[node], lines.choose(&mut self.random).copied());
+        shut_down(&mut deployment.servers[node], lines.choose(&mut self.rng).copied());
         node
     }
 
@@ -218,7 +219,7 @@ impl<'a> Operator<'a> {
             }
             Err(format!(
                 "FAILOVER: {:?}",
-                ask(deployment.port(primary), "FAILOVER").map(|it| text(&it))
+                call_once(deployment.port(primary), "FAILOVER").map(|it| text(&it))
             ))
         });
         // If the new primary died before its reply to PSYNC, the old one would remain a primary.
@@ -226,24 +227,24 @@ impl<'a> Operator<'a> {
             "no-failover" => Ok(()),
             state => Err(format!("the failover is stuck in state {state:?}")),
         });
-        deployment.note_promotion(replica, primary);
+        deployment.record_promotion(replica, primary);
         replica
     }
 
     /// Varies the timing of operations. No check depends on it.
     fn let_clients_run(&mut self, millis_max: u64) {
-        std::thread::sleep(Duration::from_millis(self.random.random_range(0..millis_max)));
+        std::thread::sleep(Duration::from_millis(self.rng.random_range(0..millis_max)));
     }
 }
 
-/// Stops a server with a command or with SIGTERM, again if it refuses.
+/// Stops a server with a command or with SIGTERM, and retries if the server refuses.
 pub(super) fn shut_down(server: &mut Server, line: Option<&str>) {
     eventually(|| {
-        if server.has_ended() {
+        if server.has_exited() {
             return Ok(());
         }
         match line {
-            Some(line) => _ = ask(server.port, line),
+            Some(line) => _ = call_once(server.port, line),
             None => server.signal(Signal::TERM),
         }
         Err(format!("the server on port {} does not stop", server.port))
@@ -252,12 +253,12 @@ pub(super) fn shut_down(server: &mut Server, line: Option<&str>) {
 
 fn restart_replica(deployment: &mut Deployment<'_>, replica: usize, loses_files: bool) {
     let server = &mut deployment.servers[replica];
-    assert!(!server.has_ended(), "the replica on port {} has crashed", server.port);
+    assert!(!server.has_exited(), "the replica on port {} has crashed", server.port);
     server.kill();
     if loses_files {
         // Either may be missing.
-        _ = std::fs::remove_file(server.folder().join("dump.rdb"));
-        _ = std::fs::remove_dir_all(server.folder().join("appendonlydir"));
+        _ = std::fs::remove_file(server.dir().join("dump.rdb"));
+        _ = std::fs::remove_dir_all(server.dir().join("appendonlydir"));
     }
     deployment.start_again(replica);
 }

@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use crate::slot_moves::crc16;
+use crate::resharding::crc16;
 
 /// Declares [`Feature`] together with the list of its variants.
 macro_rules! features {
@@ -73,8 +73,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn random(random: &mut StdRng) -> Self {
-        let is_on = |feature: &Feature| random.random_bool(feature.probability());
+    pub(super) fn random(rng: &mut StdRng) -> Self {
+        let is_on = |feature: &Feature| rng.random_bool(feature.probability());
         let features: BTreeSet<Feature> = Feature::ALL.iter().copied().filter(is_on).collect();
         let is_cluster = features.iter().any(|feature| feature.needs_cluster());
         let kinds = [Persistence::Aof("always"), Persistence::Aof("everysec"), Persistence::Rdb];
@@ -87,13 +87,13 @@ impl Plan {
             ("set-max-listpack-entries", &["4", "128"]),
             ("maxmemory-policy", &["volatile-lru", "volatile-lfu", "volatile-ttl"]),
         ];
-        let settings = choices.map(|(name, values)| (name, *values.choose(random).expect("some")));
+        let settings = choices.map(|(name, values)| (name, *values.choose(rng).expect("some")));
         Self {
             features,
-            persistence: *kinds.choose(random).expect("some"),
-            fault_percent: *[0, 5, 30, 70, 95].choose(random).expect("some"),
-            groups: *[1, 2, 5].choose(random).expect("some"),
-            has_tags: random.random_bool(0.3) || is_cluster,
+            persistence: *kinds.choose(rng).expect("some"),
+            fault_percent: *[0, 5, 30, 70, 95].choose(rng).expect("some"),
+            groups: *[1, 2, 5].choose(rng).expect("some"),
+            has_tags: rng.random_bool(0.3) || is_cluster,
             settings: settings.into(),
         }
     }

@@ -103,7 +103,7 @@ pub(super) struct Workload<'a> {
     router: Router,
     /// Connections that have selected the database of the fixed keys.
     fixed_router: Router,
-    random: StdRng,
+    rng: StdRng,
     history: History,
     /// Counts the acknowledged writes of all clients.
     acknowledged: &'a AtomicUsize,
@@ -122,7 +122,7 @@ impl<'a> Workload<'a> {
             redirections: addresses.redirections.clone(),
             router: Router::new(addresses),
             fixed_router: Router::new(addresses),
-            random: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             history: History::default(),
             acknowledged,
         }
@@ -134,9 +134,9 @@ impl<'a> Workload<'a> {
 
     /// Performs one random action, if the plan enables it.
     pub(super) fn step(&mut self) {
-        let group = self.random.random_range(0..self.plan.groups);
+        let group = self.rng.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.random.random_range(0..18) {
+        match self.rng.random_range(0..18) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -147,8 +147,9 @@ impl<'a> Workload<'a> {
             9 if has(Feature::Expiry) => self.set_brief_key(group),
             10 if has(Feature::KeyspaceWide) => self.read_keyspace(group),
             11 if has(Feature::KeyspaceWide) => self.write_with_whole_keyspace(group),
-            // Pauses writes for at most a tick, and waits for all running commands like a snapshot does.
-            12 if has(Feature::Pause) && self.random.random_bool(0.3) => {
+            // Pauses writes for at most a tick, and waits for all running commands like a snapshot
+            // does.
+            12 if has(Feature::Pause) && self.rng.random_bool(0.3) => {
                 _ = self.send(group, &[command!["CLIENT", "PAUSE", 0, "WRITE"]])
             }
             13 | 14 if has(Feature::Offload) && has(Feature::KeyspaceWide) => {
@@ -162,7 +163,7 @@ impl<'a> Workload<'a> {
     }
 
     fn write_pipeline(&mut self, group: usize) {
-        let ids: Vec<u64> = (0..self.random.random_range(1..8)).map(|_| new_id()).collect();
+        let ids: Vec<u64> = (0..self.rng.random_range(1..8)).map(|_| new_id()).collect();
         let commands: Vec<Command> = ids.iter().map(|id| self.any_write(group, *id)).collect();
         let redirections = self.redirections.clone();
         let _guard = redirections.read().expect("the lock guards no data");
@@ -180,7 +181,7 @@ impl<'a> Workload<'a> {
     /// Returns a command that stores `id` in a key of any enabled type.
     fn any_write(&mut self, group: usize, id: u64) -> Command {
         let has = |feature| self.plan.has(feature);
-        match self.random.random_range(0..6) {
+        match self.rng.random_range(0..6) {
             0 if has(Feature::Hashes) => {
                 command!["HSET", self.any_key(group, "hash", HASHES), id, -1]
             }
@@ -192,7 +193,7 @@ impl<'a> Workload<'a> {
                 command!["ZADD", self.any_key(group, "zset", SORTED_SETS), id, id]
             }
             3 if has(Feature::Streams) => add_to_stream(self.plan, group, id),
-            _ if self.random.random() => command!["RPUSH", self.any_key(group, "list", LISTS), id],
+            _ if self.rng.random() => command!["RPUSH", self.any_key(group, "list", LISTS), id],
             _ => command!["SADD", self.any_key(group, "set", SETS), id],
         }
     }
@@ -200,7 +201,7 @@ impl<'a> Workload<'a> {
     /// Reads new entries. Acknowledges one of them, and records that in the same transaction.
     fn consume_stream(&mut self, group: usize) {
         let (stream, acked) = (self.plan.key(group, "stream"), self.plan.key(group, "acked"));
-        let consumer = self.random.random_range(0..3);
+        let consumer = self.rng.random_range(0..3);
         let head = command!["XREADGROUP", "GROUP", "group", consumer, "COUNT", 3];
         let replies = self.send(group, &[[head, command!["STREAMS", stream, ">"]].concat()]);
         // The reply is [[key, [[ID, fields], ...]]].
@@ -218,14 +219,14 @@ impl<'a> Workload<'a> {
     }
 
     fn set_brief_field(&mut self, group: usize) {
-        let (hash, ttl_ms) = (self.any_key(group, "hash", HASHES), self.random.random_range(1..50));
+        let (hash, ttl_ms) = (self.any_key(group, "hash", HASHES), self.rng.random_range(1..50));
         // Field 0 is not an id.
         self.send(group, &[command!["HSETEX", hash, "PX", ttl_ms, "FIELDS", 1, 0, "v"]]);
     }
 
     /// Checks the sum of the accounts on any server, replicas included.
     fn read_balances(&mut self, group: usize) {
-        let port = *self.ports.choose(&mut self.random).expect("a server");
+        let port = *self.ports.choose(&mut self.rng).expect("a server");
         let mget = [command!["MGET"], self.plan.keys(group, "account", ACCOUNTS)].concat();
         let commands = [command!["READONLY"], mget, command!["READWRITE"]];
         if let Some([_, Reply::Array(balances), _]) =
@@ -253,16 +254,16 @@ impl<'a> Workload<'a> {
 
     fn transfer_by_multi(&mut self, group: usize) {
         let (id, [from, to, transfers, count]) =
-            (new_id(), transfer_keys(self.plan, group, &mut self.random));
+            (new_id(), transfer_keys(self.plan, group, &mut self.rng));
         let mut commands = vec![command!["DECRBY", from, id]];
-        if self.plan.has(Feature::KeyspaceWide) && self.random.random() {
+        if self.plan.has(Feature::KeyspaceWide) && self.rng.random() {
             commands.push(command!["DBSIZE"]);
         }
-        if self.plan.has(Feature::Offload) && self.random.random() {
+        if self.plan.has(Feature::Offload) && self.rng.random() {
             commands.push(command!["SUNION", self.any_key(group, "set", SETS)]);
         }
         commands.push(command!["RPUSH", transfers, id]);
-        if self.plan.has(Feature::Scripts) && self.random.random() {
+        if self.plan.has(Feature::Scripts) && self.rng.random() {
             let script = "for _ = 1, 20000 do end return redis.call('INCRBY', KEYS[1], ARGV[1])";
             commands.push(command!["EVAL", script, 1, to, id]);
         } else {
@@ -274,15 +275,15 @@ impl<'a> Workload<'a> {
     }
 
     fn transfer_by_script(&mut self, group: usize) {
-        let iterations = *[0, 0, 10_000, 300_000].choose(&mut self.random).expect("some");
-        let (id, script) = transfer_script(self.plan, group, iterations, &mut self.random);
+        let iterations = *[0, 0, 10_000, 300_000].choose(&mut self.rng).expect("some");
+        let (id, script) = transfer_script(self.plan, group, iterations, &mut self.rng);
         let replies = self.send(group, &[script]);
         self.record(id, replies.as_ref().map(|replies| &replies[0]));
     }
 
     fn use_queue(&mut self, group: usize) {
         let (queue, done) = (self.plan.key(group, "queue"), self.plan.key(group, "done"));
-        if self.random.random_bool(0.45) {
+        if self.rng.random_bool(0.45) {
             let id = new_id();
             let replies = self.send(group, &[command!["LPUSH", queue, id]]);
             self.record(id, replies.as_ref().map(|replies| &replies[0]));
@@ -292,7 +293,7 @@ impl<'a> Workload<'a> {
     }
 
     fn fill_cache(&mut self, group: usize) {
-        let value = "v".repeat(*[100, 5_000, 40_000].choose(&mut self.random).expect("some"));
+        let value = "v".repeat(*[100, 5_000, 40_000].choose(&mut self.rng).expect("some"));
         let set = |_| command!["SET", self.any_key(group, "cache", CACHE_KEYS), value, "EX", 9999];
         let commands: Vec<Command> = (0..4).map(set).collect();
         self.send(group, &commands);
@@ -300,7 +301,7 @@ impl<'a> Workload<'a> {
 
     fn set_brief_key(&mut self, group: usize) {
         let (key, ttl_ms) =
-            (self.any_key(group, "brief", BRIEF_KEYS), self.random.random_range(1..50));
+            (self.any_key(group, "brief", BRIEF_KEYS), self.rng.random_range(1..50));
         self.send(group, &[command!["SET", key, "v", "PX", ttl_ms], command!["APPEND", key, "w"]]);
     }
 
@@ -320,10 +321,10 @@ impl<'a> Workload<'a> {
         }
         let mut commands = vec![command!["SELECT", 1]];
         for _ in 0..20 {
-            commands.push(match self.random.random_range(0..3) {
+            commands.push(match self.rng.random_range(0..3) {
                 0 if self.plan.has(Feature::Pause) => command!["CLIENT", "PAUSE", 0, "WRITE"],
                 1 => command!["DBSIZE"],
-                _ => command!["SUNION", self.random.random_range(0..FIXED_KEYS)],
+                _ => command!["SUNION", self.rng.random_range(0..FIXED_KEYS)],
             });
         }
         let replies = self.fixed_router.send_to(self.router.owner(0), &commands);
@@ -356,10 +357,10 @@ impl<'a> Workload<'a> {
     }
 
     fn any_key(&mut self, group: usize, name: &str, count: usize) -> String {
-        self.plan.key(group, &format!("{name}:{}", self.random.random_range(0..count)))
+        self.plan.key(group, &format!("{name}:{}", self.rng.random_range(0..count)))
     }
 
-    /// Sends a pipeline, and panics at any error other than a refusal of a whole command.
+    /// Sends a pipeline, and panics on any error other than the rejection of a whole command.
     fn send(&mut self, group: usize, commands: &[Command]) -> Option<Vec<Reply>> {
         self.send_via(self.router.owner(group), group, commands)
     }
@@ -438,10 +439,10 @@ pub(super) fn transfer_script(
     plan: &Plan,
     group: usize,
     iterations: u64,
-    random: &mut StdRng,
+    rng: &mut StdRng,
 ) -> (u64, Command) {
-    let (id, keys) = (new_id(), transfer_keys(plan, group, random));
-    let declared = *[4, 4, 1, 0].choose(random).expect("some");
+    let (id, keys) = (new_id(), transfer_keys(plan, group, rng));
+    let declared = *[4, 4, 1, 0].choose(rng).expect("some");
     // A cluster routes a script by its declared keys. While a slot moves key by key, an undeclared
     // key may be on the other node.
     let declared = match plan.has(Feature::KeyMigration) {
@@ -452,9 +453,9 @@ pub(super) fn transfer_script(
     (id, [&head[..], &keys[..declared], &keys, &[id.to_string(), iterations.to_string()]].concat())
 }
 
-fn transfer_keys(plan: &Plan, group: usize, random: &mut StdRng) -> [String; 4] {
+fn transfer_keys(plan: &Plan, group: usize, rng: &mut StdRng) -> [String; 4] {
     let accounts = plan.keys(group, "account", ACCOUNTS);
-    let [from, to] = accounts.choose_multiple_array(random).expect("two accounts");
+    let [from, to] = accounts.choose_multiple_array(rng).expect("two accounts");
     [from, to, plan.key(group, "transfers"), plan.key(group, "count")]
 }
 
@@ -462,7 +463,7 @@ fn transfer_keys(plan: &Plan, group: usize, random: &mut StdRng) -> [String; 4] 
 pub(super) fn sum(values: &[Reply]) -> i64 {
     let number = |value: &Reply| match value {
         Reply::NullBulk => 0,
-        value => text(value).parse::<i64>().unwrap_or_else(|_| panic!("{value} is no number")),
+        value => text(value).parse::<i64>().unwrap_or_else(|_| panic!("{value} is not a number")),
     };
     values.iter().map(number).sum()
 }

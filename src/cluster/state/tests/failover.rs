@@ -1,464 +1,483 @@
-//! Replicas that take over.
+//! Tests for automatic and manual failover.
 
 use std::cell::RefCell;
 
 use rand::Rng;
 
-use super::{World, with_seeds};
+use super::{Simulation, with_seeds};
 use crate::cluster::message::NodeFlags;
-use crate::cluster::state::{AdminError, FailoverOrder, SetSlot};
+use crate::cluster::state::{AdminError, FailoverMode, SetSlot};
 
-/// Three primaries, and as many replicas for each, which follow in turn: node 3 follows node 0.
-pub(super) fn with_replicas(world: World, each: usize) -> World {
-    let mut world = world.formed(3);
-    for node in 3..3 + 3 * each {
-        world.add(|_| {});
-        world.meet(0, node);
+/// Builds three primaries with the given number of replicas each. Node `n` replicates `n % 3`.
+pub(super) fn with_replicas(sim: Simulation, replicas_per_primary: usize) -> Simulation {
+    let mut sim = sim.form_cluster(3);
+    for node in 3..3 + 3 * replicas_per_primary {
+        sim.add_node(|_| {});
+        sim.meet(0, node);
     }
-    world.run(4000);
-    for node in 3..3 + 3 * each {
-        world.replicate_from(node, node % 3);
+    sim.run(4000);
+    for node in 3..3 + 3 * replicas_per_primary {
+        sim.replicate_from(node, node % 3);
     }
-    world.run(4000);
-    world.expect_agreement();
-    world
+    sim.run(4000);
+    sim.assert_converged();
+    sim
 }
 
-pub(super) fn leads(world: &World, node: usize) -> bool {
-    let sim = &world.nodes[node];
-    sim.cluster.myself().is_voting() && sim.follows.is_none()
+pub(super) fn is_primary(sim: &Simulation, node: usize) -> bool {
+    let sim_node = &sim.nodes[node];
+    sim_node.cluster.myself().is_voting() && sim_node.primary_port.is_none()
 }
 
-fn all_is_well(world: &World) -> bool {
-    world.agreed() && world.living().all(|node| world.nodes[node].cluster.is_ok())
+fn is_healthy(sim: &Simulation) -> bool {
+    sim.has_converged() && sim.live_nodes().all(|node| sim.nodes[node].cluster.is_ok())
 }
 
 #[test]
-fn a_replica_replaces_its_primary_soon_after_the_timeout() {
+fn replica_is_promoted_soon_after_the_node_timeout() {
     let times = RefCell::new(Vec::new());
-    with_seeds(20, |world| {
-        let mut world = with_replicas(world, 1);
-        let (slots, killed) = (world.nodes[0].cluster.myself().slots.clone(), world.now);
-        world.kill(0);
-        world.run_until(5000, |world| leads(world, 3));
-        times.borrow_mut().push(world.now - killed);
-        assert_eq!(world.nodes[3].cluster.myself().slots, slots);
-        world.run_until(3000, all_is_well);
-        // The old one comes back and follows.
-        world.revive(0);
-        world.run_until(10_000, |world| all_is_well(world) && !leads(world, 0));
-        assert_eq!(world.nodes[0].follows, Some(7003));
+    with_seeds(20, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let (slots, killed) = (sim.nodes[0].cluster.myself().slots.clone(), sim.now);
+        sim.kill(0);
+        sim.run_until(5000, |sim| is_primary(sim, 3));
+        times.borrow_mut().push(sim.now - killed);
+        assert_eq!(sim.nodes[3].cluster.myself().slots, slots);
+        sim.run_until(3000, is_healthy);
+        // The old primary returns and becomes a replica.
+        sim.restart(0);
+        sim.run_until(10_000, |sim| is_healthy(sim) && !is_primary(sim, 0));
+        assert_eq!(sim.nodes[0].primary_port, Some(7003));
     });
     let mut times = times.into_inner();
     times.sort_unstable();
-    // Rarely, one of the others notices a little later.
+    // Use the median, because a voter occasionally detects the failure a little later.
     let median = times[times.len() / 2];
     assert!(median <= 2500, "{median} ms with a node timeout of 2000");
 }
 
-/// Two nodes have two connections, so news can overtake what was said before.
+/// Two nodes have two links, so a newer message can overtake an older one.
 #[test]
-fn an_election_is_not_undone_by_what_the_winner_said_before() {
-    with_seeds(3, |world| {
-        let mut world = with_replicas(world, 1);
-        let before = world.heard(1, 3);
-        world.kill(0);
-        world.run_until(5000, |world| leads(world, 3));
-        world.run_until(3000, all_is_well);
-        world.hear_again(before);
-        assert!(world.flagged(1, 3, NodeFlags::PRIMARY));
-        assert!(all_is_well(&world));
+fn stale_message_from_the_winner_does_not_undo_an_election() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let before = sim.last_message(1, 3);
+        sim.kill(0);
+        sim.run_until(5000, |sim| is_primary(sim, 3));
+        sim.run_until(3000, is_healthy);
+        sim.redeliver(before);
+        assert!(sim.has_flag(1, 3, NodeFlags::PRIMARY));
+        assert!(is_healthy(&sim));
     });
 }
 
 #[test]
-fn a_replica_with_incomplete_data_is_not_elected_even_if_it_is_ahead() {
-    with_seeds(3, |world| {
-        let mut world = with_replicas(world, 2);
-        world.nodes[3].is_promotable = false;
-        world.kill(0);
-        world.nodes[3].offset += 1000;
-        world.run_until(10_000, |world| leads(world, 3) || leads(world, 6));
-        assert!(!leads(&world, 3));
-        world.run_until(10_000, all_is_well);
+fn replica_with_incomplete_data_is_not_elected() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 2);
+        sim.nodes[3].is_promotable = false;
+        sim.kill(0);
+        sim.nodes[3].offset += 1000;
+        sim.run_until(10_000, |sim| is_primary(sim, 3) || is_primary(sim, 6));
+        assert!(!is_primary(&sim, 3));
+        sim.run_until(10_000, is_healthy);
         // It is not elected when it is the last replica either.
-        world.kill(6);
-        world.run(10_000);
-        assert!(!leads(&world, 3));
-        world.nodes[3].is_promotable = true;
-        world.run_until(10_000, |world| leads(world, 3));
+        sim.kill(6);
+        sim.run(10_000);
+        assert!(!is_primary(&sim, 3));
+        sim.nodes[3].is_promotable = true;
+        sim.run_until(10_000, |sim| is_primary(sim, 3));
     });
 }
 
 #[test]
-fn of_several_replicas_the_one_that_is_ahead_wins() {
-    with_seeds(10, |world| {
-        let mut world = with_replicas(world, 3);
-        // Cut off from its primary, one has less than the others.
-        world.nodes[3].follows = None;
-        world.nodes[3].offset = 1;
-        world.kill(0);
-        world.run_until(10_000, |world| leads(world, 6) || leads(world, 9) || leads(world, 3));
-        assert!(!leads(&world, 3));
-        world.run_until(10_000, all_is_well);
-        let leaders = [3, 6, 9].into_iter().filter(|node| leads(&world, *node)).count();
-        assert_eq!(leaders, 1);
+fn replica_with_the_highest_offset_wins() {
+    with_seeds(10, |sim| {
+        let mut sim = with_replicas(sim, 3);
+        // One replica is disconnected from its primary and has less data than the others.
+        sim.nodes[3].primary_port = None;
+        sim.nodes[3].offset = 1;
+        sim.kill(0);
+        sim.run_until(10_000, |sim| is_primary(sim, 6) || is_primary(sim, 9) || is_primary(sim, 3));
+        assert!(!is_primary(&sim, 3));
+        sim.run_until(10_000, is_healthy);
+        let primaries = [3, 6, 9].into_iter().filter(|node| is_primary(&sim, *node)).count();
+        assert_eq!(primaries, 1);
     });
 }
 
-/// It came from another shard, where much more was written. Its offset put it first, and with it all keys of the shard
-/// were lost.
+/// Regression test: a replica that came from another shard with a much higher offset was ranked
+/// first, and its promotion lost all keys of the shard.
 #[test]
-fn who_never_had_the_data_lets_others_go_first() {
-    with_seeds(10, |world| {
-        let mut world = with_replicas(world, 1);
-        let new = world.add(|settings| settings.replica_validity_factor = 0);
-        world.meet(0, new);
-        world.run(4000);
-        world.nodes[new].offset = 1_000_000;
-        world.replicate_from(new, 0);
-        world.kill(0);
-        world.run_until(10_000, |world| leads(world, 3) || leads(world, new));
-        assert!(leads(&world, 3));
+fn replica_that_never_synced_ranks_last() {
+    with_seeds(10, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let new = sim.add_node(|settings| settings.replica_validity_factor = 0);
+        sim.meet(0, new);
+        sim.run(4000);
+        sim.nodes[new].offset = 1_000_000;
+        sim.replicate_from(new, 0);
+        sim.kill(0);
+        sim.run_until(10_000, |sim| is_primary(sim, 3) || is_primary(sim, new));
+        assert!(is_primary(&sim, 3));
     });
 }
 
-/// The other replica has the data of the shard, though not yet from its new primary.
+/// The other replica has the shard's data, although it has not synchronized with the new primary.
 #[test]
-fn a_successor_that_dies_at_once_is_replaced() {
-    with_seeds(10, |world| {
-        let mut world = with_replicas(world, 2);
-        world.kill(0);
-        world.run_until(10_000, |world| leads(world, 3) || leads(world, 6));
-        let (first, second) = if leads(&world, 3) { (3, 6) } else { (6, 3) };
+fn new_primary_that_fails_immediately_is_replaced() {
+    with_seeds(10, |sim| {
+        let mut sim = with_replicas(sim, 2);
+        sim.kill(0);
+        sim.run_until(10_000, |sim| is_primary(sim, 3) || is_primary(sim, 6));
+        let (first, second) = if is_primary(&sim, 3) { (3, 6) } else { (6, 3) };
         let port = Some(7000 + first as u16);
-        world.run_until(10_000, |world| world.nodes[second].follows == port);
-        world.kill(first);
-        world.run_until(10_000, |world| leads(world, second));
+        sim.run_until(10_000, |sim| sim.nodes[second].primary_port == port);
+        sim.kill(first);
+        sim.run_until(10_000, |sim| is_primary(sim, second));
     });
 }
 
 #[test]
-fn a_replica_without_data_or_votes_does_not_take_over() {
-    with_seeds(5, |world| {
-        let mut world = with_replicas(world, 1);
-        world.island = [3].into();
-        world.run(20_000);
-        assert!(!leads(&world, 3), "nobody voted for it");
-        // Two of three primaries are gone: no majority is left.
-        world.island.clear();
-        world.run_until(10_000, all_is_well);
-        world.kill(0);
-        world.kill(1);
-        world.run(20_000);
-        assert!(!leads(&world, 3) && !leads(&world, 4));
+fn replica_is_not_promoted_without_a_majority() {
+    with_seeds(5, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.partition = [3].into();
+        sim.run(20_000);
+        assert!(!is_primary(&sim, 3), "promoted without votes");
+        // With two of three primaries down, there is no majority.
+        sim.partition.clear();
+        sim.run_until(10_000, is_healthy);
+        sim.kill(0);
+        sim.kill(1);
+        sim.run(20_000);
+        assert!(!is_primary(&sim, 3) && !is_primary(&sim, 4));
     });
 }
 
 #[test]
-fn an_ordered_failover_loses_nothing_and_ends_when_it_cannot_be() {
-    with_seeds(10, |world| {
-        let mut world = with_replicas(world, 1);
-        let now = world.now;
-        world.nodes[3].cluster.fail_over(now, FailoverOrder::Agreed).expect("it is a replica");
-        world.settle(3);
-        world.run_until(2000, |world| leads(world, 3));
-        assert!(world.nodes[3].offset >= world.nodes[0].offset, "it has all, and its own writes");
-        world.run_until(2000, |world| all_is_well(world) && world.nodes[0].follows == Some(7003));
-        assert!(!world.nodes[0].holds_writes);
+fn manual_failover_loses_no_writes_or_times_out() {
+    with_seeds(10, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let now = sim.now;
+        sim.nodes[3]
+            .cluster
+            .start_manual_failover(now, FailoverMode::Coordinated)
+            .expect("node is a replica");
+        sim.flush(3);
+        sim.run_until(2000, |sim| is_primary(sim, 3));
+        assert!(sim.nodes[3].offset >= sim.nodes[0].offset, "the new primary has all writes");
+        sim.run_until(2000, |sim| is_healthy(sim) && sim.nodes[0].primary_port == Some(7003));
+        assert!(!sim.nodes[0].writes_paused);
 
-        // A primary whose replica cannot be elected goes on.
-        let now = world.now;
-        world.nodes[4].cluster.fail_over(now, FailoverOrder::Agreed).expect("it is a replica");
-        world.settle(4);
-        // It is over soon if all goes well.
+        // A primary resumes writes if its replica cannot be elected.
+        let now = sim.now;
+        sim.nodes[4]
+            .cluster
+            .start_manual_failover(now, FailoverMode::Coordinated)
+            .expect("node is a replica");
+        sim.flush(4);
+        // Stop as soon as writes are paused, before the failover can finish.
         for _ in 0..1000 {
-            world.run(if world.nodes[1].holds_writes { 0 } else { 1 });
+            sim.run(if sim.nodes[1].writes_paused { 0 } else { 1 });
         }
-        assert!(world.nodes[1].holds_writes);
-        world.island = [4].into();
-        world.run_until(12_000, |world| !world.nodes[1].holds_writes);
-        assert!(leads(&world, 1));
+        assert!(sim.nodes[1].writes_paused);
+        sim.partition = [4].into();
+        sim.run_until(12_000, |sim| !sim.nodes[1].writes_paused);
+        assert!(is_primary(&sim, 1));
     });
 }
 
 #[test]
 fn takeover_needs_no_majority() {
-    with_seeds(5, |world| {
-        let mut world = with_replicas(world, 1);
-        world.kill(0);
-        world.kill(1);
-        world.run(5000);
-        let now = world.now;
+    with_seeds(5, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.kill(0);
+        sim.kill(1);
+        sim.run(5000);
+        let now = sim.now;
         for node in [3, 4] {
-            world.nodes[node].cluster.fail_over(now, FailoverOrder::Takeover).expect("a replica");
-            world.settle(node);
+            sim.nodes[node]
+                .cluster
+                .start_manual_failover(now, FailoverMode::Takeover)
+                .expect("node is a replica");
+            sim.flush(node);
         }
-        world.run_until(10_000, all_is_well);
-        assert!(leads(&world, 3) && leads(&world, 4));
+        sim.run_until(10_000, is_healthy);
+        assert!(is_primary(&sim, 3) && is_primary(&sim, 4));
     });
 }
 
 #[test]
-fn a_primary_without_replicas_gets_one_from_the_shard_that_has_most() {
-    with_seeds(5, |world| {
-        let mut world = with_replicas(world, 2);
-        world.kill(4);
-        world.kill(7);
-        world.run_until(30_000, |world| {
-            world.living().any(|node| world.nodes[node].follows == Some(7001))
+fn replica_migrates_to_an_orphaned_primary() {
+    with_seeds(5, |sim| {
+        let mut sim = with_replicas(sim, 2);
+        sim.kill(4);
+        sim.kill(7);
+        sim.run_until(30_000, |sim| {
+            sim.live_nodes().any(|node| sim.nodes[node].primary_port == Some(7001))
         });
-        world.run(10_000);
-        let followers = world.living().filter(|node| world.nodes[*node].follows == Some(7001));
-        assert_eq!(followers.count(), 1);
+        sim.run(10_000);
+        let replicas = sim.live_nodes().filter(|node| sim.nodes[*node].primary_port == Some(7001));
+        assert_eq!(replicas.count(), 1);
     });
 }
 
-/// Slots of node 1 that node 0 has just taken over.
+/// The slots that node 0 takes from node 1.
 const TAKEN: std::ops::Range<u16> = 6000..6010;
 
 #[test]
-fn slots_that_a_primary_took_with_its_last_breath_are_its_replicas() {
-    with_seeds(4, |world| {
-        let mut world = with_replicas(world, 1);
-        let source = world.nodes[1].cluster.myself().id;
-        // Its log has come to the replica, and its heartbeats to nobody.
-        world.nodes[0].cluster.take_over(TAKEN);
-        let offset = world.nodes[0].offset + 1;
-        world.nodes[3].cluster.primary_took(&source, TAKEN, offset);
-        world.kill(0);
-        world.run_until(10_000, |world| leads(world, 3) && all_is_well(world));
-        assert!(TAKEN.into_iter().all(|slot| world.nodes[3].cluster.myself().slots.contains(slot)));
-        assert_eq!(world.nodes[1].lost.len(), 1, "what node 1 still has of them is to go");
+fn replica_claims_slots_that_its_primary_did_not_announce() {
+    with_seeds(4, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let source = sim.nodes[1].cluster.myself().id;
+        // The handoff reached the replica through the log, but no heartbeat announced it.
+        sim.nodes[0].cluster.claim_slots(TAKEN);
+        let offset = sim.nodes[0].offset + 1;
+        sim.nodes[3].cluster.record_primary_handoff(&source, TAKEN, offset);
+        sim.kill(0);
+        sim.run_until(10_000, |sim| is_primary(sim, 3) && is_healthy(sim));
+        assert!(TAKEN.into_iter().all(|slot| sim.nodes[3].cluster.myself().slots.contains(slot)));
+        assert_eq!(sim.nodes[1].lost_slots.len(), 1, "node 1 must delete the keys of these slots");
     });
 }
 
-/// He takes other slots at the same moment, or is elected, and claims all that he has with a newer epoch than the new
-/// owner knows of.
+/// The source acquires other slots at the same moment, or wins an election. It then claims all its
+/// slots with an epoch that the new owner has not seen.
 #[test]
-fn a_slot_stays_where_it_went_though_its_former_owner_gets_a_newer_epoch() {
-    with_seeds(20, |world| {
-        let mut world = with_replicas(world, 1);
-        world.nodes[0].cluster.bump_epoch_by_order();
-        world.settle(0);
-        world.run(4000);
-        let source = world.nodes[1].cluster.myself().id;
-        let order = SetSlot::Importing(source.as_str().as_bytes());
-        world.nodes[0].cluster.set_slot(6500, order, 0).expect("node 1 has it");
-        let by_order = world.rng.random();
-        world.nodes[1].cluster.bump_epoch_by_order();
-        let taken: Vec<u16> = if by_order {
-            let me = world.nodes[0].cluster.myself().id;
-            let order = SetSlot::Node(me.as_str().as_bytes());
-            world.nodes[0].cluster.set_slot(6500, order, 1).expect("it has come");
+fn migrated_slot_stays_when_the_source_bumps_its_epoch() {
+    with_seeds(20, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.nodes[0].cluster.bump_epoch_command();
+        sim.flush(0);
+        sim.run(4000);
+        let source = sim.nodes[1].cluster.myself().id;
+        let action = SetSlot::Importing(source.as_str().as_bytes());
+        sim.nodes[0].cluster.set_slot(6500, action, 0).expect("node 1 owns the slot");
+        let use_setslot = sim.rng.random();
+        sim.nodes[1].cluster.bump_epoch_command();
+        let taken: Vec<u16> = if use_setslot {
+            let me = sim.nodes[0].cluster.myself().id;
+            let action = SetSlot::Node(me.as_str().as_bytes());
+            sim.nodes[0].cluster.set_slot(6500, action, 1).expect("assign the slot on the target");
             vec![6500]
         } else {
-            world.nodes[0].cluster.take_over(TAKEN);
+            sim.nodes[0].cluster.claim_slots(TAKEN);
             TAKEN.collect()
         };
-        for node in if world.rng.random() { [0, 1] } else { [1, 0] } {
-            world.settle(node);
+        for node in if sim.rng.random() { [0, 1] } else { [1, 0] } {
+            sim.flush(node);
         }
-        world.run_until(5000, |world| {
-            all_is_well(world)
-                && taken.iter().all(|slot| world.nodes[0].cluster.myself().slots.contains(*slot))
+        sim.run_until(5000, |sim| {
+            is_healthy(sim)
+                && taken.iter().all(|slot| sim.nodes[0].cluster.myself().slots.contains(*slot))
         });
-        assert!(world.nodes[0].lost.is_empty(), "its keys would be gone");
-        // It may go back at once.
+        assert!(sim.nodes[0].lost_slots.is_empty(), "the keys of the slot would be deleted");
+        // The slot can be migrated back immediately.
         let slot = taken[0];
-        world.nodes[0].cluster.let_go([slot]);
-        assert!(!world.nodes[0].cluster.have_gone([slot].into_iter()));
-        world.nodes[1].cluster.take_over([slot]);
-        world.settle(1);
-        world.run_until(5000, |world| {
-            all_is_well(world) && world.nodes[1].cluster.myself().slots.contains(slot)
+        sim.nodes[0].cluster.grant_slots([slot]);
+        assert!(!sim.nodes[0].cluster.grants_completed([slot].into_iter()));
+        sim.nodes[1].cluster.claim_slots([slot]);
+        sim.flush(1);
+        sim.run_until(5000, |sim| {
+            is_healthy(sim) && sim.nodes[1].cluster.myself().slots.contains(slot)
         });
-        assert!(world.nodes[0].cluster.have_gone([slot].into_iter()));
+        assert!(sim.nodes[0].cluster.grants_completed([slot].into_iter()));
     });
 }
 
-/// It had none left, and so became a replica of who has them.
+/// The source had no slots left and therefore became a replica of the target.
 #[test]
-fn who_gave_slots_away_may_take_over_from_who_has_them() {
-    with_seeds(3, |world| {
-        let mut world = world.formed(3);
-        let slots: Vec<u16> = world.nodes[1].cluster.myself().slots.iter().collect();
-        world.nodes[0].cluster.take_over(slots);
-        world.settle(0);
-        let follows = |world: &World, node: usize| world.nodes[node].cluster.myself().is_replica();
-        world.run_until(2000, |world| follows(world, 1));
-        world.run(1000);
-        let now = world.now;
-        world.nodes[1].cluster.fail_over(now, FailoverOrder::Agreed).expect("it is a replica");
-        world.settle(1);
-        world.run_until(2000, |world| leads(world, 1) && follows(world, 0));
+fn emptied_source_can_fail_over_from_the_target() {
+    with_seeds(3, |sim| {
+        let mut sim = sim.form_cluster(3);
+        let slots: Vec<u16> = sim.nodes[1].cluster.myself().slots.iter().collect();
+        sim.nodes[0].cluster.claim_slots(slots);
+        sim.flush(0);
+        let is_replica =
+            |sim: &Simulation, node: usize| sim.nodes[node].cluster.myself().is_replica();
+        sim.run_until(2000, |sim| is_replica(sim, 1));
+        sim.run(1000);
+        let now = sim.now;
+        sim.nodes[1]
+            .cluster
+            .start_manual_failover(now, FailoverMode::Coordinated)
+            .expect("node is a replica");
+        sim.flush(1);
+        sim.run_until(2000, |sim| is_primary(sim, 1) && is_replica(sim, 0));
     });
 }
 
-/// Its link was broken for a while: what its log tells has been overtaken by what all say on the bus.
+/// The replication link was down for a while, so the bus has newer information than the log.
 #[test]
-fn a_replica_that_hears_late_of_a_slot_does_not_take_it() {
-    with_seeds(8, |world| {
-        let mut world = with_replicas(world, 1);
-        let ids = [0, 1].map(|node| world.nodes[node].cluster.myself().id);
-        let (comes, goes) =
+fn replica_ignores_a_stale_slot_handoff() {
+    with_seeds(8, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let ids = [0, 1].map(|node| sim.nodes[node].cluster.myself().id);
+        let (assign_here, assign_there) =
             (SetSlot::Node(ids[0].as_str().as_bytes()), SetSlot::Node(ids[1].as_str().as_bytes()));
-        let by_order = world.rng.random();
-        let offset = world.nodes[0].offset + 1;
-        world.nodes[0].cluster.take_over(TAKEN);
-        world.settle(0);
-        world.run_until(5000, World::agreed);
-        world.nodes[0].cluster.let_go(TAKEN);
-        world.nodes[1].cluster.take_over(TAKEN);
-        world.settle(1);
-        world.run_until(5000, World::agreed);
-        let later = world.rng.random_range(0..2000);
-        world.run(later);
-        let replica = &mut world.nodes[3].cluster;
-        if by_order {
+        let use_setslot = sim.rng.random();
+        let offset = sim.nodes[0].offset + 1;
+        sim.nodes[0].cluster.claim_slots(TAKEN);
+        sim.flush(0);
+        sim.run_until(5000, Simulation::has_converged);
+        sim.nodes[0].cluster.grant_slots(TAKEN);
+        sim.nodes[1].cluster.claim_slots(TAKEN);
+        sim.flush(1);
+        sim.run_until(5000, Simulation::has_converged);
+        let later = sim.rng.random_range(0..2000);
+        sim.run(later);
+        let replica = &mut sim.nodes[3].cluster;
+        if use_setslot {
             for slot in TAKEN {
-                replica.heed_set_slot(slot, comes, offset);
-                // Though nothing may have been said lately.
-                replica.heed_set_slot(slot, comes, u64::MAX);
-                replica.heed_set_slot(slot, goes, u64::MAX);
+                replica.apply_replicated_set_slot(slot, assign_here, offset);
+                // The same holds if the primary has sent no heartbeat since these records.
+                replica.apply_replicated_set_slot(slot, assign_here, u64::MAX);
+                replica.apply_replicated_set_slot(slot, assign_there, u64::MAX);
             }
         } else {
-            replica.primary_took(&ids[1], TAKEN, offset);
+            replica.record_primary_handoff(&ids[1], TAKEN, offset);
         }
-        world.run(2000);
-        world.kill(0);
-        world.run_until(10_000, |world| leads(world, 3) && all_is_well(world));
-        assert!(TAKEN.into_iter().all(|slot| world.nodes[1].cluster.myself().slots.contains(slot)));
+        sim.run(2000);
+        sim.kill(0);
+        sim.run_until(10_000, |sim| is_primary(sim, 3) && is_healthy(sim));
+        assert!(TAKEN.into_iter().all(|slot| sim.nodes[1].cluster.myself().slots.contains(slot)));
     });
 }
 
 #[test]
-fn a_slot_that_came_and_went_is_not_taken_by_a_replica() {
-    with_seeds(3, |world| {
-        let mut world = with_replicas(world, 1);
-        let source = world.nodes[1].cluster.myself().id;
-        world.nodes[0].cluster.take_over(TAKEN);
-        world.settle(0);
-        let offset = world.nodes[0].offset + 1;
-        world.nodes[3].cluster.primary_took(&source, TAKEN, offset);
-        world.run_until(5000, World::agreed);
-        world.nodes[1].cluster.take_over(TAKEN);
-        world.settle(1);
-        world.run_until(5000, World::agreed);
-        assert!(!world.nodes[3].lost.is_empty(), "it has to drop them if it ever leads");
-        world.kill(0);
-        world.run_until(10_000, |world| leads(world, 3) && all_is_well(world));
-        assert!(TAKEN.into_iter().all(|slot| world.nodes[1].cluster.myself().slots.contains(slot)));
+fn replica_does_not_claim_a_slot_that_moved_on() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let source = sim.nodes[1].cluster.myself().id;
+        sim.nodes[0].cluster.claim_slots(TAKEN);
+        sim.flush(0);
+        let offset = sim.nodes[0].offset + 1;
+        sim.nodes[3].cluster.record_primary_handoff(&source, TAKEN, offset);
+        sim.run_until(5000, Simulation::has_converged);
+        sim.nodes[1].cluster.claim_slots(TAKEN);
+        sim.flush(1);
+        sim.run_until(5000, Simulation::has_converged);
+        assert!(
+            !sim.nodes[3].lost_slots.is_empty(),
+            "the replica must delete these keys if promoted"
+        );
+        sim.kill(0);
+        sim.run_until(10_000, |sim| is_primary(sim, 3) && is_healthy(sim));
+        assert!(TAKEN.into_iter().all(|slot| sim.nodes[1].cluster.myself().slots.contains(slot)));
     });
 }
 
-/// With a newer epoch, which the new slot would bring, it would take back what its replica serves.
+/// The import would raise its epoch, and it would take back the slots from its promoted replica.
 #[test]
-fn a_primary_that_starts_again_takes_no_slot_before_it_knows_whether_it_was_replaced() {
-    with_seeds(3, |world| {
-        let mut world = with_replicas(world, 1);
-        world.kill(0);
-        world.run_until(10_000, |world| leads(world, 3) && all_is_well(world));
-        world.revive(0);
-        let source = world.nodes[1].cluster.myself().id;
-        let order = SetSlot::Importing(source.as_str().as_bytes());
-        let refused = world.nodes[0].cluster.set_slot(6000, order, 0);
-        assert_eq!(refused, Err(AdminError::MayBeReplaced));
-        assert!(!world.nodes[0].cluster.is_in_touch(world.now));
-        world.run_until(10_000, |world| all_is_well(world) && !leads(world, 0));
-        assert!(leads(&world, 3));
+fn restarted_primary_refuses_imports_while_it_may_be_replaced() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.kill(0);
+        sim.run_until(10_000, |sim| is_primary(sim, 3) && is_healthy(sim));
+        sim.restart(0);
+        let source = sim.nodes[1].cluster.myself().id;
+        let action = SetSlot::Importing(source.as_str().as_bytes());
+        let result = sim.nodes[0].cluster.set_slot(6000, action, 0);
+        assert_eq!(result, Err(AdminError::MayBeReplaced));
+        assert!(!sim.nodes[0].cluster.is_view_current(sim.now));
+        sim.run_until(10_000, |sim| is_healthy(sim) && !is_primary(sim, 0));
+        assert!(is_primary(&sim, 3));
     });
 }
 
 #[test]
-fn an_ordered_failover_bears_that_the_first_word_is_lost() {
-    with_seeds(3, |world| {
-        let mut world = with_replicas(world, 1);
-        world.cut = [(0, 3)].into();
-        let now = world.now;
-        world.nodes[3].cluster.fail_over(now, FailoverOrder::Agreed).expect("it is a replica");
-        world.settle(3);
-        world.run(100);
-        world.cut.clear();
-        world.run_until(4000, |world| leads(world, 3));
-        world.run_until(5000, all_is_well);
+fn manual_failover_survives_a_lost_mfstart() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.blocked_pairs = [(0, 3)].into();
+        let now = sim.now;
+        sim.nodes[3]
+            .cluster
+            .start_manual_failover(now, FailoverMode::Coordinated)
+            .expect("node is a replica");
+        sim.flush(3);
+        sim.run(100);
+        sim.blocked_pairs.clear();
+        sim.run_until(4000, |sim| is_primary(sim, 3));
+        sim.run_until(5000, is_healthy);
     });
 }
 
-/// The primaries hold writes back meanwhile.
+/// The primaries keep writes paused until they finish.
 #[test]
-fn failovers_that_are_ordered_together_are_done_soon() {
-    with_seeds(20, |world| {
-        let mut world = with_replicas(world, 1);
+fn concurrent_manual_failovers_finish_quickly() {
+    with_seeds(20, |sim| {
+        let mut sim = with_replicas(sim, 1);
         for replica in 3..6 {
-            let now = world.now;
-            let ordered = world.nodes[replica].cluster.fail_over(now, FailoverOrder::Agreed);
-            ordered.expect("it is a replica");
-            world.settle(replica);
+            let now = sim.now;
+            let result =
+                sim.nodes[replica].cluster.start_manual_failover(now, FailoverMode::Coordinated);
+            result.expect("node is a replica");
+            sim.flush(replica);
         }
-        // Once in 300 times each has a vote of the same epoch, and they have to ask again.
-        world.run_until(2500, |world| (3..6).all(|node| leads(world, node)));
-        world.run_until(5000, all_is_well);
+        // In about 1 of 300 runs, each replica gets one vote in the same epoch and has to retry.
+        sim.run_until(2500, |sim| (3..6).all(|node| is_primary(sim, node)));
+        sim.run_until(5000, is_healthy);
     });
 }
 
-/// Two replicas that ask for votes at the same time may both get too few, and try again seconds later.
+/// Simultaneous elections could split the votes and delay the failover by seconds.
 #[test]
-fn primaries_that_fail_together_are_replaced_one_after_the_other() {
-    with_seeds(30, |world| {
-        let mut world = world.formed(5);
+fn simultaneously_failed_primaries_are_replaced_in_turn() {
+    with_seeds(30, |sim| {
+        let mut sim = sim.form_cluster(5);
         for primary in 0..2 {
-            world.add(|_| {});
-            world.meet(0, 5 + primary);
+            sim.add_node(|_| {});
+            sim.meet(0, 5 + primary);
         }
-        world.run(4000);
-        (0..2).for_each(|primary| world.replicate_from(5 + primary, primary));
-        world.run(4000);
-        (0..2).for_each(|primary| world.kill(primary));
-        world.run_until(5000, |world| leads(world, 5) && leads(world, 6));
+        sim.run(4000);
+        (0..2).for_each(|primary| sim.replicate_from(5 + primary, primary));
+        sim.run(4000);
+        (0..2).for_each(|primary| sim.kill(primary));
+        sim.run_until(5000, |sim| is_primary(sim, 5) && is_primary(sim, 6));
     });
 }
 
-/// What a primary said before it had a slot may arrive late, on its other link.
+/// A heartbeat from before the primary gained a slot may arrive late on its other link.
 #[test]
-fn a_replica_that_hears_old_news_takes_all_slots_of_its_primary() {
-    with_seeds(3, |world| {
-        let mut world = with_replicas(world, 1);
-        world.nodes[0].cluster.take_over([6000]);
-        world.settle(0);
-        world.run_until(5000, World::agreed);
-        world.run(2000);
-        let before = world.heard(3, 0);
-        // With the same epoch.
-        world.nodes[0].cluster.take_over([6001]);
-        world.settle(0);
-        world.run_until(5000, World::agreed);
-        world.hear_again(before);
-        world.run(3000);
-        world.kill(0);
-        world.run_until(10_000, |world| leads(world, 3) && all_is_well(world));
-        let slots = &world.nodes[3].cluster.myself().slots;
+fn replica_inherits_all_slots_despite_a_stale_heartbeat() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.nodes[0].cluster.claim_slots([6000]);
+        sim.flush(0);
+        sim.run_until(5000, Simulation::has_converged);
+        sim.run(2000);
+        let before = sim.last_message(3, 0);
+        // The epoch stays the same.
+        sim.nodes[0].cluster.claim_slots([6001]);
+        sim.flush(0);
+        sim.run_until(5000, Simulation::has_converged);
+        sim.redeliver(before);
+        sim.run(3000);
+        sim.kill(0);
+        sim.run_until(10_000, |sim| is_primary(sim, 3) && is_healthy(sim));
+        let slots = &sim.nodes[3].cluster.myself().slots;
         assert!(slots.contains(6000) && slots.contains(6001));
     });
 }
 
 #[test]
-fn a_move_key_by_key_goes_on_with_the_replica() {
-    with_seeds(3, |world| {
-        let mut world = with_replicas(world, 1);
-        let (source, target) =
-            (world.nodes[1].cluster.myself().id, world.nodes[0].cluster.myself().id);
+fn legacy_migration_continues_after_the_target_fails_over() {
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let (source, target) = (sim.nodes[1].cluster.myself().id, sim.nodes[0].cluster.myself().id);
         let importing = SetSlot::Importing(source.as_str().as_bytes());
-        world.nodes[0].cluster.set_slot(6000, importing, 0).expect("node 1 has it");
-        world.nodes[3].cluster.heed_set_slot(6000, importing, u64::MAX);
+        sim.nodes[0].cluster.set_slot(6000, importing, 0).expect("node 1 owns the slot");
+        sim.nodes[3].cluster.apply_replicated_set_slot(6000, importing, u64::MAX);
         let migrating = SetSlot::Migrating(target.as_str().as_bytes());
-        world.nodes[1].cluster.set_slot(6000, migrating, 1).expect("it has it");
-        world.kill(0);
-        world.run_until(10_000, |world| leads(world, 3) && all_is_well(world));
-        let replica = &world.nodes[3].cluster;
+        sim.nodes[1].cluster.set_slot(6000, migrating, 1).expect("node 1 owns the slot");
+        sim.kill(0);
+        sim.run_until(10_000, |sim| is_primary(sim, 3) && is_healthy(sim));
+        let replica = &sim.nodes[3].cluster;
         assert!(replica.importing().contains_key(&6000));
-        let source = &world.nodes[1].cluster;
-        let to = source.migrating().get(&6000).expect("it goes on");
+        let source = &sim.nodes[1].cluster;
+        let to = source.migrating().get(&6000).expect("slot is still migrating");
         assert_eq!(source.node(*to).id, replica.myself().id);
     });
 }
@@ -466,105 +485,107 @@ fn a_move_key_by_key_goes_on_with_the_replica() {
 #[test]
 fn a_stale_claim_of_the_source_loses_after_a_long_partition() {
     with_seeds(3, |world| {
-        let mut world = world.formed(3);
+        let mut world = world.form_cluster(3);
         let ids = [0, 1].map(|node| world.nodes[node].cluster.myself().id);
         let [target, source] = [&ids[0], &ids[1]].map(|id| id.as_str().as_bytes());
-        world.island = [1].into();
+        world.partition = [1].into();
         for order in [SetSlot::Importing(source), SetSlot::Node(target)] {
             world.nodes[0].cluster.set_slot(6000, order, 0).expect("the order is valid");
         }
-        world.settle(0);
+        world.flush(0);
         // The source gets a higher epoch for an unrelated reason.
         world.nodes[1].cluster.current_epoch += 5;
         assert!(world.nodes[1].cluster.bump_epoch());
         world.run(12_000);
-        world.island.clear();
+        world.partition.clear();
         world.run(5000);
-        world.run_until(5000, World::agreed);
+        world.run_until(5000, Simulation::has_converged);
         assert!(world.nodes[0].cluster.myself().slots.contains(6000));
     });
 }
 
-/// Its source stops to claim the slot before the new owner is heard.
+/// The source stops claiming the slot before the new owner announces it.
 #[test]
-fn a_move_that_was_given_up_takes_no_slot_that_went_elsewhere() {
-    with_seeds(3, |world| {
-        let mut world = world.formed(3);
-        let ids = [0, 1, 2].map(|node| world.nodes[node].cluster.myself().id);
+fn abandoned_import_does_not_claim_a_slot_that_moved_elsewhere() {
+    with_seeds(3, |sim| {
+        let mut sim = sim.form_cluster(3);
+        let ids = [0, 1, 2].map(|node| sim.nodes[node].cluster.myself().id);
         let [_, source, target] = [&ids[0], &ids[1], &ids[2]].map(|id| id.as_str().as_bytes());
         for node in [0, 2] {
-            let order = SetSlot::Importing(source);
-            world.nodes[node].cluster.set_slot(6000, order, 0).expect("node 1 has it");
+            let action = SetSlot::Importing(source);
+            sim.nodes[node].cluster.set_slot(6000, action, 0).expect("node 1 owns the slot");
         }
-        // The new owner is heard later than the old one.
-        world.cut = [(0, 2)].into();
+        // Node 0 hears from the new owner later than from the old one.
+        sim.blocked_pairs = [(0, 2)].into();
         for node in [2, 1] {
-            let order = SetSlot::Node(target);
-            world.nodes[node].cluster.set_slot(6000, order, 0).expect("it has come");
-            world.settle(node);
+            let action = SetSlot::Node(target);
+            sim.nodes[node].cluster.set_slot(6000, action, 0).expect("assign the slot");
+            sim.flush(node);
         }
-        world.run(300);
-        world.cut.clear();
-        world.run_until(5000, World::agreed);
-        world.run(5000);
-        for node in &world.nodes {
-            let owner = node.cluster.owner(6000).expect("somebody has it");
+        sim.run(300);
+        sim.blocked_pairs.clear();
+        sim.run_until(5000, Simulation::has_converged);
+        sim.run(5000);
+        for node in &sim.nodes {
+            let owner = node.cluster.owner(6000).expect("slot has an owner");
             assert_eq!(node.cluster.node(owner).id, ids[2]);
         }
     });
 }
 
-/// Its log is behind the bus, which has told of the end of all this before.
+/// The log lags behind the bus, which has already announced the end of both migrations.
 #[test]
-fn a_replica_that_hears_late_of_open_slots_has_none_left_open() {
-    with_seeds(1, |world| {
-        let mut world = with_replicas(world, 1);
-        let ids = [0, 1].map(|node| world.nodes[node].cluster.myself().id);
+fn late_setslot_records_leave_no_open_slots_on_a_replica() {
+    with_seeds(1, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let ids = [0, 1].map(|node| sim.nodes[node].cluster.myself().id);
         let [here, there] = [&ids[0], &ids[1]].map(|id| id.as_str().as_bytes());
-        let orders = [
+        let actions = [
             (6000, SetSlot::Importing(there), SetSlot::Node(here)),
             (5, SetSlot::Migrating(there), SetSlot::Node(there)),
         ];
-        let offset = world.nodes[0].offset + 1;
-        for (slot, opens, closes) in orders {
-            world.nodes[0].cluster.set_slot(slot, opens, 0).expect("it may move");
-            world.nodes[0].cluster.set_slot(slot, closes, 0).expect("it has moved");
+        let offset = sim.nodes[0].offset + 1;
+        for (slot, opens, closes) in actions {
+            sim.nodes[0].cluster.set_slot(slot, opens, 0).expect("open the slot");
+            sim.nodes[0].cluster.set_slot(slot, closes, 0).expect("assign the slot");
         }
-        world.nodes[1].cluster.take_over([5]);
-        (0..2).for_each(|node| world.settle(node));
-        world.run_until(5000, World::agreed);
-        let replica = &mut world.nodes[3].cluster;
-        for (slot, opens, closes) in orders {
-            replica.heed_set_slot(slot, opens, offset);
-            replica.heed_set_slot(slot, closes, offset);
+        sim.nodes[1].cluster.claim_slots([5]);
+        (0..2).for_each(|node| sim.flush(node));
+        sim.run_until(5000, Simulation::has_converged);
+        let replica = &mut sim.nodes[3].cluster;
+        for (slot, opens, closes) in actions {
+            replica.apply_replicated_set_slot(slot, opens, offset);
+            replica.apply_replicated_set_slot(slot, closes, offset);
         }
         assert!(replica.importing().is_empty() && replica.migrating().is_empty());
     });
 }
 
 #[test]
-fn what_a_primary_gave_away_its_replica_does_not_claim_again() {
-    with_seeds(5, |world| {
-        let mut world = with_replicas(world, 1);
-        let (source, target) =
-            (world.nodes[1].cluster.myself().id, world.nodes[0].cluster.myself().id);
+fn replica_does_not_reclaim_a_slot_its_primary_gave_away() {
+    with_seeds(5, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let (source, target) = (sim.nodes[1].cluster.myself().id, sim.nodes[0].cluster.myself().id);
         let importing = SetSlot::Importing(source.as_str().as_bytes());
         let given = SetSlot::Node(target.as_str().as_bytes());
-        world.nodes[0].cluster.set_slot(6000, importing, 0).expect("node 1 has it");
-        world.nodes[0].cluster.set_slot(6000, given, 0).expect("it has come");
-        world.nodes[4].cluster.heed_set_slot(6000, given, u64::MAX);
-        // Before anybody has heard so from the new owner.
-        world.island = [0, 3].into();
-        world.nodes[1].cluster.set_slot(6000, given, 0).expect("it has gone");
-        let now = world.now;
-        world.nodes[4].cluster.fail_over(now, FailoverOrder::Agreed).expect("it is a replica");
-        world.settle(4);
-        world.run_until(2000, |world| leads(world, 4));
-        world.island.clear();
-        world.run_until(20_000, all_is_well);
-        let new_owners = [0, 3].map(|node| world.nodes[node].cluster.myself().id);
-        for node in world.living() {
-            let cluster = &world.nodes[node].cluster;
+        sim.nodes[0].cluster.set_slot(6000, importing, 0).expect("node 1 owns the slot");
+        sim.nodes[0].cluster.set_slot(6000, given, 0).expect("assign the slot on the target");
+        sim.nodes[4].cluster.apply_replicated_set_slot(6000, given, u64::MAX);
+        // The new owner cannot announce the slot yet.
+        sim.partition = [0, 3].into();
+        sim.nodes[1].cluster.set_slot(6000, given, 0).expect("assign the slot on the source");
+        let now = sim.now;
+        sim.nodes[4]
+            .cluster
+            .start_manual_failover(now, FailoverMode::Coordinated)
+            .expect("node is a replica");
+        sim.flush(4);
+        sim.run_until(2000, |sim| is_primary(sim, 4));
+        sim.partition.clear();
+        sim.run_until(20_000, is_healthy);
+        let new_owners = [0, 3].map(|node| sim.nodes[node].cluster.myself().id);
+        for node in sim.live_nodes() {
+            let cluster = &sim.nodes[node].cluster;
             let owner = cluster.owner(6000).expect("all slots are served");
             assert!(new_owners.contains(&cluster.node(owner).id), "node {node}");
         }
@@ -572,179 +593,190 @@ fn what_a_primary_gave_away_its_replica_does_not_claim_again() {
 }
 
 #[test]
-fn what_was_taken_from_a_primary_that_then_failed_its_replica_does_not_claim_again() {
-    with_seeds(6, |world| {
-        let mut world = world.formed(5);
-        world.add(|_| {});
-        world.meet(0, 5);
-        world.run(4000);
-        world.replicate_from(5, 1);
-        world.run(4000);
-        assert!(world.nodes[1].cluster.myself().slots.contains(6000));
-        // Only the former owner hears of it, and has a moment to tell its replica.
-        world.cut = [(0, 2), (0, 3), (0, 4), (0, 5)].into();
-        if world.rng.random() {
-            let ids = [0, 1].map(|node| world.nodes[node].cluster.myself().id);
-            let order = SetSlot::Importing(ids[1].as_str().as_bytes());
-            world.nodes[0].cluster.set_slot(6000, order, 0).expect("node 1 has it");
-            let order = SetSlot::Node(ids[0].as_str().as_bytes());
-            world.nodes[0].cluster.set_slot(6000, order, 0).expect("it has come");
-            world.nodes[1].cluster.set_slot(6000, order, 0).expect("it has gone");
-            world.settle(1);
+fn replica_does_not_reclaim_a_slot_its_failed_primary_lost() {
+    with_seeds(6, |sim| {
+        let mut sim = sim.form_cluster(5);
+        sim.add_node(|_| {});
+        sim.meet(0, 5);
+        sim.run(4000);
+        sim.replicate_from(5, 1);
+        sim.run(4000);
+        assert!(sim.nodes[1].cluster.myself().slots.contains(6000));
+        // Only the former owner learns of the claim, and has a moment to tell its replica.
+        sim.blocked_pairs = [(0, 2), (0, 3), (0, 4), (0, 5)].into();
+        if sim.rng.random() {
+            let ids = [0, 1].map(|node| sim.nodes[node].cluster.myself().id);
+            let action = SetSlot::Importing(ids[1].as_str().as_bytes());
+            sim.nodes[0].cluster.set_slot(6000, action, 0).expect("node 1 owns the slot");
+            let action = SetSlot::Node(ids[0].as_str().as_bytes());
+            sim.nodes[0].cluster.set_slot(6000, action, 0).expect("assign the slot on the target");
+            sim.nodes[1].cluster.set_slot(6000, action, 0).expect("assign the slot on the source");
+            sim.flush(1);
         } else {
-            world.nodes[0].cluster.take_over([6000]);
+            sim.nodes[0].cluster.claim_slots([6000]);
         }
-        world.settle(0);
-        world.run_until(1000, |world| !world.nodes[1].cluster.myself().slots.contains(6000));
-        world.run(20);
-        world.kill(1);
-        world.run_until(10_000, |world| leads(world, 5));
-        world.cut.clear();
-        world.run_until(20_000, all_is_well);
-        assert!(world.nodes[0].cluster.myself().slots.contains(6000));
+        sim.flush(0);
+        sim.run_until(1000, |sim| !sim.nodes[1].cluster.myself().slots.contains(6000));
+        sim.run(20);
+        sim.kill(1);
+        sim.run_until(10_000, |sim| is_primary(sim, 5));
+        sim.blocked_pairs.clear();
+        sim.run_until(20_000, is_healthy);
+        assert!(sim.nodes[0].cluster.myself().slots.contains(6000));
     });
 }
 
-/// Two links lead from a node to another, so that words may overtake each other.
+/// Two nodes have two links, so their messages can be reordered.
 #[test]
-fn what_a_primary_said_before_it_lost_slots_does_not_bring_them_back() {
-    with_seeds(3, |world| {
-        let mut world = world.formed(5);
-        world.add(|_| {});
-        world.meet(0, 5);
-        world.run(4000);
-        world.replicate_from(5, 1);
-        world.run(4000);
-        // The taker gets a new epoch for it.
-        let epoch = |node: usize| world.nodes[node].cluster.myself().config_epoch;
-        let taker = if epoch(0) < epoch(2) { 0 } else { 2 };
-        let others = [0, 2, 3, 4, 5].into_iter().filter(|node| *node != taker);
-        world.cut = others.map(|node| (taker.min(node), taker.max(node))).collect();
-        let before = world.heard(5, 1);
-        world.nodes[taker].cluster.take_over([6000]);
-        world.settle(taker);
-        world.run_until(1000, |world| !world.nodes[1].cluster.myself().slots.contains(6000));
-        world.run(100);
-        world.hear_again(before);
-        world.kill(1);
-        world.run_until(10_000, |world| leads(world, 5));
-        assert!(!world.nodes[5].cluster.myself().slots.contains(6000));
+fn stale_heartbeat_does_not_restore_lost_slots() {
+    with_seeds(3, |sim| {
+        let mut sim = sim.form_cluster(5);
+        sim.add_node(|_| {});
+        sim.meet(0, 5);
+        sim.run(4000);
+        sim.replicate_from(5, 1);
+        sim.run(4000);
+        // Choose a node that has to take a new epoch for the claim.
+        let epoch = |node: usize| sim.nodes[node].cluster.myself().config_epoch;
+        let new_owner = if epoch(0) < epoch(2) { 0 } else { 2 };
+        let others = [0, 2, 3, 4, 5].into_iter().filter(|node| *node != new_owner);
+        sim.blocked_pairs = others.map(|node| (new_owner.min(node), new_owner.max(node))).collect();
+        let before = sim.last_message(5, 1);
+        sim.nodes[new_owner].cluster.claim_slots([6000]);
+        sim.flush(new_owner);
+        sim.run_until(1000, |sim| !sim.nodes[1].cluster.myself().slots.contains(6000));
+        sim.run(100);
+        sim.redeliver(before);
+        sim.kill(1);
+        sim.run_until(10_000, |sim| is_primary(sim, 5));
+        assert!(!sim.nodes[5].cluster.myself().slots.contains(6000));
     });
 }
 
 #[test]
-fn a_primary_that_starts_again_without_its_data_is_replaced_by_who_has_most() {
-    with_seeds(4, |world| {
-        let mut world = with_replicas(world, 2);
-        world.nodes[3].follows = None;
-        world.nodes[3].offset = 5;
-        world.nodes[3].heard = Some(world.now);
-        let before = world.nodes[6].offset;
-        world.kill(0);
-        world.run(100);
-        world.nodes[0].offset = 0;
-        world.revive(0);
-        world.run_until(3000, |world| leads(world, 6));
-        assert!(world.nodes[6].offset >= before);
-        world.run_until(10_000, |world| all_is_well(world) && world.nodes[0].follows == Some(7006));
+fn primary_that_restarts_empty_is_replaced_by_the_best_replica() {
+    with_seeds(4, |sim| {
+        let mut sim = with_replicas(sim, 2);
+        sim.nodes[3].primary_port = None;
+        sim.nodes[3].offset = 5;
+        sim.nodes[3].last_primary_contact = Some(sim.now);
+        let before = sim.nodes[6].offset;
+        sim.kill(0);
+        sim.run(100);
+        sim.nodes[0].offset = 0;
+        sim.restart(0);
+        sim.run_until(3000, |sim| is_primary(sim, 6));
+        assert!(sim.nodes[6].offset >= before);
+        sim.run_until(10_000, |sim| is_healthy(sim) && sim.nodes[0].primary_port == Some(7006));
     });
 }
 
-/// Its file may hold what no replica has.
+/// Its files may contain data that no replica has.
 #[test]
-fn a_primary_that_starts_again_is_not_replaced_while_it_loads_its_data() {
-    with_seeds(10, |world| {
-        let mut world = with_replicas(world, 1);
-        world.kill(0);
-        world.run(100);
-        world.nodes[0].loads_until = world.now + 1500;
-        world.revive(0);
-        world.run(4000);
-        assert!(leads(&world, 0) && all_is_well(&world));
+fn restarted_primary_is_not_replaced_while_loading() {
+    with_seeds(10, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.kill(0);
+        sim.run(100);
+        sim.nodes[0].loading_until = sim.now + 1500;
+        sim.restart(0);
+        sim.run(4000);
+        assert!(is_primary(&sim, 0) && is_healthy(&sim));
     });
 }
 
-/// The replica went past the offset that it was told first, and waited for it until the time was up.
+/// Regression test: the replica passed the first reported offset and waited for it until the
+/// timeout.
 #[test]
-fn an_ordered_failover_goes_on_when_the_log_grows_while_writes_are_held() {
-    with_seeds(10, |world| {
-        let mut world = with_replicas(world, 1);
-        let now = world.now;
-        world.nodes[0].offset += 100;
-        world.nodes[3].cluster.fail_over(now, FailoverOrder::Agreed).expect("it is a replica");
-        world.settle(3);
+fn manual_failover_succeeds_if_the_log_grows_during_the_pause() {
+    with_seeds(10, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let now = sim.now;
+        sim.nodes[0].offset += 100;
+        sim.nodes[3]
+            .cluster
+            .start_manual_failover(now, FailoverMode::Coordinated)
+            .expect("node is a replica");
+        sim.flush(3);
         for _ in 0..1000 {
-            world.run(if world.nodes[0].holds_writes { 0 } else { 1 });
+            sim.run(if sim.nodes[0].writes_paused { 0 } else { 1 });
         }
-        world.nodes[0].offset += 37;
-        world.run_until(2000, |world| leads(world, 3));
+        sim.nodes[0].offset += 37;
+        sim.run_until(2000, |sim| is_primary(sim, 3));
     });
 }
 
-/// Before the former primary is linked to its successor, nobody else has the data.
+/// Until the former primary has connected to its successor, it has the only other copy of the data.
 #[test]
-fn a_new_primary_that_starts_again_without_its_data_is_replaced_by_the_former_one() {
-    with_seeds(10, |world| {
-        let mut world = with_replicas(world, 1);
-        let now = world.now;
-        world.nodes[3].cluster.fail_over(now, FailoverOrder::Agreed).expect("it is a replica");
-        world.settle(3);
-        let has_given_way = |world: &World| world.nodes[0].cluster.myself().is_replica();
-        world.run_until(2000, |world| leads(world, 3) && has_given_way(world));
-        let before = world.nodes[0].offset;
-        world.kill(3);
-        world.run(100);
-        world.nodes[3].offset = 0;
-        world.revive(3);
-        world.run(20);
-        // Meanwhile no slot leaves it without its keys.
-        let other = world.nodes[1].cluster.myself().id;
-        let order = SetSlot::Node(other.as_str().as_bytes());
-        let refused = world.nodes[3].cluster.set_slot(5, order, 0);
-        assert_eq!(refused, Err(AdminError::AwaitsSuccessor));
-        world.run_until(3000, |world| leads(world, 0));
-        assert!(before > 0 && world.nodes[0].offset >= before);
-        world.run_until(10_000, |world| all_is_well(world) && world.nodes[3].follows == Some(7000));
+fn new_primary_that_restarts_empty_is_replaced_by_the_old_one() {
+    with_seeds(10, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let now = sim.now;
+        sim.nodes[3]
+            .cluster
+            .start_manual_failover(now, FailoverMode::Coordinated)
+            .expect("node is a replica");
+        sim.flush(3);
+        let has_handed_over = |sim: &Simulation| sim.nodes[0].cluster.myself().is_replica();
+        sim.run_until(2000, |sim| is_primary(sim, 3) && has_handed_over(sim));
+        let before = sim.nodes[0].offset;
+        sim.kill(3);
+        sim.run(100);
+        sim.nodes[3].offset = 0;
+        sim.restart(3);
+        sim.run(20);
+        // Meanwhile, the restarted node must not give away a slot without its keys.
+        let other = sim.nodes[1].cluster.myself().id;
+        let action = SetSlot::Node(other.as_str().as_bytes());
+        let result = sim.nodes[3].cluster.set_slot(5, action, 0);
+        assert_eq!(result, Err(AdminError::Recovering));
+        sim.run_until(3000, |sim| is_primary(sim, 0));
+        assert!(before > 0 && sim.nodes[0].offset >= before);
+        sim.run_until(10_000, |sim| is_healthy(sim) && sim.nodes[3].primary_port == Some(7000));
     });
 }
 
-/// It hears the order to give way, and that its replica leads, and takes that for an answer to its own.
+/// The primary receives MFSTART and then learns that its replica was promoted. It must not mistake
+/// this for a clean handover.
 #[test]
-fn a_primary_that_was_not_heard_does_not_replace_who_was_elected_with_less() {
-    with_seeds(10, |world| {
-        let mut world = with_replicas(world, 1);
-        world.mute = [0].into();
-        world.run(1000);
-        let now = world.now;
-        world.nodes[3].cluster.fail_over(now, FailoverOrder::Agreed).expect("it is a replica");
-        world.settle(3);
-        world.run_until(5000, |world| leads(world, 3) && !leads(world, 0));
-        assert!(world.nodes[3].offset < world.nodes[0].offset, "it has less");
-        world.mute.clear();
+fn muted_primary_does_not_replace_a_successor_with_less_data() {
+    with_seeds(10, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        sim.muted = [0].into();
+        sim.run(1000);
+        let now = sim.now;
+        sim.nodes[3]
+            .cluster
+            .start_manual_failover(now, FailoverMode::Coordinated)
+            .expect("node is a replica");
+        sim.flush(3);
+        sim.run_until(5000, |sim| is_primary(sim, 3) && !is_primary(sim, 0));
+        assert!(sim.nodes[3].offset < sim.nodes[0].offset, "the successor has less data");
+        sim.muted.clear();
         for _ in 0..80 {
-            world.run(100);
-            assert!(leads(&world, 3));
+            sim.run(100);
+            assert!(is_primary(&sim, 3));
         }
-        assert!(all_is_well(&world) && world.nodes[0].follows == Some(7003));
+        assert!(is_healthy(&sim) && sim.nodes[0].primary_port == Some(7003));
     });
 }
 
-/// It has no data because there never were any.
+/// The primary is empty because nothing was ever written, not because it lost data.
 #[test]
-fn a_new_primary_gives_slots_away_before_it_serves() {
-    with_seeds(3, |mut world| {
+fn new_primary_can_migrate_slots_before_it_serves() {
+    with_seeds(3, |mut sim| {
         for _ in 0..3 {
-            world.add(|_| {});
+            sim.add_node(|_| {});
         }
-        (1..3).for_each(|node| world.meet(0, node));
-        world.run_until(1500, |world| world.knows(0, 1) && world.knows(0, 2) && world.knows(2, 0));
-        world.take_slots(0, 0, 16383);
-        world.replicate_from(2, 0);
-        let has_replica = |world: &World| !world.nodes[0].cluster.myself().replicas.is_empty();
-        world.run_until(400, has_replica);
-        assert!(!world.nodes[0].cluster.is_ok() && world.nodes[0].offset == 0);
-        let other = world.nodes[1].cluster.myself().id;
-        let order = SetSlot::Migrating(other.as_str().as_bytes());
-        assert_eq!(world.nodes[0].cluster.set_slot(5, order, 0), Ok(()));
+        (1..3).for_each(|node| sim.meet(0, node));
+        sim.run_until(1500, |sim| sim.knows(0, 1) && sim.knows(0, 2) && sim.knows(2, 0));
+        sim.add_slots(0, 0, 16383);
+        sim.replicate_from(2, 0);
+        let has_replica = |sim: &Simulation| !sim.nodes[0].cluster.myself().replicas.is_empty();
+        sim.run_until(400, has_replica);
+        assert!(!sim.nodes[0].cluster.is_ok() && sim.nodes[0].offset == 0);
+        let other = sim.nodes[1].cluster.myself().id;
+        let action = SetSlot::Migrating(other.as_str().as_bytes());
+        assert_eq!(sim.nodes[0].cluster.set_slot(5, action, 0), Ok(()));
     });
 }

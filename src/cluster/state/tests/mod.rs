@@ -1,22 +1,23 @@
-//! Several state machines in one process, joined by a simulated network and clock.
+//! Simulation tests: several state machines in one process, with a simulated network and clock.
 //!
-//! Every run prints its seed, so a failure shows it; set `CLUSTER_SIM_SEED` to repeat one. By default
-//! there are a few fixed seeds; `CLUSTER_SIM_RUNS` makes that many times more of them, new ones each time.
+//! Every run prints its seed. Set `CLUSTER_SIM_SEED` to repeat one. A few fixed seeds are used by
+//! default. `CLUSTER_SIM_RUNS` multiplies the number of runs and uses random seeds.
 
 mod clocks;
 mod failover;
 mod failures;
 mod formation;
 mod restart;
-mod world;
+mod simulation;
 
-use world::World;
+use simulation::Simulation;
 
-/// Runs a test with a few seeds: the same ones each time, so that one tree has one result.
-fn with_seeds(runs: u64, test: impl Fn(World)) {
+/// Runs a test with several seeds. They are fixed by default, so that results are reproducible.
+fn with_seeds(runs: u64, test: impl Fn(Simulation)) {
     let fixed = std::env::var("CLUSTER_SIM_SEED").ok().and_then(|seed| seed.parse().ok());
-    let more = std::env::var("CLUSTER_SIM_RUNS").ok().and_then(|runs| runs.parse::<u64>().ok());
-    let seeds = match (fixed, more) {
+    let multiplier =
+        std::env::var("CLUSTER_SIM_RUNS").ok().and_then(|runs| runs.parse::<u64>().ok());
+    let seeds = match (fixed, multiplier) {
         (Some(seed), _) => vec![seed],
         (None, Some(times)) => (0..times * runs).map(|_| rand::random()).collect(),
         (None, None) => (1..=runs.div_ceil(3)).collect(),
@@ -26,6 +27,6 @@ fn with_seeds(runs: u64, test: impl Fn(World)) {
         {
             println!("CLUSTER_SIM_SEED={seed}");
         }
-        test(World::new(seed));
+        test(Simulation::new(seed));
     }
 }

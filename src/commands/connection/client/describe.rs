@@ -1,17 +1,17 @@
-//! A client as a line of CLIENT LIST.
+//! Formats a client as a line of CLIENT LIST.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::super::hello::listed;
-use super::tracking::redirect_of;
+use super::super::hello::truncate_at_nul;
+use super::tracking::redirect_id;
 use crate::server::Server;
-use crate::session::{ClientFlags, ClientInfo, REPLY_ROOM_MAX};
+use crate::session::{ClientFlags, ClientInfo, REPLY_BUFFER_BYTES_MAX};
 
-/// The letters that stand for a client's states, in the order in which they are shown.
-pub(super) const LETTERS: [(char, ClientFlags); 18] = [
+/// The letters of the `flags` field, in display order.
+pub(super) const FLAG_LETTERS: [(char, ClientFlags); 18] = [
     ('S', ClientFlags::REPLICA),
     ('O', ClientFlags::MONITOR),
-    ('M', ClientFlags::LOG),
+    ('M', ClientFlags::REPLAY),
     ('P', ClientFlags::PUBSUB),
     ('x', ClientFlags::MULTI),
     ('b', ClientFlags(ClientFlags::BLOCKED.0 | ClientFlags::POSTPONED.0)),
@@ -29,10 +29,13 @@ pub(super) const LETTERS: [(char, ClientFlags); 18] = [
     ('i', ClientFlags::SLOT_IMPORT),
 ];
 
-/// The letters of a client; `N` if it has none.
-pub(super) fn letters(flags: ClientFlags) -> String {
-    let letters: String =
-        LETTERS.iter().filter(|(_, flag)| flags.has(*flag)).map(|(letter, _)| letter).collect();
+/// Returns the `flags` field of a client, which is `N` if no flag is set.
+pub(super) fn flag_letters(flags: ClientFlags) -> String {
+    let letters: String = FLAG_LETTERS
+        .iter()
+        .filter(|(_, flag)| flags.has(*flag))
+        .map(|(letter, _)| letter)
+        .collect();
     if letters.is_empty() { "N".to_owned() } else { letters }
 }
 
@@ -40,22 +43,23 @@ pub(super) fn capabilities(flags: ClientFlags) -> &'static str {
     if flags.has(ClientFlags::CAPA_REDIRECT) { "r" } else { "" }
 }
 
-/// The line, without its end.
-pub(crate) fn line(server: &Server, info: &ClientInfo, now_ms: u64) -> String {
+/// Returns the CLIENT LIST line of a client, without the trailing newline.
+pub(crate) fn describe_client(server: &Server, info: &ClientInfo, now_ms: u64) -> String {
     let names = info.names.lock().clone();
     let flags = info.flags();
     let seconds_since = |ms: u64| now_ms.saturating_sub(ms) / 1000;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(listed(bytes)).into_owned();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(truncate_at_nul(bytes)).into_owned();
     let (query, free) = (info.query_bytes.load(Relaxed), info.query_free.load(Relaxed));
     let (args, multi) = (info.args_bytes.load(Relaxed), info.multi_bytes.load(Relaxed));
     let output = info.output_bytes.load(Relaxed);
     let total = info.memory.load(Relaxed);
     let tracker = flags.has(ClientFlags::TRACKING).then(|| server.trackers.get(info.id)).flatten();
-    let (room, peak) = (info.reply_room.load(Relaxed), info.reply_peak.load(Relaxed));
-    // What fits the room that every client has is in it, the rest is in a list.
-    let in_room = output.min(u64::from(REPLY_ROOM_MAX));
-    let in_list = output - in_room;
-    let list_len = in_list.div_ceil(u64::from(REPLY_ROOM_MAX));
+    let (buffer_capacity, peak) =
+        (info.reply_buffer_bytes.load(Relaxed), info.reply_peak.load(Relaxed));
+    // Report the output as Valkey would store it: a fixed reply buffer, then a list for the rest.
+    let in_buffer = output.min(u64::from(REPLY_BUFFER_BYTES_MAX));
+    let in_list = output - in_buffer;
+    let list_len = in_list.div_ceil(u64::from(REPLY_BUFFER_BYTES_MAX));
     let command = match info.last_command.load(Relaxed) {
         0 => "NULL",
         id => server.commands.all()[id as usize - 1].full_name.as_str(),
@@ -63,7 +67,7 @@ pub(crate) fn line(server: &Server, info: &ClientInfo, now_ms: u64) -> String {
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} capa={} db={} sub={} psub={} \
          ssub={} multi={} watch={} qbuf={query} qbuf-free={free} argv-mem={args} \
-         multi-mem={multi} rbs={room} rbp={peak} obl={in_room} oll={list_len} omem={in_list} \
+         multi-mem={multi} rbs={buffer_capacity} rbp={peak} obl={in_buffer} oll={list_len} omem={in_list} \
          tot-mem={total} events={} cmd={command} user={} redir={} resp={} lib-name={} lib-ver={} \
          tot-net-in={} tot-net-out={} tot-cmds={}",
         info.id,
@@ -73,7 +77,7 @@ pub(crate) fn line(server: &Server, info: &ClientInfo, now_ms: u64) -> String {
         text(&names.name),
         seconds_since(info.created_ms),
         seconds_since(info.last_active_ms.load(Relaxed)),
-        letters(flags),
+        flag_letters(flags),
         capabilities(flags),
         info.db.load(Relaxed),
         info.channels.load(Relaxed),
@@ -83,7 +87,7 @@ pub(crate) fn line(server: &Server, info: &ClientInfo, now_ms: u64) -> String {
         info.watched.load(Relaxed),
         if output > 0 { "rw" } else { "r" },
         text(&names.user),
-        redirect_of(tracker.as_deref()),
+        redirect_id(tracker.as_deref()),
         info.resp.load(Relaxed),
         text(&names.lib_name),
         text(&names.lib_version),
@@ -97,9 +101,9 @@ pub(crate) fn line(server: &Server, info: &ClientInfo, now_ms: u64) -> String {
 mod tests {
     use super::*;
 
-    /// CLIENT LIST once showed it as a client that slots go to.
+    /// Regression test: CLIENT LIST showed traced clients with a slot migration flag.
     #[test]
-    fn a_traced_client_has_no_letter() {
-        assert_eq!(letters(ClientFlags::TRACED), "N");
+    fn traced_client_has_no_flag_letter() {
+        assert_eq!(flag_letters(ClientFlags::TRACED), "N");
     }
 }

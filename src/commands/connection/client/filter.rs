@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::describe::{LETTERS, capabilities, letters};
+use super::describe::{FLAG_LETTERS, capabilities, flag_letters};
 use crate::commands::CommandError;
-use crate::protocol::{Args, parse_i64, shown};
+use crate::protocol::{Args, escape_arg, parse_i64};
 use crate::session::{ClientFlags, ClientInfo};
 
-/// What CLIENT LIST and KILL call a type of client.
+/// The client types of the TYPE filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ClientType {
     Normal,
@@ -23,13 +23,13 @@ impl ClientType {
             b"slave" | b"replica" => Ok(Self::Replica),
             b"pubsub" => Ok(Self::Pubsub),
             b"master" | b"primary" => Ok(Self::Primary),
-            _ => Err(CommandError::text(format!("Unknown client type '{}'", shown(word)))),
+            _ => Err(CommandError::text(format!("Unknown client type '{}'", escape_arg(word)))),
         }
     }
 
-    fn of(info: &ClientInfo) -> Self {
+    fn from_info(info: &ClientInfo) -> Self {
         let flags = info.flags();
-        if flags.has(ClientFlags::LOG) {
+        if flags.has(ClientFlags::REPLAY) {
             Self::Primary
         } else if flags.has(ClientFlags::REPLICA) {
             Self::Replica
@@ -41,7 +41,7 @@ impl ClientType {
     }
 }
 
-/// A condition on a client.
+/// A single filter condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Condition {
     Id(Vec<u64>),
@@ -60,22 +60,22 @@ enum Condition {
     Idle(u64),
 }
 
-/// Conditions that must all hold (or, negated, all not hold).
+/// A set of conditions. A client matches if it meets all plain conditions and no negated one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Filter {
     conditions: Vec<(bool, Condition)>,
-    /// Whether to leave the asking client out; `None` if nothing was said.
+    /// Whether to exclude the calling client. `None` if SKIPME was not given.
     pub(super) skip_me: Option<bool>,
 }
 
 impl Filter {
-    /// Reads pairs of words from `index` on. A later condition of a kind replaces an earlier one, but
-    /// for numbers of clients, which add up.
+    /// Parses name-value pairs starting at `index`. A later condition replaces an earlier one of
+    /// the same kind, except for client IDs, which accumulate.
     pub(super) fn parse(
         args: &Args<'_>,
         mut index: usize,
         databases: u16,
-        is_user: impl Fn(&[u8]) -> bool,
+        user_exists: impl Fn(&[u8]) -> bool,
     ) -> Result<Self, CommandError> {
         let mut filter = Self::default();
         while index < args.len() {
@@ -99,7 +99,7 @@ impl Filter {
                 index = end;
                 Condition::Id(ids)
             } else {
-                parse_condition(name, value, negated, databases, &is_user)?
+                parse_condition(name, value, negated, databases, &user_exists)?
             };
             filter.add(negated, condition);
         }
@@ -107,22 +107,25 @@ impl Filter {
     }
 
     fn add(&mut self, negated: bool, condition: Condition) {
-        let earlier = self.conditions.iter_mut().find(|(was, other)| {
-            *was == negated && std::mem::discriminant(other) == std::mem::discriminant(&condition)
+        let existing = self.conditions.iter_mut().find(|(is_negated, other)| {
+            *is_negated == negated
+                && std::mem::discriminant(other) == std::mem::discriminant(&condition)
         });
-        match (earlier, condition) {
+        match (existing, condition) {
             (Some((_, Condition::Id(ids))), Condition::Id(more)) => ids.extend(more),
             (Some((_, other)), condition) => *other = condition,
             (None, condition) => self.conditions.push((negated, condition)),
         }
     }
 
-    pub(super) fn passes(&self, info: &ClientInfo, now_ms: u64) -> bool {
-        self.conditions.iter().all(|(negated, condition)| condition.holds(info, now_ms) != *negated)
+    pub(super) fn matches(&self, info: &ClientInfo, now_ms: u64) -> bool {
+        self.conditions
+            .iter()
+            .all(|(negated, condition)| condition.matches(info, now_ms) != *negated)
     }
 }
 
-/// The numbers from `start` on, and where they end.
+/// Parses client IDs starting at `start`. Returns them and the index of the next argument.
 fn parse_ids(args: &Args<'_>, start: usize) -> Result<(Vec<u64>, usize), CommandError> {
     let mut ids = Vec::new();
     let mut index = start;
@@ -141,7 +144,7 @@ fn parse_condition(
     value: &[u8],
     negated: bool,
     databases: u16,
-    is_user: impl Fn(&[u8]) -> bool,
+    user_exists: impl Fn(&[u8]) -> bool,
 ) -> Result<Condition, CommandError> {
     let text = value.to_vec();
     Ok(match name {
@@ -149,18 +152,18 @@ fn parse_condition(
         b"addr" => Condition::Addr(text),
         b"laddr" => Condition::LocalAddr(text),
         b"ip" => Condition::Ip(text),
-        b"user" if is_user(value) => Condition::User(text),
+        b"user" if user_exists(value) => Condition::User(text),
         b"user" => {
-            return Err(CommandError::text(format!("No such user '{}'", shown(value))));
+            return Err(CommandError::text(format!("No such user '{}'", escape_arg(value))));
         }
         b"flags" => {
-            let known = |b: &u8| {
-                *b == b'N' || LETTERS.iter().any(|(l, _)| *l == char::from(*b))
-                // States that exist elsewhere, and that no client here has.
+            let is_known = |b: &u8| {
+                *b == b'N' || FLAG_LETTERS.iter().any(|(l, _)| *l == char::from(*b))
+                // Valid flags in Valkey that are never set here.
                 || b"du".contains(b)
             };
-            if !value.iter().all(known) {
-                return Err(unknown_letters("flags", value, negated));
+            if !value.iter().all(is_known) {
+                return Err(unknown_letters_error("flags", value, negated));
             }
             Condition::Flags(text)
         }
@@ -168,37 +171,40 @@ fn parse_condition(
         b"lib-name" => Condition::LibName(text),
         b"lib-ver" => Condition::LibVersion(text),
         b"db" => {
-            let called = if negated { "NOT-DB" } else { "DB" };
+            let filter_name = if negated { "NOT-DB" } else { "DB" };
             let db = parse_i64(value).ok_or_else(|| {
-                CommandError::text(format!("{called} is not an integer or out of range"))
+                CommandError::text(format!("{filter_name} is not an integer or out of range"))
             })?;
             match u32::try_from(db) {
                 Ok(db) if db < u32::from(databases) => Condition::Db(db),
                 _ => {
                     return Err(CommandError::text(format!(
-                        "{called} number should be between 0 and {}",
+                        "{filter_name} number should be between 0 and {}",
                         databases - 1
                     )));
                 }
             }
         }
         b"capa" if value.iter().all(|b| *b == b'r') => Condition::Capa(text),
-        b"capa" => return Err(unknown_letters("capa", value, negated)),
-        b"maxage" if !negated => Condition::MaxAge(positive(value, "maxage")?),
-        b"idle" if !negated => Condition::Idle(positive(value, "idle")?),
+        b"capa" => return Err(unknown_letters_error("capa", value, negated)),
+        b"maxage" if !negated => Condition::MaxAge(parse_positive(value, "maxage")?),
+        b"idle" if !negated => Condition::Idle(parse_positive(value, "idle")?),
         _ => return Err(CommandError::Syntax),
     })
 }
 
-fn unknown_letters(kind: &str, value: &[u8], negated: bool) -> CommandError {
+fn unknown_letters_error(kind: &str, value: &[u8], negated: bool) -> CommandError {
     let filter = match negated {
         true => format!("NOT-{}", kind.to_ascii_uppercase()),
         false => "provided".to_owned(),
     };
-    CommandError::text(format!("Unknown {kind} found in the {filter} filter: {}", shown(value)))
+    CommandError::text(format!(
+        "Unknown {kind} found in the {filter} filter: {}",
+        escape_arg(value)
+    ))
 }
 
-fn positive(value: &[u8], name: &str) -> Result<u64, CommandError> {
+fn parse_positive(value: &[u8], name: &str) -> Result<u64, CommandError> {
     let number = parse_i64(value)
         .ok_or_else(|| CommandError::text(format!("{name} is not an integer or out of range")))?;
     match u64::try_from(number) {
@@ -208,13 +214,13 @@ fn positive(value: &[u8], name: &str) -> Result<u64, CommandError> {
 }
 
 impl Condition {
-    fn holds(&self, info: &ClientInfo, now_ms: u64) -> bool {
+    fn matches(&self, info: &ClientInfo, now_ms: u64) -> bool {
         let seconds_since = |ms: u64| now_ms.saturating_sub(ms) / 1000;
-        // Who has no name has not the empty one either.
-        let is_called = |name: &[u8], wanted: &[u8]| !name.is_empty() && name == wanted;
+        // An unset name does not match the empty string.
+        let name_matches = |name: &[u8], wanted: &[u8]| !name.is_empty() && name == wanted;
         match self {
             Self::Id(ids) => ids.contains(&info.id),
-            Self::Type(kind) => ClientType::of(info) == *kind,
+            Self::Type(kind) => ClientType::from_info(info) == *kind,
             Self::Addr(addr) => info.addr.as_bytes() == addr.as_slice(),
             Self::LocalAddr(addr) => info.laddr.as_bytes() == addr.as_slice(),
             Self::Ip(ip) => {
@@ -223,16 +229,16 @@ impl Condition {
             }
             Self::User(user) => info.names.lock().user == *user,
             Self::Flags(wanted) => {
-                let letters = letters(info.flags());
+                let letters = flag_letters(info.flags());
                 wanted.iter().all(|b| letters.contains(char::from(*b)))
             }
-            Self::Name(name) => is_called(&info.names.lock().name, name),
-            Self::LibName(name) => is_called(&info.names.lock().lib_name, name),
-            Self::LibVersion(version) => is_called(&info.names.lock().lib_version, version),
+            Self::Name(name) => name_matches(&info.names.lock().name, name),
+            Self::LibName(name) => name_matches(&info.names.lock().lib_name, name),
+            Self::LibVersion(version) => name_matches(&info.names.lock().lib_version, version),
             Self::Db(db) => info.db.load(Relaxed) == *db,
             Self::Capa(wanted) => {
-                let has = capabilities(info.flags());
-                wanted.iter().all(|b| has.contains(char::from(*b)))
+                let present = capabilities(info.flags());
+                wanted.iter().all(|b| present.contains(char::from(*b)))
             }
             Self::MaxAge(seconds) => seconds_since(info.created_ms) >= *seconds,
             Self::Idle(seconds) => seconds_since(info.last_active_ms.load(Relaxed)) >= *seconds,
@@ -246,24 +252,24 @@ mod tests {
     use crate::protocol::OwnedArgs;
     use crate::session::ConnId;
 
-    fn parse(words: &[&str]) -> Result<Filter, String> {
-        let owned = OwnedArgs::of(words.iter().map(|word| word.as_bytes()));
+    fn parse(args: &[&str]) -> Result<Filter, String> {
+        let owned = OwnedArgs::from_slices(args.iter().map(|word| word.as_bytes()));
         Filter::parse(&owned.view(), 0, 16, |name| name == b"default")
             .map_err(|error| error.to_string())
     }
 
     fn client(id: u64) -> ClientInfo {
-        let conn = ConnId { core: 0, slot: 0, client: id };
+        let conn = ConnId { worker: 0, slot: 0, client: id };
         let info = ClientInfo::new(conn, "127.0.0.1:50".into(), "127.0.0.1:6379".into(), 9, 1_000);
         info.names.lock().name = b"me".to_vec();
         info
     }
 
     #[test]
-    fn conditions_select() {
-        let check = |words: &[&str], expected: bool| {
-            let filter = parse(words).expect("the filter is good");
-            assert_eq!(filter.passes(&client(7), 61_000), expected, "{words:?}");
+    fn filters_match_the_expected_clients() {
+        let check = |args: &[&str], expected: bool| {
+            let filter = parse(args).expect("the filter is valid");
+            assert_eq!(filter.matches(&client(7), 61_000), expected, "{args:?}");
         };
         check(&[], true);
         check(&["id", "5", "7"], true);
@@ -289,9 +295,13 @@ mod tests {
     }
 
     #[test]
-    fn bad_filters_are_refused_in_valkeys_words() {
-        let check = |words: &[&str], text: &str| {
-            assert_eq!(parse(words).expect_err("it is bad"), format!("ERR {text}"), "{words:?}");
+    fn invalid_filters_return_valkey_error_messages() {
+        let check = |args: &[&str], text: &str| {
+            assert_eq!(
+                parse(args).expect_err("the filter is invalid"),
+                format!("ERR {text}"),
+                "{args:?}"
+            );
         };
         check(&["id"], "syntax error");
         check(&["id", "x"], "syntax error");

@@ -2,28 +2,28 @@
 
 mod describe;
 mod filter;
-mod select;
+mod list_kill;
 mod trace;
 mod tracking;
 
-pub(crate) use tracking::forget as end_tracking;
+pub(crate) use tracking::end_tracking;
 
-pub(crate) use describe::line as describe_client;
+pub(crate) use describe::describe_client;
 
 use std::sync::atomic::Ordering::AcqRel;
 
-use super::hello::is_clean_name;
+use super::hello::is_valid_client_name;
 use crate::commands::{
-    Acl, Arg, Arity, Awaited, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
-use crate::protocol::{Args, parse_i64, shown};
+use crate::protocol::{Args, escape_arg, parse_i64};
 use crate::server::PauseKind;
 use crate::session::{ClientFlags, Message, ReplyMode};
-use crate::shard::Release;
+use crate::shard::WakeSet;
 
 static CLIENT: CommandSpec = CommandSpec {
     name: "client",
-    summary: "Groups the commands about client connections.",
+    summary: "Groups the subcommands that manage client connections.",
     since: "2.4.0",
     complexity: "Depends on subcommand.",
     group: Group::Connection,
@@ -56,7 +56,7 @@ static CLIENT: CommandSpec = CommandSpec {
 
 static CLIENT_PAUSE: CommandSpec = CommandSpec {
     name: "pause",
-    summary: "Holds back the commands of all clients for a while.",
+    summary: "Pauses all commands, or only writes, for the given time.",
     since: "3.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -65,18 +65,18 @@ static CLIENT_PAUSE: CommandSpec = CommandSpec {
     acl: Acl::CONNECTION,
     args: &[
         Arg::integer("timeout"),
-        Arg::one_of("mode", &[Arg::word("write", "WRITE"), Arg::word("all", "ALL")])
+        Arg::one_of("mode", &[Arg::pure_token("write", "WRITE"), Arg::pure_token("all", "ALL")])
             .optional()
             .since("6.2.0"),
     ],
-    history: &[("6.2.0", "The mode can be given: `WRITE` stops writes only.")],
+    history: &[("6.2.0", "Accepts a mode. `WRITE` pauses only write commands.")],
     run: Run::Local(pause),
     ..CommandSpec::DEFAULT
 };
 
 static CLIENT_REPLY: CommandSpec = CommandSpec {
     name: "reply",
-    summary: "Says whether this connection wants replies.",
+    summary: "Turns replies on or off for this connection, or skips the next one.",
     since: "3.2.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -89,7 +89,11 @@ static CLIENT_REPLY: CommandSpec = CommandSpec {
     acl: Acl::CONNECTION,
     args: &[Arg::one_of(
         "action",
-        &[Arg::word("on", "ON"), Arg::word("off", "OFF"), Arg::word("skip", "SKIP")],
+        &[
+            Arg::pure_token("on", "ON"),
+            Arg::pure_token("off", "OFF"),
+            Arg::pure_token("skip", "SKIP"),
+        ],
     )],
     run: Run::Local(reply),
     ..CommandSpec::DEFAULT
@@ -97,7 +101,7 @@ static CLIENT_REPLY: CommandSpec = CommandSpec {
 
 static CLIENT_ID: CommandSpec = CommandSpec {
     name: "id",
-    summary: "Answers the number of this connection, which no other ever has.",
+    summary: "Returns the unique ID of this connection.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -110,21 +114,21 @@ static CLIENT_ID: CommandSpec = CommandSpec {
 
 static CLIENT_IMPORT_SOURCE: CommandSpec = CommandSpec {
     name: "import-source",
-    summary: "Lets this connection see keys that have expired, while the server imports, or no more.",
+    summary: "Controls whether this connection can access expired keys in import mode.",
     since: "8.1.0",
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(3),
     flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
     acl: Acl::CONNECTION,
-    args: &[Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")])],
+    args: &[Arg::one_of("enabled", &[Arg::pure_token("on", "ON"), Arg::pure_token("off", "OFF")])],
     run: Run::Local(import_source),
     ..CommandSpec::DEFAULT
 };
 
 static CLIENT_INFO: CommandSpec = CommandSpec {
     name: "info",
-    summary: "Describes this connection.",
+    summary: "Returns the properties and statistics of this connection.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -138,7 +142,7 @@ static CLIENT_INFO: CommandSpec = CommandSpec {
 
 static CLIENT_KILL: CommandSpec = CommandSpec {
     name: "kill",
-    summary: "Closes the connections that pass the filters.",
+    summary: "Closes the connections that match the filters.",
     since: "2.4.0",
     complexity: "O(N) where N is the number of client connections",
     group: Group::Connection,
@@ -156,12 +160,12 @@ static CLIENT_KILL: CommandSpec = CommandSpec {
                     Arg::one_of(
                         "client-type",
                         &[
-                            Arg::word("normal", "NORMAL"),
-                            Arg::word("master", "MASTER").since("3.2.0"),
-                            Arg::word("primary", "PRIMARY").since("8.0.0"),
-                            Arg::word("slave", "SLAVE"),
-                            Arg::word("replica", "REPLICA").since("5.0.0"),
-                            Arg::word("pubsub", "PUBSUB"),
+                            Arg::pure_token("normal", "NORMAL"),
+                            Arg::pure_token("master", "MASTER").since("3.2.0"),
+                            Arg::pure_token("primary", "PRIMARY").since("8.0.0"),
+                            Arg::pure_token("slave", "SLAVE"),
+                            Arg::pure_token("replica", "REPLICA").since("5.0.0"),
+                            Arg::pure_token("pubsub", "PUBSUB"),
                         ],
                     )
                     .token("TYPE")
@@ -174,9 +178,12 @@ static CLIENT_KILL: CommandSpec = CommandSpec {
                         .optional()
                         .since("6.2.0")
                         .display("ip:port"),
-                    Arg::one_of("skipme", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])
-                        .token("SKIPME")
-                        .optional(),
+                    Arg::one_of(
+                        "skipme",
+                        &[Arg::pure_token("yes", "YES"), Arg::pure_token("no", "NO")],
+                    )
+                    .token("SKIPME")
+                    .optional(),
                     Arg::integer("maxage").token("MAXAGE").optional().since("8.0.0"),
                     Arg::string("name").token("NAME").optional().since("9.0.0"),
                     Arg::integer("idle").token("IDLE").optional().since("9.0.0"),
@@ -189,12 +196,12 @@ static CLIENT_KILL: CommandSpec = CommandSpec {
                     Arg::one_of(
                         "not-client-type",
                         &[
-                            Arg::word("normal", "NORMAL"),
-                            Arg::word("master", "MASTER"),
-                            Arg::word("primary", "PRIMARY"),
-                            Arg::word("slave", "SLAVE"),
-                            Arg::word("replica", "REPLICA"),
-                            Arg::word("pubsub", "PUBSUB"),
+                            Arg::pure_token("normal", "NORMAL"),
+                            Arg::pure_token("master", "MASTER"),
+                            Arg::pure_token("primary", "PRIMARY"),
+                            Arg::pure_token("slave", "SLAVE"),
+                            Arg::pure_token("replica", "REPLICA"),
+                            Arg::pure_token("pubsub", "PUBSUB"),
                         ],
                     )
                     .token("NOT-TYPE")
@@ -229,26 +236,26 @@ static CLIENT_KILL: CommandSpec = CommandSpec {
         ],
     )],
     history: &[
-        ("2.8.12", "Clients are chosen by filters too."),
+        ("2.8.12", "Clients can be selected with filters."),
         ("2.8.12", "New filter `ID`."),
-        ("3.2.0", "`TYPE` knows `master`."),
-        ("5.0.0", "`TYPE` says `replica`; `slave` is still understood."),
+        ("3.2.0", "`TYPE` accepts `master`."),
+        ("5.0.0", "`TYPE` accepts `replica`. `slave` remains an alias."),
         ("6.2.0", "New filter `LADDR`."),
         ("8.0.0", "New filter `MAXAGE`."),
-        ("8.0.0", "`TYPE` says `primary`; `master` is still understood."),
-        ("8.1.0", "`ID` takes several ids."),
+        ("8.0.0", "`TYPE` accepts `primary`. `master` remains an alias."),
+        ("8.1.0", "`ID` accepts multiple IDs."),
         (
             "9.0.0",
             "New filters `NAME`, `IDLE`, `FLAGS`, `LIB-NAME`, `LIB-VER`, `DB`, `CAPA`, `IP`, and negated ones: `NOT-` before `ID`, `TYPE`, `ADDR`, `LADDR`, `USER`, `FLAGS`, `NAME`, `LIB-NAME`, `LIB-VER`, `DB`, `CAPA`, `IP`.",
         ),
     ],
-    run: Run::Local(select::kill),
+    run: Run::Local(list_kill::kill),
     ..CommandSpec::DEFAULT
 };
 
 static CLIENT_LIST: CommandSpec = CommandSpec {
     name: "list",
-    summary: "Describes the connections that pass the filters.",
+    summary: "Lists the connections that match the filters.",
     since: "2.4.0",
     complexity: "O(N) where N is the number of client connections",
     group: Group::Connection,
@@ -259,10 +266,10 @@ static CLIENT_LIST: CommandSpec = CommandSpec {
         Arg::one_of(
             "client-type",
             &[
-                Arg::word("normal", "NORMAL"),
-                Arg::word("master", "MASTER"),
-                Arg::word("replica", "REPLICA"),
-                Arg::word("pubsub", "PUBSUB"),
+                Arg::pure_token("normal", "NORMAL"),
+                Arg::pure_token("master", "MASTER"),
+                Arg::pure_token("replica", "REPLICA"),
+                Arg::pure_token("pubsub", "PUBSUB"),
             ],
         )
         .token("TYPE")
@@ -272,7 +279,7 @@ static CLIENT_LIST: CommandSpec = CommandSpec {
         Arg::string("username").token("USER").optional().since("8.1.0"),
         Arg::string("addr").token("ADDR").optional().since("8.1.0").display("ip:port"),
         Arg::string("laddr").token("LADDR").optional().since("8.1.0").display("ip:port"),
-        Arg::one_of("skipme", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])
+        Arg::one_of("skipme", &[Arg::pure_token("yes", "YES"), Arg::pure_token("no", "NO")])
             .token("SKIPME")
             .optional()
             .since("8.1.0"),
@@ -288,10 +295,10 @@ static CLIENT_LIST: CommandSpec = CommandSpec {
         Arg::one_of(
             "not-client-type",
             &[
-                Arg::word("normal", "NORMAL"),
-                Arg::word("master", "MASTER"),
-                Arg::word("replica", "REPLICA"),
-                Arg::word("pubsub", "PUBSUB"),
+                Arg::pure_token("normal", "NORMAL"),
+                Arg::pure_token("master", "MASTER"),
+                Arg::pure_token("replica", "REPLICA"),
+                Arg::pure_token("pubsub", "PUBSUB"),
             ],
         )
         .token("NOT-TYPE")
@@ -317,20 +324,20 @@ static CLIENT_LIST: CommandSpec = CommandSpec {
         ("6.2.0", "New fields `argv-mem`, `tot-mem`, `laddr`, `redir`; new filter `ID`."),
         ("7.0.0", "New fields `resp`, `multi-mem`, `rbs`, `rbp`."),
         ("7.0.3", "New field `ssub`."),
-        ("8.0.0", "`TYPE` says `primary`; `master` is still understood."),
+        ("8.0.0", "`TYPE` accepts `primary`. `master` remains an alias."),
         ("8.1.0", "New filters `USER`, `ADDR`, `LADDR`, `SKIPME`, `MAXAGE`."),
         (
             "9.0.0",
             "New filters `NAME`, `IDLE`, `FLAGS`, `LIB-NAME`, `LIB-VER`, `DB`, `CAPA`, `IP`, and negated ones: `NOT-` before `ID`, `TYPE`, `ADDR`, `LADDR`, `USER`, `FLAGS`, `NAME`, `LIB-NAME`, `LIB-VER`, `DB`, `CAPA`, `IP`.",
         ),
     ],
-    run: Run::Local(select::list),
+    run: Run::Local(list_kill::list),
     ..CommandSpec::DEFAULT
 };
 
 static CLIENT_UNPAUSE: CommandSpec = CommandSpec {
     name: "unpause",
-    summary: "Ends a pause.",
+    summary: "Resumes the clients paused by CLIENT PAUSE.",
     since: "6.2.0",
     complexity: "O(N) Where N is the number of paused clients",
     group: Group::Connection,
@@ -343,7 +350,7 @@ static CLIENT_UNPAUSE: CommandSpec = CommandSpec {
 
 static CLIENT_CAPA: CommandSpec = CommandSpec {
     name: "capa",
-    summary: "Tells the server what this client can cope with.",
+    summary: "Declares the capabilities of this client.",
     since: "8.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -357,7 +364,7 @@ static CLIENT_CAPA: CommandSpec = CommandSpec {
 
 static CLIENT_GETNAME: CommandSpec = CommandSpec {
     name: "getname",
-    summary: "Answers the name of this connection.",
+    summary: "Returns the name set with CLIENT SETNAME.",
     since: "2.6.9",
     complexity: "O(1)",
     group: Group::Connection,
@@ -370,21 +377,21 @@ static CLIENT_GETNAME: CommandSpec = CommandSpec {
 
 static CLIENT_NO_TOUCH: CommandSpec = CommandSpec {
     name: "no-touch",
-    summary: "Keeps this connection's commands from refreshing the keys they read, or no more.",
+    summary: "Controls whether this connection's commands update the LRU/LFU data of keys.",
     since: "7.2.0",
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(3),
     flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
-    args: &[Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")])],
+    args: &[Arg::one_of("enabled", &[Arg::pure_token("on", "ON"), Arg::pure_token("off", "OFF")])],
     run: Run::Local(no_touch),
     ..CommandSpec::DEFAULT
 };
 
 static CLIENT_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -397,7 +404,7 @@ static CLIENT_HELP: CommandSpec = CommandSpec {
 
 static CLIENT_NO_EVICT: CommandSpec = CommandSpec {
     name: "no-evict",
-    summary: "Keeps this connection from being closed for the memory it takes, or no more.",
+    summary: "Controls whether this connection is exempt from client eviction.",
     since: "7.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -408,14 +415,14 @@ static CLIENT_NO_EVICT: CommandSpec = CommandSpec {
         .or(Flags::STALE)
         .or(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
-    args: &[Arg::one_of("enabled", &[Arg::word("on", "ON"), Arg::word("off", "OFF")])],
+    args: &[Arg::one_of("enabled", &[Arg::pure_token("on", "ON"), Arg::pure_token("off", "OFF")])],
     run: Run::Local(no_evict),
     ..CommandSpec::DEFAULT
 };
 
 static CLIENT_SETINFO: CommandSpec = CommandSpec {
     name: "setinfo",
-    summary: "Notes which client library uses this connection.",
+    summary: "Sets the client library name or version for this connection.",
     since: "7.2.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -433,7 +440,7 @@ static CLIENT_SETINFO: CommandSpec = CommandSpec {
 
 static CLIENT_SETNAME: CommandSpec = CommandSpec {
     name: "setname",
-    summary: "Names this connection.",
+    summary: "Sets the name of this connection.",
     since: "2.6.9",
     complexity: "O(1)",
     group: Group::Connection,
@@ -448,7 +455,7 @@ static CLIENT_SETNAME: CommandSpec = CommandSpec {
 
 static CLIENT_UNBLOCK: CommandSpec = CommandSpec {
     name: "unblock",
-    summary: "Ends another client's wait.",
+    summary: "Unblocks another client that is waiting in a blocking command.",
     since: "5.0.0",
     complexity: "O(log N) where N is the number of client connections",
     group: Group::Connection,
@@ -459,7 +466,7 @@ static CLIENT_UNBLOCK: CommandSpec = CommandSpec {
         Arg::integer("client-id"),
         Arg::one_of(
             "unblock-type",
-            &[Arg::word("timeout", "TIMEOUT"), Arg::word("error", "ERROR")],
+            &[Arg::pure_token("timeout", "TIMEOUT"), Arg::pure_token("error", "ERROR")],
         )
         .optional(),
     ],
@@ -485,7 +492,7 @@ fn getname(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn setname(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if !is_clean_name(args.at(2)) {
+    if !is_valid_client_name(args.at(2)) {
         return Err(CommandError::err(
             "Client names cannot contain spaces, newlines or special characters.",
         ));
@@ -499,11 +506,11 @@ fn setinfo(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let value = args.at(3);
     let is_name = args.is(2, "lib-name");
     if !is_name && !args.is(2, "lib-ver") {
-        let option = shown(args.at(2));
+        let option = escape_arg(args.at(2));
         return Err(CommandError::text(format!("Unrecognized option '{option}'")));
     }
-    let option = shown(args.at(2));
-    if !is_clean_name(value) {
+    let option = escape_arg(args.at(2));
+    if !is_valid_client_name(value) {
         return Err(CommandError::text(format!(
             "{option} cannot contain spaces, newlines or special characters."
         )));
@@ -519,30 +526,30 @@ fn setinfo(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn info(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let mut line = describe::line(cx.server, &cx.client.info, cx.ks.now_ms);
+    let mut line = describe::describe_client(cx.server, &cx.client.info, cx.ks.now_ms);
     line.push('\n');
     cx.reply.verbatim("txt", line.as_bytes());
     Ok(())
 }
 
-/// ON or OFF.
-fn on_off(word: &Args<'_>, index: usize) -> Result<bool, CommandError> {
+/// Parses an ON or OFF argument.
+fn parse_on_off(args: &Args<'_>, index: usize) -> Result<bool, CommandError> {
     match () {
-        () if word.is(index, "on") => Ok(true),
-        () if word.is(index, "off") => Ok(false),
+        () if args.is(index, "on") => Ok(true),
+        () if args.is(index, "off") => Ok(false),
         () => Err(CommandError::Syntax),
     }
 }
 
 fn no_evict(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let on = on_off(args, 2)?;
+    let on = parse_on_off(args, 2)?;
     cx.client.set_flag(ClientFlags::NO_EVICT, on);
     cx.reply.ok();
     Ok(())
 }
 
 fn no_touch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let on = on_off(args, 2)?;
+    let on = parse_on_off(args, 2)?;
     cx.client.set_flag(ClientFlags::NO_TOUCH, on);
     cx.reply.ok();
     Ok(())
@@ -552,7 +559,7 @@ fn import_source(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if !args.is(2, "off") && !cx.server.config.import_mode.get() {
         return Err(CommandError::err("Server is not in import mode"));
     }
-    let on = on_off(args, 2)?;
+    let on = parse_on_off(args, 2)?;
     cx.client.set_flag(ClientFlags::IMPORT_SOURCE, on);
     cx.reply.ok();
     Ok(())
@@ -579,33 +586,33 @@ fn pause(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         4 if args.is(3, "write") => PauseKind::Write,
         4 if args.is(3, "all") => PauseKind::All,
         4 => return Err(CommandError::err("CLIENT PAUSE mode must be WRITE or ALL")),
-        // Like Valkey, which looks at a mode only where it is the last word.
+        // Like Valkey, parse the mode only if it is the last argument.
         _ => PauseKind::All,
     };
     let millis = parse_i64(args.at(2))
         .ok_or(CommandError::err("timeout is not an integer or out of range"))?;
     let millis = u64::try_from(millis).map_err(|_| CommandError::err("timeout is negative"))?;
-    let now = cx.ks.now_ms;
-    let until = now.checked_add(millis).filter(|until| i64::try_from(*until).is_ok());
-    let until = until.ok_or(CommandError::err("timeout is out of range"))?;
+    let now_ms = cx.ks.now_ms;
+    let until_ms = now_ms.checked_add(millis).filter(|until_ms| i64::try_from(*until_ms).is_ok());
+    let until_ms = until_ms.ok_or(CommandError::err("timeout is out of range"))?;
     let server = cx.server;
     if cx.can_block {
-        Awaited::get(&mut cx.client.awaited, cx.core, |ending| {
-            server.pause.begin(kind, until, now);
-            server.tell_when_still(ending);
+        PendingReply::start_or_poll(&mut cx.client.pending_reply, cx.worker, |completion| {
+            server.pause.start_client_pause(kind, until_ms, now_ms);
+            server.complete_when_quiescent(completion);
             Ok(())
         })?;
     } else {
-        server.pause.begin(kind, until, now);
+        server.pause.start_client_pause(kind, until_ms, now_ms);
     }
     cx.reply.ok();
     Ok(())
 }
 
 fn unpause(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.server.pause.end();
-    // Whom the pause held back waits on any core, and goes on at once.
-    cx.server.tell(Release::ALL);
+    cx.server.pause.end_client_pause();
+    // Paused clients may be parked on any worker, so wake all workers.
+    cx.server.wake(WakeSet::ALL);
     cx.reply.ok();
     Ok(())
 }
@@ -617,26 +624,26 @@ fn unblock(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         4 => {
             return Err(CommandError::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
         }
-        // Like Valkey, which looks at a reason only where it is the last word.
+        // Like Valkey, parse the reason only if it is the last argument.
         _ => false,
     };
     let id = parse_i64(args.at(2)).ok_or(CommandError::NotInteger)?;
     let blocked = u64::try_from(id)
         .ok()
         .and_then(|id| cx.server.clients.get(id))
-        // Whom somebody else has dismissed waits no more.
+        // A client that another CLIENT UNBLOCK has already claimed no longer counts as blocked.
         .filter(|info| {
-            info.flags().has(ClientFlags::BLOCKED) && !info.dismissed.swap(true, AcqRel)
+            info.flags().has(ClientFlags::BLOCKED) && !info.unblock_requested.swap(true, AcqRel)
         });
     if let Some(info) = &blocked {
         let message = Message::Unblock { conn: info.conn, error };
-        cx.server.post(usize::from(info.conn.core), message);
+        cx.server.post(usize::from(info.conn.worker), message);
     }
     cx.reply.int(i64::from(blocked.is_some()));
     Ok(())
 }
 
-/// What a client can cope with; what is not known is not used.
+/// Records the client's capabilities. Unknown ones are ignored.
 fn capa(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if (2..args.len()).any(|index| args.is(index, "redirect")) {
         cx.client.set_flag(ClientFlags::CAPA_REDIRECT, true);
@@ -646,60 +653,62 @@ fn capa(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    crate::commands::server::help(
+    crate::commands::server::write_help(
         &mut cx.reply,
         "CLIENT",
         &[
             "CACHING (YES|NO)",
-            "    Has the keys of the next command tracked, or not, where tracking is on with OPTIN",
-            "    or OPTOUT.",
+            "    Enable or disable tracking for the keys of the next command, in OPTIN",
+            "    or OPTOUT mode.",
             "CAPA <option> [<option> ...]",
-            "    Says what the client can cope with: REDIRECT.",
+            "    Declare client capabilities. Supported: REDIRECT.",
             "GETNAME",
-            "    The name of this connection.",
+            "    Return the name of this connection.",
             "GETREDIR",
-            "    The number of the connection that is told of changed keys instead of this one.",
+            "    Return the ID of the client that receives this connection's invalidation \
+             messages.",
             "ID",
-            "    The number of this connection.",
+            "    Return the ID of this connection.",
             "IMPORT-SOURCE (ON|OFF)",
-            "    Lets this connection see keys that have expired, while import-mode is on.",
+            "    Allow this connection to access expired keys while import-mode is enabled.",
             "INFO",
-            "    A description of this connection.",
+            "    Return the properties and statistics of this connection.",
             "KILL <ip:port>",
-            "    Closes the connection from this address.",
+            "    Close the connection from this address.",
             "KILL <filter> <value> [<filter> <value> [...]]",
-            "    Closes the connections that pass all filters:",
+            "    Close the connections that match all filters:",
             "    [NOT-]ID <client-id> [...], [NOT-]TYPE (NORMAL|PRIMARY|REPLICA|PUBSUB),",
             "    [NOT-]ADDR <ip:port>, [NOT-]LADDR <ip:port>, [NOT-]IP <ip>, [NOT-]USER <name>,",
             "    [NOT-]FLAGS <letters>, [NOT-]NAME <name>, [NOT-]LIB-NAME <name>,",
             "    [NOT-]LIB-VER <version>, [NOT-]DB <number>, [NOT-]CAPA <letters>,",
             "    MAXAGE <seconds>, IDLE <seconds>, SKIPME (YES|NO).",
             "LIST [<filter> <value> [...]]",
-            "    Descriptions of the connections that pass all filters, which are those of KILL.",
+            "    List the connections that match all filters. See KILL for the filters.",
             "NO-EVICT (ON|OFF)",
-            "    Keeps this connection from being closed for the memory it takes.",
+            "    Exempt this connection from client eviction.",
             "NO-TOUCH (ON|OFF)",
-            "    Keeps this connection's commands from refreshing the keys they read.",
+            "    Stop this connection's commands from updating the LRU/LFU data of keys.",
             "PAUSE <milliseconds> [WRITE|ALL]",
-            "    Holds back the commands of all clients, or only their writes.",
+            "    Pause all commands, or only writes, for the given time.",
             "REPLY (ON|OFF|SKIP)",
-            "    Says whether this connection wants replies.",
+            "    Turn replies on or off for this connection, or skip the next one.",
             "SETINFO (LIB-NAME|LIB-VER) <value>",
-            "    Notes which client library uses this connection.",
+            "    Set the client library name or version for this connection.",
             "SETNAME <name>",
-            "    Names this connection.",
+            "    Set the name of this connection.",
             "TRACE <traceparent> [<commands>]",
-            "    Has the logs of slow commands name the trace of the next command, or of so many.",
+            "    Attach a trace context to the next <commands> commands (default: 1) in the \
+             command logs.",
             "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]]",
             "         [OPTIN] [OPTOUT] [NOLOOP]",
-            "    Has this connection told of keys that it has read, or of all with a prefix, when",
-            "    they change, or no more.",
+            "    Enable or disable invalidation messages for keys that this connection has read,",
+            "    or for all keys with a prefix.",
             "TRACKINGINFO",
-            "    In which way this connection is told of changed keys.",
+            "    Return the tracking settings of this connection.",
             "UNBLOCK <client-id> [TIMEOUT|ERROR]",
-            "    Ends another client's wait.",
+            "    Unblock another client that is waiting in a blocking command.",
             "UNPAUSE",
-            "    Ends a pause.",
+            "    Resume the clients paused by CLIENT PAUSE.",
         ],
     );
     Ok(())

@@ -1,7 +1,7 @@
-//! CLIENT TRACE: which distributed trace the next commands belong to, for the logs of slow commands.
+//! CLIENT TRACE: associates the next commands with a distributed trace in the command logs.
 //!
-//! A command of our own. `tsubame-client` sends it right before requests that are traced, and only to
-//! servers that name themselves Tsubame in their reply to HELLO.
+//! This command is a Tsubame extension. `tsubame-client` sends it immediately before traced
+//! requests, and only to servers that identify themselves as Tsubame in their reply to HELLO.
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
@@ -10,7 +10,7 @@ use crate::protocol::{Args, parse_i64};
 
 pub(super) static CLIENT_TRACE: CommandSpec = CommandSpec {
     name: "trace",
-    summary: "Says which trace this connection's next commands belong to.",
+    summary: "Associates this connection's next commands with a distributed trace.",
     since: "0.1.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -32,19 +32,21 @@ fn trace(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     if !is_traceparent(args.at(2)) {
-        return Err(CommandError::err("not a traceparent of version 00 of W3C's Trace Context"));
+        return Err(CommandError::err(
+            "invalid traceparent, expected W3C Trace Context version 00",
+        ));
     }
     let commands = args.get(3).map_or(Some(1), parse_i64);
     let Some(commands) = commands.and_then(|count| u32::try_from(count).ok()).filter(|n| *n > 0)
     else {
         return Err(CommandError::err("commands must be a positive number"));
     };
-    cx.client.begin_trace(args.at(2), commands);
+    cx.client.start_trace(args.at(2), commands);
     cx.reply.ok();
     Ok(())
 }
 
-/// `00-` trace `-` span `-` flags, in lower-case hexadecimal digits.
+/// Returns `true` if `text` is `00-<trace-id>-<span-id>-<flags>` in lowercase hexadecimal.
 fn is_traceparent(text: &[u8]) -> bool {
     let is_hex = |part: &[u8]| part.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let mut parts = text.split(|byte| *byte == b'-');
@@ -58,13 +60,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_standard_says_is_a_traceparent() {
-        let right = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-        assert!(is_traceparent(right.as_bytes()));
-        for wrong in
-            ["", "x", &right[1..], &right[..54], &right.to_uppercase(), &format!("{right}-")]
+    fn only_well_formed_traceparents_are_accepted() {
+        let valid = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+        assert!(is_traceparent(valid.as_bytes()));
+        for invalid in
+            ["", "x", &valid[1..], &valid[..54], &valid.to_uppercase(), &format!("{valid}-")]
         {
-            assert!(!is_traceparent(wrong.as_bytes()), "{wrong}");
+            assert!(!is_traceparent(invalid.as_bytes()), "{invalid}");
         }
     }
 }

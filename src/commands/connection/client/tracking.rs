@@ -1,4 +1,4 @@
-//! CLIENT TRACKING and its kin: what a client says of the values that it keeps in a cache of its own.
+//! Client-side caching: CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,28 +6,28 @@ use std::sync::atomic::Ordering;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
-use crate::protocol::{Args, shown};
+use crate::protocol::{Args, escape_arg};
 use crate::pubsub::{Tracker, TrackingMode};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, Prefixes};
 
 pub(super) static CLIENT_CACHING: CommandSpec = CommandSpec {
     name: "caching",
-    summary: "Says whether the keys of the next command are tracked, where that is asked for or declined.",
+    summary: "Enables or disables tracking for the keys of the next command, in OPTIN or OPTOUT mode.",
     since: "6.0.0",
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(3),
     flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
-    args: &[Arg::one_of("mode", &[Arg::word("yes", "YES"), Arg::word("no", "NO")])],
+    args: &[Arg::one_of("mode", &[Arg::pure_token("yes", "YES"), Arg::pure_token("no", "NO")])],
     run: Run::Local(caching),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static CLIENT_GETREDIR: CommandSpec = CommandSpec {
     name: "getredir",
-    summary: "Answers who is told of changed keys instead of this connection.",
+    summary: "Returns the ID of the client that receives this connection's invalidation messages.",
     since: "6.0.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -40,7 +40,7 @@ pub(super) static CLIENT_GETREDIR: CommandSpec = CommandSpec {
 
 pub(super) static CLIENT_TRACKING: CommandSpec = CommandSpec {
     name: "tracking",
-    summary: "Has the server tell this connection of changed keys that it may have in a cache, or no more.",
+    summary: "Turns invalidation messages for client-side caching on or off.",
     since: "6.0.0",
     complexity: "O(1). Some options may introduce additional complexity.",
     group: Group::Connection,
@@ -48,13 +48,13 @@ pub(super) static CLIENT_TRACKING: CommandSpec = CommandSpec {
     flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
     acl: Acl::CONNECTION,
     args: &[
-        Arg::one_of("status", &[Arg::word("on", "ON"), Arg::word("off", "OFF")]),
+        Arg::one_of("status", &[Arg::pure_token("on", "ON"), Arg::pure_token("off", "OFF")]),
         Arg::integer("client-id").token("REDIRECT").optional(),
         Arg::string("prefix").token("PREFIX").optional().multiple_token(),
-        Arg::word("bcast", "BCAST").optional(),
-        Arg::word("optin", "OPTIN").optional(),
-        Arg::word("optout", "OPTOUT").optional(),
-        Arg::word("noloop", "NOLOOP").optional(),
+        Arg::pure_token("bcast", "BCAST").optional(),
+        Arg::pure_token("optin", "OPTIN").optional(),
+        Arg::pure_token("optout", "OPTOUT").optional(),
+        Arg::pure_token("noloop", "NOLOOP").optional(),
     ],
     run: Run::Local(tracking),
     ..CommandSpec::DEFAULT
@@ -62,7 +62,7 @@ pub(super) static CLIENT_TRACKING: CommandSpec = CommandSpec {
 
 pub(super) static CLIENT_TRACKINGINFO: CommandSpec = CommandSpec {
     name: "trackinginfo",
-    summary: "Answers in which way changed keys are told to this connection.",
+    summary: "Returns the tracking settings of this connection.",
     since: "6.2.0",
     complexity: "O(1)",
     group: Group::Connection,
@@ -75,16 +75,16 @@ pub(super) static CLIENT_TRACKINGINFO: CommandSpec = CommandSpec {
 
 /// The options of CLIENT TRACKING.
 #[derive(Default)]
-struct Options<'a> {
+struct TrackingOptions<'a> {
     redirect: Option<Arc<ClientInfo>>,
     prefixes: Vec<&'a [u8]>,
     broadcast: bool,
     opt_in: bool,
     opt_out: bool,
-    skips_own: bool,
+    no_loop: bool,
 }
 
-impl<'a> Options<'a> {
+impl<'a> TrackingOptions<'a> {
     fn parse(server: &Server, args: &Args<'a>) -> Result<Self, CommandError> {
         let mut options = Self::default();
         let mut index = 3;
@@ -112,7 +112,7 @@ impl<'a> Options<'a> {
             } else if args.is(index, "optout") {
                 options.opt_out = true;
             } else if args.is(index, "noloop") {
-                options.skips_own = true;
+                options.no_loop = true;
             } else {
                 return Err(CommandError::Syntax);
             }
@@ -121,13 +121,14 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    /// What the client wants to hear of from now on, if that makes sense with what it hears of `now`.
-    fn mode(&self, now: Option<TrackingMode>) -> Result<TrackingMode, CommandError> {
+    /// Returns the requested tracking mode. Fails if the options conflict with each other or with
+    /// the `current` mode.
+    fn mode(&self, current: Option<TrackingMode>) -> Result<TrackingMode, CommandError> {
         let Self { broadcast, opt_in, opt_out, .. } = *self;
         if !broadcast && !self.prefixes.is_empty() {
             return Err(CommandError::err("PREFIX option requires BCAST mode to be enabled"));
         }
-        if now.is_some_and(|now| broadcast != (now == TrackingMode::Broadcast)) {
+        if current.is_some_and(|current| broadcast != (current == TrackingMode::Broadcast)) {
             return Err(CommandError::err(
                 "You can't switch BCAST mode on/off before disabling tracking for this client, and \
                  then re-enabling it with a different mode.",
@@ -139,8 +140,8 @@ impl<'a> Options<'a> {
         if opt_in && opt_out {
             return Err(CommandError::err("You can't specify both OPTIN mode and OPTOUT mode"));
         }
-        if opt_in && now == Some(TrackingMode::OptOut)
-            || opt_out && now == Some(TrackingMode::OptIn)
+        if opt_in && current == Some(TrackingMode::OptOut)
+            || opt_out && current == Some(TrackingMode::OptIn)
         {
             return Err(CommandError::err(
                 "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and \
@@ -155,24 +156,24 @@ impl<'a> Options<'a> {
         })
     }
 
-    /// Two prefixes that one key may have would be told of twice.
-    fn check_overlaps(&self, known: Option<&Prefixes>) -> CommandResult {
-        let refuse = |new: &[u8], kind: &str, other: &[u8]| {
+    /// Rejects overlapping prefixes, which would invalidate a key twice.
+    fn check_overlaps(&self, existing: Option<&Prefixes>) -> CommandResult {
+        let overlap_error = |new: &[u8], kind: &str, other: &[u8]| {
             Err(CommandError::text(format!(
                 "Prefix '{}' overlaps with {kind} prefix '{}'. Prefixes for a single client must \
                  not overlap.",
-                shown(new),
-                shown(other)
+                escape_arg(new),
+                escape_arg(other)
             )))
         };
         let overlaps = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
         for (index, new) in self.prefixes.iter().enumerate() {
-            let mut known = known.into_iter().flat_map(Prefixes::iter);
-            if let Some(other) = known.find(|other| overlaps(new, other)) {
-                return refuse(new, "an existing", other);
+            let mut existing = existing.into_iter().flat_map(Prefixes::iter);
+            if let Some(other) = existing.find(|other| overlaps(new, other)) {
+                return overlap_error(new, "an existing", other);
             }
             if let Some(other) = self.prefixes[index + 1..].iter().find(|o| overlaps(new, o)) {
-                return refuse(new, "another provided", other);
+                return overlap_error(new, "another provided", other);
             }
         }
         Ok(())
@@ -180,9 +181,9 @@ impl<'a> Options<'a> {
 }
 
 fn tracking(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let options = Options::parse(cx.server, args)?;
+    let options = TrackingOptions::parse(cx.server, args)?;
     if args.is(2, "off") {
-        forget(cx.server, cx.client);
+        end_tracking(cx.server, cx.client);
         cx.reply.ok();
         return Ok(());
     }
@@ -191,34 +192,35 @@ fn tracking(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let mode = options.mode(cx.client.tracking.as_ref().map(|tracker| tracker.mode))?;
     options.check_overlaps(cx.client.prefixes.as_deref())?;
-    let Options { skips_own, redirect, mut prefixes, .. } = options;
+    let TrackingOptions { no_loop, redirect, mut prefixes, .. } = options;
     if mode == TrackingMode::Broadcast {
         if prefixes.is_empty() {
-            // All keys have it.
+            // The empty prefix matches all keys.
             prefixes.push(b"");
         }
-        let known = cx.client.prefixes.get_or_insert_default();
-        prefixes.retain(|prefix| known.insert(prefix));
+        let existing = cx.client.prefixes.get_or_insert_default();
+        prefixes.retain(|prefix| existing.insert(prefix));
     }
     let info = cx.client.info.clone();
     info.is_redirect_broken.store(false, Ordering::Relaxed);
-    let tracker = Tracker { info, mode, skips_own, redirect };
+    let tracker = Tracker { info, mode, is_noloop: no_loop, redirect };
     cx.client.set_flag(ClientFlags::BROADCAST, tracker.is_broadcast());
     cx.client.set_flag(ClientFlags::TRACKING, true);
-    let totals = &cx.server.store.tracking;
-    cx.client.tracking = Some(cx.server.trackers.set(tracker, &prefixes, totals));
+    let counters = &cx.server.store.tracking;
+    cx.client.tracking = Some(cx.server.trackers.set(tracker, &prefixes, counters));
     cx.reply.ok();
     Ok(())
 }
 
-/// Ends the tracking of a client that goes, or has had enough of it.
-pub(crate) fn forget(server: &Server, client: &mut Client) {
+/// Disables tracking for a client, on request or on disconnect.
+pub(crate) fn end_tracking(server: &Server, client: &mut Client) {
     if client.tracking.take().is_some() {
         let prefixes = client.prefixes.take();
         let prefixes = prefixes.iter().flat_map(|prefixes| prefixes.iter());
         server.trackers.remove(client.id, prefixes, &server.store.tracking);
-        let all = ClientFlags::TRACKING.or(ClientFlags::BROADCAST).or(ClientFlags::CACHING);
-        client.set_flag(all, false);
+        let tracking_flags =
+            ClientFlags::TRACKING.or(ClientFlags::BROADCAST).or(ClientFlags::CACHING);
+        client.set_flag(tracking_flags, false);
         client.info.is_redirect_broken.store(false, Ordering::Relaxed);
     }
 }
@@ -251,28 +253,29 @@ fn caching(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn getredir(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.reply.int(redirect_of(cx.client.tracking.as_deref()));
+    cx.reply.int(redirect_id(cx.client.tracking.as_deref()));
     Ok(())
 }
 
-/// Who is told instead of a client, as replies show it.
-pub(super) fn redirect_of(tracker: Option<&Tracker>) -> i64 {
+/// Returns the ID of the client that invalidations are redirected to: 0 without redirection, -1 if
+/// tracking is off.
+pub(super) fn redirect_id(tracker: Option<&Tracker>) -> i64 {
     tracker.map_or(-1, |tracker| tracker.redirect_id() as i64)
 }
 
 fn trackinginfo(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let tracker = cx.client.tracking.as_deref();
-    let is = |mode: TrackingMode| tracker.is_some_and(|tracker| tracker.mode == mode);
-    let is_told = cx.client.flags.has(ClientFlags::CACHING);
+    let has_mode = |mode: TrackingMode| tracker.is_some_and(|tracker| tracker.mode == mode);
+    let is_caching_set = cx.client.flags.has(ClientFlags::CACHING);
     let flags = [
         (tracker.is_none(), "off"),
         (tracker.is_some(), "on"),
         (tracker.is_some_and(Tracker::is_broadcast), "bcast"),
-        (is(TrackingMode::OptIn), "optin"),
-        (is(TrackingMode::OptIn) && is_told, "caching-yes"),
-        (is(TrackingMode::OptOut), "optout"),
-        (is(TrackingMode::OptOut) && is_told, "caching-no"),
-        (tracker.is_some_and(|tracker| tracker.skips_own), "noloop"),
+        (has_mode(TrackingMode::OptIn), "optin"),
+        (has_mode(TrackingMode::OptIn) && is_caching_set, "caching-yes"),
+        (has_mode(TrackingMode::OptOut), "optout"),
+        (has_mode(TrackingMode::OptOut) && is_caching_set, "caching-no"),
+        (tracker.is_some_and(|tracker| tracker.is_noloop), "noloop"),
         (cx.client.info.flags().has(ClientFlags::REDIRECT_BROKEN), "broken_redirect"),
     ];
     let flags = flags.iter().filter(|(is_set, _)| *is_set);
@@ -282,7 +285,7 @@ fn trackinginfo(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     reply.set(flags.clone().count());
     flags.for_each(|(_, name)| reply.bulk_str(name));
     reply.bulk_str("redirect");
-    reply.int(redirect_of(tracker));
+    reply.int(redirect_id(tracker));
     reply.bulk_str("prefixes");
     let prefixes = cx.client.prefixes.as_deref();
     reply.array(prefixes.map_or(0, Prefixes::len));

@@ -1,6 +1,6 @@
 //! ACL GETUSER, LIST and USERS.
 
-use crate::acl::Rights;
+use crate::acl::Permissions;
 use crate::commands::{CommandResult, Cx};
 use crate::protocol::{Args, Reply};
 
@@ -18,23 +18,23 @@ pub(super) fn getuser(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     reply.bulk_str("passwords");
     reply.array(user.passwords().len());
     user.passwords().for_each(|hash| reply.bulk_str(&hash));
-    let (own, others) = user.selectors().split_first().expect("a user has rights of its own");
-    write_rights(reply, own);
+    let (root, selectors) = user.selectors().split_first().expect("every user has a root selector");
+    write_permissions(reply, root);
     reply.bulk_str("selectors");
-    reply.array(others.len());
-    for selector in others {
+    reply.array(selectors.len());
+    for selector in selectors {
         reply.map(4);
-        write_rights(reply, selector);
+        write_permissions(reply, selector);
     }
     Ok(())
 }
 
-fn write_rights(reply: &mut Reply<'_>, rights: &Rights) {
+fn write_permissions(reply: &mut Reply<'_>, permissions: &Permissions) {
     for (part, rules) in [
-        ("commands", rights.describe_commands()),
-        ("keys", rights.describe_keys()),
-        ("channels", rights.describe_channels()),
-        ("databases", rights.describe_databases()),
+        ("commands", permissions.describe_commands()),
+        ("keys", permissions.describe_keys()),
+        ("channels", permissions.describe_channels()),
+        ("databases", permissions.describe_databases()),
     ] {
         reply.bulk_str(part);
         reply.bulk(&rules);

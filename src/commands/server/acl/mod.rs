@@ -10,20 +10,20 @@ use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, CommandTable, Cx, Flags, Group, Run,
     int_arg,
 };
-use crate::protocol::{Args, shown};
+use crate::protocol::{Args, escape_arg};
 
-const BITS_MAX: i64 = 4096;
+const GENPASS_BITS_MAX: i64 = 4096;
 
-const FREE_FOR_ALL: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
-const FOR_ADMINS: Flags = FREE_FOR_ALL.or(Flags::ADMIN);
+const USER_FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
+const ADMIN_FLAGS: Flags = USER_FLAGS.or(Flags::ADMIN);
 
 const USERNAME: Arg = Arg::string("username");
-const TO_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
-const PER_USER: &str = "O(N). Where N is the number of configured users.";
+const ALL_NODES_TIPS: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
+const PER_USER_COMPLEXITY: &str = "O(N). Where N is the number of configured users.";
 
 static ACL: CommandSpec = CommandSpec {
     name: "acl",
-    summary: "Groups the commands about users and their rights.",
+    summary: "Groups the subcommands that manage users and permissions.",
     since: "6.0.0",
     complexity: "Depends on subcommand.",
     group: Group::Server,
@@ -48,12 +48,12 @@ static ACL: CommandSpec = CommandSpec {
 
 static ACL_CAT: CommandSpec = CommandSpec {
     name: "cat",
-    summary: "Lists the categories of commands, or the commands in one of them.",
+    summary: "Lists the ACL categories, or the commands in one category.",
     since: "6.0.0",
     complexity: "O(1) since the categories and commands are a fixed set.",
     group: Group::Server,
     arity: Arity::AtLeast(2),
-    flags: FREE_FOR_ALL,
+    flags: USER_FLAGS,
     args: &[Arg::string("category").optional()],
     run: Run::Local(cat),
     ..CommandSpec::DEFAULT
@@ -61,26 +61,26 @@ static ACL_CAT: CommandSpec = CommandSpec {
 
 static ACL_DELUSER: CommandSpec = CommandSpec {
     name: "deluser",
-    summary: "Deletes users, and closes their connections.",
+    summary: "Deletes users and closes their connections.",
     since: "6.0.0",
     complexity: "O(1) amortized time considering the typical user.",
     group: Group::Server,
     arity: Arity::AtLeast(3),
-    flags: FOR_ADMINS,
+    flags: ADMIN_FLAGS,
     args: &[USERNAME.multiple()],
-    tips: TO_ALL_NODES,
-    run: Run::Gated(change::deluser),
+    tips: ALL_NODES_TIPS,
+    run: Run::Exclusive(change::deluser),
     ..CommandSpec::DEFAULT
 };
 
 static ACL_DRYRUN: CommandSpec = CommandSpec {
     name: "dryrun",
-    summary: "Tells whether a user may call a command, without calling it.",
+    summary: "Checks whether a user may run a command, without executing it.",
     since: "7.0.0",
     complexity: "O(1).",
     group: Group::Server,
     arity: Arity::AtLeast(4),
-    flags: FOR_ADMINS,
+    flags: ADMIN_FLAGS,
     args: &[USERNAME, Arg::string("command"), Arg::string("arg").optional().multiple()],
     run: Run::Local(dryrun),
     ..CommandSpec::DEFAULT
@@ -88,12 +88,12 @@ static ACL_DRYRUN: CommandSpec = CommandSpec {
 
 static ACL_GENPASS: CommandSpec = CommandSpec {
     name: "genpass",
-    summary: "Makes up a password that nobody can guess.",
+    summary: "Generates a cryptographically secure random password.",
     since: "6.0.0",
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::AtLeast(2),
-    flags: FREE_FOR_ALL,
+    flags: USER_FLAGS,
     args: &[Arg::integer("bits").optional()],
     run: Run::Local(genpass),
     ..CommandSpec::DEFAULT
@@ -101,17 +101,17 @@ static ACL_GENPASS: CommandSpec = CommandSpec {
 
 static ACL_GETUSER: CommandSpec = CommandSpec {
     name: "getuser",
-    summary: "Answers the rules of a user, part by part.",
+    summary: "Returns the flags, password hashes and permissions of a user.",
     since: "6.0.0",
     complexity: "O(N). Where N is the number of password, command and pattern rules that the user has.",
     group: Group::Server,
     arity: Arity::Exactly(3),
-    flags: FOR_ADMINS,
+    flags: ADMIN_FLAGS,
     args: &[USERNAME],
     history: &[
-        ("6.2.0", "Tells of channels."),
-        ("7.0.0", "Tells of selectors, and of keys and channels as rules."),
-        ("9.1.0", "Tells of databases."),
+        ("6.2.0", "The reply includes channel patterns."),
+        ("7.0.0", "The reply includes selectors, and shows keys and channels as rules."),
+        ("9.1.0", "The reply includes database permissions."),
     ],
     run: Run::Local(describe::getuser),
     ..CommandSpec::DEFAULT
@@ -119,7 +119,7 @@ static ACL_GETUSER: CommandSpec = CommandSpec {
 
 static ACL_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "6.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -131,40 +131,39 @@ static ACL_HELP: CommandSpec = CommandSpec {
 
 static ACL_LIST: CommandSpec = CommandSpec {
     name: "list",
-    summary: "Answers all users with their rules, as a file has them.",
+    summary: "Returns all users and their rules in ACL file syntax.",
     since: "6.0.0",
-    complexity: PER_USER,
+    complexity: PER_USER_COMPLEXITY,
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: FOR_ADMINS,
+    flags: ADMIN_FLAGS,
     run: Run::Local(describe::list),
     ..CommandSpec::DEFAULT
 };
 
 static ACL_LOAD: CommandSpec = CommandSpec {
     name: "load",
-    summary: "Replaces all users by those of the ACL file.",
+    summary: "Replaces all users with those in the ACL file.",
     since: "6.0.0",
-    complexity: PER_USER,
+    complexity: PER_USER_COMPLEXITY,
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: FOR_ADMINS,
-    run: Run::Gated(change::load),
+    flags: ADMIN_FLAGS,
+    run: Run::Exclusive(change::load),
     ..CommandSpec::DEFAULT
 };
 
 static ACL_LOG: CommandSpec = CommandSpec {
     name: "log",
-    summary: "Tells who was refused what lately.",
+    summary: "Returns or clears the log of denied commands and failed authentications.",
     since: "6.0.0",
     complexity: "O(N) with N being the number of entries shown.",
     group: Group::Server,
     arity: Arity::AtLeast(2),
-    flags: FOR_ADMINS,
-    args: &[
-        Arg::one_of("operation", &[Arg::integer("count"), Arg::word("reset", "RESET")]).optional()
-    ],
-    history: &[("7.2.0", "Entries have an id, and the times when they were made and changed.")],
+    flags: ADMIN_FLAGS,
+    args: &[Arg::one_of("operation", &[Arg::integer("count"), Arg::pure_token("reset", "RESET")])
+        .optional()],
+    history: &[("7.2.0", "Entries include an ID and their creation and update times.")],
     run: Run::Local(log::log),
     ..CommandSpec::DEFAULT
 };
@@ -173,76 +172,76 @@ static ACL_SAVE: CommandSpec = CommandSpec {
     name: "save",
     summary: "Writes all users to the ACL file.",
     since: "6.0.0",
-    complexity: PER_USER,
+    complexity: PER_USER_COMPLEXITY,
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: FOR_ADMINS,
-    tips: TO_ALL_NODES,
+    flags: ADMIN_FLAGS,
+    tips: ALL_NODES_TIPS,
     run: Run::Local(change::save),
     ..CommandSpec::DEFAULT
 };
 
 static ACL_SETUSER: CommandSpec = CommandSpec {
     name: "setuser",
-    summary: "Changes the rules of a user, or makes one.",
+    summary: "Creates a user or modifies its rules.",
     since: "6.0.0",
     complexity: "O(N). Where N is the number of rules provided.",
     group: Group::Server,
     arity: Arity::AtLeast(3),
-    flags: FOR_ADMINS,
+    flags: ADMIN_FLAGS,
     args: &[USERNAME, Arg::string("rule").optional().multiple()],
-    tips: TO_ALL_NODES,
+    tips: ALL_NODES_TIPS,
     history: &[
-        ("6.2.0", "Rules for channels."),
-        ("7.0.0", "Selectors, and rules for reading and writing keys."),
-        ("9.1.0", "Rules for databases."),
+        ("6.2.0", "Supports channel rules."),
+        ("7.0.0", "Supports selectors, and separate read and write rules for keys."),
+        ("9.1.0", "Supports database rules."),
     ],
-    run: Run::Gated(change::setuser),
+    run: Run::Exclusive(change::setuser),
     ..CommandSpec::DEFAULT
 };
 
 static ACL_USERS: CommandSpec = CommandSpec {
     name: "users",
-    summary: "Answers the names of all users.",
+    summary: "Returns the names of all users.",
     since: "6.0.0",
-    complexity: PER_USER,
+    complexity: PER_USER_COMPLEXITY,
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: FOR_ADMINS,
+    flags: ADMIN_FLAGS,
     run: Run::Local(describe::users),
     ..CommandSpec::DEFAULT
 };
 
 static ACL_WHOAMI: CommandSpec = CommandSpec {
     name: "whoami",
-    summary: "Answers whom this connection is logged in as.",
+    summary: "Returns the name of the user that this connection is authenticated as.",
     since: "6.0.0",
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: FREE_FOR_ALL,
+    flags: USER_FLAGS,
     run: Run::Local(whoami),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&ACL];
 
-/// What a subcommand with arguments too many is told.
-fn refuse_more_than(args: &Args<'_>, len_max: usize) -> CommandResult {
+/// Fails with a subcommand syntax error if there are more than `len_max` arguments.
+fn check_max_args(args: &Args<'_>, len_max: usize) -> CommandResult {
     if args.len() <= len_max {
         return Ok(());
     }
-    Err(CommandError::misused(args))
+    Err(CommandError::subcommand_syntax(args))
 }
 
 fn cat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    refuse_more_than(args, 3)?;
+    check_max_args(args, 3)?;
     let catalog = crate::commands::catalog();
     let names: Vec<&str> = match args.get(2) {
         None => catalog.categories().collect(),
         Some(name) => {
             let category = catalog.category(name).ok_or_else(|| {
-                let name = shown(&name[..name.len().min(128)]);
+                let name = escape_arg(&name[..name.len().min(128)]);
                 CommandError::text(format!("Unknown category '{name}'"))
             })?;
             catalog.names_in(category)
@@ -262,72 +261,77 @@ fn whoami(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn genpass(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    refuse_more_than(args, 3)?;
+    check_max_args(args, 3)?;
     let bits = if args.len() == 3 { int_arg(args, 2)? } else { 256 };
-    if !(1..=BITS_MAX).contains(&bits) {
+    if !(1..=GENPASS_BITS_MAX).contains(&bits) {
         return Err(CommandError::text(format!(
             "ACL GENPASS argument must be the number of bits for the output password, a positive \
-             number up to {BITS_MAX}"
+             number up to {GENPASS_BITS_MAX}"
         )));
     }
-    let mut bytes = [0; BITS_MAX as usize / 8];
+    let mut bytes = [0; GENPASS_BITS_MAX as usize / 8];
     rand::rng().fill_bytes(&mut bytes);
     let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     cx.reply.bulk_str(&digits[..(bits as usize).div_ceil(4)]);
     Ok(())
 }
 
-/// A refusal is the answer, and no error.
+/// A denial is returned as a bulk string, not as an error.
 fn dryrun(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let user = cx.server.users.get(args.at(2));
-    let user =
-        user.ok_or_else(|| CommandError::text(format!("User '{}' not found", shown(args.at(2)))))?;
+    let user = user.ok_or_else(|| {
+        CommandError::text(format!("User '{}' not found", escape_arg(args.at(2))))
+    })?;
     let call = args.from(3);
-    let command = CommandTable::get()
-        .find_called(&call)
-        .ok_or_else(|| CommandError::text(format!("Command '{}' not found", shown(call.at(0)))))?;
+    let command = CommandTable::get().resolve(&call).ok_or_else(|| {
+        CommandError::text(format!("Command '{}' not found", escape_arg(call.at(0))))
+    })?;
     if !command.spec.arity.accepts(call.len()) {
         return Err(CommandError::WrongArity(command.full_name.clone()));
     }
-    let demand = command.demand(&call, cx.client.db, cx.server.store.databases());
-    match user.check(&demand) {
+    let request = command.access_request(&call, cx.client.db, cx.server.store.databases());
+    match user.check(&request) {
         Ok(()) => cx.reply.ok(),
         Err(denial) => {
-            cx.reply.bulk(&denial.full_text(&user, &command.full_name, call.at(denial.at)));
+            cx.reply.bulk(&denial.verbose_message(
+                &user,
+                &command.full_name,
+                call.at(denial.arg_index),
+            ));
         }
     }
     Ok(())
 }
 
 fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    super::help(
+    super::write_help(
         &mut cx.reply,
         "ACL",
         &[
             "CAT [<category>]",
-            "    The categories of commands, or the commands in one of them.",
+            "    List the ACL categories, or the commands in one category.",
             "DELUSER <username> [<username> ...]",
-            "    Deletes users, and closes their connections.",
+            "    Delete users and close their connections.",
             "DRYRUN <username> <command> [<arg> ...]",
-            "    Whether a user may call a command, which is not called.",
+            "    Check whether a user may run a command, without executing it.",
             "GENPASS [<bits>]",
-            "    A password that nobody can guess, of 256 bits or as many as you say.",
+            "    Generate a secure random password of <bits> bits (default: 256).",
             "GETUSER <username>",
-            "    The rules of a user, part by part.",
+            "    Return the flags, password hashes and permissions of a user.",
             "LIST",
-            "    All users with their rules, as a file has them.",
+            "    Return all users and their rules in ACL file syntax.",
             "LOAD",
-            "    Replaces all users by those of the ACL file.",
+            "    Replace all users with those in the ACL file.",
             "LOG [<count> | RESET]",
-            "    Who was refused what lately.",
+            "    Return or clear the log of denied commands and failed authentications.",
             "SAVE",
-            "    Writes all users to the ACL file.",
+            "    Write all users to the ACL file.",
             "SETUSER <username> <rule> [<rule> ...]",
-            "    Changes the rules of a user, or makes one.",
+            "    Create a user or modify its rules.",
             "USERS",
-            "    The names of all users.",
+            "    Return the names of all users.",
             "WHOAMI",
-            "    Whom this connection is logged in as.",
+            "    Return the name of the user that this connection is authenticated as.",
         ],
     );
     Ok(())

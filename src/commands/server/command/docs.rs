@@ -1,18 +1,19 @@
 //! COMMAND DOCS.
 
-use super::super::reply::{find, flag_set};
+use super::super::reply::{find_command, write_flag_set};
 use crate::commands::{Arg, ArgKind, Command, CommandResult, CommandTable, Cx};
 use crate::protocol::{Args, Reply};
 
-/// The documentation of the commands named, without those that are none; of all if none is named.
+/// Replies with the documentation of the named commands, or of all if none is named. Unknown names
+/// are skipped.
 pub(super) fn docs(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let table = CommandTable::get();
-    let wanted: Vec<&Command> = match args.len() {
-        2 => table.commands().collect(),
-        _ => args.from(2).iter().filter_map(find).collect(),
+    let commands: Vec<&Command> = match args.len() {
+        2 => table.top_level().collect(),
+        _ => args.from(2).iter().filter_map(find_command).collect(),
     };
-    cx.reply.map(wanted.len());
-    for command in wanted {
+    cx.reply.map(commands.len());
+    for command in commands {
         write_docs(&mut cx.reply, command);
     }
     Ok(())
@@ -21,34 +22,34 @@ pub(super) fn docs(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn write_docs(reply: &mut Reply<'_>, command: &Command) {
     let spec = command.spec;
     reply.bulk_str(&command.full_name);
-    let mark = reply.begin();
+    let mark = reply.defer_len();
     let mut fields = 0;
-    let mut text = |reply: &mut Reply<'_>, name: &str, value: &str| {
+    let mut write_field = |reply: &mut Reply<'_>, name: &str, value: &str| {
         reply.bulk_str(name);
         reply.bulk_str(value);
         fields += 1;
     };
-    text(reply, "summary", spec.summary);
-    text(reply, "since", spec.since);
-    text(reply, "group", spec.group.name());
+    write_field(reply, "summary", spec.summary);
+    write_field(reply, "since", spec.since);
+    write_field(reply, "group", spec.group.name());
     if !spec.complexity.is_empty() {
-        text(reply, "complexity", spec.complexity);
+        write_field(reply, "complexity", spec.complexity);
     }
     let flags = [(spec.deprecated_since.is_some(), "deprecated"), (spec.is_system, "syscmd")];
     if flags.iter().any(|(on, _)| *on) {
         reply.bulk_str("doc_flags");
-        flag_set(reply, flags.iter().filter(|(on, _)| *on).map(|(_, name)| *name));
+        write_flag_set(reply, flags.iter().filter(|(on, _)| *on).map(|(_, name)| *name));
         fields += 1;
     }
-    let mut text = |reply: &mut Reply<'_>, name: &str, value: Option<&str>| {
+    let mut write_field = |reply: &mut Reply<'_>, name: &str, value: Option<&str>| {
         if let Some(value) = value {
             reply.bulk_str(name);
             reply.bulk_str(value);
             fields += 1;
         }
     };
-    text(reply, "deprecated_since", spec.deprecated_since);
-    text(reply, "replaced_by", spec.replaced_by);
+    write_field(reply, "deprecated_since", spec.deprecated_since);
+    write_field(reply, "replaced_by", spec.replaced_by);
     if !spec.history.is_empty() {
         reply.bulk_str("history");
         reply.set(spec.history.len());
@@ -83,9 +84,9 @@ fn write_args(reply: &mut Reply<'_>, args: &[Arg]) {
 }
 
 fn write_arg(reply: &mut Reply<'_>, arg: &Arg) {
-    let mark = reply.begin();
+    let mark = reply.defer_len();
     let mut fields = 0;
-    let mut text = |reply: &mut Reply<'_>, name: &str, value: Option<&str>| {
+    let mut write_field = |reply: &mut Reply<'_>, name: &str, value: Option<&str>| {
         if let Some(value) = value {
             reply.bulk_str(name);
             reply.bulk_str(value);
@@ -93,25 +94,25 @@ fn write_arg(reply: &mut Reply<'_>, arg: &Arg) {
         }
     };
     let is_group = matches!(arg.kind, ArgKind::OneOf | ArgKind::Block);
-    text(reply, "name", Some(arg.name));
-    text(reply, "type", Some(arg.kind.name()));
-    text(reply, "display_text", arg.display.or((!is_group).then_some(arg.name)));
+    write_field(reply, "name", Some(arg.name));
+    write_field(reply, "type", Some(arg.kind.name()));
+    write_field(reply, "display_text", arg.display.or((!is_group).then_some(arg.name)));
     if let Some(key_spec) = arg.key_spec {
         reply.bulk_str("key_spec_index");
         reply.int(key_spec as i64);
         fields += 1;
     }
-    let mut text = |reply: &mut Reply<'_>, name: &str, value: Option<&str>| {
+    let mut write_field = |reply: &mut Reply<'_>, name: &str, value: Option<&str>| {
         if let Some(value) = value {
             reply.bulk_str(name);
             reply.bulk_str(value);
             fields += 1;
         }
     };
-    text(reply, "token", arg.token);
-    text(reply, "summary", arg.summary);
-    text(reply, "since", arg.since);
-    text(reply, "deprecated_since", arg.deprecated_since);
+    write_field(reply, "token", arg.token);
+    write_field(reply, "summary", arg.summary);
+    write_field(reply, "since", arg.since);
+    write_field(reply, "deprecated_since", arg.deprecated_since);
     let flags = [
         (arg.optional, "optional"),
         (arg.multiple, "multiple"),
@@ -119,7 +120,7 @@ fn write_arg(reply: &mut Reply<'_>, arg: &Arg) {
     ];
     if flags.iter().any(|(on, _)| *on) {
         reply.bulk_str("flags");
-        flag_set(reply, flags.iter().filter(|(on, _)| *on).map(|(_, name)| *name));
+        write_flag_set(reply, flags.iter().filter(|(on, _)| *on).map(|(_, name)| *name));
         fields += 1;
     }
     if !arg.args.is_empty() {

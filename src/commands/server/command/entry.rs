@@ -1,19 +1,20 @@
-//! COMMAND and COMMAND INFO: an array of ten elements for each command. Never more: clients take
-//! entries apart by position.
+//! COMMAND and COMMAND INFO. Each command is described by an array of exactly ten elements. Do not
+//! add more: clients destructure the entries by position.
 
 use std::sync::OnceLock;
 
-use super::super::reply::{find, flag_set};
-use crate::commands::{Begin, Command, CommandResult, CommandTable, Cx, Find, KeySpec};
+use super::super::reply::{find_command, write_flag_set};
+use crate::commands::{BeginSearch, Command, CommandResult, CommandTable, Cx, FindKeys, KeySpec};
 use crate::protocol::{Args, Reply, RespVersion};
 
-/// COMMAND: every command.
+/// Handles COMMAND without a subcommand, which describes every command.
 pub(super) fn all(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     write_all(&mut cx.reply);
     Ok(())
 }
 
-/// COMMAND INFO: those named, null for what is none; every command if none is named.
+/// Handles COMMAND INFO. Describes the named commands, or all if none is named. An unknown name
+/// yields null.
 pub(super) fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() == 2 {
         write_all(&mut cx.reply);
@@ -21,7 +22,7 @@ pub(super) fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     cx.reply.array(args.len() - 2);
     for name in args.from(2).iter() {
-        match find(name) {
+        match find_command(name) {
             Some(command) => write_entry(&mut cx.reply, command),
             None => cx.reply.null(),
         }
@@ -29,22 +30,22 @@ pub(super) fn info(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// The commands of a process do not change, and there are clients that ask for all of them before each
-/// command: the reply is written once.
+/// Writes the entries of all commands. The reply is cached, because it never changes and some
+/// clients request it before every command.
 fn write_all(reply: &mut Reply<'_>) {
     static RESP2: OnceLock<Vec<u8>> = OnceLock::new();
     static RESP3: OnceLock<Vec<u8>> = OnceLock::new();
     let version = reply.version();
-    let written = match version {
+    let cached = match version {
         RespVersion::Resp2 => &RESP2,
         RespVersion::Resp3 => &RESP3,
     };
-    reply.raw(written.get_or_init(|| {
+    reply.raw(cached.get_or_init(|| {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, version);
         let table = CommandTable::get();
-        reply.array(table.commands().count());
-        table.commands().for_each(|command| write_entry(&mut reply, command));
+        reply.array(table.top_level().count());
+        table.top_level().for_each(|command| write_entry(&mut reply, command));
         out.shrink_to_fit();
         out
     }));
@@ -52,24 +53,24 @@ fn write_all(reply: &mut Reply<'_>) {
 
 fn write_entry(reply: &mut Reply<'_>, command: &Command) {
     let spec = command.spec;
-    let (first, last, step) = spec.key_range();
+    let (first, last, step) = spec.legacy_key_range();
     reply.array(10);
     reply.bulk_str(&command.full_name);
-    reply.int(spec.arity.number());
-    flag_set(reply, command.flags.names());
+    reply.int(spec.arity.to_signed());
+    write_flag_set(reply, command.flags.names());
     reply.int(first);
     reply.int(last);
     reply.int(step);
     let categories: Vec<String> =
         spec.acl_categories().names().map(|name| format!("@{name}")).collect();
-    flag_set(reply, categories.iter().map(String::as_str));
+    write_flag_set(reply, categories.iter().map(String::as_str));
     reply.set(spec.tips.len());
     for tip in spec.tips {
         reply.bulk_str(tip);
     }
     reply.set(spec.keys.len());
     for keys in spec.keys {
-        write_keys(reply, keys);
+        write_key_spec(reply, keys);
     }
     let table = CommandTable::get();
     reply.array(spec.subcommands.len());
@@ -78,48 +79,48 @@ fn write_entry(reply: &mut Reply<'_>, command: &Command) {
     }
 }
 
-fn write_keys(reply: &mut Reply<'_>, keys: &KeySpec) {
+fn write_key_spec(reply: &mut Reply<'_>, keys: &KeySpec) {
     reply.map(if keys.notes.is_some() { 4 } else { 3 });
     if let Some(notes) = keys.notes {
         reply.bulk_str("notes");
         reply.bulk_str(notes);
     }
     reply.bulk_str("flags");
-    flag_set(reply, keys.flags.names());
+    write_flag_set(reply, keys.flags.names());
     reply.bulk_str("begin_search");
     match keys.begin {
-        Begin::Index(index) => {
-            typed(reply, "index", 1);
-            field(reply, "index", index as i64);
+        BeginSearch::Index(index) => {
+            write_spec_header(reply, "index", 1);
+            write_int_field(reply, "index", index as i64);
         }
-        Begin::Keyword { word, start } => {
-            typed(reply, "keyword", 2);
+        BeginSearch::Keyword { word, start } => {
+            write_spec_header(reply, "keyword", 2);
             reply.bulk_str("keyword");
             reply.bulk_str(word);
-            field(reply, "startfrom", i64::from(start));
+            write_int_field(reply, "startfrom", i64::from(start));
         }
-        Begin::Unknown => typed(reply, "unknown", 0),
+        BeginSearch::Unknown => write_spec_header(reply, "unknown", 0),
     }
     reply.bulk_str("find_keys");
     match keys.find {
-        Find::Range { last, step, limit } => {
-            typed(reply, "range", 3);
-            field(reply, "lastkey", i64::from(last));
-            field(reply, "keystep", step as i64);
-            field(reply, "limit", limit as i64);
+        FindKeys::Range { last, step, limit } => {
+            write_spec_header(reply, "range", 3);
+            write_int_field(reply, "lastkey", i64::from(last));
+            write_int_field(reply, "keystep", step as i64);
+            write_int_field(reply, "limit", limit as i64);
         }
-        Find::KeyNum { count_at, first, step } => {
-            typed(reply, "keynum", 3);
-            field(reply, "keynumidx", count_at as i64);
-            field(reply, "firstkey", first as i64);
-            field(reply, "keystep", step as i64);
+        FindKeys::KeyNum { count_at, first, step } => {
+            write_spec_header(reply, "keynum", 3);
+            write_int_field(reply, "keynumidx", count_at as i64);
+            write_int_field(reply, "firstkey", first as i64);
+            write_int_field(reply, "keystep", step as i64);
         }
-        Find::Unknown => typed(reply, "unknown", 0),
+        FindKeys::Unknown => write_spec_header(reply, "unknown", 0),
     }
 }
 
-/// The beginning of `{type: name, spec: {…}}`.
-fn typed(reply: &mut Reply<'_>, name: &str, fields: usize) {
+/// Writes `{type: name, spec: {…}}` up to the header of the inner map.
+fn write_spec_header(reply: &mut Reply<'_>, name: &str, fields: usize) {
     reply.map(2);
     reply.bulk_str("type");
     reply.bulk_str(name);
@@ -127,7 +128,7 @@ fn typed(reply: &mut Reply<'_>, name: &str, fields: usize) {
     reply.map(fields);
 }
 
-fn field(reply: &mut Reply<'_>, name: &str, value: i64) {
+fn write_int_field(reply: &mut Reply<'_>, name: &str, value: i64) {
     reply.bulk_str(name);
     reply.int(value);
 }

@@ -5,11 +5,11 @@ use crate::glob;
 use crate::protocol::Args;
 
 pub(super) fn count(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.reply.len_int(CommandTable::get().commands().count());
+    cx.reply.len_int(CommandTable::get().top_level().count());
     Ok(())
 }
 
-/// All commands and subcommands, or those that pass the filter.
+/// Replies with the names of all commands and subcommands that match the optional filter.
 pub(super) fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let table = CommandTable::get();
     let found: Vec<&Command> = match args.len() {

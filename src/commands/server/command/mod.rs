@@ -1,4 +1,4 @@
-//! COMMAND and its subcommands: everything that the declarations of commands tell.
+//! COMMAND and its subcommands, which expose the command declarations.
 
 mod docs;
 mod entry;
@@ -10,7 +10,7 @@ use crate::protocol::Args;
 
 static COMMAND: CommandSpec = CommandSpec {
     name: "command",
-    summary: "Describes all commands.",
+    summary: "Returns the details of every command.",
     since: "2.8.13",
     complexity: "O(N) where N is the total number of commands",
     group: Group::Server,
@@ -33,7 +33,7 @@ static COMMAND: CommandSpec = CommandSpec {
 
 static COMMAND_COUNT: CommandSpec = CommandSpec {
     name: "count",
-    summary: "Answers how many commands there are.",
+    summary: "Returns the number of commands.",
     since: "2.8.13",
     complexity: "O(1)",
     group: Group::Server,
@@ -46,7 +46,7 @@ static COMMAND_COUNT: CommandSpec = CommandSpec {
 
 static COMMAND_DOCS: CommandSpec = CommandSpec {
     name: "docs",
-    summary: "Answers the documentation of commands.",
+    summary: "Returns the documentation of some or all commands.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of commands to look up",
     group: Group::Server,
@@ -61,7 +61,7 @@ static COMMAND_DOCS: CommandSpec = CommandSpec {
 
 static COMMAND_GETKEYS: CommandSpec = CommandSpec {
     name: "getkeys",
-    summary: "Answers which arguments of a command line are keys.",
+    summary: "Returns the keys that a given command line accesses.",
     since: "2.8.13",
     complexity: "O(N) where N is the number of arguments to the command",
     group: Group::Server,
@@ -75,7 +75,7 @@ static COMMAND_GETKEYS: CommandSpec = CommandSpec {
 
 static COMMAND_GETKEYSANDFLAGS: CommandSpec = CommandSpec {
     name: "getkeysandflags",
-    summary: "Answers which arguments of a command line are keys, and what is done to them.",
+    summary: "Returns the keys that a given command line accesses, with their access flags.",
     since: "7.0.0",
     complexity: "O(N) where N is the number of arguments to the command",
     group: Group::Server,
@@ -89,7 +89,7 @@ static COMMAND_GETKEYSANDFLAGS: CommandSpec = CommandSpec {
 
 static COMMAND_HELP: CommandSpec = CommandSpec {
     name: "help",
-    summary: "Explains the subcommands.",
+    summary: "Lists the subcommands and their usage.",
     since: "5.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -102,7 +102,7 @@ static COMMAND_HELP: CommandSpec = CommandSpec {
 
 static COMMAND_INFO: CommandSpec = CommandSpec {
     name: "info",
-    summary: "Describes some commands, or all.",
+    summary: "Returns the details of some or all commands.",
     since: "2.8.13",
     complexity: "O(N) where N is the number of commands to look up",
     group: Group::Server,
@@ -111,14 +111,14 @@ static COMMAND_INFO: CommandSpec = CommandSpec {
     acl: Acl::CONNECTION,
     args: &[Arg::string("command-name").optional().multiple()],
     tips: &["nondeterministic_output_order"],
-    history: &[("7.0.0", "Without names, all commands are described.")],
+    history: &[("7.0.0", "Without arguments, all commands are returned.")],
     run: Run::Local(entry::info),
     ..CommandSpec::DEFAULT
 };
 
 static COMMAND_LIST: CommandSpec = CommandSpec {
     name: "list",
-    summary: "Answers the names of commands, filtered if wished.",
+    summary: "Returns command names, optionally filtered.",
     since: "7.0.0",
     complexity: "O(N) where N is the total number of commands",
     group: Group::Server,
@@ -143,24 +143,24 @@ static COMMAND_LIST: CommandSpec = CommandSpec {
 pub(super) static COMMANDS: &[&CommandSpec] = &[&COMMAND];
 
 fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    super::help(
+    super::write_help(
         &mut cx.reply,
         "COMMAND",
         &[
             "(no subcommand)",
-            "    Details of all commands.",
+            "    Return the details of every command.",
             "COUNT",
-            "    How many commands there are.",
+            "    Return the number of commands.",
             "LIST [FILTERBY (MODULE <module-name>|ACLCAT <category>|PATTERN <pattern>)]",
-            "    The names of all commands, or of those that pass the filter.",
+            "    Return the names of all commands, or of those that match the filter.",
             "INFO [<command-name> ...]",
-            "    Details of these commands, or of all.",
+            "    Return the details of the given commands (default: all).",
             "DOCS [<command-name> ...]",
-            "    Documentation of these commands, or of all.",
+            "    Return the documentation of the given commands (default: all).",
             "GETKEYS <full-command>",
-            "    The keys in a whole command line.",
+            "    Return the keys that a command line accesses.",
             "GETKEYSANDFLAGS <full-command>",
-            "    The keys in a whole command line, and what is done to them.",
+            "    Return the keys that a command line accesses, with their access flags.",
         ],
     );
     Ok(())

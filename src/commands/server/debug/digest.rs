@@ -1,20 +1,20 @@
-//! DEBUG DIGEST: a signature that two datasets share if they hold the same.
+//! DEBUG DIGEST and DIGEST-VALUE: hashes that are equal for equal data.
 //!
-//! The order of keys, and of what has no order inside a value, does not count. The signatures are those of Valkey
-//! and Redis, so that a dataset can be compared with what it was copied from.
+//! The digest does not depend on the order of keys or of unordered elements. It matches the digest
+//! of Valkey and Redis, so a dataset can be compared with the server that it was copied from.
 
 use sha1::{Digest as _, Sha1};
 
-use crate::commands::{CommandResult, Flow};
+use crate::commands::{CommandResult, ManualCx};
 use crate::keyspace::{Key, KeyRef, Obj, ObjType, ValueRef};
 use crate::protocol::Args;
-use crate::types::double::format_digits;
+use crate::types::double::format_grisu;
 use crate::types::listpack::Value;
 
-pub(super) fn all(flow: &mut Flow<'_>) -> CommandResult {
-    let signature = flow.with_gate(|ks| {
-        let now_ms = ks.horizon_ms();
-        let mut total = Signature::default();
+pub(super) fn digest_dataset(cx: &mut ManualCx<'_>) -> CommandResult {
+    let digest = cx.with_barrier(|ks| {
+        let expiry_cutoff_ms = ks.expiry_cutoff_ms();
+        let mut total = DataDigest::default();
         for db in 0..ks.store.databases() {
             let shards = (0..ks.store.shards.count()).map(|shard| ks.shard(shard));
             let mut entries = shards
@@ -26,70 +26,70 @@ pub(super) fn all(flow: &mut Flow<'_>) -> CommandResult {
             }
             for entry in entries {
                 let found = KeyRef::from(entry);
-                let mut signature = Signature::default();
-                signature.mix(found.key_bytes());
-                signature.mix_value(found, now_ms);
-                total.add(&signature.0);
+                let mut digest = DataDigest::default();
+                digest.mix(found.key_bytes());
+                digest.mix_value(found, expiry_cutoff_ms);
+                total.xor(&digest.0);
             }
         }
         total
     })?;
-    write(flow, &signature);
+    write_digest(cx, &digest);
     Ok(())
 }
 
-pub(super) fn values(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+pub(super) fn digest_values(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let names: Vec<&[u8]> = args.from(2).iter().collect();
-    let signatures = flow.with_gate(|ks| {
-        let now_ms = ks.horizon_ms();
-        let signature_of = |name: &&[u8]| {
-            let (key, mut signature) = (Key::new(name), Signature::default());
+    let digests = cx.with_barrier(|ks| {
+        let expiry_cutoff_ms = ks.expiry_cutoff_ms();
+        let digest_of = |name: &&[u8]| {
+            let (key, mut digest) = (Key::new(name), DataDigest::default());
             let shard = ks.shard(ks.store.shards.of_slot(key.slot));
-            // What has expired has one, too, as long as it is there.
+            // A key that has expired but has not been deleted yet still has a digest.
             if let Some(found) = shard.db(ks.db).find(&key) {
-                signature.mix_value(KeyRef::from(found), now_ms);
+                digest.mix_value(KeyRef::from(found), expiry_cutoff_ms);
             }
-            signature
+            digest
         };
-        names.iter().map(signature_of).collect::<Vec<Signature>>()
+        names.iter().map(digest_of).collect::<Vec<DataDigest>>()
     })?;
-    flow.reply.array(signatures.len());
-    for signature in signatures {
-        write(flow, &signature);
+    cx.reply.array(digests.len());
+    for digest in digests {
+        write_digest(cx, &digest);
     }
     Ok(())
 }
 
-fn write(flow: &mut Flow<'_>, signature: &Signature) {
-    let text: String = signature.0.iter().map(|byte| format!("{byte:02x}")).collect();
-    flow.reply.simple(&text);
+fn write_digest(cx: &mut ManualCx<'_>, digest: &DataDigest) {
+    let text: String = digest.0.iter().map(|byte| format!("{byte:02x}")).collect();
+    cx.reply.simple(&text);
 }
 
 #[derive(Default)]
-struct Signature([u8; 20]);
+struct DataDigest([u8; 20]);
 
-impl Signature {
-    /// Takes in what comes in any order.
-    fn add(&mut self, part: &[u8]) {
+impl DataDigest {
+    /// XORs the hash of `part` into the digest. The order of calls does not matter.
+    fn xor(&mut self, part: &[u8]) {
         let hash: [u8; 20] = Sha1::digest(part).into();
         self.0.iter_mut().zip(hash).for_each(|(a, b)| *a ^= b);
     }
 
-    /// Takes in what comes in this order.
+    /// Mixes `part` into the digest. The order of calls matters.
     fn mix(&mut self, part: &[u8]) {
-        self.add(part);
+        self.xor(part);
         self.0 = Sha1::digest(self.0).into();
     }
 
-    /// Takes in a pair, whose place does not count.
-    fn add_pair(&mut self, name: Value<'_>, value: &[u8]) {
+    /// Adds a name-value pair. The order of pairs does not matter.
+    fn xor_pair(&mut self, name: Value<'_>, value: &[u8]) {
         let mut pair = Self::default();
         pair.mix(name.bytes(&mut itoa::Buffer::new()));
         pair.mix(value);
-        self.add(&pair.0);
+        self.xor(&pair.0);
     }
 
-    fn mix_value(&mut self, found: KeyRef<'_>, now_ms: u64) {
+    fn mix_value(&mut self, found: KeyRef<'_>, expiry_cutoff_ms: u64) {
         let kind: u32 = match found.kind() {
             ObjType::String => 0,
             ObjType::List => 1,
@@ -103,27 +103,29 @@ impl Signature {
         match found.value() {
             ValueRef::Int(int) => self.mix(digits.format(int).as_bytes()),
             ValueRef::Bytes(bytes) => self.mix(bytes),
-            ValueRef::Obj(obj) => self.mix_obj(obj, now_ms),
+            ValueRef::Obj(obj) => self.mix_obj(obj, expiry_cutoff_ms),
         }
-        if found.deadline().is_some() {
-            self.add(b"!!expire!!");
+        if found.expires_at_ms().is_some() {
+            self.xor(b"!!expire!!");
         }
     }
 
-    fn mix_obj(&mut self, obj: &Obj, now_ms: u64) {
+    fn mix_obj(&mut self, obj: &Obj, expiry_cutoff_ms: u64) {
         let mut digits = itoa::Buffer::new();
         match obj {
-            Obj::Int(_) | Obj::Raw(_) | Obj::Long(_) => unreachable!("they are shown as strings"),
+            Obj::Int(_) | Obj::Raw(_) | Obj::Long(_) => {
+                unreachable!("string values are handled by the caller")
+            }
             Obj::List(list) => list.iter().for_each(|item| self.mix(item.bytes(&mut digits))),
-            Obj::Set(set) => set.iter().for_each(|item| self.add(item.bytes(&mut digits))),
+            Obj::Set(set) => set.iter().for_each(|item| self.xor(item.bytes(&mut digits))),
             Obj::Zset(zset) => {
                 for (member, score) in zset.iter(0..zset.len()) {
-                    self.add_pair(member, format_digits(score).as_bytes());
+                    self.xor_pair(member, format_grisu(score).as_bytes());
                 }
             }
             Obj::Hash(hash) => {
-                for (name, value) in hash.iter(now_ms) {
-                    self.add_pair(name, value.bytes(&mut digits));
+                for (name, value) in hash.iter(expiry_cutoff_ms) {
+                    self.xor_pair(name, value.bytes(&mut digits));
                 }
             }
             Obj::Stream(stream) => {

@@ -1,54 +1,55 @@
-//! DEBUG's subcommands that look at keys, or make them.
+//! DEBUG subcommands that inspect or generate keys.
 
 use crate::commands::generic::encoding_of;
-use crate::commands::{CommandError, CommandResult, Flow};
+use crate::commands::{CommandError, CommandResult, ManualCx};
 use crate::keyspace::{Key, KeyRef, Keyspace, Obj, ValueRef};
 use crate::protocol::{Args, parse_i64};
 
-/// Runs `f` on the keyspace. The gate has it wait for heavy commands, which may have the value.
-fn on_key<R>(
-    flow: &mut Flow<'_>,
+/// Runs `f` under the global barrier, which waits for offloaded commands that may own the value.
+fn with_keyspace<R>(
+    cx: &mut ManualCx<'_>,
     f: impl FnOnce(&mut Keyspace<'_>) -> R,
 ) -> Result<R, CommandError> {
-    flow.with_gate(f)
+    cx.with_barrier(f)
 }
 
-/// What `describe` says of a key that is there.
-fn describe(
-    flow: &mut Flow<'_>,
+/// Replies with the text that `describe` returns for a key. Fails if the key does not exist.
+fn describe_key(
+    cx: &mut ManualCx<'_>,
     name: &[u8],
     describe: impl FnOnce(KeyRef<'_>) -> Result<String, CommandError>,
 ) -> CommandResult {
     let key = Key::new(name);
-    // Also a key that has expired and is still there.
-    let text = on_key(flow, |ks| {
+    // This also finds a key that has expired but has not been deleted yet.
+    let text = with_keyspace(cx, |ks| {
         let db = ks.db;
-        match ks.shard_of_mut(&key).db(db).find(&key) {
+        match ks.shard_for_key_mut(&key).db(db).find(&key) {
             Some(found) => describe(KeyRef::from(found)),
             None => Err(CommandError::NoSuchKey),
         }
     })??;
-    flow.reply.simple(&text);
+    cx.reply.simple(&text);
     Ok(())
 }
 
-/// What a value takes in an RDB file where nothing is compressed; for a collection, about.
-fn serialized_bytes(found: KeyRef<'_>) -> usize {
+/// Returns the uncompressed size of a value in an RDB file. For collections this is an estimate.
+fn serialized_len(found: KeyRef<'_>) -> usize {
     let text = |bytes: &[u8]| match parse_i64(bytes) {
-        Some(int) => serialized_int(int),
-        None => serialized_text(bytes.len()),
+        Some(int) => serialized_int_len(int),
+        None => serialized_string_len(bytes.len()),
     };
     match found.value() {
         ValueRef::Bytes(bytes) => text(bytes),
         ValueRef::Obj(Obj::Raw(bytes)) => text(bytes),
-        ValueRef::Int(int) => serialized_int(int),
-        ValueRef::Obj(Obj::Int(int)) => serialized_int(*int),
+        ValueRef::Int(int) => serialized_int_len(int),
+        ValueRef::Obj(Obj::Int(int)) => serialized_int_len(*int),
         ValueRef::Obj(_) => super::super::memory::value_bytes(found, usize::MAX),
     }
 }
 
-/// A number of up to 32 bits follows a byte that tells its width; others are text.
-fn serialized_int(int: i64) -> usize {
+/// An integer of up to 32 bits is stored after a byte that gives its width. Larger ones are stored
+/// as strings.
+fn serialized_int_len(int: i64) -> usize {
     if i8::try_from(int).is_ok() {
         2
     } else if i16::try_from(int).is_ok() {
@@ -56,12 +57,12 @@ fn serialized_int(int: i64) -> usize {
     } else if i32::try_from(int).is_ok() {
         5
     } else {
-        serialized_text(int.to_string().len())
+        serialized_string_len(int.to_string().len())
     }
 }
 
-/// Text follows its length, which takes 6 bits, 14 bits or 4 bytes with a mark of which it is.
-fn serialized_text(len: usize) -> usize {
+/// A string is stored after its length, which takes 1, 2 or 5 bytes.
+fn serialized_string_len(len: usize) -> usize {
     match len {
         0..0x40 => 1 + len,
         0x40..0x4000 => 2 + len,
@@ -69,14 +70,14 @@ fn serialized_text(len: usize) -> usize {
     }
 }
 
-pub(super) fn object(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
-    describe(flow, name, |found| {
+pub(super) fn object(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
+    describe_key(cx, name, |found| {
         let encoding = encoding_of(found);
         let mut text = format!(
             "Value at:{:#x} refcount:1 encoding:{encoding} serializedlength:{} lru:{} \
              lru_seconds_idle:0",
             std::ptr::from_ref(found.key_bytes()).addr(),
-            serialized_bytes(found),
+            serialized_len(found),
             found.access(),
         );
         if let Some(Obj::List(list)) = found.obj()
@@ -95,8 +96,8 @@ pub(super) fn object(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
     })
 }
 
-pub(super) fn listpack(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
-    describe(flow, name, |found| match encoding_of(found) {
+pub(super) fn listpack(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
+    describe_key(cx, name, |found| match encoding_of(found) {
         "listpack" => Ok(format!(
             "{{total bytes {}}} {{num entries {}}}",
             super::super::memory::value_bytes(found, usize::MAX),
@@ -106,8 +107,8 @@ pub(super) fn listpack(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
     })
 }
 
-pub(super) fn sdslen(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
-    describe(flow, name, |found| {
+pub(super) fn sdslen(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
+    describe_key(cx, name, |found| {
         if found.kind() != crate::keyspace::ObjType::String || encoding_of(found) == "int" {
             return Err(CommandError::err("Not an sds encoded string."));
         }
@@ -121,10 +122,10 @@ pub(super) fn sdslen(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
     })
 }
 
-pub(super) fn htstats_key(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
+pub(super) fn htstats_key(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
     let key = Key::new(name);
-    let text = on_key(flow, |ks| {
-        let found = ks.glance(&key).ok_or(CommandError::NoSuchKey)?;
+    let text = with_keyspace(cx, |ks| {
+        let found = ks.peek_shared(&key).ok_or(CommandError::NoSuchKey)?;
         match encoding_of(found) {
             "hashtable" | "skiplist" => {
                 let count = super::super::memory::element_count(found);
@@ -135,28 +136,28 @@ pub(super) fn htstats_key(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
             )),
         }
     })??;
-    flow.reply.verbatim("txt", text.as_bytes());
+    cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
 
-pub(super) fn htstats(flow: &mut Flow<'_>, db: &[u8]) -> CommandResult {
-    let databases = flow.server.store.databases();
+pub(super) fn htstats(cx: &mut ManualCx<'_>, db: &[u8]) -> CommandResult {
+    let databases = cx.server.store.databases();
     let db = parse_i64(db)
         .and_then(|db| u16::try_from(db).ok())
         .filter(|db| *db < databases)
         .ok_or(CommandError::err("Out of range database"))?;
-    let count = super::super::key_counts(flow, db..db + 1)?[0];
+    let count = super::super::key_counts(cx, db..db + 1)?[0];
     let text = format!(
         "[Dictionary HT]\nHash table 0 stats (main hash table):\n number of entries: {}\n\
          [Expires HT]\nHash table 0 stats (main hash table):\n number of entries: {}\n",
         count.keys, count.expires
     );
-    flow.reply.verbatim("txt", text.as_bytes());
+    cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
 
-/// POPULATE COUNT [PREFIX] [SIZE]: keys that are there stay as they are.
-pub(super) fn populate(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+/// Handles `DEBUG POPULATE <count> [<prefix>] [<size>]`. Existing keys are not modified.
+pub(super) fn populate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let number = |index: usize, default: usize| match args.get(index) {
         None => Ok(default),
         Some(text) => {
@@ -166,7 +167,7 @@ pub(super) fn populate(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
     let count = number(2, 0)?;
     let prefix = String::from_utf8_lossy(args.get(3).unwrap_or(b"key")).into_owned();
     let size = number(4, 0)?;
-    flow.with_gate(|ks| {
+    cx.with_barrier(|ks| {
         for n in 0..count {
             let name = format!("{prefix}:{n}");
             let key = Key::new(name.as_bytes());
@@ -178,9 +179,9 @@ pub(super) fn populate(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
                 value.resize(size, 0);
             }
             ks.set_string(&key, &value, false);
-            ks.touched(&key);
+            ks.signal_modified(&key);
         }
     })?;
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! DEBUG PROTOCOL: an example of every type of reply, for testing clients.
+//! DEBUG PROTOCOL: sample replies of every RESP type, for testing clients.
 
 use crate::commands::{CommandError, CommandResult};
 use crate::protocol::Reply;
@@ -32,7 +32,7 @@ pub(super) fn reply(reply: &mut Reply<'_>, kind: &[u8]) -> CommandResult {
                 reply.bulk_str("key:123");
                 reply.int(90);
             }
-            // Attributes are not replies: this is what they belong to.
+            // An attribute is not a reply. It annotates the reply that follows.
             reply.bulk_str("Some real reply following the attribute");
         }
         b"push" => {

@@ -1,18 +1,18 @@
-//! DEBUG RELOAD: what is saved comes back.
+//! DEBUG RELOAD and DEBUG LOADAOF: reload the dataset from disk.
 
-use crate::commands::{Awaited, CommandError, CommandResult, Flow};
-use crate::persistence::aof::Unloaded;
-use crate::persistence::{ReloadError, load::Target};
+use crate::commands::{CommandError, CommandResult, ManualCx, PendingReply};
+use crate::persistence::aof::ReloadAofError;
+use crate::persistence::{ReloadError, load::LoadMode};
 use crate::protocol::Args;
 
-/// RELOAD [MERGE] [NOFLUSH] [NOSAVE].
-pub(super) fn reload(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
-    let (mut replaces, mut flushes, mut saves) = (false, true, true);
+/// Handles `DEBUG RELOAD [MERGE] [NOFLUSH] [NOSAVE]`.
+pub(super) fn reload(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let (mut replaces, mut should_flush, mut should_save) = (false, true, true);
     for index in 2..args.len() {
         match args.at(index).to_ascii_lowercase().as_slice() {
             b"merge" => replaces = true,
-            b"noflush" => flushes = false,
-            b"nosave" => saves = false,
+            b"noflush" => should_flush = false,
+            b"nosave" => should_save = false,
             _ => {
                 return Err(CommandError::err(
                     "DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.",
@@ -20,44 +20,45 @@ pub(super) fn reload(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
             }
         }
     }
-    let target = if flushes { Target::Beside } else { Target::Among { replaces } };
-    let Some(awaited) = &mut flow.awaited else {
+    let target =
+        if should_flush { LoadMode::Replace } else { LoadMode::Merge { overwrite: replaces } };
+    let Some(pending_reply) = &mut cx.pending_reply else {
         return Err(CommandError::err("DEBUG RELOAD is not possible in a transaction or a script"));
     };
-    let server = flow.server;
-    Awaited::get(awaited, flow.core, |ending| {
-        server.reload(saves, target, |server, result| {
+    let server = cx.server;
+    PendingReply::start_or_poll(pending_reply, cx.worker, |completion| {
+        server.reload(should_save, target, |server, result| {
             let error = |error| match error {
-                ReloadError::Save => CommandError::Line("ERR".to_owned()),
+                ReloadError::Save => CommandError::Raw("ERR".to_owned()),
                 ReloadError::Load => {
                     CommandError::err("Error trying to load the RDB dump, check server logs.")
                 }
             };
-            ending.tell(server, result.map_err(error));
+            completion.complete(server, result.map_err(error));
         });
         Ok(())
     })?;
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }
 
-/// LOADAOF: what is in the append-only file comes back.
-pub(super) fn load_aof(flow: &mut Flow<'_>) -> CommandResult {
-    let Some(awaited) = &mut flow.awaited else {
+/// Handles `DEBUG LOADAOF`, which reloads the dataset from the append-only file.
+pub(super) fn load_aof(cx: &mut ManualCx<'_>) -> CommandResult {
+    let Some(pending_reply) = &mut cx.pending_reply else {
         return Err(CommandError::err(
             "DEBUG LOADAOF is not possible in a transaction or a script",
         ));
     };
-    let server = flow.server;
-    Awaited::get(awaited, flow.core, |ending| {
+    let server = cx.server;
+    PendingReply::start_or_poll(pending_reply, cx.worker, |completion| {
         server.reload_aof(|server, result| {
-            let error = |Unloaded| {
+            let error = |ReloadAofError| {
                 CommandError::err("Error trying to load the AOF files, check server logs.")
             };
-            ending.tell(server, result.map_err(error));
+            completion.complete(server, result.map_err(error));
         });
         Ok(())
     })?;
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }

@@ -1,91 +1,96 @@
-//! DEBUG subcommands that hold a part of the server still, or look into its allocator.
+//! DEBUG subcommands that change the server's behaviour for tests, or access the allocator.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::commands::{Awaited, CommandError, CommandResult, Flow};
+use crate::commands::{CommandError, CommandResult, ManualCx, PendingReply};
 use crate::config::ShutdownFlags;
 use crate::protocol::{Args, parse_i64};
-use crate::server::{End, REPLY_PEAK_RESET_MS, Server};
+use crate::server::{REPLY_PEAK_RESET_MS, Server, ShutdownStatus};
 use crate::sys::{allocator, fault_injection};
 
-pub(super) fn pause_cron(flow: &mut Flow<'_>, paused: &[u8]) {
-    flow.server.testing.cron_paused.store(is_on(paused), Relaxed);
-    flow.reply.ok();
+pub(super) fn pause_cron(cx: &mut ManualCx<'_>, paused: &[u8]) {
+    cx.server.debug.cron_paused.store(is_on(paused), Relaxed);
+    cx.reply.ok();
 }
 
-pub(super) fn set_disable_deny_scripts(flow: &mut Flow<'_>, on: &[u8]) {
-    flow.server.testing.scripts_run_all.store(is_on(on), Relaxed);
-    flow.reply.ok();
+pub(super) fn set_disable_deny_scripts(cx: &mut ManualCx<'_>, on: &[u8]) {
+    cx.server.debug.scripts_allow_all_commands.store(is_on(on), Relaxed);
+    cx.reply.ok();
 }
 
-/// FAULT-INJECTION <percent>.
-pub(super) fn fault_injection(flow: &mut Flow<'_>, percent: &[u8]) -> CommandResult {
+/// Handles `DEBUG FAULT-INJECTION <percent>`.
+pub(super) fn fault_injection(cx: &mut ManualCx<'_>, percent: &[u8]) -> CommandResult {
     let percent = parse_i64(percent).filter(|percent| (0..=100).contains(percent));
     let percent = percent.ok_or(CommandError::err("percent must be between 0 and 100"))?;
     fault_injection::set_percent(percent as u8);
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }
 
-/// SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>.
-pub(super) fn slot_migration(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
-    let testing = &flow.server.testing;
+/// Handles `DEBUG SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>`.
+pub(super) fn slot_migration(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let testing = &cx.server.debug;
     match () {
-        () if args.is(2, "prevent-pause") => testing.keeps_slots.store(is_on(args.at(3)), Relaxed),
+        () if args.is(2, "prevent-pause") => {
+            testing.prevents_migration_pause.store(is_on(args.at(3)), Relaxed)
+        }
         () if args.is(2, "prevent-failover") => {
-            testing.leaves_slots.store(is_on(args.at(3)), Relaxed);
+            testing.prevents_migration_failover.store(is_on(args.at(3)), Relaxed);
         }
         () => return Err(CommandError::Syntax),
     }
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }
 
-/// RESTART [milliseconds]. The client hears nothing but the end of its connection.
-pub(super) fn restart(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
+/// Handles `DEBUG RESTART [<milliseconds>]`. On success the connection closes without a reply.
+pub(super) fn restart(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let delay_ms = match args.get(2) {
         Some(delay) => parse_i64(delay).ok_or(CommandError::NotInteger)?,
         None => 0,
     };
-    if flow.server.config.file().is_some() {
-        // As far as it can be written.
-        let _ = flow.server.config.rewrite(false);
+    if cx.server.config.file().is_some() {
+        // Best effort: the restart proceeds even if the file cannot be written.
+        let _ = cx.server.config.rewrite(false);
     }
-    let Some(awaited) = flow.awaited.as_deref_mut() else {
+    let Some(pending_reply) = cx.pending_reply.as_deref_mut() else {
         return Err(CommandError::err(
             "DEBUG RESTART is not possible in a transaction or a script",
         ));
     };
-    let server = flow.server;
-    Awaited::get(awaited, flow.core, |ending| {
-        *server.testing.restarts_after_ms.lock() = Some(u64::try_from(delay_ms).unwrap_or(0));
-        let refusal = || CommandError::err("failed to restart the server. Check server logs.");
-        let failed = move |server: &Server| {
-            *server.testing.restarts_after_ms.lock() = None;
-            ending.tell(server, Err(refusal()));
+    let server = cx.server;
+    PendingReply::start_or_poll(pending_reply, cx.worker, |completion| {
+        *server.debug.restart_delay_ms.lock() = Some(u64::try_from(delay_ms).unwrap_or(0));
+        let restart_error =
+            || CommandError::err("failed to restart the server. Check server logs.");
+        let on_failure = move |server: &Server| {
+            *server.debug.restart_delay_ms.lock() = None;
+            completion.complete(server, Err(restart_error()));
         };
-        match server.shut_down(ShutdownFlags(ShutdownFlags::NOW), " (DEBUG RESTART)", failed) {
-            End::Refused => Err(refusal()),
-            End::Begun | End::Later => Ok(()),
+        match server.shut_down(ShutdownFlags(ShutdownFlags::NOW), " (DEBUG RESTART)", on_failure) {
+            ShutdownStatus::Refused => Err(restart_error()),
+            ShutdownStatus::Stopping | ShutdownStatus::Pending => Ok(()),
         }
     })
 }
 
-/// REPLICATE: replicas and the append-only file get a command that was not run here.
-pub(super) fn replicate(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
-    flow.with_gate(|ks| {
-        if ks.effects.log.is_on {
+/// Handles `DEBUG REPLICATE`, which propagates a command to the replicas and the AOF without
+/// executing it.
+pub(super) fn replicate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    cx.with_barrier(|ks| {
+        if ks.effects.log.is_enabled {
             ks.effects.log.push(ks.db, args.from(2).iter());
-            ks.effects.log.end_unit();
+            ks.effects.log.end_transaction();
         }
     })?;
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }
 
-/// REPLYBUFFER PEAK-RESET-TIME <NEVER|RESET|milliseconds>, REPLYBUFFER RESIZING <0|1>.
-pub(super) fn replybuffer(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
-    let testing = &flow.server.testing;
+/// Handles `DEBUG REPLYBUFFER PEAK-RESET-TIME <NEVER|RESET|milliseconds>` and `DEBUG REPLYBUFFER
+/// RESIZING <0|1>`.
+pub(super) fn replybuffer(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let testing = &cx.server.debug;
     match args.at(2).to_ascii_lowercase().as_slice() {
         b"peak-reset-time" => {
             let millis = match args.at(3).to_ascii_lowercase().as_slice() {
@@ -98,42 +103,43 @@ pub(super) fn replybuffer(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult
         b"resizing" => testing.reply_resizing.store(is_on(args.at(3)), Relaxed),
         _ => return Err(CommandError::Syntax),
     }
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }
 
-/// MALLCTL <name>: a number of the allocator's.
-pub(super) fn mallctl(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
-    let value = allocator::number(name).ok_or(CommandError::err("No such number"))?;
-    flow.reply.int(value);
+/// Handles `DEBUG MALLCTL <name>`, which reads a numeric value from the allocator.
+pub(super) fn mallctl(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
+    let value = allocator::read_ctl(name).ok_or(CommandError::err("No such allocator value"))?;
+    cx.reply.int(value);
     Ok(())
 }
 
-/// MALLCTL-STR <name> VOID: has the allocator do something.
-pub(super) fn mallctl_str(flow: &mut Flow<'_>, name: &[u8]) -> CommandResult {
-    if !allocator::act(name) {
-        return Err(CommandError::err("No such action"));
+/// Handles `DEBUG MALLCTL-STR <name> VOID`, which invokes an allocator operation.
+pub(super) fn mallctl_str(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
+    if !allocator::run_ctl(name) {
+        return Err(CommandError::err("No such allocator operation"));
     }
-    flow.reply.null();
+    cx.reply.null();
     Ok(())
 }
 
-/// OPLOG: what was logged since it was asked for last. The first time it switches the log on.
-pub(super) fn oplog(flow: &mut Flow<'_>) -> CommandResult {
-    let (oplog, reader) = (&flow.server.oplog, &flow.server.testing.log_reader);
+/// Handles `DEBUG OPLOG`, which returns the bytes logged since the previous call. The first call
+/// enables the operation log.
+pub(super) fn oplog(cx: &mut ManualCx<'_>) -> CommandResult {
+    let (oplog, reader) = (&cx.server.oplog, &cx.server.debug.log_reader);
     if reader.lock().is_none() {
-        flow.with_gate(|ks| {
-            oplog.switch(true);
-            ks.effects.log.is_on = true;
+        cx.with_barrier(|ks| {
+            oplog.set_enabled(true);
+            ks.effects.log.is_enabled = true;
             *reader.lock() = oplog.read_from(oplog.end(), || {}).ok();
         })?;
     }
     let parts = reader.lock().as_mut().map(|reader| reader.read(usize::MAX)).unwrap_or_default();
     oplog.trim(0);
-    flow.reply.bulk(&parts.iter().flat_map(|part| part.iter().copied()).collect::<Vec<u8>>());
+    cx.reply.bulk(&parts.iter().flat_map(|part| part.iter().copied()).collect::<Vec<u8>>());
     Ok(())
 }
 
-fn is_on(word: &[u8]) -> bool {
-    word != b"0"
+fn is_on(arg: &[u8]) -> bool {
+    arg != b"0"
 }

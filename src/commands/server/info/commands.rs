@@ -1,20 +1,20 @@
-//! The sections of INFO about commands and errors.
+//! The commandstats, errorstats and latencystats sections of INFO.
 
-use super::Page;
+use super::InfoWriter;
 use crate::config::Percentiles;
 use crate::server::CommandTotals;
 use crate::stats::Distribution;
 
-pub(super) fn commandstats(page: &mut Page<'_>) {
-    page.title("Commandstats");
-    let server = page.server;
+pub(super) fn commandstats(out: &mut InfoWriter<'_>) {
+    out.section("Commandstats");
+    let server = out.server;
     for command in server.commands.all() {
         let CommandTotals { calls, micros, rejected, failed } = server.command_totals(command.id);
         if calls + rejected + failed == 0 {
             continue;
         }
         let per_call = if calls == 0 { 0.0 } else { micros as f64 / calls as f64 };
-        page.line(
+        out.field(
             format!("cmdstat_{}", command.full_name),
             format!(
                 "calls={calls},usec={micros},usec_per_call={per_call:.2},\
@@ -24,22 +24,23 @@ pub(super) fn commandstats(page: &mut Page<'_>) {
     }
 }
 
-pub(super) fn errorstats(page: &mut Page<'_>) {
-    page.title("Errorstats");
-    for (code, count) in page.server.journal.errors.list() {
-        // Scripts make codes of what they like.
+pub(super) fn errorstats(out: &mut InfoWriter<'_>) {
+    out.section("Errorstats");
+    for (code, count) in out.server.journal.errors.list() {
+        // Scripts can return arbitrary error codes, so replace characters that would break the
+        // format.
         let code = code.replace(['#', ':', '\r', '\n'], "_");
-        page.line(format!("errorstat_{code}"), format!("count={count}"));
+        out.field(format!("errorstat_{code}"), format!("count={count}"));
     }
 }
 
-pub(super) fn latencystats(page: &mut Page<'_>) {
-    page.title("Latencystats");
-    let server = page.server;
+pub(super) fn latencystats(out: &mut InfoWriter<'_>) {
+    out.section("Latencystats");
+    let server = out.server;
     let percentiles = server.config.latency_tracking_info_percentiles.get();
     for command in server.commands.all() {
-        let cores = server.stats.iter().map(|core| &core.commands[command.id].latency);
-        let distribution = Distribution::sum(cores);
+        let per_worker = server.stats.iter().map(|worker| &worker.commands[command.id].latency);
+        let distribution = Distribution::sum(per_worker);
         if distribution.total() == 0 || percentiles.is_empty() {
             continue;
         }
@@ -50,6 +51,6 @@ pub(super) fn latencystats(page: &mut Page<'_>) {
                 format!("p{}={micros:.3}", Percentiles::format(*percent))
             })
             .collect();
-        page.line(format!("latency_percentiles_usec_{}", command.full_name), parts.join(","));
+        out.field(format!("latency_percentiles_usec_{}", command.full_name), parts.join(","));
     }
 }

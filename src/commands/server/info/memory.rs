@@ -1,82 +1,83 @@
 //! The memory section of INFO.
 
-use super::{Page, sections};
+use super::{InfoWriter, sections};
 use crate::server::{LogMemory, Server};
-use crate::stats::human;
+use crate::stats::human_bytes;
 
-pub(super) fn memory(page: &mut Page<'_>) {
-    let server = page.server;
+pub(super) fn memory(out: &mut InfoWriter<'_>) {
+    let server = out.server;
     let used = server.accounting.memory();
-    let peak = server.journal.note_memory(used.allocated);
-    let overhead = server.memory_beside_data();
+    let peak = server.journal.update_memory_peak(used.allocated);
+    let overhead = server.memory_overhead();
     let dataset = used.allocated.saturating_sub(overhead);
-    let over_start = used.allocated.saturating_sub(server.journal.memory_at_start()).max(1);
-    let percent = |part: u64, whole: u64| format!("{:.2}%", part as f64 * 100.0 / whole as f64);
-    page.title("Memory");
-    both(page, "used_memory", used.allocated);
-    both(page, "used_memory_rss", used.rss);
-    both(page, "used_memory_peak", peak);
-    page.line("used_memory_peak_perc", percent(used.allocated, peak.max(1)));
-    page.line("used_memory_overhead", overhead);
-    page.line("used_memory_startup", server.journal.memory_at_start());
-    page.line("used_memory_dataset", dataset);
-    page.line("used_memory_dataset_perc", percent(dataset.min(over_start), over_start));
-    page.line("allocator_allocated", used.allocated);
-    page.line("allocator_active", used.active);
-    page.line("allocator_resident", used.resident);
-    page.line("allocator_muzzy", used.muzzy);
-    both(page, "total_system_memory", system_memory());
+    let above_startup = used.allocated.saturating_sub(server.journal.memory_at_start()).max(1);
+    let percent = |part: u64, total: u64| format!("{:.2}%", part as f64 * 100.0 / total as f64);
+    out.section("Memory");
+    write_bytes(out, "used_memory", used.allocated);
+    write_bytes(out, "used_memory_rss", used.rss);
+    write_bytes(out, "used_memory_peak", peak);
+    out.field("used_memory_peak_perc", percent(used.allocated, peak.max(1)));
+    out.field("used_memory_overhead", overhead);
+    out.field("used_memory_startup", server.journal.memory_at_start());
+    out.field("used_memory_dataset", dataset);
+    out.field("used_memory_dataset_perc", percent(dataset.min(above_startup), above_startup));
+    out.field("allocator_allocated", used.allocated);
+    out.field("allocator_active", used.active);
+    out.field("allocator_resident", used.resident);
+    out.field("allocator_muzzy", used.muzzy);
+    write_bytes(out, "total_system_memory", system_memory());
     let scripting = &server.scripting;
     let (vm, cache) = (scripting.vm_bytes() as u64, scripting.cache.stats());
-    page.line("used_memory_lua", vm);
-    page.line("used_memory_vm_eval", vm);
-    page.line("used_memory_lua_human", human(vm));
-    page.line("used_memory_scripts_eval", cache.bytes);
-    page.line("number_of_cached_scripts", cache.script_count);
+    out.field("used_memory_lua", vm);
+    out.field("used_memory_vm_eval", vm);
+    out.field("used_memory_lua_human", human_bytes(vm));
+    out.field("used_memory_scripts_eval", cache.bytes);
+    out.field("number_of_cached_scripts", cache.script_count);
     let (functions, function_vm) = (scripting.functions.get(), scripting.function_vm_bytes());
-    page.line("number_of_functions", functions.function_count());
-    page.line("number_of_libraries", functions.libraries().len());
-    page.line("used_memory_vm_functions", function_vm);
-    both(page, "used_memory_vm_total", vm + function_vm as u64);
+    out.field("number_of_functions", functions.function_count());
+    out.field("number_of_libraries", functions.libraries().len());
+    out.field("used_memory_vm_functions", function_vm);
+    write_bytes(out, "used_memory_vm_total", vm + function_vm as u64);
     let function_bytes = functions.bytes();
-    page.line("used_memory_functions", function_bytes);
-    both(page, "used_memory_scripts", (cache.bytes + function_bytes) as u64);
-    both(page, "maxmemory", server.config.maxmemory.get());
-    page.line("maxmemory_policy", sections::policy_name(server.config.maxmemory_policy.get()));
-    ratio(page, "allocator_frag", used.active, used.allocated);
-    ratio(page, "allocator_rss", used.resident, used.active);
-    ratio(page, "rss_overhead", used.rss, used.resident);
+    out.field("used_memory_functions", function_bytes);
+    write_bytes(out, "used_memory_scripts", (cache.bytes + function_bytes) as u64);
+    write_bytes(out, "maxmemory", server.config.maxmemory.get());
+    out.field("maxmemory_policy", sections::policy_name(server.config.maxmemory_policy.get()));
+    write_ratio(out, "allocator_frag", used.active, used.allocated);
+    write_ratio(out, "allocator_rss", used.resident, used.active);
+    write_ratio(out, "rss_overhead", used.rss, used.resident);
     let fragmentation = used.rss as f64 / used.allocated.max(1) as f64;
-    page.line("mem_fragmentation_ratio", format!("{fragmentation:.2}"));
-    page.line("mem_fragmentation_bytes", used.rss as i64 - used.allocated as i64);
-    let log = LogUse::of(server);
+    out.field("mem_fragmentation_ratio", format!("{fragmentation:.2}"));
+    out.field("mem_fragmentation_bytes", used.rss as i64 - used.allocated as i64);
+    let log = OplogMemory::from_server(server);
     let temporary = used.allocated.saturating_sub(server.accounting.counted());
-    page.line("mem_not_counted_for_evict", log.replicas + log.aof + temporary);
-    page.line("mem_replication_backlog", log.backlog);
-    page.line("mem_total_replication_buffers", log.backlog + log.replicas);
-    page.line("mem_replicas_repl_buffer", 0);
-    page.line("mem_clients_slaves", log.replicas);
-    page.line("mem_clients_normal", server.clients.memory_with_admin());
+    out.field("mem_not_counted_for_evict", log.replicas + log.aof + temporary);
+    out.field("mem_replication_backlog", log.backlog);
+    out.field("mem_total_replication_buffers", log.backlog + log.replicas);
+    out.field("mem_replicas_repl_buffer", 0);
+    out.field("mem_clients_slaves", log.replicas);
+    out.field("mem_clients_normal", server.clients.memory_with_admin());
     let cluster = server.cluster.as_ref();
-    let links = cluster.map_or(0, |cluster| cluster.with(|cluster, _| cluster.links_bytes()));
-    page.line("mem_cluster_links", links);
-    zeros(page, &["mem_cluster_slot_import", "mem_cluster_slot_export"]);
-    page.line("mem_aof_buffer", log.aof);
-    page.line("mem_allocator", crate::sys::allocator::NAME);
-    zeros(page, &["mem_overhead_db_hashtable_rehashing", "active_defrag_running"]);
-    page.line("lazyfree_pending_objects", server.lazy_free.pending());
-    page.line("lazyfreed_objects", server.lazy_free.freed());
+    let links =
+        cluster.map_or(0, |cluster| cluster.with(|cluster, _| cluster.links_memory_usage()));
+    out.field("mem_cluster_links", links);
+    write_zeros(out, &["mem_cluster_slot_import", "mem_cluster_slot_export"]);
+    out.field("mem_aof_buffer", log.aof);
+    out.field("mem_allocator", crate::sys::allocator::NAME);
+    write_zeros(out, &["mem_overhead_db_hashtable_rehashing", "active_defrag_running"]);
+    out.field("lazyfree_pending_objects", server.lazy_free.pending());
+    out.field("lazyfreed_objects", server.lazy_free.freed());
 }
 
-/// What the log takes, by whom it is kept for.
-pub(in crate::commands::server) struct LogUse {
+/// The memory of the operation log in bytes, attributed to its consumers.
+pub(in crate::commands::server) struct OplogMemory {
     pub backlog: u64,
     pub replicas: u64,
     pub aof: u64,
 }
 
-impl LogUse {
-    pub(in crate::commands::server) fn of(server: &Server) -> Self {
+impl OplogMemory {
+    pub(in crate::commands::server) fn from_server(server: &Server) -> Self {
         let LogMemory { backlog, beyond_backlog } = server.log_memory();
         match server.replication.replicas().is_empty() {
             true => Self { backlog, replicas: 0, aof: beyond_backlog },
@@ -85,20 +86,20 @@ impl LogUse {
     }
 }
 
-fn both(page: &mut Page<'_>, name: &str, bytes: u64) {
-    page.line(name, bytes);
-    page.line(format!("{name}_human"), human(bytes));
+fn write_bytes(out: &mut InfoWriter<'_>, name: &str, bytes: u64) {
+    out.field(name, bytes);
+    out.field(format!("{name}_human"), human_bytes(bytes));
 }
 
-fn ratio(page: &mut Page<'_>, name: &str, larger: u64, smaller: u64) {
+fn write_ratio(out: &mut InfoWriter<'_>, name: &str, larger: u64, smaller: u64) {
     let ratio = larger as f64 / smaller.max(1) as f64;
-    page.line(format!("{name}_ratio"), format!("{ratio:.2}"));
-    page.line(format!("{name}_bytes"), larger as i64 - smaller as i64);
+    out.field(format!("{name}_ratio"), format!("{ratio:.2}"));
+    out.field(format!("{name}_bytes"), larger as i64 - smaller as i64);
 }
 
-fn zeros(page: &mut Page<'_>, names: &[&str]) {
+fn write_zeros(out: &mut InfoWriter<'_>, names: &[&str]) {
     for name in names {
-        page.line(name, 0);
+        out.field(name, 0);
     }
 }
 

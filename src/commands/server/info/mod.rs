@@ -1,4 +1,4 @@
-//! INFO: what the server tells of itself, in sections.
+//! INFO: server information and statistics, organized in sections.
 
 mod commands;
 mod memory;
@@ -7,11 +7,11 @@ mod stats;
 
 use std::fmt::{Display, Write as _};
 
-pub(super) use memory::LogUse;
+pub(super) use memory::OplogMemory;
 
-use super::{AwaitedKeys, KeyCount};
+use super::{BlockingKeys, KeyCount};
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Flow, Group, Run,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
 };
 use crate::keyspace::Keyspace;
 use crate::protocol::Args;
@@ -21,7 +21,7 @@ use crate::sys::unix_ms;
 
 static INFO: CommandSpec = CommandSpec {
     name: "info",
-    summary: "Reports on the server, section by section.",
+    summary: "Returns server information and statistics by section.",
     since: "1.0.0",
     complexity: "O(1)",
     group: Group::Server,
@@ -30,25 +30,25 @@ static INFO: CommandSpec = CommandSpec {
     acl: Acl::DANGEROUS,
     args: &[Arg::string("section").optional().multiple()],
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-    history: &[("7.0.0", "Takes several sections.")],
-    run: Run::Flow(info),
+    history: &[("7.0.0", "Accepts multiple sections.")],
+    run: Run::Manual(info),
     ..CommandSpec::DEFAULT
 };
 
 pub(super) static COMMANDS: &[&CommandSpec] = &[&INFO];
 
-/// A section: its name, whether it is shown when none is asked for, and what writes it.
+/// An INFO section. `is_default` sections are included when INFO has no arguments.
 struct Section {
     name: &'static str,
     is_default: bool,
-    write: fn(&mut Page<'_>),
+    write: fn(&mut InfoWriter<'_>),
 }
 
-const fn section(name: &'static str, is_default: bool, write: fn(&mut Page<'_>)) -> Section {
+const fn section(name: &'static str, is_default: bool, write: fn(&mut InfoWriter<'_>)) -> Section {
     Section { name, is_default, write }
 }
 
-/// In the order in which they are shown.
+/// All sections, in output order.
 static SECTIONS: &[Section] = &[
     section("server", true, sections::server),
     section("tls", false, sections::tls),
@@ -71,107 +71,115 @@ static SECTIONS: &[Section] = &[
     section("debug", false, stats::debug),
 ];
 
-/// Shown only to those who ask for it by name.
-const HIDDEN: &str = "debug";
+/// The section that is included only when requested by name.
+const HIDDEN_SECTION: &str = "debug";
 
-/// About what the default sections take.
-const PAGE_BYTES: usize = 8 * 1024;
+/// The approximate size of the default sections, in bytes.
+const REPLY_CAPACITY: usize = 8 * 1024;
 
-/// What is written, and what it is written from.
-struct Page<'a> {
+/// Builds the INFO text and holds the data that the sections report.
+struct InfoWriter<'a> {
     server: &'a Server,
-    /// By database; empty unless the keyspace section is asked for.
+    /// The key counts per database. Empty unless the keyspace section is requested.
     keys: &'a [KeyCount],
-    /// None unless the section about clients is asked for.
-    awaited_keys: AwaitedKeys,
+    /// Zero unless the clients or keyspace section is requested.
+    blocking_keys: BlockingKeys,
     now_ms: u64,
     text: String,
 }
 
-impl Page<'_> {
-    /// The line that begins a section.
-    fn title(&mut self, title: &str) {
+impl InfoWriter<'_> {
+    /// Writes a section header.
+    fn section(&mut self, title: &str) {
         if !self.text.is_empty() {
             self.text.push_str("\r\n");
         }
-        // Writing to a string does not fail, here and below.
+        // Writing to a `String` cannot fail.
         let _ = write!(self.text, "# {title}\r\n");
     }
 
-    fn line(&mut self, name: impl AsRef<str>, value: impl Display) {
+    fn field(&mut self, name: impl AsRef<str>, value: impl Display) {
         self.text.push_str(name.as_ref());
         let _ = write!(self.text, ":{value}\r\n");
     }
 }
 
-/// What has to be counted in the shards.
+/// The INFO values that must be collected from the shards.
 #[derive(Debug, Clone, Default)]
-pub struct Counts {
+pub struct KeyspaceCounts {
     keys: Vec<KeyCount>,
-    awaited_keys: AwaitedKeys,
+    blocking_keys: BlockingKeys,
 }
 
-impl Counts {
-    /// Adds what one shard has. Whoever does not hold all of them adds up what each had at its moment.
+impl KeyspaceCounts {
+    /// Adds the counts of one shard. The total is an atomic snapshot only if the caller holds all
+    /// shards throughout.
     pub fn add(&mut self, ks: &Keyspace<'_>, shard: usize) {
         let databases = ks.store.databases();
         self.keys.resize_with(usize::from(databases), KeyCount::default);
-        super::add_keys(&mut self.keys, ks, shard, 0..databases);
-        self.awaited_keys.add(ks, shard);
+        super::add_shard_counts(&mut self.keys, ks, shard, 0..databases);
+        self.blocking_keys.add(ks, shard);
     }
 }
 
-/// Writes sections for a thread that has no shards, with what was counted in them before.
-pub(crate) fn report(server: &Server, counts: &Counts, sections: &[&str]) -> String {
-    let Counts { keys, awaited_keys } = counts;
+/// Renders sections from previously collected counts, for a thread that cannot access the shards.
+pub(crate) fn render_sections(
+    server: &Server,
+    counts: &KeyspaceCounts,
+    sections: &[&str],
+) -> String {
+    let KeyspaceCounts { keys, blocking_keys } = counts;
     let (now_ms, text) = (unix_ms(), String::new());
-    let mut page = Page { server, keys, awaited_keys: *awaited_keys, now_ms, text };
+    let mut out = InfoWriter { server, keys, blocking_keys: *blocking_keys, now_ms, text };
     for section in SECTIONS.iter().filter(|section| sections.contains(&section.name)) {
-        (section.write)(&mut page);
+        (section.write)(&mut out);
     }
-    page.text
+    out.text
 }
 
-/// Which sections the arguments ask for.
-fn chosen(args: &Args<'_>) -> impl Fn(&Section) -> bool {
-    let words: Vec<Vec<u8>> = args.from(1).iter().map(<[u8]>::to_ascii_lowercase).collect();
-    let has = move |name: &str| words.iter().any(|word| word == name.as_bytes());
+/// Returns a predicate that accepts the sections requested by `args`.
+fn section_filter(args: &Args<'_>) -> impl Fn(&Section) -> bool {
+    let names: Vec<Vec<u8>> = args.from(1).iter().map(<[u8]>::to_ascii_lowercase).collect();
+    let has = move |name: &str| names.iter().any(|arg| arg == name.as_bytes());
     let everything = has("all") || has("everything");
     let default = args.len() == 1 || has("default");
     move |section| {
-        everything && section.name != HIDDEN || default && section.is_default || has(section.name)
+        everything && section.name != HIDDEN_SECTION
+            || default && section.is_default
+            || has(section.name)
     }
 }
 
-/// Counts what the sections ask for. Many clients send INFO whenever they connect, and there are up to a thousand
-/// shards: they are gone through once, and not at all for what nobody waits for.
-fn count(
-    flow: &mut Flow<'_>,
-    is_chosen: &impl Fn(&Section) -> bool,
-) -> Result<Counts, CommandError> {
-    let wants = |name| SECTIONS.iter().any(|section| section.name == name && is_chosen(section));
-    let mut counts = Counts::default();
+/// Collects the counts that the selected sections need. Many clients send INFO on every connect and
+/// there are up to 1,024 shards, so the shards are visited at most once. The clients section skips
+/// them if no client is blocked.
+fn collect_counts(
+    cx: &mut ManualCx<'_>,
+    is_selected: &impl Fn(&Section) -> bool,
+) -> Result<KeyspaceCounts, CommandError> {
+    let wants = |name| SECTIONS.iter().any(|section| section.name == name && is_selected(section));
+    let mut counts = KeyspaceCounts::default();
     if wants("keyspace") {
-        flow.with_names(|ks| {
+        cx.with_key_names(|ks| {
             (0..ks.store.shards.count()).for_each(|shard| counts.add(ks, shard));
         })?;
-    } else if wants("clients") && flow.server.clients.has(ClientFlags::BLOCKED) {
-        counts.awaited_keys = super::awaited_keys(flow)?;
+    } else if wants("clients") && cx.server.clients.any_has_flag(ClientFlags::BLOCKED) {
+        counts.blocking_keys = super::count_blocking_keys(cx)?;
     }
     Ok(counts)
 }
 
-fn info(flow: &mut Flow<'_>, args: &Args<'_>) -> CommandResult {
-    let is_chosen = chosen(args);
-    let Counts { keys, awaited_keys } = count(flow, &is_chosen)?;
-    let server = flow.server;
-    let now_ms = flow.now_ms;
-    let text = String::with_capacity(PAGE_BYTES);
-    let mut page = Page { server, keys: &keys, awaited_keys, now_ms, text };
-    for section in SECTIONS.iter().filter(|section| is_chosen(section)) {
-        (section.write)(&mut page);
+fn info(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let is_selected = section_filter(args);
+    let KeyspaceCounts { keys, blocking_keys } = collect_counts(cx, &is_selected)?;
+    let server = cx.server;
+    let now_ms = cx.now_ms;
+    let text = String::with_capacity(REPLY_CAPACITY);
+    let mut out = InfoWriter { server, keys: &keys, blocking_keys, now_ms, text };
+    for section in SECTIONS.iter().filter(|section| is_selected(section)) {
+        (section.write)(&mut out);
     }
-    let text = std::mem::take(&mut page.text);
-    flow.reply.verbatim("txt", text.as_bytes());
+    let text = std::mem::take(&mut out.text);
+    cx.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }

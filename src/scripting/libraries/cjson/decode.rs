@@ -1,9 +1,9 @@
-//! JSON text to Lua values.
+//! Decodes JSON into Lua values.
 
 use super::{Settings, settings};
-use crate::scripting::lua::{Frame, LuaResult, NESTING_MAX, NESTING_ROOM, Raised};
+use crate::scripting::lua::{Frame, LuaResult, NESTING_MAX, NESTING_STACK_SLOTS, Raised};
 
-/// Bytes of a text that are read in the time of a step.
+/// Parsing this many bytes is charged as one step.
 const BYTES_PER_STEP: usize = 16;
 
 pub(super) fn decode(frame: &mut Frame<'_>) -> LuaResult {
@@ -15,10 +15,10 @@ pub(super) fn decode(frame: &mut Frame<'_>) -> LuaResult {
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         return Err(frame.raise("JSON parser does not support UTF-16 or UTF-32"));
     }
-    let mut decoder = Decoder { text, at: 0, settings: settings(frame), scratch: Vec::new() };
-    let token = decoder.next();
+    let mut decoder = Decoder { text, position: 0, settings: settings(frame), scratch: Vec::new() };
+    let token = decoder.next_token();
     decoder.value(frame, token, 0)?;
-    let token = decoder.next();
+    let token = decoder.next_token();
     if token.kind != TokenKind::End {
         return Err(decoder.unexpected(frame, "the end", &token));
     }
@@ -31,7 +31,7 @@ enum TokenKind {
     ObjectEnd,
     ArrayBegin,
     ArrayEnd,
-    /// Its text is in the scratch buffer.
+    /// The decoded string is in the scratch buffer.
     String,
     Number(f64),
     Boolean(bool),
@@ -43,7 +43,7 @@ enum TokenKind {
 }
 
 impl TokenKind {
-    /// The name that errors use.
+    /// Returns the name used in error messages.
     fn name(self) -> &'static str {
         match self {
             TokenKind::ObjectBegin => "T_OBJ_BEGIN",
@@ -65,27 +65,27 @@ impl TokenKind {
 #[derive(Debug, Clone, Copy)]
 struct Token {
     kind: TokenKind,
-    /// Where it begins.
-    at: usize,
+    /// The byte offset at which the token starts.
+    offset: usize,
 }
 
 struct Decoder<'t> {
     text: &'t [u8],
-    at: usize,
+    position: usize,
     settings: Settings,
-    /// The string of the last string token.
+    /// The decoded contents of the last string token.
     scratch: Vec<u8>,
 }
 
 impl Decoder<'_> {
     fn unexpected(&self, frame: &Frame<'_>, expected: &str, found: &Token) -> Raised {
-        let (name, character) = (found.kind.name(), found.at + 1);
+        let (name, character) = (found.kind.name(), found.offset + 1);
         frame.raise(format!("Expected {expected} but found {name} at character {character}"))
     }
 
-    /// Pushes the value that begins with `token`.
+    /// Decodes the value that starts with `token` and pushes it.
     fn value(&mut self, frame: &mut Frame<'_>, token: Token, depth: i32) -> Result<(), Raised> {
-        frame.spend(1 + (self.at - token.at) / BYTES_PER_STEP)?;
+        frame.charge_steps(1 + (self.position - token.offset) / BYTES_PER_STEP)?;
         match token.kind {
             TokenKind::String => frame.push_bytes(&self.scratch),
             TokenKind::Number(number) => frame.push_number(number),
@@ -100,10 +100,10 @@ impl Decoder<'_> {
 
     fn check_depth(&self, frame: &Frame<'_>, depth: i32) -> Result<(), Raised> {
         let depth_max = self.settings.decode_max_depth.min(NESTING_MAX as i32);
-        if depth <= depth_max && frame.has_room(NESTING_ROOM) {
+        if depth <= depth_max && frame.check_stack(NESTING_STACK_SLOTS) {
             return Ok(());
         }
-        let at = self.at;
+        let at = self.position;
         Err(frame
             .raise(format!("Found too many nested data structures ({depth}) at character {at}")))
     }
@@ -111,7 +111,7 @@ impl Decoder<'_> {
     fn object(&mut self, frame: &mut Frame<'_>, depth: i32) -> Result<(), Raised> {
         self.check_depth(frame, depth)?;
         frame.push_table(0, 0);
-        let mut token = self.next();
+        let mut token = self.next_token();
         if token.kind == TokenKind::ObjectEnd {
             return Ok(());
         }
@@ -120,17 +120,17 @@ impl Decoder<'_> {
                 return Err(self.unexpected(frame, "object key string", &token));
             }
             frame.push_bytes(&self.scratch);
-            token = self.next();
+            token = self.next_token();
             if token.kind != TokenKind::Colon {
                 return Err(self.unexpected(frame, "colon", &token));
             }
-            token = self.next();
+            token = self.next_token();
             self.value(frame, token, depth)?;
             frame.raw_set(-3);
-            token = self.next();
+            token = self.next_token();
             match token.kind {
                 TokenKind::ObjectEnd => return Ok(()),
-                TokenKind::Comma => token = self.next(),
+                TokenKind::Comma => token = self.next_token(),
                 _ => return Err(self.unexpected(frame, "comma or object end", &token)),
             }
         }
@@ -139,7 +139,7 @@ impl Decoder<'_> {
     fn array(&mut self, frame: &mut Frame<'_>, depth: i32) -> Result<(), Raised> {
         self.check_depth(frame, depth)?;
         frame.push_table(0, 0);
-        let mut token = self.next();
+        let mut token = self.next_token();
         if token.kind == TokenKind::ArrayEnd {
             return Ok(());
         }
@@ -148,30 +148,31 @@ impl Decoder<'_> {
             self.value(frame, token, depth)?;
             len += 1;
             frame.raw_set_item(-2, len);
-            token = self.next();
+            token = self.next_token();
             match token.kind {
                 TokenKind::ArrayEnd => return Ok(()),
-                TokenKind::Comma => token = self.next(),
+                TokenKind::Comma => token = self.next_token(),
                 _ => return Err(self.unexpected(frame, "comma or array end", &token)),
             }
         }
     }
 
-    // Tokens ---------------------------------------------------------------------------------------
+    // Tokens
+    // ---------------------------------------------------------------------------------------
 
-    fn next(&mut self) -> Token {
-        while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
-            self.at += 1;
+    fn next_token(&mut self) -> Token {
+        while matches!(self.text.get(self.position), Some(b' ' | b'\t' | b'\n' | b'\r')) {
+            self.position += 1;
         }
-        let at = self.at;
+        let at = self.position;
         let kind = match self.text.get(at) {
             None | Some(0) => TokenKind::End,
-            Some(b'{') => self.single(TokenKind::ObjectBegin),
-            Some(b'}') => self.single(TokenKind::ObjectEnd),
-            Some(b'[') => self.single(TokenKind::ArrayBegin),
-            Some(b']') => self.single(TokenKind::ArrayEnd),
-            Some(b',') => self.single(TokenKind::Comma),
-            Some(b':') => self.single(TokenKind::Colon),
+            Some(b'{') => self.punctuation(TokenKind::ObjectBegin),
+            Some(b'}') => self.punctuation(TokenKind::ObjectEnd),
+            Some(b'[') => self.punctuation(TokenKind::ArrayBegin),
+            Some(b']') => self.punctuation(TokenKind::ArrayEnd),
+            Some(b',') => self.punctuation(TokenKind::Comma),
+            Some(b':') => self.punctuation(TokenKind::Colon),
             Some(b'"') => return self.string(),
             Some(b'-' | b'0'..=b'9') => {
                 if !self.settings.decode_invalid_numbers && self.is_invalid_number() {
@@ -180,25 +181,25 @@ impl Decoder<'_> {
                     self.number()
                 }
             }
-            Some(_) => self.word(),
+            Some(_) => self.literal(),
         };
-        Token { kind, at }
+        Token { kind, offset: at }
     }
 
-    fn single(&mut self, kind: TokenKind) -> TokenKind {
-        self.at += 1;
+    fn punctuation(&mut self, kind: TokenKind) -> TokenKind {
+        self.position += 1;
         kind
     }
 
-    fn word(&mut self) -> TokenKind {
-        let rest = &self.text[self.at..];
+    fn literal(&mut self) -> TokenKind {
+        let rest = &self.text[self.position..];
         for (word, kind) in [
             (&b"true"[..], TokenKind::Boolean(true)),
             (b"false", TokenKind::Boolean(false)),
             (b"null", TokenKind::Null),
         ] {
             if rest.starts_with(word) {
-                self.at += word.len();
+                self.position += word.len();
                 return kind;
             }
         }
@@ -208,9 +209,10 @@ impl Decoder<'_> {
         TokenKind::Error("invalid token")
     }
 
-    /// Whether a number begins here that JSON does not have: hexadecimal, with leading zeros, not finite.
+    /// Returns `true` if the input continues with a number that is not valid JSON: one with a plus
+    /// sign or leading zeros, or a hexadecimal or non-finite one.
     fn is_invalid_number(&self) -> bool {
-        let rest = &self.text[self.at..];
+        let rest = &self.text[self.position..];
         if rest.first() == Some(&b'+') {
             return true;
         }
@@ -222,11 +224,11 @@ impl Decoder<'_> {
         }
     }
 
-    /// A number as C's `strtod` reads it.
+    /// Parses a number like C's `strtod`.
     fn number(&mut self) -> TokenKind {
-        match parse_number(&self.text[self.at..]) {
+        match parse_number(&self.text[self.position..]) {
             Some((number, len)) => {
-                self.at += len;
+                self.position += len;
                 TokenKind::Number(number)
             }
             None => TokenKind::Error("invalid number"),
@@ -234,37 +236,37 @@ impl Decoder<'_> {
     }
 
     fn string(&mut self) -> Token {
-        let start = self.at;
-        self.at += 1;
+        let start = self.position;
+        self.position += 1;
         self.scratch.clear();
         loop {
-            let plain = &self.text[self.at..];
+            let plain = &self.text[self.position..];
             let plain_len = memchr::memchr3(b'"', b'\\', 0, plain).unwrap_or(plain.len());
             self.scratch.extend_from_slice(&plain[..plain_len]);
-            self.at += plain_len;
-            match self.text.get(self.at) {
+            self.position += plain_len;
+            match self.text.get(self.position) {
                 Some(b'"') => {
-                    self.at += 1;
-                    return Token { kind: TokenKind::String, at: start };
+                    self.position += 1;
+                    return Token { kind: TokenKind::String, offset: start };
                 }
                 Some(b'\\') => {
                     if let Err(message) = self.escape() {
-                        return Token { kind: TokenKind::Error(message), at: self.at };
+                        return Token { kind: TokenKind::Error(message), offset: self.position };
                     }
                 }
                 _ => {
                     return Token {
                         kind: TokenKind::Error("unexpected end of string"),
-                        at: self.at,
+                        offset: self.position,
                     };
                 }
             }
         }
     }
 
-    /// Decodes the escape that begins here.
+    /// Decodes the escape sequence at the current position.
     fn escape(&mut self) -> Result<(), &'static str> {
-        let byte = match self.text.get(self.at + 1) {
+        let byte = match self.text.get(self.position + 1) {
             Some(&byte @ (b'"' | b'\\' | b'/')) => byte,
             Some(b'b') => 0x08,
             Some(b't') => b'\t',
@@ -275,21 +277,21 @@ impl Decoder<'_> {
             _ => return Err("invalid escape code"),
         };
         self.scratch.push(byte);
-        self.at += 2;
+        self.position += 2;
         Ok(())
     }
 
     fn unicode_escape(&mut self) -> Result<(), &'static str> {
         const INVALID: &str = "invalid unicode escape code";
-        let mut code = self.hex_digits(self.at + 2).ok_or(INVALID)?;
+        let mut code = self.hex_digits(self.position + 2).ok_or(INVALID)?;
         let mut len = 6;
         match code {
             0xd800..0xdc00 => {
                 let second = self
                     .text
-                    .get(self.at + 6..)
+                    .get(self.position + 6..)
                     .filter(|rest| rest.starts_with(b"\\u"))
-                    .and_then(|_| self.hex_digits(self.at + 8))
+                    .and_then(|_| self.hex_digits(self.position + 8))
                     .filter(|second| (0xdc00..0xe000).contains(second))
                     .ok_or(INVALID)?;
                 code = 0x1_0000 + ((code & 0x3ff) << 10 | (second & 0x3ff));
@@ -300,7 +302,7 @@ impl Decoder<'_> {
         }
         let character = char::from_u32(code).ok_or(INVALID)?;
         self.scratch.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-        self.at += len;
+        self.position += len;
         Ok(())
     }
 
@@ -314,7 +316,7 @@ fn starts_with_ignoring_case(text: &[u8], word: &[u8]) -> bool {
     text.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
 }
 
-/// The longest number that `text` begins with, and its length.
+/// Parses the longest number at the start of `text`. Returns it with its length in bytes.
 fn parse_number(text: &[u8]) -> Option<(f64, usize)> {
     let negative = text.first() == Some(&b'-');
     let sign_len = usize::from(matches!(text.first(), Some(b'-' | b'+')));
@@ -336,14 +338,14 @@ fn parse_number(text: &[u8]) -> Option<(f64, usize)> {
 fn parse_decimal(text: &[u8]) -> Option<(f64, usize)> {
     let digits_from =
         |at: usize| text[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let whole = digits_from(0);
-    let mut len = whole;
+    let integer_digits = digits_from(0);
+    let mut len = integer_digits;
     let mut fraction = 0;
     if text.get(len) == Some(&b'.') {
         fraction = digits_from(len + 1);
         len += 1 + fraction;
     }
-    if whole + fraction == 0 {
+    if integer_digits + fraction == 0 {
         return None;
     }
     if matches!(text.get(len), Some(b'e' | b'E')) {
@@ -357,7 +359,7 @@ fn parse_decimal(text: &[u8]) -> Option<(f64, usize)> {
     Some((number, len))
 }
 
-/// `0x`, digits with an optional point, an optional binary exponent.
+/// Parses `0x`, hexadecimal digits with an optional point, and an optional binary exponent.
 fn parse_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     if !starts_with_ignoring_case(text, b"0x") {
         return None;
@@ -378,7 +380,7 @@ fn parse_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
         len += 1;
     }
     if digit_count == 0 {
-        return Some((0.0, 1)); // only the zero is a number
+        return Some((0.0, 1)); // Only the leading `0` is a number.
     }
     if matches!(text.get(len), Some(b'p' | b'P')) {
         let sign = usize::from(matches!(text.get(len + 1), Some(b'-' | b'+')));

@@ -1,10 +1,10 @@
-//! Lua values to JSON text.
+//! Encodes Lua values as JSON.
 
 use super::{InvalidNumbers, Settings, settings};
-use crate::scripting::lua::{Frame, Kind, LuaResult, NESTING_MAX, NESTING_ROOM, Raised};
+use crate::scripting::lua::{Frame, LuaResult, LuaType, NESTING_MAX, NESTING_STACK_SLOTS, Raised};
 use crate::scripting::number;
 
-/// Bytes of a text that are written in the time of a step.
+/// Encoding this many bytes is charged as one step.
 const BYTES_PER_STEP: usize = 16;
 
 pub(super) fn encode(frame: &mut Frame<'_>) -> LuaResult {
@@ -27,23 +27,23 @@ struct Encoder {
 impl Encoder {
     /// Appends the value on top of the stack.
     fn value(&mut self, frame: &mut Frame<'_>, depth: i32) -> Result<(), Raised> {
-        frame.spend(1)?;
+        frame.charge_steps(1)?;
         match frame.kind(-1) {
-            Kind::String => {
+            LuaType::String => {
                 let text = frame.bytes(-1).unwrap_or_default();
-                self.text(text);
-                frame.spend(text.len() / BYTES_PER_STEP)?;
+                self.string(text);
+                frame.charge_steps(text.len() / BYTES_PER_STEP)?;
             }
-            Kind::Number => self.number(frame)?,
-            Kind::Boolean => {
+            LuaType::Number => self.number(frame)?,
+            LuaType::Boolean => {
                 self.out.extend_from_slice(if frame.boolean(-1) { b"true" } else { b"false" });
             }
-            Kind::Table => self.table(frame, depth + 1)?,
-            Kind::Nil => self.out.extend_from_slice(b"null"),
-            Kind::LightUserdata if frame.light_userdata(-1) == Some(0) => {
+            LuaType::Table => self.table(frame, depth + 1)?,
+            LuaType::Nil => self.out.extend_from_slice(b"null"),
+            LuaType::LightUserdata if frame.light_userdata(-1) == Some(0) => {
                 self.out.extend_from_slice(b"null");
             }
-            _ => return Err(refuse(frame, "type not supported")),
+            _ => return Err(encode_error(frame, "type not supported")),
         }
         Ok(())
     }
@@ -51,14 +51,14 @@ impl Encoder {
     fn number(&mut self, frame: &Frame<'_>) -> Result<(), Raised> {
         let number = frame.number(-1).unwrap_or_default();
         match self.settings.encode_invalid_numbers {
-            InvalidNumbers::Refused if !number.is_finite() => {
-                return Err(refuse(frame, "must not be NaN or Inf"));
+            InvalidNumbers::Error if !number.is_finite() => {
+                return Err(encode_error(frame, "must not be NaN or Inf"));
             }
-            InvalidNumbers::Written if number.is_nan() => self.out.extend_from_slice(b"nan"),
+            InvalidNumbers::Allow if number.is_nan() => self.out.extend_from_slice(b"nan"),
             InvalidNumbers::Null if !number.is_finite() => self.out.extend_from_slice(b"null"),
             _ => {
                 let precision = self.settings.encode_precision as usize;
-                number::push_general(&mut self.out, number, precision);
+                number::format_general(&mut self.out, number, precision);
             }
         }
         Ok(())
@@ -66,7 +66,7 @@ impl Encoder {
 
     fn table(&mut self, frame: &mut Frame<'_>, depth: i32) -> Result<(), Raised> {
         let depth_max = self.settings.encode_max_depth.min(NESTING_MAX as i32);
-        if depth > depth_max || !frame.has_room(NESTING_ROOM) {
+        if depth > depth_max || !frame.check_stack(NESTING_STACK_SLOTS) {
             return Err(frame.raise(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         match self.array_len(frame)? {
@@ -75,15 +75,15 @@ impl Encoder {
         }
     }
 
-    /// The length of the table on top if it is to be an array: not empty, keys positive integers, and not
-    /// too sparse.
+    /// Returns the length of the table on top if it should be encoded as an array: it is not empty,
+    /// has only positive integer keys and is not too sparse.
     fn array_len(&self, frame: &mut Frame<'_>) -> Result<Option<i32>, Raised> {
         let (mut largest, mut count) = (0.0_f64, 0.0_f64);
         frame.push_nil();
         while frame.next(-2) {
-            frame.spend(1)?;
+            frame.charge_steps(1)?;
             frame.pop(1);
-            let key = (frame.kind(-1) == Kind::Number).then(|| frame.number(-1)).flatten();
+            let key = (frame.kind(-1) == LuaType::Number).then(|| frame.number(-1)).flatten();
             match key {
                 Some(key) if key >= 1.0 && key.floor() == key => {
                     largest = largest.max(key);
@@ -101,7 +101,7 @@ impl Encoder {
             && largest > f64::from(sparse.safe)
         {
             if !sparse.convert {
-                return Err(refuse(frame, "excessively sparse array"));
+                return Err(encode_error(frame, "excessively sparse array"));
             }
             return Ok(None);
         }
@@ -131,8 +131,8 @@ impl Encoder {
                 self.out.push(b',');
             }
             match frame.kind(-2) {
-                Kind::String => self.text(frame.bytes(-2).unwrap_or_default()),
-                Kind::Number => {
+                LuaType::String => self.string(frame.bytes(-2).unwrap_or_default()),
+                LuaType::Number => {
                     self.out.push(b'"');
                     frame.push_copy(-2);
                     self.number(frame)?;
@@ -141,7 +141,7 @@ impl Encoder {
                 }
                 _ => {
                     frame.push_copy(-2);
-                    return Err(refuse(frame, "table key must be a number or string"));
+                    return Err(encode_error(frame, "table key must be a number or string"));
                 }
             }
             self.out.push(b':');
@@ -152,10 +152,10 @@ impl Encoder {
         Ok(())
     }
 
-    fn text(&mut self, text: &[u8]) {
+    fn string(&mut self, text: &[u8]) {
         self.out.push(b'"');
-        let mut plain_from = 0;
-        for (at, &byte) in text.iter().enumerate() {
+        let mut unescaped_start = 0;
+        for (index, &byte) in text.iter().enumerate() {
             let escape: &[u8] = match byte {
                 b'"' => b"\\\"",
                 b'\\' => b"\\\\",
@@ -168,8 +168,8 @@ impl Encoder {
                 0..0x20 | 0x7f => b"",
                 _ => continue,
             };
-            self.out.extend_from_slice(&text[plain_from..at]);
-            plain_from = at + 1;
+            self.out.extend_from_slice(&text[unescaped_start..index]);
+            unescaped_start = index + 1;
             if escape.is_empty() {
                 let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
                 self.out.extend_from_slice(b"\\u00");
@@ -178,13 +178,13 @@ impl Encoder {
                 self.out.extend_from_slice(escape);
             }
         }
-        self.out.extend_from_slice(&text[plain_from..]);
+        self.out.extend_from_slice(&text[unescaped_start..]);
         self.out.push(b'"');
     }
 }
 
-/// The error about the value on top of the stack.
-fn refuse(frame: &Frame<'_>, reason: &str) -> Raised {
+/// Raises an error about the value on top of the stack.
+fn encode_error(frame: &Frame<'_>, reason: &str) -> Raised {
     let kind = frame.kind(-1).name();
     frame.raise(format!("Cannot serialise {kind}: {reason}"))
 }

@@ -1,15 +1,15 @@
-//! `cjson`: JSON, after Mark Pulford's lua-cjson 2.1.0.
+//! `cjson`: JSON, compatible with Mark Pulford's lua-cjson 2.1.0.
 //!
-//! JSON's null is the light userdata `cjson.null`. Settings belong to the module table that
-//! `cjson.new` makes, and, as in Valkey, outlive a script.
+//! JSON's null is the light userdata `cjson.null`. Each module table, including those from
+//! `cjson.new`, has its own settings. As in Valkey, they persist after a script ends.
 
 mod decode;
 mod encode;
 
-use super::super::lua::{Frame, Kind, LuaResult, Raised};
+use super::super::lua::{Frame, LuaResult, LuaType, Raised};
 use super::super::sandbox::{add_function, add_library};
 
-/// What a module table is set to.
+/// The settings of one module table.
 #[derive(Debug, Clone, Copy)]
 struct Settings {
     encode_max_depth: i32,
@@ -17,27 +17,28 @@ struct Settings {
     /// Significant digits.
     encode_precision: i32,
     encode_keep_buffer: bool,
-    sparse: Sparse,
+    sparse: SparseArraySettings,
     decode_max_depth: i32,
     decode_invalid_numbers: bool,
 }
 
-/// When a table with gaps counts as an array.
+/// Determines when a table with gaps is too sparse to be encoded as an array.
 #[derive(Debug, Clone, Copy)]
-struct Sparse {
-    /// Too sparse a table becomes an object instead of an error.
+struct SparseArraySettings {
+    /// Encode an excessively sparse array as an object instead of failing.
     convert: bool,
-    /// Too sparse: the largest index is above this many times the number of items (0: never) ...
+    /// An array is excessively sparse if its largest index exceeds `safe` and this multiple of its
+    /// element count. 0 disables the check.
     ratio: i32,
-    /// ... and above this.
+    /// An array whose largest index is at most this is never excessively sparse.
     safe: i32,
 }
 
-/// How NaN and infinities are written.
+/// How NaN and infinities are encoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InvalidNumbers {
-    Refused,
-    Written,
+    Error,
+    Allow,
     Null,
 }
 
@@ -45,10 +46,10 @@ impl Default for Settings {
     fn default() -> Settings {
         Settings {
             encode_max_depth: 1000,
-            encode_invalid_numbers: InvalidNumbers::Refused,
+            encode_invalid_numbers: InvalidNumbers::Error,
             encode_precision: 14,
             encode_keep_buffer: true,
-            sparse: Sparse { convert: false, ratio: 2, safe: 10 },
+            sparse: SparseArraySettings { convert: false, ratio: 2, safe: 10 },
             decode_max_depth: 1000,
             decode_invalid_numbers: true,
         }
@@ -56,14 +57,14 @@ impl Default for Settings {
 }
 
 /// Adds the library to the globals on top of the stack.
-pub(in crate::scripting) fn add_to(frame: &mut Frame<'_>) {
+pub(in crate::scripting) fn register(frame: &mut Frame<'_>) {
     push_module(frame);
     add_library(frame, &["cjson"]);
 }
 
 fn push_module(frame: &mut Frame<'_>) {
     frame.push_table(0, 16);
-    frame.push_data(Settings::default());
+    frame.push_userdata(Settings::default());
     add_with_settings(frame, "encode", encode::encode);
     add_with_settings(frame, "decode", decode::decode);
     add_with_settings(frame, "encode_sparse_array", encode_sparse_array);
@@ -86,7 +87,7 @@ fn push_module(frame: &mut Frame<'_>) {
     frame.raw_set_field(-2, b"_VERSION");
 }
 
-/// Adds a function that shares the settings on top of the stack to the table below them.
+/// Adds a function to the module table, with the settings on top of the stack as its upvalue.
 fn add_with_settings<F>(frame: &mut Frame<'_>, name: &str, function: F)
 where
     F: Fn(&mut Frame<'_>) -> LuaResult + Copy + 'static,
@@ -100,7 +101,7 @@ fn settings(frame: &Frame<'_>) -> Settings {
     frame.upvalue::<Settings>(1).get()
 }
 
-fn change(frame: &Frame<'_>, edit: impl FnOnce(&mut Settings)) {
+fn update_settings(frame: &Frame<'_>, edit: impl FnOnce(&mut Settings)) {
     let cell = frame.upvalue::<Settings>(1);
     let mut settings = cell.get();
     edit(&mut settings);
@@ -109,14 +110,14 @@ fn change(frame: &Frame<'_>, edit: impl FnOnce(&mut Settings)) {
 
 // Settings ----------------------------------------------------------------------------------------
 
-fn at_most(frame: &Frame<'_>, count: usize) -> Result<(), Raised> {
+fn check_max_args(frame: &Frame<'_>, count: usize) -> Result<(), Raised> {
     if frame.arg_count() <= count {
         return Ok(());
     }
     Err(frame.arg_error(count + 1, "found too many arguments"))
 }
 
-/// Argument `n`, if given, as an integer within bounds.
+/// Returns the optional argument `n` as an integer between `min` and `max`.
 fn integer_option(frame: &Frame<'_>, n: usize, min: i32, max: i32) -> Result<Option<i32>, Raised> {
     if frame.is_nil_or_none(n as i32) {
         return Ok(None);
@@ -128,18 +129,19 @@ fn integer_option(frame: &Frame<'_>, n: usize, min: i32, max: i32) -> Result<Opt
     Err(frame.arg_error(1, &format!("expected integer between {min} and {max}")))
 }
 
-/// Argument `n`, if given, as the position of a word in `words`; booleans stand for the first two.
-fn word_option(frame: &Frame<'_>, n: usize, words: &[&str]) -> Result<Option<usize>, Raised> {
+/// Returns the index in `choices` of the optional argument `n`. `false` and `true` select the first
+/// two.
+fn enum_option(frame: &Frame<'_>, n: usize, choices: &[&str]) -> Result<Option<usize>, Raised> {
     match frame.kind(n as i32) {
-        Kind::None | Kind::Nil => Ok(None),
-        Kind::Boolean => Ok(Some(frame.boolean(n as i32).into())),
+        LuaType::None | LuaType::Nil => Ok(None),
+        LuaType::Boolean => Ok(Some(frame.boolean(n as i32).into())),
         _ => {
-            let word = frame.check_bytes(n)?;
-            match words.iter().position(|known| known.as_bytes() == word) {
+            let name = frame.check_bytes(n)?;
+            match choices.iter().position(|known| known.as_bytes() == name) {
                 Some(position) => Ok(Some(position)),
                 None => {
-                    let word = String::from_utf8_lossy(word);
-                    Err(frame.arg_error(n, &format!("invalid option '{word}'")))
+                    let name = String::from_utf8_lossy(name);
+                    Err(frame.arg_error(n, &format!("invalid option '{name}'")))
                 }
             }
         }
@@ -149,81 +151,81 @@ fn word_option(frame: &Frame<'_>, n: usize, words: &[&str]) -> Result<Option<usi
 const OFF_ON: &[&str] = &["off", "on"];
 
 fn encode_sparse_array(frame: &mut Frame<'_>) -> LuaResult {
-    at_most(frame, 3)?;
-    if let Some(convert) = word_option(frame, 1, OFF_ON)? {
-        change(frame, |settings| settings.sparse.convert = convert == 1);
+    check_max_args(frame, 3)?;
+    if let Some(convert) = enum_option(frame, 1, OFF_ON)? {
+        update_settings(frame, |settings| settings.sparse.convert = convert == 1);
     }
     frame.push_boolean(settings(frame).sparse.convert);
     if let Some(ratio) = integer_option(frame, 2, 0, i32::MAX)? {
-        change(frame, |settings| settings.sparse.ratio = ratio);
+        update_settings(frame, |settings| settings.sparse.ratio = ratio);
     }
     frame.push_number(settings(frame).sparse.ratio.into());
     if let Some(safe) = integer_option(frame, 3, 0, i32::MAX)? {
-        change(frame, |settings| settings.sparse.safe = safe);
+        update_settings(frame, |settings| settings.sparse.safe = safe);
     }
     frame.push_number(settings(frame).sparse.safe.into());
     Ok(3)
 }
 
 fn encode_max_depth(frame: &mut Frame<'_>) -> LuaResult {
-    at_most(frame, 1)?;
+    check_max_args(frame, 1)?;
     if let Some(depth) = integer_option(frame, 1, 1, i32::MAX)? {
-        change(frame, |settings| settings.encode_max_depth = depth);
+        update_settings(frame, |settings| settings.encode_max_depth = depth);
     }
     frame.push_number(settings(frame).encode_max_depth.into());
     Ok(1)
 }
 
 fn decode_max_depth(frame: &mut Frame<'_>) -> LuaResult {
-    at_most(frame, 1)?;
+    check_max_args(frame, 1)?;
     if let Some(depth) = integer_option(frame, 1, 1, i32::MAX)? {
-        change(frame, |settings| settings.decode_max_depth = depth);
+        update_settings(frame, |settings| settings.decode_max_depth = depth);
     }
     frame.push_number(settings(frame).decode_max_depth.into());
     Ok(1)
 }
 
 fn encode_number_precision(frame: &mut Frame<'_>) -> LuaResult {
-    at_most(frame, 1)?;
+    check_max_args(frame, 1)?;
     if let Some(digits) = integer_option(frame, 1, 1, 14)? {
-        change(frame, |settings| settings.encode_precision = digits);
+        update_settings(frame, |settings| settings.encode_precision = digits);
     }
     frame.push_number(settings(frame).encode_precision.into());
     Ok(1)
 }
 
-/// Accepted and remembered; the buffer here is never kept by a module.
+/// The setting is stored for compatibility but has no effect.
 fn encode_keep_buffer(frame: &mut Frame<'_>) -> LuaResult {
-    at_most(frame, 1)?;
-    if let Some(keep) = word_option(frame, 1, OFF_ON)? {
-        change(frame, |settings| settings.encode_keep_buffer = keep == 1);
+    check_max_args(frame, 1)?;
+    if let Some(keep) = enum_option(frame, 1, OFF_ON)? {
+        update_settings(frame, |settings| settings.encode_keep_buffer = keep == 1);
     }
     frame.push_boolean(settings(frame).encode_keep_buffer);
     Ok(1)
 }
 
 fn encode_invalid_numbers(frame: &mut Frame<'_>) -> LuaResult {
-    at_most(frame, 1)?;
-    if let Some(choice) = word_option(frame, 1, &["off", "on", "null"])? {
+    check_max_args(frame, 1)?;
+    if let Some(choice) = enum_option(frame, 1, &["off", "on", "null"])? {
         let choice = match choice {
-            0 => InvalidNumbers::Refused,
-            1 => InvalidNumbers::Written,
+            0 => InvalidNumbers::Error,
+            1 => InvalidNumbers::Allow,
             _ => InvalidNumbers::Null,
         };
-        change(frame, |settings| settings.encode_invalid_numbers = choice);
+        update_settings(frame, |settings| settings.encode_invalid_numbers = choice);
     }
     match settings(frame).encode_invalid_numbers {
-        InvalidNumbers::Refused => frame.push_boolean(false),
-        InvalidNumbers::Written => frame.push_boolean(true),
+        InvalidNumbers::Error => frame.push_boolean(false),
+        InvalidNumbers::Allow => frame.push_boolean(true),
         InvalidNumbers::Null => frame.push_bytes(b"null"),
     }
     Ok(1)
 }
 
 fn decode_invalid_numbers(frame: &mut Frame<'_>) -> LuaResult {
-    at_most(frame, 1)?;
-    if let Some(allow) = word_option(frame, 1, OFF_ON)? {
-        change(frame, |settings| settings.decode_invalid_numbers = allow == 1);
+    check_max_args(frame, 1)?;
+    if let Some(allow) = enum_option(frame, 1, OFF_ON)? {
+        update_settings(frame, |settings| settings.decode_invalid_numbers = allow == 1);
     }
     frame.push_boolean(settings(frame).decode_invalid_numbers);
     Ok(1)

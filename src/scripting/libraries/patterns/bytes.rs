@@ -1,4 +1,4 @@
-//! Sets of bytes: what `%a`, `[a-z]` and their like stand for.
+//! Byte sets for character classes such as `%a` and `[a-z]`.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ByteSet([u64; 4]);
@@ -6,7 +6,7 @@ pub(super) struct ByteSet([u64; 4]);
 impl ByteSet {
     pub(super) const EMPTY: ByteSet = ByteSet([0; 4]);
 
-    /// All bytes from `first` to `last`, both included; none if they are the wrong way round.
+    /// Returns the inclusive range from `first` to `last`, which is empty if `first > last`.
     pub(super) const fn range(first: u8, last: u8) -> ByteSet {
         ByteSet::below(last as u32 + 1).and(ByteSet::below(first as u32).complement())
     }
@@ -37,7 +37,7 @@ impl ByteSet {
     }
 
     pub(super) fn insert(&mut self, byte: u8) {
-        // All words, so that they stay in registers: a set is mostly copied next.
+        // Update all words so that they stay in registers: the set is usually copied next.
         for (n, word) in self.0.iter_mut().enumerate() {
             *word |= u64::from(n == usize::from(byte >> 6)) << (byte & 63);
         }
@@ -59,7 +59,7 @@ const SPACE: ByteSet = ByteSet::range(b'\t', b'\r').or(ByteSet::range(b' ', b' '
 const CONTROL: ByteSet = ByteSet::range(0, 31).or(ByteSet::range(127, 127));
 const PUNCTUATION: ByteSet = ByteSet::range(b'!', b'~').and(ALPHANUMERIC.complement());
 
-/// The class that a letter after `%` names; the capital names its complement.
+/// Returns the class for a letter after `%`. An uppercase letter selects the complement.
 pub(super) fn class(letter: u8) -> Option<ByteSet> {
     let class = match letter.to_ascii_lowercase() {
         b'a' => LETTERS,

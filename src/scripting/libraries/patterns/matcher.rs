@@ -1,50 +1,50 @@
-//! One pattern against one text.
+//! A backtracking matcher for Lua patterns.
 //!
-//! The matcher goes through the pattern item by item. Where an item could have matched otherwise it leaves
-//! a [`Choice`], and it comes back to the last one when it gets stuck. Choices are on a stack of its
-//! own, at most one for each item of the pattern, so no text is too long for the thread's.
+//! The matcher processes the pattern item by item. Where an item has alternatives it pushes a
+//! [`Backtrack`] entry, and it resumes from the last entry after a mismatch. The entries are on an
+//! explicit stack, at most one per pattern item, so no input can overflow the thread's stack.
 //!
-//! Trying all choices can take longer than anybody lives. So it counts what it does, and asks now and
-//! then whether the script may go on, as Lua itself does between its instructions.
+//! Backtracking can take exponential time. The matcher therefore counts its steps and periodically
+//! lets the host suspend or stop the script, like the instruction hook.
 //!
-//! A malformed pattern is an error only once the matcher gets to the fault.
+//! A malformed pattern is an error only once the matcher reaches the invalid item.
 
 use smallvec::SmallVec;
 
 use super::bytes::{ByteSet, class};
 use crate::scripting::lua::{Frame, Raised};
 
-/// How many captures a pattern may have.
+/// Maximum number of captures in a pattern.
 const CAPTURES_MAX: usize = 32;
 
-/// How many choices may be open, hence how many items of a pattern may leave one. The thread's stack ends
-/// Lua's own matcher before.
-const CHOICES_MAX: usize = 1 << 18;
+/// Maximum depth of the backtrack stack. Lua's own matcher overflows the thread's stack before it
+/// reaches this depth.
+const BACKTRACK_DEPTH_MAX: usize = 1 << 18;
 
-/// The matcher tells what it did after so many steps.
-const STEPS_TOLD: usize = 200;
+/// Steps are reported to the frame in batches of this size.
+const STEPS_PER_REPORT: usize = 200;
 
-/// Bytes that are passed over in the time of a step, where one test decides for each.
+/// Scanning this many bytes, with one test each, is charged as one step.
 const BYTES_PER_STEP: usize = 4;
 
-/// Places where a repetition might end that are looked at in a row.
-const PLACES_MAX: usize = STEPS_TOLD * BYTES_PER_STEP;
+/// Maximum number of bytes that are scanned before steps are counted.
+const SCAN_BYTES_MAX: usize = STEPS_PER_REPORT * BYTES_PER_STEP;
 
-/// Places where a match might begin that are tried before it is worth while to look for a likely one.
-const PLACES_TRIED: usize = 3;
+/// Number of start offsets that are tried before skipping ahead to likely ones is worthwhile.
+const ATTEMPTS_BEFORE_SKIP: usize = 3;
 
-/// Bytes that are compared with others in the time of a step.
+/// Comparing this many bytes is charged as one step.
 const BYTES_COMPARED_PER_STEP: usize = 64;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pattern<'l> {
     items: &'l [u8],
-    /// It matches at the place where the search begins or not at all.
+    /// The pattern can match only at the start offset of the search.
     pub(super) is_anchored: bool,
 }
 
 impl<'l> Pattern<'l> {
-    /// A pattern that `^` may anchor.
+    /// Creates a pattern in which a leading `^` is an anchor.
     pub(super) fn new(text: &'l [u8]) -> Pattern<'l> {
         match text.strip_prefix(b"^") {
             Some(rest) => Pattern { is_anchored: true, ..Pattern::unanchored(rest) },
@@ -52,36 +52,36 @@ impl<'l> Pattern<'l> {
         }
     }
 
-    /// A pattern in which a leading `^` stands for itself.
+    /// Creates a pattern in which a leading `^` is a literal.
     pub(super) fn unanchored(text: &'l [u8]) -> Pattern<'l> {
-        // It is a C string to the original.
-        Pattern { items: crate::scripting::errors::until_zero(text), is_anchored: false }
+        // The original treats the pattern as a C string.
+        Pattern { items: crate::scripting::errors::until_nul(text), is_anchored: false }
     }
 }
 
-/// Whether a pattern with this byte can be more than a text to look for.
+/// Returns `true` if this byte prevents a pattern from being a plain substring search.
 pub(super) fn is_special(byte: u8) -> bool {
     matches!(byte, b'^' | b'$' | b'*' | b'+' | b'?' | b'.' | b'(' | b'[' | b'%' | b'-')
 }
 
-/// A part of the text in parentheses, from its first byte.
+/// The state of a capture, as offsets into the subject.
 #[derive(Debug, Clone, Copy)]
 enum Capture {
-    /// The closing parenthesis has not come yet.
+    /// The closing parenthesis has not been reached yet.
     Open(usize),
     Closed(usize, usize),
-    /// `()`: only the place counts.
+    /// `()`: a position capture.
     Position(usize),
 }
 
-/// What a capture is to the script.
+/// The value of a capture, as returned to the script.
 pub(super) enum Captured<'l> {
     Text(&'l [u8]),
-    /// Counted from 1.
+    /// One-based.
     Position(usize),
 }
 
-/// A match: where it is, and what it captured.
+/// The span and the captures of a match.
 pub(super) struct Match<'l> {
     subject: &'l [u8],
     pub(super) start: usize,
@@ -94,17 +94,17 @@ impl<'l> Match<'l> {
         &self.subject[self.start..self.end]
     }
 
-    /// Where the next match may begin: an empty one is not found twice.
+    /// Returns the offset for the next search, which advances past an empty match.
     pub(super) fn next_start(&self) -> usize {
         self.end + usize::from(self.end == self.start)
     }
 
-    /// How many captures the pattern has.
+    /// Returns the number of captures in the pattern.
     pub(super) fn capture_count(&self) -> usize {
         self.captures.len()
     }
 
-    /// Capture `n`, counted from 0. Without any, the first is the whole match.
+    /// Returns the zero-based capture `n`. If the pattern has none, capture 0 is the whole match.
     pub(super) fn capture(&self, frame: &Frame<'_>, n: usize) -> Result<Captured<'l>, Raised> {
         match self.captures.get(n) {
             Some(&Capture::Closed(start, end)) => Ok(Captured::Text(&self.subject[start..end])),
@@ -116,7 +116,7 @@ impl<'l> Match<'l> {
     }
 }
 
-/// The first match that begins at `from` or later.
+/// Returns the first match that starts at or after `from`.
 pub(super) fn search<'s>(
     frame: &Frame<'_>,
     subject: &'s [u8],
@@ -129,86 +129,86 @@ pub(super) fn search<'s>(
         subject,
         pattern: pattern.items,
         captures: SmallVec::new(),
-        choices: SmallVec::new(),
+        backtrack_stack: SmallVec::new(),
         last_set: None,
     };
-    let (mut start, mut lead) = (from, None);
+    let (mut start, mut first_class) = (from, None);
     while start <= subject.len() {
         if let Some(end) = matcher.match_at(start)? {
-            frame.spend(matcher.steps)?;
+            frame.charge_steps(matcher.steps)?;
             return Ok(Some(Match { subject, start, end, captures: matcher.captures }));
         }
         if pattern.is_anchored || start == subject.len() {
             break;
         }
-        if start < from + PLACES_TRIED {
+        if start < from + ATTEMPTS_BEFORE_SKIP {
             start += 1;
             continue;
         }
-        let lead = match lead {
-            Some(lead) => lead,
-            None => *lead.insert(matcher.lead()?),
+        let first_class = match first_class {
+            Some(first_class) => first_class,
+            None => *first_class.insert(matcher.first_byte_class()?),
         };
-        start = match lead {
-            None | Some(One::Any) => start + 1,
-            Some(One::Byte(byte)) => match memchr::memchr(byte, &subject[start + 1..]) {
+        start = match first_class {
+            None | Some(ByteClass::Any) => start + 1,
+            Some(ByteClass::Byte(byte)) => match memchr::memchr(byte, &subject[start + 1..]) {
                 Some(skipped) => start + 1 + skipped,
                 None => break,
             },
-            Some(one) => matcher.pass_while(start + 1, |byte| !one.accepts(byte))?,
+            Some(byte_class) => matcher.skip_while(start + 1, |byte| !byte_class.accepts(byte))?,
         };
     }
-    frame.spend(matcher.steps)?;
+    frame.charge_steps(matcher.steps)?;
     Ok(None)
 }
 
-/// An item that matches one byte.
+/// A pattern item that matches one byte.
 #[derive(Debug, Clone, Copy)]
-enum One {
+enum ByteClass {
     Any,
     Byte(u8),
-    /// `[^x]`, by which most texts are split.
+    /// `[^x]`, a special case because it is commonly used to split strings.
     Not(u8),
-    Of(ByteSet),
+    Set(ByteSet),
 }
 
-impl One {
+impl ByteClass {
     #[inline]
     fn accepts(&self, byte: u8) -> bool {
         match self {
-            One::Any => true,
-            One::Byte(wanted) => *wanted == byte,
-            One::Not(unwanted) => *unwanted != byte,
-            One::Of(set) => set.contains(byte),
+            ByteClass::Any => true,
+            ByteClass::Byte(wanted) => *wanted == byte,
+            ByteClass::Not(unwanted) => *unwanted != byte,
+            ByteClass::Set(set) => set.contains(byte),
         }
     }
 }
 
-/// A place in the text and one in the pattern: what is left to match there.
-type Place = (usize, usize);
+/// An offset into the subject and an offset into the pattern.
+type MatchPosition = (usize, usize);
 
-/// What to do when the rest of the pattern does not match.
+/// An alternative to try, or a change to undo, when the rest of the pattern does not match.
 #[derive(Debug, Clone, Copy)]
-enum Choice {
-    /// A repetition took all up to `end`. It can do with less, but needs what is before `least`.
-    Less { least: usize, end: usize, rest: usize, next: Option<u8> },
-    /// A repetition took as little as possible, up to `end`, and may take one more.
-    More { one: One, end: usize, rest: usize, next: Option<u8> },
-    /// The last capture was opened since: there is none.
+enum Backtrack {
+    /// A greedy repetition that matched up to `end` and can shrink down to `min_end`.
+    Greedy { min_end: usize, end: usize, rest: usize, next: Option<u8> },
+    /// A lazy repetition that matched up to `end` and can be extended.
+    Lazy { byte_class: ByteClass, end: usize, rest: usize, next: Option<u8> },
+    /// Undo: remove the last capture.
     Opened,
-    /// This capture was closed since: it is open.
+    /// Undo: reopen this capture.
     Closed(usize),
 }
 
 struct Matcher<'m, 'l> {
     frame: &'m Frame<'l>,
-    /// Steps not told yet.
+    /// Steps that have not been reported yet.
     steps: usize,
     subject: &'m [u8],
     pattern: &'m [u8],
     captures: SmallVec<[Capture; 4]>,
-    choices: SmallVec<[Choice; 4]>,
-    /// The set that was read last, with the item that it was read from and where that ends.
+    backtrack_stack: SmallVec<[Backtrack; 4]>,
+    /// The last parsed set, with its start and end offsets in the pattern.
     last_set: Option<(usize, ByteSet, usize)>,
 }
 
@@ -216,43 +216,43 @@ impl Matcher<'_, '_> {
     #[inline]
     fn spend(&mut self, steps: usize) -> Result<(), Raised> {
         self.steps += steps;
-        if self.steps < STEPS_TOLD {
+        if self.steps < STEPS_PER_REPORT {
             return Ok(());
         }
-        self.frame.spend(std::mem::take(&mut self.steps))
+        self.frame.charge_steps(std::mem::take(&mut self.steps))
     }
 
-    /// The end of the match that begins at `start`.
+    /// Tries to match at `start` and returns the end of the match.
     fn match_at(&mut self, start: usize) -> Result<Option<usize>, Raised> {
         self.captures.clear();
         let (mut at, mut item) = (start, 0);
         loop {
             self.spend(1)?;
             let Some(&byte) = self.pattern.get(item) else {
-                self.choices.clear();
+                self.backtrack_stack.clear();
                 return Ok(Some(at));
             };
             let next = match byte {
-                b'(' => Some(self.open(at, item)?),
-                b')' => Some(self.close(at, item)?),
+                b'(' => Some(self.open_capture(at, item)?),
+                b')' => Some(self.close_capture(at, item)?),
                 b'$' if item + 1 == self.pattern.len() => {
                     (at == self.subject.len()).then_some((at, item + 1))
                 }
                 b'%' => match self.pattern.get(item + 1) {
                     Some(b'b') => self.balanced(at, item)?,
                     Some(b'f') => self.frontier(at, item)?,
-                    Some(digit @ b'0'..=b'9') => self.same_again(at, item, *digit)?,
+                    Some(digit @ b'0'..=b'9') => self.back_reference(at, item, *digit)?,
                     _ => self.repetition(at, item)?,
                 },
                 _ => self.repetition(at, item)?,
             };
-            let Some(place) = next.or_else(|| self.other_way()) else { return Ok(None) };
-            (at, item) = place;
+            let Some(position) = next.or_else(|| self.backtrack()) else { return Ok(None) };
+            (at, item) = position;
         }
     }
 
-    /// The next item from `item` on that is no parenthesis. Those only matter at the first try, where they
-    /// may be an error.
+    /// Returns the first item at or after `item` that is not a parenthesis. Parentheses consume no
+    /// input, and any error in them is raised by the first attempt.
     #[inline]
     fn after_parentheses(&self, mut item: usize) -> usize {
         while let Some(b'(' | b')') = self.pattern.get(item) {
@@ -261,19 +261,21 @@ impl Matcher<'_, '_> {
         item
     }
 
-    /// What every match begins with, if that is one byte. Asked after the first try.
-    fn lead(&mut self) -> Result<Option<One>, Raised> {
+    /// Returns the class of the byte that every match must start with, if there is one. Called only
+    /// after the first attempt.
+    fn first_byte_class(&mut self) -> Result<Option<ByteClass>, Raised> {
         let item = self.after_parentheses(0);
         match self.pattern[item..] {
             [] | [b'$'] | [b'%', b'b' | b'f' | b'0'..=b'9', ..] => return Ok(None),
             _ => {}
         }
-        let (one, suffix) = self.one(item)?;
+        let (byte_class, suffix) = self.parse_class(item)?;
         let is_needed = !matches!(self.pattern.get(suffix), Some(b'*' | b'?' | b'-'));
-        Ok(is_needed.then_some(one))
+        Ok(is_needed.then_some(byte_class))
     }
 
-    /// The byte without which another try at `item` is in vain, where it is easily seen.
+    /// Returns the literal byte that a match at `item` must start with, if that is easy to
+    /// determine.
     #[inline]
     fn next_byte(&self, item: usize) -> Option<u8> {
         match self.pattern[self.after_parentheses(item)..] {
@@ -284,35 +286,36 @@ impl Matcher<'_, '_> {
     }
 
     #[inline]
-    fn leave(&mut self, choice: Choice) -> Result<(), Raised> {
-        if self.choices.len() == CHOICES_MAX {
+    fn push_backtrack(&mut self, entry: Backtrack) -> Result<(), Raised> {
+        if self.backtrack_stack.len() == BACKTRACK_DEPTH_MAX {
             return Err(self.frame.raise("pattern too complex"));
         }
-        self.choices.push(choice);
+        self.backtrack_stack.push(entry);
         Ok(())
     }
 
-    /// The next place to try, after the rest of the pattern did not match.
-    fn other_way(&mut self) -> Option<Place> {
-        while let Some(choice) = self.choices.last_mut() {
-            match choice {
-                Choice::Less { least, end, rest, next } if *end > *least => {
-                    let places = &self.subject[(*least).max(end.saturating_sub(PLACES_MAX))..*end];
+    /// Returns the next position to try after a mismatch, or `None` if no alternatives remain.
+    fn backtrack(&mut self) -> Option<MatchPosition> {
+        while let Some(entry) = self.backtrack_stack.last_mut() {
+            match entry {
+                Backtrack::Greedy { min_end, end, rest, next } if *end > *min_end => {
+                    let window =
+                        &self.subject[(*min_end).max(end.saturating_sub(SCAN_BYTES_MAX))..*end];
                     let skipped = match next {
-                        Some(next) => places.iter().rev().position(|byte| byte == next),
+                        Some(next) => window.iter().rev().position(|byte| byte == next),
                         None => Some(0),
                     };
-                    *end -= skipped.map_or(places.len(), |skipped| skipped + 1);
-                    self.steps += skipped.unwrap_or(places.len()) / BYTES_PER_STEP;
+                    *end -= skipped.map_or(window.len(), |skipped| skipped + 1);
+                    self.steps += skipped.unwrap_or(window.len()) / BYTES_PER_STEP;
                     return Some((*end, *rest));
                 }
-                Choice::More { one, end, rest, next } => {
-                    let places = &self.subject[*end..];
-                    let places = &places[..places.len().min(PLACES_MAX)];
+                Backtrack::Lazy { byte_class, end, rest, next } => {
+                    let window = &self.subject[*end..];
+                    let window = &window[..window.len().min(SCAN_BYTES_MAX)];
                     let mut taken = 0;
-                    while places.get(taken).is_some_and(|&byte| one.accepts(byte)) {
+                    while window.get(taken).is_some_and(|&byte| byte_class.accepts(byte)) {
                         taken += 1;
-                        if next.is_none() || places.get(taken).copied() == *next {
+                        if next.is_none() || window.get(taken).copied() == *next {
                             break;
                         }
                     }
@@ -322,98 +325,110 @@ impl Matcher<'_, '_> {
                         return Some((*end, *rest));
                     }
                 }
-                Choice::Less { .. } => {}
-                Choice::Opened => {
+                Backtrack::Greedy { .. } => {}
+                Backtrack::Opened => {
                     self.captures.pop();
                 }
-                Choice::Closed(n) => {
+                Backtrack::Closed(n) => {
                     if let Capture::Closed(start, _) = self.captures[*n] {
                         self.captures[*n] = Capture::Open(start);
                     }
                 }
             }
-            self.choices.pop();
+            self.backtrack_stack.pop();
         }
         None
     }
 
-    /// One byte, or several if a `*`, `+`, `-` or `?` follows.
+    /// Matches a single-byte item with an optional `*`, `+`, `-` or `?` quantifier.
     #[inline]
-    fn repetition(&mut self, at: usize, item: usize) -> Result<Option<Place>, Raised> {
-        let (one, suffix) = self.one(item)?;
+    fn repetition(&mut self, at: usize, item: usize) -> Result<Option<MatchPosition>, Raised> {
+        let (byte_class, suffix) = self.parse_class(item)?;
         let rest = suffix + 1;
-        let accepts_next = self.subject.get(at).is_some_and(|&byte| one.accepts(byte));
-        let (least, end) = match self.pattern.get(suffix) {
+        let accepts_next = self.subject.get(at).is_some_and(|&byte| byte_class.accepts(byte));
+        let (min_end, end) = match self.pattern.get(suffix) {
             Some(b'?') => (at, at + usize::from(accepts_next)),
-            Some(b'*') => (at, self.pass(at, one)?),
-            Some(b'+') if accepts_next => (at + 1, self.pass(at + 1, one)?),
+            Some(b'*') => (at, self.skip_class(at, byte_class)?),
+            Some(b'+') if accepts_next => (at + 1, self.skip_class(at + 1, byte_class)?),
             Some(b'+') => return Ok(None),
             Some(b'-') => {
-                self.leave(Choice::More { one, end: at, rest, next: self.next_byte(rest) })?;
+                self.push_backtrack(Backtrack::Lazy {
+                    byte_class,
+                    end: at,
+                    rest,
+                    next: self.next_byte(rest),
+                })?;
                 return Ok(Some((at, rest)));
             }
             _ => return Ok(accepts_next.then_some((at + 1, suffix))),
         };
-        // Nothing can fail after the last item.
-        if end > least && rest < self.pattern.len() {
-            self.leave(Choice::Less { least, end, rest, next: self.next_byte(rest) })?;
+        // No backtracking is needed after the last item.
+        if end > min_end && rest < self.pattern.len() {
+            self.push_backtrack(Backtrack::Greedy {
+                min_end,
+                end,
+                rest,
+                next: self.next_byte(rest),
+            })?;
         }
         Ok(Some((end, rest)))
     }
 
-    /// Where the bytes from `at` on end that `one` accepts.
-    fn pass(&mut self, at: usize, one: One) -> Result<usize, Raised> {
-        match one {
-            One::Any => Ok(self.subject.len()),
-            One::Byte(wanted) => self.pass_while(at, |byte| byte == wanted),
-            One::Not(unwanted) => self.pass_while(at, |byte| byte != unwanted),
-            One::Of(set) => self.pass_while(at, |byte| set.contains(byte)),
+    /// Returns the end of the run of bytes in `byte_class` that starts at `at`.
+    fn skip_class(&mut self, at: usize, byte_class: ByteClass) -> Result<usize, Raised> {
+        match byte_class {
+            ByteClass::Any => Ok(self.subject.len()),
+            ByteClass::Byte(wanted) => self.skip_while(at, |byte| byte == wanted),
+            ByteClass::Not(unwanted) => self.skip_while(at, |byte| byte != unwanted),
+            ByteClass::Set(set) => self.skip_while(at, |byte| set.contains(byte)),
         }
     }
 
-    fn pass_while(
+    fn skip_while(
         &mut self,
         at: usize,
-        mut goes_on: impl FnMut(u8) -> bool,
+        mut accepts: impl FnMut(u8) -> bool,
     ) -> Result<usize, Raised> {
         let mut end = at;
-        for piece in self.subject[at..].chunks(PLACES_MAX) {
-            let passed = piece.iter().position(|&byte| !goes_on(byte)).unwrap_or(piece.len());
-            end += passed;
-            self.spend(passed / BYTES_PER_STEP)?;
-            if passed < piece.len() {
+        for piece in self.subject[at..].chunks(SCAN_BYTES_MAX) {
+            let skipped = piece.iter().position(|&byte| !accepts(byte)).unwrap_or(piece.len());
+            end += skipped;
+            self.spend(skipped / BYTES_PER_STEP)?;
+            if skipped < piece.len() {
                 break;
             }
         }
         Ok(end)
     }
 
-    /// The item at `item` that stands for one byte, and where it ends.
+    /// Parses the single-byte item at `item`. Returns it with its end offset.
     #[inline]
-    fn one(&mut self, item: usize) -> Result<(One, usize), Raised> {
+    fn parse_class(&mut self, item: usize) -> Result<(ByteClass, usize), Raised> {
         match self.pattern[item] {
-            b'.' => Ok((One::Any, item + 1)),
+            b'.' => Ok((ByteClass::Any, item + 1)),
             b'[' => match self.pattern[item + 1..] {
-                [b'^', byte, b']', ..] if byte != b'%' => Ok((One::Not(byte), item + 4)),
-                _ => self.set(item).map(|(set, end)| (One::Of(set), end)),
+                [b'^', byte, b']', ..] if byte != b'%' => Ok((ByteClass::Not(byte), item + 4)),
+                _ => self.parse_set(item).map(|(set, end)| (ByteClass::Set(set), end)),
             },
             b'%' => match self.pattern.get(item + 1) {
-                Some(&letter) => Ok((class(letter).map_or(One::Byte(letter), One::Of), item + 2)),
+                Some(&letter) => {
+                    Ok((class(letter).map_or(ByteClass::Byte(letter), ByteClass::Set), item + 2))
+                }
                 None => Err(self.frame.raise("malformed pattern (ends with '%')")),
             },
-            byte => Ok((One::Byte(byte), item + 1)),
+            byte => Ok((ByteClass::Byte(byte), item + 1)),
         }
     }
 
-    /// The set in brackets at `item`, and where it ends.
-    fn set(&mut self, item: usize) -> Result<(ByteSet, usize), Raised> {
+    /// Parses the bracketed set at `item`. Returns it with its end offset.
+    fn parse_set(&mut self, item: usize) -> Result<(ByteSet, usize), Raised> {
         match self.last_set {
             Some((last, set, end)) if last == item => return Ok((set, end)),
             _ => {}
         }
         let is_complement = self.pattern.get(item + 1) == Some(&b'^');
         let first = item + 1 + usize::from(is_complement);
-        // A bracket that comes first, or after a `%`, closes nothing.
+        // A `]` that comes first or follows a `%` does not close the set.
         let mut end = first;
         while end == first || self.pattern.get(end) != Some(&b']') {
             end += match self.pattern.get(end) {
@@ -425,7 +440,7 @@ impl Matcher<'_, '_> {
         self.spend((end - first) / BYTES_PER_STEP)?;
         let (mut set, mut at) = (ByteSet::EMPTY, first);
         while at < end {
-            // Neither reaches beyond the closing bracket, which is there.
+            // Both indexes are in bounds, because the closing bracket exists.
             let (byte, next) = (self.pattern[at], self.pattern[at + 1]);
             if byte == b'%' {
                 match class(next) {
@@ -448,26 +463,26 @@ impl Matcher<'_, '_> {
         Ok((set, end + 1))
     }
 
-    /// `(`, or `()`.
-    fn open(&mut self, at: usize, item: usize) -> Result<Place, Raised> {
+    /// Handles `(` and `()`.
+    fn open_capture(&mut self, at: usize, item: usize) -> Result<MatchPosition, Raised> {
         if self.captures.len() == CAPTURES_MAX {
             return Err(self.frame.raise("too many captures"));
         }
         let is_position = self.pattern.get(item + 1) == Some(&b')');
         self.captures.push(if is_position { Capture::Position(at) } else { Capture::Open(at) });
-        if !self.choices.is_empty() {
-            self.leave(Choice::Opened)?;
+        if !self.backtrack_stack.is_empty() {
+            self.push_backtrack(Backtrack::Opened)?;
         }
         Ok((at, item + 1 + usize::from(is_position)))
     }
 
-    /// `)` closes the capture that was opened last.
-    fn close(&mut self, at: usize, item: usize) -> Result<Place, Raised> {
+    /// Handles `)`, which closes the most recently opened capture.
+    fn close_capture(&mut self, at: usize, item: usize) -> Result<MatchPosition, Raised> {
         for (n, capture) in self.captures.iter_mut().enumerate().rev() {
             if let Capture::Open(start) = *capture {
                 *capture = Capture::Closed(start, at);
-                if !self.choices.is_empty() {
-                    self.leave(Choice::Closed(n))?;
+                if !self.backtrack_stack.is_empty() {
+                    self.push_backtrack(Backtrack::Closed(n))?;
                 }
                 return Ok((at, item + 1));
             }
@@ -475,8 +490,8 @@ impl Matcher<'_, '_> {
         Err(self.frame.raise("invalid pattern capture"))
     }
 
-    /// `%bxy`: from an x to the y that belongs to it.
-    fn balanced(&mut self, at: usize, item: usize) -> Result<Option<Place>, Raised> {
+    /// `%bxy`: matches from an `x` to its balancing `y`.
+    fn balanced(&mut self, at: usize, item: usize) -> Result<Option<MatchPosition>, Raised> {
         let Some(&[opening, closing]) = self.pattern.get(item + 2..item + 4) else {
             return Err(self.frame.raise("unbalanced pattern"));
         };
@@ -484,7 +499,7 @@ impl Matcher<'_, '_> {
             return Ok(None);
         }
         let mut depth = 1_usize;
-        let end = self.pass_while(at + 1, |byte| {
+        let end = self.skip_while(at + 1, |byte| {
             if byte == closing {
                 depth -= 1;
             } else if byte == opening {
@@ -495,19 +510,25 @@ impl Matcher<'_, '_> {
         Ok((depth == 0).then_some((end + 1, item + 4)))
     }
 
-    /// `%f[set]`: between a byte that is not in the set and one that is. Around the text are zeros.
-    fn frontier(&mut self, at: usize, item: usize) -> Result<Option<Place>, Raised> {
+    /// `%f[set]`: matches between a byte that is not in the set and one that is. The subject is
+    /// treated as if surrounded by NULs.
+    fn frontier(&mut self, at: usize, item: usize) -> Result<Option<MatchPosition>, Raised> {
         if self.pattern.get(item + 2) != Some(&b'[') {
             return Err(self.frame.raise("missing '[' after '%f' in pattern"));
         }
-        let (set, rest) = self.set(item + 2)?;
+        let (set, rest) = self.parse_set(item + 2)?;
         let before = at.checked_sub(1).map_or(0, |before| self.subject[before]);
         let after = self.subject.get(at).copied().unwrap_or(0);
         Ok((!set.contains(before) && set.contains(after)).then_some((at, rest)))
     }
 
-    /// `%1` to `%9`: what that capture has.
-    fn same_again(&mut self, at: usize, item: usize, digit: u8) -> Result<Option<Place>, Raised> {
+    /// `%1` to `%9`: matches the text of an earlier capture.
+    fn back_reference(
+        &mut self,
+        at: usize,
+        item: usize,
+        digit: u8,
+    ) -> Result<Option<MatchPosition>, Raised> {
         let n = usize::from(digit).checked_sub(usize::from(b'1'));
         match n.and_then(|n| self.captures.get(n)) {
             Some(&Capture::Closed(start, end)) => {

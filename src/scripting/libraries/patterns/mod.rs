@@ -1,38 +1,39 @@
-//! `string.find`, `match`, `gmatch` and `gsub`, as the manual of Lua 5.1 describes them.
+//! `string.find`, `match`, `gmatch` and `gsub`, as specified in the Lua 5.1 manual.
 //!
-//! Lua's own cannot be interrupted, and a short pattern keeps them busy for ever: nobody else would be
-//! served, nor SCRIPT KILL heard. These ask as often as Lua does between its instructions.
+//! The originals cannot be interrupted, and a short pattern can keep them running almost forever,
+//! which would block other clients and SCRIPT KILL. These versions call the host about as often as
+//! the instruction hook does.
 
+mod buffer;
 mod bytes;
 mod matcher;
-mod result;
 #[cfg(test)]
 mod tests;
 
 use memchr::{memchr, memchr_iter, memmem};
 use smallvec::SmallVec;
 
+use self::buffer::ResultBuffer;
 use self::matcher::{Captured, Match, Pattern, is_special, search};
-use self::result::Pieces;
-use crate::scripting::errors::until_zero;
-use crate::scripting::lua::{Frame, Kind, LuaResult, Raised, Step};
-use crate::scripting::number::push_general;
+use crate::scripting::errors::until_nul;
+use crate::scripting::lua::{Frame, LuaResult, LuaType, NativeAction, Raised};
+use crate::scripting::number::format_general;
 use crate::scripting::sandbox::add_function;
 
 /// Adds the functions to the table on top of the stack.
-pub(in crate::scripting) fn add_to(frame: &mut Frame<'_>) {
+pub(in crate::scripting) fn register(frame: &mut Frame<'_>) {
     add_function(frame, "find", find);
     add_function(frame, "match", match_);
     frame.push_function(gmatch, 0);
     frame.push_copy(-1);
     frame.raw_set_field(-3, b"gmatch");
-    frame.raw_set_field(-2, b"gfind"); // its name in Lua 5.0
-    frame.push_calling_function(gsub);
+    frame.raw_set_field(-2, b"gfind"); // The Lua 5.0 name.
+    frame.push_resumable_function(gsub);
     frame.raw_set_field(-2, b"gsub");
 }
 
-/// Where argument 3 has a search begin. A negative one counts from the end.
-fn start(frame: &Frame<'_>, len: usize) -> Result<usize, Raised> {
+/// Returns the start offset given by argument 3. A negative value counts from the end.
+fn start_offset(frame: &Frame<'_>, len: usize) -> Result<usize, Raised> {
     if frame.is_nil_or_none(3) {
         return Ok(0);
     }
@@ -43,11 +44,11 @@ fn start(frame: &Frame<'_>, len: usize) -> Result<usize, Raised> {
 
 fn find(frame: &mut Frame<'_>) -> LuaResult {
     let (subject, pattern) = (frame.check_bytes(1)?, frame.check_bytes(2)?);
-    let from = start(frame, subject.len())?;
-    if frame.boolean(4) || !until_zero(pattern).iter().copied().any(is_special) {
-        return match find_text(frame, subject, pattern, from)? {
+    let from = start_offset(frame, subject.len())?;
+    if frame.boolean(4) || !until_nul(pattern).iter().copied().any(is_special) {
+        return match find_plain(frame, subject, pattern, from)? {
             Some(at) => Ok(push_span(frame, at, at + pattern.len())),
-            None => Ok(push_nothing(frame)),
+            None => Ok(push_no_match(frame)),
         };
     }
     match search(frame, subject, Pattern::new(pattern), from)? {
@@ -55,20 +56,20 @@ fn find(frame: &mut Frame<'_>) -> LuaResult {
             let span = push_span(frame, found.start, found.end);
             Ok(span + push_captures(frame, &found, found.capture_count())?)
         }
-        None => Ok(push_nothing(frame)),
+        None => Ok(push_no_match(frame)),
     }
 }
 
 fn match_(frame: &mut Frame<'_>) -> LuaResult {
     let (subject, pattern) = (frame.check_bytes(1)?, frame.check_bytes(2)?);
-    let from = start(frame, subject.len())?;
+    let from = start_offset(frame, subject.len())?;
     match search(frame, subject, Pattern::new(pattern), from)? {
         Some(found) => push_captures(frame, &found, found.capture_count().max(1)),
-        None => Ok(push_nothing(frame)),
+        None => Ok(push_no_match(frame)),
     }
 }
 
-fn push_nothing(frame: &Frame<'_>) -> usize {
+fn push_no_match(frame: &Frame<'_>) -> usize {
     frame.push_nil();
     1
 }
@@ -79,12 +80,12 @@ fn push_span(frame: &Frame<'_>, start: usize, end: usize) -> usize {
     2
 }
 
-/// Values that every function has room for.
-const ROOM: usize = 8;
+/// Number of values that any native function can push without checking the stack.
+const GUARANTEED_STACK_SLOTS: usize = 8;
 
-/// Pushes the first captures, and says how many.
+/// Pushes the first `count` captures and returns `count`.
 fn push_captures(frame: &Frame<'_>, found: &Match<'_>, count: usize) -> LuaResult {
-    if count > ROOM && !frame.has_room(count) {
+    if count > GUARANTEED_STACK_SLOTS && !frame.check_stack(count) {
         return Err(frame.raise("stack overflow (too many captures)"));
     }
     for n in 0..count {
@@ -96,38 +97,38 @@ fn push_captures(frame: &Frame<'_>, found: &Match<'_>, count: usize) -> LuaResul
     Ok(count)
 }
 
-/// The first place from `from` on where `text` stands.
-fn find_text(
+/// Returns the offset of the first occurrence of `needle` at or after `from`.
+fn find_plain(
     frame: &Frame<'_>,
     subject: &[u8],
-    text: &[u8],
+    needle: &[u8],
     from: usize,
 ) -> Result<Option<usize>, Raised> {
-    /// Places to look at without asking whether to go on.
-    const PLACES: usize = 1 << 18;
-    let places = PLACES.max(text.len()); // else a long text would be gone through for each few places
+    /// Number of bytes that are searched between ticks.
+    const CHUNK_BYTES: usize = 1 << 18;
+    let chunk_len = CHUNK_BYTES.max(needle.len()); // Avoids rescanning a long needle for each small chunk.
     let mut from = from;
     loop {
-        let end = subject.len().min(from + places + text.len());
-        if let Some(at) = place_of(text, &subject[from..end]) {
+        let end = subject.len().min(from + chunk_len + needle.len());
+        if let Some(at) = find_substring(needle, &subject[from..end]) {
             return Ok(Some(from + at));
         }
         if end == subject.len() {
             return Ok(None);
         }
-        from += places;
+        from += chunk_len;
         frame.tick()?;
     }
 }
 
-fn place_of(text: &[u8], subject: &[u8]) -> Option<usize> {
-    /// A shorter subject is searched before `memmem` has prepared itself.
-    const LONG: usize = 256;
-    match text.split_first() {
-        Some((&first, rest)) if subject.len() < LONG => {
+fn find_substring(needle: &[u8], subject: &[u8]) -> Option<usize> {
+    /// For a shorter subject, the setup of `memmem` costs more than the search.
+    const MEMMEM_SUBJECT_MIN: usize = 256;
+    match needle.split_first() {
+        Some((&first, rest)) if subject.len() < MEMMEM_SUBJECT_MIN => {
             memchr_iter(first, subject).find(|&at| subject[at + 1..].starts_with(rest))
         }
-        _ => memmem::find(subject, text),
+        _ => memmem::find(subject, needle),
     }
 }
 
@@ -141,7 +142,8 @@ fn gmatch(frame: &mut Frame<'_>) -> LuaResult {
     Ok(1)
 }
 
-/// What `gmatch` returns: upvalues are the subject, the pattern, and where to go on.
+/// The iterator that `gmatch` returns. Its upvalues are the subject, the pattern and the next
+/// offset.
 fn next_match(frame: &mut Frame<'_>) -> LuaResult {
     let from = frame.upvalue_number(3) as usize;
     let subject = frame.upvalue_bytes(1).unwrap_or_default();
@@ -155,34 +157,34 @@ fn next_match(frame: &mut Frame<'_>) -> LuaResult {
     }
 }
 
-/// How far `gsub` has come. Plain data: see [`Frame::push_calling_function`].
+/// The progress of a `gsub`. It must not need dropping; see [`Frame::push_resumable_function`].
 #[derive(Clone, Copy)]
-struct Substitution {
-    /// Matches so far, and how many there may be.
+struct GsubState {
+    /// The number of matches so far and, below, their limit.
     count: i64,
     count_max: i64,
-    /// Where the next match may begin.
+    /// The offset at which the next search starts.
     from: usize,
-    /// Up to here the subject is in the result, or replaced in it.
-    done: usize,
-    /// The match for whose replacement the script was asked.
-    asked: Option<(usize, usize)>,
-    result: Pieces,
+    /// The subject up to this offset has been copied or replaced.
+    copied_to: usize,
+    /// The match whose replacement is being computed by a Lua function or table lookup.
+    pending_match: Option<(usize, usize)>,
+    result: ResultBuffer,
 }
 
-fn gsub(frame: &mut Frame<'_>, state: &mut Option<Substitution>) -> Result<Step, Raised> {
+fn gsub(frame: &mut Frame<'_>, state: &mut Option<GsubState>) -> Result<NativeAction, Raised> {
     let (subject, pattern) = (frame.check_bytes(1)?, Pattern::new(frame.check_bytes(2)?));
-    let by = frame.kind(3);
+    let replacement_type = frame.kind(3);
     let state = match state {
         Some(state) => state,
-        None => state.insert(begin(frame, by)?),
+        None => state.insert(start_gsub(frame, replacement_type)?),
     };
-    if let Some((start, end)) = state.asked.take()
+    if let Some((start, end)) = state.pending_match.take()
         && let Some(text) = pop_replacement(frame)?
     {
-        state.result.push(frame, &subject[state.done..start])?;
+        state.result.push(frame, &subject[state.copied_to..start])?;
         state.result.push(frame, &text)?;
-        state.done = end;
+        state.copied_to = end;
     }
     while state.count < state.count_max {
         let Some(found) = search(frame, subject, pattern, state.from)? else { break };
@@ -191,52 +193,62 @@ fn gsub(frame: &mut Frame<'_>, state: &mut Option<Substitution>) -> Result<Step,
         if pattern.is_anchored {
             state.count_max = state.count;
         }
-        match by {
-            Kind::Function => {
-                state.asked = Some((found.start, found.end));
+        match replacement_type {
+            LuaType::Function => {
+                state.pending_match = Some((found.start, found.end));
                 frame.push_copy(3);
                 let count = push_captures(frame, &found, found.capture_count().max(1))?;
-                return Ok(Step::Call(count));
+                return Ok(NativeAction::Call(count));
             }
-            Kind::Table => {
-                state.asked = Some((found.start, found.end));
+            LuaType::Table => {
+                state.pending_match = Some((found.start, found.end));
                 push_captures(frame, &found, 1)?;
-                return Ok(Step::Index(3));
+                return Ok(NativeAction::Index(3));
             }
             _ => {
-                state.result.push(frame, &subject[state.done..found.start])?;
+                state.result.push(frame, &subject[state.copied_to..found.start])?;
                 let template = frame.check_bytes(3)?;
-                fill_in(frame, &mut state.result, template, &found)?;
-                state.done = found.end;
+                expand_template(frame, &mut state.result, template, &found)?;
+                state.copied_to = found.end;
             }
         }
     }
-    if state.done == 0 && state.result.is_empty() {
+    if state.copied_to == 0 && state.result.is_empty() {
         frame.push_copy(1);
     } else {
-        state.result.push(frame, &subject[state.done..])?;
+        state.result.push(frame, &subject[state.copied_to..])?;
         state.result.finish(frame)?;
     }
     frame.push_number(state.count as f64);
-    Ok(Step::Return(2))
+    Ok(NativeAction::Return(2))
 }
 
-fn begin(frame: &Frame<'_>, by: Kind) -> Result<Substitution, Raised> {
+fn start_gsub(frame: &Frame<'_>, replacement_type: LuaType) -> Result<GsubState, Raised> {
     let count_max =
         if frame.is_nil_or_none(4) { i64::MAX } else { (frame.check_integer(4)? as i32).into() };
-    if !matches!(by, Kind::String | Kind::Number | Kind::Table | Kind::Function) {
+    if !matches!(
+        replacement_type,
+        LuaType::String | LuaType::Number | LuaType::Table | LuaType::Function
+    ) {
         return Err(frame.arg_error(3, "string/function/table expected"));
     }
-    Ok(Substitution { count: 0, count_max, from: 0, done: 0, asked: None, result: Pieces::new() })
+    Ok(GsubState {
+        count: 0,
+        count_max,
+        from: 0,
+        copied_to: 0,
+        pending_match: None,
+        result: ResultBuffer::new(),
+    })
 }
 
-/// What the script wants in place of a match; `None` leaves it as it is.
+/// Pops the replacement value for a match. `None` (from nil or false) keeps the original text.
 fn pop_replacement(frame: &mut Frame<'_>) -> Result<Option<SmallVec<[u8; 64]>>, Raised> {
     let text = match frame.kind(-1) {
-        Kind::String => frame.bytes(-1).map(SmallVec::from_slice),
-        Kind::Number => frame.number(-1).map(|number| {
+        LuaType::String => frame.bytes(-1).map(SmallVec::from_slice),
+        LuaType::Number => frame.number(-1).map(|number| {
             let mut text = Vec::new();
-            push_general(&mut text, number, 14);
+            format_general(&mut text, number, 14);
             SmallVec::from_vec(text)
         }),
         _ if !frame.boolean(-1) => None,
@@ -249,10 +261,10 @@ fn pop_replacement(frame: &mut Frame<'_>) -> Result<Option<SmallVec<[u8; 64]>>, 
     Ok(text)
 }
 
-/// Appends `template` with captures in place of `%0` to `%9`.
-fn fill_in(
+/// Appends `template`, replacing `%0` to `%9` with captures.
+fn expand_template(
     frame: &mut Frame<'_>,
-    result: &mut Pieces,
+    result: &mut ResultBuffer,
     template: &[u8],
     found: &Match<'_>,
 ) -> Result<(), Raised> {
@@ -268,7 +280,7 @@ fn fill_in(
                 }
             },
             Some(&byte) => result.push(frame, &[byte])?,
-            // The original takes the zero that ends the template for the escaped byte.
+            // For a trailing `%`, the original treats the terminating NUL as the escaped byte.
             None => result.push(frame, &[0])?,
         }
         rest = rest.get(at + 2..).unwrap_or_default();

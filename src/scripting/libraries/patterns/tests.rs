@@ -1,26 +1,26 @@
-//! The functions against Lua's own, which a bare interpreter still has, and against the clock.
+//! Compares the pattern functions with Lua's originals, and checks that they can be interrupted.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::scripting::context::Context;
-use crate::scripting::lua::{FunctionRef, State};
+use crate::scripting::context::LuaContext;
+use crate::scripting::lua::{FunctionRef, LuaState};
 use crate::scripting::*;
 
-/// Counts how often it is asked, and stops the script at a certain time.
-struct Clock {
+/// A host that counts ticks and stops the script at a given count.
+struct TickCounter {
     ticks: u32,
     stops_at: u32,
 }
 
-impl ScriptHost for Clock {
-    fn call(&mut self, _: &[&[u8]], _: ScriptResp, _: &mut Vec<u8>) -> CallEnd {
+impl ScriptHost for TickCounter {
+    fn call(&mut self, _: &[&[u8]], _: ScriptResp, _: &mut Vec<u8>) -> CallOutcome {
         unreachable!("there is no redis.call")
     }
 
-    fn may_run(&mut self, _: &[&[u8]]) -> Result<bool, UnknownCommand> {
+    fn check_acl(&mut self, _: &[&[u8]]) -> Result<bool, UnknownCommand> {
         Err(UnknownCommand)
     }
 
@@ -34,39 +34,39 @@ impl ScriptHost for Clock {
     }
 }
 
-/// An interpreter with Lua's own functions in `string` and ours in `ours`.
-struct Bare {
-    state: State,
-    clock: Clock,
+/// An unsandboxed interpreter, with the original functions in `string` and ours in `ours`.
+struct BareLua {
+    state: LuaState,
+    host: TickCounter,
 }
 
-impl Bare {
-    fn new() -> Bare {
-        let identity = Identity { server_name: "", version: "", redis_version: "" };
-        let mut state = State::new(Context::new(identity));
+impl BareLua {
+    fn new() -> BareLua {
+        let identity = ServerIdentity { server_name: "", version: "", redis_version: "" };
+        let mut state = LuaState::new(LuaContext::new(identity));
         state.configure(|frame| {
             frame.push_globals();
             frame.push_table(0, 5);
-            add_to(frame);
+            register(frame);
             frame.raw_set_field(-2, b"ours");
         });
-        Bare { state, clock: Clock { ticks: 0, stops_at: u32::MAX } }
+        BareLua { state, host: TickCounter { ticks: 0, stops_at: u32::MAX } }
     }
 
     fn compile(&mut self, source: &str) -> FunctionRef {
-        self.state.compile(source.as_bytes(), c"@test").expect("it compiles")
+        self.state.compile(source.as_bytes(), c"@test").expect("script compiles")
     }
 
-    /// What the function returns or raises, as text.
+    /// Calls the function and returns its result or error as text.
     fn call(
         &mut self,
         function: FunctionRef,
         push: impl FnOnce(&mut Frame<'_>) -> usize,
     ) -> String {
-        self.state.call(function, &mut self.clock, push, |frame, _| match frame.kind(-1) {
-            Kind::Nil => String::new(),
-            Kind::Number => frame.number(-1).unwrap_or_default().to_string(),
-            _ => String::from_utf8_lossy(frame.bytes(-1).expect("a text")).into_owned(),
+        self.state.call(function, &mut self.host, push, |frame, _| match frame.kind(-1) {
+            LuaType::Nil => String::new(),
+            LuaType::Number => frame.number(-1).unwrap_or_default().to_string(),
+            _ => String::from_utf8_lossy(frame.bytes(-1).expect("result is a string")).into_owned(),
         })
     }
 
@@ -76,7 +76,7 @@ impl Bare {
     }
 }
 
-/// Makes one call of each library and returns how they differ, if they do.
+/// Makes the same call with both implementations and returns the difference, if any.
 const COMPARE: &str = r#"
     local function pack(...) return {n = select('#', ...), ...} end
     local calls = {
@@ -139,11 +139,11 @@ fn push(frame: &Frame<'_>, argument: &Argument) {
     }
 }
 
-/// The first is the name of the function.
+/// Runs [`COMPARE`]. The first argument is the name of the function.
 fn check(arguments: &[Argument]) -> String {
-    let mut bare = Bare::new();
-    let compare = bare.compile(COMPARE);
-    bare.call(compare, |frame| {
+    let mut lua = BareLua::new();
+    let compare = lua.compile(COMPARE);
+    lua.call(compare, |frame| {
         arguments.iter().for_each(|argument| push(frame, argument));
         arguments.len()
     })
@@ -156,7 +156,8 @@ fn subjects() -> impl Strategy<Value = String> {
     prop_oneof![letters, others].prop_map(|parts| parts.concat())
 }
 
-/// Mostly well-formed patterns of items that match `a` and `b`, and any sequence of what is special.
+/// Generates mostly well-formed patterns over `a` and `b`, and arbitrary sequences of special
+/// characters.
 fn patterns() -> impl Strategy<Value = String> {
     let one =
         select(vec!["a", "b", ".", "%a", "[ab]", "[^a]", "%l", "%A", "[%w_]", "%f[b]", "%bab"]);
@@ -240,7 +241,7 @@ proptest! {
     }
 }
 
-/// What the random patterns hardly come to.
+/// Cases that the random patterns rarely cover.
 #[test]
 fn rare_cases_agree_with_lua() {
     let captures = |count| "()".repeat(count);
@@ -289,10 +290,10 @@ fn rare_cases_agree_with_lua() {
     }
 }
 
-/// Long results leave the short buffer, and functions in between change nothing about that.
+/// Results that outgrow the inline buffer are correct, also with calls into Lua in between.
 #[test]
-fn long_results_are_whole() {
-    let mut bare = Bare::new();
+fn long_gsub_results_are_complete() {
+    let mut lua = BareLua::new();
     let script = "
         local text = string.rep('one two  three ', 2000)
         for _, by in ipairs({'<%0>', function(word) return word .. word end, {one = string.rep('1', 700)}}) do
@@ -302,11 +303,11 @@ fn long_results_are_whole() {
                 if result ~= expected or count ~= expected_count then return pattern end
             end
         end";
-    assert_eq!(bare.eval(script), "");
+    assert_eq!(lua.eval(script), "");
 }
 
 #[test]
-fn a_match_without_end_is_stopped() {
+fn exponential_match_can_be_stopped() {
     for call in [
         "find(text, endless)",
         "match(text, endless)",
@@ -315,43 +316,43 @@ fn a_match_without_end_is_stopped() {
         "find(text, string.rep('a*', 12) .. 'b')",
         "find(text, '(.-)(.-)(.-)%3%2%1%1(.-)(.-)%4b')",
     ] {
-        let mut bare = Bare::new();
-        bare.clock.stops_at = 20;
+        let mut lua = BareLua::new();
+        lua.host.stops_at = 20;
         let script = format!(
             "local text, endless = string.rep('a', 4000), string.rep('.-', 12) .. 'b'
             return ours.{call}"
         );
-        assert_eq!(bare.eval(&script), "stopped", "{call}");
-        assert_eq!(bare.clock.ticks, 20, "{call}");
+        assert_eq!(lua.eval(&script), "stopped", "{call}");
+        assert_eq!(lua.host.ticks, 20, "{call}");
     }
 }
 
 #[test]
-fn a_stopped_match_is_not_caught() {
-    let mut bare = Bare::new();
-    bare.clock.stops_at = 20;
+fn stopped_match_cannot_be_caught() {
+    let mut lua = BareLua::new();
+    lua.host.stops_at = 20;
     let script = "local text, endless = string.rep('a', 4000), string.rep('.-', 12) .. 'b'
         while true do pcall(ours.find, text, endless) end";
-    assert_eq!(bare.eval(script), "stopped");
+    assert_eq!(lua.eval(script), "stopped");
 }
 
-/// Lua's own would leave its stack here.
+/// Lua's own matcher would overflow its stack here.
 #[test]
-fn a_long_pattern_over_a_long_text_is_no_danger() {
-    let mut bare = Bare::new();
+fn long_pattern_does_not_overflow_the_stack() {
+    let mut lua = BareLua::new();
     let script = |count| {
         format!(
             "local text, pattern = string.rep('a', {count}), string.rep('a?', {count})
             return select(2, pcall(ours.match, text, pattern)):sub(-20)"
         )
     };
-    assert_eq!(bare.eval(&script(200_000)), "a".repeat(20));
-    assert_eq!(bare.eval(&script(300_000)), "pattern too complex");
+    assert_eq!(lua.eval(&script(200_000)), "a".repeat(20));
+    assert_eq!(lua.eval(&script(300_000)), "pattern too complex");
 }
 
-/// None of these needs to try anything twice, and still each takes its time.
+/// These calls do not backtrack, but still process a lot of data.
 #[test]
-fn whatever_is_long_asks_on_its_way() {
+fn long_linear_matches_call_the_tick_hook() {
     for call in [
         "find(text, '^a*$')",
         "find(text, '^[ab]+$')",
@@ -363,8 +364,8 @@ fn whatever_is_long_asks_on_its_way() {
         "gsub('aaaaaaaaaa', 'a', text)",
         "gsub('aaaaaaaaaa', 'a', function() return text end)",
     ] {
-        let mut bare = Bare::new();
-        bare.eval(&format!("local text = string.rep('a', 200000) return (ours.{call})"));
-        assert!(bare.clock.ticks >= 5, "{call}: {}", bare.clock.ticks);
+        let mut lua = BareLua::new();
+        lua.eval(&format!("local text = string.rep('a', 200000) return (ours.{call})"));
+        assert!(lua.host.ticks >= 5, "{call}: {}", lua.host.ticks);
     }
 }

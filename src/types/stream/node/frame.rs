@@ -1,16 +1,16 @@
-//! What stands around the items of an entry in a node, all of it varints.
+//! The varint framing around the items of an entry in a node.
 //!
 //! ```text
 //! entry      │ bytes of the items × 4 + flags │ ms │ seq │ value 1 … value n                      │ back │
 //! or, named  │ bytes of the items × 4 + flags │ ms │ seq │ m │ name 1, value 1 … name m, value m  │ back │
 //! ```
 //!
-//! So the flags are the lowest bits of the first byte. `back` counts the entry's bytes before it, and is read from
-//! its end.
+//! The flags are the lowest bits of the first byte. `back` is the length of the entry up to that
+//! field, and is decoded backwards from the end.
 
-use super::{Found, StreamId, varint};
+use super::{RawEntry, StreamId, varint};
 
-/// Flags of an entry, the same as in RDB.
+/// Entry flags, with the same values as in RDB.
 pub(super) const DELETED: u8 = 1;
 pub(super) const SAME_NAMES: u8 = 2;
 pub(super) const FLAGS: u8 = DELETED | SAME_NAMES;
@@ -19,9 +19,9 @@ const FLAG_BITS: u32 = FLAGS.count_ones();
 #[derive(Clone, Copy)]
 pub(super) struct Frame {
     pub(super) flags: u8,
-    /// Counted from the id under which the stream keeps the node.
+    /// Delta from the ID under which the node is stored.
     pub(super) ms: i64,
-    /// Likewise; it may be negative in a later millisecond.
+    /// Also a delta. It can be negative if the entry is from a later millisecond.
     pub(super) seq: i64,
     pub(super) fields: usize,
     pub(super) items_bytes: usize,
@@ -38,27 +38,28 @@ impl Frame {
 
     #[inline]
     pub(super) fn id(&self, first: StreamId) -> StreamId {
-        first.plus(self.ms, self.seq)
+        first.add_delta(self.ms, self.seq)
     }
 
-    /// Bytes of the entry, with its items.
+    /// Returns the encoded size of the entry in bytes, including its items.
     #[inline]
     pub(super) fn size(&self) -> usize {
-        let back = self.fold(self.items_bytes, |sum, number| sum + varint::size(number));
-        back + varint::size(back as u64)
+        let backlen = self.fold(self.items_bytes, |sum, number| sum + varint::size(number));
+        backlen + varint::size(backlen as u64)
     }
 
-    /// Writes to room of exactly [`Frame::size`]; answers the part of it that is for the items.
+    /// Writes the frame to a buffer of exactly [`Frame::size`] bytes. Returns the slice that the
+    /// items must be written to.
     #[inline]
-    pub(super) fn write<'t>(&self, room: &'t mut [u8]) -> &'t mut [u8] {
-        let size = room.len();
-        let (items, back) = self.fold(room, varint::write).split_at_mut(self.items_bytes);
-        varint::write(back, (size - back.len()) as u64);
-        back.reverse();
+    pub(super) fn write<'t>(&self, buffer: &'t mut [u8]) -> &'t mut [u8] {
+        let size = buffer.len();
+        let (items, backlen) = self.fold(buffer, varint::write).split_at_mut(self.items_bytes);
+        varint::write(backlen, (size - backlen.len()) as u64);
+        backlen.reverse();
         items
     }
 
-    /// Goes through the numbers before the items.
+    /// Folds over the numbers that precede the items.
     #[inline]
     fn fold<T>(&self, start: T, step: impl Fn(T, u64) -> T) -> T {
         let state = step(start, (self.items_bytes as u64) << FLAG_BITS | u64::from(self.flags));
@@ -67,27 +68,28 @@ impl Frame {
     }
 }
 
-/// The entry that begins at `start` of a node with so many `names`.
+/// Decodes the entry at offset `start`. `shared_fields` is the number of field names in the node
+/// header.
 #[inline]
-pub(super) fn read(bytes: &[u8], start: usize, names: usize) -> Found<'_> {
+pub(super) fn read(bytes: &[u8], start: usize, shared_fields: usize) -> RawEntry<'_> {
     let mut at = start;
-    let lead = varint::read(bytes, &mut at);
-    let (flags, items_bytes) = (lead as u8 & FLAGS, (lead >> FLAG_BITS) as usize);
+    let first_varint = varint::read(bytes, &mut at);
+    let (flags, items_bytes) = (first_varint as u8 & FLAGS, (first_varint >> FLAG_BITS) as usize);
     let ms = varint::read(bytes, &mut at) as i64;
     let seq = varint::unzigzag(varint::read(bytes, &mut at));
     let fields =
-        if flags & SAME_NAMES == 0 { varint::read(bytes, &mut at) as usize } else { names };
-    let back_at = at + items_bytes;
-    Found {
-        place: start..back_at + varint::size((back_at - start) as u64),
+        if flags & SAME_NAMES == 0 { varint::read(bytes, &mut at) as usize } else { shared_fields };
+    let backlen_offset = at + items_bytes;
+    RawEntry {
+        range: start..backlen_offset + varint::size((backlen_offset - start) as u64),
         frame: Frame { flags, ms, seq, fields, items_bytes },
-        items: &bytes[at..back_at],
+        items: &bytes[at..backlen_offset],
     }
 }
 
-/// The offset of the entry that ends at `at`.
+/// Returns the offset of the entry that ends at `at`.
 #[inline]
-pub(super) fn before(bytes: &[u8], mut at: usize) -> usize {
-    let back = varint::read_back(bytes, &mut at);
-    at - back as usize
+pub(super) fn previous_offset(bytes: &[u8], mut at: usize) -> usize {
+    let backlen = varint::read_back(bytes, &mut at);
+    at - backlen as usize
 }

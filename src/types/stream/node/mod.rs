@@ -1,22 +1,24 @@
-//! Node: up to a hundred or so neighbouring entries of a stream in one buffer.
+//! A stream node: up to about 100 consecutive entries in one buffer.
 //!
-//! An entry whose fields have the names of the node's first entry, as most have, does not repeat them. A deleted
-//! entry is only marked; its bytes go with the node.
+//! Most entries have the same field names as the first entry of their node, and do not repeat them.
+//! A deleted entry is only marked. Its bytes are freed with the node.
 //!
 //! ```text
-//! │ length │ live │ deleted │ listed │ n │ bytes of the names │ name 1 … name n │ entry │ entry │ …
+//! │ length │ live │ deleted │ listpack bytes │ n │ names bytes │ name 1 … name n │ entry │ entry │ …
 //! ```
 //!
-//! The first four are `u32`, the next two varints. Names and values are *items*, encoded as in a listpack; an entry
-//! is its items in a [`Frame`]. RDB has a node as a listpack (`listed.rs`), which takes up to five bytes more for
-//! each entry and cannot pass one without reading all of it.
+//! The first four fields are `u32`, and the next two are varints. Names and values are *items*,
+//! encoded as in a listpack. An entry is its items wrapped in a [`Frame`]. RDB stores a node as a
+//! listpack (`rdb.rs`), which takes up to five more bytes per entry and cannot skip an entry
+//! without decoding it.
 //!
 //! # Invariants
-//! - `listed` is the length of that listpack without its two counts of entries, so that nodes end where Valkey's do.
-//! - An entry keeps its offset for as long as it is there.
+//! - `listpack bytes` is the length of that listpack without its two entry counts. It makes node
+//!   boundaries match Valkey's.
+//! - The offset of an entry never changes.
 
 mod frame;
-mod listed;
+mod rdb;
 #[cfg(test)]
 mod tests;
 mod varint;
@@ -36,27 +38,28 @@ use crate::types::thin::{Format, Thin};
 pub type Field<'a> = (&'a [u8], &'a [u8]);
 
 #[derive(Clone)]
-pub struct Node(Thin<Length>);
+pub struct Node(Thin<NodeFormat>);
 
-/// An entry as it is read.
+/// A borrowed view of an entry.
 #[derive(Clone)]
 pub struct Entry<'a> {
     pub id: StreamId,
     len: usize,
-    /// Its names, if they are not among its items.
+    /// The field names of the node, if the entry does not store its own.
     names: Option<&'a [u8]>,
     items: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
-    /// How many fields it has.
-    #[expect(clippy::len_without_is_empty, reason = "an entry has a field at least")]
+    /// Returns the number of fields.
+    #[expect(clippy::len_without_is_empty, reason = "an entry has at least one field")]
     pub fn len(&self) -> usize {
         self.len
     }
 
     pub fn fields(&self) -> impl Iterator<Item = (Value<'a>, Value<'a>)> + use<'a> {
-        let (mut names, mut items) = (self.names.map(Iter::over), Iter::over(self.items));
+        let (mut names, mut items) =
+            (self.names.map(Iter::from_encoded), Iter::from_encoded(self.items));
         (0..self.len).map(move |_| {
             let name = names.as_mut().unwrap_or(&mut items).next();
             (name.expect(WELL_FORMED), items.next().expect(WELL_FORMED))
@@ -65,26 +68,26 @@ impl<'a> Entry<'a> {
 }
 
 impl Node {
-    /// A node for entries whose fields mostly have these names. It has none yet.
+    /// Creates an empty node whose shared field names are taken from `fields`.
     pub fn new(fields: &[Field<'_>]) -> Self {
         let names: Items<'_> = fields.iter().map(|(name, _)| Encoded::new(name)).collect();
         let names_bytes = names.iter().map(Encoded::size).sum();
         let mut bytes = Vec::new();
-        write_items(&names, begin(&mut bytes, names.len(), names_bytes));
-        Self::finish(bytes, [0, 0, listed::empty_size(names.len(), names_bytes)]).expect(FITS)
+        write_items(&names, write_header(&mut bytes, names.len(), names_bytes));
+        Self::finish(bytes, [0, 0, rdb::empty_size(names.len(), names_bytes)]).expect(FITS)
     }
 
-    /// Length of [`Node::to_listpack`], which the size limit is compared with.
+    /// Returns the length of [`Node::to_listpack`]. The node size limit applies to this length.
     pub fn listpack_bytes(&self) -> usize {
         let size = |count| encoded_int_size(self.count(count) as i64);
-        self.count(Count::Listed) + size(Count::Live) + size(Count::Deleted)
+        self.count(Count::ListpackBytes) + size(Count::Live) + size(Count::Deleted)
     }
 
     pub fn heap_bytes(&self) -> usize {
         self.0.heap_bytes()
     }
 
-    /// Fetches the counts and names into the cache, and then what is appended to.
+    /// Prefetches the header and names at depth 0, and the append position at depth 1.
     #[inline]
     pub fn prefetch(&self, depth: u32) {
         let fetch = |at| prefetch_line(self.0.address().wrapping_add(at));
@@ -94,50 +97,52 @@ impl Node {
         }
     }
 
-    /// Entries that are not deleted.
-    pub fn live(&self) -> usize {
+    /// Returns the number of entries that are not deleted.
+    pub fn live_count(&self) -> usize {
         self.count(Count::Live)
     }
 
-    /// Entries, those included that are marked as deleted.
-    pub fn total(&self) -> usize {
-        self.live() + self.count(Count::Deleted)
+    /// Returns the number of entries, including those marked as deleted.
+    pub fn total_count(&self) -> usize {
+        self.live_count() + self.count(Count::Deleted)
     }
 
-    /// The entries; `first` is the id that the node is kept under.
+    /// Returns the live entries. `first` is the ID under which the node is stored.
     pub fn entries(&self, first: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let head = self.head();
-        self.walk(head).filter_map(move |found| found.entry(head, first))
+        let header = self.header();
+        self.raw_entries(header).filter_map(move |raw| raw.entry(header, first))
     }
 
-    /// The entries from the last to the first.
-    pub fn entries_back(&self, first: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let head = self.head();
-        self.walk_back(head).filter_map(move |found| found.entry(head, first))
+    /// Returns the live entries in reverse order.
+    pub fn entries_rev(&self, first: StreamId) -> impl Iterator<Item = Entry<'_>> {
+        let header = self.header();
+        self.raw_entries_rev(header).filter_map(move |raw| raw.entry(header, first))
     }
 
-    /// The id of the last entry, be it deleted or not.
+    /// Returns the ID of the last entry, even if it is marked as deleted.
     pub fn last_id(&self, first: StreamId) -> StreamId {
-        self.walk_back(self.head()).next().map_or(first, |found| found.frame.id(first))
+        self.raw_entries_rev(self.header()).next().map_or(first, |raw| raw.frame.id(first))
     }
 
-    /// Offsets and ids of the entries.
-    pub fn places(&self, first: StreamId) -> impl Iterator<Item = (usize, StreamId)> {
-        let live = self.walk(self.head()).filter(|found| !found.frame.is_deleted());
-        live.map(move |found| (found.place.start, found.frame.id(first)))
+    /// Returns the offsets and IDs of the live entries.
+    pub fn offsets(&self, first: StreamId) -> impl Iterator<Item = (usize, StreamId)> {
+        let live = self.raw_entries(self.header()).filter(|raw| !raw.frame.is_deleted());
+        live.map(move |raw| (raw.range.start, raw.frame.id(first)))
     }
 
-    /// The offset of an entry.
+    /// Returns the offset of the live entry with this ID.
     pub fn find(&self, first: StreamId, id: StreamId) -> Option<usize> {
-        let found = self.places(first).find(|(_, other)| *other >= id);
-        found.filter(|(_, other)| *other == id).map(|(at, _)| at)
+        let raw = self.offsets(first).find(|(_, other)| *other >= id);
+        raw.filter(|(_, other)| *other == id).map(|(at, _)| at)
     }
 
     /// Appends an entry.
     pub fn push(&mut self, first: StreamId, id: StreamId, fields: &[Field<'_>]) {
-        let head = self.head();
-        let has_names = head.fields != fields.len()
-            || Iter::over(head.names).zip(fields).any(|(name, (field, _))| name != **field);
+        let header = self.header();
+        let has_names = header.fields != fields.len()
+            || Iter::from_encoded(header.names)
+                .zip(fields)
+                .any(|(name, (field, _))| name != **field);
         let mut items = Items::new();
         for (name, value) in fields {
             if has_names {
@@ -156,34 +161,36 @@ impl Node {
         self.resize(at + frame.size());
         write_items(&items, frame.write(self.tail_mut(at)));
         self.add(Count::Live, 1);
-        self.add(Count::Listed, listed::entry_size(&frame) as isize);
+        self.add(Count::ListpackBytes, rdb::entry_size(&frame) as isize);
     }
 
-    /// Takes the last entry out, which is not marked as deleted.
+    /// Removes the last entry, which must not be marked as deleted.
     pub fn pop(&mut self) {
-        let Found { place, frame, .. } = self.walk_back(self.head()).next().expect(WELL_FORMED);
-        self.resize(place.start);
+        let RawEntry { range, frame, .. } =
+            self.raw_entries_rev(self.header()).next().expect(WELL_FORMED);
+        self.resize(range.start);
         self.add(Count::Live, -1);
-        self.add(Count::Listed, -(listed::entry_size(&frame) as isize));
+        self.add(Count::ListpackBytes, -(rdb::entry_size(&frame) as isize));
     }
 
     /// Marks the entries at these offsets as deleted.
-    pub fn delete(&mut self, places: &[usize]) {
-        places.iter().for_each(|at| self.tail_mut(*at)[0] |= DELETED);
-        self.add(Count::Live, -(places.len() as isize));
-        self.add(Count::Deleted, places.len() as isize);
+    pub fn delete(&mut self, offsets: &[usize]) {
+        offsets.iter().for_each(|at| self.tail_mut(*at)[0] |= DELETED);
+        self.add(Count::Live, -(offsets.len() as isize));
+        self.add(Count::Deleted, offsets.len() as isize);
     }
 
-    /// Takes [`Node::delete`] back.
-    pub fn restore(&mut self, places: &[usize]) {
-        places.iter().for_each(|at| self.tail_mut(*at)[0] &= !DELETED);
-        self.add(Count::Live, places.len() as isize);
-        self.add(Count::Deleted, -(places.len() as isize));
+    /// Reverts [`Node::delete`].
+    pub fn restore(&mut self, offsets: &[usize]) {
+        offsets.iter().for_each(|at| self.tail_mut(*at)[0] &= !DELETED);
+        self.add(Count::Live, offsets.len() as isize);
+        self.add(Count::Deleted, -(offsets.len() as isize));
     }
 
-    /// The node of bytes that [`begin`] has begun; `None` if they are too many.
-    fn finish(mut bytes: Vec<u8>, [live, deleted, listed]: [usize; 3]) -> Option<Self> {
-        let words = [bytes.len(), live, deleted, listed];
+    /// Builds a node from bytes that start with the output of [`write_header`]. Returns `None` if
+    /// the length or a count exceeds `u32`.
+    fn finish(mut bytes: Vec<u8>, [live, deleted, listpack_bytes]: [usize; 3]) -> Option<Self> {
+        let words = [bytes.len(), live, deleted, listpack_bytes];
         for (to, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
             *to = u32::try_from(word).ok()?.to_le_bytes();
         }
@@ -199,44 +206,44 @@ impl Node {
     }
 
     fn tail_mut(&mut self, at: usize) -> &mut [u8] {
-        &mut self.0.body_mut()[at - Length::HEADER..]
+        &mut self.0.body_mut()[at - NodeFormat::HEADER..]
     }
 
     #[inline]
     fn count(&self, count: Count) -> usize {
-        word(&self.0.as_slice()[count as usize..])
+        read_u32(&self.0.as_slice()[count as usize..])
     }
 
     #[inline]
-    fn add(&mut self, count: Count, more: isize) {
-        let sum = u32::try_from(self.count(count) as isize + more).expect(FITS);
+    fn add(&mut self, count: Count, delta: isize) {
+        let sum = u32::try_from(self.count(count) as isize + delta).expect(FITS);
         self.tail_mut(count as usize)[..4].copy_from_slice(&sum.to_le_bytes());
     }
 
     #[inline]
-    fn head(&self) -> Head<'_> {
-        let (bytes, mut at) = (self.0.as_slice(), WORDS_BYTES);
+    fn header(&self) -> NodeHeader<'_> {
+        let (bytes, mut at) = (self.0.as_slice(), FIXED_HEADER_BYTES);
         let fields = varint::read(bytes, &mut at) as usize;
         let names_bytes = varint::read(bytes, &mut at) as usize;
-        Head { fields, names: &bytes[at..][..names_bytes], entries_at: at + names_bytes }
+        NodeHeader { fields, names: &bytes[at..][..names_bytes], entries_offset: at + names_bytes }
     }
 
-    fn walk<'a>(&'a self, head: Head<'a>) -> impl Iterator<Item = Found<'a>> {
-        let (bytes, mut at) = (self.0.as_slice(), head.entries_at);
+    fn raw_entries<'a>(&'a self, header: NodeHeader<'a>) -> impl Iterator<Item = RawEntry<'a>> {
+        let (bytes, mut at) = (self.0.as_slice(), header.entries_offset);
         iter::from_fn(move || {
             (at < bytes.len()).then_some(())?;
-            let found = frame::read(bytes, at, head.fields);
-            at = found.place.end;
-            Some(found)
+            let raw = frame::read(bytes, at, header.fields);
+            at = raw.range.end;
+            Some(raw)
         })
     }
 
-    fn walk_back<'a>(&'a self, head: Head<'a>) -> impl Iterator<Item = Found<'a>> {
+    fn raw_entries_rev<'a>(&'a self, header: NodeHeader<'a>) -> impl Iterator<Item = RawEntry<'a>> {
         let (bytes, mut at) = (self.0.as_slice(), self.end());
         iter::from_fn(move || {
-            (at > head.entries_at).then_some(())?;
-            at = frame::before(bytes, at);
-            Some(frame::read(bytes, at, head.fields))
+            (at > header.entries_offset).then_some(())?;
+            at = frame::previous_offset(bytes, at);
+            Some(frame::read(bytes, at, header.fields))
         })
     }
 }
@@ -248,53 +255,53 @@ impl fmt::Debug for Node {
 }
 
 const WELL_FORMED: &str = "a node is well-formed";
-const FITS: &str = "a node ends at 4 GiB";
+const FITS: &str = "a node is smaller than 4 GiB";
 
-/// Of the length and the counts.
-const WORDS_BYTES: usize = 16;
+/// Size of the length and the three counts.
+const FIXED_HEADER_BYTES: usize = 16;
 
 type Items<'a> = SmallVec<[Encoded<'a>; 16]>;
 
-struct Length;
+struct NodeFormat;
 
-impl Format for Length {
+impl Format for NodeFormat {
     const HEADER: usize = 4;
 
     #[inline]
-    fn total(header: &[u8]) -> usize {
-        word(header)
+    fn total_len(header: &[u8]) -> usize {
+        read_u32(header)
     }
 }
 
-/// The counts by their offsets.
+/// The counts in the header. Each discriminant is a byte offset.
 #[derive(Clone, Copy)]
 enum Count {
     Live = 4,
     Deleted = 8,
-    Listed = 12,
+    ListpackBytes = 12,
 }
 
-/// What stands between the counts and the entries.
+/// The decoded data between the counts and the entries.
 #[derive(Clone, Copy)]
-struct Head<'a> {
+struct NodeHeader<'a> {
     fields: usize,
     names: &'a [u8],
-    entries_at: usize,
+    entries_offset: usize,
 }
 
-/// An entry in its place, maybe a deleted one.
-struct Found<'a> {
-    place: Range<usize>,
+/// An encoded entry and its byte range. It may be marked as deleted.
+struct RawEntry<'a> {
+    range: Range<usize>,
     frame: Frame,
     items: &'a [u8],
 }
 
-impl<'a> Found<'a> {
-    /// The entry, unless it is deleted.
+impl<'a> RawEntry<'a> {
+    /// Returns the entry, or `None` if it is deleted.
     #[inline]
-    fn entry(self, head: Head<'a>, first: StreamId) -> Option<Entry<'a>> {
+    fn entry(self, header: NodeHeader<'a>, first: StreamId) -> Option<Entry<'a>> {
         let Self { frame, items, .. } = self;
-        let names = (!frame.has_names()).then_some(head.names);
+        let names = (!frame.has_names()).then_some(header.names);
         (!frame.is_deleted()).then(|| Entry {
             id: frame.id(first),
             len: frame.fields,
@@ -305,18 +312,22 @@ impl<'a> Found<'a> {
 }
 
 #[inline]
-fn word(bytes: &[u8]) -> usize {
+fn read_u32(bytes: &[u8]) -> usize {
     u32::from_le_bytes(*bytes.first_chunk().expect(WELL_FORMED)) as usize
 }
 
-/// Makes `bytes` what stands before the entries; answers the room for the names.
-fn begin(bytes: &mut Vec<u8>, fields: usize, names_bytes: usize) -> &mut [u8] {
+/// Initializes `bytes` with the header of a node. Returns the slice that the names must be written
+/// to.
+fn write_header(bytes: &mut Vec<u8>, fields: usize, names_bytes: usize) -> &mut [u8] {
     let numbers = [fields as u64, names_bytes as u64];
-    bytes.resize(WORDS_BYTES + numbers.map(varint::size).iter().sum::<usize>() + names_bytes, 0);
-    numbers.into_iter().fold(&mut bytes[WORDS_BYTES..], varint::write)
+    bytes.resize(
+        FIXED_HEADER_BYTES + numbers.map(varint::size).iter().sum::<usize>() + names_bytes,
+        0,
+    );
+    numbers.into_iter().fold(&mut bytes[FIXED_HEADER_BYTES..], varint::write)
 }
 
-fn write_items(items: &[Encoded<'_>], room: &mut [u8]) {
-    let rest = items.iter().fold(room, |room, item| item.write(room));
-    debug_assert!(rest.is_empty(), "the room was made to measure");
+fn write_items(items: &[Encoded<'_>], buffer: &mut [u8]) {
+    let rest = items.iter().fold(buffer, |buffer, item| item.write(buffer));
+    debug_assert!(rest.is_empty(), "the items must fill the buffer exactly");
 }

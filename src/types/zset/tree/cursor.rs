@@ -1,4 +1,4 @@
-//! Walking over members.
+//! Iteration over the members of the tree.
 
 use smallvec::SmallVec;
 
@@ -6,7 +6,7 @@ use super::super::leaf::Leaf;
 use super::super::member::MemberRef;
 use super::inner::{Children, Inner, node};
 
-/// A place in the order, from which to walk both ways.
+/// A position between two members that can move in both directions.
 #[derive(Clone)]
 pub(in crate::types::zset) struct Cursor<'a> {
     pub(super) path: SmallVec<[(&'a Inner, usize); 6]>,
@@ -14,8 +14,8 @@ pub(in crate::types::zset) struct Cursor<'a> {
     pub(super) at: usize,
 }
 
-/// Members ahead in the leaf whose memory is asked for while one is read.
-const AHEAD: usize = 8;
+/// Number of members to prefetch ahead within a leaf.
+const PREFETCH_DISTANCE: usize = 8;
 
 impl Cursor<'_> {
     pub(in crate::types::zset) fn next(&mut self) -> Option<MemberRef> {
@@ -24,12 +24,13 @@ impl Cursor<'_> {
                 return None;
             }
             self.at = 0;
-            (0..self.leaf.len().min(AHEAD)).for_each(|at| self.leaf.member(at).prefetch());
+            (0..self.leaf.len().min(PREFETCH_DISTANCE))
+                .for_each(|at| self.leaf.member(at).prefetch());
         }
         let member = self.leaf.member(self.at);
         self.at += 1;
-        if self.at + AHEAD <= self.leaf.len() {
-            self.leaf.member(self.at + AHEAD - 1).prefetch();
+        if self.at + PREFETCH_DISTANCE <= self.leaf.len() {
+            self.leaf.member(self.at + PREFETCH_DISTANCE - 1).prefetch();
         }
         Some(member)
     }
@@ -40,17 +41,17 @@ impl Cursor<'_> {
                 return None;
             }
             self.at = self.leaf.len();
-            let start = self.at.saturating_sub(AHEAD);
+            let start = self.at.saturating_sub(PREFETCH_DISTANCE);
             (start..self.at).for_each(|at| self.leaf.member(at).prefetch());
         }
         self.at -= 1;
-        if let Some(ahead) = self.at.checked_sub(AHEAD) {
+        if let Some(ahead) = self.at.checked_sub(PREFETCH_DISTANCE) {
             self.leaf.member(ahead).prefetch();
         }
         Some(self.leaf.member(self.at))
     }
 
-    /// Goes to the neighbouring leaf; false if there is none.
+    /// Moves to the adjacent leaf. Returns `false` if there is none.
     fn move_leaf(&mut self, forward: bool) -> bool {
         let step = |inner: &Inner, index: usize| {
             if forward {
@@ -67,7 +68,7 @@ impl Cursor<'_> {
         let height = self.path.len();
         self.path.truncate(depth + 1);
         let (inner, index) = self.path[depth];
-        self.path[depth].1 = step(inner, index).expect("looked for it above");
+        self.path[depth].1 = step(inner, index).expect("checked above");
         loop {
             let (inner, index) = self.path[self.path.len() - 1];
             match &inner.children {

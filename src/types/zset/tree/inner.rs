@@ -1,13 +1,13 @@
-//! Inner nodes.
+//! The inner nodes of the tree.
 
 use std::cmp::Ordering;
 
-use super::super::leaf::{Bound, Leaf, partition};
+use super::super::leaf::{Bound, Leaf, partition_point};
 use super::super::member::MemberRef;
-use super::Removed;
-use super::node::{Edges, Node, Summary};
+use super::RemovedMembers;
+use super::node::{ChildSummary, Edges, Node};
 
-/// Children of an inner node, which takes 1 KiB.
+/// Maximum number of children of an inner node, chosen so that the node fits in 1 KiB.
 pub(super) const FAN_OUT: usize = 36;
 const INNER_MERGE_BELOW: usize = FAN_OUT / 3;
 const INNER_MERGED_MAX: usize = FAN_OUT * 3 / 4;
@@ -25,7 +25,7 @@ pub(super) struct Inner {
     pub(super) children: Children,
 }
 
-/// A place for each child kind to do the same work.
+/// Evaluates the same expression for either kind of children.
 macro_rules! with_children {
     ($node:expr, $children:ident => $body:expr) => {
         match &mut $node.children {
@@ -35,13 +35,13 @@ macro_rules! with_children {
     };
 }
 
-/// Inserts at `index` of the first `len` slots.
+/// Inserts `value` at `index` among the first `len` slots.
 fn insert_slot<T>(slots: &mut [T], len: usize, index: usize, value: T) {
     slots[len] = value;
     slots[index..=len].rotate_right(1);
 }
 
-/// Removes the slots `start..end` of the first `len`; they end up behind those that remain.
+/// Removes `start..end` from the first `len` slots by rotating them past the remaining ones.
 fn remove_slots<T>(slots: &mut [T], len: usize, start: usize, end: usize) {
     slots[start..len].rotate_left(end - start);
 }
@@ -55,41 +55,42 @@ impl Inner {
         self.firsts[..self.len][index].expect("every child has a first entry")
     }
 
-    /// The child where the bound lies, or the first.
-    pub(super) fn child_at(&self, bound: Bound<'_>) -> usize {
+    /// Returns the index of the child that contains the bound, or 0 if the bound is before all
+    /// children.
+    pub(super) fn child_for_bound(&self, bound: Bound<'_>) -> usize {
         let (keys, key) = (&self.keys[..self.len], bound.key());
-        // By the keys alone it takes no branches.
+        // Search the keys first, which needs no branches.
         let below = keys.partition_point(|other| *other < key);
         let equal = keys[below..].iter().take_while(|other| **other == key).count();
         let is_before =
-            |index| bound.order_of(|| key, self.first(below + index)) != Ordering::Greater;
-        (below + partition(equal, is_before)).saturating_sub(1)
+            |index| bound.compare_entry(|| key, self.first(below + index)) != Ordering::Greater;
+        (below + partition_point(equal, is_before)).saturating_sub(1)
     }
 
-    /// The child with the entry of this rank, and the rank within the child.
-    pub(super) fn child_of_rank(&self, rank: usize) -> (usize, usize) {
+    /// Returns the index of the child that contains this rank, and the rank within that child.
+    pub(super) fn child_for_rank(&self, rank: usize) -> (usize, usize) {
         let mut rest = rank;
         for (index, &count) in self.counts[..self.len].iter().enumerate() {
             match rest.checked_sub(count as usize) {
-                Some(less) => rest = less,
+                Some(remainder) => rest = remainder,
                 None => return (index, rest),
             }
         }
-        panic!("the rank is below the number of members")
+        panic!("rank out of bounds")
     }
 
     pub(super) fn count_before(&self, index: usize) -> usize {
         self.counts[..index].iter().map(|&count| count as usize).sum()
     }
 
-    fn set_summary(&mut self, index: usize, summary: Summary) {
+    fn set_summary(&mut self, index: usize, summary: ChildSummary) {
         self.keys[index] = summary.key;
         self.counts[index] = summary.count;
         self.firsts[index] = Some(summary.first);
     }
 
-    /// Adds what the arrays hold besides the child itself; `children` has it already.
-    fn insert_summary(&mut self, index: usize, summary: Summary) {
+    /// Inserts the summary of a child that is already in `children`.
+    fn insert_summary(&mut self, index: usize, summary: ChildSummary) {
         insert_slot(&mut self.keys, self.len, index, summary.key);
         insert_slot(&mut self.counts, self.len, index, summary.count);
         insert_slot(&mut self.firsts, self.len, index, Some(summary.first));
@@ -104,7 +105,7 @@ impl Inner {
         self.set_summary(index, summary);
     }
 
-    /// Drops the children `start..end`, which are empty or were collected.
+    /// Drops the children `start..end`, which are empty or whose members were already collected.
     fn drop_children(&mut self, start: usize, end: usize) {
         let len = self.len;
         remove_slots(&mut self.keys, len, start, end);
@@ -117,7 +118,7 @@ impl Inner {
         self.len -= end - start;
     }
 
-    /// Moves the children from `at` on to a new node.
+    /// Moves the children at and after `at` to a new node.
     fn split_off(&mut self, at: usize) -> Box<Inner> {
         let moved = self.len - at;
         let children = match &mut self.children {
@@ -133,8 +134,8 @@ impl Inner {
         right
     }
 
-    /// Merges child `index` with a neighbour if it has few entries; true if it did.
-    fn tidy(&mut self, index: usize) -> bool {
+    /// Merges child `index` with a sibling if it has few entries. Returns `true` if it merged.
+    fn merge_if_sparse(&mut self, index: usize) -> bool {
         if index >= self.len {
             return false;
         }
@@ -143,13 +144,13 @@ impl Inner {
                 return false;
             }
             let fits = |left: usize| {
-                left + 1 < self.len && node(children, left).may_merge(node(children, left + 1).width())
+                left + 1 < self.len && node(children, left).can_merge(node(children, left + 1).width())
             };
             let Some(left) = [Some(index), index.checked_sub(1)].into_iter().flatten().find(|&l| fits(l))
             else {
                 return false;
             };
-            let next = children[left + 1].take().expect("a child in each of the first slots");
+            let next = children[left + 1].take().expect("the first `len` child slots are occupied");
             node_mut(children, left).append(next);
             left
         });
@@ -160,11 +161,11 @@ impl Inner {
 }
 
 pub(super) fn node<N>(children: &[Option<Box<N>>], index: usize) -> &N {
-    children[index].as_deref().expect("a child in each of the first slots")
+    children[index].as_deref().expect("the first `len` child slots are occupied")
 }
 
 fn node_mut<N>(children: &mut [Option<Box<N>>], index: usize) -> &mut N {
-    children[index].as_deref_mut().expect("a child in each of the first slots")
+    children[index].as_deref_mut().expect("the first `len` child slots are occupied")
 }
 
 fn take_tail<N>(children: &mut [Option<Box<N>>; FAN_OUT], at: usize) -> [Option<Box<N>>; FAN_OUT] {
@@ -180,16 +181,17 @@ impl Node for Inner {
         self.len
     }
 
-    fn summary(&self) -> Summary {
+    fn summary(&self) -> ChildSummary {
         let count = self.count_before(self.len) as u32;
-        Summary { key: self.keys[0], count, first: self.first(0) }
+        ChildSummary { key: self.keys[0], count, first: self.first(0) }
     }
 
     fn insert(&mut self, key: u64, member: MemberRef, edges: Edges) -> Option<Box<Inner>> {
-        let index = self.child_at(Bound::Entry(key, member.bytes()));
+        let index = self.child_for_bound(Bound::Entry(key, member.bytes()));
         let below =
             Edges { left: edges.left && index == 0, right: edges.right && index + 1 == self.len };
-        // The new child has to have room beside its sibling: a full node is split before.
+        // If the child splits and this node is full, this node must be split first to make space
+        // for the new sibling.
         let at = if below.right { FAN_OUT - 1 } else { FAN_OUT / 2 };
         let will_split = self.len == FAN_OUT;
         let right_summary = with_children!(self, children => {
@@ -233,43 +235,43 @@ impl Node for Inner {
         }
     }
 
-    fn remove(&mut self, start: usize, count: usize, removed: &mut Removed) {
-        let (mut index, mut from) = self.child_of_rank(start);
-        let mut left = count;
+    fn remove(&mut self, start: usize, count: usize, removed: &mut RemovedMembers) {
+        let (mut index, mut from) = self.child_for_rank(start);
+        let mut remaining = count;
         let touched = index;
-        let mut gone: Option<(usize, usize)> = None;
-        while left > 0 {
+        let mut emptied: Option<(usize, usize)> = None;
+        while remaining > 0 {
             let size = self.counts[index] as usize;
-            let here = left.min(size - from);
-            if here == size {
+            let in_child = remaining.min(size - from);
+            if in_child == size {
                 with_children!(self, children => node(children, index).collect(removed));
-                gone = Some((gone.map_or(index, |(first, _)| first), index + 1));
+                emptied = Some((emptied.map_or(index, |(first, _)| first), index + 1));
             } else {
                 with_children!(self, children => {
-                    node_mut(children, index).remove(from, here, removed);
+                    node_mut(children, index).remove(from, in_child, removed);
                 });
                 match from {
                     0 => self.refresh(index),
-                    // Its first member stays, and need not be read.
-                    _ => self.counts[index] -= here as u32,
+                    // The first member of the child is unchanged and need not be read.
+                    _ => self.counts[index] -= in_child as u32,
                 }
             }
-            left -= here;
+            remaining -= in_child;
             index += 1;
             from = 0;
         }
-        if let Some((first, end)) = gone {
+        if let Some((first, end)) = emptied {
             self.drop_children(first, end);
         }
-        // At most two children were cut, beside each other now.
-        if self.tidy(touched) {
-            self.tidy(touched);
+        // At most two children lost part of their members, and they are now adjacent.
+        if self.merge_if_sparse(touched) {
+            self.merge_if_sparse(touched);
         } else if index > touched + 1 {
-            self.tidy(touched + 1);
+            self.merge_if_sparse(touched + 1);
         }
     }
 
-    fn collect(&self, out: &mut Removed) {
+    fn collect(&self, out: &mut RemovedMembers) {
         for index in 0..self.len {
             match &self.children {
                 Children::Leaves(leaves) => node(leaves, index).collect(out),
@@ -279,32 +281,32 @@ impl Node for Inner {
     }
 
     fn append(&mut self, mut next: Box<Inner>) {
-        let (len, more) = (self.len, next.len);
-        self.keys[len..len + more].copy_from_slice(&next.keys[..more]);
-        self.counts[len..len + more].copy_from_slice(&next.counts[..more]);
-        self.firsts[len..len + more].copy_from_slice(&next.firsts[..more]);
+        let (len, next_len) = (self.len, next.len);
+        self.keys[len..len + next_len].copy_from_slice(&next.keys[..next_len]);
+        self.counts[len..len + next_len].copy_from_slice(&next.counts[..next_len]);
+        self.firsts[len..len + next_len].copy_from_slice(&next.firsts[..next_len]);
         match (&mut self.children, &mut next.children) {
             (Children::Leaves(to), Children::Leaves(from)) => {
-                to[len..len + more].swap_with_slice(&mut from[..more]);
+                to[len..len + next_len].swap_with_slice(&mut from[..next_len]);
             }
             (Children::Inners(to), Children::Inners(from)) => {
-                to[len..len + more].swap_with_slice(&mut from[..more]);
+                to[len..len + next_len].swap_with_slice(&mut from[..next_len]);
             }
-            _ => unreachable!("neighbours are at the same depth"),
+            _ => unreachable!("siblings are at the same depth"),
         }
-        self.len += more;
+        self.len += next_len;
     }
 
     fn is_sparse(&self) -> bool {
         self.len < INNER_MERGE_BELOW
     }
 
-    fn may_merge(&self, width: usize) -> bool {
+    fn can_merge(&self, width: usize) -> bool {
         self.len + width <= INNER_MERGED_MAX
     }
 }
 
-/// A child on its way into a node of its kind.
+/// A child of either kind that is about to be inserted into a parent.
 pub(super) enum Child {
     Leaf(Box<Leaf>),
     Inner(Box<Inner>),
@@ -313,13 +315,13 @@ pub(super) enum Child {
 impl Inner {
     fn refresh_first(&mut self, key: u64, member: MemberRef) {
         let bound = Bound::Entry(key, member.bytes());
-        if bound.order_of(|| self.keys[0], self.first(0)) == Ordering::Greater {
+        if bound.compare_entry(|| self.keys[0], self.first(0)) == Ordering::Greater {
             self.keys[0] = key;
             self.firsts[0] = Some(member);
         }
     }
 
-    pub(super) fn insert_child(&mut self, index: usize, summary: Summary, child: Child) {
+    pub(super) fn insert_child(&mut self, index: usize, summary: ChildSummary, child: Child) {
         match (&mut self.children, child) {
             (Children::Leaves(leaves), Child::Leaf(child)) => {
                 insert_slot(leaves, self.len, index, Some(child));

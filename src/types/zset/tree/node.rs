@@ -1,42 +1,44 @@
-//! What leaves and inner nodes have in common.
+//! The interface shared by leaves and inner nodes.
 
 use super::super::leaf::{self, Bound, Leaf};
 use super::super::member::MemberRef;
-use super::Removed;
+use super::RemovedMembers;
 
-/// Nodes that fell below a third are merged with a neighbour if together they stay below three quarters,
-/// so that the next insertion does not split them again.
+/// A node that is less than a third full is merged with a sibling if the result is at most three
+/// quarters full, so that the next insertion does not split it again.
 const LEAF_MERGE_BELOW: usize = leaf::CAPACITY / 3;
 const LEAF_MERGED_MAX: usize = leaf::CAPACITY * 3 / 4;
 
-/// What a parent knows of a child.
+/// The data that a parent stores about a child.
 #[derive(Clone, Copy)]
-pub(super) struct Summary {
+pub(super) struct ChildSummary {
     pub(super) key: u64,
     pub(super) count: u32,
     pub(super) first: MemberRef,
 }
 
-/// Whether a node is at an end of its level: where appending should leave full nodes behind.
+/// Whether a node is the first or last of its level. Splits there leave full nodes behind, for
+/// sequential insertion.
 #[derive(Clone, Copy)]
 pub(super) struct Edges {
     pub(super) left: bool,
     pub(super) right: bool,
 }
 
-/// What the two kinds of nodes have in common.
+/// The operations shared by leaves and inner nodes.
 pub(super) trait Node: Sized {
-    /// Entries of a leaf, children of an inner node.
+    /// Returns the number of entries of a leaf, or of children of an inner node.
     fn width(&self) -> usize;
-    fn summary(&self) -> Summary;
+    fn summary(&self) -> ChildSummary;
     fn insert(&mut self, key: u64, member: MemberRef, edges: Edges) -> Option<Box<Self>>;
-    /// Removes the members of these ranks; they may be all, and the node is empty then.
-    fn remove(&mut self, start: usize, count: usize, removed: &mut Removed);
-    fn collect(&self, out: &mut Removed);
+    /// Removes the members at these ranks. This may leave the node empty.
+    fn remove(&mut self, start: usize, count: usize, removed: &mut RemovedMembers);
+    fn collect(&self, out: &mut RemovedMembers);
     fn append(&mut self, next: Box<Self>);
-    /// Whether to look for a neighbour to merge with, and whether to merge with one of that width.
+    /// Returns `true` if the node should be merged with a sibling.
     fn is_sparse(&self) -> bool;
-    fn may_merge(&self, width: usize) -> bool;
+    /// Returns `true` if the node can be merged with a sibling of this width.
+    fn can_merge(&self, width: usize) -> bool;
 }
 
 impl Node for Leaf {
@@ -44,9 +46,9 @@ impl Node for Leaf {
         self.len()
     }
 
-    fn summary(&self) -> Summary {
+    fn summary(&self) -> ChildSummary {
         let first = self.member(0);
-        Summary { key: first.key(), count: self.len() as u32, first }
+        ChildSummary { key: first.key(), count: self.len() as u32, first }
     }
 
     fn insert(&mut self, key: u64, member: MemberRef, edges: Edges) -> Option<Box<Leaf>> {
@@ -55,7 +57,8 @@ impl Node for Leaf {
             self.insert_at(index, key, member);
             return None;
         }
-        // At an end of the tree nodes stay full: what was appended once is appended again.
+        // Keep nodes full at either end of the tree, because an append is usually followed by more
+        // appends.
         let at = match index {
             0 if edges.left => 0,
             leaf::CAPACITY if edges.right => leaf::CAPACITY,
@@ -70,24 +73,24 @@ impl Node for Leaf {
         Some(right)
     }
 
-    fn remove(&mut self, start: usize, count: usize, removed: &mut Removed) {
+    fn remove(&mut self, start: usize, count: usize, removed: &mut RemovedMembers) {
         removed.extend((start..start + count).map(|index| self.member(index)));
         self.remove_at(start, count);
     }
 
-    fn collect(&self, out: &mut Removed) {
+    fn collect(&self, out: &mut RemovedMembers) {
         out.extend((0..self.len()).map(|index| self.member(index)));
     }
 
     fn append(&mut self, next: Box<Leaf>) {
-        self.take_all(&next);
+        self.append_leaf(&next);
     }
 
     fn is_sparse(&self) -> bool {
         self.len() < LEAF_MERGE_BELOW
     }
 
-    fn may_merge(&self, width: usize) -> bool {
+    fn can_merge(&self, width: usize) -> bool {
         self.len() + width <= LEAF_MERGED_MAX
     }
 }

@@ -1,0 +1,89 @@
+//! Fetches the initial topology from the seeds.
+
+use std::time::Duration;
+
+use rand::seq::SliceRandom;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::source::{FetchResult, TopologySource};
+use super::{Snapshot, Verdict, validate};
+use crate::addr::NodeAddr;
+use crate::error::Error;
+use crate::net::NodeError;
+use crate::seeds::Seeds;
+use crate::stats::Counters;
+
+/// Maximum number of seeds that are queried concurrently.
+const CONCURRENCY_MAX: usize = 3;
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// Queries the seeds until one returns a valid topology.
+///
+/// Each round queries every seed at most once, three at a time, and rounds are separated by a
+/// backoff with jitter. Fails at `deadline`, or at `refused_deadline` if all seeds refuse the
+/// connection or the credentials. The error lists the last failure of each seed.
+pub(crate) async fn bootstrap(
+    seeds: &Seeds,
+    source: &dyn TopologySource,
+    counters: &Counters,
+    request_timeout: Duration,
+    deadline: Instant,
+    refused_deadline: Instant,
+) -> Result<Snapshot, Error> {
+    let mut backoff = BACKOFF_MIN;
+    loop {
+        let listing = timeout_at(deadline.min(Instant::now() + request_timeout), seeds.list());
+        let (list, source_error) = listing
+            .await
+            .unwrap_or_else(|_| (seeds.fixed.clone(), Some("request timed out".to_owned())));
+        let mut errors: Vec<(NodeAddr, NodeError)> =
+            list.into_iter().map(|seed| (seed, "not queried yet".into())).collect();
+        errors.shuffle(&mut rand::rng());
+        for group in errors.chunks_mut(CONCURRENCY_MAX) {
+            let until = deadline.min(Instant::now() + request_timeout);
+            counters.topology_requests.add(group.len() as u64);
+            counters.topology_in_flight_max.update_max(group.len() as u64);
+            let requests = group.iter().map(|(seed, _)| {
+                let requests = source.fetch(seed.clone());
+                tokio::spawn(async move { timeout_at(until, requests).await })
+            });
+            let requests: Vec<_> = requests.collect();
+            let mut best_snapshot = None;
+            for (task, (_, cause)) in requests.into_iter().zip(group.iter_mut()) {
+                let result: FetchResult = match task.await {
+                    Ok(Ok(result)) => result,
+                    Ok(Err(_)) => Err("request timed out".into()),
+                    Err(_) => Err("the request was aborted".into()),
+                };
+                match result.map(|candidate| validate(&candidate, None, 1)) {
+                    Ok(Verdict::Accept(snapshot, _)) => {
+                        // Prefer the topology that covers the most slots. A node that was reset or
+                        // has just joined knows only a few.
+                        if best_snapshot.as_deref().is_none_or(|best: &Snapshot| {
+                            snapshot.slots_covered() > best.slots_covered()
+                        }) {
+                            best_snapshot = Some(snapshot);
+                        }
+                    }
+                    Ok(Verdict::Reject(reason)) => *cause = reason.into(),
+                    Err(reason) => *cause = reason,
+                }
+            }
+            if let Some(snapshot) = best_snapshot {
+                counters.topology_published.add(1);
+                return Ok(*snapshot);
+            }
+        }
+        let next = Instant::now() + backoff.mul_f64(rand::random());
+        let all_refused = !errors.is_empty() && errors.iter().all(|(_, error)| error.is_refused);
+        if next >= if all_refused { refused_deadline } else { deadline } {
+            let source_cause = source_error.map(|reason| format!("seed source: {reason}"));
+            let causes = errors.iter().map(|(seed, error)| format!("{seed}: {}", error.cause));
+            let causes: Vec<_> = causes.chain(source_cause).collect();
+            return Err(Error::Topology(causes.join("; ").into()));
+        }
+        sleep_until(next).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
+    }
+}

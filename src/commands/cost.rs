@@ -1,0 +1,83 @@
+//! Cost estimates, which decide whether a command is expensive enough to be offloaded.
+//!
+//! Cost is measured in steps. Reading one element is one step.
+
+use super::cx::CommandResult;
+use super::error::CommandError;
+use crate::keyspace::{KeyRef, Obj};
+use crate::sys::fault_injection;
+use crate::types::list::List;
+
+/// The cost from which a command is offloaded. It corresponds to about one millisecond.
+pub const OFFLOAD_THRESHOLD: usize = 20_000;
+
+/// The number of steps that a search may run before its worst-case cost is considered. Most
+/// searches end early, and this many steps take no longer than starting a thread.
+pub const PROBE_STEPS: usize = 1_000;
+
+/// The cost of inserting or removing one element of a collection.
+pub const STEPS_PER_UPDATE: usize = 4;
+
+/// The number of list elements that are scanned in one step.
+pub const LIST_ITEMS_PER_STEP: usize = 16;
+
+/// The number of string bytes that are processed in one step.
+pub const BYTES_PER_STEP: usize = 512;
+
+/// Requests offloading if the estimated cost of a command is too high.
+///
+/// A potentially slow handler calls this before it modifies anything. On `Err` it must return
+/// immediately. It is then executed again on a separate thread, where it delays only clients that
+/// need the same keys.
+///
+/// `can_offload` is [`super::Cx::can_offload`]. It is passed separately because the value being
+/// measured usually borrows from the context.
+#[inline]
+pub fn offload_if_expensive(steps: usize, can_offload: bool) -> CommandResult {
+    let is_expensive = can_offload && (steps >= OFFLOAD_THRESHOLD || fault_injection::fires());
+    if is_expensive { Err(CommandError::Offload) } else { Ok(()) }
+}
+
+/// Returns the cost of sampling `count` of `len` elements. A negative count allows repetitions.
+pub fn sample_steps(count: Option<i64>, len: usize) -> usize {
+    match count {
+        None => 1,
+        Some(count @ 0..) => len.min(count as usize),
+        Some(count) => count.unsigned_abs() as usize,
+    }
+}
+
+/// Returns the cost of copying a value.
+pub fn copy_steps(found: KeyRef<'_>) -> usize {
+    found.obj().map_or(0, Obj::free_effort) * STEPS_PER_UPDATE
+}
+
+/// Returns the cost of finding the `rank`-th occurrence of `value` in a list. A negative rank
+/// searches from the tail, and 0 means all occurrences.
+pub fn list_search_steps(list: &List, value: &[u8], rank: i64) -> usize {
+    let full_scan_steps = list.len() / LIST_ITEMS_PER_STEP;
+    let is_found_early =
+        || !list.positions(value, rank, 1, PROBE_STEPS * LIST_ITEMS_PER_STEP).is_empty();
+    if full_scan_steps >= OFFLOAD_THRESHOLD && rank != 0 && is_found_early() {
+        PROBE_STEPS
+    } else {
+        full_scan_steps
+    }
+}
+
+/// Counts the `true` items, up to `limit`. If the limit is not reached within [`PROBE_STEPS`]
+/// items, `steps`, the cost of the full scan, decides whether to offload.
+pub fn count_up_to(
+    mut matches: impl Iterator<Item = bool>,
+    limit: usize,
+    steps: usize,
+    can_offload: bool,
+) -> Result<usize, CommandError> {
+    let early_count =
+        matches.by_ref().take(PROBE_STEPS).filter(|is_match| *is_match).take(limit).count();
+    if early_count == limit {
+        return Ok(early_count);
+    }
+    offload_if_expensive(steps, can_offload)?;
+    Ok(early_count + matches.filter(|is_match| *is_match).take(limit - early_count).count())
+}

@@ -1,0 +1,196 @@
+//! DUMP and RESTORE: serialize and deserialize a value in RDB format.
+
+use crate::commands::cost::{copy_steps, offload_if_expensive};
+use crate::commands::{
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
+    Run, int_arg,
+};
+use crate::keyspace::{NotifyClass, Usage};
+use crate::protocol::Args;
+use crate::rdb::{self, Decoded, Encoder, Format, PayloadError};
+use crate::session::ClientFlags;
+use crate::types::Limits;
+
+static DUMP: CommandSpec = CommandSpec {
+    name: "dump",
+    summary: "Returns a key's value serialized for RESTORE.",
+    since: "2.6.0",
+    complexity: "O(1) to access the key and additional O(N*M) to serialize it, where N is the number of objects composing the value and M their average size. For small string values the time complexity is thus O(1)+O(1*M) where M is small, so simply O(1).",
+    group: Group::Generic,
+    arity: Arity::Exactly(2),
+    flags: Flags::READONLY,
+    acl: Acl::KEYSPACE,
+    keys: &[KeySpec::at(1).read_only()],
+    args: &[Arg::key("key")],
+    tips: &["nondeterministic_output"],
+    run: Run::OnShard(dump),
+    ..CommandSpec::DEFAULT
+};
+
+static RESTORE: CommandSpec = CommandSpec {
+    name: "restore",
+    summary: "Creates a key from a DUMP payload.",
+    since: "2.6.0",
+    complexity: RESTORE_COMPLEXITY,
+    group: Group::Generic,
+    arity: Arity::AtLeast(4),
+    flags: Flags::WRITE.or(Flags::DENYOOM),
+    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
+    keys: &[KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE))],
+    args: RESTORE_ARGS,
+    history: RESTORE_HISTORY,
+    run: Run::OnShard(restore),
+    ..CommandSpec::DEFAULT
+};
+
+static RESTORE_ASKING: CommandSpec = CommandSpec {
+    name: "restore-asking",
+    summary: "Internal variant of RESTORE for a slot that is being imported.",
+    since: "3.0.0",
+    complexity: RESTORE_COMPLEXITY,
+    group: Group::Server,
+    arity: Arity::AtLeast(4),
+    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::ASKING),
+    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
+    keys: &[KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE))],
+    args: RESTORE_ARGS,
+    history: RESTORE_HISTORY,
+    is_system: true,
+    run: Run::OnShard(restore),
+    ..CommandSpec::DEFAULT
+};
+
+const RESTORE_COMPLEXITY: &str = "O(1) to create the new key and additional O(N*M) to reconstruct the serialized value, where N is the number of objects composing the value and M their average size. For small string values the time complexity is thus O(1)+O(1*M) where M is small, so simply O(1). However for sorted set values the complexity is O(N*M*log(N)) because inserting values into sorted sets is O(log(N)).";
+const RESTORE_ARGS: &[Arg] = &[
+    Arg::key("key"),
+    Arg::integer("ttl"),
+    Arg::string("serialized-value"),
+    Arg::pure_token("replace", "REPLACE").optional().since("3.0.0"),
+    Arg::pure_token("absttl", "ABSTTL").optional().since("5.0.0"),
+    Arg::integer("seconds").token("IDLETIME").optional().since("5.0.0"),
+    Arg::integer("frequency").token("FREQ").optional().since("5.0.0"),
+];
+const RESTORE_HISTORY: &[(&str, &str)] = &[
+    ("3.0.0", "New option `REPLACE`."),
+    ("5.0.0", "New option `ABSTTL`."),
+    ("5.0.0", "New options `IDLETIME` and `FREQ`."),
+];
+
+fn dump(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let compress = cx.server.config.rdbcompression.get();
+    let key = cx.ks.key(args.at(1));
+    match cx.ks.read_entry(&key) {
+        None => cx.reply.null(),
+        Some(found) => {
+            offload_if_expensive(copy_steps(found), cx.can_offload)?;
+            let encoder = Encoder { format: Format::Valkey80, compress };
+            let payload = rdb::dump(&encoder, found.value())
+                .map_err(|error| CommandError::text(error.to_string()))?;
+            cx.reply.bulk(&payload);
+        }
+    }
+    Ok(())
+}
+
+/// The options of RESTORE.
+#[derive(Default)]
+struct RestoreOptions {
+    replace: bool,
+    is_absolute: bool,
+    usage: Option<Usage>,
+}
+
+fn parse_options(args: &Args<'_>) -> Result<RestoreOptions, CommandError> {
+    let mut options = RestoreOptions::default();
+    let mut index = 4;
+    while index < args.len() {
+        let has_value = index + 1 < args.len();
+        if args.is(index, "replace") {
+            options.replace = true;
+        } else if args.is(index, "absttl") {
+            options.is_absolute = true;
+        } else if args.is(index, "idletime")
+            && has_value
+            && !matches!(options.usage, Some(Usage::Frequency(_)))
+        {
+            index += 1;
+            let seconds = u64::try_from(int_arg(args, index)?)
+                .map_err(|_| CommandError::err("Invalid IDLETIME value, must be >= 0"))?;
+            options.usage = Some(Usage::Idle(seconds));
+        } else if args.is(index, "freq")
+            && has_value
+            && !matches!(options.usage, Some(Usage::Idle(_)))
+        {
+            index += 1;
+            let counter = u8::try_from(int_arg(args, index)?)
+                .map_err(|_| CommandError::err("Invalid FREQ value, must be >= 0 and <= 255"))?;
+            options.usage = Some(Usage::Frequency(counter));
+        } else {
+            return Err(CommandError::Syntax);
+        }
+        index += 1;
+    }
+    Ok(options)
+}
+
+fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let options = parse_options(args)?;
+    let key = cx.ks.key(args.at(1));
+    if !options.replace && cx.ks.touch(&key).is_some() {
+        return Err(CommandError::BusyKey);
+    }
+    let ttl = int_arg(args, 2)?;
+    if ttl < 0 {
+        return Err(CommandError::err("Invalid TTL value, must be >= 0"));
+    }
+    let expires_at_ms = (ttl != 0).then(|| {
+        let at = if options.is_absolute { ttl } else { ttl.wrapping_add(cx.ks.now_ms as i64) };
+        // Like Valkey, treat an overflowing time as in the past.
+        u64::try_from(at).unwrap_or(0)
+    });
+    let limits = Limits::from_config(&cx.server.config);
+    // Expired hash fields are restored too, and then expire as they would have on the source.
+    let mut payload = cx.server.debug.prepare_payload(args.at(3));
+    // Redis 8.8 omits the checksum when it migrates slots, and replicates these commands unchanged.
+    if cx.client.flags.has(ClientFlags::REPLAY) && payload.ends_with(&[0; 8]) {
+        payload = rdb::with_checksum(&payload).into();
+    }
+    let accepts_newer = cx.server.accepts_newer_rdb();
+    let entry = match rdb::restore(&payload, key.bytes, expires_at_ms, &limits, 0, accepts_newer) {
+        Ok(Decoded::Entry(entry)) => entry,
+        Ok(Decoded::Empty | Decoded::Expired) => {
+            return Err(CommandError::err("Bad data format"));
+        }
+        Err(error) => {
+            if let PayloadError::Content { encoding, error } = &error {
+                tracing::warn!(
+                    "RESTORE rejected a corrupt payload: {encoding} integrity check failed, \
+                     {error}"
+                );
+            }
+            return Err(CommandError::text(error.to_string()));
+        }
+    };
+    if expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at)) {
+        if cx.ks.delete(&key) {
+            cx.ks.propagate_as_delete(&key);
+        }
+    } else {
+        if let Some(at) = expires_at_ms.filter(|_| !options.is_absolute) {
+            cx.ks.propagate_as(|cmd| {
+                let cmd = cmd.args(args.first(2).iter()).number(at);
+                cmd.args(args.from(3).iter()).arg("ABSTTL")
+            });
+        }
+        cx.ks.remove_silently(&key);
+        cx.ks.insert_entry(&key, entry);
+        cx.ks.changed(&key, NotifyClass::GENERIC, "restore", 1);
+        if let Some(usage) = options.usage {
+            cx.ks.set_usage(&key, usage);
+        }
+    }
+    cx.reply.ok();
+    Ok(())
+}
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&DUMP, &RESTORE, &RESTORE_ASKING];

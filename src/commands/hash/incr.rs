@@ -1,0 +1,122 @@
+//! HINCRBY and HINCRBYFLOAT.
+
+use super::FieldChanges;
+use crate::commands::{
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
+    Run, int_arg,
+};
+use crate::keyspace::Key;
+use crate::protocol::{Args, parse_i64};
+use crate::types::hash::{Hash, SetOutcome, Ttl};
+use crate::types::listpack::Value;
+use crate::types::long_double::LongDouble;
+
+static HINCRBY: CommandSpec = CommandSpec {
+    name: "hincrby",
+    summary: "Adds an integer to a hash field. A missing field counts as 0.",
+    since: "2.0.0",
+    complexity: "O(1)",
+    group: Group::Hash,
+    arity: Arity::Exactly(4),
+    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    acl: Acl::HASH,
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
+    args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
+    run: Run::OnShard(hincrby),
+    ..CommandSpec::DEFAULT
+};
+
+static HINCRBYFLOAT: CommandSpec = CommandSpec {
+    name: "hincrbyfloat",
+    summary: "Adds a floating-point number to a hash field. A missing field counts as 0.",
+    since: "2.6.0",
+    complexity: "O(1)",
+    group: Group::Hash,
+    arity: Arity::Exactly(4),
+    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    acl: Acl::HASH,
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
+    args: &[Arg::key("key"), Arg::string("field"), Arg::double("increment")],
+    run: Run::OnShard(hincrbyfloat),
+    ..CommandSpec::DEFAULT
+};
+
+fn hincrby(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let (key, name, increment) = (cx.ks.key(args.at(1)), args.at(2), int_arg(args, 3)?);
+    let expiry_cutoff_ms = cx.ks.expiry_cutoff_ms();
+    let old = match cx.ks.write::<Hash>(&key)?.and_then(|hash| hash.get(name, expiry_cutoff_ms)) {
+        None => 0,
+        Some(Value::Int(old)) => old,
+        Some(Value::Str(text)) => {
+            parse_i64(text).ok_or(CommandError::err("hash value is not an integer"))?
+        }
+    };
+    let overflow = CommandError::err("increment or decrement would overflow");
+    let new = old.checked_add(increment).ok_or(overflow)?;
+    let mut digits = itoa::Buffer::new();
+    store_sum(cx, &key, name, digits.format(new).as_bytes(), "hincrby")?;
+    cx.reply.int(new);
+    Ok(())
+}
+
+fn hincrbyfloat(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let (key, name) = (cx.ks.key(args.at(1)), args.at(2));
+    let expiry_cutoff_ms = cx.ks.expiry_cutoff_ms();
+    let increment = LongDouble::parse(args.at(3)).ok_or(CommandError::NotFloat)?;
+    if increment.is_infinite() {
+        return Err(CommandError::err("value is NaN or Infinity"));
+    }
+    let old = match cx.ks.write::<Hash>(&key)?.and_then(|hash| hash.get(name, expiry_cutoff_ms)) {
+        None => LongDouble::from_int(0),
+        Some(Value::Int(old)) => LongDouble::from_int(old),
+        Some(Value::Str(text)) => {
+            LongDouble::parse(text).ok_or(CommandError::err("hash value is not a float"))?
+        }
+    };
+    let new = old
+        .checked_add(increment)
+        .filter(|sum| !sum.is_infinite())
+        .ok_or(CommandError::err("increment would produce NaN or Infinity"))?
+        .to_text();
+    store_sum(cx, &key, name, new.as_bytes(), "hincrbyfloat")?;
+    cx.reply.bulk_str(&new);
+    Ok(())
+}
+
+/// Sets a field to the result of an increment, keeping its expiry.
+fn store_sum(
+    cx: &mut Cx<'_>,
+    key: &Key<'_>,
+    name: &[u8],
+    sum: &[u8],
+    event: &'static str,
+) -> CommandResult {
+    let (limits, expiry_cutoff_ms) = (super::limits(cx), cx.ks.expiry_cutoff_ms());
+    let hash = cx.ks.write_or_create_no_touch::<Hash>(key)?;
+    let mut changes = FieldChanges { count: 1, ..FieldChanges::start(hash) };
+    let stored = hash.set(name, sum, Ttl::Keep, &limits, expiry_cutoff_ms);
+    changes.has_expired = stored == SetOutcome::ReplacedExpired;
+    changes.finish(hash);
+    let (_, expires_at_ms) =
+        hash.get_with_expiry(name, expiry_cutoff_ms).expect("the field was just set");
+    super::notify_changes(cx, key, event, changes);
+    if let Some(at) = expires_at_ms.filter(|_| cx.server.propagates_for_redis_7()) {
+        // Redis 7.4 has field TTLs but no HSETEX.
+        cx.ks.propagate_as(|cmd| cmd.arg("HSET").arg(key.bytes).arg(name).arg(sum));
+        cx.ks.propagate_as(|cmd| {
+            cmd.arg("HPEXPIREAT").arg(key.bytes).number(at).arg("FIELDS").arg("1").arg(name)
+        });
+    } else if let Some(at) = expires_at_ms {
+        cx.ks.propagate_as(|cmd| {
+            let cmd = cmd.arg("HSETEX").arg(key.bytes).arg("PXAT").number(at);
+            cmd.arg("FIELDS").arg("1").arg(name).arg(sum)
+        });
+    } else if changes.was_volatile || event == "hincrbyfloat" {
+        // Propagate the result: a replica may still have an expired field, or round floats
+        // differently.
+        cx.ks.propagate_as(|cmd| cmd.arg("HSET").arg(key.bytes).arg(name).arg(sum));
+    }
+    Ok(())
+}
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&HINCRBY, &HINCRBYFLOAT];

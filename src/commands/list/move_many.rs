@@ -1,0 +1,207 @@
+//! LMOVEM and BLMOVEM, from Redis 8.10: move several elements between lists.
+
+use super::node_limit;
+use super::notify_popped;
+use super::parse_end;
+use crate::commands::timeout::parse_timeout_secs;
+use crate::commands::{
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
+    Run, TimeoutReply,
+};
+use crate::keyspace::{BlockedKind, NotifyClass, ObjType};
+use crate::protocol::{Args, parse_i64};
+use crate::types::list::{End, List};
+
+const KEYS: &[KeySpec] = &[
+    KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),
+    KeySpec::at(2).with(KeyFlags::RW.or(KeyFlags::INSERT)),
+];
+
+const SOURCE: Arg = Arg::key("source");
+const DESTINATION: Arg = Arg::key("destination").key_spec(1);
+const FROM: Arg =
+    Arg::one_of("wherefrom", &[Arg::pure_token("left", "LEFT"), Arg::pure_token("right", "RIGHT")]);
+const TO: Arg =
+    Arg::one_of("whereto", &[Arg::pure_token("left", "LEFT"), Arg::pure_token("right", "RIGHT")]);
+const HOW_MANY: Arg = Arg::block(
+    "how-many",
+    &[
+        Arg::one_of(
+            "selector",
+            &[Arg::integer("count").token("COUNT"), Arg::integer("exactly").token("EXACTLY")],
+        ),
+        Arg::one_of("ordering", &[Arg::pure_token("obo", "OBO"), Arg::pure_token("bulk", "BULK")]),
+    ],
+)
+.optional();
+
+static LMOVEM: CommandSpec = CommandSpec {
+    name: "lmovem",
+    summary: "Moves multiple elements from one list to another and returns them.",
+    since: "8.10.0",
+    complexity: "O(N) where N is the number of elements moved.",
+    group: Group::List,
+    arity: Arity::AtLeast(5),
+    flags: Flags::WRITE.or(Flags::DENYOOM),
+    acl: Acl::LIST,
+    keys: KEYS,
+    args: &[SOURCE, DESTINATION, FROM, TO, HOW_MANY],
+    run: Run::OnShard(lmovem),
+    ..CommandSpec::DEFAULT
+};
+
+static BLMOVEM: CommandSpec = CommandSpec {
+    name: "blmovem",
+    summary: "Moves multiple elements from one list to another, blocking until enough are available.",
+    since: "8.10.0",
+    complexity: "O(N) where N is the number of elements moved.",
+    group: Group::List,
+    arity: Arity::AtLeast(6),
+    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::BLOCKING),
+    acl: Acl::LIST,
+    keys: KEYS,
+    args: &[SOURCE, DESTINATION, FROM, TO, Arg::double("timeout"), HOW_MANY],
+    run: Run::OnShard(blmovem),
+    ..CommandSpec::DEFAULT
+};
+
+/// The arguments of LMOVEM and BLMOVEM.
+#[derive(Debug, Clone, Copy)]
+struct MoveOptions {
+    from: End,
+    to: End,
+    count: usize,
+    /// EXACTLY: move nothing if fewer than `count` elements are available.
+    is_exact: bool,
+    /// BULK: the elements keep their order. With OBO they are moved one by one, as by LMOVE.
+    keeps_order: bool,
+}
+
+impl MoveOptions {
+    /// Parses the two ends at indexes 3 and 4, and `[<COUNT | EXACTLY> count <OBO | BULK>]` at
+    /// `options_at`.
+    fn parse(args: &Args<'_>, options_at: usize) -> Result<Self, CommandError> {
+        let (from, to) = (parse_end(args, 3)?, parse_end(args, 4)?);
+        let mut options = Self { from, to, count: 1, is_exact: false, keeps_order: false };
+        match args.len() - options_at {
+            0 => return Ok(options),
+            3 => {}
+            _ => return Err(CommandError::Syntax),
+        }
+        options.is_exact = args.is(options_at, "exactly");
+        options.keeps_order = args.is(options_at + 2, "bulk");
+        if !options.is_exact && !args.is(options_at, "count")
+            || !options.keeps_order && !args.is(options_at + 2, "obo")
+        {
+            return Err(CommandError::Syntax);
+        }
+        let count =
+            parse_i64(args.at(options_at + 1)).and_then(|count| usize::try_from(count).ok());
+        options.count = count
+            .filter(|count| *count > 0)
+            .ok_or(CommandError::err("count should be greater than 0"))?;
+        Ok(options)
+    }
+}
+
+fn lmovem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let options = MoveOptions::parse(args, 5)?;
+    if !move_elements(cx, args.at(1), args.at(2), options)? {
+        cx.reply.null_array();
+    }
+    Ok(())
+}
+
+fn blmovem(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
+    let options = MoveOptions::parse(args, 6)?;
+    let deadline_ms = parse_timeout_secs(cx, args.at(5))?;
+    if !move_elements(cx, args.at(1), args.at(2), options)? {
+        cx.block([args.at(1)], BlockedKind::List, deadline_ms, TimeoutReply::NullArray);
+    }
+    Ok(())
+}
+
+/// Moves the elements and replies with them in their new order. Returns `false` if there are too
+/// few.
+fn move_elements(
+    cx: &mut Cx<'_>,
+    source_name: &[u8],
+    destination_name: &[u8],
+    options: MoveOptions,
+) -> Result<bool, CommandError> {
+    let (limit, MoveOptions { from, to, .. }) = (node_limit(cx), options);
+    let (source, destination) = (cx.ks.key(source_name), cx.ks.key(destination_name));
+    let Some(len) = cx.ks.write::<List>(&source)?.map(|list| list.len()) else { return Ok(false) };
+    if cx.ks.touch(&destination).is_some_and(|found| found.kind() != ObjType::List) {
+        return Err(CommandError::WrongType);
+    }
+    if options.is_exact && len < options.count {
+        return Ok(false);
+    }
+    let count = options.count.min(len);
+    let Some(list) = cx.ks.write_no_touch::<List>(&source)? else { return Ok(false) };
+    let start = if from == End::Head { 0 } else { len - count };
+    let mut moved: Vec<Vec<u8>> =
+        list.iter_from(start).take(count).map(|value| value.to_vec()).collect();
+    if !options.keeps_order && from == to {
+        moved.reverse();
+    }
+    let is_same = source_name == destination_name;
+    list.remove_range(start, count, limit);
+    let is_empty = list.is_empty() && !is_same;
+    let target = match is_same {
+        true => list,
+        false => cx.ks.write_or_create_no_touch::<List>(&destination)?,
+    };
+    match to {
+        End::Tail => target.push(to, moved.iter().map(Vec::as_slice), limit),
+        End::Head => target.push(to, moved.iter().rev().map(Vec::as_slice), limit),
+    }
+    let event = match to {
+        End::Head => "lpush",
+        End::Tail => "rpush",
+    };
+    cx.ks.changed(&destination, NotifyClass::LIST, event, 0);
+    notify_popped(cx, &source, from, count, is_empty);
+    propagate(cx, (source_name, destination_name), options, &moved, is_same && count == len);
+    cx.reply.array(moved.len());
+    moved.iter().for_each(|value| cx.reply.bulk(value));
+    Ok(true)
+}
+
+/// Propagates the move as commands that every server supports.
+fn propagate(
+    cx: &mut Cx<'_>,
+    (source, destination): (&[u8], &[u8]),
+    options: MoveOptions,
+    moved: &[Vec<u8>],
+    is_unchanged: bool,
+) {
+    let MoveOptions { from, to, .. } = options;
+    let side = |end| if end == End::Head { "LEFT" } else { "RIGHT" };
+    if !options.keeps_order {
+        for _ in moved {
+            cx.ks.propagate_as(|cmd| {
+                cmd.arg("LMOVE").arg(source).arg(destination).arg(side(from)).arg(side(to))
+            });
+        }
+    } else if is_unchanged {
+        // The whole list was moved onto itself, so there is nothing to propagate.
+        cx.ks.prevent_propagation();
+    } else {
+        let (pop, push) = (
+            if from == End::Head { "LPOP" } else { "RPOP" },
+            if to == End::Head { "LPUSH" } else { "RPUSH" },
+        );
+        cx.ks.propagate_as(|cmd| cmd.arg(pop).arg(source).number(moved.len()));
+        cx.ks.propagate_as(|cmd| {
+            let cmd = cmd.arg(push).arg(destination);
+            match to {
+                End::Tail => cmd.args(moved.iter().map(Vec::as_slice)),
+                End::Head => cmd.args(moved.iter().rev().map(Vec::as_slice)),
+            }
+        });
+    }
+}
+
+pub(super) static COMMANDS: &[&CommandSpec] = &[&BLMOVEM, &LMOVEM];

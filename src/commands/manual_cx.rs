@@ -1,0 +1,96 @@
+//! The context of commands that acquire their locks manually, such as SCAN and INFO.
+
+use super::cx::CommandResult;
+use super::error::CommandError;
+use super::pending::PendingReply;
+use crate::keyspace::Keyspace;
+use crate::protocol::Reply;
+use crate::server::Server;
+use crate::shard::ShardSet;
+
+/// The part of the keyspace that a command wants to lock.
+#[derive(Debug, Clone, Copy)]
+pub enum LockScope<'a> {
+    Shards(&'a ShardSet),
+    /// All shards, for key names and counts only. Offloaded commands may still own some values.
+    KeyNames,
+    /// All shards, including all values.
+    All,
+}
+
+/// Acquires locks on behalf of a command. Implemented by the dispatcher.
+pub trait LockProvider {
+    /// Runs `f` once with `scope` locked. On `Err`, `f` was not run.
+    fn with_locks(
+        &mut self,
+        scope: LockScope<'_>,
+        f: &mut dyn FnMut(&mut Keyspace<'_>),
+    ) -> CommandResult;
+}
+
+/// The context of a command that starts without locks and acquires them as needed.
+pub struct ManualCx<'a> {
+    pub server: &'a Server,
+    pub reply: Reply<'a>,
+    /// The client's selected database.
+    pub db: u16,
+    /// The start time of the command, in Unix milliseconds.
+    pub now_ms: u64,
+    pub locks: &'a mut dyn LockProvider,
+    /// The index of the worker that executes the command.
+    pub worker: usize,
+    /// Whether the command is replayed from the AOF or the replication stream.
+    pub is_replay: bool,
+    /// The client's slot for a pending reply. `None` in a transaction or a script, where the client
+    /// cannot wait.
+    pub pending_reply: Option<&'a mut Option<PendingReply>>,
+}
+
+impl ManualCx<'_> {
+    /// Runs `f` with one shard latched. If this or another `with_` method returns `Err`, the
+    /// command must return immediately.
+    pub fn with_shard<R>(
+        &mut self,
+        shard: usize,
+        f: impl FnOnce(&mut Keyspace<'_>) -> R,
+    ) -> Result<R, CommandError> {
+        let mut set = ShardSet::EMPTY;
+        set.insert(shard);
+        self.with_shards(&set, f)
+    }
+
+    /// Runs `f` with the shards of `set` latched.
+    pub fn with_shards<R>(
+        &mut self,
+        set: &ShardSet,
+        f: impl FnOnce(&mut Keyspace<'_>) -> R,
+    ) -> Result<R, CommandError> {
+        self.with_locks(LockScope::Shards(set), f)
+    }
+
+    /// Runs `f` with exclusive access to all shards.
+    pub fn with_barrier<R>(
+        &mut self,
+        f: impl FnOnce(&mut Keyspace<'_>) -> R,
+    ) -> Result<R, CommandError> {
+        self.with_locks(LockScope::All, f)
+    }
+
+    /// Like [`ManualCx::with_barrier`], but `f` must not access values.
+    pub fn with_key_names<R>(
+        &mut self,
+        f: impl FnOnce(&mut Keyspace<'_>) -> R,
+    ) -> Result<R, CommandError> {
+        self.with_locks(LockScope::KeyNames, f)
+    }
+
+    fn with_locks<R>(
+        &mut self,
+        scope: LockScope<'_>,
+        f: impl FnOnce(&mut Keyspace<'_>) -> R,
+    ) -> Result<R, CommandError> {
+        let (mut f, mut result) = (Some(f), None);
+        self.locks.with_locks(scope, &mut |ks| result = f.take().map(|f| f(ks)))?;
+        Ok(result.expect("the closure runs if locking succeeds"))
+    }
+}

@@ -1,0 +1,79 @@
+//! Pending replies for commands that complete on another thread while the client waits: SAVE,
+//! SHUTDOWN, DEBUG RELOAD and all offloaded commands.
+//!
+//! Such a command starts the work and returns [`CommandError::Pending`], which parks the client.
+//! When the work is done, the command is executed again and picks up the result.
+
+use std::sync::{Arc, OnceLock};
+
+use super::cx::CommandResult;
+use super::error::CommandError;
+use crate::server::Server;
+use crate::session::Message;
+use crate::types::SharedBytes;
+
+/// The receiving end of a one-shot result that a client waits for.
+#[derive(Debug)]
+pub struct PendingReply(Arc<OnceLock<Outcome>>);
+
+/// The outcome of work that ran on another thread.
+#[derive(Debug, Clone)]
+pub struct Outcome {
+    pub result: CommandResult,
+    /// The encoded reply in chunks, if the other thread wrote one.
+    pub reply: Vec<SharedBytes>,
+    /// The duration of the work, in clock ticks.
+    pub ticks: u64,
+}
+
+/// The sending end of a [`PendingReply`], owned by the thread that does the work.
+#[derive(Debug)]
+pub struct Completion {
+    outcome: Arc<OnceLock<Outcome>>,
+    worker: usize,
+}
+
+impl Completion {
+    /// Publishes the result and wakes the client's worker.
+    pub fn complete(self, server: &Server, result: CommandResult) {
+        self.complete_with(server, Outcome { result, reply: Vec::new(), ticks: 0 });
+    }
+
+    /// Like [`Completion::complete`], but also passes the reply and the duration.
+    pub fn complete_with(self, server: &Server, outcome: Outcome) {
+        // Cannot fail: this method consumes `self`, so the value is set only once.
+        let _ = self.outcome.set(outcome);
+        server.post(self.worker, Message::Retry);
+    }
+}
+
+impl PendingReply {
+    /// Creates a pending reply for a client of `worker`, and the handle that completes it.
+    pub fn new(worker: usize) -> (PendingReply, Completion) {
+        let outcome = Arc::new(OnceLock::new());
+        (PendingReply(outcome.clone()), Completion { outcome, worker })
+    }
+
+    /// Returns the outcome, or `None` if the work is still running.
+    pub fn outcome(&self) -> Option<&Outcome> {
+        self.0.get()
+    }
+
+    /// Starts the work with `start` on the first call, and returns its result on a later call.
+    /// Returns [`CommandError::Pending`] until the work is done.
+    pub fn start_or_poll(
+        slot: &mut Option<PendingReply>,
+        worker: usize,
+        start: impl FnOnce(Completion) -> CommandResult,
+    ) -> CommandResult {
+        let Some(pending) = slot else {
+            let (pending, completion) = Self::new(worker);
+            start(completion)?;
+            *slot = Some(pending);
+            return Err(CommandError::Pending);
+        };
+        let result = pending.outcome().ok_or(CommandError::Pending)?.result.clone();
+        *slot = None;
+        result
+    }
+}

@@ -1,0 +1,178 @@
+//! Fibers, which let long transactions share a worker with its event loop and with each other.
+//!
+//! A script or `EXEC` runs on a coroutine, with the event loop's [`Executor`]. Almost all finish in
+//! their first time slice. A longer one is [suspended](Executor::suspend) and keeps that executor,
+//! including its locks and its executor ID; the event loop continues with a new executor. A fiber
+//! never leaves its thread. The scheduler is in `net`.
+#![expect(unsafe_code, reason = "suspends a coroutine from inside nested Lua calls")]
+
+use std::cell::Cell;
+use std::ptr::NonNull;
+
+use corosensei::stack::DefaultStack;
+use corosensei::{Coroutine, CoroutineResult, Yielder};
+
+use super::executor::{EventLoopState, Executor};
+use crate::sys::{TemporaryMemory, fault_injection, temporary};
+
+/// Stack size of a worker and of a fiber. It equals the default of the main thread, because Lua
+/// pattern matching recurses deeply.
+pub const STACK_BYTES: usize = 8 << 20;
+
+thread_local! {
+    /// The yielder of the running coroutine.
+    static YIELDER: Cell<Option<NonNull<Yielder<TimeSlice, Suspension>>>> = const { Cell::new(None) };
+}
+
+/// The period for which a fiber may run before it must yield.
+#[derive(Debug, Clone, Copy)]
+pub struct TimeSlice {
+    /// The tick at which the slice starts.
+    pub started_at: u64,
+    pub duration_us: u64,
+    /// The total time given to other fibers since this one started.
+    pub other_fiber_ticks: u64,
+    /// See [`Executor::has_suspended_batch`].
+    pub has_suspended_batch: bool,
+}
+
+/// When a suspended fiber should be resumed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ResumePolicy {
+    Soon,
+    /// When the worker is woken to retry.
+    OnWake,
+}
+
+/// The state that a fiber reports to the scheduler when it is suspended.
+pub struct Suspension {
+    pub resume: ResumePolicy,
+    /// The fiber is inside a batch and may hold latches.
+    pub is_in_batch: bool,
+    /// The fiber is waiting for its latches. New transactions could starve it.
+    pub is_reattaching: bool,
+    /// The state that the event loop's new executor needs. Set only at the first suspension.
+    pub loop_state: Option<Box<EventLoopState>>,
+}
+
+/// The result of running a fiber for one time slice.
+pub enum SliceOutcome<T> {
+    Suspended(Fiber<T>, Suspension),
+    Done(Box<Executor>, T),
+}
+
+/// A started transaction on its own stack. It must be run to completion.
+pub struct Fiber<T> {
+    coroutine: Coroutine<TimeSlice, Suspension, (Box<Executor>, T)>,
+    /// Memory that the transaction has allocated. It may be freed again, so it counts towards
+    /// `maxmemory` only when the transaction ends.
+    allocated: TemporaryMemory,
+}
+
+/// Unused fiber stacks.
+#[derive(Default)]
+pub struct StackPool(Vec<DefaultStack>);
+
+impl StackPool {
+    /// Starts `body` on a fiber and runs its first time slice. If no stack can be allocated, runs
+    /// it to completion on the current stack.
+    #[inline]
+    pub fn spawn<T: 'static>(
+        &mut self,
+        mut executor: Box<Executor>,
+        time_slice: TimeSlice,
+        body: impl FnOnce(&mut Executor) -> T + 'static,
+    ) -> SliceOutcome<T> {
+        let Some(stack) = self.0.pop().or_else(new_stack) else {
+            let result = body(&mut executor);
+            return SliceOutcome::Done(executor, result);
+        };
+        executor.time_slice = Some(time_slice);
+        let coroutine = Coroutine::with_stack(stack, move |yielder, _| {
+            YIELDER.set(Some(NonNull::from(yielder)));
+            let result = body(&mut executor);
+            YIELDER.set(None);
+            executor.time_slice = None;
+            (executor, result)
+        });
+        self.resume(Fiber { coroutine, allocated: TemporaryMemory::default() }, time_slice)
+    }
+
+    /// Runs a suspended fiber for another time slice.
+    #[inline(always)]
+    pub fn resume<T>(&mut self, mut fiber: Fiber<T>, time_slice: TimeSlice) -> SliceOutcome<T> {
+        let balance_before = temporary::counted_balance();
+        match fiber.coroutine.resume(time_slice) {
+            CoroutineResult::Yield(suspension) => {
+                fiber.allocated.add(temporary::counted_balance() - balance_before);
+                SliceOutcome::Suspended(fiber, suspension)
+            }
+            CoroutineResult::Return((executor, result)) => {
+                self.0.push(fiber.coroutine.into_stack());
+                SliceOutcome::Done(executor, result)
+            }
+        }
+    }
+}
+
+impl Executor {
+    /// Returns `true` if, at the tick `now`, the time slice has been over for at least `extra_us`.
+    /// Always `false` outside a fiber.
+    #[inline]
+    pub(super) fn is_time_slice_over(&self, now: u64, extra_us: u64) -> bool {
+        let is_over = |time_slice: TimeSlice| {
+            self.micros(now.saturating_sub(time_slice.started_at))
+                >= time_slice.duration_us + extra_us
+        };
+        self.time_slice.is_some_and(|time_slice| is_over(time_slice) || fault_injection::fires())
+    }
+
+    /// Restarts the time slice of the running transaction.
+    pub(super) fn restart_time_slice(&mut self) {
+        let started_at = self.ticks();
+        self.time_slice = self.time_slice.map(|time_slice| TimeSlice { started_at, ..time_slice });
+    }
+
+    /// Suspends the running transaction and yields to the event loop. Requires a [`TimeSlice`].
+    #[cold]
+    pub(super) fn suspend(&mut self, resume: ResumePolicy) {
+        let is_first = !std::mem::replace(&mut self.has_suspended, true);
+        let loop_state = is_first.then(|| Box::new(self.take_loop_state()));
+        let suspension = Suspension {
+            resume,
+            is_in_batch: self.is_in_batch(),
+            is_reattaching: self.transaction.is_reattaching,
+            loop_state,
+        };
+        let counts = self.stats.keyspace_counts();
+        let yielder = YIELDER.take().expect("a transaction with a time slice runs on a fiber");
+        // SAFETY: the yielder lives as long as its coroutine, which is the running one: the pointer
+        // is cleared whenever a coroutine is suspended or ends, and a panic in a coroutine ends the
+        // process.
+        let running = unsafe { yielder.as_ref() };
+        let time_slice = running.suspend(suspension);
+        YIELDER.set(Some(yielder));
+        (self.time_slice, self.has_suspended_batch) =
+            (Some(time_slice), time_slice.has_suspended_batch);
+        // A rollback of this transaction must not undo what other clients counted while it was
+        // suspended.
+        self.rollback_stats.keyspace.advance(counts, self.stats.keyspace_counts());
+    }
+}
+
+#[cold]
+fn new_stack() -> Option<DefaultStack> {
+    let stack = DefaultStack::new(STACK_BYTES).ok()?;
+    #[cfg(target_os = "linux")]
+    {
+        use corosensei::stack::Stack;
+        use rustix::mm::{Advice, madvise};
+        let start = std::ptr::with_exposed_provenance_mut(stack.base().get() - STACK_BYTES);
+        // A fiber usually touches only a few kilobytes of its stack, so avoid huge pages. The call
+        // fails only on kernels without them.
+        //
+        // SAFETY: the pages belong to this stack, and this advice does not change their contents.
+        _ = unsafe { madvise(start, STACK_BYTES, Advice::LinuxNoHugepage) };
+    }
+    Some(stack)
+}

@@ -1,0 +1,232 @@
+//! `KEYS` on a large database. All workers scan their home shards in time slices, and the result is
+//! a point-in-time view.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+
+use super::executor::{Busy, Executor};
+use super::task::{TASK_SLICE_US, Task, TaskProgress};
+use crate::commands::{CommandError, Completion, Outcome, PendingReply};
+use crate::config::ClientClass;
+use crate::glob;
+use crate::keyspace::{KeyCollector, KeyNames, key_slot};
+use crate::protocol::{Args, Reply, RespVersion};
+use crate::session::{Client, ClientFlags, Message};
+use crate::shard::AtomicSlotSet;
+use crate::sys::TemporaryMemory;
+use crate::types::SharedBytes;
+
+/// Number of buckets scanned between two readings of the clock.
+const BUCKETS_PER_STEP: usize = 8;
+
+/// Maximum time for which a scanner keeps a shard latched.
+const LATCH_HOLD_US_MAX: u64 = 25;
+
+/// A scanner moves its names to the shared result when they reach this size.
+const CHUNK_BYTES: usize = 512 * 1024;
+
+/// The parameters of one `KEYS` command and its result so far, shared by all scanners.
+struct KeysRequest {
+    /// `None` matches every key.
+    pattern: Option<Box<[u8]>>,
+    /// Slots whose keys are hidden from clients.
+    hidden_slots: AtomicSlotSet,
+    /// The client's hard output limit. A larger reply disconnects the client, so further names are
+    /// discarded.
+    bytes_max: usize,
+    bytes: AtomicUsize,
+    state: Mutex<KeysResult>,
+}
+
+struct KeysResult {
+    parts: Vec<SharedBytes>,
+    count: usize,
+    /// Number of workers that have not finished.
+    active_scanners: usize,
+    /// A database was flushed before it was fully scanned. The command must be retried.
+    is_aborted: bool,
+    ticks: u64,
+    completion: Option<Completion>,
+}
+
+impl KeyCollector for KeysRequest {
+    fn collect(&self, name: &[u8], list: &mut KeyNames) {
+        let is_hidden = self.hidden_slots.has_any() && self.hidden_slots.contains(key_slot(name));
+        if !is_hidden && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name)) {
+            list.count += 1;
+            // A bulk string is the same in RESP2 and RESP3.
+            Reply::new(&mut list.bytes, RespVersion::Resp2).bulk(name);
+        }
+    }
+}
+
+/// One worker's scan of its home shards.
+struct ShardScanner {
+    request: Arc<KeysRequest>,
+    lister: Arc<dyn KeyCollector>,
+    resp: RespVersion,
+    /// The unfinished shards. `next` is an index into this list.
+    shards: Vec<usize>,
+    next: usize,
+    names: KeyNames,
+    /// Accounts for the capacity of `names`.
+    temporary: TemporaryMemory,
+    ticks: u64,
+}
+
+/// Starts listing the keys that match a pattern. All shards must be held. Always returns [`Busy`],
+/// which parks the client until the reply is ready.
+pub(super) fn start(
+    executor: &mut Executor,
+    client: &mut Client,
+    args: &Args<'_>,
+) -> Result<(), Busy> {
+    let (server, now_ms) = (executor.server.clone(), executor.now_ms);
+    let worker_count = server.worker_count();
+    let hard_limit = server.output_bytes_max(&client.info, ClientClass::Normal);
+    let (pending_reply, completion) = PendingReply::new(executor.worker_id);
+    let state = KeysResult {
+        parts: Vec::new(),
+        count: 0,
+        active_scanners: worker_count,
+        is_aborted: false,
+        ticks: 0,
+        completion: Some(completion),
+    };
+    let hidden_slots = AtomicSlotSet::default();
+    hidden_slots.replace(
+        (0..server.store.shards.count()).flat_map(|shard| server.store.hidden_slots(shard)),
+    );
+    let request = Arc::new(KeysRequest {
+        pattern: Some(args.at(1)).filter(|pattern| *pattern != b"*").map(Box::from),
+        hidden_slots,
+        bytes_max: if hard_limit == 0 { usize::MAX } else { hard_limit as usize },
+        bytes: AtomicUsize::new(0),
+        state: Mutex::new(state),
+    });
+    let lister: Arc<dyn KeyCollector> = request.clone();
+    let horizon_ms = server.expired_key_policy(client, now_ms).expiry_cutoff_ms(now_ms);
+    let mut shards = vec![Vec::new(); worker_count];
+    for shard in 0..server.store.shards.count() {
+        let data = server.store.shards.data_mut(&mut executor.held, shard);
+        if !data.db(client.db).is_empty() {
+            data.db_mut(client.db).start_listing(&lister, horizon_ms);
+            shards[shard % worker_count].push(shard);
+        }
+    }
+    for (worker_id, shards) in shards.into_iter().enumerate() {
+        let mut scanner = ShardScanner {
+            request: request.clone(),
+            lister: lister.clone(),
+            resp: client.resp,
+            shards,
+            next: 0,
+            names: KeyNames::default(),
+            temporary: TemporaryMemory::default(),
+            ticks: 0,
+        };
+        server.post(
+            worker_id,
+            Message::Task(Task::background(move |executor| scanner.run_slice(executor))),
+        );
+    }
+    client.pending_reply = Some(pending_reply);
+    client.set_flag(ClientFlags::EXPENSIVE, true);
+    Err(Busy)
+}
+
+impl ShardScanner {
+    fn run_slice(&mut self, executor: &mut Executor) -> TaskProgress {
+        let start = executor.ticks();
+        let progress = loop {
+            if self.shards.is_empty() {
+                break TaskProgress::Done;
+            }
+            if !self.scan_next_shard(executor) {
+                break TaskProgress::Busy;
+            }
+            if executor.micros(executor.ticks().wrapping_sub(start))
+                >= TASK_SLICE_US - LATCH_HOLD_US_MAX
+            {
+                break TaskProgress::More;
+            }
+        };
+        self.ticks += executor.ticks().wrapping_sub(start);
+        if progress == TaskProgress::Done {
+            self.finish(executor);
+        }
+        self.temporary.set(self.names.bytes.capacity());
+        progress
+    }
+
+    /// Scans part of the next shard that can be latched. Returns `false` if all remaining shards
+    /// are busy.
+    fn scan_next_shard(&mut self, executor: &mut Executor) -> bool {
+        let server = executor.server.clone();
+        let store = &server.store.shards;
+        for _ in 0..self.shards.len() {
+            self.next %= self.shards.len();
+            let shard = self.shards[self.next];
+            if !store.try_lock(&mut executor.held, shard) {
+                self.next += 1;
+                continue;
+            }
+            let latched_at = executor.ticks();
+            let is_done = loop {
+                let data = store.data_mut(&mut executor.held, shard);
+                match data.advance_listing(&self.lister, BUCKETS_PER_STEP, &mut self.names) {
+                    Some(false) => {}
+                    Some(true) => break true,
+                    None => {
+                        self.request.state.lock().is_aborted = true;
+                        break true;
+                    }
+                }
+                if executor.micros(executor.ticks().wrapping_sub(latched_at)) >= LATCH_HOLD_US_MAX {
+                    break false;
+                }
+            };
+            executor.release();
+            if is_done {
+                self.shards.swap_remove(self.next);
+            } else {
+                self.next += 1;
+            }
+            if self.names.bytes.len() >= CHUNK_BYTES {
+                self.flush_names();
+            }
+            return true;
+        }
+        false
+    }
+
+    fn flush_names(&mut self) {
+        let KeyNames { count, bytes } = std::mem::take(&mut self.names);
+        let previous_bytes = self.request.bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+        let mut state = self.request.state.lock();
+        state.count += count;
+        if previous_bytes <= self.request.bytes_max && !bytes.is_empty() {
+            state.parts.push(SharedBytes::temporary(bytes));
+        }
+    }
+
+    /// Merges this scanner's result. The last scanner to finish completes the reply.
+    fn finish(&mut self, executor: &Executor) {
+        self.flush_names();
+        let mut state = self.request.state.lock();
+        state.ticks += self.ticks;
+        state.active_scanners -= 1;
+        if state.active_scanners > 0 {
+            return;
+        }
+        let Some(completion) = state.completion.take() else { return };
+        let mut reply = Vec::new();
+        Reply::new(&mut reply, self.resp).array(state.count);
+        let mut reply = vec![SharedBytes::from(reply)];
+        reply.append(&mut state.parts);
+        let result = if state.is_aborted { Err(CommandError::Offload) } else { Ok(()) };
+        completion.complete_with(&executor.server, Outcome { result, reply, ticks: state.ticks });
+    }
+}

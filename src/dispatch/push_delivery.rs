@@ -1,0 +1,87 @@
+//! Delivers push messages to a client between the replies of one round.
+//!
+//! Messages arrive in the mailbox of the client's worker, which the event loop drains only between
+//! rounds. Delivering them here gives two guarantees. A message published before a command precedes
+//! the reply to that command. No message of a channel follows the confirmation of `UNSUBSCRIBE`.
+
+use super::admission;
+use super::executor::Executor;
+use crate::protocol::Args;
+use crate::session::{Client, ClientFlags, Message, PushMode};
+
+/// Appends the client's pending push messages to `out`, encoded for `push_mode`.
+#[inline]
+pub(super) fn deliver_before_command(
+    executor: &Executor,
+    client: &Client,
+    push_mode: PushMode,
+    out: &mut Vec<u8>,
+) {
+    if client.info.has_pending_pushes() {
+        drain_pushes(executor, client, push_mode, out);
+    }
+}
+
+/// Delivers pending push messages after a command that may have ended the client's subscriptions.
+/// The command's reply is at the end of `out`. `push_mode` is the client's mode before the command.
+#[inline]
+pub(super) fn deliver_after_command(
+    executor: &Executor,
+    client: &Client,
+    args: &Args<'_>,
+    push_mode: PushMode,
+    (out, reply_start): (&mut Vec<u8>, usize),
+) {
+    // Nothing may follow the final reply. Otherwise a monitor would receive the line for its own
+    // `QUIT`.
+    if !client.info.has_pending_pushes() || client.flags.has(ClientFlags::CLOSE_AFTER_REPLY) {
+        return;
+    }
+    if ends_subscription(args) {
+        // These messages were published before the client left the registry, so they go before the
+        // reply.
+        let reply_end = out.len();
+        drain_pushes(executor, client, push_mode, out);
+        out[reply_start..].rotate_left(reply_end - reply_start);
+    } else if client.subscriptions.is_none() {
+        // Either the client unsubscribed inside a transaction, whose reply must not be interrupted,
+        // or the command invalidated keys that the client caches.
+        drain_pushes(executor, client, client.push_mode(), out);
+    }
+}
+
+fn ends_subscription(args: &Args<'_>) -> bool {
+    let ends = |name| match name {
+        "unsubscribe" | "punsubscribe" | "sunsubscribe" | "reset" => true,
+        // Only for `OFF`. With `ON`, the reply must come first, even if a key changes before it is
+        // written.
+        "tracking" => args.len() > 2 && args.is(2, "off"),
+        _ => false,
+    };
+    admission::lookup(args).is_ok_and(|command| ends(command.spec.name))
+}
+
+fn drain_pushes(executor: &Executor, client: &Client, push_mode: PushMode, out: &mut Vec<u8>) {
+    let mut taken_bytes = 0;
+    let conn = client.conn;
+    let mut delivered = Vec::new();
+    executor.server.mailboxes[executor.worker_id].take_matching(&mut delivered, |message| {
+        // If the client has exceeded its output limit, leave the message. The event loop closes the
+        // client when it finds the message.
+        let Message::Push { to, push } = message else { return false };
+        if client.info.is_over_push_limit() {
+            return false;
+        }
+        let Ok(at) = to.binary_search_by_key(&conn.sort_key(), |other| other.sort_key()) else {
+            return false;
+        };
+        if to[at] != conn {
+            return false;
+        }
+        to.remove(at);
+        out.extend_from_slice(push.encoded_for(push_mode));
+        taken_bytes += push.accounted_bytes();
+        to.is_empty()
+    });
+    client.info.release_push(taken_bytes);
+}

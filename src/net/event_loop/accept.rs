@@ -1,0 +1,241 @@
+//! Accepts, assigns and closes connections.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mio::Token;
+use rand::Rng;
+
+use super::{EventLoop, LISTENERS};
+use crate::net::conn::{Conn, ConnState};
+use crate::net::socket::{Listener, Socket};
+use crate::replication::NewReplica;
+use crate::server::Server;
+use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message, Relay, RelayedClient};
+use crate::sys::{lazy_free, unix_ms};
+
+/// A worker whose current loop iteration has taken longer than this gets no new connections.
+const STALLED_US: u64 = 5_000;
+
+impl EventLoop {
+    /// Replaces the registered listeners with the server's current ones.
+    pub(super) fn listen(&mut self) -> io::Result<()> {
+        for listener in self.listeners.drain(..) {
+            listener.deregister(self.poll.registry())?;
+        }
+        self.listeners = self.executor.server.listeners.all();
+        for (index, listener) in self.listeners.iter().enumerate() {
+            listener.register(self.poll.registry(), Token(LISTENERS + index))?;
+        }
+        Ok(())
+    }
+
+    /// Accepts a limited number of connections from a listener, so that existing clients are not
+    /// delayed for long. The rest is accepted in the next iteration.
+    pub(super) fn accept(&mut self, index: usize) {
+        let config = &self.executor.server.config;
+        let max = match self.listeners.get(index).map(Arc::as_ref) {
+            None => return,
+            Some(Listener::Tls(_)) => config.max_new_tls_connections_per_cycle.get(),
+            Some(_) => config.max_new_connections_per_cycle.get(),
+        };
+        for _ in 0..max {
+            let Some(listener) = self.listeners.get(index) else { return };
+            match listener.accept(&self.executor.server.tls) {
+                Ok(socket) => self.assign_to_worker(socket),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // `CONFIG SET` has shut this listener down, and its replacement is on the way.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
+                Err(error) => {
+                    tracing::warn!("Accepting client connection: {error}");
+                    return;
+                }
+            }
+        }
+        self.pending_listeners.push(index);
+    }
+
+    /// Assigns a new connection to the less loaded of two random workers. A stalled candidate is
+    /// replaced by this worker.
+    fn assign_to_worker(&mut self, mut socket: Socket) {
+        let server = self.executor.server.clone();
+        if let Some(reply) = rejection_reply(&server, &socket) {
+            self.executor.stats.connections_rejected.add(1);
+            let _ = io::Write::write(&mut socket, reply);
+            return;
+        }
+        let now = self.executor.ticks();
+        let load = |worker: usize| server.conn_counts[worker].load(Ordering::Relaxed);
+        let is_stalled = |worker: usize| match server.stats[worker].busy_since.get() {
+            0 => false,
+            since => self.executor.micros(now.saturating_sub(since)) > STALLED_US,
+        };
+        let mut rng = rand::rng();
+        let mut pick = || {
+            let worker = rng.random_range(0..server.worker_count());
+            if is_stalled(worker) { self.executor.worker_id } else { worker }
+        };
+        let (a, b) = (pick(), pick());
+        let worker = if load(b) < load(a) { b } else { a };
+        server.conn_counts[worker].fetch_add(1, Ordering::Relaxed);
+        if worker == self.executor.worker_id {
+            self.register_conn(socket, None);
+        } else {
+            server.post(worker, Message::Accepted(socket));
+        }
+    }
+
+    /// Registers an accepted connection with this worker and creates its client. `relayed` is set
+    /// for a connection from the admin port, whose client is already authenticated.
+    pub(super) fn register_conn(
+        &mut self,
+        mut socket: Socket,
+        relayed: Option<(RelayedClient, Arc<Relay>)>,
+    ) {
+        let (origin, relay) = relayed.unzip();
+        let Self { executor, conns, .. } = self;
+        let server = &executor.server;
+        let slot = conns.vacant_slot();
+        if let Err(error) = socket.register(self.poll.registry(), Token(slot)) {
+            tracing::warn!("Failed to register a client connection: {error}");
+            server.conn_counts[executor.worker_id].fetch_sub(1, Ordering::Relaxed);
+            return;
+        }
+        set_keepalive(&socket, server.config.tcp_keepalive.get());
+        let client = server.clients.next_id();
+        let conn = ConnId { worker: executor.worker_id as u16, slot: slot as u32, client };
+        let (addr, laddr) = match &origin {
+            Some(origin) => (origin.addr.to_string(), origin.laddr.to_string()),
+            None => socket.addresses(&server.config.unixsocket.string()),
+        };
+        let fd = i64::from(socket.fd());
+        let mut info = ClientInfo::new(conn, addr, laddr, fd, unix_ms());
+        info.relay = relay;
+        let info = Arc::new(info);
+        server.clients.add(info.clone());
+        executor.stats.connections_received.add(1);
+        let mut client = Client::new(info, Some(server.users.default_account()));
+        let is_tls = matches!(socket, Socket::Tls(_));
+        client.set_flag(ClientFlags::TLS, is_tls);
+        if let Some(origin) = origin {
+            client.set_user(origin.account);
+        } else {
+            client.set_flag(ClientFlags::UNIX_SOCKET, matches!(socket, Socket::Unix(_)));
+            client.set_flag(ClientFlags::UNAUTHENTICATED, !server.users.allows_anonymous());
+        }
+        conns.insert(Conn::new(socket, client));
+        if is_tls {
+            // The peer sends the first handshake message, which triggers a readiness event.
+            self.conns[slot].state = ConnState::Handshaking { is_queued: false };
+        } else {
+            self.enqueue(slot);
+        }
+    }
+
+    /// Closes a connection and removes its client from all registries.
+    pub(super) fn close(&mut self, slot: usize) {
+        let Some(mut conn) = self.conns.remove(slot) else { return };
+        let server = self.executor.server.clone();
+        if let Some(blocked) = conn.client.blocked.take() {
+            // A concurrent attempt to serve the client may still succeed. It is then ordered before
+            // the disconnect.
+            blocked.ticket.cancel();
+            self.ended_waits.push(*blocked);
+        }
+        crate::commands::pubsub::unsubscribe_all(&server, &mut conn.client);
+        crate::commands::connection::end_tracking(&server, &mut conn.client);
+        if let Some(flag) = conn.client.watch_flag.take() {
+            self.stale_watches.push((conn.client.take_watched(), flag));
+        }
+        if conn.client.flags.has(ClientFlags::MONITOR) {
+            server.monitors.remove(conn.client.conn);
+        }
+        conn.socket.send_close_notify();
+        lazy_free::free_buffer(std::mem::take(&mut conn.query_buffer));
+        let info = conn.client.info.clone();
+        server.clients.unregister(&info);
+        server.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
+        drop(conn);
+        if server.config.maxmemory.get() != 0 {
+            server.accounting.share(self.executor.worker_id).publish();
+        }
+        server.clients.release_closing_bytes(&info);
+    }
+
+    /// Hands the connection of a replica or of a slot import over to its service thread.
+    pub(super) fn hand_off_link(&mut self, slot: usize) {
+        let conn = &mut self.conns[slot];
+        let (hello, request) = (conn.client.replica_hello.take(), conn.client.feed_request.take());
+        let is_deregistered = conn.socket.deregister(self.poll.registry()).is_ok();
+        if let Some(slots) = conn.client.slot_import.take().filter(|_| is_deregistered)
+            && let Some(conn) = self.conns.remove(slot)
+        {
+            let server = &self.executor.server;
+            server.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
+            return server.start_slot_import(
+                slots,
+                conn.socket,
+                conn.client.info,
+                conn.client.user,
+            );
+        }
+        let Some(request) = request.filter(|_| is_deregistered) else { return self.close(slot) };
+        let Some(mut conn) = self.conns.remove(slot) else { return };
+        let server = &self.executor.server;
+        crate::commands::connection::end_tracking(server, &mut conn.client);
+        server.conn_counts[self.executor.worker_id].fetch_sub(1, Ordering::Relaxed);
+        server.replication.add_replica(NewReplica {
+            socket: conn.socket,
+            info: conn.client.info,
+            handshake: hello.map(|hello| *hello).unwrap_or_default(),
+            request: *request,
+        });
+    }
+
+    pub(super) fn close_all(&mut self) {
+        self.listeners.clear();
+        let all: Vec<usize> = self.conns.iter().map(|(slot, _)| slot).collect();
+        for slot in all {
+            let _ = self.conns[slot].send_pending();
+            self.close(slot);
+        }
+    }
+}
+
+/// Returns the error for a new connection that must be rejected.
+fn rejection_reply(server: &Server, socket: &Socket) -> Option<&'static [u8]> {
+    if server.clients.len() >= server.config.maxclients.get() as usize {
+        return Some(b"-ERR max number of clients reached\r\n");
+    }
+    // A TLS client could not read the error yet, so protected mode is checked after the handshake.
+    if matches!(socket, Socket::Tls(_)) { None } else { protected_mode_reply(server, socket) }
+}
+
+/// Returns the error for a new connection that `protected-mode` rejects.
+pub(super) fn protected_mode_reply(server: &Server, socket: &Socket) -> Option<&'static [u8]> {
+    let config = &server.config;
+    let is_protected = config.protected_mode.get() && server.users.is_default_nopass();
+    let peer = socket.tcp().filter(|_| is_protected)?.peer_addr().ok()?;
+    (!peer.ip().to_canonical().is_loopback()).then_some(PROTECTED_MODE_ERROR)
+}
+
+const PROTECTED_MODE_ERROR: &[u8] =
+    b"-DENIED Tsubame is running in protected mode because protected mode is \
+enabled and no password is set for the default user. In this mode connections are only accepted \
+from the loopback interface. To connect from elsewhere, set a password with 'requirepass', or \
+switch protected mode off with 'protected-mode no' if no untrusted host can reach the port.\r\n";
+
+fn set_keepalive(socket: &Socket, seconds: i64) {
+    let Some(tcp) = socket.tcp() else { return };
+    if seconds > 0 {
+        let interval = Duration::from_secs((seconds as u64 / 3).max(1));
+        let keepalive = socket2::TcpKeepalive::new()
+            .with_time(Duration::from_secs(seconds as u64))
+            .with_interval(interval)
+            .with_retries(3);
+        let _ = socket2::SockRef::from(tcp).set_tcp_keepalive(&keepalive);
+    }
+}

@@ -1,0 +1,233 @@
+//! Unblocks clients when they are served, time out, are redirected or receive `CLIENT UNBLOCK`.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::{ConnState, EventLoop};
+use crate::commands::{CommandError, Flags, write_timeout};
+use crate::dispatch::{
+    TaskProgress, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
+    unregister_blocked, unregister_watches,
+};
+use crate::keyspace::ReadyKey;
+use crate::protocol::Reply;
+use crate::session::{Client, ClientFlags, ConnId, UnblockReason};
+use crate::shard::{CancelOutcome, Ticket};
+
+/// Minimum interval between time-based retries of a blocked command.
+const RETRY_INTERVAL_MS_MIN: u64 = 10;
+
+const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
+impl EventLoop {
+    /// Handles the result of a worker's attempt to serve a blocked client. If it succeeded,
+    /// `served` holds the reply and its log offset.
+    pub(super) fn handle_serve_result(
+        &mut self,
+        conn: ConnId,
+        ticket: &Arc<Ticket>,
+        served: Option<(Vec<u8>, u64)>,
+    ) {
+        let Some(slot) = self.find(conn) else { return };
+        let client = &mut self.conns[slot].client;
+        let blocked = client.blocked.as_mut();
+        let Some(blocked) = blocked.filter(|b| Arc::ptr_eq(&b.ticket, ticket)) else { return };
+        match (served, blocked.cancel_reason.take()) {
+            (Some((reply, write_offset)), _) => {
+                client.write_offset = write_offset;
+                let server = &self.executor.server;
+                if !server.durable_offset.holds_replies() {
+                    server.persistence.aof.write_through(server, write_offset);
+                }
+                if write_offset > server.reply_release_offset() {
+                    self.conns[slot].hold_until(write_offset);
+                    self.log_waiters.push(slot);
+                }
+                self.unblock(slot, &reply, true);
+            }
+            (None, Some(reason)) => self.reply_to_unserved(slot, &reason),
+            (None, None) => {}
+        }
+    }
+
+    /// Carries out a `CLIENT UNBLOCK`, whose caller has already been told that the client is
+    /// unblocked.
+    pub(super) fn handle_client_unblock(&mut self, conn: ConnId, error: bool) {
+        let Some(slot) = self.find(conn) else { return };
+        let info = self.conns[slot].client.info.clone();
+        self.cancel_wait(
+            slot,
+            if error { UnblockReason::Unblocked } else { UnblockReason::TimedOut },
+        );
+        info.unblock_requested.store(false, Ordering::Release);
+    }
+
+    /// Cancels a client's wait. If a worker is trying to serve it right now, the wait is cancelled
+    /// only if that attempt fails.
+    pub(super) fn cancel_wait(&mut self, slot: usize, reason: UnblockReason) {
+        let Some(blocked) = &mut self.conns[slot].client.blocked else { return };
+        match blocked.ticket.cancel() {
+            CancelOutcome::Cancelled => self.reply_to_unserved(slot, &reason),
+            CancelOutcome::Deferred => blocked.cancel_reason = Some(reason),
+            // The client was served, and the reply is on its way.
+            CancelOutcome::AlreadyEnded => {}
+        }
+    }
+
+    /// Replies to a client whose wait has ended without it being served.
+    fn reply_to_unserved(&mut self, slot: usize, reason: &UnblockReason) {
+        let conn = &self.conns[slot];
+        let Some(blocked) = &conn.client.blocked else { return };
+        let mut out = Vec::new();
+        let mut reply = Reply::new(&mut out, conn.client.resp);
+        let demoted = CommandError::Demoted.to_string();
+        let error = match reason {
+            UnblockReason::TimedOut | UnblockReason::OffsetReached => {
+                write_timeout(&mut reply, blocked.on_timeout, &self.executor.server);
+                None
+            }
+            UnblockReason::Unblocked => {
+                reply.error(UNBLOCKED);
+                Some(UNBLOCKED)
+            }
+            UnblockReason::Redirected(CommandError::Demoted) => {
+                reply.error(&demoted);
+                Some(demoted.as_str())
+            }
+            UnblockReason::Redirected(error) => {
+                reply.error(&error.to_string());
+                return self.unblock(slot, &out, false);
+            }
+        };
+        record_unserved_call(&self.executor, &conn.client.info, blocked, out.len(), error);
+        self.unblock(slot, &out, false);
+    }
+
+    /// Sends the reply to a blocked client and resumes its connection.
+    fn unblock(&mut self, slot: usize, reply: &[u8], served: bool) {
+        let conn = &mut self.conns[slot];
+        let Some(blocked) = conn.client.blocked.take() else { return };
+        let blocked_flags = ClientFlags(ClientFlags::BLOCKED.0 | ClientFlags::HAS_DEADLINE.0);
+        conn.client.set_flag(blocked_flags, false);
+        self.executor.record_unblock_in_slot_stats(&blocked, served.then_some(reply.len()));
+        self.ended_waits.push(*blocked);
+        conn.client.commands += 1;
+        conn.client.info.commands.store(conn.client.commands, Ordering::Relaxed);
+        let is_silent = conn.client.flags.has(ClientFlags::REPLY_OFF.or(ClientFlags::REPLY_SKIP));
+        conn.client.set_flag(ClientFlags::REPLY_SKIP, false);
+        if !is_silent {
+            self.executor.stats.net_output_bytes.add(reply.len() as u64);
+            conn.client.info.record_reply_bytes(reply.len());
+            if conn.send(reply).is_err() {
+                return self.close(slot);
+            }
+        }
+        if conn.is_ready_to_close() {
+            return self.close(slot);
+        }
+        if conn.state == ConnState::Blocked {
+            self.enqueue(slot);
+        }
+    }
+
+    /// Runs the deferred work that needs latches: unregisters finished waits and dropped watches,
+    /// serves deferred ready keys and runs short tasks.
+    pub(super) fn run_deferred_work(&mut self) {
+        self.stale_watches.append(&mut self.executor.stale_watches);
+        let executor = &mut self.executor;
+        let is_done = self.ended_waits.is_empty()
+            && self.stale_watches.is_empty()
+            && executor.effects.ready.is_empty();
+        let is_done = is_done && self.tasks.is_empty();
+        if is_done || !executor.enter_batch() {
+            return;
+        }
+        self.ended_waits.retain_mut(|blocked| !unregister_blocked(executor, blocked));
+        self.stale_watches.retain_mut(|(keys, flag)| !unregister_watches(executor, keys, flag));
+        serve_deferred_keys(executor);
+        self.tasks.retain_mut(|task| task.run(executor) != TaskProgress::Done);
+        executor.leave_batch();
+    }
+
+    /// Unblocks, with a redirect, the clients that wait for keys which this node no longer serves.
+    pub(super) fn redirect_blocked_clients(&mut self) {
+        let Some(cluster) = &self.executor.server.cluster else { return };
+        let version = cluster.map().version;
+        if std::mem::replace(&mut self.slot_map_version, version) == version {
+            return;
+        }
+        let waiting: Vec<usize> = (self.conns.iter())
+            .filter(|(_, conn)| conn.client.blocked.is_some())
+            .map(|(slot, _)| slot)
+            .collect();
+        for slot in waiting {
+            if let Some(error) = blocked_client_redirect(&self.executor, &self.conns[slot].client) {
+                self.cancel_wait(slot, UnblockReason::Redirected(error));
+            }
+        }
+    }
+
+    /// Unblocks and disconnects the blocked clients after this server has become a replica. There
+    /// are these exceptions:
+    ///
+    /// - In cluster mode, clients blocked on keys are left to [`Self::redirect_blocked_clients`].
+    /// - In standalone mode, a `READONLY` client in a read command keeps waiting.
+    /// - In standalone mode, a client with `CLIENT CAPA REDIRECT` that is blocked on keys is
+    ///   redirected to the primary.
+    pub(super) fn unblock_after_demotion(&mut self) {
+        let server = self.executor.server.clone();
+        let primary = server.replication.primary().map(|it| format!("{}:{}", it.host, it.port));
+        let error_for = |client: &Client| {
+            let blocked = client.blocked.as_deref()?;
+            let (is_for_keys, is_read_only) = (
+                !blocked.keys.is_empty(),
+                client.flags.has(ClientFlags::READONLY) && !blocked.command.flags.has(Flags::WRITE),
+            );
+            match &primary {
+                _ if server.is_cluster && is_for_keys || !server.is_cluster && is_read_only => None,
+                Some(address) if is_for_keys && client.flags.has(ClientFlags::CAPA_REDIRECT) => {
+                    Some(CommandError::Redirect(address.clone()))
+                }
+                _ => Some(CommandError::Demoted),
+            }
+        };
+        let ended: Vec<(usize, CommandError)> = (self.conns.iter())
+            .filter_map(|(slot, conn)| Some((slot, error_for(&conn.client)?)))
+            .collect();
+        for (slot, error) in ended {
+            let must_close = matches!(error, CommandError::Demoted);
+            self.conns[slot].client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, must_close);
+            self.cancel_wait(slot, UnblockReason::Redirected(error));
+        }
+    }
+
+    /// Times out blocked clients, and retries the commands whose retry time has come.
+    pub(super) fn run_timers(&mut self) {
+        let now = self.executor.now_ms;
+        while let Some(Reverse((at, slot, client))) = self.timers.peek().copied() {
+            if at > now {
+                break;
+            }
+            self.timers.pop();
+            let conn = self.conns.get(slot).filter(|conn| conn.client.id == client);
+            let Some(blocked) = conn.and_then(|conn| conn.client.blocked.as_ref()) else {
+                continue;
+            };
+            if blocked.deadline_ms.is_some_and(|deadline| deadline <= now) {
+                self.cancel_wait(slot, UnblockReason::TimedOut);
+            } else if let (Some(_), Some(next)) = (&blocked.retry_at_ms, blocked.next_timer_ms()) {
+                if next <= now {
+                    let ready = blocked
+                        .keys
+                        .iter()
+                        .map(|key| ReadyKey { db: blocked.db, key: key.clone() });
+                    self.executor.effects.ready.extend(ready);
+                }
+                // If the retry blocks again, it has set the next retry time before this timer
+                // fires.
+                self.timers.push(Reverse((next.max(now + RETRY_INTERVAL_MS_MIN), slot, client)));
+            }
+        }
+    }
+}

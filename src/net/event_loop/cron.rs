@@ -1,0 +1,179 @@
+//! The cron: periodic maintenance of a worker, such as client timeouts and limits, expiry and
+//! eviction.
+
+use std::sync::atomic::Ordering;
+
+use super::EventLoop;
+use crate::dispatch::{Task, ticks_per_second};
+use crate::session::{ClientFlags, ClientInfo, Message};
+use crate::sys::CapacityCheck;
+
+/// Minimum number of clients that one cron tick visits.
+const CLIENTS_PER_TICK_MIN: usize = 5;
+
+impl EventLoop {
+    pub(super) fn cron(&mut self) {
+        let now = self.executor.now_ms;
+        let hz = ticks_per_second(&self.executor.server.config);
+        self.next_tick_ms = now + 1000 / hz;
+        if self.executor.server.debug.cron_paused.load(Ordering::Relaxed) {
+            return;
+        }
+        // Parked clients are normally woken, but there is no wake-up when a starvation guard
+        // lapses.
+        self.retry_all();
+        let is_new_second = now >= self.next_second_ms;
+        if is_new_second {
+            self.next_second_ms = now + 1000;
+            self.close_idle();
+        }
+        self.clients_cron(hz as usize);
+        if self.executor.worker_id == 0 {
+            if is_new_second || self.executor.server.config.maxmemory.get() != 0 {
+                self.executor.server.correct_accounting();
+            }
+            self.executor.server.sample_rates();
+            self.executor.server.stop_hot_keys_if_expired();
+            if is_new_second {
+                self.executor.server.reload_tls_if_due();
+                self.executor.server.release_startup_pages(now);
+            }
+            self.executor.server.check_save_points();
+            self.executor.server.check_auto_rewrite();
+            self.check_shutdown();
+            self.executor.expire_replica_keys();
+        }
+        self.executor.active_expire_cycle();
+        self.executor.tracking_cron();
+        self.check_capacity(is_new_second);
+        self.evict_if_needed();
+        self.redirect_blocked_clients();
+    }
+
+    /// Advances a pending shutdown. A signal waits for suspended transactions; a script that has
+    /// not written notices the signal and stops.
+    fn check_shutdown(&mut self) {
+        if self.scheduler.is_empty() || !self.executor.server.shutdown.is_signalled() {
+            self.executor.server.check_shutdown();
+        } else if self.tasks.is_empty() {
+            self.tasks.push(Task::new(|executor| {
+                executor.with_barrier(|_| ()).map(|()| executor.server.check_shutdown())
+            }));
+        }
+    }
+
+    /// Accounts for excess buffer capacity, and frees it if `shrinks` is set. That happens once a
+    /// second, which costs little even if the capacity is needed again.
+    fn check_capacity(&mut self, shrinks: bool) {
+        let mut check = CapacityCheck::new(shrinks);
+        check.exclude(&self.spare_capacity, |check| {
+            check.visit(&mut self.ready);
+            check.visit(&mut self.handshakes);
+            check.visit(&mut self.parked);
+            check.visit(&mut self.paused);
+            check.visit(&mut self.log_waiters);
+            check.visit(&mut self.timers);
+            check.visit(&mut self.ended_waits);
+            check.visit(&mut self.stale_watches);
+            check.visit(&mut self.inbox);
+            check.visit(&mut self.to_close);
+            check.visit(&mut self.received);
+            check.visit(&mut self.outcomes);
+        });
+        self.round.check_capacity(&mut check);
+        self.scheduler.check_capacity(&mut check);
+        self.executor.check_capacity(&mut check);
+        let server = &self.executor.server;
+        server.scripting.maintain(
+            self.executor.worker_id,
+            ticks_per_second(&server.config),
+            &mut check,
+        );
+        self.executor.stats.excess_capacity.set(check.excess() as u64);
+    }
+
+    /// Evicts keys if `maxmemory` is exceeded, even when no commands arrive.
+    pub(super) fn evict_if_needed(&mut self) {
+        if self.executor.server.config.maxmemory.get() == 0 {
+            // Resets the state; no shard is accessed.
+            self.executor.evict_if_needed();
+        } else if self.executor.enter_batch() {
+            self.executor.evict_if_needed();
+            self.executor.leave_batch();
+        }
+    }
+
+    /// Runs the maintenance for some of the clients, so that each is visited about once a second.
+    pub(super) fn clients_cron(&mut self, ticks_per_second: usize) {
+        let slot_count = self.conns.iter().next_back().map_or(0, |(last, _)| last + 1);
+        let mut remaining = (self.conns.len() / ticks_per_second).max(CLIENTS_PER_TICK_MIN);
+        for _ in 0..slot_count {
+            let slot = self.client_cron_cursor % slot_count;
+            self.client_cron_cursor = slot + 1;
+            let Some(conn) = self.conns.get_mut(slot) else { continue };
+            conn.cron(&self.executor);
+            conn.update_memory_usage(&self.executor.server.clients);
+            if conn.pending_bytes() > 0 && conn.is_over_limits(&self.executor) {
+                self.close(slot);
+            }
+            remaining -= 1;
+            if remaining == 0 {
+                break;
+            }
+        }
+        self.evict_clients();
+    }
+
+    /// Closes the clients that have been idle for longer than `timeout`.
+    pub(super) fn close_idle(&mut self) {
+        let timeout_ms = self.executor.server.config.timeout.get() as u64 * 1000;
+        if timeout_ms == 0 {
+            return;
+        }
+        let now = self.executor.now_ms;
+        let exempt = ClientFlags::PUBSUB.or(ClientFlags::MONITOR);
+        let mut idle: Vec<usize> = self.conns.iter().map(|(slot, _)| slot).collect();
+        idle.retain(|slot| {
+            let conn = &mut self.conns[*slot];
+            conn.idle_ms(now) >= timeout_ms && !conn.client.flags.has(exempt)
+        });
+        for slot in idle {
+            self.close(slot);
+        }
+    }
+
+    /// Closes the clients that use the most memory, until the total is within `maxmemory-clients`.
+    pub(super) fn evict_clients(&mut self) {
+        let server = self.executor.server.clone();
+        let limit = server.client_memory_max();
+        if limit == 0 {
+            return;
+        }
+        let is_evictable = |info: &ClientInfo| {
+            !info.flags().has(ClientFlags::NO_EVICT) && !info.killed.load(Ordering::Relaxed)
+        };
+        while server.clients.memory() > limit {
+            let Some(info) = server.clients.largest(is_evictable) else { return };
+            tracing::info!(
+                "Evicting client: id={} addr={} tot-mem={}",
+                info.id,
+                info.addr,
+                info.memory.load(Ordering::Relaxed)
+            );
+            info.killed.store(true, Ordering::Relaxed);
+            // Another worker may have evicted the same client.
+            if !server.clients.unregister_killed(&info) {
+                continue;
+            }
+            self.executor.stats.evicted_clients.add(1);
+            if usize::from(info.conn.worker) == self.executor.worker_id {
+                self.close(info.conn.slot as usize);
+            } else {
+                server.post(
+                    usize::from(info.conn.worker),
+                    Message::Kill { conn: info.conn, after_reply: false },
+                );
+            }
+        }
+    }
+}

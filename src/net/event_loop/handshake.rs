@@ -1,0 +1,95 @@
+//! TLS handshakes. Each takes up to a millisecond, so a loop iteration runs only a few. Existing
+//! clients then stay responsive when thousands of new ones connect at once.
+
+use super::accept::protected_mode_reply;
+use super::{ConnState, EventLoop};
+use crate::acl::{DenialContext, DenialEvent, DenialKind};
+use crate::commands::describe_client;
+use crate::net::readiness::Ready;
+use crate::net::socket::Socket;
+use crate::session::ClientFlags;
+use crate::tls::user_names;
+
+/// Time for handshakes per loop iteration.
+const HANDSHAKE_BUDGET_US: u64 = 500;
+
+impl EventLoop {
+    /// Handles a socket event for a connection that is still in its handshake.
+    pub(super) fn handle_handshake_event(&mut self, slot: usize, ready: Ready, is_queued: bool) {
+        if ready.read_closed {
+            // The peer has disconnected, so do not spend time on its handshake.
+            self.close(slot);
+        } else if !is_queued {
+            self.conns[slot].state = ConnState::Handshaking { is_queued: true };
+            self.handshakes.push_back(slot);
+        }
+    }
+
+    /// Advances queued handshakes within the time budget, and always at least one.
+    pub(super) fn run_handshakes(&mut self) {
+        let start = self.executor.ticks();
+        while let Some(slot) = self.handshakes.pop_front() {
+            self.advance_handshake(slot);
+            if self.executor.micros(self.executor.ticks().wrapping_sub(start))
+                >= HANDSHAKE_BUDGET_US
+            {
+                break;
+            }
+        }
+    }
+
+    fn advance_handshake(&mut self, slot: usize) {
+        let queued = ConnState::Handshaking { is_queued: true };
+        // The slot may belong to another connection by now.
+        let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.state == queued) else {
+            return;
+        };
+        match conn.advance_handshake() {
+            Ok(true) => {}
+            Ok(false) => return conn.state = ConnState::Handshaking { is_queued: false },
+            Err(error) => {
+                tracing::debug!(
+                    "Error accepting a client connection: {error} (addr={})",
+                    conn.client.info.addr
+                );
+                return self.close(slot);
+            }
+        }
+        if let Some(reply) = protected_mode_reply(&self.executor.server, &conn.socket) {
+            self.executor.stats.connections_rejected.add(1);
+            // The connection is closed whether or not this succeeds.
+            let _ = conn.send(reply);
+            return self.close(slot);
+        }
+        conn.record_received(conn.query_buffer.len(), self.executor.now_ms);
+        self.executor.stats.net_input_bytes.add(conn.query_buffer.len() as u64);
+        self.authenticate_by_certificate(slot);
+        self.conns[slot].readable = true;
+        self.enqueue(slot);
+    }
+
+    /// Implements `tls-auth-clients-user`: authenticates the client as the user that its
+    /// certificate names. If there is no such user, the failure goes to `ACL LOG` and the client
+    /// must authenticate as usual.
+    fn authenticate_by_certificate(&mut self, slot: usize) {
+        let conn = &mut self.conns[slot];
+        let Socket::Tls(socket) = &conn.socket else { return };
+        let server = &self.executor.server;
+        let names = user_names(&socket.session, server.config.tls_auth_clients_user.get());
+        if let Some(account) = names.iter().find_map(|name| server.users.authenticate_trusted(name))
+        {
+            conn.client.set_user(account);
+            conn.client.set_flag(ClientFlags::UNAUTHENTICATED, false);
+        } else if let Some(name) = names.into_iter().next() {
+            let denial = DenialEvent {
+                kind: DenialKind::Certificate,
+                context: DenialContext::Toplevel,
+                object: Vec::new(),
+                user: name,
+                client: describe_client(server, &conn.client.info, self.executor.now_ms),
+                at_ms: self.executor.now_ms,
+            };
+            server.users.log.add(denial, server.config.acllog_max_len.get() as usize);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Clients that wait for the log to reach an offset: those in `WAIT` or `WAITAOF`, and those whose
+//! replies are held for `appendfsync always` or for a busy AOF.
+
+use super::{ConnState, EventLoop};
+use crate::session::UnblockReason;
+
+impl EventLoop {
+    /// Resumes the clients whose log offset has been reached.
+    pub(super) fn check_log_waiters(&mut self) {
+        let server = self.executor.server.clone();
+        server.durable_offset.register_waiter(self.executor.worker_id);
+        let durable_offset = server.reply_release_offset();
+        let mut waiters = std::mem::take(&mut self.log_waiters);
+        let previous_count = std::mem::take(&mut self.reported_log_waiters);
+        waiters.retain(|&slot| self.check_log_waiter(slot, durable_offset));
+        // Resuming a client may have added new waiters, so append instead of assigning.
+        self.log_waiters.append(&mut waiters);
+        self.reported_log_waiters = self.log_waiters.len();
+        server.durable_offset.update_waiting_clients(previous_count, self.reported_log_waiters);
+    }
+
+    /// Sends a client's held replies if `durable_offset` covers them, and ends its `WAIT` or
+    /// `WAITAOF` if that is satisfied. Returns `true` if it must keep waiting.
+    fn check_log_waiter(&mut self, slot: usize, durable_offset: u64) -> bool {
+        let Some(conn) = self.conns.get_mut(slot) else { return false };
+        if conn.is_held() {
+            if !conn.release_if_durable(durable_offset) {
+                return true;
+            }
+            if !self.send_more(slot) {
+                return false;
+            }
+            if self.conns[slot].state == ConnState::AwaitingDurability {
+                self.enqueue(slot);
+            }
+        }
+        let goal = self.conns[slot].client.blocked.as_ref().and_then(|blocked| blocked.log_goal());
+        match goal.map(|goal| goal.is_reached(&self.executor.server)) {
+            Some(Ok(true)) => self.cancel_wait(slot, UnblockReason::OffsetReached),
+            Some(Ok(false)) => return true,
+            Some(Err(error)) => self.cancel_wait(slot, UnblockReason::Redirected(error)),
+            None => {}
+        }
+        false
+    }
+}

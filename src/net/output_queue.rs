@@ -1,0 +1,222 @@
+//! The queue of replies that a socket has not accepted yet.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::ops::Deref;
+
+use crate::sys::TemporaryMemory;
+use crate::types::{SharedBytes, size_class};
+
+/// Minimum capacity of a chunk.
+const CHUNK_BYTES_MIN: usize = 16 * 1024;
+
+/// Maximum number of queued bytes sent to one connection at a time. Sending them takes about a
+/// millisecond.
+pub(super) const SEND_BYTES_MAX: usize = 1 << 20;
+
+/// Replies count towards `maxmemory` once the client has been behind for this long.
+const GRACE_MS: u64 = 1000;
+
+/// A piece of queued output.
+#[derive(Debug)]
+enum Chunk {
+    Owned(Vec<u8>, TemporaryMemory),
+    /// A large string that is shared with other owners, such as the keyspace.
+    Shared(SharedBytes),
+}
+
+impl Deref for Chunk {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Owned(bytes, _) => bytes,
+            Self::Shared(bytes) => bytes,
+        }
+    }
+}
+
+impl Chunk {
+    fn capacity(&self) -> usize {
+        match self {
+            Self::Owned(bytes, _) => bytes.capacity(),
+            Self::Shared(bytes) => bytes.len(),
+        }
+    }
+}
+
+/// A byte queue made of chunks, each freed once it is sent. Queued bytes are never moved, and at
+/// most about one chunk of capacity is unused.
+#[derive(Debug, Default)]
+pub(super) struct OutputQueue {
+    chunks: VecDeque<Chunk>,
+    /// Number of bytes of the first chunk that have been sent.
+    sent: usize,
+    bytes: usize,
+    capacity: usize,
+    /// When [`OutputQueue::charge_if_slow`] first found the queue non-empty, or 0.
+    since_ms: u64,
+}
+
+impl OutputQueue {
+    /// Returns the number of unsent bytes.
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.bytes
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Returns the memory that the chunks occupy, in bytes.
+    #[inline]
+    pub(super) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    /// Appends a copy of `bytes`.
+    pub(super) fn push(&mut self, bytes: &[u8]) {
+        self.bytes += bytes.len();
+        let mut rest = bytes;
+        if let Some(Chunk::Owned(last, _)) = self.chunks.back_mut() {
+            let fitting = rest.len().min(last.capacity() - last.len());
+            last.extend_from_slice(&rest[..fitting]);
+            rest = &rest[fitting..];
+        }
+        if !rest.is_empty() {
+            // Request the allocator's whole size class. Unaccounted slack would be attributed to
+            // the data set.
+            let mut chunk = Vec::with_capacity(size_class(rest.len().max(CHUNK_BYTES_MIN)));
+            chunk.extend_from_slice(rest);
+            self.capacity += chunk.capacity();
+            let temporary = TemporaryMemory::new(chunk.capacity());
+            self.chunks.push_back(Chunk::Owned(chunk, temporary));
+        }
+    }
+
+    /// Appends a large string without copying it.
+    pub(super) fn push_shared(&mut self, bytes: SharedBytes) {
+        if !bytes.is_empty() {
+            self.bytes += bytes.len();
+            self.capacity += bytes.len();
+            self.chunks.push_back(Chunk::Shared(bytes));
+        }
+    }
+
+    /// Makes the replies of a slow client count towards `maxmemory`. Called periodically.
+    pub(super) fn charge_if_slow(&mut self, now_ms: u64) {
+        if self.is_empty() {
+            return;
+        }
+        if self.since_ms == 0 {
+            self.since_ms = now_ms;
+        } else if now_ms.abs_diff(self.since_ms) >= GRACE_MS {
+            for chunk in &self.chunks {
+                match chunk {
+                    Chunk::Owned(_, temporary) => temporary.set(0),
+                    Chunk::Shared(bytes) => bytes.end_temporary(),
+                }
+            }
+        }
+    }
+
+    /// Writes until the queue is empty, the writer would block or `max` bytes are written. Returns
+    /// `true` if the writer may accept more.
+    pub(super) fn send(&mut self, mut writer: impl Write, max: usize) -> io::Result<bool> {
+        let mut budget = max;
+        while let Some(first) = self.chunks.front() {
+            let bytes = &first[self.sent..];
+            let bytes = &bytes[..bytes.len().min(budget)];
+            let written = write_some(&mut writer, bytes)?;
+            self.sent += written;
+            self.bytes -= written;
+            budget -= written;
+            if self.sent < first.len() {
+                return Ok(budget == 0);
+            }
+            self.capacity -= first.capacity();
+            self.chunks.pop_front();
+            self.sent = 0;
+        }
+        self.chunks = VecDeque::new();
+        self.since_ms = 0;
+        Ok(true)
+    }
+}
+
+/// Writes until all of `bytes` is written or the writer would block. Returns the number of bytes
+/// written.
+pub(super) fn write_some(writer: &mut impl Write, bytes: &[u8]) -> io::Result<usize> {
+    let mut done = 0;
+    while done < bytes.len() {
+        match writer.write(&bytes[done..]) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(n) => done += n,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    /// Accepts `capacity` bytes, and then would block.
+    struct LimitedWriter<'a> {
+        written: &'a mut Vec<u8>,
+        capacity: usize,
+    }
+
+    impl Write for LimitedWriter<'_> {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            let n = bytes.len().min(self.capacity).min(7000);
+            if n == 0 {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            self.written.extend_from_slice(&bytes[..n]);
+            self.capacity -= n;
+            Ok(n)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    proptest! {
+        /// For any sequence of pushes and partial writes, the bytes come out in order and the sizes
+        /// are correct.
+        #[test]
+        fn bytes_are_sent_in_order(
+            steps in proptest::collection::vec((0usize..40_000, 0usize..40_000, any::<bool>()), 1..40),
+        ) {
+            let (mut pending, mut pushed, mut got) = (OutputQueue::default(), Vec::new(), Vec::new());
+            for (push, take, is_shared) in steps {
+                let bytes: Vec<u8> = (0..push).map(|n| (n * 31 + pushed.len()) as u8).collect();
+                pushed.extend_from_slice(&bytes);
+                if is_shared {
+                    pending.push_shared(bytes.into());
+                } else {
+                    pending.push(&bytes);
+                }
+                // Limit either the writer or the send budget.
+                let (room, max) = if push % 2 == 0 { (take, usize::MAX) } else { (usize::MAX, take) };
+                let before = got.len();
+                let may_go_on = pending.send(LimitedWriter { written: &mut got, capacity: room }, max).expect("blocking is not an error");
+                prop_assert!(got.len() - before <= take);
+                prop_assert!(may_go_on || room < usize::MAX);
+                prop_assert_eq!(pending.len(), pushed.len() - got.len());
+                prop_assert!(pending.capacity() >= pending.len());
+                prop_assert!(!pending.is_empty() || pending.capacity() == 0);
+            }
+            pending.send(LimitedWriter { written: &mut got, capacity: usize::MAX }, usize::MAX).expect("the writer accepts everything");
+            prop_assert_eq!(got, pushed);
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! The AOF syncer thread. It fsyncs the AOF, and it is the only thread that changes the manifest
+//! and its files while the AOF is on.
+//!
+//! With `appendfsync always` it also writes the log, as one group commit for all waiting clients.
+//! Their replies are released when the durable offset advances ([`crate::oplog::DurableOffset`]).
+//! With other policies the workers write the log ([`super::writer`]), and this thread writes only
+//! what they could not.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, Sender};
+use std::time::{Duration, Instant};
+
+use super::Waker;
+use super::files::{AofLocation, open_locked};
+use super::manifest::Manifest;
+use super::writer::AofWriter;
+use crate::config::AppendFsync;
+use crate::server::Server;
+use crate::session::Message;
+use crate::sys::{error_text, unix_ms};
+
+/// The delay before a failed write is retried.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The fsync interval of `appendfsync everysec`.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A group commit waits for more clients for at most the last fsync's duration divided by this.
+const GROUP_COMMIT_DELAY_DIVISOR: u32 = 4;
+
+/// A request to the syncer thread.
+pub(super) enum SyncerRequest {
+    /// Creates the incremental file for the next snapshot point. Responds with its sequence number.
+    PrepareIncr(Sender<io::Result<u64>>),
+    /// Installs the snapshot of the last snapshot point as the base file.
+    InstallBase(NewBase, Sender<io::Result<()>>),
+    /// Fsyncs everything logged so far.
+    Sync(Sender<()>),
+    /// Like [`SyncerRequest::Sync`], and then stops the thread.
+    Stop,
+}
+
+#[derive(Debug)]
+pub(super) struct NewBase {
+    /// The location of the new base. The temporary file is already in that directory.
+    pub(super) location: AofLocation,
+    pub(super) temp_path: PathBuf,
+    /// The file extension: `rdb` or `aof`.
+    pub(super) suffix: &'static str,
+    /// The sequence number of the incremental file that starts at the snapshot point.
+    pub(super) first_incr_seq: u64,
+}
+
+/// The state of the syncer thread.
+pub(super) struct AofSyncer {
+    pub(super) server: Arc<Server>,
+    pub(super) location: AofLocation,
+    pub(super) manifest: Manifest,
+    pub(super) requests: Receiver<SyncerRequest>,
+    /// The temporary name of the incremental file while it has no base.
+    pub(super) temp_incr_name: Option<OsString>,
+    pub(super) waker: Waker,
+    pub(super) state: SyncState,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SyncState {
+    /// Pending [`SyncerRequest::Sync`] requests, with the offsets that they wait for.
+    waiters: Vec<(u64, Sender<()>)>,
+    synced_at: Option<Instant>,
+    /// The duration of the last fsync, and the number of clients that waited for it or for the next
+    /// one.
+    last_sync_duration: Duration,
+    expected_clients: usize,
+}
+
+impl AofSyncer {
+    pub(super) fn run(mut self) {
+        self.waker.register_current_thread();
+        loop {
+            let should_stop = self.handle_requests();
+            let is_written = self.write();
+            if !self.is_fsync_always() {
+                // Replies may be waiting for a write that their worker left to this thread.
+                let server = &self.server;
+                server.post_to(server.durable_offset.take_waiters(), || Message::LogAdvanced);
+            }
+            if should_stop {
+                return self.shutdown();
+            }
+            self.sync_if_due();
+            if !is_written {
+                std::thread::sleep(RETRY_INTERVAL);
+            } else if !self.is_fsync_always()
+                || self.with_writer(|writer| writer.prepare_to_sleep())
+            {
+                std::thread::park_timeout(self.park_duration());
+            }
+        }
+    }
+
+    /// Runs `f` with the writer locked. Workers use the writer too, so `f` should be short.
+    fn with_writer<R>(&self, f: impl FnOnce(&mut AofWriter) -> R) -> R {
+        f(self
+            .server
+            .persistence
+            .aof
+            .writer
+            .lock()
+            .as_mut()
+            .expect("the writer exists until the syncer stops"))
+    }
+
+    fn write(&self) -> bool {
+        self.with_writer(|writer| writer.write_pending(&self.server))
+    }
+
+    fn is_fsync_always(&self) -> bool {
+        self.server.config.appendfsync.get() == AppendFsync::Always
+    }
+
+    /// Handles the pending requests. Returns `true` if the thread should stop.
+    fn handle_requests(&mut self) -> bool {
+        let requests: Vec<SyncerRequest> = self.requests.try_iter().collect();
+        let mut should_stop = false;
+        for request in requests {
+            // A send fails only during shutdown.
+            match request {
+                SyncerRequest::PrepareIncr(done) => _ = done.send(self.prepare_incr_file()),
+                SyncerRequest::InstallBase(base, done) => {
+                    let result = match self.write() {
+                        true => self.replace_base(&base),
+                        false => Err(io::Error::other("failed to write the incremental file")),
+                    };
+                    let _ = done.send(result);
+                }
+                SyncerRequest::Sync(done) => {
+                    let end = self.with_writer(|writer| writer.log_end());
+                    self.state.waiters.push((end, done));
+                }
+                SyncerRequest::Stop => should_stop = true,
+            }
+        }
+        should_stop
+    }
+
+    // Fsync
+
+    /// Returns how long the thread can sleep if there are no new writes.
+    fn park_duration(&self) -> Duration {
+        let has_unsynced = self.with_writer(|writer| writer.has_unsynced());
+        if has_unsynced && self.server.config.appendfsync.get() == AppendFsync::EverySec {
+            let since = self.state.synced_at.map_or(SYNC_INTERVAL, |at| at.elapsed());
+            return SYNC_INTERVAL.saturating_sub(since).max(Duration::from_millis(1));
+        }
+        SYNC_INTERVAL
+    }
+
+    fn sync_if_due(&mut self) {
+        let server = self.server.clone();
+        if !self.state.waiters.is_empty() {
+            let synced = self.sync();
+            for (_, done) in self.state.waiters.extract_if(.., |(end, _)| *end <= synced) {
+                // The requester may be gone.
+                let _ = done.send(());
+            }
+        }
+        if server.config.no_appendfsync_on_rewrite.get() && server.persistence.is_snapshotting() {
+            if self.is_fsync_always() {
+                // This setting trades durability for latency, so release the replies without an
+                // fsync.
+                self.advance_durable_offset(server.persistence.aof.written_offset());
+            }
+            return;
+        }
+        let is_due = match server.config.appendfsync.get() {
+            AppendFsync::No => false,
+            AppendFsync::EverySec => {
+                self.state.synced_at.is_none_or(|at| at.elapsed() >= SYNC_INTERVAL)
+            }
+            AppendFsync::Always => true,
+        };
+        if is_due && self.with_writer(|writer| writer.has_unsynced()) {
+            if self.is_fsync_always() {
+                self.wait_for_group_commit();
+            }
+            self.sync();
+        }
+    }
+
+    /// Delays the fsync briefly so that more clients can join it. An fsync releases all clients at
+    /// once, and most of them write again. If the next one started with the first of those writes,
+    /// the others would have to wait for a further fsync.
+    fn wait_for_group_commit(&mut self) {
+        let max_delay = self.state.last_sync_duration / GROUP_COMMIT_DELAY_DIVISOR;
+        let started = Instant::now();
+        while self.server.durable_offset.waiting_clients() < self.state.expected_clients
+            && started.elapsed() < max_delay
+        {
+            std::thread::sleep(max_delay / 8);
+        }
+        self.write();
+    }
+
+    /// Fsyncs the written data without blocking writers. Returns the log offset up to which the
+    /// data is durable.
+    fn sync(&mut self) -> u64 {
+        let server = self.server.clone();
+        let aof = &server.persistence.aof;
+        let started = Instant::now();
+        let waiting = server.durable_offset.waiting_clients();
+        let written = aof.written_offset();
+        let Some(unsynced) = self.with_writer(|writer| writer.start_sync()) else { return written };
+        let written = unsynced.written_offset;
+        let result = unsynced.files.iter().try_for_each(|file| file.sync_data());
+        let is_synced = result.is_ok();
+        let had_failed = self.with_writer(|writer| {
+            writer.finish_sync(&server, unsynced, is_synced);
+            std::mem::replace(&mut writer.sync_failed, !is_synced)
+        });
+        match result {
+            Ok(()) if had_failed => {
+                self.with_writer(|writer| writer.update_failure_state(&server, None))
+            }
+            Ok(()) => {}
+            Err(error) if self.is_fsync_always() => {
+                tracing::warn!(
+                    "Can't persist AOF for fsync error when the AOF fsync policy is 'always': {}. \
+                     Exiting...",
+                    error_text(&error)
+                );
+                std::process::exit(1);
+            }
+            Err(error) => {
+                tracing::warn!("Fail to fsync the AOF file: {}", error_text(&error));
+                self.with_writer(|writer| {
+                    writer.update_failure_state(&server, Some(error_text(&error)))
+                });
+                self.state.synced_at = Some(started);
+                return server.durable_offset.synced();
+            }
+        }
+        self.state.synced_at = Some(started);
+        self.state.last_sync_duration = started.elapsed();
+        if self.state.last_sync_duration >= SYNC_INTERVAL {
+            aof.delayed_syncs.fetch_add(1, Ordering::Relaxed);
+        }
+        let millis = self.state.last_sync_duration.as_millis() as u64;
+        server.journal.record_latency(&server.config, "aof-fsync-always", millis, unix_ms());
+        // Clients that arrived during this fsync wait for the next one, along with the clients
+        // released now.
+        self.state.expected_clients = server.durable_offset.waiting_clients().max(waiting);
+        self.advance_durable_offset(written);
+        written
+    }
+
+    /// Advances the durable offset and wakes the workers whose clients wait for it.
+    fn advance_durable_offset(&self, offset: u64) {
+        if self.temp_incr_name.is_some() {
+            // An incremental file without a base is not loaded, even if it has been fsynced.
+            return;
+        }
+        let workers = self.server.durable_offset.advance(offset);
+        self.server.post_to(workers, || Message::LogAdvanced);
+    }
+
+    // Files
+
+    /// Creates the next incremental file and adds it to the manifest while it is still empty.
+    /// Returns its sequence number.
+    fn prepare_incr_file(&mut self) -> io::Result<u64> {
+        let last_seq = |manifest: &Manifest| manifest.incr_files.last().map_or(0, |last| last.seq);
+        if !self.with_writer(|writer| writer.needs_next_file()) {
+            return Ok(last_seq(&self.manifest));
+        }
+        let mut manifest = self.manifest.clone();
+        let name = manifest.add_incr_file(&self.location.prefix);
+        tracing::info!("Creating AOF incr file {} on background rewrite", name.display());
+        let file = open_locked(&self.location.dir.join(&name), true)?;
+        manifest.write(&self.location.manifest_path())?;
+        self.manifest = manifest;
+        self.with_writer(|writer| writer.set_next_file(file));
+        Ok(last_seq(&self.manifest))
+    }
+
+    /// Replaces the old base and the incremental files before the snapshot point with a new base.
+    fn replace_base(&mut self, new_base: &NewBase) -> io::Result<()> {
+        let is_first = self.temp_incr_name.is_some();
+        let name = if new_base.location == self.location {
+            self.replace_base_in_place(new_base)?
+        } else {
+            self.relocate(new_base)?
+        };
+        if is_first {
+            let synced = self.sync();
+            self.advance_durable_offset(synced);
+            // A write error of a previous AOF no longer applies.
+            self.with_writer(|writer| writer.update_failure_state(&self.server, None));
+        }
+        let aof = &self.server.persistence.aof;
+        let base_bytes =
+            fs::metadata(self.location.dir.join(&name)).map_or(0, |metadata| metadata.len());
+        aof.closed_files_bytes.store(base_bytes, Ordering::Relaxed);
+        let incr_bytes = self.with_writer(|writer| writer.len());
+        aof.base_bytes.store(base_bytes + incr_bytes, Ordering::Relaxed);
+        aof.has_base.store(true, Ordering::Release);
+        // WAITAOF also waits for the base.
+        self.advance_durable_offset(self.server.durable_offset.synced());
+        self.location.remove_history_files(&mut self.manifest, &self.server.config);
+        Ok(())
+    }
+
+    /// Installs the base in the current directory. Returns its file name.
+    fn replace_base_in_place(&mut self, new_base: &NewBase) -> io::Result<OsString> {
+        let mut manifest = self.manifest.clone();
+        let base = manifest.next_base(&self.location.prefix, new_base.suffix);
+        let name = base.name.clone();
+        manifest.replace_base(base, new_base.first_incr_seq);
+        self.rename(&new_base.temp_path, &name, "base")?;
+        if let Some(temp_incr_name) = self.temp_incr_name.clone() {
+            // The file becomes part of the AOF now, so it must be durable before the manifest lists
+            // it.
+            self.sync();
+            let name = manifest.add_incr_file(&self.location.prefix);
+            self.rename(&self.location.dir.join(temp_incr_name), &name, "incr")?;
+            self.temp_incr_name = Some(name);
+        }
+        manifest.write(&self.location.manifest_path())?;
+        self.temp_incr_name = None;
+        self.manifest = manifest;
+        Ok(name)
+    }
+
+    /// Moves the AOF to another directory, copying the writes since the snapshot point. The old
+    /// files stay complete until the switch and are then left in place. Returns the file name of
+    /// the base.
+    fn relocate(&mut self, new_base: &NewBase) -> io::Result<OsString> {
+        let location = &new_base.location;
+        let mut manifest = Manifest::read(&location.manifest_path())
+            .map_err(io::Error::other)?
+            .unwrap_or_default();
+        if let Some(last) = manifest.incr_files.last() {
+            // Fails if another server is writing to these files.
+            open_locked(&location.dir.join(&last.name), false)?;
+        }
+        let base = manifest.next_base(&location.prefix, new_base.suffix);
+        let name = base.name.clone();
+        rename(&new_base.temp_path, &location.dir.join(&name), "base")?;
+        manifest.replace_base(base, u64::MAX);
+        let incr_file = location.dir.join(manifest.add_incr_file(&location.prefix));
+        let mut incr_file = open_locked(&incr_file, true)?;
+        let last =
+            self.manifest.incr_files.last().expect("the rewrite created an incremental file");
+        let mut old = File::open(self.location.dir.join(&last.name))?;
+        // Copy most of the file without blocking writers.
+        let copied = io::copy(&mut (&mut old).take(self.with_writer(|w| w.len())), &mut incr_file)?;
+        incr_file.sync_all()?;
+        manifest.write(&location.manifest_path())?;
+        self.with_writer(|writer| writer.switch_file(incr_file, copied, &mut old))?;
+        tracing::info!(
+            "Moved the AOF to {}; the files in {} were left in place",
+            location.dir.display(),
+            self.location.dir.display()
+        );
+        self.server.persistence.aof.set_location(location);
+        (self.location, self.manifest) = (location.clone(), manifest);
+        Ok(name)
+    }
+
+    fn rename(&self, from: &Path, to: &OsString, kind: &str) -> io::Result<()> {
+        rename(from, &self.location.dir.join(to), kind)
+    }
+
+    /// Performs the final fsync and closes the AOF.
+    fn shutdown(&mut self) {
+        tracing::info!("Calling fsync() on the AOF file.");
+        self.sync();
+        *self.server.persistence.aof.writer.lock() = None;
+        // The next writer does not know about this failure and would never clear it.
+        self.server.persistence.set_aof_failure(None);
+        if let Some(temp_incr_name) = &self.temp_incr_name {
+            // The file cannot be loaded without a base.
+            let _ = fs::remove_file(self.location.dir.join(temp_incr_name));
+        }
+    }
+}
+
+fn rename(from: &Path, to: &Path, kind: &str) -> io::Result<()> {
+    fs::rename(from, to).inspect(|()| {
+        tracing::info!(
+            "Successfully renamed the temporary AOF {kind} file {} into {}",
+            from.file_name().unwrap_or_default().display(),
+            to.file_name().unwrap_or_default().display()
+        );
+    })
+}

@@ -1,0 +1,193 @@
+//! Describes each RDB type as a sequence of strings, lengths and fixed-size fields, to find where a
+//! value ends.
+//!
+//! A [`Scanner`] can pause between any two parts to wait for more input. A value of several
+//! gigabytes that arrives in pieces is therefore scanned only once.
+
+use super::code::{RdbType, op};
+use super::reader::{EncodedString, ReadError, Reader};
+
+/// An element of a value's layout.
+#[derive(Debug)]
+pub(super) enum Part {
+    String,
+    Length,
+    Bytes(u64),
+    ScoreText,
+    /// A count, followed by that many repetitions of these parts.
+    Many(&'static [Part]),
+    /// Module data: a sequence of type-tagged items, terminated by a zero.
+    Items,
+}
+
+use Part::{Bytes, Items, Length, Many, ScoreText, String};
+
+/// The layout of a stream: nodes, length and last ID. Version 2 adds the first ID, the maximum
+/// deleted ID and the number of entries added. The groups follow, and from version 4 on the
+/// producers.
+const STREAM_1: &[Part] = &[NODES, Length, Length, Length, GROUPS_1];
+const STREAM_2: &[Part] =
+    &[NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS_2];
+const STREAM_3: &[Part] =
+    &[NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS_3];
+const STREAM_4: &[Part] = &[
+    NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS_3, Length,
+    Length, PRODUCERS, Length, Length,
+];
+const STREAM_5: &[Part] = &[
+    NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS_5, Length,
+    Length, PRODUCERS, Length, Length,
+];
+const NODES: Part = Many(&[String, String]);
+/// Name, last ID, entries read (from version 2), pending entries, consumers, unowned pending IDs
+/// (version 5).
+const GROUPS_1: Part = Many(&[String, Length, Length, PENDING, CONSUMERS_1]);
+const GROUPS_2: Part = Many(&[String, Length, Length, Length, PENDING, CONSUMERS_1]);
+const GROUPS_3: Part = Many(&[String, Length, Length, Length, PENDING, CONSUMERS_3]);
+const GROUPS_5: Part = Many(&[String, Length, Length, Length, PENDING, CONSUMERS_3, IDS]);
+/// ID, delivery time, delivery count.
+const PENDING: Part = Many(&[Bytes(16), Bytes(8), Length]);
+/// Name, seen time, active time (from version 3), pending IDs.
+const CONSUMERS_1: Part = Many(&[String, Bytes(8), IDS]);
+const CONSUMERS_3: Part = Many(&[String, Bytes(16), IDS]);
+const IDS: Part = Many(&[Bytes(16)]);
+/// Name, and idempotency IDs with their entry IDs.
+const PRODUCERS: Part = Many(&[String, Many(&[String, Length, Length])]);
+
+/// Returns the layout of an opcode's operands. A key's expiry time and LRU or LFU data are separate
+/// opcodes.
+pub(super) fn opcode_layout(code: u8) -> Option<&'static [Part]> {
+    Some(match code {
+        op::AUX => &[String, String],
+        op::SELECTDB | op::IDLE => &[Length],
+        op::FREQ => &[Bytes(1)],
+        op::EXPIRETIME_MS => &[Bytes(8)],
+        op::EXPIRETIME => &[Bytes(4)],
+        op::RESIZEDB => &[Length, Length],
+        op::SLOT_INFO => &[Length, Length, Length],
+        op::SLOT_IMPORT => &[String, Many(&[Length, Length])],
+        op::FUNCTION => &[String],
+        op::MODULE_AUX => &[Length, Length, Length, Items],
+        _ => return None,
+    })
+}
+
+/// Returns the layout of a value, or `None` if only a module can parse it.
+pub(super) fn value_layout(kind: RdbType) -> Option<&'static [Part]> {
+    Some(match kind {
+        RdbType::String
+        | RdbType::HashZipmap
+        | RdbType::ListZiplist
+        | RdbType::SetIntset
+        | RdbType::ZsetZiplist
+        | RdbType::HashZiplist
+        | RdbType::HashListpack
+        | RdbType::ZsetListpack
+        | RdbType::SetListpack
+        | RdbType::HashListpackTtlsPreGa => &[String],
+        RdbType::HashListpackTtls => &[Bytes(8), String],
+        RdbType::List | RdbType::Set | RdbType::ListQuicklist => &[Many(&[String])],
+        RdbType::ListQuicklist2 => &[Many(&[Length, String])],
+        RdbType::ZsetText => &[Many(&[String, ScoreText])],
+        RdbType::Zset => &[Many(&[String, Bytes(8)])],
+        RdbType::Hash => &[Many(&[String, String])],
+        RdbType::HashExpiry => &[Many(&[String, String, Bytes(8)])],
+        RdbType::HashTtlsPreGa => &[Many(&[Length, String, String])],
+        RdbType::HashTtls => &[Bytes(8), Many(&[Length, String, String])],
+        RdbType::Stream1 => STREAM_1,
+        RdbType::Stream2 => STREAM_2,
+        RdbType::Stream3 => STREAM_3,
+        RdbType::Stream4 => STREAM_4,
+        RdbType::Stream5 => STREAM_5,
+        RdbType::Module => &[Length, Items],
+        RdbType::ModulePreGa => return None,
+    })
+}
+
+/// A sequence of parts with `remaining` repetitions left, including the current one.
+#[derive(Debug)]
+struct Frame {
+    parts: &'static [Part],
+    next: usize,
+    remaining: u64,
+}
+
+/// A resumable scanner that skips over serialized values.
+#[derive(Debug)]
+pub(super) struct Scanner {
+    stack: Vec<Frame>,
+}
+
+impl Scanner {
+    pub(super) fn new() -> Self {
+        Self { stack: Vec::new() }
+    }
+
+    /// Schedules `parts` to be scanned before the parts already pending.
+    pub(super) fn push(&mut self, parts: &'static [Part]) {
+        self.stack.push(Frame { parts, next: 0, remaining: 1 });
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.stack.is_empty()
+    }
+
+    /// Advances to the end of the value. On error, `reader` is left at the start of the failed
+    /// part.
+    pub(super) fn advance(&mut self, reader: &mut Reader<'_>) -> Result<(), ReadError> {
+        while let Some(frame) = self.stack.last_mut() {
+            let Some(part) = frame.parts.get(frame.next) else {
+                frame.remaining -= 1;
+                frame.next = 0;
+                if frame.remaining == 0 {
+                    self.stack.pop();
+                }
+                continue;
+            };
+            let mut ahead = *reader;
+            let mut is_done = true;
+            let mut inner = None;
+            match part {
+                String => _ = ahead.encoded_string()?,
+                Length => _ = ahead.length()?,
+                Bytes(len) => _ = ahead.take(*len)?,
+                ScoreText => match ahead.byte()? {
+                    253..=255 => {}
+                    len => _ = ahead.take(len.into())?,
+                },
+                Many(parts) => {
+                    let left = ahead.length()?;
+                    inner = (left > 0).then_some(Frame { parts, next: 0, remaining: left });
+                }
+                Items => is_done = read_item(&mut ahead)?.is_none(),
+            }
+            *reader = ahead;
+            frame.next += usize::from(is_done);
+            self.stack.extend(inner);
+        }
+        Ok(())
+    }
+}
+
+/// Returns `true` if all remaining items of a module are zero or an empty string.
+pub(super) fn are_items_empty(reader: &mut Reader<'_>) -> Result<bool, ReadError> {
+    loop {
+        match read_item(reader)? {
+            Some(true) => {}
+            Some(false) => return Ok(false),
+            None => return Ok(true),
+        }
+    }
+}
+
+/// Reads one item of a module. Returns whether it is zero or an empty string, or `None` at the end.
+fn read_item(reader: &mut Reader<'_>) -> Result<Option<bool>, ReadError> {
+    Ok(Some(match reader.length()? {
+        0 => return Ok(None),
+        1 | 2 => reader.length()? == 0,
+        3 => reader.array()? == [0; 4],
+        4 => reader.array()? == [0; 8],
+        5 => reader.encoded_string()? == EncodedString::Bytes(b""),
+        _ => return Err(ReadError::Malformed("corrupt module value")),
+    }))
+}

@@ -1,0 +1,63 @@
+//! Delivers the events that commands produce: published messages, keyspace notifications, `MONITOR`
+//! lines and cache invalidations.
+
+use std::collections::BTreeMap;
+
+use super::Server;
+use crate::config::ClientClass;
+use crate::keyspace::{Event, NotifyClass};
+
+impl Server {
+    /// Delivers and drains `events`. Call it while the changed shards are latched, so that clients
+    /// see the events in execution order.
+    pub fn publish_events(&self, events: &mut Vec<Event>) {
+        let mut changed = BTreeMap::new();
+        for event in events.drain(..) {
+            match event {
+                Event::Key { name, db, key } => self.notify_keyspace_event(name, db, &key),
+                Event::Message { is_sharded, channel, payload } => {
+                    self.publish_cluster_wide(is_sharded, &channel, &payload);
+                }
+                Event::Monitor(line) => {
+                    self.monitors.feed(line, self.push_batch(ClientClass::Normal))
+                }
+                Event::Invalidate(stale) => {
+                    self.trackers
+                        .invalidate_for_readers(&stale, self.push_batch(ClientClass::Normal));
+                    if let Some(author) = stale.writer_id
+                        && self.store.tracking.has_bcast_clients()
+                    {
+                        changed.insert(stale.key, author);
+                    }
+                }
+                Event::InvalidateAll => {
+                    self.trackers.invalidate_all(self.push_batch(ClientClass::Normal))
+                }
+            }
+        }
+        if !changed.is_empty() {
+            self.trackers.broadcast_invalidations(&changed, self.push_batch(ClientClass::Normal));
+        }
+    }
+
+    /// Publishes a message to the local subscribers and to the other cluster nodes. Returns the
+    /// number of local receivers.
+    pub fn publish_cluster_wide(&self, is_sharded: bool, channel: &[u8], payload: &[u8]) -> usize {
+        let Some(cluster) = &self.cluster else {
+            return self.publish(is_sharded, channel, payload);
+        };
+        cluster.publish(is_sharded, channel, payload, || self.publish(is_sharded, channel, payload))
+    }
+
+    fn notify_keyspace_event(&self, name: &str, db: u16, key: &[u8]) {
+        let classes = self.config.notify_keyspace_events.get();
+        if classes & NotifyClass::KEYSPACE.0 != 0 {
+            let mut channel = format!("__keyspace@{db}__:").into_bytes();
+            channel.extend_from_slice(key);
+            self.publish(false, &channel, name.as_bytes());
+        }
+        if classes & NotifyClass::KEYEVENT.0 != 0 {
+            self.publish(false, format!("__keyevent@{db}__:{name}").as_bytes(), key);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Checks that the metadata in every command spec matches that of Valkey 9.1.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tsubame::commands::{Command, CommandTable};
+
+/// One row of the reference table, indexed by column name.
+type Row = BTreeMap<&'static str, &'static str>;
+
+/// Commands that Valkey does not have, each with the server that introduced it.
+const NOT_IN_VALKEY: &[(&str, &str)] = &[
+    ("blmovem", "Redis 8.10"),
+    ("client|trace", "Tsubame"),
+    ("delex", "Redis 8.4"),
+    ("digest", "Redis 8.4"),
+    ("hotkeys", "Redis 8.6"),
+    ("hotkeys|get", "Redis 8.6"),
+    ("hotkeys|help", "Redis 8.6"),
+    ("hotkeys|reset", "Redis 8.6"),
+    ("hotkeys|start", "Redis 8.6"),
+    ("hotkeys|stop", "Redis 8.6"),
+    ("increx", "Redis 8.8"),
+    ("lmovem", "Redis 8.10"),
+    ("sdiffcard", "Redis 8.10"),
+    ("sunioncard", "Redis 8.10"),
+    ("trimslots", "Redis 8.4"),
+    ("xackdel", "Redis 8.2"),
+    ("xcfgset", "Redis 8.6"),
+    ("xdelex", "Redis 8.2"),
+    ("xidmprecord", "Redis 8.6"),
+    ("xnack", "Redis 8.8"),
+];
+
+fn reference_table() -> BTreeMap<String, Row> {
+    let mut lines = include_str!("data/commands-valkey-9.1.2.tsv").lines();
+    let columns: Vec<&str> = lines.next().expect("the table has a header").split('\t').collect();
+    lines
+        .map(|line| {
+            let row: Row = columns.iter().copied().zip(line.split('\t')).collect();
+            (row["name"].to_ascii_lowercase().replace(' ', "|"), row)
+        })
+        .collect()
+}
+
+fn split_list(text: &str) -> BTreeSet<String> {
+    text.split([',', ';']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+}
+
+fn to_set<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
+    names.map(str::to_owned).collect()
+}
+
+/// Returns the differences between a command spec and its row in the reference table.
+fn differences(command: &Command, row: &Row) -> Vec<String> {
+    let spec = command.spec;
+    let mut mismatches = Vec::new();
+    let mut check = |column: &str, ours: String| {
+        if ours != row[column] {
+            mismatches.push(format!("{column}: got {ours:?}, expected {:?}", row[column]));
+        }
+    };
+    let (first, last, step) = spec.legacy_key_range();
+    check("arity", spec.arity.to_signed().to_string());
+    check("first_key", first.to_string());
+    check("last_key", last.to_string());
+    check("key_step", step.to_string());
+    check("since", spec.since.to_owned());
+    check("group", spec.group.name().to_owned());
+    check("complexity", spec.complexity.to_owned());
+    let mut check_set = |column: &str, ours: BTreeSet<String>| {
+        if ours != split_list(row[column]) {
+            mismatches
+                .push(format!("{column}: got {ours:?}, expected {:?}", split_list(row[column])));
+        }
+    };
+    check_set("flags", to_set(command.flags.names()));
+    let categories = spec.acl_categories().names().map(|name| format!("@{name}"));
+    check_set("acl_categories", categories.collect());
+    check_set("command_tips", to_set(spec.tips.iter().copied()));
+    mismatches
+}
+
+#[test]
+fn command_specs_match_valkey() {
+    let reference = reference_table();
+    let mut mismatches = Vec::new();
+    for command in CommandTable::get().all() {
+        match reference.get(&command.full_name) {
+            Some(reference) => {
+                for difference in differences(command, reference) {
+                    mismatches.push(format!("{}: {difference}", command.full_name));
+                }
+            }
+            None if NOT_IN_VALKEY.iter().any(|(name, _)| *name == command.full_name) => {}
+            None => mismatches.push(format!("{} is not a Valkey command", command.full_name)),
+        }
+    }
+    assert!(mismatches.is_empty(), "{} differences:\n{}", mismatches.len(), mismatches.join("\n"));
+}
+
+/// Name prefixes of Valkey commands that are allowed to be missing.
+const MISSING_PREFIXES: &[&str] =
+    &["acl", "client|caching", "client|getredir", "client|tracking", "fcall", "function"];
+
+#[test]
+fn all_valkey_commands_exist() {
+    let known: BTreeSet<&str> =
+        CommandTable::get().all().iter().map(|command| command.full_name.as_str()).collect();
+    let reference = reference_table();
+    let missing = reference.keys().filter(|name| !known.contains(name.as_str()));
+    let is_unexpected =
+        |name: &&String| !MISSING_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let missing: Vec<_> = missing.filter(is_unexpected).collect();
+    assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+fn every_command_has_a_summary() {
+    for command in CommandTable::get().all() {
+        let summary = command.spec.summary;
+        assert!(summary.ends_with('.'), "{}: {summary:?}", command.full_name);
+    }
+}

@@ -1,0 +1,271 @@
+//! Counts the server's allocations and system calls per command in steady state.
+//!
+//! GET, INCR and SET of an existing key must not allocate. A pipeline of any depth must cost one
+//! read and one write. Another test measures the memory of a large value's undo log.
+//!
+//! This is a separate binary because it replaces the global allocator. The server runs in this
+//! process, and the test's own thread is exempt from the counts.
+#![expect(unsafe_code, reason = "implements a counting allocator")]
+
+use std::alloc::{GlobalAlloc, Layout, System};
+use std::cell::Cell;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use tsubame::config::Config;
+use tsubame::keyspace::{Obj, ObjType};
+use tsubame::types::hash::{Hash, HashLimits, Ttl};
+use tsubame::types::list::{End, List, NodeLimit};
+use tsubame::types::set::{Set, SetLimits};
+use tsubame::types::stream::NodeLimits;
+use tsubame::types::zset::{Limits, Zset};
+
+#[allow(dead_code, reason = "this binary uses only some of the helpers")]
+#[path = "it/support.rs"]
+mod support;
+
+struct CountingAllocator;
+
+static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    static IS_EXEMPT: Cell<bool> = const { Cell::new(false) };
+    /// Bytes allocated minus bytes freed by this thread.
+    static LIVE_BYTES: Cell<i64> = const { Cell::new(0) };
+}
+
+fn track_bytes(allocated: usize, freed: usize) {
+    // The thread-local may already be destroyed when an exiting thread frees its last blocks.
+    let _ = LIVE_BYTES
+        .try_with(|live_bytes| live_bytes.set(live_bytes.get() + allocated as i64 - freed as i64));
+}
+
+fn increment(counter: &AtomicU64) {
+    if !IS_EXEMPT.try_with(Cell::get).unwrap_or(true) {
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting does not
+// allocate.
+unsafe impl GlobalAlloc for CountingAllocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        increment(&ALLOCATIONS);
+        track_bytes(layout.size(), 0);
+        // SAFETY: the caller upholds the contract of `alloc`.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
+        track_bytes(0, layout.size());
+        // SAFETY: the caller upholds the contract of `dealloc`.
+        unsafe { System.dealloc(ptr, layout) }
+    }
+
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        increment(&ALLOCATIONS);
+        track_bytes(size, layout.size());
+        // SAFETY: the caller upholds the contract of `realloc`.
+        unsafe { System.realloc(ptr, layout, size) }
+    }
+}
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+/// Returns the number of recv(2) and send(2) calls that the server has made for clients.
+///
+/// The counters come from INFO, because the kernel counts only read(2) and write(2). They agree
+/// with `strace -c`. The INFO request itself costs one call of each kind.
+fn syscall_counts(stream: &mut TcpStream) -> (u64, u64) {
+    stream.write_all(&encode_request(&["INFO", "stats"])).expect("failed to send the request");
+    let mut text = String::new();
+    while !text.contains("acl_access_denied_auth") {
+        let mut bytes = [0; 16 * 1024];
+        let len = stream.read(&mut bytes).expect("the server replies");
+        text.push_str(&String::from_utf8_lossy(&bytes[..len]));
+    }
+    let count = |name: &str| {
+        let line = text.lines().find_map(|line| line.strip_prefix(name));
+        line.and_then(|count| count.trim().parse().ok()).expect("a number")
+    };
+    (count("total_reads_processed:"), count("total_writes_processed:"))
+}
+
+/// Locks the connection to the shared in-process server. The counters are global, so only one test
+/// may run at a time.
+fn lock_server() -> MutexGuard<'static, TcpStream> {
+    static SERVER: LazyLock<Mutex<TcpStream>> = LazyLock::new(|| Mutex::new(start_server()));
+    IS_EXEMPT.set(true);
+    SERVER.lock().expect("an earlier test panicked")
+}
+
+fn start_server() -> TcpStream {
+    let port = support::free_port();
+    let config = Config::default();
+    config.port.store(i64::from(port));
+    config.threads.store(1);
+    std::thread::spawn(move || tsubame::server::run(Arc::new(config), &[]));
+    let deadline = Instant::now() + support::TEST_TIMEOUT;
+    loop {
+        match TcpStream::connect(("127.0.0.1", port)) {
+            Ok(stream) => return stream,
+            Err(error) => assert!(Instant::now() < deadline, "the server did not start: {error}"),
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn encode_request(args: &[&str]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        bytes.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
+    }
+    bytes
+}
+
+/// Sends `batch` `rounds` times and waits for `reply_bytes` each time. Returns the number of reads
+/// that the replies took.
+fn exchange(stream: &mut TcpStream, batch: &[u8], reply_bytes: usize, rounds: usize) -> usize {
+    let mut reply = vec![0; reply_bytes];
+    let mut read_count = 0;
+    for _ in 0..rounds {
+        stream.write_all(batch).expect("failed to send the request");
+        let mut received = 0;
+        while received < reply_bytes {
+            let len = stream.read(&mut reply[received..]).expect("the server replies");
+            assert!(len > 0, "the server closed the connection");
+            received += len;
+            read_count += 1;
+        }
+        assert!(reply[0] != b'-', "{}", String::from_utf8_lossy(&reply));
+    }
+    read_count
+}
+
+#[test]
+fn hot_commands_do_not_allocate() {
+    let mut stream = lock_server();
+    let value = "v".repeat(32);
+    let set = encode_request(&["SET", "key:000000000001", &value]);
+    let get = encode_request(&["GET", "key:000000000001"]);
+    let incr = encode_request(&["INCR", "ctr:000000000001"]);
+    let set_long = encode_request(&["SET", "long:000000000001", &"v".repeat(200)]);
+    exchange(&mut stream, &set, 5, 1);
+    // The counter is large enough that its number of digits, and so the reply length, stays
+    // constant.
+    exchange(&mut stream, &encode_request(&["SET", "ctr:000000000001", "1000000000"]), 5, 1);
+    for depth in [1usize, 16, 64] {
+        for (name, command, reply_bytes) in [
+            ("GET", &get, 39),
+            ("SET of an existing key", &set, 5),
+            ("SET over an out-of-line value", &set_long, 5),
+            ("INCR", &incr, 13),
+        ] {
+            let batch = command.repeat(depth);
+            // Warm up, so that the buffers reach their final size.
+            exchange(&mut stream, &batch, reply_bytes * depth, 50);
+            let rounds = 2000 / depth + 100;
+            let mut allocations = || {
+                let before = ALLOCATIONS.load(Ordering::Relaxed);
+                exchange(&mut stream, &batch, reply_bytes * depth, rounds);
+                ALLOCATIONS.load(Ordering::Relaxed) - before
+            };
+            // The cron tick, which runs ten times a second, may allocate. On a loaded machine, more
+            // ticks fall within the same number of commands.
+            let allowed = (rounds * depth / 100) as u64;
+            let is_within_limit = (0..20).any(|_| allocations() < allowed);
+            assert!(is_within_limit, "{name} at depth {depth} allocates");
+        }
+    }
+}
+
+#[test]
+fn pipeline_costs_one_read_and_one_write() {
+    let mut stream = lock_server();
+    let set = encode_request(&["SET", "key:000000000001", &"v".repeat(32)]);
+    let get = encode_request(&["GET", "key:000000000001"]);
+    for (depth, calls_max) in [(1usize, 2.05), (16, 0.14), (64, 0.04)] {
+        for (name, command, reply_bytes) in [("SET", &set, 5), ("GET", &get, 39)] {
+            let batch = command.repeat(depth);
+            exchange(&mut stream, &batch, reply_bytes * depth, 50);
+            let rounds = 1000;
+            let before = syscall_counts(&mut stream);
+            let read_count = exchange(&mut stream, &batch, reply_bytes * depth, rounds);
+            let after = syscall_counts(&mut stream);
+            let (reads, writes) = (after.0 - before.0, after.1 - before.1);
+            let calls_min = rounds as u64;
+            assert!(
+                reads >= calls_min && writes >= calls_min,
+                "{name}: some system calls were not counted"
+            );
+            let calls = (reads + writes) as f64 / (rounds * depth) as f64;
+            assert!(
+                calls <= calls_max,
+                "{name} at depth {depth}: {calls} calls per request ({reads} reads, {writes} \
+                 writes)"
+            );
+            // The replies to one pipeline must arrive together.
+            assert!(
+                read_count <= rounds + rounds / 20,
+                "{name} at depth {depth}: {rounds} replies took {read_count} reads"
+            );
+        }
+    }
+}
+
+/// Modifies the `n`th element.
+fn modify_element(value: &mut Obj, n: usize) {
+    let element = format!("element:{n:08}");
+    let element = element.as_bytes();
+    match value {
+        Obj::List(list) => assert!(list.set(n as i64, element, NodeLimit::new(-2))),
+        Obj::Set(set) => {
+            set.remove(element);
+            set.add(element, &SetLimits::default());
+        }
+        Obj::Zset(set) => {
+            let score = set.score(element).unwrap_or_default();
+            set.insert(score + 1.0, element, Limits { entries: 0, value_bytes: 0 });
+        }
+        Obj::Hash(hash) => {
+            hash.set(element, b"value", Ttl::Clear, &HashLimits::default(), 0);
+        }
+        Obj::Stream(stream) => {
+            let id = stream.entries.next_id(n as u64).expect("stream IDs are not exhausted");
+            let limits = NodeLimits { bytes: 4096, entries: 100 };
+            stream.entries.push(id, &[(b"name", element)], limits);
+        }
+        Obj::Int(_) | Obj::Raw(_) | Obj::Long(_) => unreachable!("strings have no undo log"),
+    }
+}
+
+#[test]
+fn undo_log_memory_is_proportional_and_freed_on_commit() {
+    IS_EXEMPT.set(true);
+    const ELEMENTS: usize = 20_000;
+    let mut list = List::new();
+    for _ in 0..ELEMENTS {
+        list.push(End::Tail, [&b"element:--------"[..]], NodeLimit::new(-2));
+    }
+    let (set, zset, hash) = (Set::new(), Zset::new(), Hash::new());
+    let stream = Obj::Stream(Box::default());
+    for mut value in [Obj::List(list), Obj::Set(set), Obj::Zset(zset), Obj::Hash(hash), stream] {
+        (0..ELEMENTS).for_each(|n| modify_element(&mut value, n));
+        for changes in [0, 10, 100, 1000, 10_000] {
+            assert!(value.start_undo_log());
+            (0..changes).for_each(|n| modify_element(&mut value, 2 * n));
+            let live_bytes = LIVE_BYTES.get();
+            value.commit();
+            let (freed, kind) = (live_bytes - LIVE_BYTES.get(), value.kind());
+            // The fixed cost is the undo log itself, including space for a snapshot sink. A stream
+            // also keeps two records of its overall state.
+            let overhead = if kind == ObjType::Stream { 640 } else { 120 };
+            let expected = 20 * changes as i64..=200 * changes as i64 + overhead;
+            assert!(expected.contains(&freed), "{kind:?}: {freed} bytes for {changes} changes");
+        }
+    }
+}

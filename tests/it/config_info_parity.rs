@@ -1,0 +1,48 @@
+//! Checks that every configuration directive and `INFO` field of Valkey 9.1 exists.
+
+use crate::cluster::node_text;
+use crate::support::Server;
+
+/// Directives that the test harness sets or that depend on the environment.
+const OVERRIDDEN_DIRECTIVES: &[&str] =
+    &["bind", "daemonize", "dir", "logfile", "pidfile", "port", "save", "watchdog-period"];
+
+#[test]
+fn every_valkey_directive_exists_with_its_default() {
+    let server = Server::start(&[]);
+    let mut client = server.client();
+    let table = include_str!("../data/configs-valkey-9.1.2.tsv");
+    let mut mismatches = Vec::new();
+    for line in table.lines().skip(1) {
+        let columns: Vec<&str> = line.split('\t').collect();
+        let [name, default, is_mutable] = columns[..] else { panic!("{line}") };
+        let reply = client.call(&["CONFIG", "GET", name]).to_string();
+        if !OVERRIDDEN_DIRECTIVES.contains(&name) && reply != format!("[\"{name}\", \"{default}\"]")
+        {
+            mismatches.push(format!("{name} is {reply}, not {default:?}"));
+        }
+        // A missing file is rejected before the mutability check.
+        let reply = client.call(&["CONFIG", "SET", name, default]).to_string();
+        if reply.contains("can't set immutable config") != (is_mutable == "no") {
+            mismatches.push(format!("{name}: expected mutable = {is_mutable}, got {reply}"));
+        }
+    }
+    assert!(mismatches.is_empty(), "{} differences:\n{}", mismatches.len(), mismatches.join("\n"));
+}
+
+#[test]
+fn every_valkey_info_field_exists() {
+    let server = Server::start(&["--cluster-enabled", "yes", "--threads", "2"]);
+    let page = node_text(&server, "INFO everything");
+    let (mut section, mut fields) = ("", Vec::new());
+    for line in page.lines() {
+        match line.strip_prefix("# ") {
+            Some(title) => section = title,
+            None => fields.extend(line.split_once(':').map(|(name, _)| (section, name))),
+        }
+    }
+    let table = include_str!("../data/info-fields-valkey-9.1.2.tsv");
+    let expected = table.lines().filter_map(|line| line.split_once('\t'));
+    let missing: Vec<_> = expected.filter(|field| !fields.contains(field)).collect();
+    assert!(missing.is_empty(), "{missing:?}");
+}
