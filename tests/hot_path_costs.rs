@@ -20,7 +20,7 @@ use tsubame::keyspace::{Obj, ObjType};
 use tsubame::types::hash::{Hash, HashLimits, Ttl};
 use tsubame::types::list::{End, List, NodeLimit};
 use tsubame::types::set::{Set, SetLimits};
-use tsubame::types::stream::NodeLimits;
+use tsubame::types::stream::StreamNodeLimits;
 use tsubame::types::zset::{Limits, Zset};
 
 #[allow(dead_code, reason = "this binary uses only some of the helpers")]
@@ -236,7 +236,7 @@ fn modify_element(value: &mut Obj, n: usize) {
         }
         Obj::Stream(stream) => {
             let id = stream.entries.next_id(n as u64).expect("stream IDs are not exhausted");
-            let limits = NodeLimits { bytes: 4096, entries: 100 };
+            let limits = StreamNodeLimits { bytes: 4096, entries: 100 };
             stream.entries.push(id, &[(b"name", element)], limits);
         }
         Obj::Int(_) | Obj::Raw(_) | Obj::Long(_) => unreachable!("strings have no undo log"),

@@ -45,7 +45,8 @@ pub struct ChannelAccess<'a> {
     pub is_pattern: bool,
 }
 
-/// The kind of permission that is missing. If selectors disagree, the last variant is reported.
+/// The kind of permission that is missing. If selectors deny a call for different reasons, the one
+/// declared last here is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DenialReason {
     Database,
@@ -54,7 +55,8 @@ pub enum DenialReason {
     Channel,
 }
 
-/// The reason that a call is denied. If several selectors deny it, the greatest denial is reported.
+/// The reason that a call is denied. If several selectors deny it, the maximum by the derived `Ord`
+/// is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Denial {
     pub reason: DenialReason,

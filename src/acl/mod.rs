@@ -6,7 +6,7 @@
 //! at once. An unrestricted user is recognized with a single atomic load.
 //!
 //! This module does not depend on connections. It knows commands only through the [`Catalog`], and
-//! calls only through an [`AccessRequest`].
+//! sees each invocation only as an [`AccessRequest`].
 
 mod access;
 mod account;

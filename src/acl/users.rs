@@ -216,7 +216,8 @@ impl Users {
         outcome
     }
 
-    /// The caller holds the `accounts` lock, so the stored flag reflects the latest change.
+    /// Recomputes `allows_anonymous`. The caller holds the `accounts` lock, so the stored flag
+    /// reflects the latest change.
     fn update_allows_anonymous(&self) {
         let user = self.default_account.user();
         self.allows_anonymous.store(user.is_enabled() && user.is_nopass(), Ordering::Release);

@@ -1,7 +1,8 @@
 //! Serves the dashboard's embedded files, and the recorded samples and events at `/api/past`.
 //!
 //! The dashboard gets everything else through commands. It is plain HTML, CSS and JavaScript,
-//! served unchanged from `dashboard/`. Third-party files are in `dashboard/vendor/`, exactly as published.
+//! served unchanged from `dashboard/`. Third-party files are in `dashboard/vendor/`, exactly as
+//! published.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

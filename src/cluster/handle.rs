@@ -189,13 +189,13 @@ impl ClusterHandle {
     }
 
     /// Runs `f`, which may call [`Self::with`] several times on this thread, and saves `nodes.conf`
-    /// once before returning. The caller must hold every shard, because new slots are published
-    /// before they are saved.
+    /// once before returning. The caller must have exclusive access to the whole keyspace, because
+    /// new slots are published before they are saved.
     pub fn with_batched_save<R>(&self, f: impl FnOnce() -> R) -> R {
         SAVE_MODE.set(SaveMode::Batched(None));
         let result = f();
         if let SaveMode::Batched(save) = SAVE_MODE.replace(SaveMode::Immediate) {
-            self.sync_claims(&mut self.shared.lock());
+            self.fsync_gained_slots(&mut self.shared.lock());
             self.finish_command(save);
         }
         result
@@ -214,7 +214,7 @@ impl ClusterHandle {
     }
 
     /// Like [`Self::with`], but leaves saving to the bus thread. It waits for the disk only if this
-    /// node gains slots (see [`Self::sync_claims`]).
+    /// node gains slots (see [`Self::fsync_gained_slots`]).
     pub fn with_deferred_save<R>(&self, f: impl FnOnce(&mut Cluster, Millis) -> R) -> R {
         let (result, _) = self.apply(f);
         if !self.shared.lock().outputs.is_empty() {
@@ -271,7 +271,7 @@ impl ClusterHandle {
             }
             owned_slots.clone_from(slots);
             if matches!(SAVE_MODE.get(), SaveMode::Immediate) {
-                self.sync_claims(&mut shared);
+                self.fsync_gained_slots(&mut shared);
             }
             let cluster = &shared.cluster;
             self.map.store(Arc::new(SlotMap::from_cluster(cluster)));
@@ -282,9 +282,10 @@ impl ClusterHandle {
         (result, save)
     }
 
-    /// Syncs `nodes.conf` if this node has gained slots. This must precede their publication for
-    /// routing: a node that restarts without a slot discards the writes that it acknowledged for it.
-    fn sync_claims(&self, shared: &mut MutexGuard<'_, Shared>) {
+    /// Writes and fsyncs `nodes.conf` if this node has gained slots. This must precede their
+    /// publication for routing: a node that restarts without a slot discards the writes that it
+    /// acknowledged for it.
+    fn fsync_gained_slots(&self, shared: &mut MutexGuard<'_, Shared>) {
         while let Some(serial) = shared.unsynced_claim {
             MutexGuard::unlocked(shared, || self.save_or_exit(true));
             shared.unsynced_claim.take_if(|latest| *latest == serial);
@@ -340,8 +341,8 @@ impl ClusterHandle {
 
     /// Clears the pending deletion of `slot` and returns whether there was one.
     ///
-    /// If it returns `true`, the caller, which holds the latch of the slot's shard, must delete the
-    /// keys. This happens once for each time that the slot was lost.
+    /// If it returns `true`, the caller, which holds the latch for the slot, must delete the keys.
+    /// This happens once for each time that the slot was lost.
     pub fn take_pending_deletion(&self, slot: u16) -> bool {
         self.pending_deletion.remove(slot)
     }
@@ -356,8 +357,9 @@ impl ClusterHandle {
         self.pending_deletion.clone()
     }
 
-    /// Unmarks slots that this shard owns or has open again. A replica does not delete the keys
-    /// itself: its primary emptied such a slot before it came back.
+    /// Clears the pending deletion of slots that this shard owns, imports or migrates again. A
+    /// replica does not delete the keys itself: its primary emptied such a slot before it came
+    /// back.
     fn unmark_returned_slots(&self) {
         let map = self.map.load();
         let has_returned = |slot: &u16| map.is_owned_by_my_shard(*slot) || map.is_open(*slot);

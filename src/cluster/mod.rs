@@ -1,7 +1,8 @@
 //! Redis Cluster: membership, failure detection, slot ownership and routing.
 //!
 //! The node speaks the binary bus protocol of Redis Cluster (header version 1), so it can share a
-//! cluster with Valkey and Redis nodes. There are three layers, and each depends only on those
+//! cluster with Valkey and Redis nodes. In this module a *shard* is a primary with its replicas,
+//! not a partition of the local keyspace. There are three layers, and each depends only on those
 //! listed before it:
 //!
 //! - [`message`] encodes and decodes bus messages. It has no cluster state.

@@ -17,7 +17,7 @@ pub type CommandResult = Result<(), CommandError>;
 pub enum TimeoutReply {
     Null,
     NullArray,
-    /// WAIT and WAITAOF: the number of acknowledgements of the client's writes at that time.
+    /// WAIT and WAITAOF: the number of acknowledgements that have arrived by the timeout.
     Progress(WaitTarget),
 }
 
@@ -56,8 +56,8 @@ pub struct Cx<'a> {
 const ELEMENT_BYTES_MIN: u64 = 6;
 
 impl<'a> Cx<'a> {
-    /// Runs `f` without counting its key lookups. Like [`Keyspace::without_touch`], for code that needs
-    /// the whole context.
+    /// Runs `f` without updating the LRU/LFU data of the keys that it accesses. Like
+    /// [`Keyspace::without_touch`], for code that needs the whole context.
     pub fn without_touch<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
         let was_no_touch = std::mem::replace(&mut self.ks.no_touch, true);
         let result = f(self);
@@ -178,7 +178,7 @@ pub fn write_timeout(reply: &mut Reply<'_>, kind: TimeoutReply, server: &Server)
     match kind {
         TimeoutReply::Null => reply.null(),
         TimeoutReply::NullArray => reply.null_array(),
-        TimeoutReply::Progress(goal) => goal.write_reply(server, reply),
+        TimeoutReply::Progress(target) => target.write_reply(server, reply),
     }
 }
 

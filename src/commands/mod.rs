@@ -35,7 +35,7 @@ mod wait_target;
 
 pub use access::catalog;
 pub use cluster::SlotsReplyCache;
-pub(crate) use cluster::address_kind as cluster_viewer;
+pub(crate) use cluster::address_kind as cluster_address_kind;
 pub(crate) use connection::describe_client;
 pub use cx::{BlockRequest, CommandResult, Cx, TimeoutReply, db_arg, int_arg, write_timeout};
 pub use error::CommandError;

@@ -98,7 +98,7 @@ impl Executor {
             let len_max = self.server.config.acllog_max_len.get() as usize;
             self.acl_denials
                 .drain(..)
-                .for_each(|refusal| self.server.users.log.add(refusal, len_max));
+                .for_each(|denial| self.server.users.log.add(denial, len_max));
         }
     }
 }

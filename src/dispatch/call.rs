@@ -1,7 +1,7 @@
 //! Runs a command handler under the locks that it needs, and records its statistics.
 
+use super::command_locks::{self, StopReason};
 use super::executor::Executor;
-use super::flow::{self, StopReason};
 use super::{blocking, hot_keys, tracking};
 use crate::commands::{BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Run, RunFn};
 use crate::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
@@ -48,7 +48,7 @@ pub(super) fn call(
     let reply_start = out.len();
     let result = match command.spec.run {
         Run::Extending(_) | Run::Manual(_) | Run::Exec | Run::Script { .. } => {
-            match flow::run(executor, client, command, args, out, origin) {
+            match command_locks::run(executor, client, command, args, out, origin) {
                 Ok(result) => result,
                 Err(stopped) => {
                     out.truncate(reply_start);
@@ -134,7 +134,7 @@ pub(super) fn execute(
         held,
         effects,
         now_ms,
-        transaction_time_us: unit_us,
+        transaction_time_us: frozen_time_us,
         keys,
         request_buffer: request,
         shared_reply_parts: shared,
@@ -155,7 +155,7 @@ pub(super) fn execute(
         }
         reply = reply.with_shared_parts(shared);
     } else {
-        ks.frozen_time_us = is_nested.then_some(unit_us);
+        ks.frozen_time_us = is_nested.then_some(frozen_time_us);
         ks.is_script = origin == Origin::Script;
         if matches!(origin, Origin::Client | Origin::Replay) {
             ks.set_key_hints(keys);
@@ -193,8 +193,8 @@ pub(super) fn execute(
     (result, blocked)
 }
 
-/// Adds the effects of a command to the pending log record. Unless `is_nested`, the command forms
-/// an atomic unit of its own.
+/// Adds the effects of a command to the pending log record. Unless `is_nested`, they are logged as
+/// a transaction of their own.
 #[inline(never)]
 pub(super) fn propagate(ks: &mut Keyspace<'_>, args: &Args<'_>, is_nested: bool) {
     ks.effects.log.end_command(ks.db, args);
@@ -217,7 +217,7 @@ pub fn record_unserved_call(
     if let Some(text) = error {
         executor.stats.commands[command.id].rejected.add(1);
         executor.stats.errors.add(1);
-        executor.server.journal.errors.add(text);
+        executor.server.diagnostics.errors.add(text);
     }
 }
 
@@ -240,7 +240,7 @@ pub(super) fn record_call(
         stats.latency.record(nanos);
     }
     let cost = CommandCost { micros: nanos / 1000, reply_bytes: reply_bytes as u64 };
-    executor.server.journal.record_command(config, command, args, info, cost, executor.now_ms);
+    executor.server.diagnostics.record_command(config, command, args, info, cost, executor.now_ms);
 }
 
 /// Writes the error reply, if any, and records the call. `start` is the tick at which the command
@@ -263,7 +263,7 @@ pub(super) fn finish_call(
         write_error(executor, out, client, error);
         if let (CommandError::Replied, Some(b'-')) = (error, out.get(reply_start)) {
             let text = String::from_utf8_lossy(&out[reply_start + 1..]);
-            executor.server.journal.errors.add_custom(&text);
+            executor.server.diagnostics.errors.add_custom(&text);
         }
     }
     let reply_bytes = executor.reply_bytes(out, reply_start);
@@ -283,7 +283,7 @@ pub(super) fn write_error(
     executor.stats.errors.add(1);
     if *error != CommandError::Replied {
         let text = error.to_string();
-        executor.server.journal.errors.add(&text);
+        executor.server.diagnostics.errors.add(&text);
         Reply::new(out, client.resp).error(&text);
     }
 }

@@ -1,7 +1,8 @@
 //! Periodic maintenance of a worker's home shards: active expiry, and deleting the keys of lost
 //! slots.
 //!
-//! Shard `s` is a home shard of worker `s % worker_count`.
+//! Any worker can access any shard, but its background maintenance is assigned to one: shard `s` is
+//! a *home shard* of worker `s % worker_count`.
 
 use std::sync::atomic::Ordering;
 
@@ -96,7 +97,7 @@ impl Executor {
                     self.volatile[home] = swept.remaining;
                 }
                 if self.micros(self.ticks().wrapping_sub(start)) > budget_us {
-                    self.stats.expire_capped.add(1);
+                    self.stats.expire_time_cap_reached.add(1);
                     cycle.record(&self.stats);
                     return self.finish_expire_cycle(start, unreported_since);
                 }
@@ -151,7 +152,7 @@ impl Executor {
         let now = self.ticks();
         let millis = self.micros(now.wrapping_sub(*unreported_since)) / 1000;
         let server = &self.server;
-        if server.journal.record_latency(&server.config, "expire-cycle", millis, self.now_ms) {
+        if server.diagnostics.record_latency(&server.config, "expire-cycle", millis, self.now_ms) {
             *unreported_since = now;
         }
     }

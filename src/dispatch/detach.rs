@@ -66,8 +66,9 @@ impl Executor {
     pub(super) fn detach(&mut self, list_keys: impl FnOnce() -> Option<KeyNames>) {
         let (server, now_ms) = (self.server.clone(), unix_ms());
         let lock_table = &server.store.lock_table;
-        // A starving operation needs all values or all key names. Stay attached, so that it can run
-        // when this transaction ends.
+        // Stay attached if a starving operation needs all entries attached (such as a snapshot) or
+        // needs the committed key names (such as `KEYS`). It can then run when this transaction
+        // ends.
         if !self.can_detach()
             || lock_table.starvation_guard.has_starving_waiter(now_ms)
             || self.transaction.has_written
@@ -113,8 +114,8 @@ impl Executor {
     }
 
     /// Reattaches the running transaction for the rest of its run, because it is about to access
-    /// undeclared keys. `author` is the ID of its client.
-    pub(super) fn reattach_permanently(&mut self, author: u64) {
+    /// undeclared keys. Its changes are attributed to the client with the given ID.
+    pub(super) fn reattach_permanently(&mut self, writer_id: u64) {
         self.transaction.must_stay_attached = true;
         let Some(own_lock_count) = self.detached.as_ref().map(|detached| detached.keys.len())
         else {
@@ -136,16 +137,17 @@ impl Executor {
                 lock_table.starvation_guard.record_success();
             }
         }
-        self.reattach(author);
+        self.reattach(writer_id);
         self.server.scripting.running.set_detached(self.executor_id(), false);
     }
 
     /// If the transaction is detached, latches its shards again and moves the entries back.
-    /// Suspends until the latches are available. `author` is the ID of its client.
+    /// Suspends until the latches are available. The changes are attributed to the client with the
+    /// given ID.
     #[inline]
-    pub(super) fn reattach(&mut self, author: u64) {
+    pub(super) fn reattach(&mut self, writer_id: u64) {
         if let Some(detached) = self.detached.take() {
-            self.reattach_entries(*detached, author);
+            self.reattach_entries(*detached, writer_id);
         }
     }
 
@@ -153,7 +155,7 @@ impl Executor {
     fn reattach_entries(
         &mut self,
         Detached { store, mut held, keys, uncommitted_slots }: Detached,
-        author: u64,
+        writer_id: u64,
     ) {
         let (effects, stats) = (&mut self.effects, &self.stats);
         let entries = Keyspace::new(&store, &mut held, effects, stats, 0, self.now_ms)
@@ -168,7 +170,7 @@ impl Executor {
         }
         self.transaction.is_reattaching = false;
         let mut ks = self.keyspace(0);
-        ks.writer_id = author;
+        ks.writer_id = writer_id;
         ks.store.lock_table.end_transaction(&uncommitted_slots);
         ks.reattach_entries(entries);
         self.server.wake(WakeSet::ALL);

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use super::call::{Origin, write_error};
+use super::command_locks::CommandLocks;
 use super::detach::{DETACH_KEYS_MAX, KeyNames, TransactionState, detach_after_us};
 use super::executor::Executor;
 use super::fiber::ResumePolicy;
-use super::flow::CommandLocks;
 use super::restartable::LockConflict;
 use super::{access, monitor, offload_nested, routing};
 use crate::acl::DenialContext;

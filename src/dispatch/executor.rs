@@ -27,7 +27,7 @@ use crate::types::SharedBytes;
 /// barrier, to avoid starvation.
 const LATCH_ATTEMPTS_MAX: u32 = 8;
 
-/// Objects of more allocations than this are freed by the lazy-free thread.
+/// Objects that consist of more allocations than this are freed by the lazy-free thread.
 const FREE_EFFORT_MAX: usize = 64;
 
 /// A latch, a key lock or the global barrier is not available. The caller parks the connection, and
@@ -56,9 +56,10 @@ pub struct EventLoopState {
 
 /// The execution state of a worker's event loop, or of a suspended transaction.
 ///
-/// An executor accesses shards only inside a batch ([`Executor::enter_batch`]). Commands run in
-/// locked *sections* ([`Executor::with_shards`], [`Executor::with_barrier`]), each of which ends
-/// with [`Executor::commit`].
+/// An executor accesses shards only inside a *batch* ([`Executor::enter_batch`]): a period during
+/// which no other executor can acquire the global barrier. Commands run in locked *sections*
+/// ([`Executor::with_shards`], [`Executor::with_barrier`]), each of which ends with
+/// [`Executor::commit`].
 pub struct Executor {
     pub worker_id: usize,
     /// The index of this executor at the global barrier.
@@ -110,7 +111,8 @@ pub struct Executor {
     pub eviction: EvictionState,
     /// Set while the running transaction is detached.
     pub(super) detached: Option<Box<Detached>>,
-    /// The running request was taken out of its round because it may run for a long time.
+    /// The running request was taken out of its round because it may run for a long time: it is a
+    /// script, an `EXEC` or an expensive command of a tracking client.
     pub is_transaction: bool,
     pub(super) transaction: TransactionState,
     /// The current time slice. `None` unless running on a fiber, which can be suspended.
@@ -277,7 +279,8 @@ impl Executor {
         });
     }
 
-    /// Returns the current time in ticks of the monotonic clock that measures durations.
+    /// Returns the current time in *ticks*, the raw unit of the monotonic clock that measures
+    /// durations. These are unrelated to cron ticks.
     #[inline]
     pub fn ticks(&self) -> u64 {
         self.server.clock.raw()
@@ -721,7 +724,7 @@ impl Executor {
     pub fn report_latency_events(&mut self) {
         let server = &self.server;
         for (event, millis) in self.effects.latency_samples.drain(..) {
-            server.journal.record_latency(&server.config, event, millis, self.now_ms);
+            server.diagnostics.record_latency(&server.config, event, millis, self.now_ms);
         }
     }
 

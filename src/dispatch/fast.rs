@@ -12,7 +12,8 @@ use crate::protocol::Args;
 use crate::server::Server;
 use crate::session::{Client, ClientFlags};
 
-/// A command that can run in a window.
+/// A command that can run in a *window*: a group of fast-path commands whose shards are latched
+/// together (see `net/round.rs`).
 #[derive(Debug, Clone, Copy)]
 pub struct FastCommand {
     pub command: &'static Command,

@@ -65,7 +65,7 @@ impl KeyCollector for KeysRequest {
 /// One worker's scan of its home shards.
 struct ShardScanner {
     request: Arc<KeysRequest>,
-    lister: Arc<dyn KeyCollector>,
+    collector: Arc<dyn KeyCollector>,
     resp: RespVersion,
     /// The unfinished shards. `next` is an index into this list.
     shards: Vec<usize>,
@@ -106,20 +106,20 @@ pub(super) fn start(
         bytes: AtomicUsize::new(0),
         state: Mutex::new(state),
     });
-    let lister: Arc<dyn KeyCollector> = request.clone();
-    let horizon_ms = server.expired_key_policy(client, now_ms).expiry_cutoff_ms(now_ms);
+    let collector: Arc<dyn KeyCollector> = request.clone();
+    let cutoff_ms = server.expired_key_policy(client, now_ms).expiry_cutoff_ms(now_ms);
     let mut shards = vec![Vec::new(); worker_count];
     for shard in 0..server.store.shards.count() {
         let data = server.store.shards.data_mut(&mut executor.held, shard);
         if !data.db(client.db).is_empty() {
-            data.db_mut(client.db).start_listing(&lister, horizon_ms);
+            data.db_mut(client.db).start_listing(&collector, cutoff_ms);
             shards[shard % worker_count].push(shard);
         }
     }
     for (worker_id, shards) in shards.into_iter().enumerate() {
         let mut scanner = ShardScanner {
             request: request.clone(),
-            lister: lister.clone(),
+            collector: collector.clone(),
             resp: client.resp,
             shards,
             next: 0,
@@ -176,7 +176,7 @@ impl ShardScanner {
             let latched_at = executor.ticks();
             let is_done = loop {
                 let data = store.data_mut(&mut executor.held, shard);
-                match data.advance_listing(&self.lister, BUCKETS_PER_STEP, &mut self.names) {
+                match data.advance_listing(&self.collector, BUCKETS_PER_STEP, &mut self.names) {
                     Some(false) => {}
                     Some(true) => break true,
                     None => {

@@ -23,18 +23,19 @@ use crate::sys::{CapacityCheck, temporary};
 const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
 
 /// Number of consecutive attempts without an evictable key after which eviction counts as blocked.
-/// `MIGRATE` has locked the keys in that case.
+/// This happens when `MIGRATE` has locked the keys.
 const EMPTY_ATTEMPTS_MAX: usize = 8;
 
-/// While eviction is blocked, writes may exceed `maxmemory` by this fraction before they wait.
+/// While eviction is blocked, writes may exceed `maxmemory` by 1/N before they wait.
 const SLACK_DIVISOR: u64 = 64;
 
-/// Keys that are locked or held by a long command are skipped while they are at most this fraction
-/// of the eligible keys. Skipping more would evict other keys in their place.
+/// Keys that are locked or in a busy shard are skipped while they make up at most 1/N of the
+/// eligible keys. Skipping more would evict other keys in their place.
 const SKIPPED_DIVISOR: u64 = 32;
 
-/// A census of the eligible keys is valid for as many attempts as this fraction of its keys, for at
-/// most `CENSUS_ATTEMPTS_MAX` attempts, and for at most a millisecond.
+/// A *census* is a cached count of the evictable keys in each shard, used to weight the sampling.
+/// It is valid for one eviction attempt per N keys, up to `CENSUS_ATTEMPTS_MAX` attempts, and for
+/// at most a millisecond.
 const CENSUS_DIVISOR: u64 = 32;
 const CENSUS_ATTEMPTS_MAX: u64 = 256;
 
@@ -42,7 +43,8 @@ const CENSUS_ATTEMPTS_MAX: u64 = 256;
 /// untracked thread may have freed memory since.
 const CORRECTION_AGE_MS: u64 = 10;
 
-/// A change of a worker's balance that may come from its buffers having grown.
+/// A worker measures the spare capacity of its buffers again when its *balance* (bytes allocated
+/// minus bytes freed) has changed by more than this.
 const GROWTH_BYTES: u64 = 64 << 10;
 
 /// A worker's view of the memory limit.
@@ -74,8 +76,10 @@ struct Sampler {
     /// A shard that was drawn but was busy. It is sampled next, because drawing again would bias
     /// eviction against idle shards.
     retry_shard: Option<usize>,
-    /// The keys of the locked shards that were skipped since this round of eviction began.
+    /// Number of keys in the busy shards that this eviction cycle has skipped.
     skipped: u64,
+    /// Eviction has reported a failure to the lock table's starvation guard, and must report its
+    /// next success.
     delays_long_commands: bool,
 }
 
@@ -230,7 +234,7 @@ impl Executor {
             let slack = if self.eviction_policy().is_some() { max / SLACK_DIVISOR } else { 0 };
             self.eviction.is_stalled = server.memory_above(max) > freed + slack;
         }
-        server.overrun.update(stop.is_some(), self.now_ms);
+        server.over_limit_timer.update(stop.is_some(), self.now_ms);
     }
 
     /// Returns the eviction policy, or `None` if keys may not be evicted now.
@@ -269,7 +273,7 @@ impl Executor {
     ) -> Result<(), EvictionStop> {
         let budget_us = budget_us(self.server.config.maxmemory_eviction_tenacity.get());
         let (mut attempts, mut empty_attempts) = (0, 0);
-        while let Some(mark) = self.check_memory_limit(max)? {
+        while let Some(free_sequence) = self.check_memory_limit(max)? {
             attempts += 1;
             if attempts % ATTEMPTS_PER_CLOCK_CHECK == 0
                 && self.micros(self.ticks().wrapping_sub(start)) > budget_us
@@ -280,7 +284,7 @@ impl Executor {
             self.sample_keys(sampler)?;
             empty_attempts += 1;
             while let Some(candidate) = sampler.pool.pop() {
-                if self.evict(sampler, candidate, mark)? {
+                if self.evict(sampler, candidate, free_sequence)? {
                     empty_attempts = 0;
                     break;
                 }
@@ -292,11 +296,12 @@ impl Executor {
         Ok(())
     }
 
-    /// Returns a mark if the limit is exceeded and eviction may proceed, or `None` if memory is
-    /// within the limit. Fails with `Blocked` while memory is being freed.
+    /// Returns the current point in the sequence of frees if the limit is exceeded and eviction may
+    /// proceed, or `None` if memory is within the limit. Fails with `Blocked` while memory is being
+    /// freed.
     fn check_memory_limit(&self, max: u64) -> Result<Option<FreeSequence>, EvictionStop> {
         let (server, accounting) = (&self.server, &self.server.accounting);
-        let mark = accounting.frees.sequence();
+        let free_sequence = accounting.frees.sequence();
         if server.memory_above(max) == 0 {
             return Ok(None);
         }
@@ -307,10 +312,10 @@ impl Executor {
         // The keys of slots that this primary has lost are about to be dropped.
         let drops_slots =
             server.store.pending_deletion.has_any() && !server.replication.is_replica();
-        if drops_slots || accounting.frees.any_since(mark) {
+        if drops_slots || accounting.frees.any_since(free_sequence) {
             return Err(EvictionStop::Blocked);
         }
-        Ok(Some(mark))
+        Ok(Some(free_sequence))
     }
 
     /// Takes a new census if the last one is stale. Fails if there are no keys to sample.
@@ -319,7 +324,8 @@ impl Executor {
         if sampler.census_attempts == 0 || sampler.census_ms != self.now_ms {
             let volatile = sampler.policy.is_volatile();
             sampler.census.refresh(&server.store, volatile, |shard| {
-                // The keys of a locked shard count as eligible until that can be checked.
+                // Keys of importing slots are not evictable. If the shard is busy, they cannot be
+                // counted and are assumed to be evictable.
                 let is_held = server.store.shards.try_lock(&mut self.held, shard);
                 let keys = is_held.then(|| self.keyspace(0).importing_keys(shard, volatile));
                 self.release();
@@ -332,7 +338,7 @@ impl Executor {
         let lock_table = &server.store.lock_table;
         if !sampler.may_skip(0) {
             if self.eviction.has_parked_clients {
-                // Keeps a series of long commands from starving the parked clients.
+                // Prevent a series of detached commands from starving the parked clients.
                 lock_table.starvation_guard.record_failure(self.now_ms);
                 sampler.delays_long_commands = true;
             }
@@ -350,7 +356,7 @@ impl Executor {
         Ok(())
     }
 
-    /// Offers `maxmemory-samples` independently drawn keys to the pool.
+    /// Samples `maxmemory-samples` keys independently and adds them to the eviction pool.
     fn sample_keys(&mut self, sampler: &mut Sampler) -> Result<(), EvictionStop> {
         let server = self.server.clone();
         let policy = sampler.policy;
@@ -383,7 +389,7 @@ impl Executor {
         &mut self,
         sampler: &mut Sampler,
         candidate: EvictionCandidate,
-        mark: FreeSequence,
+        free_sequence: FreeSequence,
     ) -> Result<bool, EvictionStop> {
         let server = self.server.clone();
         let shard = server.store.shards.of_slot(candidate.slot);
@@ -402,7 +408,7 @@ impl Executor {
         };
         // Evicting one large value may be enough, so only one worker at a time may do so.
         let is_large = bytes >= LARGE_BYTES;
-        let freeing = is_large.then(|| server.accounting.frees.try_start_exclusive(mark));
+        let freeing = is_large.then(|| server.accounting.frees.try_start_exclusive(free_sequence));
         if matches!(freeing, Some(None)) {
             self.release();
             sampler.pool.add(candidate);
@@ -432,7 +438,7 @@ impl Executor {
     /// Reports an event that started at the tick `start` to the latency monitor.
     fn record_latency(&self, event: &'static str, start: u64) {
         let millis = self.micros(self.ticks().wrapping_sub(start)) / 1000;
-        self.server.journal.record_latency(&self.server.config, event, millis, self.now_ms);
+        self.server.diagnostics.record_latency(&self.server.config, event, millis, self.now_ms);
     }
 }
 

@@ -39,7 +39,7 @@ struct OffloadJob {
     resp: RespVersion,
     worker_id: usize,
     now_ms: u64,
-    expired: ExpiryPolicy,
+    expiry_policy: ExpiryPolicy,
     no_touch: bool,
     is_logged: bool,
     entries: DetachedEntries,
@@ -50,7 +50,7 @@ struct OffloadJob {
 struct OffloadResult {
     db: u16,
     /// The ID of the client that made the changes.
-    author: u64,
+    writer_id: u64,
     entries: DetachedEntries,
     effects: Effects,
     /// The number of changes, for the `dirty` counter.
@@ -72,9 +72,9 @@ pub(super) fn start(
 ) -> Result<(), Busy> {
     let (lock_table, now_ms) = (&executor.server.store.lock_table, executor.now_ms);
     let has_starving_waiter = lock_table.starvation_guard.has_starving_waiter(now_ms);
-    // A starving operation that needs all values or the barrier has priority. Running the command
-    // on the worker instead is no alternative: a series of expensive commands would keep the
-    // barrier unavailable forever.
+    // A starving operation that needs the barrier, or needs all entries attached, has priority.
+    // Running the command on the worker instead would not help: a series of expensive commands
+    // could starve the barrier.
     let is_full =
         lock_table.offloaded_commands() >= THREADS_PER_WORKER * executor.server.worker_count();
     if has_starving_waiter && !lock_table.has_migrating()
@@ -86,8 +86,8 @@ pub(super) fn start(
     }
     let keys = command.keys(args).unwrap_or_default();
     let key_names = keys.iter().map(|key| args.at(key.index).into()).collect();
-    // A cacheable reply must precede its invalidation. Retry the command as a transaction, which
-    // defers push messages for its connection.
+    // With client-side caching, the reply must arrive before its invalidation. Retry the command as
+    // a transaction, which defers push messages for its connection.
     let may_be_cached = command.flags.has(Flags::READONLY) && tracking::may_cache(client);
     if may_be_cached && !executor.is_transaction {
         executor.server.post(executor.worker_id, Message::Retry);
@@ -97,7 +97,7 @@ pub(super) fn start(
     // command does not wait for it.
     let thread = if has_starving_waiter || may_be_cached { None } else { spawn_thread(executor) };
     let Some(sender) = thread else {
-        // Run it like a command inside a transaction, which is never postponed.
+        // Run it like a command inside a transaction, which is never parked.
         executor.transaction = TransactionState::default();
         executor.detach(|| Some(key_names));
         let (part, origin) = ((command, handler_of(command)), Origin::Exec);
@@ -114,7 +114,7 @@ pub(super) fn start(
         resp: client.resp,
         worker_id: executor.worker_id,
         now_ms: executor.now_ms,
-        expired: executor.server.expired_key_policy(client, executor.now_ms),
+        expiry_policy: executor.server.expired_key_policy(client, executor.now_ms),
         no_touch: client.flags.has(ClientFlags::NO_TOUCH),
         is_logged: executor.effects.log.is_enabled,
         entries: executor.keyspace(client.db).detach_entries(key_names),
@@ -127,7 +127,7 @@ pub(super) fn start(
 
 fn handler_of(command: &Command) -> RunFn {
     let (Run::OnShard(handler) | Run::Extending(handler)) = command.spec.run else {
-        unreachable!("only OnShard and Reaching commands estimate their cost")
+        unreachable!("only OnShard and Extending commands estimate their cost")
     };
     handler
 }
@@ -136,7 +136,7 @@ fn handler_of(command: &Command) -> RunFn {
 fn spawn_thread(executor: &Executor) -> Option<Sender<OffloadJob>> {
     let server = Arc::clone(&executor.server);
     let (sender, jobs) = channel::<OffloadJob>();
-    let thread = std::thread::Builder::new().name("heavy".into());
+    let thread = std::thread::Builder::new().name("offload".into());
     let spawned = thread.spawn(move || {
         if let Ok(job) = jobs.recv() {
             let (allocated, worker_id) = (TemporaryMemory::default(), job.worker_id);
@@ -164,12 +164,13 @@ impl OffloadJob {
         let (mut held, mut effects) = (store.shards.held_without_barrier(), Effects::default());
         let stats = WorkerStats::default();
         effects.log.is_enabled = is_logged;
-        let author = info.id;
+        let writer_id = info.id;
         let mut client = Client::proxy(info, None, db, resp);
         // The reply goes to the real client, so its output buffer limits apply.
         client.flags.set(ClientFlags::PROXY, false);
         let mut ks = Keyspace::new(&store, &mut held, &mut effects, &stats, db, now_ms);
-        (ks.expiry_policy, ks.no_touch, ks.writer_id) = (self.expired, self.no_touch, author);
+        (ks.expiry_policy, ks.no_touch, ks.writer_id) =
+            (self.expiry_policy, self.no_touch, writer_id);
         let key_names = ks.move_into_scratch(self.entries);
         let mut reply = Vec::new();
         let writer = Reply::new(&mut reply, resp);
@@ -182,7 +183,7 @@ impl OffloadJob {
         let ticks = server.clock.raw().wrapping_sub(start);
         let output = Outcome { result, reply: vec![SharedBytes::temporary(reply)], ticks };
         let (dirty, completion) = (stats.dirty.get(), self.completion);
-        OffloadResult { db, author, entries, effects, dirty, output, completion }
+        OffloadResult { db, writer_id, entries, effects, dirty, output, completion }
     }
 }
 
@@ -213,14 +214,14 @@ impl OffloadResult {
     /// Reattaches the entries and merges the command's effects into the executor's. The shards must
     /// be latched.
     fn reattach(self, executor: &mut Executor) -> (Completion, Outcome) {
-        let Self { db, author, entries, mut effects, dirty, output, completion } = self;
+        let Self { db, writer_id, entries, mut effects, dirty, output, completion } = self;
         executor.stats.dirty.add(dirty);
         executor.effects.log.adopt(std::mem::take(&mut effects.log));
         executor.effects.events.append(&mut effects.events);
         executor.effects.garbage.append(&mut effects.garbage);
         executor.effects.latency_samples.append(&mut effects.latency_samples);
         let mut ks = executor.keyspace(db);
-        ks.writer_id = author;
+        ks.writer_id = writer_id;
         ks.reattach_entries(entries);
         (completion, output)
     }

@@ -1,6 +1,6 @@
 //! Offloads an expensive command inside an `EXEC` or a script.
 //!
-//! The earlier commands of the transaction have already run, so this one cannot be postponed like a
+//! The earlier commands of the transaction have already run, so this one cannot be parked like a
 //! top-level command ([`super::offload`]). Instead the whole transaction detaches its keys
 //! ([`super::detach`]) and is suspended while a thread runs the command. The worker serves its
 //! other clients in the meantime. A transaction that cannot detach keeps its latches.
@@ -10,10 +10,10 @@ use std::sync::mpsc::{TryRecvError, channel};
 use std::thread;
 
 use super::call::{self, Origin};
+use super::command_locks::StopReason;
 use super::detach::KeyNames;
 use super::executor::Executor;
 use super::fiber::ResumePolicy;
-use super::flow::StopReason;
 use super::{hot_keys, tracking};
 use crate::commands::{Command, CommandResult, Cx, Flags, Run, RunFn};
 use crate::keyspace::Keyspace;
@@ -62,8 +62,8 @@ pub(super) fn call_expensive(
     origin: Origin,
 ) {
     if executor.time_slice.is_none() || executor.detached.is_none() && executor.held.holds_all() {
-        // No other client could be served in the meantime, so run it on the worker. It holds all
-        // its locks and cannot be stopped.
+        // No other client could be served in the meantime, so run it on the worker. The command
+        // holds all its locks, so the call cannot be stopped.
         _ = call::call(executor, client, command, args, out, origin);
         return;
     }
@@ -127,7 +127,8 @@ fn execute_on_thread(
 fn run_on_thread<R: Send>(executor: &mut Executor, mut work: impl FnMut() -> R + Send) -> R {
     let (server, worker_id) = (Arc::clone(&executor.server), executor.worker_id);
     let (sender, results) = channel();
-    // What the thread leaves allocated belongs to the step once this function returns.
+    // Memory that the thread leaves allocated is charged to the transaction when this function
+    // returns.
     let allocated = &TemporaryMemory::default();
     let result = thread::scope(|scope| {
         let work = &mut work;
@@ -138,7 +139,7 @@ fn run_on_thread<R: Send>(executor: &mut Executor, mut work: impl FnMut() -> R +
             sender.send(result).expect("the transaction waits for the result");
             server.post(worker_id, Message::Retry);
         };
-        thread::Builder::new().name("heavy".into()).spawn_scoped(scope, run).ok()?;
+        thread::Builder::new().name("offload".into()).spawn_scoped(scope, run).ok()?;
         loop {
             match results.try_recv() {
                 Err(TryRecvError::Empty) => executor.suspend(ResumePolicy::OnWake),

@@ -2,8 +2,8 @@
 //! fast path does not.
 
 use super::call::{Origin, call, write_error};
+use super::command_locks::{self, StopReason};
 use super::executor::{Busy, Executor};
-use super::flow::{self, StopReason};
 use super::{
     admission, blocking, key_listing, key_locks, memory, monitor, offload, push_delivery, redirect,
     reservations, routing, script, slot_stats,
@@ -47,7 +47,8 @@ pub fn process(
     }
     client.set_flag(ClientFlags::EXPENSIVE, false);
     reservations::release(executor, client);
-    // Read the flags after the command: `CLIENT REPLY ON` clears them, so its own reply is sent.
+    // Check the flags only after the command: `CLIENT REPLY ON` clears them, so its own reply is
+    // sent.
     let is_silent = client.flags.has(ClientFlags::REPLY_OFF.or(ClientFlags::REPLY_SKIP));
     if is_silent && !is_push_reply(args, &out[reply_start..]) {
         drop_reply(executor, out, reply_start);
@@ -327,8 +328,9 @@ fn run_with_locks(
                     client.set_flag(ClientFlags::EXPENSIVE, true);
                     let set = routing::shards_of_current_keys(executor);
                     executor.with_shards(&set, |executor| {
-                        let admitted =
-                            flow::recheck_under_locks(executor, client, command, args, true);
+                        let admitted = command_locks::recheck_under_locks(
+                            executor, client, command, args, true,
+                        );
                         admitted.map_err(|_| Busy)?;
                         offload::start(executor, client, command, args, out)
                     })?

@@ -4,7 +4,7 @@
 use super::admission::any_command_flags;
 use super::executor::Executor;
 use crate::cluster::slot_map::{Access, DownError, Redirect, RedirectError, Route, SlotMap};
-use crate::commands::{Command, CommandError, Flags, Run, cluster_viewer};
+use crate::commands::{Command, CommandError, Flags, Run, cluster_address_kind};
 use crate::keyspace::Key;
 use crate::protocol::{Args, parse_i64};
 use crate::replication::Primary;
@@ -26,9 +26,9 @@ fn is_writable_script(command: &Command) -> bool {
 
 /// Checks that this node serves the command, and returns the slot of its keys.
 ///
-/// A migrating or importing slot is decided by which keys exist locally. That requires the shards
-/// of the keys to be latched, so such a slot passes if `is_latched` is `false`. Commands queued by
-/// `MULTI` get this check at `EXEC`.
+/// For a migrating or importing slot, the result depends on which keys exist locally. That requires
+/// the shards of the keys to be latched, so such a slot passes if `is_latched` is `false`. Commands
+/// queued by `MULTI` get this check at `EXEC`.
 pub(super) fn check(
     executor: &Executor,
     client: &Client,
@@ -187,7 +187,7 @@ fn redirect_error(
     redirect: Redirect<'_>,
     client: &Client,
 ) -> CommandError {
-    match map.error(slot, redirect, cluster_viewer(client)) {
+    match map.error(slot, redirect, cluster_address_kind(client)) {
         RedirectError::Moved { slot, endpoint } => CommandError::Moved { slot, endpoint },
         RedirectError::Ask { slot, endpoint } => CommandError::Ask { slot, endpoint },
         RedirectError::TryAgain => CommandError::TryAgain,

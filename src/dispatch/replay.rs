@@ -118,8 +118,8 @@ impl ReplayBatch {
     }
 }
 
-/// Single-key commands that several workers replay while one of them holds the barrier. All
-/// commands for one shard are in the same part.
+/// Single-key commands that several workers replay while one of them holds the barrier. The
+/// commands are partitioned into *parts* by shard, which preserves their order for each key.
 #[derive(Debug)]
 pub struct ParallelReplay {
     batch: Arc<ReplayBatch>,
@@ -181,8 +181,8 @@ impl Executor {
         }
     }
 
-    /// Checks that `client` has permission to run the commands from `first` on. A denial is recorded
-    /// in ACL LOG.
+    /// Checks that `client` has permission to run the commands from `first` on. A denial is
+    /// recorded in `ACL LOG`.
     pub fn authorize_batch(
         &mut self,
         client: &mut Client,

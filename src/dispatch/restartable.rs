@@ -134,7 +134,7 @@ impl Executor {
         if self.held.holds_all() && !may_conflict {
             return body(self);
         }
-        let (event_count, log_mark) = (self.effects.events.len(), self.effects.log.savepoint());
+        let (event_count, savepoint) = (self.effects.events.len(), self.effects.log.savepoint());
         let denial_count = self.acl_denials.len();
         self.rollback_stats.keyspace = self.stats.keyspace_counts();
         self.rollback_stats.commands.clear();
@@ -145,7 +145,7 @@ impl Executor {
         } else {
             self.keyspace(0).rollback_changes();
             self.keyspace(0).rollback_events(event_count);
-            self.effects.log.rollback_to(log_mark);
+            self.effects.log.rollback_to(savepoint);
             self.acl_denials.truncate(denial_count);
             self.stats.rollback(self.rollback_stats.keyspace);
             for (id, counts) in self.rollback_stats.commands.drain(..) {

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use super::call::Origin;
+use super::command_locks::CommandLocks;
 use super::detach::{DETACH_KEYS_MAX, KeyNames, TransactionState, detach_after_us};
 use super::executor::Executor;
 use super::fiber::ResumePolicy;
-use super::flow::CommandLocks;
 use super::restartable::LockConflict;
 use super::{access, admission, key_locks, monitor, offload_nested, redirect, routing};
 use crate::acl::DenialContext;
@@ -45,7 +45,7 @@ const INHERITED_FLAGS: ClientFlags = ClientFlags::NO_TOUCH
 const LINEAR_SEARCH_KEYS_MAX: usize = 16;
 
 /// How long a function runs before it appears in `FUNCTION STATS`. With one worker, no other client
-/// could ask any sooner.
+/// could run that command any sooner.
 const SLOW_FUNCTION_THRESHOLD: Duration = Duration::from_millis(1);
 
 /// Returns the flags of a command for this call. The flags that a script declares override those of
@@ -77,7 +77,7 @@ struct ScriptInvocation<'a> {
     command: &'a Args<'a>,
     /// Set for `EVAL_RO`, `EVALSHA_RO` and `FCALL_RO`.
     read_only: bool,
-    /// The script was queued by MULTI.
+    /// The script was queued by `MULTI`.
     is_in_transaction: bool,
 }
 
@@ -180,7 +180,7 @@ pub(super) fn eval(
         ScriptOutcome::RepliedWithErrors(errors) => {
             let (stats, custom_errors) = (&locks.executor.stats, &errors.from_script);
             stats.errors.add(custom_errors.len() as u64);
-            custom_errors.iter().for_each(|text| server.journal.errors.add_custom(text));
+            custom_errors.iter().for_each(|text| server.diagnostics.errors.add_custom(text));
             let failures = u64::from(errors.has_counted) + u64::from(!custom_errors.is_empty());
             stats.commands[locks.command.id].failed.add(failures);
             Ok(())
@@ -265,7 +265,7 @@ fn run_locked(
     Ok(outcome)
 }
 
-/// The server's side of a running script.
+/// The server interface that a running script calls, for example through `redis.call`.
 struct Host<'a> {
     executor: &'a mut Executor,
     /// A proxy for the calling client, so that `SELECT` in a script does not affect that client.
@@ -280,6 +280,7 @@ struct Host<'a> {
     args: OwnedArgs,
     /// The keys of the command that is being called.
     keys: Vec<KeyHint>,
+    /// The tick at which the script started.
     started: u64,
     /// `maxmemory` was exceeded when the script started.
     was_oom_at_start: bool,
@@ -450,7 +451,7 @@ impl Host<'_> {
     /// `FUNCTION STATS`.
     fn publish_running_function(&mut self, now: u64) {
         let server = &self.executor.server;
-        // Clients that are served while the function is suspended may ask about it.
+        // Clients that are served while the function is suspended may query or kill it.
         server.scripting.running.mark_function(self.executor.executor_id());
         let age = Duration::from_nanos(self.executor.nanos(now.wrapping_sub(self.started)));
         if age < SLOW_FUNCTION_THRESHOLD {
@@ -670,8 +671,8 @@ impl Host<'_> {
         if self.read_only && command.flags.has(Flags::WRITE.or(Flags::MAY_REPLICATE)) {
             return Err(CallError::Text("Write commands are not allowed from read-only scripts."));
         }
-        // So is an enclosing `EXEC` that has written, even if the server's state changed while it
-        // was suspended.
+        // An enclosing `EXEC` that has already written is also allowed to finish, even if the
+        // server's state changed while it was suspended.
         let resumed_after_write =
             self.executor.has_suspended && self.executor.transaction.has_written;
         if is_first_write && !resumed_after_write && command.is_write() {

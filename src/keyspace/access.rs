@@ -16,8 +16,9 @@ const CLOCK_MASK: u32 = 0x00ff_ffff;
 /// Initial LFU counter. It is above zero so that new keys are not evicted immediately.
 const LFU_INIT_VAL: u32 = 5;
 
-/// How far another worker's clock may be ahead. A worker's clock stands still during a script, so
-/// an access can lie in its future. Without this allowance such a key would seem the oldest.
+/// How far another worker's clock may be ahead. A worker's clock is frozen during a script, so an
+/// access time can be later than its current time. Without this allowance such a key would seem the
+/// oldest.
 const CLOCK_SKEW_MAX_S: u32 = 3600;
 
 impl Usage {

@@ -225,7 +225,7 @@ impl Keyspace<'_> {
     }
 }
 
-/// Returns the command that makes a replica free the key the same way, lazily or not.
+/// Returns the command that propagates a deletion: `UNLINK` if it is lazy, otherwise `DEL`.
 fn delete_command(lazy: bool) -> &'static str {
     if lazy { "UNLINK" } else { "DEL" }
 }

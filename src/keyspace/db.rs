@@ -60,7 +60,8 @@ pub struct Db {
     pub(super) tables: Box<[Table<Entry>]>,
     keys: usize,
     expiry_stats: ExpiryStats,
-    /// The same numbers by table and for the whole shard, for eviction.
+    /// Counts of all keys and of keys with an expiry time, by table and for the whole shard. Used
+    /// by eviction.
     pub(super) counts: KeyCounts,
     pub(super) field_expiries: FieldExpiryIndex,
     /// The value of the snapshot bit in entries that the latest snapshot has copied or that were
@@ -342,8 +343,8 @@ impl Db {
     }
 
     /// Prefetches the memory `depth` pointers away from the entry that probably matches `hash`,
-    /// along the path to `element` if given. The entry and the lower depths should already be
-    /// cached. Returns `true` if there is a deeper level.
+    /// along the path to `element` if given. The entry and the levels before `depth` should already
+    /// be cached. Returns `true` if there is a deeper level.
     #[inline]
     pub fn prefetch_value(&self, slot: u16, hash: u64, depth: u32, element: Option<&[u8]>) -> bool {
         let likely = self.table_for_slot(slot).and_then(|table| table.find_likely(hash));

@@ -128,10 +128,10 @@ impl Keyspace<'_> {
         for (name, bytes) in names.iter().enumerate() {
             let key = Key::new(bytes);
             for db in 0..self.shard_for_key_mut(&key).dbs().len() as u16 {
-                let part = self.db_for_key_mut(db, &key);
-                let Some(entry) = part.remove(&key) else { continue };
+                let shard_db = self.db_for_key_mut(db, &key);
+                let Some(entry) = shard_db.remove(&key) else { continue };
                 if let Some(placeholder) = make_placeholder(&entry) {
-                    let expires = part.insert(&key, placeholder);
+                    let expires = shard_db.insert(&key, placeholder);
                     debug_assert_eq!(expires, None);
                 }
                 entries.push(DetachedEntry { db, name_index: name, entry });

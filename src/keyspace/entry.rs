@@ -778,10 +778,10 @@ mod tests {
         Set(Vec<u8>),
         Text(Vec<u8>),
         Int(i64),
-        Deadline(Option<u64>),
+        SetExpiry(Option<u64>),
         Append(Vec<u8>),
-        Stamp(usize, u8),
-        Shorten(usize),
+        SetByte(usize, u8),
+        Truncate(usize),
         Rename(Vec<u8>),
         Access(u32),
     }
@@ -793,10 +793,10 @@ mod tests {
             bytes().prop_map(Op::Text),
             any::<i64>().prop_map(Op::Int),
             (-200i64..200).prop_map(Op::Int),
-            proptest::option::of(any::<u64>()).prop_map(Op::Deadline),
+            proptest::option::of(any::<u64>()).prop_map(Op::SetExpiry),
             bytes().prop_map(Op::Append),
-            (0usize..300, any::<u8>()).prop_map(|(at, byte)| Op::Stamp(at, byte)),
-            (0usize..300).prop_map(Op::Shorten),
+            (0usize..300, any::<u8>()).prop_map(|(at, byte)| Op::SetByte(at, byte)),
+            (0usize..300).prop_map(Op::Truncate),
             bytes().prop_map(Op::Rename),
             (0u32..1 << 24).prop_map(Op::Access),
         ]
@@ -814,17 +814,17 @@ mod tests {
                     Op::Set(bytes) => { entry.set_string(&bytes); value = bytes; }
                     Op::Text(bytes) => { entry.set_text(&bytes); value = bytes; }
                     Op::Int(int) => { entry.set_int(int); value = int.to_string().into_bytes(); }
-                    Op::Deadline(at) => { entry.set_expiry(at); expiry = at; }
+                    Op::SetExpiry(at) => { entry.set_expiry(at); expiry = at; }
                     Op::Append(bytes) => {
                         entry.write_at(value.len(), &bytes);
                         value.extend_from_slice(&bytes);
                     }
-                    Op::Stamp(at, byte) => {
+                    Op::SetByte(at, byte) => {
                         entry.modify_bytes(at + 1, |bytes| bytes[at] = byte);
                         value.resize(value.len().max(at + 1), 0);
                         value[at] = byte;
                     }
-                    Op::Shorten(len) => {
+                    Op::Truncate(len) => {
                         entry.modify_buffer(|bytes| bytes.truncate(len));
                         value.truncate(len);
                     }

@@ -1,7 +1,7 @@
 //! Chooses and removes the keys to evict.
 //!
 //! Every eligible key is sampled with equal probability, whatever its shard, database or slot.
-//! Locking is the caller's task (`dispatch/memory.rs`).
+//! The caller acquires the latches (`dispatch/memory.rs`).
 
 use rand::Rng;
 use smallvec::SmallVec;
@@ -18,7 +18,7 @@ use crate::config::MaxmemoryPolicy;
 use crate::types::table::{Ref, prefetch_line};
 
 /// If at least one key in this many has an expiry time, a volatile policy draws from all keys until
-/// it finds one. Otherwise it searches the segments that have such keys.
+/// it finds one. Otherwise it searches the table segments that have such keys.
 const DENSE_RATIO: u64 = 32;
 
 /// Elements of a collection that are measured to estimate its size.
@@ -180,12 +180,12 @@ impl Keyspace<'_> {
                 all_sampled = false;
                 continue;
             };
-            let part = self.shard_mut(shard).db_mut(db);
-            if part.counts.in_table(table, volatile) * DENSE_RATIO
-                >= part.counts.in_table(table, false)
+            let shard_db = self.shard_mut(shard).db_mut(db);
+            if shard_db.counts.in_table(table, volatile) * DENSE_RATIO
+                >= shard_db.counts.in_table(table, false)
             {
                 dense.push((shard, db, table));
-            } else if let Some(entry) = part.tables[table].random_expiring(&mut rng) {
+            } else if let Some(entry) = shard_db.tables[table].random_expiring(&mut rng) {
                 offer(db, &entry);
             }
         }
@@ -263,10 +263,10 @@ impl Keyspace<'_> {
             let db = find_rank(dbs.iter().map(|db| db.counts.total(volatile)), &mut rank)?;
             return Some((db as u16, dbs[db].counts.table_of_rank(rank, volatile)));
         }
-        dbs.iter().zip(0..).find_map(|(part, db)| {
-            let tables = (0..part.tables.len()).map(|table| {
+        dbs.iter().zip(0..).find_map(|(shard_db, db)| {
+            let tables = (0..shard_db.tables.len()).map(|table| {
                 let is_eligible = !self.store.is_table_importing(shard, table);
-                if is_eligible { part.counts.in_table(table, volatile) } else { 0 }
+                if is_eligible { shard_db.counts.in_table(table, volatile) } else { 0 }
             });
             Some((db, find_rank(tables, &mut rank)?))
         })

@@ -1,8 +1,9 @@
-//! Active expiry: each worker deletes the expired keys of its home shards in small steps.
+//! Active expiry: each worker deletes the expired keys of the shards assigned to it, in small
+//! steps.
 //!
 //! There is no index of expiry times. The store keeps a lower bound of the expiry times for each
-//! shard, and each table keeps one for each segment. A sweep skips the shards and segments in which
-//! nothing is due.
+//! shard, and each table keeps one for each segment (a group of buckets). A sweep skips the shards
+//! and segments in which nothing is due.
 
 use super::events::NotifyClass;
 use super::key::Key;
@@ -16,8 +17,8 @@ pub enum ExpiryPolicy {
     /// It is reported as missing, but only a write deletes it. Used during `CLIENT PAUSE` and in
     /// `import-mode`, for example.
     Hide,
-    /// It stays visible until it is deleted explicitly. Used for import sources and when replaying
-    /// a log, which contains an explicit deletion for every expiry.
+    /// It stays visible until it is deleted explicitly. Used for `CLIENT IMPORT-SOURCE` clients and
+    /// when replaying a log, which contains an explicit deletion for every expiry.
     Ignore,
 }
 
@@ -85,7 +86,7 @@ impl Keyspace<'_> {
         let is_importing = |table| store.is_table_importing(shard, table);
         let data = self.shard_mut(shard);
         let (mut db, mut table, mut cursor) = data.expire_cursor;
-        while data.dbs().get(db).is_some_and(|part| part.expires() == 0) {
+        while data.dbs().get(db).is_some_and(|shard_db| shard_db.expires() == 0) {
             (db, table, cursor) = (db + 1, 0, 0);
         }
         if db >= data.dbs().len() {

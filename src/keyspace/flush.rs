@@ -10,7 +10,7 @@ use crate::shard::SLOTS;
 use crate::types::table::Table;
 
 /// A slot with more keys than this is dropped incrementally, `DROP_STEP_BUCKETS` buckets at a time.
-const DROP_AT_ONCE_MAX: usize = 256;
+const DROP_SLOT_KEYS_MAX: usize = 256;
 const DROP_STEP_BUCKETS: usize = 8;
 
 impl Keyspace<'_> {
@@ -20,12 +20,13 @@ impl Keyspace<'_> {
         let mut removed = 0;
         for shard in 0..self.store.shards.count() {
             let data = self.shard_mut(shard);
-            let (part, watchers) = data.db_and_watchers(db);
-            watchers.touch_all(db, |key| (part.find(&Key::new(key)).is_some(), Presence::Absent));
-            let part = data.db_mut(db);
-            if !part.is_empty() {
-                removed += part.len();
-                let tables = part.take();
+            let (shard_db, watchers) = data.db_and_watchers(db);
+            watchers
+                .touch_all(db, |key| (shard_db.find(&Key::new(key)).is_some(), Presence::Absent));
+            let shard_db = data.db_mut(db);
+            if !shard_db.is_empty() {
+                removed += shard_db.len();
+                let tables = shard_db.take();
                 self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
             }
             self.wake_all(shard, db);
@@ -48,13 +49,13 @@ impl Keyspace<'_> {
             tracing::info!("Deleting keys in dirty slot {slot} of database {db}");
             let is_logged = self.is_logged();
             let data = self.shard_mut(shard);
-            let (part, watchers) = data.db_and_watchers(db);
+            let (shard_db, watchers) = data.db_and_watchers(db);
             watchers.touch_all(db, |key| {
                 let key = Key::new(key);
-                let existed = key.slot == slot && part.find(&key).is_some();
-                (existed, if existed { Presence::Absent } else { presence(part, &key, 0) })
+                let existed = key.slot == slot && shard_db.find(&key).is_some();
+                (existed, if existed { Presence::Absent } else { presence(shard_db, &key, 0) })
             });
-            let names: Vec<Vec<u8>> = match part.slot_table(slot).filter(|_| is_logged) {
+            let names: Vec<Vec<u8>> = match shard_db.slot_table(slot).filter(|_| is_logged) {
                 Some(table) => table.iter().map(|entry| entry.key_bytes().to_vec()).collect(),
                 None => Vec::new(),
             };
@@ -62,18 +63,19 @@ impl Keyspace<'_> {
                 self.effects.flushed.push(FlushedTables { tables, counts_in_stats: true });
             }
             for name in names {
-                self.effects.log.push_with(db, |words| words.arg("UNLINK").arg(&name));
+                self.effects.log.push_with(db, |command| command.arg("UNLINK").arg(&name));
                 self.effects.log.end_transaction();
             }
         }
     }
 
-    /// Drops a few keys of a slot that another node serves now. Returns `false` once the rest is
+    /// Drops a few keys of a slot that another node now serves. Returns `false` once the slot is
     /// small enough for [`Self::drop_slot`]. `cursor` keeps the position between calls.
     pub fn shrink_slot(&mut self, slot: u16, cursor: &mut u64) -> bool {
         let dbs = self.shard(self.store.shards.of_slot(slot)).dbs();
-        let mut tables = (0..).zip(dbs).filter_map(|(db, part)| Some((db, part.slot_table(slot)?)));
-        let Some((db, table)) = tables.find(|(_, table)| table.len() > DROP_AT_ONCE_MAX) else {
+        let mut tables =
+            (0..).zip(dbs).filter_map(|(db, shard_db)| Some((db, shard_db.slot_table(slot)?)));
+        let Some((db, table)) = tables.find(|(_, table)| table.len() > DROP_SLOT_KEYS_MAX) else {
             return false;
         };
         let mut names: Vec<Box<[u8]>> = Vec::new();
@@ -87,7 +89,8 @@ impl Keyspace<'_> {
         true
     }
 
-    /// Deletes the keys of the slots for which `is_deleted` holds, without keyspace events.
+    /// Deletes the keys of the slots for which `is_deleted` returns `true`, without keyspace
+    /// events.
     pub fn delete_slots(&mut self, is_deleted: impl Fn(u16) -> bool) {
         let len = |ks: &Self| (0..ks.store.databases()).map(|db| ks.db_len(db)).sum::<usize>();
         let before = len(self);
@@ -111,8 +114,8 @@ impl Keyspace<'_> {
         self.stats.dirty.add((before - len(self)) as u64);
     }
 
-    /// Removes a key of a lost slot. It is propagated as `UNLINK`, which every kind of replica
-    /// supports.
+    /// Removes a key of a slot that this node no longer owns. It is propagated as `UNLINK`, which
+    /// every kind of replica supports.
     fn unlink_without_event(&mut self, key: &Key<'_>) {
         if self.remove_silently(key) {
             self.invalidate_key(key);
@@ -153,7 +156,8 @@ impl Keyspace<'_> {
         }
     }
 
-    /// Returns the number of keys of `db` in one shard that belong to hidden slots.
+    /// Returns the number of keys of `db` in one shard that belong to hidden slots, which are being
+    /// imported or are pending deletion.
     pub fn hidden_len(&self, shard: usize, db: u16) -> usize {
         let data = self.shard(shard).db(db);
         let tables = self.store.hidden_slots(shard).filter_map(|slot| data.slot_table(slot));

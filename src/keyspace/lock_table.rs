@@ -64,7 +64,7 @@ impl LockTable {
     }
 
     /// Returns the sequence number of the oldest lock on any of these keys, or `None` if none is
-    /// locked.
+    /// locked. Locks are numbered in the order of their acquisition.
     pub fn oldest_lock(&self, hashes: impl Iterator<Item = u64>) -> Option<u32> {
         let locked = self.has_locks().then(|| self.hashes.lock())?;
         hashes.filter_map(|hash| Some(locked.counts.get(&hash)?.1)).min()
@@ -81,8 +81,8 @@ impl LockTable {
     }
 
     /// Returns `true` if no entry of the slot is detached, so that the slot can be copied or
-    /// dropped. Its shard must be latched. A refusal is reported to the starvation guard, which
-    /// blocks new detaching after a delay.
+    /// dropped. Its shard must be latched. A `false` result is reported to the starvation guard,
+    /// which after a delay stops further commands from detaching.
     pub fn is_slot_attached(&self, slot: u16, now_ms: u64) -> bool {
         let is_attached = !self.has_detached() || !self.detached_slots.lock().contains(&slot);
         if !is_attached {

@@ -200,7 +200,7 @@ impl Db {
         }
     }
 
-    /// Like [`Db::cut`], for the keys of one slot.
+    /// Like [`Db::start_snapshot`], for the keys of one slot.
     pub fn start_slot_snapshot(&mut self, number: u16, slot: u16, sink: &Arc<dyn EntrySink>) {
         assert!(self.snapshot.is_none(), "a snapshot is already in progress");
         if self.slot_table(slot).is_none_or(Table::is_empty) {

@@ -32,7 +32,7 @@ pub struct Store {
     /// lists, evicts and expires their keys. A slot's flag changes only while all shards are held
     /// or the slot is empty.
     pub importing: AtomicSlotSet,
-    /// Slots that this node has lost and whose keys have not been deleted yet. These keys are
+    /// Slots that this node no longer owns and whose keys have not been deleted yet. These keys are
     /// hidden from clients.
     pub pending_deletion: Arc<AtomicSlotSet>,
     /// Keys that are locked by `MIGRATE` or by long-running commands.

@@ -57,7 +57,7 @@ pub struct UndoState {
     records: Vec<UndoRecord>,
     /// Databases and hashes of the saved keys. Collisions of a keyed 64-bit hash are negligible.
     saved: HashSet<(u16, u64)>,
-    /// Strings that are saved only in part, with the bytes spent on each so far.
+    /// Strings of which only ranges are saved, with the undo log bytes used for each so far.
     patched: HashMap<(u16, u64), usize>,
     /// Length of `Effects::ready` when the transaction began.
     ready_before: usize,

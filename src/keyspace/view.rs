@@ -106,7 +106,7 @@ pub struct Keyspace<'a> {
     /// ID of the writing client, for `CLIENT TRACKING NOLOOP`. Zero if there is none or the ID is
     /// irrelevant.
     pub writer_id: u64,
-    /// The buffer of a long request, which stored values can share.
+    /// The buffer of a large request. A long string value can reference it instead of being copied.
     pub request: Option<&'a SharedBytes>,
     /// Precomputed hashes of the command's keys, whose bytes do not move while the view exists.
     /// `next_hint` is the index of the key that is most likely needed next.
@@ -192,8 +192,9 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Tries to latch the shards of additional keys without blocking. Returns `false` if a shard is
-    /// busy or a key is detached. The command must then be retried with the larger lock set.
+    /// Tries to latch the shards of additional keys without blocking. `names` passes each key name
+    /// to its callback. Returns `false` if a shard is busy or a key is detached. The command must
+    /// then be retried with the larger lock set.
     pub fn extend_lock_set(&mut self, names: impl FnOnce(&mut dyn FnMut(&[u8]))) -> bool {
         let (shards, lock_table) = (&self.store.shards, &self.store.lock_table);
         if self.held.holds_all() && !lock_table.has_detached() {
@@ -400,7 +401,7 @@ impl<'a> Keyspace<'a> {
         result
     }
 
-    /// Records the time of a modification, if the policy evicts by it.
+    /// Records the time of a modification under an LRM (least recently modified) eviction policy.
     #[inline]
     pub(super) fn record_modification(&mut self, key: &Key<'_>) {
         if self.store.config.maxmemory_policy.get().is_lrm() {
@@ -506,7 +507,7 @@ impl<'a> Keyspace<'a> {
         into_obj_mut(entry).and_then(T::of_mut).ok_or(WrongType)
     }
 
-    /// Returns `true` if the key exists.
+    /// Returns `true` if the key exists. Deletes it if it has expired.
     pub fn exists(&mut self, key: &Key<'_>) -> bool {
         self.peek(key).is_some()
     }

@@ -72,7 +72,7 @@ pub(super) struct Conn {
     pub(super) soft_limit_since_ms: Option<u64>,
     /// When the peak reply size was last reset.
     reply_peak_since_ms: u64,
-    /// The activity that [`Conn::idle_ms`] saw last, and when it first saw it.
+    /// The activity last observed by [`Conn::idle_ms`], and the Unix time at which it changed.
     activity: Activity,
     activity_ms: u64,
 }
@@ -194,7 +194,7 @@ impl Conn {
     /// advances.
     #[inline]
     pub(super) fn waits_for_log(&self) -> bool {
-        self.is_held() || self.client.blocked.as_ref().is_some_and(|b| b.log_goal().is_some())
+        self.is_held() || self.client.blocked.as_ref().is_some_and(|b| b.wait_target().is_some())
     }
 
     /// Stops holding the output if the durable offset `offset` is far enough. Returns `true` if the

@@ -1,4 +1,7 @@
 //! The connections of a worker, indexed by slot.
+//!
+//! In `net`, a *slot* is an index into this table and the token of the socket. It is unrelated to
+//! cluster hash slots.
 
 use std::ops::{Index, IndexMut};
 

@@ -208,9 +208,9 @@ mod tests {
                 // Limit either the writer or the send budget.
                 let (room, max) = if push % 2 == 0 { (take, usize::MAX) } else { (usize::MAX, take) };
                 let before = got.len();
-                let may_go_on = pending.send(LimitedWriter { written: &mut got, capacity: room }, max).expect("blocking is not an error");
+                let is_writable = pending.send(LimitedWriter { written: &mut got, capacity: room }, max).expect("blocking is not an error");
                 prop_assert!(got.len() - before <= take);
-                prop_assert!(may_go_on || room < usize::MAX);
+                prop_assert!(is_writable || room < usize::MAX);
                 prop_assert_eq!(pending.len(), pushed.len() - got.len());
                 prop_assert!(pending.capacity() >= pending.len());
                 prop_assert!(!pending.is_empty() || pending.capacity() == 0);

@@ -19,10 +19,10 @@ pub(super) struct Ready {
     pub(super) read_closed: bool,
 }
 
-pub(super) use waiting::Readiness;
+pub(super) use imp::Readiness;
 
 #[cfg(target_os = "linux")]
-mod waiting {
+mod imp {
     use super::{Duration, Poll, Ready, Token, io};
     use rustix::buffer::spare_capacity;
     use rustix::event::Timespec;
@@ -66,7 +66,7 @@ mod waiting {
 }
 
 #[cfg(not(target_os = "linux"))]
-mod waiting {
+mod imp {
     use super::{Duration, Poll, Ready, io};
 
     /// The events returned by the last wait.

@@ -95,7 +95,7 @@ struct Pipeline {
     sent_bytes: usize,
     /// The log offset that must be durable before its replies may be sent.
     hold_offset: u64,
-    /// Set if its remaining requests do not run in this round.
+    /// Why its remaining requests do not run in this round, if it was stopped.
     stopped: Option<NextAction>,
     error: Option<ProtocolError>,
 }
@@ -687,8 +687,8 @@ impl Round {
             // Check slot ownership under the latches, so that it cannot change before the commands
             // run.
             let map = cluster.map();
-            let unsettled = self.window.iter().position(|c| !map.is_stable(c.key.slot));
-            self.window.truncate(unsettled.unwrap_or(self.window.len()));
+            let first_unstable = self.window.iter().position(|c| !map.is_stable(c.key.slot));
+            self.window.truncate(first_unstable.unwrap_or(self.window.len()));
             if !cluster.is_writable(server.clock.raw()) {
                 let write = self.window.iter().position(|c| c.command.is_write());
                 self.window.truncate(write.unwrap_or(self.window.len()));

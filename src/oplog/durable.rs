@@ -61,14 +61,14 @@ impl DurableOffset {
     }
 
     fn clear_offsets(&self) {
-        let changes = self.key_offsets.get().into_iter().flatten();
-        changes.chain([&self.flush_offset]).for_each(|offset| offset.store(0, Ordering::Relaxed));
+        let offsets = self.key_offsets.get().into_iter().flatten();
+        offsets.chain([&self.flush_offset]).for_each(|offset| offset.store(0, Ordering::Relaxed));
     }
 
     /// Records a write whose log data ends at `end`. The modified shards must still be latched.
     pub fn record_change(&self, changed: ChangeScope, end: u64) {
         let offset = match (changed, self.key_offsets.get()) {
-            (ChangeScope::Key(hash), Some(changes)) => &changes[index(hash)],
+            (ChangeScope::Key(hash), Some(offsets)) => &offsets[index(hash)],
             _ => &self.flush_offset,
         };
         offset.fetch_max(end, Ordering::Relaxed);

@@ -68,6 +68,7 @@ struct Tail {
     trimmed: u64,
     /// Chunks that end at or before this offset are in spill files.
     spilled_end: u64,
+    /// The newest chunk, which is still being appended to. Closed chunks are immutable.
     open_chunk: Vec<u8>,
     /// The end offset of the last closed chunk.
     closed_end: u64,
@@ -209,18 +210,18 @@ impl Oplog {
 
     /// Appends a worker's writes while it still holds their latches. Returns the new end offset.
     /// The caller later wakes the readers with [`Oplog::wake_readers`].
-    pub fn append(&self, record: &mut PendingWrites) -> u64 {
+    pub fn append(&self, pending_writes: &mut PendingWrites) -> u64 {
         let mut tail = self.tail.lock();
         let tail = &mut *tail;
-        let is_large = record.len() >= LARGE_RECORD_BYTES;
-        tail.reserve(HEAD_BYTES_MAX + if is_large { 0 } else { record.len() });
-        let (db, rest) = record.write_head(&mut tail.open_chunk, tail.db);
+        let is_large = pending_writes.len() >= LARGE_RECORD_BYTES;
+        tail.reserve(HEAD_BYTES_MAX + if is_large { 0 } else { pending_writes.len() });
+        let (db, rest) = pending_writes.write_head(&mut tail.open_chunk, tail.db);
         tail.db = db;
         if is_large {
             tail.close_chunk();
-            tail.add_chunk(record.take(), rest);
+            tail.add_chunk(pending_writes.take(), rest);
         } else {
-            record.write_rest(&mut tail.open_chunk, rest);
+            pending_writes.write_rest(&mut tail.open_chunk, rest);
         }
         self.publish(tail)
     }
@@ -315,10 +316,10 @@ mod tests {
     use super::*;
 
     fn log(oplog: &Oplog, db: u16, value: &[u8]) {
-        let mut record = PendingWrites::default();
-        record.push(db, [&b"SET"[..], b"k", value].into_iter());
-        record.end_transaction();
-        oplog.append(&mut record);
+        let mut pending_writes = PendingWrites::default();
+        pending_writes.push(db, [&b"SET"[..], b"k", value].into_iter());
+        pending_writes.end_transaction();
+        oplog.append(&mut pending_writes);
     }
 
     fn read_all(reader: &mut Reader) -> Vec<u8> {
@@ -382,14 +383,14 @@ mod tests {
                 let oplog = Arc::new(Oplog::default());
                 oplog.set_enabled(true);
                 let mut reader = oplog.read_from(0, || {}).expect("offset 0 is retained");
-                let mut record = PendingWrites::default();
+                let mut pending_writes = PendingWrites::default();
                 while oplog.end() < 10_000_000 {
                     // The writes of a pipeline are appended together.
                     for _ in 0..60_000 / len {
-                        record.push(0, [&b"SET"[..], b"k", &vec![b'v'; len]].into_iter());
-                        record.end_transaction();
+                        pending_writes.push(0, [&b"SET"[..], b"k", &vec![b'v'; len]].into_iter());
+                        pending_writes.end_transaction();
                     }
-                    oplog.append(&mut record);
+                    oplog.append(&mut pending_writes);
                     if is_read {
                         reader.read(usize::MAX);
                     }

@@ -17,8 +17,8 @@ pub struct PendingWrites {
     pub logs_messages: bool,
     /// The running script has turned propagation off.
     pub is_muted: bool,
-    /// Logs commands independently, without `MULTI` and `EXEC`, although one client command
-    /// produces them all.
+    /// Suppresses the `MULTI` and `EXEC` around the commands that one client command produces, so
+    /// that they are applied independently.
     pub skip_multi: bool,
     /// The propagation state of the running command.
     flags: PropagationFlags,
@@ -41,7 +41,7 @@ pub struct PendingWrites {
 struct PropagationFlags(u8);
 
 impl PropagationFlags {
-    /// Something was added to the buffer, if only the deletion of an expired key.
+    /// A command was added to the buffer. This may be just the deletion of an expired key.
     const LOGGED: u8 = 1;
     /// The command has modified data.
     const DIRTY: u8 = 2;
@@ -224,9 +224,9 @@ impl PendingWrites {
         self.bytes.len()
     }
 
-    /// Appends the prefix before the first command and a `SELECT` to `out`, unless `db`, the
-    /// database selected in `out`, already matches. Returns the database selected after all
-    /// commands, and the offset of the remaining bytes.
+    /// If the first command needs a database other than `db`, which is selected at the end of
+    /// `out`, appends its leading `MULTI` (if any) and a `SELECT` to `out`. Returns the database
+    /// selected after all commands, and the offset of the remaining bytes.
     pub(super) fn write_head(
         &mut self,
         out: &mut Vec<u8>,

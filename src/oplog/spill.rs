@@ -49,6 +49,7 @@ impl Chunk {
 }
 
 impl Tail {
+    /// Returns the retained bytes in memory and on disk.
     fn sizes(&self) -> (u64, u64) {
         let on_disk = self.spilled_end.saturating_sub(self.start);
         (self.end() - self.start - on_disk, on_disk)
@@ -76,7 +77,8 @@ impl Oplog {
         self.spill_and_account(memory_max, offset_max, area, |free| free())
     }
 
-    /// Like [`Oplog::spill`]. Each release of memory, but no disk write, runs inside `account`.
+    /// Like [`Oplog::spill`]. The step that frees a spilled chunk is passed to `account`, which
+    /// must run it and can measure the freed memory. Disk writes happen outside `account`.
     pub fn spill_and_account(
         &self,
         memory_max: u64,

@@ -1,8 +1,8 @@
-//! The replica's side of a full synchronization: loads the primary's snapshot as
-//! `repl-diskless-load` says, and keeps it as the dump or the AOF base.
+//! The replica's side of a full synchronization: loads the primary's snapshot according to
+//! `repl-diskless-load`, and keeps it as the RDB file or the AOF base.
 //!
 //! The files on disk always hold one complete data set: the old one until the new one has loaded.
-//! Knows nothing of the connection. See `docs/internals/full-sync.md`.
+//! This module does not depend on the connection. See `docs/internals/full-sync.md`.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -29,8 +29,8 @@ use crate::sys::{allocator, error_text, sync_parent_dir, unix_ms};
 /// How often a waiting synchronization checks its condition and for shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Verification decodes a value beside the old data set if its serialized size is at most this, or
-/// at most one percent of the memory in use.
+/// Verification runs while the old data set is still in memory, so it decodes only values whose
+/// serialized size is at most this or one percent of the memory in use, whichever is larger.
 const DECODED_BYTES_MIN: u64 = 1 << 20;
 
 /// Valkey serves no client while it loads a snapshot of up to this size, so applications never see
@@ -42,7 +42,7 @@ const SHORT_LOAD_MS: u64 = 500;
 #[derive(Clone, Copy)]
 pub struct FullSync<'a> {
     pub server: &'a Arc<Server>,
-    /// The replication link that delivers the snapshot.
+    /// The generation of the replication link that delivers the snapshot.
     pub generation: u64,
     /// The length of the snapshot, or 0 if the primary does not announce it.
     pub bytes_total: u64,
@@ -211,7 +211,8 @@ impl<'a> FullSync<'a> {
         let keys = staged.stats.keys;
         let result = staged.activate(server, move |executor, info| {
             executor.server.replication.mark_data_discarded();
-            // The save points cover the new data unless the snapshot becomes the dump.
+            // Count the keys as unsaved changes, so that a save point writes them unless the
+            // snapshot becomes the RDB file.
             executor.stats.dirty.add(keys.max(1));
             adopt(executor, info);
         });
@@ -242,10 +243,11 @@ impl<'a> FullSync<'a> {
             tracing::warn!("Failed to install the primary's RDB as the {role}: {error}");
         }
         let is_installed = matches!(result, Some(Ok(())));
-        // A file that loads only with these settings is replaced by one that this server writes.
+        // With these settings, the snapshot may contain data that a restart with the defaults would
+        // reject. Replace it with a file that this server writes.
         let may_be_foreign = config.rdb_skip_module_aux.get() || server.accepts_newer_rdb();
         let is_foreign = may_be_foreign && (uses_aof || self.dump_path().exists());
-        server.persistence.has_foreign_file.store(is_foreign, Ordering::Relaxed);
+        server.persistence.needs_file_rewrite.store(is_foreign, Ordering::Relaxed);
         if uses_aof && !(is_installed && config.aof_use_rdb_preamble.get() && !may_be_foreign) {
             // If a cancelled rewrite is still queued, the cron starts this one.
             let _ = server.start_rewrite();
@@ -338,7 +340,8 @@ impl Drop for TempFile {
 /// Copies everything that is read from `source` to a file.
 struct Tee<R> {
     source: R,
-    /// The first write error replaces the file, which frees its disk space.
+    /// The file, or the first write error. Storing the error drops the file, which frees its disk
+    /// space.
     file: io::Result<TempFile>,
     /// A write error fails the read too.
     is_file_required: bool,

@@ -57,7 +57,7 @@ pub struct Persistence {
     is_starting: AtomicBool,
     /// The dump or the AOF base is a primary's snapshot that may not load with default settings.
     /// The cron replaces it, and retries until that succeeds.
-    has_foreign_file: AtomicBool,
+    needs_file_rewrite: AtomicBool,
     /// The message of the current AOF write or fsync error. Empty if there is none.
     aof_failure: Mutex<String>,
 }
@@ -90,7 +90,7 @@ impl Default for Persistence {
             aof: Aof::default(),
             reject_reasons: AtomicU8::new(0),
             is_starting: AtomicBool::new(false),
-            has_foreign_file: AtomicBool::new(false),
+            needs_file_rewrite: AtomicBool::new(false),
             aof_failure: Mutex::default(),
         }
     }
@@ -100,13 +100,14 @@ impl Default for Persistence {
 const AOF_LAG_BYTES_MAX: u64 = 32 << 20;
 
 impl Server {
-    /// Bytes of the log that the AOF has yet to write.
+    /// Returns the number of log bytes that have not been written to the AOF.
     pub fn aof_lag_bytes(&self) -> u64 {
         let aof = &self.persistence.aof;
         if aof.is_on() { self.oplog.end().saturating_sub(aof.written_offset()) } else { 0 }
     }
 
-    /// Whether applying more of the stream would only add to what the AOF cannot write.
+    /// Returns `true` if the AOF is failing or lagging, so that a replica or a slot import must
+    /// stop applying its stream.
     pub fn is_aof_behind(&self) -> bool {
         self.persistence.aof.is_on() && self.persistence.is_rejecting(RejectReason::AofWriteFailed)
             || self.aof_lag_bytes() > AOF_LAG_BYTES_MAX

@@ -102,8 +102,8 @@ impl SaveTracker {
             stats.running_s = Some(running.started.elapsed().as_secs());
             stats.keys = running.handle.progress();
         }
-        // Report no unsaved changes right after FLUSHALL. In Redis and Valkey it waits for the
-        // save.
+        // Report no unsaved changes right after FLUSHALL. In Redis and Valkey, FLUSHALL saves
+        // synchronously.
         if let Some(running) = running.as_ref().filter(|r| r.kind == SaveKind::AfterFlush) {
             stats.changes = running.changes;
         }
@@ -120,7 +120,7 @@ impl SaveTracker {
 
 impl Server {
     /// Returns false while the data set is being loaded, or is missing after a failed full
-    /// synchronization. It must not be written over the files then.
+    /// synchronization. The RDB file and the AOF must not be overwritten in that state.
     pub fn has_complete_data(&self) -> bool {
         !self.persistence.is_rejecting(RejectReason::Loading) && !self.needs_full_sync()
     }
@@ -226,7 +226,7 @@ impl Server {
     /// Starts a background save if a save point is due. Called by the cron of worker 0.
     pub fn check_save_points(&self) {
         let points = self.config.save.get();
-        let has_foreign_dump = self.persistence.has_foreign_file.load(Ordering::Relaxed)
+        let has_foreign_dump = self.persistence.needs_file_rewrite.load(Ordering::Relaxed)
             && !self.config.appendonly.get();
         if points.is_empty() && !has_foreign_dump || !self.has_complete_data() {
             return;
@@ -280,7 +280,7 @@ fn save(
             (stats.last_save_s, stats.changes) = (unix_ms() / 1000, point.changes);
             stats.has_failed = false;
             if !server.config.appendonly.get() {
-                server.persistence.has_foreign_file.store(false, Ordering::Relaxed);
+                server.persistence.needs_file_rewrite.store(false, Ordering::Relaxed);
             }
             tracing::info!("DB saved on disk");
             if is_background {

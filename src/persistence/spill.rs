@@ -5,8 +5,8 @@ use crate::sys::SpillArea;
 
 impl Server {
     /// Returns the area for optional spill files. They leave space for one snapshot plus
-    /// `spill-disk-reserve`. They stop growing one reserve earlier, so that a file is not released
-    /// as soon as it has been written.
+    /// `spill-disk-reserve`. They stop growing while another `spill-disk-reserve` is still free, so
+    /// that a file is not discarded as soon as it has been written.
     pub fn spill_area(&self) -> SpillArea {
         let reserve = self.config.spill_disk_reserve.get() as u64;
         let keep_reserve_bytes = self.snapshot_size_estimate().saturating_add(reserve);

@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn only_known_patterns_are_temporary_files() {
-        let temp_path = [
+        let temp_names = [
             "temp-7.rdb",
             "temp-1700000000.7.rdb",
             "temp-7-00c0ffee.spool",
@@ -138,7 +138,7 @@ mod tests {
             "temp-rewriteaof-bg-7.aof",
             "temp-rewriteaof-bg-7.rdb",
         ];
-        for name in temp_path {
+        for name in temp_names {
             assert_eq!(snapshot_owner(name), Some(Owner::Process(7)), "{name}");
         }
         let others = [

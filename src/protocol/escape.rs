@@ -16,7 +16,7 @@ const ESCAPE_LEAD_BYTE: u8 = 0xf4;
 pub fn escape_arg(bytes: &[u8]) -> String {
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
     let mut text = String::with_capacity(end);
-    let escape = |escape: &u8| char::from_u32(ESCAPE_BASE + u32::from(*escape)).unwrap_or('?');
+    let escape = |byte: &u8| char::from_u32(ESCAPE_BASE + u32::from(*byte)).unwrap_or('?');
     for chunk in bytes[..end].utf8_chunks() {
         for character in chunk.valid().chars() {
             if u32::from(character) >= ESCAPE_BASE {

@@ -118,6 +118,7 @@ impl<'a> Reply<'a> {
         }
     }
 
+    /// Writes a length or count as an integer reply.
     pub fn len_int(&mut self, value: usize) {
         self.int(value as i64);
     }

@@ -17,7 +17,8 @@ const LINE_BYTES_MAX: usize = 64 * 1024;
 pub struct RequestLimits {
     /// `proto-max-bulk-len`.
     pub bulk_bytes_max: i64,
-    /// An unauthenticated client may send at most 10 arguments of 16 KiB each.
+    /// Whether the client has authenticated. If not, it may send at most 10 arguments of 16 KiB
+    /// each.
     pub authenticated: bool,
 }
 

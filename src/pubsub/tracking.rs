@@ -1,9 +1,9 @@
 //! Client-side caching: the clients that have tracking enabled, and the invalidation messages for
 //! them.
 //!
-//! The keys that each client has read are recorded in the shards (`keyspace/tracking.rs`), not here.
-//! As with channels, messages are posted while the registry is locked. Once a client is removed,
-//! all its remaining messages are in its worker's mailbox.
+//! The keys that each client has read are recorded in the shards (`keyspace/tracking.rs`). As with
+//! channels, messages are posted while the registry is locked. Once a client is removed, all its
+//! remaining messages are in its worker's mailbox.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -268,25 +268,25 @@ impl Trackers {
     ) {
         let table = self.0.read();
         let mut by_prefix = BTreeMap::<&[u8], (&[u64], Vec<(&[u8], u64)>)>::new();
-        for (key, author) in changed {
+        for (key, writer_id) in changed {
             for (len, same_length) in table.prefixes.range(..=key.len()) {
                 if let Some((prefix, subscribers)) = same_length.get_key_value(&key[..*len]) {
                     let (_, keys) = by_prefix.entry(prefix).or_insert((subscribers, Vec::new()));
-                    keys.push((key, *author));
+                    keys.push((key, *writer_id));
                 }
             }
         }
         for (subscribers, keys) in by_prefix.into_values() {
             let trackers = subscribers.iter().filter_map(|id| table.clients.get(id));
             let is_loop = |tracker: &Tracker| {
-                tracker.is_noloop && keys.iter().any(|(_, author)| *author == tracker.info.id)
+                tracker.is_noloop && keys.iter().any(|(_, writer_id)| *writer_id == tracker.info.id)
             };
             let names: Vec<&[u8]> = keys.iter().map(|(key, _)| *key).collect();
             let others = trackers.clone().filter(|tracker| !is_loop(tracker));
             add_invalidation(&mut batch, &InvalidationMessage::new(Some(&names)), others);
             for tracker in trackers.filter(|tracker| is_loop(tracker)) {
                 let changed_by_others =
-                    keys.iter().filter(|(_, author)| *author != tracker.info.id);
+                    keys.iter().filter(|(_, writer_id)| *writer_id != tracker.info.id);
                 let names: Vec<&[u8]> = changed_by_others.map(|(key, _)| *key).collect();
                 if !names.is_empty() {
                     add_invalidation(

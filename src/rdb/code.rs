@@ -212,7 +212,7 @@ impl RdbType {
             Self::Stream1 | Self::Stream2 | Self::Stream3 | Self::Stream4 | Self::Stream5 => {
                 "Stream listpack"
             }
-            excluded_dialect => excluded_dialect.type_name(),
+            other => other.type_name(),
         }
     }
 

@@ -332,7 +332,7 @@ fn write_integer(out: &mut Vec<u8>, int: i64) -> bool {
 
 /// Writes an LZF-compressed string. Returns `false` if compression saves too little.
 fn write_compressed(out: &mut Vec<u8>, bytes: &[u8]) -> bool {
-    // The header has a variable size, so reserve the maximum and move the body up afterwards.
+    // The header has a variable size, so reserve the maximum and close the gap afterwards.
     let start = out.len();
     out.resize(start + LZF_HEADER_BYTES_MAX, 0);
     if !lzf::compress(bytes, out) {

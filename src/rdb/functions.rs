@@ -86,17 +86,17 @@ mod tests {
 
     #[test]
     fn invalid_payloads_are_rejected() {
-        let sealed = |content: &[u8]| {
+        let with_footer = |content: &[u8]| {
             let mut payload = content.to_vec();
             append_footer(&mut payload, Format::Valkey80);
             payload
         };
-        assert_eq!(codes(&sealed(b"")), Ok(Vec::new()));
+        assert_eq!(codes(&with_footer(b"")), Ok(Vec::new()));
         assert_eq!(codes(b""), Err(FunctionsError::Footer));
-        assert_eq!(codes(&sealed(b"")[..9]), Err(FunctionsError::Footer));
-        assert_eq!(codes(&sealed(b"\xf6\x01a")), Err(FunctionsError::PreGa));
-        assert_eq!(codes(&sealed(b"\x00\x01a\x01b")), Err(FunctionsError::OtherType));
-        assert_eq!(codes(&sealed(b"\xf5\x01a\xff")), Err(FunctionsError::OtherType));
-        assert_eq!(codes(&sealed(b"\xf5\x05a")), Err(FunctionsError::Code));
+        assert_eq!(codes(&with_footer(b"")[..9]), Err(FunctionsError::Footer));
+        assert_eq!(codes(&with_footer(b"\xf6\x01a")), Err(FunctionsError::PreGa));
+        assert_eq!(codes(&with_footer(b"\x00\x01a\x01b")), Err(FunctionsError::OtherType));
+        assert_eq!(codes(&with_footer(b"\xf5\x01a\xff")), Err(FunctionsError::OtherType));
+        assert_eq!(codes(&with_footer(b"\xf5\x05a")), Err(FunctionsError::Code));
     }
 }

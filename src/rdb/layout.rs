@@ -15,12 +15,12 @@ pub(super) enum Part {
     Bytes(u64),
     ScoreText,
     /// A count, followed by that many repetitions of these parts.
-    Many(&'static [Part]),
+    Repeated(&'static [Part]),
     /// Module data: a sequence of type-tagged items, terminated by a zero.
-    Items,
+    ModuleItems,
 }
 
-use Part::{Bytes, Items, Length, Many, ScoreText, String};
+use Part::{Bytes, Length, ModuleItems, Repeated, ScoreText, String};
 
 /// The layout of a stream: nodes, length and last ID. Version 2 adds the first ID, the maximum
 /// deleted ID and the number of entries added. The groups follow, and from version 4 on the
@@ -38,21 +38,21 @@ const STREAM_5: &[Part] = &[
     NODES, Length, Length, Length, Length, Length, Length, Length, Length, GROUPS_5, Length,
     Length, PRODUCERS, Length, Length,
 ];
-const NODES: Part = Many(&[String, String]);
-/// Name, last ID, entries read (from version 2), pending entries, consumers, unowned pending IDs
-/// (version 5).
-const GROUPS_1: Part = Many(&[String, Length, Length, PENDING, CONSUMERS_1]);
-const GROUPS_2: Part = Many(&[String, Length, Length, Length, PENDING, CONSUMERS_1]);
-const GROUPS_3: Part = Many(&[String, Length, Length, Length, PENDING, CONSUMERS_3]);
-const GROUPS_5: Part = Many(&[String, Length, Length, Length, PENDING, CONSUMERS_3, IDS]);
-/// ID, delivery time, delivery count.
-const PENDING: Part = Many(&[Bytes(16), Bytes(8), Length]);
-/// Name, seen time, active time (from version 3), pending IDs.
-const CONSUMERS_1: Part = Many(&[String, Bytes(8), IDS]);
-const CONSUMERS_3: Part = Many(&[String, Bytes(16), IDS]);
-const IDS: Part = Many(&[Bytes(16)]);
-/// Name, and idempotency IDs with their entry IDs.
-const PRODUCERS: Part = Many(&[String, Many(&[String, Length, Length])]);
+const NODES: Part = Repeated(&[String, String]);
+/// Consumer groups: name, last ID, entries read (from version 2), pending entries, consumers,
+/// unowned pending IDs (version 5).
+const GROUPS_1: Part = Repeated(&[String, Length, Length, PENDING, CONSUMERS_1]);
+const GROUPS_2: Part = Repeated(&[String, Length, Length, Length, PENDING, CONSUMERS_1]);
+const GROUPS_3: Part = Repeated(&[String, Length, Length, Length, PENDING, CONSUMERS_3]);
+const GROUPS_5: Part = Repeated(&[String, Length, Length, Length, PENDING, CONSUMERS_3, IDS]);
+/// Pending entries: ID, delivery time, delivery count.
+const PENDING: Part = Repeated(&[Bytes(16), Bytes(8), Length]);
+/// Consumers: name, seen time, active time (from version 3), pending IDs.
+const CONSUMERS_1: Part = Repeated(&[String, Bytes(8), IDS]);
+const CONSUMERS_3: Part = Repeated(&[String, Bytes(16), IDS]);
+const IDS: Part = Repeated(&[Bytes(16)]);
+/// Producers: name, and idempotency IDs with their entry IDs.
+const PRODUCERS: Part = Repeated(&[String, Repeated(&[String, Length, Length])]);
 
 /// Returns the layout of an opcode's operands. A key's expiry time and LRU or LFU data are separate
 /// opcodes.
@@ -65,9 +65,9 @@ pub(super) fn opcode_layout(code: u8) -> Option<&'static [Part]> {
         op::EXPIRETIME => &[Bytes(4)],
         op::RESIZEDB => &[Length, Length],
         op::SLOT_INFO => &[Length, Length, Length],
-        op::SLOT_IMPORT => &[String, Many(&[Length, Length])],
+        op::SLOT_IMPORT => &[String, Repeated(&[Length, Length])],
         op::FUNCTION => &[String],
-        op::MODULE_AUX => &[Length, Length, Length, Items],
+        op::MODULE_AUX => &[Length, Length, Length, ModuleItems],
         _ => return None,
     })
 }
@@ -86,20 +86,20 @@ pub(super) fn value_layout(kind: RdbType) -> Option<&'static [Part]> {
         | RdbType::SetListpack
         | RdbType::HashListpackTtlsPreGa => &[String],
         RdbType::HashListpackTtls => &[Bytes(8), String],
-        RdbType::List | RdbType::Set | RdbType::ListQuicklist => &[Many(&[String])],
-        RdbType::ListQuicklist2 => &[Many(&[Length, String])],
-        RdbType::ZsetText => &[Many(&[String, ScoreText])],
-        RdbType::Zset => &[Many(&[String, Bytes(8)])],
-        RdbType::Hash => &[Many(&[String, String])],
-        RdbType::HashExpiry => &[Many(&[String, String, Bytes(8)])],
-        RdbType::HashTtlsPreGa => &[Many(&[Length, String, String])],
-        RdbType::HashTtls => &[Bytes(8), Many(&[Length, String, String])],
+        RdbType::List | RdbType::Set | RdbType::ListQuicklist => &[Repeated(&[String])],
+        RdbType::ListQuicklist2 => &[Repeated(&[Length, String])],
+        RdbType::ZsetText => &[Repeated(&[String, ScoreText])],
+        RdbType::Zset => &[Repeated(&[String, Bytes(8)])],
+        RdbType::Hash => &[Repeated(&[String, String])],
+        RdbType::HashExpiry => &[Repeated(&[String, String, Bytes(8)])],
+        RdbType::HashTtlsPreGa => &[Repeated(&[Length, String, String])],
+        RdbType::HashTtls => &[Bytes(8), Repeated(&[Length, String, String])],
         RdbType::Stream1 => STREAM_1,
         RdbType::Stream2 => STREAM_2,
         RdbType::Stream3 => STREAM_3,
         RdbType::Stream4 => STREAM_4,
         RdbType::Stream5 => STREAM_5,
-        RdbType::Module => &[Length, Items],
+        RdbType::Module => &[Length, ModuleItems],
         RdbType::ModulePreGa => return None,
     })
 }
@@ -155,11 +155,11 @@ impl Scanner {
                     253..=255 => {}
                     len => _ = ahead.take(len.into())?,
                 },
-                Many(parts) => {
+                Repeated(parts) => {
                     let left = ahead.length()?;
                     inner = (left > 0).then_some(Frame { parts, next: 0, remaining: left });
                 }
-                Items => is_done = read_item(&mut ahead)?.is_none(),
+                ModuleItems => is_done = read_item(&mut ahead)?.is_none(),
             }
             *reader = ahead;
             frame.next += usize::from(is_done);

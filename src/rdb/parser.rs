@@ -132,7 +132,7 @@ pub struct Parser<R> {
     /// an expiry time.
     ends_item: bool,
     /// The scanner has reached the EOF opcode.
-    is_last: bool,
+    has_reached_eof: bool,
     /// Complete items that have not been returned, and their lengths.
     items: Bytes,
     lens: VecDeque<usize>,
@@ -152,7 +152,7 @@ impl<R: Read> Parser<R> {
             scanned: 0,
             scanner: Scanner::new(),
             ends_item: true,
-            is_last: false,
+            has_reached_eof: false,
             items: Bytes::new(),
             lens: VecDeque::new(),
             pending_error: None,
@@ -204,7 +204,7 @@ impl<R: Read> Parser<R> {
         (self.source, self.buffer.freeze())
     }
 
-    /// Returns the next item. Keeps returning [`Item::End`] at the end.
+    /// Returns the next item. After the last item, every call returns [`Item::End`].
     #[expect(
         clippy::should_implement_trait,
         reason = "parsing is fallible and never yields `None`"
@@ -232,7 +232,7 @@ impl<R: Read> Parser<R> {
 
     /// Returns `true` if all items of the file have been found.
     fn is_fully_scanned(&self) -> bool {
-        self.is_last && self.scanner.is_done()
+        self.has_reached_eof && self.scanner.is_done()
     }
 
     /// Finds the complete items in the buffer.
@@ -251,11 +251,11 @@ impl<R: Read> Parser<R> {
                 end = reader.position;
             }
             let code = match reader.byte() {
-                Ok(code) if !self.is_last => code,
+                Ok(code) if !self.has_reached_eof => code,
                 _ => break Ok(()),
             };
             self.ends_item = !is_prefix(code);
-            self.is_last = code == op::EOF;
+            self.has_reached_eof = code == op::EOF;
             if let Err(error) = start_item(&mut self.scanner, code, version, dialect) {
                 break Err(error);
             }

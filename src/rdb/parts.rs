@@ -91,7 +91,7 @@ mod tests {
     use super::*;
     use crate::rdb::Format;
     use crate::types::snapshot::{IncrementalSnapshot, SnapshotSink};
-    use crate::types::stream::{Group, NodeLimits, PendingEntry, Stream, StreamId, UNOWNED};
+    use crate::types::stream::{Group, PendingEntry, Stream, StreamId, StreamNodeLimits, UNOWNED};
 
     struct RecordingSink(PartEncoder, Mutex<Vec<u8>>);
 
@@ -125,7 +125,7 @@ mod tests {
             }
             6..10 => {
                 let id = stream.entries.next_id(0).expect("IDs are not exhausted");
-                stream.entries.push(id, &[(b"a", b"b")], NodeLimits { bytes: 0, entries: 5 });
+                stream.entries.push(id, &[(b"a", b"b")], StreamNodeLimits { bytes: 0, entries: 5 });
             }
             _ => {}
         }

@@ -131,6 +131,7 @@ fn decode_group(
             _ if kind.has_active_time() => u64::try_from(i64::from_le_bytes(reader.array()?)).ok(),
             _ => Some(seen_ms),
         };
+        // Entries released by `XNACK` are stored under a placeholder consumer with no name.
         let consumer = if name.is_empty() && seen_ms == 0 {
             UNOWNED
         } else {

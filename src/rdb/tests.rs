@@ -10,7 +10,7 @@ use crate::types::hash::{Hash, HashLimits, Ttl};
 use crate::types::list::{End, List, NodeLimit};
 use crate::types::listpack::Value;
 use crate::types::set::{Set, SetLimits};
-use crate::types::stream::{Group, NodeLimits, PendingEntry, Stream};
+use crate::types::stream::{Group, PendingEntry, Stream, StreamNodeLimits};
 use crate::types::zset::{self, Zset};
 
 const FORMATS: [Format; 4] = [Format::Valkey80, Format::Redis12, Format::Redis11, Format::Redis10];
@@ -121,7 +121,7 @@ fn make_entry(
         }
         4 => {
             let mut stream = Stream::default();
-            let node_limits = NodeLimits { bytes: 300, entries: 6 };
+            let node_limits = StreamNodeLimits { bytes: 300, entries: 6 };
             for (name, value, number) in elements {
                 let now_ms = number.abs() as u64 >> 8;
                 let id = stream.entries.next_id(now_ms).expect("IDs are not exhausted");

@@ -33,7 +33,7 @@ use crate::server::{PausePurpose, Server};
 use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
 use crate::sys::unix_ms;
 
-/// The target size of a batch for every two workers. A single transaction may exceed it.
+/// The target size of a batch, per two workers. A single transaction may exceed it.
 const BATCH_BYTES: usize = 64 * 1024;
 
 /// The upper limit of the target size.
@@ -532,7 +532,8 @@ mod tests {
         }
     }
 
-    /// The end of the log then gives the position of the command.
+    /// A CLUSTER command takes its offset from the end of the log, so nothing may follow it in its
+    /// batch.
     #[test]
     fn cluster_command_ends_its_batch() {
         let lines = [

@@ -13,7 +13,7 @@ const FORGET_AFTER_MS: u64 = 10 * 60 * 1000;
 /// The number of replica addresses whose failures a primary remembers.
 const ADDRESSES_MAX: usize = 1024;
 
-/// Returns the delay after this many consecutive failures: 0, 1, 2, 4, ... seconds, at most a
+/// Returns the delay after `failures` consecutive failures: 0, 1, 2, 4, ... seconds, at most a
 /// minute.
 pub(super) fn delay_after(failures: u32) -> Duration {
     let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };

@@ -119,8 +119,8 @@ impl Server {
     /// one, because replication stopped. Such data is neither served nor saved.
     pub fn has_partial_transaction(&self) -> bool {
         let is_accepted = |halt: &Halt| halt.is_skippable && self.skips_unsupported_commands();
-        let roles = self.replication.role.lock();
-        roles.halt.as_ref().is_some_and(|halt| halt.has_diverged && !is_accepted(halt))
+        let role = self.replication.role.lock();
+        role.halt.as_ref().is_some_and(|halt| halt.has_diverged && !is_accepted(halt))
     }
 
     /// Returns true if a snapshot of the data set must not replace the files or a replica's data.

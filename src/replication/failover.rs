@@ -24,7 +24,7 @@ pub enum FailoverState {
 pub struct Failover {
     /// The replica to promote. `None` selects the first one that catches up.
     pub target: Option<(String, u16)>,
-    /// The time by `monotonic_ms` at which the failover is aborted, or forced if `is_forced` is set.
+    /// The `monotonic_ms` time at which the failover is aborted, or forced if `is_forced` is set.
     pub deadline_ms: Option<u64>,
     pub is_forced: bool,
     pub state: FailoverState,

@@ -43,7 +43,7 @@ pub(super) fn spawn(
         let host = info.addr.rsplit_once(':').map_or("", |(host, _)| host);
         host.trim_matches(['[', ']']).to_owned()
     });
-    // Tools announce no port.
+    // Clients such as `redis-cli --rdb` announce no port and are not replicas.
     if handshake.port != 0 && handshake.format() == Format::Redis10 {
         server.replication.has_seen_redis_7_replica.store(true, Ordering::Relaxed);
     }
@@ -56,7 +56,7 @@ pub(super) fn spawn(
         state: AtomicU8::new(ReplicaState::WaitSnapshotStart as u8),
         acked: AtomicU64::new(0),
         acked_fsync: AtomicU64::new(0),
-        acked_ms: AtomicU64::new(now_ms),
+        last_input_ms: AtomicU64::new(now_ms),
         write_started_ms: AtomicU64::new(0),
         is_loading: AtomicBool::new(false),
         retains_log: AtomicBool::new(false),
@@ -125,7 +125,8 @@ struct ReplicaFeed {
     full_sync: Mutex<FullSyncState>,
 }
 
-/// The state of a link's full sync. When the link ends, it decides about the backoff.
+/// The state of a link's full sync. When the link ends, this determines whether the next attempt is
+/// delayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FullSyncState {
     NotStarted,
@@ -142,8 +143,8 @@ impl Drop for ReplicaFeed {
         let (failures, address) = (&self.snapshots.failures, (ip.clone(), *port));
         match *self.full_sync.get_mut() {
             FullSyncState::NotStarted => {}
-            // Tools announce no port, so one that disconnects cannot be distinguished from the
-            // next.
+            // Clients such as `redis-cli --rdb` announce no port, so one that disconnects cannot be
+            // distinguished from the next.
             FullSyncState::Started if *port == 0 || info.killed.load(Ordering::Relaxed) => {}
             FullSyncState::Started | FullSyncState::Failed => {
                 failures.record(address, monotonic_ms())
@@ -190,7 +191,7 @@ impl ReplicaFeed {
             }
             // Any input counts, including the newlines that a replica sends while it loads a
             // snapshot.
-            self.replica.acked_ms.store(monotonic_ms(), Ordering::Relaxed);
+            self.replica.last_input_ms.store(monotonic_ms(), Ordering::Relaxed);
             let (mut at, mut spans) = (0, Vec::new());
             loop {
                 spans.clear();
@@ -230,9 +231,10 @@ impl ReplicaFeed {
         }
     }
 
-    /// From now on the replica has to send something within every `repl-timeout`.
+    /// Marks the replica as loading its snapshot. It is disconnected if it stays silent for
+    /// `repl-timeout`.
     fn mark_loading(&self) {
-        self.replica.acked_ms.store(monotonic_ms(), Ordering::Relaxed);
+        self.replica.last_input_ms.store(monotonic_ms(), Ordering::Relaxed);
         self.replica.is_loading.store(true, Ordering::Relaxed);
     }
 
@@ -504,7 +506,7 @@ impl ReplicaFeed {
         replica.acked.fetch_max(reader.position(), Ordering::AcqRel);
         replica.retain_log_from(reader.position());
         replica.is_loading.store(false, Ordering::Relaxed);
-        replica.acked_ms.store(monotonic_ms(), Ordering::Relaxed);
+        replica.last_input_ms.store(monotonic_ms(), Ordering::Relaxed);
         replica.set_state(ReplicaState::Online);
         let direct_feed =
             DirectFeed::new(replica.clone(), id, reader, self.socket.clone(), notify.clone());

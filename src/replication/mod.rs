@@ -178,18 +178,20 @@ pub struct Replica {
     acked: AtomicU64,
     acked_fsync: AtomicU64,
     /// The time of the last input from the replica, by [`monotonic_ms`].
-    acked_ms: AtomicU64,
+    last_input_ms: AtomicU64,
     /// When the pending write to its socket started, by the same clock; 0 if there is none.
     write_started_ms: AtomicU64,
-    /// It has been sent its snapshot, and the primary waits for it to acknowledge or disconnect.
+    /// The replica has been sent its snapshot, and the primary waits for it to acknowledge or
+    /// disconnect.
     is_loading: AtomicBool,
-    /// The log from `sent` on is retained for it.
+    /// The log from `sent` on is retained for this replica.
     retains_log: AtomicBool,
     /// The log offset up to which data has been sent.
     sent: AtomicU64,
     /// Whether the replica sends REPLCONF ACK. A client that used SYNC does not.
     sends_acks: bool,
-    /// It was disconnected for being too far behind, so the log is not retained for its return.
+    /// The replica was disconnected for being too far behind, so the log is not retained for a
+    /// reconnect.
     exceeded_buffer_limit: AtomicBool,
     task: OnceLock<AbortHandle>,
 }
@@ -226,9 +228,9 @@ impl Replica {
         tracing::warn!("Disconnecting replica {}:{}: {reason}", self.ip, self.port);
     }
 
-    /// Returns the seconds since the last acknowledgement.
+    /// Returns the seconds since the last input from the replica.
     pub fn lag_s(&self) -> u64 {
-        monotonic_ms().saturating_sub(self.acked_ms.load(Ordering::Relaxed)) / 1000
+        monotonic_ms().saturating_sub(self.last_input_ms.load(Ordering::Relaxed)) / 1000
     }
 }
 
@@ -333,7 +335,7 @@ pub struct Replication {
     selected_db: AtomicU16,
     keeps_backlog: AtomicBool,
     /// The most recent range of the log that holds no writes, only keepalives from the primary.
-    idle_range: Mutex<Range<u64>>,
+    keepalive_range: Mutex<Range<u64>>,
     /// Notified on every acknowledgement from a replica.
     ack_notify: Notify,
     pub stats: ReplicationStats,
@@ -381,7 +383,7 @@ impl Default for Replication {
             disconnected_readers: Mutex::default(),
             selected_db: AtomicU16::new(0),
             keeps_backlog: AtomicBool::new(false),
-            idle_range: Mutex::default(),
+            keepalive_range: Mutex::default(),
             ack_notify: Notify::new(),
             stats: ReplicationStats::default(),
         }
@@ -401,23 +403,23 @@ impl Replication {
     }
 
     /// Records that a range of the primary's stream contains no writes.
-    fn record_idle_range(&self, range: Range<u64>) {
-        let mut idle_range = self.idle_range.lock();
+    fn record_keepalive_range(&self, range: Range<u64>) {
+        let mut keepalive_range = self.keepalive_range.lock();
         if range.is_empty() {
             return;
         }
-        if idle_range.end == range.start {
-            idle_range.end = range.end;
+        if keepalive_range.end == range.start {
+            keepalive_range.end = range.end;
         } else {
-            *idle_range = range;
+            *keepalive_range = range;
         }
     }
 
     /// Returns the offset after the last write in a log that ends at `end`, ignoring trailing
     /// keepalives.
     pub fn last_write_offset(&self, end: u64) -> u64 {
-        let idle_range = self.idle_range.lock();
-        if idle_range.end == end { idle_range.start } else { end }
+        let keepalive_range = self.keepalive_range.lock();
+        if keepalive_range.end == end { keepalive_range.start } else { end }
     }
 
     /// Returns `true` if the link to the primary is connected and in sync.
@@ -551,7 +553,7 @@ impl Replication {
         let (now_ms, max_lag_ms) =
             (monotonic_ms(), config.min_replicas_max_lag.get() as u64 * 1000);
         let is_good = |replica: &&Arc<Replica>| {
-            let lag_ms = now_ms.saturating_sub(replica.acked_ms.load(Ordering::Relaxed));
+            let lag_ms = now_ms.saturating_sub(replica.last_input_ms.load(Ordering::Relaxed));
             replica.state() == ReplicaState::Online && lag_ms <= max_lag_ms
         };
         let good = self.replicas.lock().iter().filter(is_good).count();
@@ -730,11 +732,11 @@ mod tests {
     fn pings_do_not_count_as_writes() {
         let replication = Replication::default();
         assert_eq!(replication.last_write_offset(100), 100);
-        replication.record_idle_range(100..114);
-        replication.record_idle_range(114..128);
+        replication.record_keepalive_range(100..114);
+        replication.record_keepalive_range(114..128);
         assert_eq!(replication.last_write_offset(128), 100);
         assert_eq!(replication.last_write_offset(200), 200, "a write followed the PINGs");
-        replication.record_idle_range(200..214);
+        replication.record_keepalive_range(200..214);
         assert_eq!(replication.last_write_offset(214), 200);
     }
 }

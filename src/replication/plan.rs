@@ -131,7 +131,7 @@ impl BatchPlan {
         executor
             .server
             .replication
-            .record_idle_range(start + self.last_write_end.min(end.byte) as u64..offset);
+            .record_keepalive_range(start + self.last_write_end.min(end.byte) as u64..offset);
         let is_skippable = !executor.server.skips_unsupported_commands();
         match failure {
             Some(failure) => Some(Halt {

@@ -232,10 +232,11 @@ impl ReplicationService {
             }
             let is_online = replica.state() == ReplicaState::Online;
             let is_overdue = |since_ms: u64| now_ms.saturating_sub(since_ms) > timeout_ms;
-            let is_silent = is_overdue(replica.acked_ms.load(Ordering::Relaxed));
+            let is_silent = is_overdue(replica.last_input_ms.load(Ordering::Relaxed));
             let write_started_ms = replica.write_started_ms.load(Ordering::Relaxed);
             let is_stalled = write_started_ms > 0 && is_overdue(write_started_ms);
-            // Such a replica may apply backpressure for as long as the buffer limits allow.
+            // A replica that keeps acknowledging may stop reading for as long as the buffer limits
+            // allow.
             let sends_acks = is_online && replica.sends_acks;
             let retains_log = replica.retains_log.load(Ordering::Acquire);
             let behind = if retains_log { end.saturating_sub(replica.sent()) } else { 0 };

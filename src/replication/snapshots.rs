@@ -27,7 +27,7 @@ use crate::server::Server;
 /// How often a delayed snapshot checks whether `repl-diskless-sync-delay` has changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Replicas can share a snapshot if they agree on this.
+/// The properties that replicas must have in common to share a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct SnapshotKind {
     pub(super) formats: RdbFormats,
@@ -35,7 +35,7 @@ pub(super) struct SnapshotKind {
     pub(super) is_diskless: bool,
 }
 
-/// What a replica receives at the snapshot point.
+/// The readers and the position that a replica's task receives at the snapshot point.
 pub(super) struct StartedSnapshot {
     /// The replication ID and offset of the snapshot point.
     pub(super) id: ReplId,

@@ -154,7 +154,7 @@ impl TransferWriter<'_> {
                 tracing::warn!("Cancelling the snapshot for replicas: a blocking save is waiting");
                 handle.cancel();
             } else if delays_replica && started.elapsed() >= repl_timeout(server) / 2 {
-                // The other replicas would give up on this primary after a whole timeout.
+                // Act after half of `repl-timeout`, before the other replicas time out.
                 tracing::warn!("Removing a stalled replica from a shared snapshot");
                 buffer.discard_before(slowest + 1);
             } else {

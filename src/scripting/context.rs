@@ -39,8 +39,9 @@ pub(in crate::scripting) struct LuaContext {
     pub(in crate::scripting) visible_metatables: Cell<i32>,
     /// Registry slot of the backing table of the globals, in which KEYS and ARGV are set.
     pub(in crate::scripting) globals: Cell<i32>,
-    /// Buffers that `redis.call` reuses: for the reply and, below, for formatted numeric arguments.
+    /// The reply buffer of `redis.call`, reused between calls.
     pub(in crate::scripting) reply: RefCell<Vec<u8>>,
+    /// The buffer in which `redis.call` formats numeric arguments, also reused.
     pub(in crate::scripting) numbers: RefCell<Vec<u8>>,
     /// Accounts for the unused capacity of the two buffers.
     spare_capacity: TemporaryMemory,

@@ -52,8 +52,9 @@ pub struct Scripting {
     pub running: RunningScripts,
     /// The long-running function of each executor, indexed by executor ID.
     pub slow_functions: Box<[Mutex<Option<SlowFunction>>]>,
-    /// Lua heap size of each script interpreter and, below, of each function interpreter.
+    /// Lua heap size of each script interpreter.
     interpreter_bytes: Box<[AtomicUsize]>,
+    /// Lua heap size of each function interpreter.
     engine_bytes: Box<[AtomicUsize]>,
 }
 

@@ -4,8 +4,8 @@ use std::io::Write;
 
 use crate::types::double::{as_integer, format_double};
 
-/// Appends a number as a command argument: as an integer if it is one, otherwise in the shortest
-/// form that round-trips.
+/// Appends a number as a command argument: as an integer if it is one, otherwise as
+/// [`format_double`] does, which round-trips.
 pub(super) fn format_argument(out: &mut Vec<u8>, number: f64) {
     match as_integer(number) {
         Some(integer) => out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes()),

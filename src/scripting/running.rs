@@ -22,7 +22,7 @@ const WRITTEN: u8 = 1 << 1;
 const KILLED: u8 = 1 << 2;
 /// The script is a function.
 const FUNCTION: u8 = 1 << 4;
-/// The script is detached: it holds only the locks of its declared keys.
+/// The script is detached: it holds key locks on its declared keys, but no latches.
 const DETACHED: u8 = 1 << 5;
 
 impl ScriptState {

@@ -7,8 +7,9 @@
 //! `rawget`, `rawset`, `getmetatable`, `setmetatable`, `table.insert` and `table.foreach`.
 //!
 //! Functions that can break memory safety are replaced too: `unpack` has a 32-bit overflow, and
-//! `load` and `loadstring` accept bytecode. So are pattern matching and `string.rep`, which could
-//! run for an unbounded time without calling the hook.
+//! `load` and `loadstring` accept bytecode. Pattern matching, `string.rep`, `table.concat` and
+//! `table.sort` are replaced because they could run for a long time without triggering the
+//! instruction hook.
 
 use std::ffi::CString;
 
@@ -188,7 +189,8 @@ fn add_base_functions(frame: &mut Frame<'_>) {
     add_function(frame, "unpack", unpack);
     frame.push_protected_call(pcall_error);
     frame.raw_set_field(-2, b"pcall");
-    // Our `next` wraps the original and supports protected tables. `pairs` returns the right one.
+    // Our `next` wraps the original and supports protected tables. `pairs` returns the wrapper for
+    // a protected table, and the original for any other.
     frame.push_globals();
     frame.raw_get_field(-1, b"next");
     frame.remove(-2);

@@ -140,7 +140,8 @@ impl Server {
     pub fn apply_cluster_role(&self, log: &mut PendingWrites) {
         let Some(cluster) = &self.cluster else { return };
         if self.promotion_blocker().is_some() {
-            // The election may have been won just before the blocker appeared.
+            // The election may have been won just before this replica became ineligible for
+            // promotion.
             cluster.with_deferred_save(|cluster, _| cluster.cancel_promotion());
         }
         match cluster.with_deferred_save(|cluster, _| cluster.role()) {
@@ -236,7 +237,7 @@ fn settings(config: &Config) -> ClusterSettings {
     }
 }
 
-/// The server's side of the cluster bus.
+/// The server interface that the cluster bus calls.
 struct Host {
     server: Arc<Server>,
     watchdog: Watchdog,

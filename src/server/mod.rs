@@ -115,8 +115,9 @@ pub struct Server {
     /// Tracks memory usage.
     pub accounting: Arc<MemoryAccounting>,
     /// Tracks for how long `maxmemory` has been exceeded.
-    pub overrun: OverLimitTimer,
-    pub journal: Diagnostics,
+    pub over_limit_timer: OverLimitTimer,
+    /// Command logs, error counts, latency events, rates and peak memory.
+    pub diagnostics: Diagnostics,
     pub hot_keys: HotKeyTracker,
     pub clock: quanta::Clock,
     pub scripting: Scripting,
@@ -294,7 +295,7 @@ impl Server {
     /// Returns the memory not used for data: the startup baseline, clients, scripts, the log and
     /// excess buffer capacity.
     pub fn memory_overhead(&self) -> u64 {
-        self.journal.memory_at_start()
+        self.diagnostics.memory_at_start()
             + self.clients.memory_with_admin()
             + self.scripting.bytes()
             + self.oplog.heap_bytes()
@@ -305,15 +306,15 @@ impl Server {
     /// allows huge pages once the data set is large enough.
     pub fn sample_rates(&self) {
         let used = self.accounting.used();
-        self.journal.update_memory_peak(used);
-        if used > self.journal.memory_at_start() + huge_pages::ENABLE_THRESHOLD_BYTES {
+        self.diagnostics.update_memory_peak(used);
+        if used > self.diagnostics.memory_at_start() + huge_pages::ENABLE_THRESHOLD_BYTES {
             huge_pages::resume();
         }
-        self.journal.rates.sample(crate::sys::unix_us(), |measure| match measure {
+        self.diagnostics.rates.sample(crate::sys::unix_us(), |measure| match measure {
             RateMetric::Commands => self.total(|worker| worker.commands_processed.get()),
             RateMetric::InputBytes => self.total(|worker| worker.net_input_bytes.get()),
             RateMetric::OutputBytes => self.total(|worker| worker.net_output_bytes.get()),
-            RateMetric::Rounds => self.total(|worker| worker.loops.get()),
+            RateMetric::LoopIterations => self.total(|worker| worker.loops.get()),
             RateMetric::BusyMicros => {
                 self.clock.delta_as_nanos(0, self.total(|worker| worker.loop_ticks.get())) / 1000
             }
@@ -377,8 +378,8 @@ impl Server {
         self.replication.is_replica() && self.config.replica_read_only.get()
     }
 
-    /// Returns `true` if this replica must not serve data: `replica-serve-stale-data` is off, and
-    /// its link is down or its AOF is failing.
+    /// Returns `true` if this replica must not serve data: its link is down or its AOF is failing,
+    /// and either `replica-serve-stale-data` is off or it has applied only part of a transaction.
     pub fn is_stale(&self) -> bool {
         self.replication.is_replica()
             && (!self.replication.is_link_up()

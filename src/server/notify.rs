@@ -24,10 +24,10 @@ impl Server {
                 Event::Invalidate(stale) => {
                     self.trackers
                         .invalidate_for_readers(&stale, self.push_batch(ClientClass::Normal));
-                    if let Some(author) = stale.writer_id
+                    if let Some(writer_id) = stale.writer_id
                         && self.store.tracking.has_bcast_clients()
                     {
-                        changed.insert(stale.key, author);
+                        changed.insert(stale.key, writer_id);
                     }
                 }
                 Event::InvalidateAll => {

@@ -129,8 +129,8 @@ pub fn run(
         next_wait_number: AtomicU64::new(0),
         lazy_free,
         accounting,
-        overrun: OverLimitTimer::default(),
-        journal: Diagnostics::default(),
+        over_limit_timer: OverLimitTimer::default(),
+        diagnostics: Diagnostics::default(),
         hot_keys: HotKeyTracker::new(threads),
         clock: quanta::Clock::new(),
         reservations: Reservations::default(),
@@ -167,7 +167,7 @@ pub fn run(
     let replication_thread = replication::start(server.clone())?;
     let admin = admin::start(server.clone())?;
     server.accounting.share(0).publish();
-    server.journal.record_startup_memory(server.accounting.used());
+    server.diagnostics.record_startup_memory(server.accounting.used());
     tracing::info!("Server initialized");
     let failure = Arc::new(OnceLock::new());
     let failed = failure.clone();

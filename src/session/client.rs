@@ -181,7 +181,7 @@ pub enum UnblockReason {
     OffsetReached,
     /// This server can no longer serve the client, for example because its keys have moved or the
     /// AOF was disabled.
-    Redirected(CommandError),
+    CannotServe(CommandError),
 }
 
 /// The state of a client in a blocking command.
@@ -214,9 +214,9 @@ impl BlockedState {
     }
 
     /// Returns the log condition that the client waits for, if it is in `WAIT` or `WAITAOF`.
-    pub fn log_goal(&self) -> Option<WaitTarget> {
+    pub fn wait_target(&self) -> Option<WaitTarget> {
         match self.on_timeout {
-            TimeoutReply::Progress(goal) => Some(goal),
+            TimeoutReply::Progress(target) => Some(target),
             _ => None,
         }
     }
@@ -256,17 +256,17 @@ pub struct Client {
     pub blocked: Option<Box<BlockedState>>,
     /// The shards that its transaction turned out to need before it was parked.
     pub retry_shards: Option<Box<ShardSet>>,
-    /// The number that identifies the last key lock its command waited for, and how many locks it
-    /// has waited for.
+    /// The sequence number of the last key lock that its command waited for, and the number of
+    /// successive locks that it has waited for.
     pub lock_waits: (u32, u8),
     /// Set while another thread works on its command.
     pub pending_reply: Option<PendingReply>,
     /// Number of commands that it has run.
     pub commands: u64,
-    /// What it has reported about itself as a replica. `feed_request` is its synchronization
-    /// request.
-    pub replica_hello: Option<Box<ReplicaHandshake>>,
-    pub feed_request: Option<Box<SyncRequest>>,
+    /// The `REPLCONF` options of a replica.
+    pub replica_handshake: Option<Box<ReplicaHandshake>>,
+    /// The `SYNC` or `PSYNC` request of a replica.
+    pub sync_request: Option<Box<SyncRequest>>,
     /// Set if the connection imports slots from another node, and so must leave the event loop.
     pub slot_import: Option<Arc<SlotMigration>>,
     /// The log offset after its last write.
@@ -299,8 +299,8 @@ impl Client {
             lock_waits: (0, 0),
             pending_reply: None,
             commands: 0,
-            replica_hello: None,
-            feed_request: None,
+            replica_handshake: None,
+            sync_request: None,
             slot_import: None,
             write_offset: 0,
         }

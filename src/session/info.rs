@@ -98,6 +98,7 @@ impl ClientFlags {
         Self(self.0 | other.0)
     }
 
+    /// Returns `true` if any of the flags in `other` is set.
     pub fn has(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }

@@ -171,7 +171,8 @@ impl<T> Shards<T> {
         usize::from(slot) & (self.shards.len() - 1)
     }
 
-    /// Returns an empty proof for shards that have no barrier, such as those of a scratch store.
+    /// Returns a `HeldLatches` that is always inside a batch, for shards that have no barrier, such
+    /// as those of a scratch store.
     pub fn held_without_barrier(&self) -> HeldLatches {
         HeldLatches { set: ShardSet::EMPTY, holds_all: self.is_single, is_in_batch: true }
     }

@@ -14,6 +14,7 @@
 //!
 //! With one worker, latches and the barrier cost one predictable branch.
 //!
+//! A *batch* is a period in which a worker may access shards; the barrier waits for it to end.
 //! Latches are granted only inside a batch ([`HeldLatches`]). A script that cannot latch another
 //! shard rolls back and retries (`dispatch::restartable`).
 //!

@@ -1,9 +1,11 @@
 //! Tracks the memory that the process uses, and how much of it counts towards `maxmemory`.
 //!
 //! The allocator counts the bytes that each thread has allocated and freed. Workers publish the
-//! difference, their *balance*, between commands, so a command's scratch memory is never visible. A
-//! balance can be negative if the thread frees memory that another thread allocated. The usage of
-//! all other threads is derived from the allocator's statistics. See `docs/internals/eviction.md`.
+//! difference, their *balance*, between commands, so memory that a command allocates and frees
+//! again is never visible. A balance can be negative if the thread frees memory that another thread
+//! allocated. A *scratch* thread runs one job whose allocations are all temporary. The usage of all
+//! other, *untracked* threads is derived from the allocator's statistics. See
+//! `docs/internals/eviction.md`.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -25,14 +27,14 @@ const READING_CACHE_MS: u64 = 100;
 /// The published balance of one thread. Only that thread writes it.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub struct ThreadShare {
+pub struct PublishedBalance {
     used: AtomicI64,
     /// `used` without temporary memory.
     counted: AtomicI64,
     counters: OnceLock<ThreadCounters>,
 }
 
-impl ThreadShare {
+impl PublishedBalance {
     /// Publishes the current balance of the calling thread.
     #[inline]
     pub fn publish(&self) {
@@ -59,7 +61,7 @@ impl ThreadShare {
 /// Process-wide memory accounting. See the module documentation.
 #[derive(Debug)]
 pub struct MemoryAccounting {
-    shares: Box<[ThreadShare]>,
+    shares: Box<[PublishedBalance]>,
     /// Bytes held by untracked threads.
     untracked: AtomicI64,
     scratch: Mutex<ScratchThreads>,
@@ -75,7 +77,8 @@ pub struct MemoryAccounting {
 #[derive(Debug, Default)]
 struct ScratchThreads {
     running: Vec<Arc<ScratchCounters>>,
-    /// The balances of finished threads. They count once their [`TemporaryMemory`] is dropped.
+    /// The balances of finished threads. They count towards `maxmemory` once their
+    /// [`TemporaryMemory`] is dropped.
     finished: i64,
 }
 
@@ -123,10 +126,10 @@ impl Drop for ScratchThread<'_> {
 }
 
 impl MemoryAccounting {
-    /// Creates the accounting for `threads` publishing threads. The calling thread has share 0.
+    /// Creates the accounting for `threads` publishing threads. The calling thread has index 0.
     pub fn new(threads: usize) -> Self {
         let this = Self {
-            shares: (0..threads).map(|_| ThreadShare::default()).collect(),
+            shares: (0..threads).map(|_| PublishedBalance::default()).collect(),
             untracked: AtomicI64::new(0),
             scratch: Mutex::default(),
             corrected_ms: AtomicU64::new(0),
@@ -152,9 +155,9 @@ impl MemoryAccounting {
         MemoryUsage { allocated: self.used(), ..reading.1 }
     }
 
-    /// Returns the share of a publishing thread.
+    /// Returns the published balance of a thread.
     #[inline]
-    pub fn share(&self, thread: usize) -> &ThreadShare {
+    pub fn share(&self, thread: usize) -> &PublishedBalance {
         &self.shares[thread]
     }
 
@@ -170,7 +173,8 @@ impl MemoryAccounting {
     #[inline]
     pub fn counted(&self) -> u64 {
         let shares: i64 = self.shares.iter().map(|it| it.counted.load(Ordering::Acquire)).sum();
-        let others = self.untracked.load(Ordering::Relaxed) - temporary::excluded_elsewhere();
+        let others =
+            self.untracked.load(Ordering::Relaxed) - temporary::excluded_by_other_threads();
         (shares + others).max(0) as u64
     }
 
@@ -197,15 +201,15 @@ impl MemoryAccounting {
             }
             ThreadRole::Publishing => {
                 let counters = ThreadCounters::current();
-                let is_own = |share: &&ThreadShare| share.counters.get() == Some(&counters);
-                self.shares.iter().filter(is_own).for_each(ThreadShare::publish);
+                let is_own = |share: &&PublishedBalance| share.counters.get() == Some(&counters);
+                self.shares.iter().filter(is_own).for_each(PublishedBalance::publish);
             }
             ThreadRole::Scratch => {}
         }
         result
     }
 
-    /// Updates the share of the untracked threads from the allocator's statistics.
+    /// Updates the usage of the untracked threads from the allocator's statistics.
     pub fn correct(&self) {
         self.correct_with(|| allocator::usage()[0]);
     }
@@ -221,7 +225,8 @@ impl MemoryAccounting {
     }
 
     /// Compares the allocator's total with the live counters of the tracked threads, not with what
-    /// they have published: otherwise the scratch memory of running commands would be counted.
+    /// they have published: otherwise the transient allocations of running commands would be
+    /// counted.
     fn correct_with(&self, read_allocated: impl FnOnce() -> u64) {
         let threads = self.scratch.lock();
         let releases = temporary::untracked_releases();
@@ -238,7 +243,8 @@ impl MemoryAccounting {
         let before = tracked();
         let (allocated, in_progress) = large_allocs::in_progress_during(read_allocated);
         let after = tracked();
-        // The threads keep running, so their balance at the time of the reading is only bounded.
+        // The threads keep running, so only a lower and an upper bound are known for their balance
+        // at the time of the reading.
         let rest = allocated as i64 - threads.finished - self.untracked.load(Ordering::Relaxed);
         let (min, max) = (before.0 - after.1, after.0 - before.1 + in_progress as i64);
         let drift = 0.max(rest - max).min(rest - min);
@@ -303,18 +309,18 @@ mod tests {
 
     #[test]
     fn time_over_maxmemory_is_counted_once() {
-        let overrun = OverLimitTimer::default();
-        overrun.update(true, 1000);
-        overrun.update(true, 1500);
-        assert_eq!((overrun.current_ms(2000), overrun.total_ms(2000)), (1000, 1000));
-        overrun.update(false, 2500);
-        overrun.update(false, 3000);
-        assert_eq!((overrun.current_ms(9000), overrun.total_ms(9000)), (0, 1500));
-        overrun.update(true, 9000);
-        overrun.reset();
-        assert_eq!((overrun.current_ms(9500), overrun.total_ms(9500)), (0, 0));
-        overrun.update(true, 9600);
-        assert_eq!((overrun.current_ms(9700), overrun.total_ms(9700)), (100, 100));
+        let timer = OverLimitTimer::default();
+        timer.update(true, 1000);
+        timer.update(true, 1500);
+        assert_eq!((timer.current_ms(2000), timer.total_ms(2000)), (1000, 1000));
+        timer.update(false, 2500);
+        timer.update(false, 3000);
+        assert_eq!((timer.current_ms(9000), timer.total_ms(9000)), (0, 1500));
+        timer.update(true, 9000);
+        timer.reset();
+        assert_eq!((timer.current_ms(9500), timer.total_ms(9500)), (0, 0));
+        timer.update(true, 9600);
+        assert_eq!((timer.current_ms(9700), timer.total_ms(9700)), (100, 100));
     }
 
     /// Regression test: keys were evicted for log chunks that the replication thread had already

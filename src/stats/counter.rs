@@ -144,6 +144,7 @@ worker_stats! {
     keyspace_hits,
     keyspace_misses,
     expired_keys,
+    /// Errors from replayed commands, such as those received from a primary.
     unexpected_error_replies,
     expired_fields,
     evicted_keys,
@@ -151,8 +152,8 @@ worker_stats! {
     errors,
     /// Event loop iterations.
     loops,
-    /// Ticks that the event loop spent working rather than waiting: the total, and the maximum of
-    /// one iteration.
+    /// Clock ticks that the event loop spent working rather than waiting: the total, and the
+    /// maximum of one iteration.
     loop_ticks,
     loop_ticks_max,
     /// Maximum number of commands in one iteration.
@@ -166,23 +167,26 @@ worker_stats! {
     task_ticks,
     task_ticks_max,
     /// Expiry cycles that stopped at their time limit.
-    expire_capped,
-    /// Estimated share, in parts per million, of keys with an expiry time (and of hashes with
-    /// expiring fields) that have expired but are not deleted yet. A moving average over recent
-    /// expiry cycles.
+    expire_time_cap_reached,
+    /// Estimated share, in parts per million, of keys with an expiry time that have expired but are
+    /// not deleted yet. A moving average over recent expiry cycles.
     stale_keys_ppm,
+    /// The same estimate for hashes with expiring fields.
     stale_hashes_ppm,
     reply_buffer_shrinks,
     reply_buffer_expands,
     /// Ticks spent executing commands.
     busy_ticks,
+    /// Socket reads.
     reads,
+    /// Socket writes.
     writes,
-    /// Windows that ended early because another worker held a latch.
+    /// Lock conflicts: a command, script or window of fast-path commands found a latch or key
+    /// unavailable.
     lock_contended,
-    /// Windows for which latches were acquired.
+    /// Windows executed. A window is a run of fast-path commands whose shards are latched together.
     lock_windows,
-    /// Connections parked for a latch or the barrier.
+    /// Times that a connection was parked to wait for a latch or the barrier.
     parked,
     barrier_acquisitions,
     /// Restartable transactions that were rolled back and retried after a lock conflict.

@@ -13,7 +13,7 @@ pub struct MemoryUsage {
     pub resident: u64,
     /// Bytes of virtual memory that the allocator retains for reuse.
     pub retained: u64,
-    /// Bytes in pages that the kernel may reclaim under memory pressure.
+    /// Bytes in pages that the kernel may reclaim under memory pressure. Not measured; always 0.
     pub muzzy: u64,
     /// Resident set size of the process, in bytes.
     pub rss: u64,

@@ -35,7 +35,8 @@ pub enum RateMetric {
     Commands,
     InputBytes,
     OutputBytes,
-    Rounds,
+    /// Event loop iterations.
+    LoopIterations,
     /// Microseconds that the event loops spent working.
     BusyMicros,
     /// Bytes received from a primary, and bytes sent to replicas.
@@ -55,7 +56,7 @@ impl Rates {
             RateMetric::Commands,
             RateMetric::InputBytes,
             RateMetric::OutputBytes,
-            RateMetric::Rounds,
+            RateMetric::LoopIterations,
             RateMetric::BusyMicros,
             RateMetric::ReplicationInputBytes,
             RateMetric::ReplicationOutputBytes,

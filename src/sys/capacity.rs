@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, Hash};
 
 use super::TemporaryMemory;
 
-/// Capacity that every buffer may retain. It is more than an ordinary round needs.
+/// Capacity that every buffer may retain. It is more than an ordinary event loop iteration needs.
 const RETAINED_BYTES: usize = 64 * 1024;
 
 /// A collection that keeps its capacity when it is cleared.

@@ -1,8 +1,8 @@
 //! Enables transparent huge pages once the dataset is large enough.
 //!
 //! The allocator always requests 2 MB pages, because random key lookups in small pages cause a TLB
-//! miss each. They would triple the memory of an empty server, so they are disabled for the process
-//! until [`resume`] is called.
+//! miss each. Huge pages would triple the memory of an empty server, so they are disabled for the
+//! process until [`resume`] is called.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -34,7 +34,8 @@ pub struct PendingFrees {
     ended: AtomicU64,
 }
 
-/// A point in the sequence of frees. Take it before reading the memory in use.
+/// A point in the sequence of frees. Take it before reading the memory usage, to detect frees that
+/// overlap the reading.
 #[derive(Debug, Clone, Copy)]
 pub struct FreeSequence(u64);
 

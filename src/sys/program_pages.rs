@@ -1,7 +1,7 @@
 //! Releases code pages that were needed only during startup.
 //!
 //! The kernel maps more pages of a file than a program touches, and keeps them mapped until memory
-//! is short. They would be half of the resident size of an empty server.
+//! is short. These pages would make up half of the resident size of an empty server.
 #![expect(unsafe_code, reason = "calls madvise on raw addresses")]
 
 use std::sync::Once;

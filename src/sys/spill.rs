@@ -10,8 +10,9 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-/// A segment is closed at this size, or at an eighth of the live data if that is more. Consumed
-/// data is thus freed in steps, and the number of open files grows only logarithmically.
+/// A new spill file (segment) is started when the current one reaches this size, or an eighth of
+/// the live data if that is more. Consumed data is thus freed in steps, and the number of open
+/// files grows only logarithmically.
 const SEGMENT_BYTES_MIN: u64 = 64 << 20;
 
 /// A directory for spill files, and the free space that they must leave in it.

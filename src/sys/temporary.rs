@@ -1,9 +1,9 @@
 //! Memory that is allocated but does not count towards `maxmemory`, because it is about to be
 //! freed.
 //!
-//! Each thread records how much of its own balance is temporary, and publishes the difference as
-//! one word (`stats::MemoryAccounting`). Other threads therefore never see an allocation without
-//! its exclusion. See `docs/internals/eviction.md`.
+//! Each thread records how much of its balance (bytes allocated minus bytes freed) is temporary,
+//! and publishes the rest in one atomic store (`stats::MemoryAccounting`). Other threads therefore
+//! never see an allocation without its exclusion. See `docs/internals/eviction.md`.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use super::allocator::thread_balance;
 /// How the allocations of a thread enter the accounting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ThreadRole {
-    /// Through the periodic correction against the allocator's statistics.
+    /// The thread's usage is derived periodically from the allocator's statistics.
     Untracked,
     /// The thread publishes its balance: a worker, or the lazy-free thread.
     Publishing,
@@ -27,8 +27,8 @@ thread_local! {
     static EXCLUDED: Cell<i64> = const { Cell::new(0) };
 }
 
-/// The exclusions made on threads that do not publish.
-static EXCLUDED_ELSEWHERE: AtomicI64 = AtomicI64::new(0);
+/// Bytes excluded by threads that do not publish their balance.
+static EXCLUDED_BY_OTHER_THREADS: AtomicI64 = AtomicI64::new(0);
 
 /// Number of times that an untracked thread has released temporary memory. The accounting sees the
 /// freed buffer only at its next correction.
@@ -100,7 +100,7 @@ pub fn exclude(bytes: i64) {
         if bytes < 0 && role() == ThreadRole::Untracked {
             UNTRACKED_RELEASES.fetch_add(1, Ordering::SeqCst);
         }
-        EXCLUDED_ELSEWHERE.fetch_add(bytes, Ordering::SeqCst);
+        EXCLUDED_BY_OTHER_THREADS.fetch_add(bytes, Ordering::SeqCst);
     }
 }
 
@@ -111,8 +111,8 @@ pub fn counted_balance() -> i64 {
 }
 
 #[inline]
-pub fn excluded_elsewhere() -> i64 {
-    EXCLUDED_ELSEWHERE.load(Ordering::SeqCst)
+pub fn excluded_by_other_threads() -> i64 {
+    EXCLUDED_BY_OTHER_THREADS.load(Ordering::SeqCst)
 }
 
 pub fn untracked_releases() -> u64 {
@@ -124,7 +124,7 @@ pub fn role() -> ThreadRole {
     ROLE.get()
 }
 
-/// Returns the previous role.
+/// Sets the role of the calling thread and returns the previous one.
 pub fn set_role(role: ThreadRole) -> ThreadRole {
     ROLE.replace(role)
 }

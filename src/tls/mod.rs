@@ -146,7 +146,7 @@ impl TlsContext {
         }
         let roots = Arc::new(roots);
         let verifier = Arc::new(CertVerifier::new(roots.clone(), &ca_certs, &provider));
-        verifier.warn_of_unsupported(
+        verifier.warn_unsupported_certs(
             client_pair.iter().chain([&server_pair]).flat_map(|pair| &pair.cert),
         );
         let identity = |pair: &Arc<CertifiedKey>| pair.cert.first().and_then(CertInfo::from_der);

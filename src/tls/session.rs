@@ -262,8 +262,9 @@ impl Session {
         })
     }
 
-    /// Encrypts and sends a prefix of `bytes`. Returns its length once the socket has accepted all
-    /// of the ciphertext. After `WouldBlock`, the caller must retry with the same leading bytes.
+    /// Encrypts and sends a prefix of `bytes`. Returns the length of that prefix once the socket
+    /// has accepted all of its ciphertext. After `WouldBlock`, the caller must retry with the same
+    /// leading bytes.
     pub fn send(&mut self, socket: &impl Transport, bytes: &[u8]) -> io::Result<usize> {
         self.check_not_poisoned()?;
         if self.has_unsent() {

@@ -107,10 +107,10 @@ impl CertVerifier {
         })
     }
 
-    /// Logs a warning for each CA with an unsupported key, and for each own certificate that
-    /// another Tsubame would reject. Clients with a different TLS library may still accept the
-    /// latter.
-    pub(super) fn warn_of_unsupported<'a>(
+    /// Logs a warning for each CA with an unsupported key, and for each of this server's
+    /// certificates that another Tsubame node would reject. Clients with a different TLS library
+    /// may still accept the latter.
+    pub(super) fn warn_unsupported_certs<'a>(
         &self,
         presented: impl Iterator<Item = &'a CertificateDer<'a>>,
     ) {

@@ -45,6 +45,7 @@ impl Default for HashLimits {
 pub enum Ttl {
     Clear,
     Keep,
+    /// Expires at this time, in Unix milliseconds.
     At(u64),
 }
 

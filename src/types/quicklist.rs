@@ -238,7 +238,8 @@ struct ListSnapshot {
     nodes_snapshot: DequeSnapshot<Node>,
 }
 
-/// Undo records carry too little information. See [`Quicklist::save_for_snapshot`].
+/// Ignores undo records, because a snapshot needs whole nodes. [`Quicklist::save_for_snapshot`]
+/// saves them before they change.
 impl ChangeObserver<UndoRecord> for ListSnapshot {
     fn on_change(&mut self, _: &UndoRecord) {}
 }

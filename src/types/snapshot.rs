@@ -6,8 +6,8 @@
 //! remembered so that the cursor skips it later. Each element is therefore copied exactly once, and
 //! no client waits for more than a few elements.
 //!
-//! All operations need exclusive access to the value. Either its latch is held, or the sink has
-//! taken ownership of it.
+//! All operations need exclusive access to the value. Either the latch of its shard is held, or the
+//! sink has taken ownership of it.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -7,40 +7,39 @@
 //!
 //! An incremental snapshot of the value observes changes through the same records.
 //!
-//! A value that is neither recording nor in a snapshot pays one word, and one check of it per
-//! change.
+//! A value that is neither recording nor in a snapshot pays only for one null pointer and one
+//! branch per change.
 
 use std::fmt;
 use std::iter::Rev;
 use std::vec;
 
-/// The undo records (`N`) of a value and the state (`S`) of its incremental snapshot. Both are
-/// optional.
-pub(super) struct UndoLog<N, S = ()>(Option<Box<UndoState<N, S>>>);
+/// The undo records of a value and the state (`S`) of its incremental snapshot. Both are optional.
+pub(super) struct UndoLog<R, S = ()>(Option<Box<UndoState<R, S>>>);
 
 /// Boxed, because almost no value needs it.
-struct UndoState<N, S> {
+struct UndoState<R, S> {
     /// `Some` while recording.
-    records: Option<Vec<N>>,
+    records: Option<Vec<R>>,
     /// `Some` during an incremental snapshot. See [`super::snapshot`].
     snapshot: Option<S>,
 }
 
 /// Observes each undo record when it is created.
-pub(super) trait ChangeObserver<N> {
-    fn on_change(&mut self, record: &N);
+pub(super) trait ChangeObserver<R> {
+    fn on_change(&mut self, record: &R);
 }
 
 /// An observer that does nothing.
-impl<N> ChangeObserver<N> for () {
-    fn on_change(&mut self, _: &N) {}
+impl<R> ChangeObserver<R> for () {
+    fn on_change(&mut self, _: &R) {}
 }
 
-impl<N, S: ChangeObserver<N>> UndoState<N, S> {
+impl<R, S: ChangeObserver<R>> UndoState<R, S> {
     /// Kept out of line, so that it adds no register pressure to callers that are not recording.
     #[cold]
     #[inline(never)]
-    fn push(&mut self, record: impl FnOnce() -> N) {
+    fn push(&mut self, record: impl FnOnce() -> R) {
         let record = record();
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.on_change(&record);
@@ -51,28 +50,28 @@ impl<N, S: ChangeObserver<N>> UndoState<N, S> {
     }
 }
 
-impl<N, S> Default for UndoLog<N, S> {
+impl<R, S> Default for UndoLog<R, S> {
     fn default() -> Self {
         Self(None)
     }
 }
 
 /// A clone inherits neither the undo records nor the snapshot.
-impl<N, S> Clone for UndoLog<N, S> {
+impl<R, S> Clone for UndoLog<R, S> {
     fn clone(&self) -> Self {
         Self(None)
     }
 }
 
-impl<N, S> fmt::Debug for UndoLog<N, S> {
+impl<R, S> fmt::Debug for UndoLog<R, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let records = self.0.as_ref().and_then(|state| state.records.as_ref());
         write!(f, "UndoLog({:?})", records.map(Vec::len))
     }
 }
 
-impl<N, S: ChangeObserver<N>> UndoLog<N, S> {
-    fn state_mut(&mut self) -> &mut UndoState<N, S> {
+impl<R, S: ChangeObserver<R>> UndoLog<R, S> {
+    fn state_mut(&mut self) -> &mut UndoState<R, S> {
         self.0.get_or_insert_with(|| Box::new(UndoState { records: None, snapshot: None }))
     }
 
@@ -93,7 +92,7 @@ impl<N, S: ChangeObserver<N>> UndoLog<N, S> {
 
     /// Logs the inverse of a change. Calls the closure only if the log is active.
     #[inline]
-    pub(super) fn record(&mut self, record: impl FnOnce() -> N) {
+    pub(super) fn record(&mut self, record: impl FnOnce() -> R) {
         if let Some(state) = &mut self.0 {
             state.push(record);
         }
@@ -105,7 +104,7 @@ impl<N, S: ChangeObserver<N>> UndoLog<N, S> {
     }
 
     /// Stops recording and returns the records, newest first.
-    pub(super) fn take_records(&mut self) -> Rev<vec::IntoIter<N>> {
+    pub(super) fn take_records(&mut self) -> Rev<vec::IntoIter<R>> {
         let records = self.0.as_mut().and_then(|state| state.records.take());
         self.free_if_unused();
         records.unwrap_or_default().into_iter().rev()

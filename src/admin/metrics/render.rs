@@ -357,7 +357,7 @@ fn write_commands(page: &mut Exposition, server: &Server) {
 
 /// Writes the latest sample of each latency monitor event.
 fn write_latency_events(page: &mut Exposition, server: &Server) {
-    let events = server.journal.events.list();
+    let events = server.diagnostics.events.list();
     let events = || {
         let newest = events.iter().map(|(name, series)| (*name, series.samples.back()));
         newest.filter_map(|(name, sample)| Some((name, sample?)))
@@ -376,7 +376,7 @@ fn write_latency_events(page: &mut Exposition, server: &Server) {
 
 /// Writes the metrics of `SLOWLOG` and `COMMANDLOG`.
 fn write_command_logs(page: &mut Exposition, server: &Server) {
-    let logs = &server.journal.commands;
+    let logs = &server.diagnostics.commands;
     let newest = logs.newest(CommandLogKind::Slow, 1).pop();
     let (id, micros) = newest.map_or((0, 0), |entry| (entry.id, entry.value));
     for (metric, kind) in [

@@ -123,7 +123,8 @@ pub(super) async fn respond(
     let nonces = [read_array(stream).await?, send_hello(stream).await?];
     let mut outgoing = Direction::new(Role::Responder, nonces);
     let mut incoming = Direction::new(Role::Initiator, nonces);
-    // The initiator proves itself first: a port scan must not yield a tag to guess secrets against.
+    // The initiator authenticates first, so that an unauthenticated peer cannot obtain a tag for an
+    // offline attack on the secret.
     incoming.open(policy, Record::read(stream, 0).await?)?;
     stream.write_all(&outgoing.seal(policy, &[])).await?;
     Ok(Session { outgoing, incoming })

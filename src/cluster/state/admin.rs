@@ -311,8 +311,8 @@ impl Cluster {
         is_current
     }
 
-    /// Drops the handoffs of slots that have moved on, given that our primary claims `slots` at
-    /// replication offset `offset`.
+    /// Drops the handoffs of slots that have since moved to another shard, given that our primary
+    /// claims `slots` at replication offset `offset`.
     pub(super) fn prune_handoffs(&mut self, offset: u64, slots: &SlotSet) {
         self.handoffs.retain(|slot, handoff| {
             handoff.offset.is_none_or(|handoff_offset| offset < handoff_offset)

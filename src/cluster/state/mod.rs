@@ -114,7 +114,7 @@ struct DeferredActions {
 #[derive(Debug, Clone, Copy)]
 struct SlotHandoff {
     source: NodeKey,
-    /// Until when the source waits for the new owner to claim the slot.
+    /// The time until which the source waits for the new owner to claim the slot.
     deadline: Millis,
     /// On a replica, the offset at which the primary logged the handoff. The record may arrive
     /// late, after the slot has moved again.
@@ -173,7 +173,7 @@ pub struct Cluster {
     is_primary_serving: bool,
     /// Our primary has restarted and is waiting to learn whether a replica has more data.
     is_primary_recovering: bool,
-    /// The server holds keys of this shard, however old.
+    /// The server holds keys of this shard, even if they are stale.
     has_shard_data: bool,
     /// The config epoch with which this node claims its primary's slots once the server is
     /// promoted.

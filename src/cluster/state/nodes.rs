@@ -38,7 +38,7 @@ impl Cluster {
         self.delete_all_slots_of(key);
         self.importing.retain(|_, source| *source != key);
         self.migrating.retain(|_, target| *target != key);
-        self.handoffs.retain(|_, promise| promise.source != key);
+        self.handoffs.retain(|_, handoff| handoff.source != key);
         for node in self.nodes.values_mut() {
             node.reports.retain(|report| report.from != key);
         }
@@ -208,9 +208,9 @@ impl Cluster {
         self.drop_expired_blacklist();
         let id = self.node(key).id;
         self.blacklist.insert(id, self.now_seconds().saturating_add(ttl));
-        let was_cut_off = self.is_isolated();
+        let was_isolated = self.is_isolated();
         self.delete_node(key);
-        self.recheck_isolation_after_forget(was_cut_off);
+        self.recheck_isolation_after_forget(was_isolated);
         self.request_state_update();
         self.request_save(false);
     }

@@ -233,7 +233,8 @@ impl Cluster {
                 // Data of unknown age, from our own files for example, is better than none.
                 self.former_primary_contact = Some(self.now);
             }
-            // The same comparison as on the primary, so that it never waits in vain.
+            // The same comparison as on the primary, so that the primary never waits for a failover
+            // that this replica does not start.
             if offset < self.data_offset() {
                 self.mark_primary_behind();
             } else {
@@ -250,7 +251,8 @@ impl Cluster {
         }
     }
 
-    /// Data that is too old for a failover must not replace what the primary serves by now.
+    /// Returns `true` if this replica's data is too old for a failover and the primary is serving
+    /// clients again. Such data must not replace the primary's.
     fn is_data_obsolete(&self) -> bool {
         self.is_primary_serving && !self.is_primary_recovering && self.is_data_too_old()
     }

@@ -113,28 +113,28 @@ fn keyslot(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn count_keys_in_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    cluster(flow.server)?;
+fn count_keys_in_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    cluster(cx.server)?;
     let slot = u16::try_from(int_arg(args, 2)?).ok().filter(|slot| *slot < SLOTS);
     let slot = slot.ok_or(CommandError::err("Invalid slot"))?;
-    let shard = flow.server.store.shards.of_slot(slot);
-    let count = flow.with_shard(shard, |ks| match ks.store.pending_deletion.contains(slot) {
+    let shard = cx.server.store.shards.of_slot(slot);
+    let count = cx.with_shard(shard, |ks| match ks.store.pending_deletion.contains(slot) {
         true => 0,
         false => slot_len(ks, ks.db, slot),
     })?;
-    flow.reply.len_int(count);
+    cx.reply.len_int(count);
     Ok(())
 }
 
-fn get_keys_in_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    cluster(flow.server)?;
+fn get_keys_in_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    cluster(cx.server)?;
     let (slot, max_keys) = (int_arg(args, 2)?, int_arg(args, 3)?);
     let slot = u16::try_from(slot).ok().filter(|slot| *slot < SLOTS);
     let (Some(slot), Ok(max_keys)) = (slot, usize::try_from(max_keys)) else {
         return Err(CommandError::err("Invalid slot or number of keys"));
     };
-    let shard = flow.server.store.shards.of_slot(slot);
-    let keys: Vec<Vec<u8>> = flow.with_shard(shard, |ks| {
+    let shard = cx.server.store.shards.of_slot(slot);
+    let keys: Vec<Vec<u8>> = cx.with_shard(shard, |ks| {
         let table = ks.shard(shard).db(ks.db).slot_table(slot);
         let table = table.filter(|_| !ks.store.pending_deletion.contains(slot));
         table
@@ -144,13 +144,13 @@ fn get_keys_in_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             .map(|entry| entry.key().to_vec())
             .collect()
     })?;
-    flow.reply.array(keys.len());
-    keys.iter().for_each(|key| flow.reply.bulk(key));
+    cx.reply.array(keys.len());
+    keys.iter().for_each(|key| cx.reply.bulk(key));
     Ok(())
 }
 
-fn flush_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    cluster(flow.server)?;
+fn flush_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    cluster(cx.server)?;
     let slot = slot_arg(args, 2)?;
     // Large values are always freed in the background, so ASYNC and SYNC are equivalent.
     match args.get(3) {
@@ -159,10 +159,10 @@ fn flush_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         Some(_) if args.is(3, "async") || args.is(3, "sync") => {}
         Some(_) => return Err(CommandError::Syntax),
     }
-    let shard = flow.server.store.shards.of_slot(slot);
+    let shard = cx.server.store.shards.of_slot(slot);
     // Take the barrier: an offloaded command would otherwise reattach its entries of this slot.
-    let server = flow.server;
-    flow.with_barrier(|ks| {
+    let server = cx.server;
+    cx.with_barrier(|ks| {
         server.migration.slots.record_slot_flush(|flushed| flushed == slot);
         for db in 0..ks.store.databases() {
             let Some(table) = ks.shard(shard).db(db).slot_table(slot) else { continue };
@@ -173,7 +173,7 @@ fn flush_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             }
         }
     })?;
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }
 
@@ -184,8 +184,8 @@ enum SlotStatsFilter {
     OrderBy { metric: Metric, limit: usize, descending: bool },
 }
 
-fn slot_stats(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    let server = flow.server;
+fn slot_stats(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let server = cx.server;
     let cluster = cluster(server)?;
     let is_enabled = server.config.cluster_slot_stats_enabled.get();
     let filter = parse_slot_stats(args, is_enabled)?;
@@ -201,14 +201,14 @@ fn slot_stats(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     for slot in &slots {
         shards.insert(server.store.shards.of_slot(*slot));
     }
-    let mut results: Vec<(u16, SlotUsage)> = flow.with_shards(&shards, |ks| {
+    let mut results: Vec<(u16, SlotUsage)> = cx.with_shards(&shards, |ks| {
         slots.iter().map(|slot| (*slot, slot_usage(server, ks, *slot))).collect()
     })?;
     if let SlotStatsFilter::OrderBy { metric, limit, descending } = filter {
         sort_by_metric(&mut results, metric, descending);
         results.truncate(limit);
     }
-    let reply = &mut flow.reply;
+    let reply = &mut cx.reply;
     reply.array(results.len());
     for (slot, usage) in results {
         reply.array(2);

@@ -212,7 +212,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Deletes all data. A replica that leaves its shard must not keep its primary's keys.
+/// Deletes all data. A replica that leaves its cluster shard must not keep its primary's keys.
 fn flush_all_databases(cx: &mut Cx<'_>) {
     (0..cx.server.store.databases()).for_each(|db| cx.ks.flush(db, false));
 }
@@ -241,7 +241,8 @@ fn replicate(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let cluster = cluster(cx.server)?;
     // A primary that is shutting down names its successor in the replication stream, which all
-    // replicas receive. The command is ignored if it is replayed from a file.
+    // replicas receive. The other replicas ignore the command, and so does a server that replays it
+    // from a file.
     let is_replicated = cx.client.flags.has(ClientFlags::REPLAY);
     let names_replica = args.len() == 5 && args.is(3, "replicaid") && is_replicated;
     let is_loading = || cx.server.persistence.is_rejecting(RejectReason::Loading);

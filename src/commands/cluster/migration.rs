@@ -236,7 +236,8 @@ fn migrate_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 /// Tracks an import of our primary, as reported in the replication stream by Valkey or Redis. A
-/// primary tracks the imports in its own AOF, to end those that a restart has interrupted.
+/// primary also tracks the imports that it replays from its own AOF, so that it can end those that
+/// a restart interrupted.
 fn apply_logged_import(cx: &mut Cx<'_>, args: &Args<'_>) -> Option<()> {
     let server = cx.server;
     let cluster = server.cluster.as_ref().filter(|_| server.tracks_imports())?;
@@ -286,7 +287,8 @@ fn start_import(
         return;
     }
     let map = cluster.map();
-    // An AOF rewrite gives the name of the job in place of the source, which owns the slots.
+    // A rewritten AOF has the job's name in the source field. In that case, use the current owner
+    // of the slots as the source.
     let owner = ranges.first().and_then(|(first, _)| map.owner(*first)).filter(|_| source == name);
     let new = SlotMigration::on_primary(name, ranges, (*owner.unwrap_or(&source), *map.my_id()));
     let slots: SlotSet = new.slots().collect();

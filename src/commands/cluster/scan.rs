@@ -5,8 +5,8 @@
 //! only in a process with the same hash seed, which the fingerprint identifies. Other processes
 //! restart at the beginning of the slot.
 //!
-//! A call scans at most the consecutive slots that this shard owns. The returned cursor then points
-//! to the next slot, which belongs to another shard.
+//! A call scans at most the consecutive slots that this node or its primary owns. The returned
+//! cursor then points to the next slot, which another primary owns.
 
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -127,8 +127,8 @@ fn slot_tags() -> &'static [String] {
     })
 }
 
-fn clusterscan(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    let cluster = cluster(flow.server)?;
+fn clusterscan(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let cluster = cluster(cx.server)?;
     let mut only_slot = None;
     let options = ScanOptions::parse_with(args, 2, |index| {
         if !args.is(index, "slot") || index + 1 >= args.len() {
@@ -152,11 +152,11 @@ fn clusterscan(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let only_slot = only_slot.or(match_slot);
     let current_slot = start.map_or(0, |scan_cursor| scan_cursor.slot);
     if is_contradictory || only_slot.is_some_and(|slot| slot < current_slot) {
-        return reply_with_keys(flow, None, &[]);
+        return reply_with_keys(cx, None, &[]);
     }
     let first = only_slot.unwrap_or(current_slot);
     let Some(scan_cursor) = start.filter(|scan_cursor| scan_cursor.slot == first) else {
-        return reply_with_keys(flow, Some(ScanCursor::start_of(first)), &[]);
+        return reply_with_keys(cx, Some(ScanCursor::start_of(first)), &[]);
     };
     // The exclusive end of the slots to scan.
     let end = match only_slot {
@@ -171,33 +171,29 @@ fn clusterscan(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     };
     let mut keys = Vec::new();
     let (slot, position) = scan_tables(
-        flow,
+        cx,
         usize::from(first)..usize::from(end),
         scan_cursor.position,
         &options,
         &mut keys,
     )?;
-    let slot =
-        if position == 0 { first_nonempty_slot(flow, slot..usize::from(end))? } else { slot };
+    let slot = if position == 0 { first_nonempty_slot(cx, slot..usize::from(end))? } else { slot };
     let next = if slot < usize::from(end) {
         Some(ScanCursor { slot: slot as u16, position, is_portable: false })
     } else {
         let has_more = only_slot.is_none() && end < SLOTS;
         has_more.then_some(ScanCursor::start_of(end))
     };
-    reply_with_keys(flow, next, &keys)
+    reply_with_keys(cx, next, &keys)
 }
 
 /// Returns the first slot in `slots` that has keys, or `slots.end` if there is none.
-fn first_nonempty_slot(
-    flow: &mut ManualCx<'_>,
-    slots: Range<usize>,
-) -> Result<usize, CommandError> {
+fn first_nonempty_slot(cx: &mut ManualCx<'_>, slots: Range<usize>) -> Result<usize, CommandError> {
     let end = slots.end;
     for slot in slots {
         let slot = slot as u16;
-        let shard = flow.server.store.shards.of_slot(slot);
-        if flow.with_shard(shard, |ks| slot_len(ks, ks.db, slot))? > 0 {
+        let shard = cx.server.store.shards.of_slot(slot);
+        if cx.with_shard(shard, |ks| slot_len(ks, ks.db, slot))? > 0 {
             return Ok(slot.into());
         }
     }
@@ -205,12 +201,12 @@ fn first_nonempty_slot(
 }
 
 fn reply_with_keys(
-    flow: &mut ManualCx<'_>,
+    cx: &mut ManualCx<'_>,
     next: Option<ScanCursor>,
     keys: &[Vec<u8>],
 ) -> CommandResult {
     let cursor = next.map_or_else(|| "0".to_owned(), ScanCursor::encode);
-    let reply = &mut flow.reply;
+    let reply = &mut cx.reply;
     reply.array(2);
     reply.bulk_str(&cursor);
     reply.array(keys.len());

@@ -200,9 +200,9 @@ fn flush_slots(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 /// CLUSTER SETSLOT. Runs under the barrier, so that no key is added between counting the keys and
 /// assigning the slot.
-fn set_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    let cluster = cluster(flow.server)?;
-    if !flow.is_replay && cluster.with(|cluster, _| cluster.myself().is_replica()) {
+fn set_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+    let cluster = cluster(cx.server)?;
+    if !cx.is_replay && cluster.with(|cluster, _| cluster.myself().is_replica()) {
         return Err(AdminError::SetSlotOnReplica.into());
     }
     let slot = slot_arg(args, 2)?;
@@ -218,8 +218,8 @@ fn set_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         }
     };
     let timeout_ms = timeout_ms_arg(args, options_start)?;
-    let server = flow.server;
-    if flow.is_replay {
+    let server = cx.server;
+    if cx.is_replay {
         if server.replication.is_replica() && !server.persistence.is_replaying() {
             let offset = server.oplog.end();
             cluster.with_deferred_save(|cluster, _| {
@@ -239,9 +239,9 @@ fn set_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         }
         () => {}
     }
-    let is_replicated = replicate_first(flow, args, (slot, action), timeout_ms)?;
+    let is_replicated = replicate_first(cx, args, (slot, action), timeout_ms)?;
     // Wait for offloaded commands: they would reattach entries to a slot that we no longer own.
-    flow.with_barrier(|ks| {
+    cx.with_barrier(|ks| {
         let keys = keys_in_slot(ks, slot);
         let result = cluster.with(|cluster, _| cluster.set_slot(slot, action, keys));
         delete_stale_keys(server, ks, slot);
@@ -251,7 +251,7 @@ fn set_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         }
         result
     })??;
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }
 
@@ -259,13 +259,13 @@ fn set_slot(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
 /// continue the migration if this node fails. Returns `false` if there are no replicas or the
 /// client cannot block.
 fn replicate_first(
-    flow: &mut ManualCx<'_>,
+    cx: &mut ManualCx<'_>,
     args: &Args<'_>,
     (slot, action): (u16, SetSlot<'_>),
     timeout_ms: u64,
 ) -> Result<bool, CommandError> {
-    let (server, worker) = (flow.server, flow.worker);
-    let has_started = match &flow.pending_reply {
+    let (server, worker) = (cx.server, cx.worker);
+    let has_started = match &cx.pending_reply {
         None => return Ok(false),
         Some(pending_reply) => pending_reply.is_some(),
     };
@@ -275,7 +275,7 @@ fn replicate_first(
     }
     if !has_started {
         let cluster = cluster(server)?;
-        flow.with_barrier(|ks| {
+        cx.with_barrier(|ks| {
             let keys = keys_in_slot(ks, slot);
             cluster.with(|cluster, _| cluster.check_set_slot(slot, action, keys))?;
             ks.effects.log.push(ks.db, args.iter());
@@ -283,18 +283,18 @@ fn replicate_first(
             Ok::<(), CommandError>(())
         })??;
     }
-    let pending_reply = flow.pending_reply.as_deref_mut().expect("checked above");
+    let pending_reply = cx.pending_reply.as_deref_mut().expect("checked above");
     PendingReply::start_or_poll(pending_reply, worker, |completion| {
-        let goal =
+        let target =
             WaitTarget { offset: server.oplog.end(), replicas: replicas as u64, local: None };
-        server.replication.wait_for_replicas(goal, Duration::from_millis(timeout_ms), completion);
+        server.replication.wait_for_replicas(target, Duration::from_millis(timeout_ms), completion);
         Ok(())
     })?;
     Ok(true)
 }
 
-/// Deletes keys that remain from when this node lost the slot, so that they do not reappear when it
-/// returns.
+/// Deletes keys that are still pending deletion from when this node lost the slot, so that they do
+/// not reappear if it regains the slot.
 fn delete_stale_keys(server: &Server, ks: &mut Keyspace<'_>, slot: u16) {
     if server.cluster.as_ref().is_some_and(|cluster| cluster.take_pending_deletion(slot)) {
         ks.drop_slot(slot);

@@ -19,7 +19,8 @@ struct CachedReply {
     /// The version of the cluster state, which covers slot ownership.
     version: u64,
     protocol: RespVersion,
-    /// The nodes in the reply. They are part of the key, because they can change within a version.
+    /// The nodes in the reply. They are part of the cache key, because they can change within a
+    /// version.
     shards: Vec<Vec<SlotNode>>,
     reply: SharedBytes,
 }
@@ -50,7 +51,7 @@ impl SlotsReplyCache {
 }
 
 fn encode(cluster: &Cluster, protocol: RespVersion, shards: &[Vec<SlotNode>]) -> Vec<u8> {
-    // Encode each shard once: there may be thousands of ranges but only a few shards.
+    // Encode each cluster shard once: there may be thousands of ranges but only a few shards.
     let encode = |nodes: &Vec<SlotNode>| {
         let mut bytes = Vec::new();
         nodes.iter().for_each(|node| write_node(&mut Reply::new(&mut bytes, protocol), node));

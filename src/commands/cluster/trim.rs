@@ -12,7 +12,7 @@ static TRIMSLOTS: CommandSpec = CommandSpec {
     name: "trimslots",
     summary: "Deletes the keys of slots that this node does not serve.",
     since: "8.4.0",
-    complexity: "O(N) where N is the total number of keys in all databases",
+    complexity: "O(N) for N keys on this node.",
     group: Group::Server,
     arity: Arity::AtLeast(5),
     flags: Flags::WRITE.or(Flags::ALL_DBS),
@@ -32,8 +32,8 @@ static TRIMSLOTS: CommandSpec = CommandSpec {
 pub(super) static COMMANDS: &[&CommandSpec] = &[&TRIMSLOTS];
 
 fn trim_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    // The replication stream and the AOF describe the past, so current ownership does not matter.
-    // A standalone server can also replicate a cluster node or load its AOF.
+    // A replayed command was validated when it first ran, so skip the ownership check. A standalone
+    // server can also replicate a cluster node or load its AOF.
     let is_replay = cx.client.flags.has(ClientFlags::REPLAY);
     let map = if is_replay { None } else { Some(cluster(cx.server)?.map()) };
     let slots = parse_ranges(args)?;

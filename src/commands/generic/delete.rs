@@ -87,7 +87,7 @@ static TYPE: CommandSpec = CommandSpec {
 };
 
 fn del(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    // Where expired keys are retained instead of removed on access, DEL must still delete them.
+    // DEL must also delete expired keys that the expiry policy retains on access.
     let includes_expired = cx.ks.expiry_policy != ExpiryPolicy::Delete;
     let mut deleted = 0;
     for name in args.from(1).iter() {

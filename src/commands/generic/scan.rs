@@ -395,7 +395,8 @@ fn remove_expired(ks: &mut Keyspace<'_>, name: &[u8]) {
     ks.peek(&Key::new(name));
 }
 
-/// Returns the tables of the selected database in a shard, except those of hidden slots.
+/// Returns the tables of the selected database in a shard, except those of slots that are hidden
+/// from clients (importing or pending deletion).
 fn visible_tables<'a>(
     ks: &'a Keyspace<'_>,
     shard: usize,
@@ -405,7 +406,7 @@ fn visible_tables<'a>(
     tables.filter(move |(id, _)| !store.is_table_hidden(shard, *id)).map(|(_, table)| table)
 }
 
-/// Returns the visible tables of all shards. The caller must hold all shards.
+/// Returns the visible tables of all shards. The caller must have locked all shards.
 fn all_visible_tables<'a>(ks: &'a Keyspace<'_>) -> impl Iterator<Item = &'a Table<Entry>> {
     (0..ks.store.shards.count()).flat_map(move |shard| visible_tables(ks, shard))
 }

@@ -80,9 +80,9 @@ impl<'a> Expiry<'a> {
 }
 
 fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let fields_at = fields::find_keyword(args, 2)?;
-    let expiry = Expiry::parse(&args.first(fields_at).from(2))?;
-    let names = fields::parse_counted(args, fields_at, 1, fields::numfields_error())?;
+    let at = fields::find_keyword(args, 2)?;
+    let expiry = Expiry::parse(&args.first(at).from(2))?;
+    let names = fields::parse_counted(args, at, 1, fields::numfields_error())?;
     let (key, expiry_cutoff_ms) = (cx.ks.key(args.at(1)), cx.ks.expiry_cutoff_ms());
     // WRONGTYPE takes precedence over an invalid time.
     cx.ks.read::<Hash>(&key)?;
@@ -90,7 +90,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         Expiry::Time(format, time) => Some(format.parse_expiry_ms(cx, time)?),
         _ => None,
     };
-    let is_past = expires_at_ms.is_some_and(|fields_at| cx.ks.is_already_expired(fields_at));
+    let is_past = expires_at_ms.is_some_and(|at| cx.ks.is_already_expired(at));
     let is_logged = cx.ks.is_logged();
     let mut hash = cx.ks.write_no_touch::<Hash>(&key)?;
     cx.reply.array(names.len());
@@ -102,7 +102,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         let Some(hash) = hash.as_deref_mut() else { continue };
         let is_changed = match expires_at_ms {
             Some(_) if is_past => hash.remove(name, expiry_cutoff_ms),
-            Some(fields_at) => hash.set_expiry(name, Some(fields_at), expiry_cutoff_ms).is_some(),
+            Some(at) => hash.set_expiry(name, Some(at), expiry_cutoff_ms).is_some(),
             None if expiry == Expiry::Persist => {
                 matches!(hash.set_expiry(name, None, expiry_cutoff_ms), Some(Some(_)))
             }
@@ -118,8 +118,8 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
                 cx.ks.stats.expired_fields.add(changes.count as u64);
                 "hexpired"
             }
-            Some(fields_at) => {
-                cx.ks.record_field_expiry(&key, fields_at);
+            Some(at) => {
+                cx.ks.record_field_expiry(&key, at);
                 "hexpire"
             }
             None => "hpersist",
@@ -128,7 +128,7 @@ fn hgetex(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         cx.ks.propagate_as(|cmd| {
             let cmd = match expires_at_ms {
                 Some(_) if is_past => return cmd.arg("HDEL").arg(key.bytes).args(changed),
-                Some(fields_at) => cmd.arg("HPEXPIREAT").arg(key.bytes).number(fields_at),
+                Some(at) => cmd.arg("HPEXPIREAT").arg(key.bytes).number(at),
                 None => cmd.arg("HPERSIST").arg(key.bytes),
             };
             cmd.arg("FIELDS").number(changed.len()).args(changed)

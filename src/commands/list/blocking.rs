@@ -77,7 +77,7 @@ static BLPOP: CommandSpec = CommandSpec {
     acl: Acl::LIST,
     keys: &[KeySpec::range(1, -2, 1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
     args: &[Arg::key("key").multiple(), Arg::double("timeout")],
-    history: &[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")],
+    history: &[("6.0.0", "`timeout` may be fractional.")],
     run: Run::OnShard(blpop),
     ..CommandSpec::DEFAULT
 };
@@ -93,7 +93,7 @@ static BRPOP: CommandSpec = CommandSpec {
     acl: Acl::LIST,
     keys: &[KeySpec::range(1, -2, 1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
     args: &[Arg::key("key").multiple(), Arg::double("timeout")],
-    history: &[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")],
+    history: &[("6.0.0", "`timeout` may be fractional.")],
     run: Run::OnShard(brpop),
     ..CommandSpec::DEFAULT
 };
@@ -112,7 +112,7 @@ static BRPOPLPUSH: CommandSpec = CommandSpec {
         KeySpec::at(2).with(KeyFlags::RW.or(KeyFlags::INSERT)),
     ],
     args: &[Arg::key("source"), Arg::key("destination").key_spec(1), Arg::double("timeout")],
-    history: &[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")],
+    history: &[("6.0.0", "`timeout` may be fractional.")],
     run: Run::OnShard(brpoplpush),
     ..CommandSpec::DEFAULT
 };

@@ -39,7 +39,7 @@ static LMOVEM: CommandSpec = CommandSpec {
     name: "lmovem",
     summary: "Moves multiple elements from one list to another and returns them.",
     since: "8.10.0",
-    complexity: "O(N) where N is the number of elements moved.",
+    complexity: "O(N) for N moved elements.",
     group: Group::List,
     arity: Arity::AtLeast(5),
     flags: Flags::WRITE.or(Flags::DENYOOM),
@@ -54,7 +54,7 @@ static BLMOVEM: CommandSpec = CommandSpec {
     name: "blmovem",
     summary: "Moves multiple elements from one list to another, blocking until enough are available.",
     since: "8.10.0",
-    complexity: "O(N) where N is the number of elements moved.",
+    complexity: "O(N) for N moved elements.",
     group: Group::List,
     arity: Arity::AtLeast(6),
     flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::BLOCKING),
@@ -186,7 +186,7 @@ fn propagate(
             });
         }
     } else if is_unchanged {
-        // The whole list was moved onto itself, so there is nothing to propagate.
+        // The whole list was moved onto itself in order, so there is nothing to propagate.
         cx.ks.prevent_propagation();
     } else {
         let (pop, push) = (

@@ -40,7 +40,7 @@ static LPOP: CommandSpec = CommandSpec {
     acl: Acl::LIST,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::integer("count").optional().since("6.2.0")],
-    history: &[("6.2.0", "Added the `count` argument.")],
+    history: &[("6.2.0", "Accepts a `count` argument.")],
     run: Run::OnShard(lpop),
     ..CommandSpec::DEFAULT
 };
@@ -56,7 +56,7 @@ static RPOP: CommandSpec = CommandSpec {
     acl: Acl::LIST,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::integer("count").optional().since("6.2.0")],
-    history: &[("6.2.0", "Added the `count` argument.")],
+    history: &[("6.2.0", "Accepts a `count` argument.")],
     run: Run::OnShard(rpop),
     ..CommandSpec::DEFAULT
 };

@@ -44,7 +44,7 @@ static LPUSH: CommandSpec = CommandSpec {
     acl: Acl::LIST,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::INSERT))],
     args: &[Arg::key("key"), Arg::string("element").multiple()],
-    history: &[("2.4.0", "Accepts multiple `element` arguments.")],
+    history: &[("2.4.0", "Several elements can be pushed at once.")],
     run: Run::OnShard(lpush),
     ..CommandSpec::DEFAULT
 };
@@ -60,7 +60,7 @@ static LPUSHX: CommandSpec = CommandSpec {
     acl: Acl::LIST,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::INSERT))],
     args: &[Arg::key("key"), Arg::string("element").multiple()],
-    history: &[("4.0.0", "Accepts multiple `element` arguments.")],
+    history: &[("4.0.0", "Several elements can be pushed at once.")],
     run: Run::OnShard(lpushx),
     ..CommandSpec::DEFAULT
 };
@@ -91,7 +91,7 @@ static RPUSH: CommandSpec = CommandSpec {
     acl: Acl::LIST,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::INSERT))],
     args: &[Arg::key("key"), Arg::string("element").multiple()],
-    history: &[("2.4.0", "Accepts multiple `element` arguments.")],
+    history: &[("2.4.0", "Several elements can be pushed at once.")],
     run: Run::OnShard(rpush),
     ..CommandSpec::DEFAULT
 };
@@ -107,7 +107,7 @@ static RPUSHX: CommandSpec = CommandSpec {
     acl: Acl::LIST,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::INSERT))],
     args: &[Arg::key("key"), Arg::string("element").multiple()],
-    history: &[("4.0.0", "Accepts multiple `element` arguments.")],
+    history: &[("4.0.0", "Several elements can be pushed at once.")],
     run: Run::OnShard(rpushx),
     ..CommandSpec::DEFAULT
 };

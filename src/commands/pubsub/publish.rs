@@ -182,11 +182,11 @@ fn pubsub_shardchannels(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     reply_with_channels(cx, args, ChannelKind::Shard)
 }
 
-fn reply_with_channels(cx: &mut Cx<'_>, args: &Args<'_>, space: ChannelKind) -> CommandResult {
+fn reply_with_channels(cx: &mut Cx<'_>, args: &Args<'_>, kind: ChannelKind) -> CommandResult {
     if args.len() > 3 {
         return Err(CommandError::subcommand_syntax(args));
     }
-    let channels = cx.server.pubsub.names(space, args.get(2));
+    let channels = cx.server.pubsub.names(kind, args.get(2));
     cx.reply.array(channels.len());
     for name in channels {
         cx.reply.bulk(&name);
@@ -210,12 +210,12 @@ fn pubsub_shardnumsub(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn reply_with_subscriber_counts(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    space: ChannelKind,
+    kind: ChannelKind,
 ) -> CommandResult {
     cx.reply.array((args.len() - 2) * 2);
     for name in args.from(2).iter() {
         cx.reply.bulk(name);
-        cx.reply.len_int(cx.server.pubsub.subscriber_count(space, name));
+        cx.reply.len_int(cx.server.pubsub.subscriber_count(kind, name));
     }
     Ok(())
 }

@@ -105,8 +105,8 @@ static SUNSUBSCRIBE: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-fn subscription_count(subscriptions: &Subscriptions, space: ChannelKind) -> usize {
-    if space == ChannelKind::Shard {
+fn subscription_count(subscriptions: &Subscriptions, kind: ChannelKind) -> usize {
+    if kind == ChannelKind::Shard {
         subscriptions.shard_channels.len()
     } else {
         subscriptions.count()
@@ -133,7 +133,7 @@ fn ssubscribe(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn add_subscriptions(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    space: ChannelKind,
+    kind: ChannelKind,
     reply_kind: &str,
 ) -> CommandResult {
     // In RESP2, messages would be indistinguishable from the replies of an EXEC or script.
@@ -145,33 +145,33 @@ fn add_subscriptions(
     for name in args.from(1).iter() {
         let info = cx.client.info.clone();
         let subscriptions = cx.client.subscriptions();
-        if subscriptions.insert(space, name) {
-            cx.server.pubsub.add(space, name, &info);
+        if subscriptions.insert(kind, name) {
+            cx.server.pubsub.add(kind, name, &info);
         }
-        let total = subscription_count(subscriptions, space);
+        let total = subscription_count(subscriptions, kind);
         cx.reply.push(3);
         cx.reply.bulk_str(reply_kind);
         cx.reply.bulk(name);
         cx.reply.len_int(total);
     }
     cx.client.update_subscription_state();
-    if space == ChannelKind::Shard {
+    if kind == ChannelKind::Shard {
         unsubscribe_moved_slots(cx, args);
     }
     if !cx.client.is_unrestricted() {
-        recheck_channel_permissions(cx.client, args, space);
+        recheck_channel_permissions(cx.client, args, kind);
     }
     Ok(())
 }
 
 /// Checks channel permissions again after subscribing, and closes the client if they are gone.
 ///
-/// An ACL change that revokes channels closes their subscribers, but it can miss a client that
+/// An ACL change that revokes channels disconnects their subscribers, but it can miss a client that
 /// subscribed concurrently, after its first permission check.
-fn recheck_channel_permissions(client: &mut Client, args: &Args<'_>, space: ChannelKind) {
+fn recheck_channel_permissions(client: &mut Client, args: &Args<'_>, kind: ChannelKind) {
     let Some(account) = &client.user else { return };
     let user = account.user();
-    if !args.from(1).iter().all(|name| user.allows_channel(name, space == ChannelKind::Pattern)) {
+    if !args.from(1).iter().all(|name| user.allows_channel(name, kind == ChannelKind::Pattern)) {
         client.set_flag(ClientFlags::CLOSE_ASAP, true);
     }
 }
@@ -185,7 +185,8 @@ pub(crate) fn flush_pending_events(cx: &mut Cx<'_>) {
 }
 
 /// Ends subscriptions to shard channels whose slot moved to another node between the routing check
-/// and the subscription. The bus missed those when it notified the subscribers.
+/// and the subscription. They did not exist yet when the cluster bus unsubscribed the clients of
+/// that slot.
 fn unsubscribe_moved_slots(cx: &Cx<'_>, args: &Args<'_>) {
     let Some(cluster) = &cx.server.cluster else { return };
     let map = cluster.map();
@@ -234,7 +235,7 @@ fn sunsubscribe(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 fn remove_subscriptions(
     cx: &mut Cx<'_>,
     args: &Args<'_>,
-    space: ChannelKind,
+    kind: ChannelKind,
     reply_kind: &str,
 ) -> CommandResult {
     flush_pending_events(cx);
@@ -243,22 +244,22 @@ fn remove_subscriptions(
     let names: Vec<Box<[u8]>> = if args.len() > 1 {
         args.from(1).iter().map(Box::from).collect()
     } else {
-        subscriptions.of_kind(space).in_order()
+        subscriptions.of_kind(kind).in_order()
     };
     for name in &names {
-        if subscriptions.remove(space, name) {
-            cx.server.pubsub.remove(space, name, conn);
+        if subscriptions.remove(kind, name) {
+            cx.server.pubsub.remove(kind, name, conn);
         }
         cx.reply.push(3);
         cx.reply.bulk_str(reply_kind);
         cx.reply.bulk(name);
-        cx.reply.len_int(subscription_count(subscriptions, space));
+        cx.reply.len_int(subscription_count(subscriptions, kind));
     }
     if names.is_empty() {
         cx.reply.push(3);
         cx.reply.bulk_str(reply_kind);
         cx.reply.null();
-        cx.reply.len_int(subscription_count(subscriptions, space));
+        cx.reply.len_int(subscription_count(subscriptions, kind));
     }
     cx.client.update_subscription_state();
     Ok(())
@@ -267,9 +268,9 @@ fn remove_subscriptions(
 /// Removes all subscriptions of a client that disconnects or is reset.
 pub(crate) fn unsubscribe_all(server: &Server, client: &mut Client) {
     let Some(subscriptions) = client.subscriptions.take() else { return };
-    for space in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
-        for name in subscriptions.of_kind(space).iter() {
-            server.pubsub.remove(space, name, client.conn);
+    for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
+        for name in subscriptions.of_kind(kind).iter() {
+            server.pubsub.remove(kind, name, client.conn);
         }
     }
     client.update_subscription_state();

@@ -78,38 +78,38 @@ fn to_command_error(error: LibraryError) -> CommandError {
     CommandError::text(error.to_string())
 }
 
-fn load(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+fn load(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let code_index = args.len() - 1;
     if let Some(index) = (2..code_index).find(|&index| !args.is(index, "replace")) {
         let option = escape_arg(args.at(index));
         return Err(CommandError::text(format!("Unknown option given: {option}")));
     }
     let replace = code_index > 2;
-    let scripting = &flow.server.scripting;
+    let scripting = &cx.server.scripting;
     let functions = &scripting.functions;
     let source = LibrarySource::parse(args.at(code_index)).map_err(to_command_error)?;
     if !replace && functions.get().library(&source.name).is_some() {
         return Err(to_command_error(LibraryError::LibraryExists(source.name)));
     }
-    let timeout = if flow.is_replay { REPLAY_LOAD_TIMEOUT } else { LOAD_TIMEOUT };
+    let timeout = if cx.is_replay { REPLAY_LOAD_TIMEOUT } else { LOAD_TIMEOUT };
     let library = scripting.with_engine(|engine| {
         engine.refresh(functions);
         engine.create_library(&source, timeout)
     });
     let library = library.map_err(to_command_error)?;
-    update_registry(flow, |registry| registry.with_library(library.clone(), replace))?;
-    scripting.on_libraries_changed(flow.worker);
-    flow.reply.bulk_str(&library.name);
+    update_registry(cx, |registry| registry.with_library(library.clone(), replace))?;
+    scripting.on_libraries_changed(cx.worker);
+    cx.reply.bulk_str(&library.name);
     Ok(())
 }
 
 /// Replaces the registry with the result of `update`, under the barrier.
 fn update_registry(
-    flow: &mut ManualCx<'_>,
+    cx: &mut ManualCx<'_>,
     update: impl FnOnce(&Registry) -> Result<Registry, LibraryError>,
 ) -> CommandResult {
-    let functions = &flow.server.scripting.functions;
-    flow.with_barrier(|ks| {
+    let functions = &cx.server.scripting.functions;
+    cx.with_barrier(|ks| {
         functions.replace(update(&functions.get())?);
         ks.non_key_changed();
         Ok(())
@@ -136,7 +136,7 @@ enum RestorePolicy {
     Replace,
 }
 
-fn restore(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
+fn restore(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let policy = match args.len() {
         3 => RestorePolicy::Append,
         4 if args.is(3, "append") => RestorePolicy::Append,
@@ -150,11 +150,11 @@ fn restore(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::subcommand_syntax(args)),
     };
     let payload_error = |error: rdb::FunctionsError| CommandError::text(error.to_string());
-    let scripting = &flow.server.scripting;
-    let timeout = if flow.is_replay { REPLAY_LOAD_TIMEOUT } else { LOAD_TIMEOUT };
+    let scripting = &cx.server.scripting;
+    let timeout = if cx.is_replay { REPLAY_LOAD_TIMEOUT } else { LOAD_TIMEOUT };
     let mut restored = Registry::default();
-    let payload = flow.server.debug.prepare_payload(args.at(2));
-    let accepts_newer_rdb = flow.server.accepts_newer_rdb();
+    let payload = cx.server.debug.prepare_payload(args.at(2));
+    let accepts_newer_rdb = cx.server.accepts_newer_rdb();
     scripting.with_engine(|engine| {
         engine.refresh(&scripting.functions);
         for code in rdb::restore_functions(&payload, accepts_newer_rdb).map_err(payload_error)? {
@@ -164,11 +164,11 @@ fn restore(flow: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         }
         Ok::<_, CommandError>(())
     })?;
-    update_registry(flow, |registry| match policy {
+    update_registry(cx, |registry| match policy {
         RestorePolicy::Flush => Ok(restored),
         RestorePolicy::Append => registry.merged(&restored, false),
         RestorePolicy::Replace => registry.merged(&restored, true),
     })?;
-    flow.reply.ok();
+    cx.reply.ok();
     Ok(())
 }

@@ -73,7 +73,7 @@ static FLUSH: CommandSpec = CommandSpec {
     )
     .optional()
     .since("6.2.0")],
-    history: &[("6.2.0", "Added the `ASYNC` and `SYNC` flushing mode modifiers.")],
+    history: &[("6.2.0", "New options `ASYNC` and `SYNC`.")],
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
     run: Run::Exclusive(flush),
     ..CommandSpec::DEFAULT

@@ -171,12 +171,12 @@ fn slowlog_get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn slowlog_len(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.reply.len_int(cx.server.journal.commands.len(CommandLogKind::Slow));
+    cx.reply.len_int(cx.server.diagnostics.commands.len(CommandLogKind::Slow));
     Ok(())
 }
 
 fn slowlog_reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    cx.server.journal.commands.reset(CommandLogKind::Slow);
+    cx.server.diagnostics.commands.reset(CommandLogKind::Slow);
     cx.reply.ok();
     Ok(())
 }
@@ -190,13 +190,13 @@ fn commandlog_get(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn commandlog_len(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let kind = parse_log_kind(args.at(2))?;
-    cx.reply.len_int(cx.server.journal.commands.len(kind));
+    cx.reply.len_int(cx.server.diagnostics.commands.len(kind));
     Ok(())
 }
 
 fn commandlog_reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let kind = parse_log_kind(args.at(2))?;
-    cx.server.journal.commands.reset(kind);
+    cx.server.diagnostics.commands.reset(kind);
     cx.reply.ok();
     Ok(())
 }
@@ -222,7 +222,7 @@ fn parse_count(arg: &[u8]) -> Result<usize, CommandError> {
 }
 
 fn write_entries(cx: &mut Cx<'_>, kind: CommandLogKind, count: usize) {
-    let entries = cx.server.journal.commands.newest(kind, count);
+    let entries = cx.server.diagnostics.commands.newest(kind, count);
     cx.reply.array(entries.len());
     for entry in entries {
         cx.reply.array(6);

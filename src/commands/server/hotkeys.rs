@@ -15,7 +15,7 @@ static HOTKEYS: CommandSpec = CommandSpec {
     name: "hotkeys",
     summary: "Groups the hot key tracking subcommands.",
     since: "8.6.0",
-    complexity: "Depends on subcommand.",
+    complexity: "Varies by subcommand.",
     group: Group::Server,
     arity: Arity::AtLeast(2),
     subcommands: &[&GET, &HELP, &RESET, &START, &STOP],
@@ -26,7 +26,7 @@ static GET: CommandSpec = CommandSpec {
     name: "get",
     summary: "Returns the hottest keys and the totals of the current or last tracking session.",
     since: "8.6.0",
-    complexity: "O(K) where K is the number of hotkeys returned.",
+    complexity: "O(K) for K reported keys.",
     group: Group::Server,
     arity: Arity::Exactly(2),
     flags: Flags::ADMIN.or(Flags::NOSCRIPT),
@@ -248,32 +248,40 @@ fn get(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         return Ok(());
     };
     let micros = |ticks: u64| cx.server.clock.delta_as_nanos(0, ticks) / 1000;
-    let HotKeyReport { options, is_running, started_ms, duration_ms, usage: work, sample: found } =
-        &report;
+    let HotKeyReport {
+        options,
+        is_running,
+        started_ms,
+        duration_ms,
+        usage: totals,
+        sample: key_sample,
+    } = &report;
     // The totals of sampled commands are reported only if they cover a subset of the commands.
     let is_sampled = options.slots.is_some() && options.ratio > 1;
     let mut time_fields = Vec::new();
     let mut byte_fields = Vec::new();
     if options.slots.is_some() {
         if is_sampled {
-            time_fields.push(("sampled-commands-selected-slots-us", micros(found.sampled.ticks)));
-            byte_fields.push(("net-bytes-sampled-commands-selected-slots", found.sampled.bytes));
+            time_fields
+                .push(("sampled-commands-selected-slots-us", micros(key_sample.sampled.ticks)));
+            byte_fields
+                .push(("net-bytes-sampled-commands-selected-slots", key_sample.sampled.bytes));
         }
-        time_fields.push(("all-commands-selected-slots-us", micros(found.estimated.ticks)));
-        byte_fields.push(("net-bytes-all-commands-selected-slots", found.estimated.bytes));
+        time_fields.push(("all-commands-selected-slots-us", micros(key_sample.estimated.ticks)));
+        byte_fields.push(("net-bytes-all-commands-selected-slots", key_sample.estimated.bytes));
     }
     let mut fields = time_fields;
-    fields.push(("all-commands-all-slots-us", work.command_us));
+    fields.push(("all-commands-all-slots-us", totals.command_us));
     fields.append(&mut byte_fields);
-    fields.push(("net-bytes-all-commands-all-slots", work.net_bytes));
+    fields.push(("net-bytes-all-commands-all-slots", totals.net_bytes));
     fields.push(("collection-start-time-unix-ms", *started_ms));
     fields.push(("collection-duration-ms", *duration_ms));
     if options.by_time {
-        fields.push(("total-cpu-time-user-ms", work.cpu_user_ms));
-        fields.push(("total-cpu-time-sys-ms", work.cpu_system_ms));
+        fields.push(("total-cpu-time-user-ms", totals.cpu_user_ms));
+        fields.push(("total-cpu-time-sys-ms", totals.cpu_system_ms));
     }
     if options.by_bytes {
-        fields.push(("total-net-bytes", found.estimated.bytes));
+        fields.push(("total-net-bytes", key_sample.estimated.bytes));
     }
     let list_count = usize::from(options.by_time) + usize::from(options.by_bytes);
     let slots = selected_slots(cx.server, options);
@@ -301,10 +309,10 @@ fn get(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let clock = &cx.server.clock;
     if options.by_time {
         let micros = |cost: &KeyCost| clock.delta_as_nanos(0, cost.ticks) / 1000;
-        write_keys(reply, "by-cpu-time-us", &found.top(options.count, micros));
+        write_keys(reply, "by-cpu-time-us", &key_sample.top(options.count, micros));
     }
     if options.by_bytes {
-        write_keys(reply, "by-net-bytes", &found.top(options.count, |cost| cost.bytes));
+        write_keys(reply, "by-net-bytes", &key_sample.top(options.count, |cost| cost.bytes));
     }
     Ok(())
 }

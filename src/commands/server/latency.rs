@@ -123,7 +123,7 @@ static LATENCY_RESET: CommandSpec = CommandSpec {
 pub(super) static COMMANDS: &[&CommandSpec] = &[&LATENCY];
 
 fn latest(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    let events = cx.server.journal.events.list();
+    let events = cx.server.diagnostics.events.list();
     cx.reply.array(events.len());
     for (name, series) in events {
         let last = series.samples.back().copied();
@@ -139,7 +139,7 @@ fn latest(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn history(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let found = cx.server.journal.events.get(args.at(2));
+    let found = cx.server.diagnostics.events.get(args.at(2));
     let samples = found.map(|(_, series)| series.samples).unwrap_or_default();
     cx.reply.array(samples.len());
     for sample in samples {
@@ -151,7 +151,7 @@ fn history(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let events = &cx.server.journal.events;
+    let events = &cx.server.diagnostics.events;
     let count = match args.len() {
         2 => events.reset(None),
         _ => args.from(2).iter().map(|name| events.reset(Some(name))).sum(),
@@ -162,7 +162,7 @@ fn reset(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 /// Draws the samples as a bar chart, with the age of each sample below its bar.
 fn graph(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    let Some((name, series)) = cx.server.journal.events.get(args.at(2)) else {
+    let Some((name, series)) = cx.server.diagnostics.events.get(args.at(2)) else {
         let name = String::from_utf8_lossy(args.at(2));
         return Err(CommandError::text(format!("No samples available for event '{name}'")));
     };
@@ -253,7 +253,7 @@ fn histogram(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 
 fn doctor(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let threshold = cx.server.config.latency_monitor_threshold.get();
-    let events = cx.server.journal.events.list();
+    let events = cx.server.diagnostics.events.list();
     let text = if threshold == 0 {
         "The latency monitor is disabled. To enable it, set a threshold with CONFIG SET \
          latency-monitor-threshold <milliseconds>.\n"

@@ -177,8 +177,8 @@ fn stats(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
     let counts = super::key_counts(cx, 0..databases)?;
     let server = cx.server;
     let used = server.accounting.memory();
-    let at_startup = server.journal.memory_at_start();
-    let peak = server.journal.update_memory_peak(used.allocated);
+    let at_startup = server.diagnostics.memory_at_start();
+    let peak = server.diagnostics.update_memory_peak(used.allocated);
     let keys: usize = counts.iter().map(|count| count.keys).sum();
     let overhead = server.memory_overhead();
     let dataset = used.allocated.saturating_sub(overhead);
@@ -262,7 +262,7 @@ fn write_double_field(reply: &mut crate::protocol::Reply<'_>, name: &str, value:
 
 fn doctor(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let used = MemoryUsage::read();
-    let peak = cx.server.journal.update_memory_peak(used.allocated);
+    let peak = cx.server.diagnostics.update_memory_peak(used.allocated);
     let mut findings = Vec::new();
     if used.allocated < 5 << 20 {
         findings

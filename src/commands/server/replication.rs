@@ -246,7 +246,7 @@ fn replconf(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     for index in (1..args.len()).step_by(2) {
         let value = args.at(index + 1);
-        let handshake = cx.client.replica_hello.get_or_insert_default();
+        let handshake = cx.client.replica_handshake.get_or_insert_default();
         match args.at(index).to_ascii_lowercase().as_slice() {
             b"listening-port" => {
                 let port = parse_i64(value).ok_or(CommandError::NotInteger)?;
@@ -335,7 +335,8 @@ fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if replication.is_replica() && !replication.is_link_up() && !is_failover {
         return Err(CommandError::NoPrimaryLink);
     }
-    // A replica with more data than this restarted primary must take over, not copy it.
+    // After a restart of this primary, a replica may have newer data. That replica must take over
+    // instead of losing its data in a full sync.
     let cluster = cx.server.cluster.as_ref();
     if cluster
         .is_some_and(|cluster| cluster.with_deferred_save(|cluster, _| cluster.is_recovering()))
@@ -355,7 +356,7 @@ fn psync(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         }
     };
     tracing::info!("Replica {} asks for synchronization", cx.client.info.addr);
-    cx.client.feed_request = Some(Box::new(request));
+    cx.client.sync_request = Some(Box::new(request));
     cx.client.set_flag(ClientFlags::REPLICA, true);
     Ok(())
 }

@@ -24,7 +24,7 @@ static BGSAVE: CommandSpec = CommandSpec {
         ],
     )
     .optional()],
-    history: &[("3.2.2", "Added the `SCHEDULE` option."), ("8.1.0", "Added the `CANCEL` option.")],
+    history: &[("3.2.2", "New option `SCHEDULE`."), ("8.1.0", "New option `CANCEL`.")],
     run: Run::Local(bgsave),
     ..CommandSpec::DEFAULT
 };
@@ -61,7 +61,7 @@ const IN_PROGRESS: CommandError = CommandError::err("Background save already in 
 
 /// Replies "started" only after the snapshot point, so the file holds no write that follows the
 /// reply. Inside a transaction, or during an AOF rewrite, a full sync or a slot export, the reply
-/// is "scheduled". Valkey refuses the command during those three unless SCHEDULE is given.
+/// is "scheduled". In the last three cases, Valkey rejects the command unless SCHEDULE is given.
 fn bgsave(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     match args.len() {
         1 => {}

@@ -34,9 +34,9 @@ static ZADD: CommandSpec = CommandSpec {
         Arg::block("data", &[Arg::double("score"), Arg::string("member")]).multiple(),
     ],
     history: &[
-        ("2.4.0", "Accepts multiple elements."),
-        ("3.0.2", "Added the `XX`, `NX`, `CH` and `INCR` options."),
-        ("6.2.0", "Added the `GT` and `LT` options."),
+        ("2.4.0", "Several members can be given at once."),
+        ("3.0.2", "New options `XX`, `NX`, `CH`, `INCR`."),
+        ("6.2.0", "New options `GT` and `LT`."),
     ],
     run: Run::OnShard(zadd),
     ..CommandSpec::DEFAULT

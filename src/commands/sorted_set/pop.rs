@@ -45,7 +45,7 @@ static BZPOPMAX: CommandSpec = CommandSpec {
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::range(1, -2, 1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
     args: &[Arg::key("key").multiple(), Arg::double("timeout")],
-    history: &[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")],
+    history: &[("6.0.0", "`timeout` may be fractional.")],
     run: Run::OnShard(bzpopmax),
     ..CommandSpec::DEFAULT
 };
@@ -62,7 +62,7 @@ static BZPOPMIN: CommandSpec = CommandSpec {
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::range(1, -2, 1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
     args: &[Arg::key("key").multiple(), Arg::double("timeout")],
-    history: &[("6.0.0", "`timeout` is interpreted as a double instead of an integer.")],
+    history: &[("6.0.0", "`timeout` may be fractional.")],
     run: Run::OnShard(bzpopmin),
     ..CommandSpec::DEFAULT
 };

@@ -41,7 +41,7 @@ static ZRANGE: CommandSpec = CommandSpec {
             .since("6.2.0"),
         Arg::pure_token("withscores", "WITHSCORES").optional(),
     ],
-    history: &[("6.2.0", "Added the `REV`, `BYSCORE`, `BYLEX` and `LIMIT` options.")],
+    history: &[("6.2.0", "New options `REV`, `BYSCORE`, `BYLEX`, `LIMIT`.")],
     run: Run::OnShard(zrange),
     ..CommandSpec::DEFAULT
 };
@@ -87,7 +87,7 @@ static ZRANGEBYSCORE: CommandSpec = CommandSpec {
             .token("LIMIT")
             .optional(),
     ],
-    history: &[("2.0.0", "Added the `WITHSCORES` modifier.")],
+    history: &[("2.0.0", "New option `WITHSCORES`.")],
     run: Run::OnShard(zrangebyscore),
     ..CommandSpec::DEFAULT
 };
@@ -182,7 +182,7 @@ static ZREVRANGEBYSCORE: CommandSpec = CommandSpec {
             .token("LIMIT")
             .optional(),
     ],
-    history: &[("2.1.6", "`min` and `max` can be exclusive.")],
+    history: &[("2.1.6", "A `(` prefix excludes a bound.")],
     run: Run::OnShard(zrevrangebyscore),
     ..CommandSpec::DEFAULT
 };

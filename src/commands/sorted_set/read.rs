@@ -84,7 +84,7 @@ static ZRANK: CommandSpec = CommandSpec {
         Arg::string("member"),
         Arg::pure_token("withscore", "WITHSCORE").optional(),
     ],
-    history: &[("7.2.0", "Added the optional `WITHSCORE` argument.")],
+    history: &[("7.2.0", "New option `WITHSCORE`.")],
     run: Run::OnShard(zrank),
     ..CommandSpec::DEFAULT
 };
@@ -104,7 +104,7 @@ static ZREVRANK: CommandSpec = CommandSpec {
         Arg::string("member"),
         Arg::pure_token("withscore", "WITHSCORE").optional(),
     ],
-    history: &[("7.2.0", "Added the optional `WITHSCORE` argument.")],
+    history: &[("7.2.0", "New option `WITHSCORE`.")],
     run: Run::OnShard(zrevrank),
     ..CommandSpec::DEFAULT
 };

@@ -24,7 +24,7 @@ static ZREM: CommandSpec = CommandSpec {
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::string("member").multiple()],
-    history: &[("2.4.0", "Accepts multiple elements.")],
+    history: &[("2.4.0", "Several members can be given at once.")],
     run: Run::OnShard(zrem),
     ..CommandSpec::DEFAULT
 };

@@ -27,7 +27,7 @@ static ZSCAN: CommandSpec = CommandSpec {
         Arg::pure_token("noscores", "NOSCORES").optional(),
     ],
     tips: &["nondeterministic_output"],
-    history: &[("8.0.0", "Added noscores option.")],
+    history: &[("8.0.0", "New option `NOSCORES`.")],
     run: Run::OnShard(zscan),
     ..CommandSpec::DEFAULT
 };

@@ -30,7 +30,7 @@ static XACKDEL: CommandSpec = CommandSpec {
     name: "xackdel",
     summary: "Acknowledges pending entries of a consumer group and deletes them from the stream.",
     since: "8.2.0",
-    complexity: "O(1) for each message ID processed.",
+    complexity: "O(1) per ID.",
     group: Group::Stream,
     arity: Arity::AtLeast(6),
     flags: Flags::WRITE.or(Flags::FAST),

@@ -28,7 +28,7 @@ static XADD: CommandSpec = CommandSpec {
     acl: Acl::STREAM,
     keys: &[KeySpec::at(1)
         .with(KeyFlags::RW.or(KeyFlags::UPDATE))
-        .with_notes("UPDATE instead of INSERT because of the optional trimming feature")],
+        .with_notes("The command may also trim, so it counts as an update")],
     args: &[
         Arg::key("key"),
         Arg::pure_token("nomkstream", "NOMKSTREAM").optional().since("6.2.0"),
@@ -40,11 +40,8 @@ static XADD: CommandSpec = CommandSpec {
     ],
     tips: &["nondeterministic_output"],
     history: &[
-        (
-            "6.2.0",
-            "Added the `NOMKSTREAM` option, `MINID` trimming strategy and the `LIMIT` option.",
-        ),
-        ("7.0.0", "Added support for the `<ms>-*` explicit ID form."),
+        ("6.2.0", "New options `NOMKSTREAM`, `MINID`, `LIMIT`."),
+        ("7.0.0", "An ID of `<ms>-*` generates only the sequence number."),
     ],
     run: Run::OnShard(xadd),
     ..CommandSpec::DEFAULT
@@ -66,7 +63,7 @@ static XSETID: CommandSpec = CommandSpec {
         Arg::integer("entries-added").token("ENTRIESADDED").optional().since("7.0.0"),
         Arg::string("max-deleted-id").token("MAXDELETEDID").optional().since("7.0.0"),
     ],
-    history: &[("7.0.0", "Added the `entries_added` and `max_deleted_entry_id` arguments.")],
+    history: &[("7.0.0", "New options `ENTRIESADDED` and `MAXDELETEDID`.")],
     run: Run::OnShard(xsetid),
     ..CommandSpec::DEFAULT
 };

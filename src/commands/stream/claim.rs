@@ -33,10 +33,7 @@ static XAUTOCLAIM: CommandSpec = CommandSpec {
         Arg::pure_token("justid", "JUSTID").optional(),
     ],
     tips: &["nondeterministic_output"],
-    history: &[(
-        "7.0.0",
-        "Added an element to the reply array, containing deleted entries the command cleared from the PEL",
-    )],
+    history: &[("7.0.0", "The reply also lists the pending IDs whose entries no longer exist.")],
     run: Run::OnShard(xautoclaim),
     ..CommandSpec::DEFAULT
 };
@@ -179,8 +176,8 @@ impl ClaimOptions {
         Ok(options)
     }
 
-    /// Returns `true` if this is a propagated XNACK: the consumer is empty and TIME is a queue
-    /// position.
+    /// Returns `true` if this is a propagated XNACK: the consumer name is empty and TIME is a
+    /// position in the queue of released entries.
     fn is_nack(&self, consumer: &[u8]) -> bool {
         let is_queue_position = self.at_ms.is_some_and(|at| (0..NACK_POSITION_MAX).contains(&at));
         consumer.is_empty() && self.force && self.just_id && is_queue_position

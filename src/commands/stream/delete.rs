@@ -29,7 +29,7 @@ static XDELEX: CommandSpec = CommandSpec {
     name: "xdelex",
     summary: "Deletes stream entries by ID, with control over consumer group references.",
     since: "8.2.0",
-    complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
+    complexity: "O(1) per ID.",
     group: Group::Stream,
     arity: Arity::AtLeast(5),
     flags: Flags::WRITE.or(Flags::FAST),

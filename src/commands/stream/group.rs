@@ -51,7 +51,7 @@ static XGROUP_CREATE: CommandSpec = CommandSpec {
         Arg::pure_token("mkstream", "MKSTREAM").optional(),
         ENTRIES_READ,
     ],
-    history: &[("7.0.0", "Added the `entries_read` named argument.")],
+    history: &[("7.0.0", "New option `ENTRIESREAD`.")],
     run: Run::OnShard(create),
     ..CommandSpec::DEFAULT
 };
@@ -125,7 +125,7 @@ static XGROUP_SETID: CommandSpec = CommandSpec {
     acl: Acl::STREAM,
     keys: &[KeySpec::at(2).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::string("group"), ID, ENTRIES_READ],
-    history: &[("7.0.0", "Added the optional `entries_read` argument.")],
+    history: &[("7.0.0", "New option `ENTRIESREAD`.")],
     run: Run::OnShard(set_id),
     ..CommandSpec::DEFAULT
 };
@@ -193,7 +193,7 @@ fn create(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if is_missing && !options.mkstream {
         require_stream(cx, &key)?;
     }
-    // An option was repeated.
+    // With this many arguments, an option must have been repeated.
     if args.len() > 8 {
         return Err(CommandError::subcommand_syntax(args));
     }

@@ -33,7 +33,7 @@ static XINFO_CONSUMERS: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(2).read_only()],
     args: &[Arg::key("key"), Arg::string("group")],
     tips: &["nondeterministic_output"],
-    history: &[("7.2.0", "Added the `inactive` field, and changed the meaning of `idle`.")],
+    history: &[("7.2.0", "New field `inactive`. `idle` now counts from the last attempt.")],
     run: Run::OnShard(consumers),
     ..CommandSpec::DEFAULT
 };
@@ -49,7 +49,7 @@ static XINFO_GROUPS: CommandSpec = CommandSpec {
     acl: Acl::STREAM,
     keys: &[KeySpec::at(2).read_only()],
     args: &[Arg::key("key")],
-    history: &[("7.0.0", "Added the `entries-read` and `lag` fields")],
+    history: &[("7.0.0", "New fields `entries-read` and `lag`.")],
     run: Run::OnShard(groups),
     ..CommandSpec::DEFAULT
 };
@@ -86,12 +86,13 @@ static XINFO_STREAM: CommandSpec = CommandSpec {
         .optional(),
     ],
     history: &[
-        ("6.0.0", "Added the `FULL` modifier."),
+        ("6.0.0", "New option `FULL`."),
         (
             "7.0.0",
-            "Added the `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, `entries-read` and `lag` fields",
+            "New fields `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, \
+             `entries-read`, `lag`.",
         ),
-        ("7.2.0", "Added the `active-time` field, and changed the meaning of `seen-time`."),
+        ("7.2.0", "New field `active-time`. `seen-time` is now the last attempt."),
     ],
     run: Run::OnShard(stream),
     ..CommandSpec::DEFAULT

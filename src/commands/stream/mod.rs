@@ -20,7 +20,7 @@ use super::{CommandError, CommandSpec, Cx};
 use crate::keyspace::{Key, Keyspace, WrongType};
 use crate::protocol::{Reply, escape_arg};
 use crate::types::listpack::Value;
-use crate::types::stream::{Entry, NodeLimits, Stream, StreamId};
+use crate::types::stream::{Entry, Stream, StreamId, StreamNodeLimits};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     acknowledge::COMMANDS,
@@ -37,9 +37,9 @@ pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     trim::COMMANDS,
 ];
 
-fn node_limits(cx: &Cx<'_>) -> NodeLimits {
+fn node_limits(cx: &Cx<'_>) -> StreamNodeLimits {
     let size = |value: i64| usize::try_from(value).unwrap_or(0);
-    NodeLimits {
+    StreamNodeLimits {
         bytes: size(cx.server.config.stream_node_max_bytes.get()),
         entries: size(cx.server.config.stream_node_max_entries.get()),
     }

@@ -15,7 +15,7 @@ static XNACK: CommandSpec = CommandSpec {
     name: "xnack",
     summary: "Releases pending entries to their consumer group without acknowledging them.",
     since: "8.8.0",
-    complexity: "O(1) for each message ID processed.",
+    complexity: "O(1) per ID.",
     group: Group::Stream,
     arity: Arity::AtLeast(7),
     flags: Flags::WRITE.or(Flags::FAST),

@@ -35,7 +35,7 @@ static XPENDING: CommandSpec = CommandSpec {
         .optional(),
     ],
     tips: &["nondeterministic_output"],
-    history: &[("6.2.0", "Added the `IDLE` option and exclusive range intervals.")],
+    history: &[("6.2.0", "New option `IDLE`. A `(` prefix excludes a bound.")],
     run: Run::OnShard(xpending),
     ..CommandSpec::DEFAULT
 };
@@ -144,8 +144,8 @@ fn write_matching<'g>(
         write_id(reply, *id);
         reply.bulk(&group.consumer(delivery.consumer).name);
         // An entry released by XNACK has no consumer and reports an idle time of -1.
-        let is_idle = delivery.consumer != UNOWNED;
-        reply.int(if is_idle { delivery.idle_ms(now_ms).max(0) } else { -1 });
+        let has_consumer = delivery.consumer != UNOWNED;
+        reply.int(if has_consumer { delivery.idle_ms(now_ms).max(0) } else { -1 });
         reply.int(delivery.delivery_count as i64);
         count += 1;
     }

@@ -71,8 +71,8 @@ fn parse_limit(
     }
 }
 
-/// The limits that a stream gets when it first tracks producers, if `stream-idmp-duration` or
-/// `stream-idmp-maxsize` changes them. Replayed commands get theirs from the log.
+/// Returns the limits set by `stream-idmp-duration` and `stream-idmp-maxsize`. Returns `None` if
+/// they are the defaults, or for a replayed command, whose limits come from a logged XCFGSET.
 pub(super) fn configured_limits(cx: &Cx<'_>) -> Option<IdmpLimits> {
     let config = &cx.server.config;
     let limits = IdmpLimits {
@@ -82,7 +82,8 @@ pub(super) fn configured_limits(cx: &Cx<'_>) -> Option<IdmpLimits> {
     (limits != IdmpLimits::default() && !cx.client.flags.has(ClientFlags::REPLAY)).then_some(limits)
 }
 
-/// Gives a stream that tracks no producers yet the configured limits, and returns them.
+/// Applies the configured limits to a stream that does not track producers yet. Returns them if
+/// they were applied.
 pub(super) fn adopt_limits(stream: &mut Stream, limits: Option<IdmpLimits>) -> Option<IdmpLimits> {
     let limits = limits.filter(|_| stream.producers().is_none())?;
     stream.producers_mut().set_limits(limits);

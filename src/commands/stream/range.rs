@@ -41,7 +41,7 @@ static XRANGE: CommandSpec = CommandSpec {
         Arg::string("end"),
         Arg::integer("count").token("COUNT").optional(),
     ],
-    history: &[("6.2.0", "Added exclusive ranges.")],
+    history: &[("6.2.0", "A `(` prefix excludes a bound.")],
     run: Run::OnShard(xrange),
     ..CommandSpec::DEFAULT
 };
@@ -62,7 +62,7 @@ static XREVRANGE: CommandSpec = CommandSpec {
         Arg::string("start"),
         Arg::integer("count").token("COUNT").optional(),
     ],
-    history: &[("6.2.0", "Added exclusive ranges.")],
+    history: &[("6.2.0", "A `(` prefix excludes a bound.")],
     run: Run::OnShard(xrevrange),
     ..CommandSpec::DEFAULT
 };

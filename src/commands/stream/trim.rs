@@ -24,7 +24,8 @@ pub(super) const TRIM_ARGS: &[Arg] = &[
     Arg::integer("count").token("LIMIT").optional().since("6.2.0"),
 ];
 
-/// What happens to consumer group references to deleted entries. From Redis 8.2; Valkey lacks it.
+/// The option that controls how deletion affects consumer group references to an entry. It comes
+/// from Redis 8.2 and does not exist in Valkey.
 pub(super) const REFERENCES: Arg = Arg::one_of(
     "condition",
     &[
@@ -48,7 +49,7 @@ static XTRIM: CommandSpec = CommandSpec {
     keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::block("trim", TRIM_ARGS), REFERENCES],
     tips: &["nondeterministic_output"],
-    history: &[("6.2.0", "Added the `MINID` trimming strategy and the `LIMIT` option.")],
+    history: &[("6.2.0", "New options `MINID` and `LIMIT`.")],
     run: Run::OnShard(xtrim),
     ..CommandSpec::DEFAULT
 };

@@ -321,10 +321,8 @@ impl Export {
         let SlotMigration { name, source, ranges, .. } = &*self.job;
         let mut args = vec!["CLUSTER", "SYNCSLOTS", "ESTABLISH", "SOURCE", source.as_str()];
         args.extend(["NAME", name.as_str(), "SLOTSRANGE"]);
-        let numbers: Vec<String> = ranges
-            .iter()
-            .flat_map(|(first, pause)| [first.to_string(), pause.to_string()])
-            .collect();
+        let numbers: Vec<String> =
+            ranges.iter().flat_map(|(first, last)| [first.to_string(), last.to_string()]).collect();
         args.extend(numbers.iter().map(String::as_str));
         let reply = send_command(&mut socket, &args, time_limit).await?;
         if !reply.starts_with('+') {
@@ -364,7 +362,7 @@ impl Export {
                 let Changes { filter, bytes } = &mut *changes.lock();
                 parts.iter().try_for_each(|part| filter.process(part, bytes))?;
                 let unread = self.server.oplog.end().saturating_sub(filter.offset());
-                // The queue is excluded from `maxmemory` by itself.
+                // Leave out `queued`, whose bytes are already excluded from `maxmemory`.
                 self.set_buffered_bytes(bytes.len() as u64);
                 self.check(unread, bytes.len() as u64 + queued.load(Ordering::Relaxed))?;
             }
@@ -589,7 +587,8 @@ impl Export {
 }
 
 impl CopySender<'_> {
-    /// Sends the slots batch by batch. Each batch is followed by the changes that it has missed.
+    /// Sends the slots batch by batch. Each batch is followed by the changes that were logged while
+    /// it was copied.
     async fn run(
         mut self,
         mut slots: VecDeque<u16>,
@@ -655,7 +654,7 @@ impl CopySender<'_> {
         Ok(())
     }
 
-    /// `rdb-key-save-delay`: slows the copy down for tests.
+    /// Applies `rdb-key-save-delay`, which slows the copy for tests.
     async fn delay(&mut self, keys: usize) -> Result<(), ExportError> {
         let started = Instant::now();
         loop {
@@ -671,7 +670,7 @@ impl CopySender<'_> {
         }
     }
 
-    /// Fails if the target accepts nothing for `repl-timeout`.
+    /// Writes `bytes`. Fails if the target accepts nothing for `repl-timeout`.
     async fn send(&mut self, mut bytes: &[u8]) -> Result<(), ExportError> {
         self.server.migration.slots.add_sent_bytes(bytes.len());
         let limit = Duration::from_secs(self.server.config.repl_timeout.get() as u64);
@@ -686,7 +685,8 @@ impl CopySender<'_> {
     }
 }
 
-/// Lower buffer limits have no effect: the copy's queue and the backlog take this much anyway.
+/// Returns the lower bound of the output buffer limits. The snapshot queue and the backlog use this
+/// much memory anyway.
 fn buffer_bytes_min(server: &Server) -> u64 {
     (server.config.repl_backlog_size.get() as u64).max(2 * QUEUE_BYTES)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, interval, timeout};
 
-use super::replicas::{ReplicaWait, Unreplicated};
+use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::{DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish, syncslots_command};
 use crate::acl::Account;
 use crate::cluster::SlotSet;
@@ -67,9 +67,9 @@ enum ImportError {
     #[error("Ran out of memory (OOM) during slot import")]
     OutOfMemory,
     #[error(transparent)]
-    Unreplicated(#[from] Unreplicated),
+    ReplicaAckTimeout(#[from] ReplicaAckTimeout),
     #[error("Failed to persist the imported keys to the append-only file")]
-    Unpersisted,
+    AofNotWritten,
     #[error("Unable to apply a command from the source: {0}")]
     Command(String),
     #[error("The grant of the slots has expired")]
@@ -180,9 +180,10 @@ fn propagate_establish(executor: &mut Executor, job: &SlotMigration) {
     }
 }
 
-/// Whether an import must not change anything now: a replica is catching up for a failover, or the
-/// final snapshot of a shutdown is being written, which would lack the imported keys.
-fn is_handing_over(server: &Server) -> bool {
+/// Returns `true` if the import must wait before it changes anything: a replica is catching up for
+/// a failover, or the final snapshot of a shutdown is being written, which would lack the imported
+/// keys.
+fn must_wait_for_pause(server: &Server) -> bool {
     let now_ms = unix_ms();
     let pauses = [PausePurpose::Failover, PausePurpose::Shutdown, PausePurpose::SaveOrLoad];
     server.is_stopping() || pauses.iter().any(|reason| server.pause.is_active_for(*reason, now_ms))
@@ -287,7 +288,7 @@ impl Import {
             return Err(ImportError::Flushed);
         }
         if self.server.persistence.is_rejecting(RejectReason::AofWriteFailed) {
-            return Err(ImportError::Unpersisted);
+            return Err(ImportError::AofNotWritten);
         }
         let map = self.server.cluster.as_ref().ok_or(ImportError::SourceNotOwner)?.map();
         let has_map_changed = std::mem::replace(&mut self.map_version, map.version) != map.version;
@@ -298,8 +299,8 @@ impl Import {
         Ok(())
     }
 
-    /// Whether this node and its replicas are close enough to the source to pause writes there.
-    /// `received` is the size of the last read from the source.
+    /// Returns `true` if this node and its replicas are close enough to the source to pause writes
+    /// there. `received` is the size of the last read from the source.
     fn has_caught_up(&mut self, received: u64) -> Result<bool, ImportError> {
         let Some(catch_up) = &mut self.catch_up else { return Ok(true) };
         if !self.replicas.have_acked(&self.server, catch_up.offset)? {
@@ -412,7 +413,7 @@ impl Import {
             if server.replication.is_replica() {
                 return Ok(Err(ImportError::Demoted));
             }
-            if is_handing_over(&server) {
+            if must_wait_for_pause(&server) {
                 return Err(Busy);
             }
             if executor.check_oom() && commands.any(|command| command.flags.has(Flags::DENYOOM)) {
@@ -485,8 +486,8 @@ impl Import {
             self.check()?;
             let error = match self.replicas.have_acked(&server, end)? {
                 true if server.reply_release_offset() >= end => return Ok(()),
-                true => ImportError::Unpersisted,
-                false => Unreplicated.into(),
+                true => ImportError::AofNotWritten,
+                false => ReplicaAckTimeout.into(),
             };
             if Instant::now() >= deadline {
                 return Err(error);
@@ -505,7 +506,7 @@ impl Import {
             if deadline.is_some_and(|deadline| Instant::now() > deadline) {
                 return Ok(Err(ImportError::GrantExpired));
             }
-            if is_handing_over(&executor.server) {
+            if must_wait_for_pause(&executor.server) {
                 return Err(Busy);
             }
             executor.with_barrier(|executor| claim_slots(executor, &job))

@@ -126,13 +126,14 @@ pub struct MigrationProgress {
 }
 
 impl MigrationProgress {
-    /// Returns the number of bytes that the target is missing of a log that ends at `log_end`.
-    pub fn remaining_bytes(&self, propagate_finish: u64) -> u64 {
+    /// Returns the number of bytes that remain to be sent to the target, given the end offset of
+    /// the log.
+    pub fn remaining_bytes(&self, log_end: u64) -> u64 {
         match self.state {
             MigrationState::Replicating
             | MigrationState::WaitingToPause
             | MigrationState::FailoverPaused => {
-                propagate_finish.saturating_sub(self.read_offset) + self.unsent_bytes
+                log_end.saturating_sub(self.read_offset) + self.unsent_bytes
             }
             _ => 0,
         }
@@ -282,12 +283,12 @@ impl SlotMigrations {
             .any(|other| other.progress.lock().state == MigrationState::FailoverGranted)
     }
 
-    /// Keys of any slot are about to be deleted. All running imports must fail.
+    /// Makes all running imports fail. Called before a flush deletes keys of any slot.
     pub fn record_flush(&self) {
         self.record_slot_flush(|_| true);
     }
 
-    /// The keys of some slots are about to be deleted. Imports of these slots must fail.
+    /// Makes the imports of the matching slots fail. Called before their keys are deleted.
     pub fn record_slot_flush(&self, is_flushed: impl Fn(u16) -> bool) {
         let migrations = self.migrations.lock();
         for migration in migrations
@@ -425,7 +426,7 @@ impl Server {
 
     /// Hides the keys of exactly those slots that are being imported.
     pub fn hide_importing_slots(&self) {
-        // The lock is held across `set`, so that an older list cannot overwrite a newer one.
+        // The lock is held across `replace`, so that an older list cannot overwrite a newer one.
         let migrations = self.migration.slots.migrations.lock();
         let open = migrations.iter().filter(|migration| {
             migration.is_import && !migration.progress.lock().state.is_finished()

@@ -24,13 +24,14 @@ impl RedisImport {
     /// The name of the aux field in a snapshot.
     pub const AUX_FIELD: &[u8] = b"cluster-asm-task";
 
-    /// Returns `None` for any other record. An export needs no state: it ends with TRIMSLOTS.
+    /// Parses an import record, and returns `None` for any other. Exports need no tracking, because
+    /// the primary ends them with TRIMSLOTS.
     pub fn parse(record: &[u8]) -> Option<Self> {
         let fields: Vec<&str> = std::str::from_utf8(record).ok()?.split(':').collect();
         let [name, source, _target, "import", state_name, ranges] = fields[..] else { return None };
         let state = match state_name {
             "completed" => MigrationState::Success,
-            // Cancelled imports are also reported as failed.
+            // Redis may also report a cancelled import as "failed".
             "failed" => MigrationState::Failed,
             "canceled" => MigrationState::Cancelled,
             _ => MigrationState::OnPrimary,

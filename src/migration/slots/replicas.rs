@@ -17,7 +17,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 #[error("Timed out waiting for the target's replicas to acknowledge the imported keys")]
-pub(super) struct Unreplicated;
+pub(super) struct ReplicaAckTimeout;
 
 pub(super) struct ReplicaWait {
     /// Replicas that had failed before the import began. They do not block it while they are down.
@@ -42,7 +42,7 @@ impl ReplicaWait {
         &mut self,
         server: &Server,
         offset: u64,
-    ) -> Result<bool, Unreplicated> {
+    ) -> Result<bool, ReplicaAckTimeout> {
         let mut required = cluster_replicas(server);
         required.retain(|(id, has_failed)| !has_failed || !self.failed_before.contains(id));
         for id in &self.connected_before {
@@ -70,7 +70,7 @@ impl ReplicaWait {
             true => Duration::from_secs(config.repl_timeout.get() as u64),
             false => Duration::from_millis(config.cluster_node_timeout.get().max(0) as u64),
         };
-        if since.elapsed() > timeout.max(TIMEOUT_MIN) { Err(Unreplicated) } else { Ok(false) }
+        if since.elapsed() > timeout.max(TIMEOUT_MIN) { Err(ReplicaAckTimeout) } else { Ok(false) }
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mio::Token;
 use rand::Rng;
 
-use super::{EventLoop, LISTENERS};
+use super::{EventLoop, FIRST_LISTENER_TOKEN};
 use crate::net::conn::{Conn, ConnState};
 use crate::net::socket::{Listener, Socket};
 use crate::replication::NewReplica;
@@ -27,13 +27,13 @@ impl EventLoop {
         }
         self.listeners = self.executor.server.listeners.all();
         for (index, listener) in self.listeners.iter().enumerate() {
-            listener.register(self.poll.registry(), Token(LISTENERS + index))?;
+            listener.register(self.poll.registry(), Token(FIRST_LISTENER_TOKEN + index))?;
         }
         Ok(())
     }
 
     /// Accepts a limited number of connections from a listener, so that existing clients are not
-    /// delayed for long. The rest is accepted in the next iteration.
+    /// delayed for long. The rest are accepted in the next iteration.
     pub(super) fn accept(&mut self, index: usize) {
         let config = &self.executor.server.config;
         let max = match self.listeners.get(index).map(Arc::as_ref) {
@@ -168,7 +168,8 @@ impl EventLoop {
     /// Hands the connection of a replica or of a slot import over to its service thread.
     pub(super) fn hand_off_link(&mut self, slot: usize) {
         let conn = &mut self.conns[slot];
-        let (hello, request) = (conn.client.replica_hello.take(), conn.client.feed_request.take());
+        let (handshake, request) =
+            (conn.client.replica_handshake.take(), conn.client.sync_request.take());
         let is_deregistered = conn.socket.deregister(self.poll.registry()).is_ok();
         if let Some(slots) = conn.client.slot_import.take().filter(|_| is_deregistered)
             && let Some(conn) = self.conns.remove(slot)
@@ -190,7 +191,7 @@ impl EventLoop {
         server.replication.add_replica(NewReplica {
             socket: conn.socket,
             info: conn.client.info,
-            handshake: hello.map(|hello| *hello).unwrap_or_default(),
+            handshake: handshake.map(|handshake| *handshake).unwrap_or_default(),
             request: *request,
         });
     }

@@ -91,11 +91,11 @@ impl EventLoop {
                 reply.error(UNBLOCKED);
                 Some(UNBLOCKED)
             }
-            UnblockReason::Redirected(CommandError::Demoted) => {
+            UnblockReason::CannotServe(CommandError::Demoted) => {
                 reply.error(&demoted);
                 Some(demoted.as_str())
             }
-            UnblockReason::Redirected(error) => {
+            UnblockReason::CannotServe(error) => {
                 reply.error(&error.to_string());
                 return self.unblock(slot, &out, false);
             }
@@ -163,7 +163,7 @@ impl EventLoop {
             .collect();
         for slot in waiting {
             if let Some(error) = blocked_client_redirect(&self.executor, &self.conns[slot].client) {
-                self.cancel_wait(slot, UnblockReason::Redirected(error));
+                self.cancel_wait(slot, UnblockReason::CannotServe(error));
             }
         }
     }
@@ -198,7 +198,7 @@ impl EventLoop {
         for (slot, error) in ended {
             let must_close = matches!(error, CommandError::Demoted);
             self.conns[slot].client.set_flag(ClientFlags::CLOSE_AFTER_REPLY, must_close);
-            self.cancel_wait(slot, UnblockReason::Redirected(error));
+            self.cancel_wait(slot, UnblockReason::CannotServe(error));
         }
     }
 

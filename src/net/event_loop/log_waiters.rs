@@ -34,11 +34,12 @@ impl EventLoop {
                 self.enqueue(slot);
             }
         }
-        let goal = self.conns[slot].client.blocked.as_ref().and_then(|blocked| blocked.log_goal());
-        match goal.map(|goal| goal.is_reached(&self.executor.server)) {
+        let target =
+            self.conns[slot].client.blocked.as_ref().and_then(|blocked| blocked.wait_target());
+        match target.map(|target| target.is_reached(&self.executor.server)) {
             Some(Ok(true)) => self.cancel_wait(slot, UnblockReason::OffsetReached),
             Some(Ok(false)) => return true,
-            Some(Err(error)) => self.cancel_wait(slot, UnblockReason::Redirected(error)),
+            Some(Err(error)) => self.cancel_wait(slot, UnblockReason::CannotServe(error)),
             None => {}
         }
         false

@@ -43,7 +43,8 @@ use crate::session::{BlockedState, ClientFlags, ConnId, Message, PushMessage, Wa
 use crate::sys::TemporaryMemory;
 
 const WAKE: Token = Token(usize::MAX);
-const LISTENERS: usize = usize::MAX / 2;
+/// The token of the first listener. Lower tokens are connection slots.
+const FIRST_LISTENER_TOKEN: usize = usize::MAX / 2;
 
 /// Maximum size of one read. A connection with more input continues in a later round. A request
 /// with a 16 KiB value, a common size, fits in one read and is not copied before it is stored.
@@ -62,6 +63,7 @@ pub struct EventLoop {
     executor: Box<Executor>,
     poll: Poll,
     conns: ConnTable,
+    /// Connections that have input to process, by their slot in `conns`.
     ready: VecDeque<usize>,
     /// Connections that reached the limit for one send and may accept more output.
     sending: Vec<usize>,
@@ -69,6 +71,7 @@ pub struct EventLoop {
     handshakes: VecDeque<usize>,
     /// Connections whose command waits for a lock or for another thread.
     parked: Vec<usize>,
+    /// Connections whose command is delayed by a pause.
     paused: Vec<usize>,
     /// Connections that wait for the log to reach an offset.
     log_waiters: Vec<usize>,
@@ -299,8 +302,8 @@ impl EventLoop {
             if ready.token == WAKE {
                 continue;
             }
-            if slot >= LISTENERS {
-                self.accept(slot - LISTENERS);
+            if slot >= FIRST_LISTENER_TOKEN {
+                self.accept(slot - FIRST_LISTENER_TOKEN);
                 continue;
             }
             let Some(conn) = self.conns.get_mut(slot) else {

@@ -27,8 +27,8 @@ const TIME_SLICE_US_MAX: u64 = 2_000;
 pub(super) struct Scheduler {
     /// In round-robin order.
     suspended: VecDeque<SuspendedTransaction>,
-    /// Stands in for the event loop's executor while a transaction uses that, and replaces it if
-    /// the transaction is suspended.
+    /// A placeholder for the event loop's executor while a transaction is using it. It becomes the
+    /// loop's executor if the transaction is suspended.
     spare_executor: Option<Box<Executor>>,
     stacks: StackPool,
     /// Unused rounds, kept for their buffers.
@@ -114,8 +114,8 @@ impl Scheduler {
         }
     }
 
-    /// Defers a message for the client of a suspended transaction until that ends. Returns what is
-    /// left to be handled now.
+    /// Defers a message for the client of a suspended transaction until the transaction ends.
+    /// Returns the message if it must still be handled now, possibly with fewer recipients.
     pub(super) fn defer_message(&mut self, message: Message) -> Option<Message> {
         self.suspended.iter_mut().try_fold(message, |message, transaction| {
             transaction.suspended_conn.defer_message(message)

@@ -145,7 +145,8 @@ pub(crate) fn frame_string(out: &mut Vec<u8>, entry: &Entry, len: usize) -> usiz
     at
 }
 
-/// Like [`write_entry`] for a large collection whose elements arrive one [`Part`] at a time.
+/// Like [`write_entry`] for a large collection whose elements arrive one [`SnapshotPart`] at a
+/// time.
 pub(crate) struct PartWriter {
     key: Box<[u8]>,
     expires_at_ms: Option<u64>,
@@ -263,16 +264,16 @@ fn write_stream_entry(out: &mut Vec<u8>, key: &[u8], entry: &stream::Entry<'_>) 
     }
 }
 
-fn write_stream_summary(out: &mut Vec<u8>, key: &[u8], summary: StreamMetadata) {
-    let last_id = summary.last_id.to_text();
-    if summary.len == 0 {
+fn write_stream_metadata(out: &mut Vec<u8>, key: &[u8], metadata: StreamMetadata) {
+    let last_id = metadata.last_id.to_text();
+    if metadata.len == 0 {
         // Create an empty stream by adding an entry that is trimmed at once. XADD rejects the ID
         // 0-0, so XSETID corrects the last ID afterwards.
-        let id = summary.last_id.max(StreamId::new(0, 1)).to_text();
+        let id = metadata.last_id.max(StreamId::new(0, 1)).to_text();
         write_command(out, &[b"XADD", key, b"MAXLEN", b"0", &id, b"x", b"y"]);
     }
-    let added = signed(summary.entries_added);
-    let deleted = summary.max_deleted_id.to_text();
+    let added = signed(metadata.entries_added);
+    let deleted = metadata.max_deleted_id.to_text();
     let options = [&b"ENTRIESADDED"[..], added.as_bytes(), b"MAXDELETEDID", &deleted];
     write_command(out, &[&[&b"XSETID"[..], key, &last_id], &options[..]].concat());
 }
@@ -293,7 +294,7 @@ impl StreamWriter {
     fn write(&mut self, out: &mut Vec<u8>, key: &[u8], part: StreamPart<'_>) {
         let group = &self.group;
         match part {
-            StreamPart::Metadata(summary, _) => write_stream_summary(out, key, summary),
+            StreamPart::Metadata(metadata, _) => write_stream_metadata(out, key, metadata),
             StreamPart::Group { name, last_id, entries_read: read, .. } => {
                 let read = read.unwrap_or(-1).max(-1).to_string();
                 let create = [&b"XGROUP"[..], b"CREATE", key, name, &last_id.to_text()];
@@ -336,9 +337,9 @@ impl StreamWriter {
                     );
                 }
             }
-            StreamPart::Producer(name, marks) => {
-                for (mark, id) in marks.iter().filter(|(_, id)| id.ms >= self.cutoff_ms) {
-                    write_command(out, &[b"XIDMPRECORD", key, name, mark, &id.to_text()]);
+            StreamPart::Producer(name, idmp_ids) => {
+                for (idmp_id, id) in idmp_ids.iter().filter(|(_, id)| id.ms >= self.cutoff_ms) {
+                    write_command(out, &[b"XIDMPRECORD", key, name, idmp_id, &id.to_text()]);
                 }
             }
             StreamPart::Consumers(_)

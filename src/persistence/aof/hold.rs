@@ -1,4 +1,4 @@
-//! Decides when replies are held for the AOF.
+//! Decides whether replies are held back until their writes have been fsynced to the AOF.
 //!
 //! With `appendonly yes` and `appendfsync always`, an acknowledged write survives a crash. That
 //! also applies while the AOF has no base yet: the durable offset does not advance, so replies to

@@ -176,8 +176,8 @@ impl AofFiles {
             let kind = if index == 0 && self.manifest.base.is_some() { "base" } else { "incr" };
             let file =
                 FileLoader { server, path: &self.location.dir.join(&part.name), name: &name };
-            if let Some(location) = file.load(kind == "base", Some(index) >= last)? {
-                log = location;
+            if let Some(position) = file.load(kind == "base", Some(index) >= last)? {
+                log = position;
             }
             let seconds = file_started.elapsed().as_secs_f64();
             tracing::info!("DB loaded from {kind} file {name}: {seconds:.3} seconds");

@@ -42,7 +42,8 @@ use writer::AofWriter;
 /// syncer thread. Each attempt takes a few microseconds.
 const LOCK_ATTEMPTS_MAX: u32 = 200;
 
-/// The AOF state that is shared between threads.
+/// The AOF state that is shared between threads. "The log" in this module is the operation log
+/// ([`crate::oplog`]), and log offsets are replication offsets.
 #[derive(Debug, Default)]
 pub struct Aof {
     /// The syncer thread. `None` while the AOF is off.

@@ -178,7 +178,7 @@ impl Server {
                 return;
             }
         }
-        if !aof.has_base() || self.persistence.has_foreign_file.load(Ordering::Relaxed) {
+        if !aof.has_base() || self.persistence.needs_file_rewrite.load(Ordering::Relaxed) {
             // Enabling the AOF failed earlier, so retry.
             let _ = self.start_rewrite();
             return;
@@ -218,7 +218,7 @@ fn run(server: &Arc<Server>) {
         Err(error) => tracing::warn!("Background AOF rewrite terminated with error: {error}"),
     }
     if result.is_ok() && server.config.appendonly.get() {
-        server.persistence.has_foreign_file.store(false, Ordering::Relaxed);
+        server.persistence.needs_file_rewrite.store(false, Ordering::Relaxed);
     }
     rewrites.record_result(result.is_ok());
 }
@@ -247,8 +247,8 @@ fn rewrite(
         Box::new(|executor| {
             let offset = executor.mark_snapshot_point();
             let db = executor.server.replication.primary_selected_db();
-            if let Some(start_writer) = &mut *executor.server.persistence.aof.writer.lock() {
-                start_writer.rotate_at(offset, db);
+            if let Some(writer) = &mut *executor.server.persistence.aof.writer.lock() {
+                writer.rotate_at(offset, db);
             }
             base_aux_fields()
         })

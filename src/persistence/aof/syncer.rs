@@ -251,7 +251,7 @@ impl AofSyncer {
             aof.delayed_syncs.fetch_add(1, Ordering::Relaxed);
         }
         let millis = self.state.last_sync_duration.as_millis() as u64;
-        server.journal.record_latency(&server.config, "aof-fsync-always", millis, unix_ms());
+        server.diagnostics.record_latency(&server.config, "aof-fsync-always", millis, unix_ms());
         // Clients that arrived during this fsync wait for the next one, along with the clients
         // released now.
         self.state.expected_clients = server.durable_offset.waiting_clients().max(waiting);

@@ -79,8 +79,8 @@ fn log_annotation(id: ReplId, offset: u64) -> SharedBytes {
 /// An action that the writer performs when it reaches a log offset.
 #[derive(Debug, Clone, Copy)]
 enum Event {
-    /// Switches to the next incremental file. Holds the database to select if the log has no SELECT
-    /// there.
+    /// Switches to the next incremental file. On a replica, holds the database to select, because
+    /// the primary's stream does not repeat SELECT.
     NextFile(Option<u16>),
     /// Changes the replication ID.
     ReplId(ReplId),
@@ -244,7 +244,7 @@ impl AofWriter {
         let result = self.file.write();
         let millis = started.elapsed().as_millis() as u64;
         if millis > 0 {
-            server.journal.record_latency(&server.config, "aof-write", millis, unix_ms());
+            server.diagnostics.record_latency(&server.config, "aof-write", millis, unix_ms());
         }
         match result {
             Ok(()) => {

@@ -1,5 +1,5 @@
-//! Encodes the entries that walkers and writers reach. Long strings are passed to the sequencer
-//! thread, and large collections are copied incrementally.
+//! Encodes an entry when a walker visits it or a command is about to change it. Long strings are
+//! passed to the sequencer thread, and large collections are copied incrementally.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;

@@ -1,11 +1,11 @@
 //! Point-in-time RDB snapshots that are taken without `fork` while clients keep running.
 //!
 //! [`take`] blocks, so it runs on a service thread. A worker creates the *snapshot point* under the
-//! global barrier. Each worker then iterates over its home shards in time slices ([`walker`]), and
-//! writers copy an entry before they change it (see [`crate::keyspace`]). Entries are encoded into
-//! blocks of a few kilobytes ([`copier`]), and large values are copied incrementally ([`large`]). A
-//! helper thread orders the blocks and computes the checksum ([`stream`]). The calling thread
-//! writes the result to its destination.
+//! global barrier. Each worker then iterates over its share of the shards in time slices
+//! ([`walker`]), and writers copy an entry before they change it (see [`crate::keyspace`]). Entries
+//! are encoded into blocks of a few kilobytes ([`copier`]), and large values are copied
+//! incrementally ([`large`]). The *sequencer* thread orders the blocks and computes the checksum
+//! ([`stream`]). The calling thread writes the result to its destination.
 //!
 //! Writers never wait. Walkers pause while too much output is queued, so a slow destination
 //! accumulates only the entries that clients change in the meantime ([`spool`]).
@@ -144,7 +144,7 @@ pub(crate) fn take_with_permit(
     out: &mut dyn Write,
 ) -> Result<SnapshotPoint, SnapshotError> {
     let SnapshotOptions { encoder, has_checksum, at_snapshot_point, handle } = options;
-    let (sender, pieces) = channel();
+    let (sender, fragments) = channel();
     let shared = Arc::new(SharedState { handle, ..SharedState::default() });
     let config = server.config.clone();
     let copier = Copier { encoder, config, now_ms: unix_ms(), shared: shared.clone(), sender };
@@ -152,33 +152,35 @@ pub(crate) fn take_with_permit(
     let scratch = server.accounting.scratch_thread(&shared.temporary);
     let out = &mut UntrackedWriter { out, scratch: &scratch };
     let spool = Spool::new(server.spill_area(), MEMORY_BYTES_MAX, &shared);
-    let (result, pieces) = std::thread::scope(|scope| {
+    let (result, fragments) = std::thread::scope(|scope| {
         let (shared, point, producer) = (&*shared, &point, spool.producer());
         let checksum = has_checksum.then(Checksum::new);
         let sequencer = scope.spawn(move || {
             let _scratch = server.accounting.scratch_thread(&shared.temporary);
-            // Declared here so that it is dropped while the thread is a scratch thread.
+            // Declared after `_scratch`, so that it is dropped while this thread's allocations are
+            // still accounted as temporary memory.
             let mut producer = producer;
             let (out, sequencer) = (&mut producer, Sequencer::default());
             let result =
                 SnapshotWriter { out, server, shared, point, encoder, checksum, sequencer }
-                    .run(&pieces);
-            (result, pieces)
+                    .run(&fragments);
+            (result, fragments)
         });
         let written = spool.drain(out).and_then(|()| out.flush()).inspect_err(|_| shared.abort());
-        let (result, pieces) = sequencer.join().expect("the snapshot thread panicked");
-        // Report the write error first, because it causes the helper thread's error.
-        (written.map_err(SnapshotError::from).and(result), pieces)
+        let (result, fragments) = sequencer.join().expect("the snapshot thread panicked");
+        // Report the write error first, because it causes the sequencer thread's error.
+        (written.map_err(SnapshotError::from).and(result), fragments)
     });
     if result.is_err() {
         shared.abort();
-        wait_for_walkers(server, &shared, &pieces);
+        wait_for_walkers(server, &shared, &fragments);
     }
     shared.handle.spilled_bytes.store(0, Ordering::Relaxed);
     result.map(|()| point)
 }
 
-/// A destination that may pass buffers to threads outside of the snapshot.
+/// Wraps the destination so that its allocations are not accounted to the snapshot. It may pass
+/// buffers to other threads, which free them.
 struct UntrackedWriter<'a> {
     out: &'a mut dyn Write,
     scratch: &'a ScratchThread<'a>,
@@ -196,9 +198,9 @@ impl Write for UntrackedWriter<'_> {
 
 /// Waits for the walkers of a failed snapshot. They must visit the remaining entries, without
 /// copying them, before the next snapshot point.
-fn wait_for_walkers(server: &Server, shared: &SharedState, pieces: &Receiver<Fragment>) {
+fn wait_for_walkers(server: &Server, shared: &SharedState, fragments: &Receiver<Fragment>) {
     while !server.is_stopping()
-        && !matches!(pieces.recv_timeout(POLL_INTERVAL), Err(RecvTimeoutError::Disconnected))
+        && !matches!(fragments.recv_timeout(POLL_INTERVAL), Err(RecvTimeoutError::Disconnected))
     {
         while let Some((large, mut value)) = shared.large_values.take_first_owned() {
             large.finish(&mut *value);

@@ -67,7 +67,8 @@ pub struct Chunk {
     bytes: Vec<u8>,
     /// A long string that is shared with the keyspace, and its position in `bytes`.
     shared: Option<(usize, SharedBytes)>,
-    /// Evicting a key moves it into a chunk. If chunks counted, eviction would free nothing.
+    /// Excludes the chunk from `maxmemory`. Evicting a key copies it into a chunk, so eviction
+    /// would otherwise free nothing.
     temporary: TemporaryMemory,
 }
 
@@ -95,7 +96,7 @@ pub enum BatchEvent {
     IdmpStream,
     /// The batch is complete. Holds the slots that it did not start.
     End(VecDeque<u16>),
-    /// Writers copied more than the limit allows, so the copy is incomplete.
+    /// Concurrent writes pushed the queue past its hard limit, so the copy is incomplete.
     Overflow,
 }
 
@@ -370,7 +371,8 @@ impl Walker {
     }
 }
 
-/// Continues with a large value, wherever it is by now. Returns whether it is complete.
+/// Copies the next part of a large value, even if its key has been renamed or deleted. Returns
+/// whether it is complete.
 fn step_large(executor: &mut Executor, large: &Arc<LargeValue>) -> Result<bool, Busy> {
     let server = executor.server.clone();
     let detached = large.detached.lock().take();

@@ -1,5 +1,5 @@
-//! The snapshot iterator of one worker. It visits the worker's home shards and helps to copy large
-//! values.
+//! The snapshot iterator of one worker. It visits the worker's share of the shards and helps to
+//! copy large values.
 
 use std::sync::Arc;
 

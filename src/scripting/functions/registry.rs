@@ -141,7 +141,7 @@ impl Registry {
 
 /// The current registry, shared by all workers, with counters that let engines detect changes.
 ///
-/// It is changed only while all shards are held, so changes are serialized.
+/// It is changed only while all shards are latched, so changes are serialized.
 #[derive(Debug, Default)]
 pub struct SharedRegistry {
     registry: ArcSwap<Registry>,

@@ -11,7 +11,7 @@ use crate::scripting::sandbox::{add_function, add_library};
 
 const NESTING_MAX: usize = 16;
 
-/// Copying this many bytes is charged as one step.
+/// Copying this many bytes counts as one step for [`Frame::charge_steps`].
 const BYTES_PER_STEP: usize = 64;
 
 /// Adds the library to the globals on top of the stack.

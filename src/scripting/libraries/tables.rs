@@ -1,10 +1,10 @@
-//! Interruptible versions of `table.concat` and `table.sort`. The originals would block the worker.
+//! Interruptible versions of `table.concat` and `table.sort`. Lua's own would block the worker.
 
 use crate::scripting::lua::{Frame, LuaResult, LuaType};
 use crate::scripting::number::format_general;
 use crate::scripting::sandbox::add_function;
 
-/// Copying this many bytes is charged as one step.
+/// Copying this many bytes counts as one step for [`Frame::charge_steps`].
 const BYTES_PER_STEP: usize = 64;
 
 /// Replaces the original functions in the library table on top of the stack.

@@ -219,7 +219,7 @@ impl<'l> Frame<'l> {
         }
     }
 
-    /// Returns the length of the string, or of the array part of the table, at `index`.
+    /// Returns the length of the string or table at `index`, like Lua's `#` operator.
     pub(in crate::scripting) fn len(&self, index: i32) -> usize {
         if self.kind(index) == LuaType::None {
             return 0;
@@ -239,7 +239,8 @@ impl<'l> Frame<'l> {
     /// Grows the stack for `count` more values and returns `false` if that is impossible. Call this
     /// before pushing more than a few values.
     pub(in crate::scripting) fn check_stack(&self, count: usize) -> bool {
-        // SAFETY: a live state; the check is protected and cannot raise an error.
+        // SAFETY: a live state. Growing the stack can only raise an error for lack of memory, which
+        // the allocator never reports.
         c_int::try_from(count).is_ok_and(|n| unsafe { ffi::lua_checkstack(self.raw, n) != 0 })
     }
 
@@ -322,8 +323,8 @@ impl<'l> Frame<'l> {
     }
 
     /// Pushes a `pcall` implementation: it calls its first argument with the others and returns
-    /// true and the results. On an error, it returns the results of `on_error`, which receives the
-    /// error as its only argument.
+    /// true and the results. On an error, it returns the results of the handler `F`, which receives
+    /// the error as its only argument.
     ///
     /// The arguments are not copied, so it accepts as many as Lua's own `pcall`.
     pub(in crate::scripting) fn push_protected_call<F>(&mut self, _on_error: F)

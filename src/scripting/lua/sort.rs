@@ -11,7 +11,7 @@ use super::frame::{Frame, LuaType, Raised};
 /// Tables with up to this many elements are sorted without interruption.
 const UNINTERRUPTED_SORT_MAX: usize = 1 << 16;
 
-/// Comparing this many bytes is charged as one step.
+/// Comparing this many bytes counts as one step for [`Frame::charge_steps`].
 const BYTES_PER_STEP: usize = 64;
 
 impl Frame<'_> {

@@ -47,8 +47,8 @@ pub(in crate::scripting) struct LuaState {
     error_handler: Option<FunctionRef>,
     /// The heap size after the last collection.
     live_bytes: usize,
-    /// Set while further collection cycles may free more: objects that became garbage during a
-    /// cycle, and the string table, which halves in each one.
+    /// Set while another GC cycle may free more memory. A cycle misses objects that become garbage
+    /// while it runs, and shrinks the string table by at most half.
     is_collecting: bool,
 }
 
@@ -189,7 +189,8 @@ impl LuaState {
         }
         let start = Instant::now();
         while self.is_collecting && start.elapsed() < time_limit {
-            // SAFETY: a live state. There are no finalizers, so no script code runs.
+            // SAFETY: a live state. No script code runs, because scripts cannot create finalizers
+            // unless `lua-enable-insecure-api` exposes `newproxy`.
             let is_cycle_complete =
                 unsafe { ffi::lua_gc(self.raw.as_ptr(), ffi::LUA_GCSTEP, GC_STEP_KB) } == 1;
             if is_cycle_complete {

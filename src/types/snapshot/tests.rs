@@ -12,7 +12,9 @@ use crate::types::hash::{Hash, HashLimits, Ttl};
 use crate::types::list::{End, List, NodeLimit};
 use crate::types::listpack::Value;
 use crate::types::set::{Set, SetLimits};
-use crate::types::stream::{Group, NodeLimits, PendingEntry, Stream, TrimOptions, TrimStrategy};
+use crate::types::stream::{
+    Group, PendingEntry, Stream, StreamNodeLimits, TrimOptions, TrimStrategy,
+};
 use crate::types::zset::{self, Zset};
 
 /// A sink that collects the parts it receives.
@@ -87,7 +89,7 @@ fn name(rng: &mut StdRng) -> Vec<u8> {
 }
 
 /// Occasionally begins, commits or rolls back a transaction.
-macro_rules! script {
+macro_rules! random_transaction_step {
     ($value:ident, $rng:ident) => {
         match $rng.random_range(0..40) {
             0 => _ = $value.start_recording(),
@@ -113,7 +115,7 @@ fn hash_snapshot_is_point_in_time() {
         fields.collect()
     };
     check_snapshot(&hash, Hash::commit, false, parts, |hash, rng| {
-        script!(hash, rng);
+        random_transaction_step!(hash, rng);
         match rng.random_range(0..10) {
             0..5 => _ = hash.set(&name(rng), b"new", Ttl::Clear, &limits, 0),
             5..8 => _ = hash.remove(&name(rng), 0),
@@ -132,7 +134,7 @@ fn set_snapshot_is_point_in_time() {
         set.iter().map(|member| format!("{:?}", SnapshotPart::Member(&member.to_vec()))).collect()
     };
     check_snapshot(&set, Set::commit, false, parts, |set, rng| {
-        script!(set, rng);
+        random_transaction_step!(set, rng);
         match rng.random_range(0..2) {
             0 => _ = set.add(&name(rng), &limits),
             _ => _ = set.remove(&name(rng)),
@@ -154,7 +156,7 @@ fn sorted_set_snapshot_is_point_in_time() {
             .collect()
     };
     check_snapshot(&zset, Zset::commit, false, parts, |zset, rng| {
-        script!(zset, rng);
+        random_transaction_step!(zset, rng);
         match rng.random_range(0..10) {
             0..6 => _ = zset.insert(f64::from(rng.random_range(0..50)), &name(rng), limits),
             6..9 => _ = zset.remove(&name(rng)),
@@ -177,7 +179,7 @@ fn list_snapshot_is_point_in_time() {
         let parts = |list: &List| list.iter().map(text).collect();
         let end = |rng: &mut StdRng| if rng.random() { End::Head } else { End::Tail };
         check_snapshot(&list, List::commit, true, parts, |list, rng| {
-            script!(list, rng);
+            random_transaction_step!(list, rng);
             let at = rng.random_range(0..=list.len());
             let long = vec![b'y'; 5000];
             let value = if rng.random_range(0..10) == 0 { long } else { name(rng) };
@@ -198,7 +200,7 @@ fn list_snapshot_is_point_in_time() {
 
 #[test]
 fn stream_snapshot_is_point_in_time() {
-    let limits = NodeLimits { bytes: 0, entries: 5 };
+    let limits = StreamNodeLimits { bytes: 0, entries: 5 };
     let push = |stream: &mut Stream| {
         let id = stream.entries.next_id(1).expect("IDs are not exhausted");
         stream.entries.push(id, &[(b"name", b"value")], limits);
@@ -210,7 +212,7 @@ fn stream_snapshot_is_point_in_time() {
         nodes.map(|(id, node)| format!("{id} {}", node.to_listpack().escape_ascii())).collect()
     };
     check_snapshot(&stream, Stream::commit, true, parts, |stream, rng| {
-        script!(stream, rng);
+        random_transaction_step!(stream, rng);
         match rng.random_range(0..10) {
             0..5 => push(stream),
             5..8 => {
@@ -234,7 +236,7 @@ fn rollback_restores_a_consumer_group_during_a_snapshot() {
     let mut stream = Stream::default();
     for _ in 0..20 {
         let id = stream.entries.next_id(1).expect("IDs are not exhausted");
-        stream.entries.push(id, &[(b"name", b"value")], NodeLimits { bytes: 0, entries: 5 });
+        stream.entries.push(id, &[(b"name", b"value")], StreamNodeLimits { bytes: 0, entries: 5 });
     }
     stream.groups.add(b"group", Group::new(StreamId::ZERO, None));
     stream.start_snapshot(Arc::new(RecordingSink::default()));

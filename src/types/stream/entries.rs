@@ -17,7 +17,7 @@ use crate::types::undo_log::UndoLog;
 
 /// The node size limits `stream-node-max-bytes` and `stream-node-max-entries`. 0 means no limit.
 #[derive(Debug, Clone, Copy)]
-pub struct NodeLimits {
+pub struct StreamNodeLimits {
     pub bytes: usize,
     pub entries: usize,
 }
@@ -204,7 +204,7 @@ impl Entries {
     }
 
     /// Appends an entry. `id` must be greater than the last ID of the stream.
-    pub fn push(&mut self, id: StreamId, fields: &[Field<'_>], limits: NodeLimits) {
+    pub fn push(&mut self, id: StreamId, fields: &[Field<'_>], limits: StreamNodeLimits) {
         debug_assert!(id > self.metadata.last_id, "entry IDs must increase");
         let bytes: usize = fields.iter().map(|(name, value)| name.len() + value.len()).sum();
         let bytes_max = match limits.bytes {

@@ -22,7 +22,7 @@ mod tests;
 
 use std::sync::Arc;
 
-pub use self::entries::{Entries, NodeLimits, StreamMetadata, TrimOptions, TrimStrategy};
+pub use self::entries::{Entries, StreamMetadata, StreamNodeLimits, TrimOptions, TrimStrategy};
 pub use self::group::{Consumer, ConsumerId, Group, PendingEntry, UNOWNED};
 pub use self::groups::Groups;
 pub use self::id::{IdText, StreamId};

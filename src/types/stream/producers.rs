@@ -3,8 +3,8 @@
 //!
 //! A producer tags an entry with an *idempotent ID* (IID) of its choice. An IID is dropped when it
 //! expires, or when the producer exceeds its limit with newer ones. Snapshots and the undo log
-//! share this state with the stream. It is copied on write, with the IIDs of one producer at a
-//! time.
+//! share this state with the stream. It is copy-on-write, and a write copies only the IIDs of the
+//! affected producer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -28,7 +28,7 @@ impl Default for IdmpLimits {
 }
 
 impl IdmpLimits {
-    /// Returns the time before which the IIDs of added entries have expired.
+    /// Returns the expiry cutoff: the IID of an entry that was added before this time has expired.
     pub fn cutoff_ms(self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.duration_s.saturating_mul(1000))
     }

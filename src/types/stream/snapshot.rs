@@ -72,27 +72,27 @@ impl Stream {
                 ));
             }
             // Entries released by XNACK belong to a consumer with an empty name, so that Valkey can
-            // read them. It is a placeholder unless the group has such a consumer.
+            // read them. If the group has no such consumer, a placeholder is written.
             let released = group.consumer(UNOWNED);
             let has_placeholder =
                 !released.pending().is_empty() && group.find_consumer(b"").is_none();
             let placeholder = has_placeholder.then_some(released);
             visit(StreamPart::Consumers(group.consumers().len() + usize::from(has_placeholder)));
             for consumer in placeholder.into_iter().chain(group.consumers()) {
-                let more =
+                let unowned_ids =
                     (!has_placeholder && consumer.name.is_empty()).then(|| released.pending());
-                let more = more.into_iter().flatten();
-                let pending = consumer.pending().len() + more.clone().count();
+                let unowned_ids = unowned_ids.into_iter().flatten();
+                let pending = consumer.pending().len() + unowned_ids.clone().count();
                 let &Consumer { ref name, seen_ms, active_ms, .. } = consumer;
                 visit(StreamPart::Consumer { name, seen_ms, active_ms, pending });
-                let ids = consumer.pending().iter().chain(more);
+                let ids = consumer.pending().iter().chain(unowned_ids);
                 ids.for_each(|id| visit(StreamPart::ConsumerPending(*id)));
             }
         }
         if let Some(producers) = self.producers() {
             visit(StreamPart::Producers(producers));
             let all = producers.iter_after(None);
-            all.for_each(|(name, marks)| visit(StreamPart::Producer(name, marks)));
+            all.for_each(|(name, iids)| visit(StreamPart::Producer(name, iids)));
             visit(StreamPart::ProducersEnd(producers));
         }
     }
@@ -135,7 +135,8 @@ pub(super) struct NodesSnapshot {
     producers: Option<ProducersSnapshot>,
 }
 
-/// Undo records carry too little information, so nodes are saved explicitly before they change.
+/// Ignores undo records, because a snapshot needs whole nodes. [`NodesSnapshot::save`] saves them
+/// before they change.
 impl ChangeObserver<UndoRecord> for NodesSnapshot {
     fn on_change(&mut self, _: &UndoRecord) {}
 }
@@ -159,6 +160,7 @@ impl NodesSnapshot {
         }
     }
 
+    /// Copies the next `count` nodes. Returns `true` if all nodes have been copied.
     pub(super) fn step(&mut self, nodes: &BTreeMap<StreamId, Node>, count: usize) -> bool {
         for _ in 0..count {
             if self.next > self.last {

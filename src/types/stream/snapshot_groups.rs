@@ -29,7 +29,8 @@ pub(super) struct GroupsSnapshot {
     touched: BTreeMap<Box<[u8]>, Option<Box<Group>>>,
 }
 
-/// Undo records carry too little information, so `before_change` is called explicitly instead.
+/// Ignores undo records, because they only cover adding and removing groups. Callers use
+/// [`GroupsSnapshot::before_change`] instead.
 impl ChangeObserver<groups::UndoRecord> for GroupsSnapshot {
     fn on_change(&mut self, _: &groups::UndoRecord) {}
 }

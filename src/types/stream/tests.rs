@@ -22,7 +22,7 @@ enum Op {
     RecordIid { producer: u8, iid: u8 },
 }
 
-const LIMITS: NodeLimits = NodeLimits { bytes: 300, entries: 6 };
+const LIMITS: StreamNodeLimits = StreamNodeLimits { bytes: 300, entries: 6 };
 
 fn name(letter: u8) -> [u8; 1] {
     [b'a' + letter]

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Tag 0 means "vacant", so a zeroed line is an empty bucket. In a home bucket, bit *i* of `over`
-//! is set if one of its entries may be in spare *i*. Bit 7 covers spare 7 and all later ones.
+//! is set if one of its entries may be in spare (overflow) bucket *i* of the segment. Bit 7 covers
+//! spare 7 and all later ones. See `segment.rs`.
 
 #![expect(
     unsafe_code,

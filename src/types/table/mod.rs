@@ -22,13 +22,13 @@
 //!
 //! The table uses 9 to 10.5 bytes per entry at any size, and its worst-case latency does not depend
 //! on the size. A table of pointers that doubles needs 8 to 16 bytes, and both tables while it
-//! rehashes. Open addressing was rejected because its tombstones and its growth rule out both
-//! properties.
+//! rehashes. Open addressing was rejected because it needs tombstones and full rehashes, so neither
+//! memory use nor latency would stay constant.
 //!
 //! # Invariants
 //! - An entry is in the home bucket of its hash, or in a spare that the overflow byte of that home
 //!   indicates.
-//! - An empty table owns no segment.
+//! - An empty table owns no segment, except after [`Table::reserve`].
 //! - No entry expires before the bound in the `SegmentInfo` of its segment, or before
 //!   `min_expiry_ms` of the table.
 //!

@@ -20,8 +20,8 @@ pub(super) fn setuser(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let rules: Vec<&[u8]> = args.from(3).iter().collect();
     let changed = cx.server.users.set_user(name, &rules, cx.server.acl_context());
-    let restricted = changed.map_err(|error| CommandError::text(error.to_string()))?;
-    disconnect_denied_subscribers(cx, restricted.as_slice());
+    let revocations = changed.map_err(|error| CommandError::text(error.to_string()))?;
+    disconnect_denied_subscribers(cx, revocations.as_slice());
     cx.reply.ok();
     Ok(())
 }
@@ -83,8 +83,8 @@ fn disconnect_deleted_users(cx: &mut Cx<'_>, deleted: &[Vec<u8>]) {
 }
 
 /// Closes the connections that are subscribed to a channel that their user may no longer access.
-fn disconnect_denied_subscribers(cx: &mut Cx<'_>, restricted: &[ChannelRevocation]) {
-    for ChannelRevocation { user } in restricted {
+fn disconnect_denied_subscribers(cx: &mut Cx<'_>, revocations: &[ChannelRevocation]) {
+    for ChannelRevocation { user } in revocations {
         let denied = cx.server.pubsub.unauthorized_subscribers(
             |info| info.names.lock().user == user.name,
             |name, is_pattern| user.allows_channel(name, is_pattern),

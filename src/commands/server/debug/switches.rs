@@ -29,13 +29,13 @@ pub(super) fn fault_injection(cx: &mut ManualCx<'_>, percent: &[u8]) -> CommandR
 
 /// Handles `DEBUG SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>`.
 pub(super) fn slot_migration(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    let testing = &cx.server.debug;
+    let debug = &cx.server.debug;
     match () {
         () if args.is(2, "prevent-pause") => {
-            testing.prevents_migration_pause.store(is_on(args.at(3)), Relaxed)
+            debug.prevents_migration_pause.store(is_on(args.at(3)), Relaxed)
         }
         () if args.is(2, "prevent-failover") => {
-            testing.prevents_migration_failover.store(is_on(args.at(3)), Relaxed);
+            debug.prevents_migration_failover.store(is_on(args.at(3)), Relaxed);
         }
         () => return Err(CommandError::Syntax),
     }
@@ -90,7 +90,7 @@ pub(super) fn replicate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult
 /// Handles `DEBUG REPLYBUFFER PEAK-RESET-TIME <NEVER|RESET|milliseconds>` and `DEBUG REPLYBUFFER
 /// RESIZING <0|1>`.
 pub(super) fn replybuffer(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
-    let testing = &cx.server.debug;
+    let debug = &cx.server.debug;
     match args.at(2).to_ascii_lowercase().as_slice() {
         b"peak-reset-time" => {
             let millis = match args.at(3).to_ascii_lowercase().as_slice() {
@@ -98,9 +98,9 @@ pub(super) fn replybuffer(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResu
                 b"reset" => REPLY_PEAK_RESET_MS,
                 number => parse_i64(number).ok_or(CommandError::NotInteger)?,
             };
-            testing.reply_peak_reset_ms.store(millis, Relaxed);
+            debug.reply_peak_reset_ms.store(millis, Relaxed);
         }
-        b"resizing" => testing.reply_resizing.store(is_on(args.at(3)), Relaxed),
+        b"resizing" => debug.reply_resizing.store(is_on(args.at(3)), Relaxed),
         _ => return Err(CommandError::Syntax),
     }
     cx.reply.ok();

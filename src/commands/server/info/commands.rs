@@ -26,7 +26,7 @@ pub(super) fn commandstats(out: &mut InfoWriter<'_>) {
 
 pub(super) fn errorstats(out: &mut InfoWriter<'_>) {
     out.section("Errorstats");
-    for (code, count) in out.server.journal.errors.list() {
+    for (code, count) in out.server.diagnostics.errors.list() {
         // Scripts can return arbitrary error codes, so replace characters that would break the
         // format.
         let code = code.replace(['#', ':', '\r', '\n'], "_");

@@ -7,10 +7,10 @@ use crate::stats::human_bytes;
 pub(super) fn memory(out: &mut InfoWriter<'_>) {
     let server = out.server;
     let used = server.accounting.memory();
-    let peak = server.journal.update_memory_peak(used.allocated);
+    let peak = server.diagnostics.update_memory_peak(used.allocated);
     let overhead = server.memory_overhead();
     let dataset = used.allocated.saturating_sub(overhead);
-    let above_startup = used.allocated.saturating_sub(server.journal.memory_at_start()).max(1);
+    let above_startup = used.allocated.saturating_sub(server.diagnostics.memory_at_start()).max(1);
     let percent = |part: u64, total: u64| format!("{:.2}%", part as f64 * 100.0 / total as f64);
     out.section("Memory");
     write_bytes(out, "used_memory", used.allocated);
@@ -18,7 +18,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     write_bytes(out, "used_memory_peak", peak);
     out.field("used_memory_peak_perc", percent(used.allocated, peak.max(1)));
     out.field("used_memory_overhead", overhead);
-    out.field("used_memory_startup", server.journal.memory_at_start());
+    out.field("used_memory_startup", server.diagnostics.memory_at_start());
     out.field("used_memory_dataset", dataset);
     out.field("used_memory_dataset_perc", percent(dataset.min(above_startup), above_startup));
     out.field("allocator_allocated", used.allocated);

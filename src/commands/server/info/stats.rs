@@ -10,7 +10,7 @@ use crate::stats::{Counter, RateMetric, WorkerStats};
 pub(super) fn stats(out: &mut InfoWriter<'_>) {
     let server = out.server;
     let total = |select: fn(&WorkerStats) -> &Counter| server.total(|worker| select(worker).get());
-    let rate = |measure| server.journal.rates.per_second(measure);
+    let rate = |measure| server.diagnostics.rates.per_second(measure);
     let kbps = |measure| format!("{:.2}", rate(measure) as f64 / 1024.0);
     let micros = |ticks| server.clock.delta_as_nanos(0, ticks) / 1000;
     out.section("Stats");
@@ -40,14 +40,14 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     out.field("expired_stale_perc", percent(total(|s| &s.stale_keys_ppm)));
     let stale_hashes = percent(total(|s| &s.stale_hashes_ppm));
     out.field("expired_keys_with_volatile_items_stale_perc", stale_hashes);
-    out.field("expired_time_cap_reached_count", total(|s| &s.expire_capped));
+    out.field("expired_time_cap_reached_count", total(|s| &s.expire_time_cap_reached));
     let expire_ms = micros(total(|s| &s.expire_ticks)) / 1000;
     out.field("expire_cycle_cpu_milliseconds", expire_ms);
     out.field("evicted_keys", total(|s| &s.evicted_keys));
     out.field("evicted_clients", total(|s| &s.evicted_clients));
     out.field("evicted_scripts", server.scripting.cache.stats().evicted_count);
-    out.field("total_eviction_exceeded_time", server.overrun.total_ms(out.now_ms));
-    out.field("current_eviction_exceeded_time", server.overrun.current_ms(out.now_ms));
+    out.field("total_eviction_exceeded_time", server.over_limit_timer.total_ms(out.now_ms));
+    out.field("current_eviction_exceeded_time", server.over_limit_timer.current_ms(out.now_ms));
     out.field("keyspace_hits", total(|s| &s.keyspace_hits));
     out.field("keyspace_misses", total(|s| &s.keyspace_misses));
     out.field("pubsub_channels", server.pubsub.count(ChannelKind::Channel));
@@ -101,7 +101,7 @@ pub(super) fn stats(out: &mut InfoWriter<'_>) {
     out.field("eventloop_duration_sum", micros(total(|s| &s.loop_ticks)));
     out.field("eventloop_duration_cmd_sum", micros(total(|s| &s.busy_ticks)));
     // Averaged over the workers, to be comparable with the single event loop of Valkey and Redis.
-    let rounds = rate(RateMetric::Rounds) / server.worker_count() as u64;
+    let rounds = rate(RateMetric::LoopIterations) / server.worker_count() as u64;
     out.field("instantaneous_eventloop_cycles_per_sec", rounds);
     let busy_us = rate(RateMetric::BusyMicros) / server.worker_count() as u64;
     let per_round = busy_us.checked_div(rounds).unwrap_or(0);

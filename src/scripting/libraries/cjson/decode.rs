@@ -3,7 +3,7 @@
 use super::{Settings, settings};
 use crate::scripting::lua::{Frame, LuaResult, NESTING_MAX, NESTING_STACK_SLOTS, Raised};
 
-/// Parsing this many bytes is charged as one step.
+/// Parsing this many bytes counts as one step for [`Frame::charge_steps`].
 const BYTES_PER_STEP: usize = 16;
 
 pub(super) fn decode(frame: &mut Frame<'_>) -> LuaResult {
@@ -157,8 +157,7 @@ impl Decoder<'_> {
         }
     }
 
-    // Tokens
-    // ---------------------------------------------------------------------------------------
+    // Tokens --------------------------------------------------------------------------------------
 
     fn next_token(&mut self) -> Token {
         while matches!(self.text.get(self.position), Some(b' ' | b'\t' | b'\n' | b'\r')) {

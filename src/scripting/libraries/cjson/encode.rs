@@ -4,7 +4,7 @@ use super::{InvalidNumbers, Settings, settings};
 use crate::scripting::lua::{Frame, LuaResult, LuaType, NESTING_MAX, NESTING_STACK_SLOTS, Raised};
 use crate::scripting::number;
 
-/// Encoding this many bytes is charged as one step.
+/// Encoding this many bytes counts as one step for [`Frame::charge_steps`].
 const BYTES_PER_STEP: usize = 16;
 
 pub(super) fn encode(frame: &mut Frame<'_>) -> LuaResult {

@@ -4,7 +4,7 @@ use crate::scripting::lua::{Frame, Raised};
 
 const TAIL_MAX: usize = 256;
 
-/// Copying this many bytes is charged as one step.
+/// Copying this many bytes counts as one step for [`Frame::charge_steps`].
 const BYTES_PER_STEP: usize = 64;
 
 /// A string builder that keeps its last bytes inline and the earlier pieces in a Lua table on top

@@ -21,7 +21,7 @@ const CAPTURES_MAX: usize = 32;
 /// reaches this depth.
 const BACKTRACK_DEPTH_MAX: usize = 1 << 18;
 
-/// Steps are reported to the frame in batches of this size.
+/// Steps are passed to [`Frame::charge_steps`] in batches of this size.
 const STEPS_PER_REPORT: usize = 200;
 
 /// Scanning this many bytes, with one test each, is charged as one step.
@@ -54,7 +54,7 @@ impl<'l> Pattern<'l> {
 
     /// Creates a pattern in which a leading `^` is a literal.
     pub(super) fn unanchored(text: &'l [u8]) -> Pattern<'l> {
-        // The original treats the pattern as a C string.
+        // Lua 5.1 treats the pattern as a C string.
         Pattern { items: crate::scripting::errors::until_nul(text), is_anchored: false }
     }
 }
@@ -75,7 +75,7 @@ enum Capture {
 }
 
 /// The value of a capture, as returned to the script.
-pub(super) enum Captured<'l> {
+pub(super) enum CaptureValue<'l> {
     Text(&'l [u8]),
     /// One-based.
     Position(usize),
@@ -105,12 +105,12 @@ impl<'l> Match<'l> {
     }
 
     /// Returns the zero-based capture `n`. If the pattern has none, capture 0 is the whole match.
-    pub(super) fn capture(&self, frame: &Frame<'_>, n: usize) -> Result<Captured<'l>, Raised> {
+    pub(super) fn capture(&self, frame: &Frame<'_>, n: usize) -> Result<CaptureValue<'l>, Raised> {
         match self.captures.get(n) {
-            Some(&Capture::Closed(start, end)) => Ok(Captured::Text(&self.subject[start..end])),
-            Some(&Capture::Position(at)) => Ok(Captured::Position(at + 1)),
+            Some(&Capture::Closed(start, end)) => Ok(CaptureValue::Text(&self.subject[start..end])),
+            Some(&Capture::Position(at)) => Ok(CaptureValue::Position(at + 1)),
             Some(Capture::Open(_)) => Err(frame.raise("unfinished capture")),
-            None if n == 0 => Ok(Captured::Text(self.text())),
+            None if n == 0 => Ok(CaptureValue::Text(self.text())),
             None => Err(frame.raise("invalid capture index")),
         }
     }
@@ -214,7 +214,7 @@ struct Matcher<'m, 'l> {
 
 impl Matcher<'_, '_> {
     #[inline]
-    fn spend(&mut self, steps: usize) -> Result<(), Raised> {
+    fn add_steps(&mut self, steps: usize) -> Result<(), Raised> {
         self.steps += steps;
         if self.steps < STEPS_PER_REPORT {
             return Ok(());
@@ -227,7 +227,7 @@ impl Matcher<'_, '_> {
         self.captures.clear();
         let (mut at, mut item) = (start, 0);
         loop {
-            self.spend(1)?;
+            self.add_steps(1)?;
             let Some(&byte) = self.pattern.get(item) else {
                 self.backtrack_stack.clear();
                 return Ok(Some(at));
@@ -393,7 +393,7 @@ impl Matcher<'_, '_> {
         for piece in self.subject[at..].chunks(SCAN_BYTES_MAX) {
             let skipped = piece.iter().position(|&byte| !accepts(byte)).unwrap_or(piece.len());
             end += skipped;
-            self.spend(skipped / BYTES_PER_STEP)?;
+            self.add_steps(skipped / BYTES_PER_STEP)?;
             if skipped < piece.len() {
                 break;
             }
@@ -437,7 +437,7 @@ impl Matcher<'_, '_> {
                 None => return Err(self.frame.raise("malformed pattern (missing ']')")),
             };
         }
-        self.spend((end - first) / BYTES_PER_STEP)?;
+        self.add_steps((end - first) / BYTES_PER_STEP)?;
         let (mut set, mut at) = (ByteSet::EMPTY, first);
         while at < end {
             // Both indexes are in bounds, because the closing bracket exists.
@@ -533,7 +533,7 @@ impl Matcher<'_, '_> {
         match n.and_then(|n| self.captures.get(n)) {
             Some(&Capture::Closed(start, end)) => {
                 let text = &self.subject[start..end];
-                self.spend(text.len() / BYTES_COMPARED_PER_STEP)?;
+                self.add_steps(text.len() / BYTES_COMPARED_PER_STEP)?;
                 Ok(self.subject[at..].starts_with(text).then_some((at + text.len(), item + 2)))
             }
             Some(Capture::Position(_)) => Ok(None),

@@ -1,8 +1,8 @@
 //! `string.find`, `match`, `gmatch` and `gsub`, as specified in the Lua 5.1 manual.
 //!
-//! The originals cannot be interrupted, and a short pattern can keep them running almost forever,
-//! which would block other clients and SCRIPT KILL. These versions call the host about as often as
-//! the instruction hook does.
+//! Lua's own implementations cannot be interrupted, and a short pattern can keep them running
+//! almost forever, which would block other clients and SCRIPT KILL. These versions call the host
+//! about as often as the instruction hook does.
 
 mod buffer;
 mod bytes;
@@ -14,7 +14,7 @@ use memchr::{memchr, memchr_iter, memmem};
 use smallvec::SmallVec;
 
 use self::buffer::ResultBuffer;
-use self::matcher::{Captured, Match, Pattern, is_special, search};
+use self::matcher::{CaptureValue, Match, Pattern, is_special, search};
 use crate::scripting::errors::until_nul;
 use crate::scripting::lua::{Frame, LuaResult, LuaType, NativeAction, Raised};
 use crate::scripting::number::format_general;
@@ -90,8 +90,8 @@ fn push_captures(frame: &Frame<'_>, found: &Match<'_>, count: usize) -> LuaResul
     }
     for n in 0..count {
         match found.capture(frame, n)? {
-            Captured::Text(text) => frame.push_bytes(text),
-            Captured::Position(at) => frame.push_number(at as f64),
+            CaptureValue::Text(text) => frame.push_bytes(text),
+            CaptureValue::Position(at) => frame.push_number(at as f64),
         }
     }
     Ok(count)
@@ -160,8 +160,9 @@ fn next_match(frame: &mut Frame<'_>) -> LuaResult {
 /// The progress of a `gsub`. It must not need dropping; see [`Frame::push_resumable_function`].
 #[derive(Clone, Copy)]
 struct GsubState {
-    /// The number of matches so far and, below, their limit.
+    /// The number of matches so far.
     count: i64,
+    /// Maximum number of matches to replace.
     count_max: i64,
     /// The offset at which the next search starts.
     from: usize,
@@ -274,13 +275,13 @@ fn expand_template(
         match rest.get(at + 1) {
             Some(b'0') => result.push(frame, found.text())?,
             Some(digit @ b'1'..=b'9') => match found.capture(frame, usize::from(digit - b'1'))? {
-                Captured::Text(text) => result.push(frame, text)?,
-                Captured::Position(at) => {
+                CaptureValue::Text(text) => result.push(frame, text)?,
+                CaptureValue::Position(at) => {
                     result.push(frame, itoa::Buffer::new().format(at).as_bytes())?;
                 }
             },
             Some(&byte) => result.push(frame, &[byte])?,
-            // For a trailing `%`, the original treats the terminating NUL as the escaped byte.
+            // For a trailing `%`, Lua 5.1 treats the terminating NUL as the escaped byte.
             None => result.push(frame, &[0])?,
         }
         rest = rest.get(at + 2..).unwrap_or_default();

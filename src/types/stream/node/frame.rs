@@ -32,7 +32,7 @@ impl Frame {
         self.flags & DELETED != 0
     }
 
-    pub(super) fn has_names(&self) -> bool {
+    pub(super) fn has_own_names(&self) -> bool {
         self.flags & SAME_NAMES == 0
     }
 
@@ -64,7 +64,7 @@ impl Frame {
     fn fold<T>(&self, start: T, step: impl Fn(T, u64) -> T) -> T {
         let state = step(start, (self.items_bytes as u64) << FLAG_BITS | u64::from(self.flags));
         let state = step(step(state, self.ms as u64), varint::zigzag(self.seq));
-        if self.has_names() { step(state, self.fields as u64) } else { state }
+        if self.has_own_names() { step(state, self.fields as u64) } else { state }
     }
 }
 

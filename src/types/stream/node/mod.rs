@@ -139,19 +139,19 @@ impl Node {
     /// Appends an entry.
     pub fn push(&mut self, first: StreamId, id: StreamId, fields: &[Field<'_>]) {
         let header = self.header();
-        let has_names = header.fields != fields.len()
+        let has_own_names = header.fields != fields.len()
             || Iter::from_encoded(header.names)
                 .zip(fields)
                 .any(|(name, (field, _))| name != **field);
         let mut items = Items::new();
         for (name, value) in fields {
-            if has_names {
+            if has_own_names {
                 items.push(Encoded::new(name));
             }
             items.push(Encoded::new(value));
         }
         let frame = Frame {
-            flags: if has_names { 0 } else { SAME_NAMES },
+            flags: if has_own_names { 0 } else { SAME_NAMES },
             ms: id.ms.wrapping_sub(first.ms) as i64,
             seq: id.seq.wrapping_sub(first.seq) as i64,
             fields: fields.len(),
@@ -301,7 +301,7 @@ impl<'a> RawEntry<'a> {
     #[inline]
     fn entry(self, header: NodeHeader<'a>, first: StreamId) -> Option<Entry<'a>> {
         let Self { frame, items, .. } = self;
-        let names = (!frame.has_names()).then_some(header.names);
+        let names = (!frame.has_own_names()).then_some(header.names);
         (!frame.is_deleted()).then(|| Entry {
             id: frame.id(first),
             len: frame.fields,

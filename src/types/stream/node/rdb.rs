@@ -55,10 +55,10 @@ impl Node {
             pack.push_int(i64::from(frame.flags));
             pack.push_int(frame.ms);
             pack.push_int(frame.seq);
-            if frame.has_names() {
+            if frame.has_own_names() {
                 pack.push_int(frame.fields as i64);
             }
-            pack.extend_encoded(items, frame.fields * if frame.has_names() { 2 } else { 1 });
+            pack.extend_encoded(items, frame.fields * if frame.has_own_names() { 2 } else { 1 });
             pack.push_int(lp_count(&frame) as i64);
         }
         debug_assert_eq!(pack.bytes(), self.listpack_bytes());
@@ -75,12 +75,12 @@ pub(super) fn empty_size(fields: usize, names_bytes: usize) -> usize {
 #[inline]
 pub(super) fn entry_size(frame: &Frame) -> usize {
     let numbers = [i64::from(FLAGS), frame.ms, frame.seq, lp_count(frame) as i64];
-    let fields = if frame.has_names() { encoded_int_size(frame.fields as i64) } else { 0 };
+    let fields = if frame.has_own_names() { encoded_int_size(frame.fields as i64) } else { 0 };
     numbers.into_iter().map(encoded_int_size).sum::<usize>() + fields + frame.items_bytes
 }
 
 fn lp_count(frame: &Frame) -> usize {
-    3 + if frame.has_names() { 1 + 2 * frame.fields } else { frame.fields }
+    3 + if frame.has_own_names() { 1 + 2 * frame.fields } else { frame.fields }
 }
 
 /// Parses the next entry, and returns its frame and its encoded names and values. `shared_fields`

@@ -238,7 +238,7 @@ impl Node for Inner {
     fn remove(&mut self, start: usize, count: usize, removed: &mut RemovedMembers) {
         let (mut index, mut from) = self.child_for_rank(start);
         let mut remaining = count;
-        let touched = index;
+        let first_index = index;
         let mut emptied: Option<(usize, usize)> = None;
         while remaining > 0 {
             let size = self.counts[index] as usize;
@@ -264,10 +264,10 @@ impl Node for Inner {
             self.drop_children(first, end);
         }
         // At most two children lost part of their members, and they are now adjacent.
-        if self.merge_if_sparse(touched) {
-            self.merge_if_sparse(touched);
-        } else if index > touched + 1 {
-            self.merge_if_sparse(touched + 1);
+        if self.merge_if_sparse(first_index) {
+            self.merge_if_sparse(first_index);
+        } else if index > first_index + 1 {
+            self.merge_if_sparse(first_index + 1);
         }
     }
 

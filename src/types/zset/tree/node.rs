@@ -17,8 +17,8 @@ pub(super) struct ChildSummary {
     pub(super) first: MemberRef,
 }
 
-/// Whether a node is the first or last of its level. Splits there leave full nodes behind, for
-/// sequential insertion.
+/// Whether a node is the first or last of its level. Such a node is split at its outer end instead
+/// of in the middle, so that sequential insertion leaves full nodes.
 #[derive(Clone, Copy)]
 pub(super) struct Edges {
     pub(super) left: bool,
@@ -30,9 +30,11 @@ pub(super) trait Node: Sized {
     /// Returns the number of entries of a leaf, or of children of an inner node.
     fn width(&self) -> usize;
     fn summary(&self) -> ChildSummary;
+    /// Inserts a member. Returns the new right sibling if the node was split.
     fn insert(&mut self, key: u64, member: MemberRef, edges: Edges) -> Option<Box<Self>>;
     /// Removes the members at these ranks. This may leave the node empty.
     fn remove(&mut self, start: usize, count: usize, removed: &mut RemovedMembers);
+    /// Appends all members below this node to `out`.
     fn collect(&self, out: &mut RemovedMembers);
     fn append(&mut self, next: Box<Self>);
     /// Returns `true` if the node should be merged with a sibling.

@@ -13,7 +13,7 @@ use crate::protocol::{Args, Reply};
 use crate::session::{Client, ClientFlags};
 use crate::shard::ShardSet;
 
-/// Why a command stopped without having any effect.
+/// Why a command stopped before it had any effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum StopReason {
     /// A lock was not available. The command is retried from the start later.
@@ -178,7 +178,7 @@ impl LockProvider for CommandLocks<'_> {
     ) -> CommandResult {
         let (args, is_top_level) = (self.args, self.is_top_level);
         // `SCAN` and `RANDOMKEY` come across expired keys incidentally, so these deletions are not
-        // logged as one atomic unit.
+        // wrapped in `MULTI` and `EXEC` in the log.
         let logs_separately = is_top_level && self.command.flags.has(Flags::READONLY);
         let mut run = |executor: &mut Executor, client: &mut Client| {
             let expired = executor.server.expired_key_policy(client, executor.now_ms);
