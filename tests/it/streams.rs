@@ -238,3 +238,24 @@ fn blocked_xreadgroup_fails_as_soon_as_the_key_changes_type() {
     let error = reader.read().expect("a reply").to_string();
     assert!(error.starts_with("-WRONGTYPE"), "{error}");
 }
+
+#[test]
+fn stream_can_be_reloaded_after_xsetid_reuses_a_deleted_id() {
+    let server = start("1", &["--enable-debug-command", "yes"]);
+    let client = &mut server.client();
+    for id in 1..=3 {
+        call(client, &format!("XADD s {id} field old"));
+    }
+    assert_replies(
+        client,
+        &[
+            ("XDEL s 3", ":1"),
+            ("XSETID s 3 MAXDELETEDID 1", "+OK"),
+            ("XSETID s 2", "+OK"),
+            ("XADD s 3 field new", "\"3-0\""),
+            ("DEBUG RELOAD", "+OK"),
+            ("XLEN s", ":3"),
+            ("XRANGE s 3 +", "[[\"3-0\", [\"field\", \"new\"]]]"),
+        ],
+    );
+}

@@ -232,6 +232,22 @@ fn stream_snapshot_is_point_in_time() {
 }
 
 #[test]
+fn stream_snapshot_excludes_a_new_node_with_a_reused_id() {
+    let limits = StreamNodeLimits { bytes: 0, entries: 1 };
+    let mut stream = Stream::default();
+    let ids = [10, 20].map(|ms| StreamId::new(ms, 0));
+    ids.iter().for_each(|id| stream.entries.push(*id, &[(b"name", b"old")], limits));
+    let sink = Arc::new(RecordingSink::default());
+    stream.start_snapshot(sink.clone());
+    ids.iter().for_each(|id| assert!(stream.entries.remove(*id)));
+    stream.entries.set_metadata(Default::default());
+    stream.entries.push(StreamId::new(15, 0), &[(b"name", b"new")], limits);
+    while !stream.snapshot_step(64) {}
+    let nodes = sink.0.lock();
+    assert!(nodes.len() == 2 && nodes.iter().all(|node| node.contains("old")), "{nodes:?}");
+}
+
+#[test]
 fn rollback_restores_a_consumer_group_during_a_snapshot() {
     let mut stream = Stream::default();
     for _ in 0..20 {

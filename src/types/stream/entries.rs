@@ -80,6 +80,19 @@ impl Entries {
     /// Replaces the metadata. The caller must check that it is consistent with the entries.
     pub fn set_metadata(&mut self, metadata: StreamMetadata) {
         self.metadata = metadata;
+        // A lower last ID lets new entries reuse the IDs of deleted ones. Those must be removed,
+        // because the IDs in a stream have to increase.
+        while let Some((&first, node)) = self.nodes.last_key_value()
+            && node.last_id(first) > metadata.last_id
+        {
+            let mut truncated = node.clone();
+            truncated.truncate_deleted(first, metadata.last_id);
+            self.remove_node(first);
+            if truncated.total_count() > 0 {
+                self.nodes.insert(first, truncated);
+                break;
+            }
+        }
     }
 
     /// Prefetches the last node, which appends and most reads access.
@@ -225,6 +238,9 @@ impl Entries {
                 last.get_mut().push(first, id, fields);
             }
             None => {
+                if let Some(snapshot) = self.undo_log.snapshot_mut() {
+                    snapshot.exclude(id);
+                }
                 let mut node = Node::new(fields);
                 node.push(id, id, fields);
                 self.nodes.insert(id, node);

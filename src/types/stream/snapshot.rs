@@ -130,8 +130,9 @@ pub(super) struct NodesSnapshot {
     next: StreamId,
     /// Nodes with a higher key were added after the snapshot point.
     last: StreamId,
-    /// The original versions of nodes that were modified or removed.
-    saved: BTreeMap<StreamId, Node>,
+    /// The original versions of nodes that were modified or removed. `None` marks a node that was
+    /// added after the snapshot point.
+    saved: BTreeMap<StreamId, Option<Node>>,
     producers: Option<ProducersSnapshot>,
 }
 
@@ -149,14 +150,21 @@ impl NodesSnapshot {
     /// Saves a copy of a node if it is still needed. Must be called before the node is modified.
     pub(super) fn save(&mut self, first: StreamId, node: &Node) {
         if self.is_uncopied(first) {
-            self.saved.insert(first, node.clone());
+            self.saved.insert(first, Some(node.clone()));
         }
     }
 
     /// Keeps a removed node if it is still needed.
     pub(super) fn save_removed(&mut self, first: StreamId, node: Node) {
         if self.is_uncopied(first) {
-            self.saved.insert(first, node);
+            self.saved.insert(first, Some(node));
+        }
+    }
+
+    /// Excludes a new node. After `XSETID`, its key can be lower than those of the original nodes.
+    pub(super) fn exclude(&mut self, first: StreamId) {
+        if self.is_uncopied(first) {
+            self.saved.insert(first, None);
         }
     }
 
@@ -170,7 +178,8 @@ impl NodesSnapshot {
             let saved = self.saved.keys().next().copied();
             let Some(first) = live.into_iter().chain(saved).min() else { return true };
             match self.saved.remove(&first) {
-                Some(node) => {
+                Some(None) => {}
+                Some(Some(node)) => {
                     self.sink.write_part(SnapshotPart::StreamNode(first, &node.to_listpack()))
                 }
                 None => self

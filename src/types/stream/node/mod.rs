@@ -173,6 +173,17 @@ impl Node {
         self.add(Count::ListpackBytes, -(rdb::entry_size(&frame) as isize));
     }
 
+    /// Removes the deleted entries at the end whose IDs are above `id`.
+    pub fn truncate_deleted(&mut self, first: StreamId, id: StreamId) {
+        loop {
+            let last = self.raw_entries_rev(self.header()).next();
+            let last = last.filter(|raw| raw.frame.is_deleted() && raw.frame.id(first) > id);
+            let Some(at) = last.map(|raw| raw.range.start) else { return };
+            self.restore(&[at]);
+            self.pop();
+        }
+    }
+
     /// Marks the entries at these offsets as deleted.
     pub fn delete(&mut self, offsets: &[usize]) {
         offsets.iter().for_each(|at| self.tail_mut(*at)[0] |= DELETED);
