@@ -583,3 +583,22 @@ fn broken_links_to_valkey_lose_no_writes() {
     break_links(&reference(), &start("2"), 100);
     break_links(&start("2"), &reference(), 100);
 }
+
+#[test]
+fn lmovem_within_one_list_has_the_same_result_on_the_replica() {
+    let (primary, replica) = (start("1"), start("1"));
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    let client = &mut primary.client();
+    for ends in ["LEFT LEFT", "LEFT RIGHT", "RIGHT LEFT", "RIGHT RIGHT"] {
+        for options in ["2 OBO", "3 OBO", "2 BULK", "3 BULK"] {
+            let key = format!("{ends}:{options}").replace(' ', ":");
+            client.call(&["RPUSH", &key, "a", "b", "c"]);
+            client.call(&["EXPIRE", &key, "1000"]);
+            let line = format!("LMOVEM {key} {key} {ends} COUNT {options}");
+            assert!(!matches!(client.call(&line.split(' ').collect::<Vec<_>>()), Reply::Error(_)));
+        }
+    }
+    wait_for(&replica, &primary);
+    assert_same_data(&primary, &replica);
+}

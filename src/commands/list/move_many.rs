@@ -179,7 +179,15 @@ fn propagate(
 ) {
     let MoveOptions { from, to, .. } = options;
     let side = |end| if end == End::Head { "LEFT" } else { "RIGHT" };
-    if !options.keeps_order {
+    if !options.keeps_order && source == destination && from == to {
+        // The elements were reversed in place, which LMOVE would not do.
+        let start = if from == End::Head { 0 } else { -(moved.len() as i64) };
+        for (index, value) in (start..).zip(moved) {
+            cx.ks.propagate_as(|cmd| {
+                cmd.arg("LSET").arg(source).number(index).arg(value.as_slice())
+            });
+        }
+    } else if !options.keeps_order {
         for _ in moved {
             cx.ks.propagate_as(|cmd| {
                 cmd.arg("LMOVE").arg(source).arg(destination).arg(side(from)).arg(side(to))
