@@ -4,6 +4,7 @@
 //! error handler adds its source position, which is included in the reply.
 
 use super::lua::{Frame, LuaResult, LuaType, Raised};
+use super::sandbox::is_protected;
 
 /// Pushes an error table.
 pub(super) fn push_error(frame: &mut Frame<'_>, message: &[u8]) {
@@ -33,7 +34,12 @@ pub(super) fn with_code(line: &[u8]) -> Vec<u8> {
 /// The error handler of all scripts. Converts the error to a table and adds its source position.
 pub(super) fn error_handler(frame: &mut Frame<'_>) -> LuaResult {
     if frame.kind(1) == LuaType::Table {
+        let is_read_only = is_protected(frame, 1);
         frame.push_copy(1);
+        if is_read_only {
+            // All scripts share this table, so it must not receive the position.
+            return Ok(1);
+        }
     } else {
         let mut message = b"ERR ".to_vec();
         append_tostring(frame, &mut message);

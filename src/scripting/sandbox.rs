@@ -150,7 +150,7 @@ fn push_backing_table(frame: &mut Frame<'_>, index: i32) -> bool {
     found
 }
 
-fn is_protected(frame: &mut Frame<'_>, index: i32) -> bool {
+pub(super) fn is_protected(frame: &mut Frame<'_>, index: i32) -> bool {
     let found = push_backing_table(frame, index);
     if found {
         frame.pop(1);
@@ -480,7 +480,8 @@ fn load(frame: &mut Frame<'_>) -> LuaResult {
         if frame.top() == top {
             break;
         }
-        let piece = -(frame.top() - top);
+        frame.pop_to(top + 1);
+        let piece = -1;
         match frame.kind(piece) {
             LuaType::Nil => break,
             LuaType::String => {
@@ -560,7 +561,9 @@ fn table_insert(frame: &mut Frame<'_>) -> LuaResult {
 fn table_foreach(frame: &mut Frame<'_>) -> LuaResult {
     let top = frame.top();
     frame.push_upvalue(1);
-    for n in 1..=frame.arg_count() as i32 {
+    // Further arguments are ignored, and copying them could overflow the stack.
+    let arg_count = frame.arg_count().min(2);
+    for n in 1..=arg_count as i32 {
         if n > 1 || !push_backing_table(frame, 1) {
             frame.push_copy(n);
         }
@@ -569,6 +572,6 @@ fn table_foreach(frame: &mut Frame<'_>) -> LuaResult {
     if frame.kind(2) != LuaType::Function {
         return Err(frame.type_error(2, "function"));
     }
-    frame.protected_call(frame.arg_count())?;
+    frame.protected_call(arg_count)?;
     Ok((frame.top() - top) as usize)
 }

@@ -471,3 +471,19 @@ fn insecure_api_is_available_only_when_enabled() {
     assert_replies(client, &[("CONFIG SET lua-enable-insecure-api yes", "+OK")]);
     assert_eq!(eval(client, types, &[], &[]), all);
 }
+
+#[test]
+fn library_functions_ignore_thousands_of_surplus_values() {
+    let server = start("1", &[]);
+    let client = &mut server.client();
+    let script = "table.foreach({}, function() end, unpack({}, 1, 5000)) return 1";
+    assert_eq!(eval(client, script, &[], &[]), ":1");
+}
+
+#[test]
+fn raising_a_read_only_table_does_not_modify_it() {
+    let server = start("1", &[]);
+    let client = &mut server.client();
+    assert!(eval(client, "error(redis)", &[], &[]).starts_with('-'));
+    assert_eq!(eval(client, "return type(rawget(redis, 'line'))", &[], &[]), "\"nil\"");
+}
