@@ -279,9 +279,6 @@ impl Cluster {
                 }
             }
         }
-        if !self.nodes.contains_key(&sender) {
-            return; // The sender's own ID was among the forgotten nodes.
-        }
         if self.node(sender).announce != announce {
             self.node_mut(sender).announce = announce;
             self.request_save(false);
@@ -293,7 +290,8 @@ impl Cluster {
 
     fn process_forgotten_node(&mut self, sender: NodeKey, id: &NodeId, ttl: u64) {
         let Some(key) = self.find(id) else { return };
-        if !self.is_myself(key) && self.myself().replica_of != Some(key) {
+        // A node never forgets itself, so such an extension is invalid.
+        if key != sender && !self.is_myself(key) && self.myself().replica_of != Some(key) {
             let (sender, node) = (self.node(sender), self.node(key));
             tracing::info!("Forgetting node {node} because {sender} has forgotten it");
             self.forget_node(key, ttl);

@@ -345,7 +345,9 @@ impl Cluster {
     /// Returns the node at the top of the replication chain that starts at `key`.
     pub fn primary_of(&self, key: NodeKey) -> NodeKey {
         let mut top = key;
-        while let Some(primary) = self.node(top).replica_of {
+        // Stale heartbeats can also create a cycle that does not contain `key`.
+        for _ in 0..self.nodes.len() {
+            let Some(primary) = self.node(top).replica_of else { break };
             top = primary;
             if top == key {
                 break; // During a failover, two nodes can briefly replicate each other.

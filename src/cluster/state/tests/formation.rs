@@ -7,6 +7,7 @@ use rand::Rng;
 
 use super::simulation::Simulation;
 use super::with_seeds;
+use crate::cluster::message::Extension;
 use crate::cluster::settings::{AnnounceSettings, ClientAnnounce};
 use crate::cluster::state::{AdminError, Cluster, SetSlot};
 
@@ -349,5 +350,31 @@ fn nodes_reconnect_by_hostname_after_all_addresses_change() {
             sim.nodes.iter().all(|node| node.cluster.is_ok())
                 && (0..16).all(|pair| knows(pair / 4, pair % 4))
         });
+    });
+}
+
+#[test]
+fn a_sender_cannot_make_others_forget_it() {
+    with_seeds(1, |sim| {
+        let mut sim = sim.form_cluster(3);
+        let ids = [1, 2].map(|node| sim.nodes[node].cluster.myself().id);
+        let cluster = &mut sim.nodes[0].cluster;
+        let sender = cluster.find(&ids[0]).expect("the node is known");
+        let extensions = ids.map(|node| Extension::ForgottenNode { node, ttl: 60 });
+        cluster.process_extensions(sender, &extensions);
+        assert_eq!(ids.map(|id| cluster.find(&id).is_some()), [true, false]);
+    });
+}
+
+#[test]
+fn primary_lookup_ends_if_the_chain_leads_into_a_cycle() {
+    with_seeds(1, |sim| {
+        let mut sim = sim.form_cluster(3);
+        let cluster = &mut sim.nodes[0].cluster;
+        let keys: Vec<_> = cluster.nodes().map(|(key, _)| key).collect();
+        for (replica, primary) in [(0, 1), (1, 2), (2, 1)] {
+            cluster.node_mut(keys[replica]).replica_of = Some(keys[primary]);
+        }
+        assert!(keys[1..].contains(&cluster.primary_of(keys[0])));
     });
 }
