@@ -360,8 +360,8 @@ impl AofSyncer {
         // Copy most of the file without blocking writers.
         let copied = io::copy(&mut (&mut old).take(self.with_writer(|w| w.len())), &mut incr_file)?;
         incr_file.sync_all()?;
-        manifest.write(&location.manifest_path())?;
-        self.with_writer(|writer| writer.switch_file(incr_file, copied, &mut old))?;
+        let write_manifest = || manifest.write(&location.manifest_path());
+        self.with_writer(|writer| writer.switch_file(incr_file, copied, &mut old, write_manifest))?;
         tracing::info!(
             "Moved the AOF to {}; the files in {} were left in place",
             location.dir.display(),

@@ -132,9 +132,12 @@ impl AofWriter {
         mut file: File,
         copied: u64,
         rest: &mut File,
+        write_manifest: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         io::copy(&mut rest.take(self.file.len() - copied), &mut file)?;
         file.sync_data()?;
+        // The manifest must not name the file before it has every acknowledged write.
+        write_manifest()?;
         self.file.switch_file(Arc::new(file));
         Ok(())
     }
