@@ -163,6 +163,7 @@ impl OwnedArgs {
     pub fn push(&mut self, item: &[u8]) {
         let start = self.base.len();
         self.base.extend_from_slice(item);
+        assert!(self.base.len() <= u32::MAX as usize, "the arguments exceed 4 GiB");
         self.spans.push(Span::new(start, self.base.len()));
     }
 

@@ -14,5 +14,6 @@ pub use escape::escape_arg;
 pub use parse_int::{parse_i64, parse_u64};
 pub use reply::{DeferredLen, Reply, RespVersion, SharedPart};
 pub use request::{
-    ParseStatus, PartialRequest, ProtocolError, RequestLimits, parse_request, split_quoted,
+    ParseStatus, PartialRequest, ProtocolError, REQUEST_BYTES_MAX, RequestLimits, parse_request,
+    split_quoted,
 };

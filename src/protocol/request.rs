@@ -9,6 +9,9 @@ use memchr::memchr;
 use super::args::Span;
 use super::parse_int::parse_i64;
 
+/// The size limit of one request, whatever the settings allow. A [`Span`] has 32-bit offsets.
+pub const REQUEST_BYTES_MAX: usize = 3 << 30;
+
 /// Maximum length of an inline request or of a length line.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 
@@ -251,7 +254,7 @@ fn parse_bulk(
             else {
                 return Ok(None);
             };
-            if len < 0 || len > limits.bulk_bytes_max {
+            if len < 0 || len > limits.bulk_bytes_max.min(REQUEST_BYTES_MAX as i64) {
                 return Err(ProtocolError::InvalidBulk);
             }
             if len > 16384 && !limits.authenticated {

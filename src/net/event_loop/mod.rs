@@ -606,6 +606,7 @@ impl EventLoop {
         let conn = &mut self.conns[slot];
         let limits = conn.limits(&self.executor.server);
         let limit = self.executor.server.config.client_query_buffer_limit.get() as usize;
+        let limit = limit.min(crate::protocol::REQUEST_BYTES_MAX);
         // As in Valkey, the commands that MULTI has queued count towards the limit.
         let queued = conn.client.multi.as_ref().map_or(0, |multi| multi.argument_bytes);
         if conn.query_buffer.len() + queued > limit {
