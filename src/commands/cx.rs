@@ -3,7 +3,6 @@
 use super::error::CommandError;
 use super::spec::{CommandSpec, Run};
 use super::wait_target::WaitTarget;
-use crate::config::ClientClass;
 use crate::keyspace::{BlockedKind, Keyspace, StrRef};
 use crate::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use crate::server::Server;
@@ -130,7 +129,7 @@ impl<'a> Cx<'a> {
         if self.client.flags.has(ClientFlags::PROXY) {
             return usize::MAX;
         }
-        match self.server.output_bytes_max(&self.client.info, ClientClass::Normal) {
+        match self.server.output_bytes_max(&self.client.info, self.client.output_class()) {
             0 => usize::MAX,
             hard_limit => {
                 self.reply.len() + hard_limit as usize + 2 * REPLY_BUFFER_BYTES_MAX as usize

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use super::executor::{Busy, Executor};
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
 use crate::commands::{CommandError, Completion, Outcome, PendingReply};
-use crate::config::ClientClass;
 use crate::glob;
 use crate::keyspace::{KeyCollector, KeyNames, key_slot};
 use crate::protocol::{Args, Reply, RespVersion};
@@ -85,7 +84,7 @@ pub(super) fn start(
 ) -> Result<(), Busy> {
     let (server, now_ms) = (executor.server.clone(), executor.now_ms);
     let worker_count = server.worker_count();
-    let hard_limit = server.output_bytes_max(&client.info, ClientClass::Normal);
+    let hard_limit = server.output_bytes_max(&client.info, client.output_class());
     let (pending_reply, completion) = PendingReply::new(executor.worker_id);
     let state = KeysResult {
         parts: Vec::new(),

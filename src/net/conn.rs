@@ -7,7 +7,6 @@ use rustix::buffer::spare_capacity;
 
 use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
 use super::socket::Socket;
-use crate::config::ClientClass;
 use crate::dispatch::Executor;
 use crate::protocol::{PartialRequest, RequestLimits};
 use crate::server::Server;
@@ -369,7 +368,7 @@ impl Conn {
     /// Returns the hard output buffer limit in bytes, or 0 if there is none. As in Valkey, an
     /// unauthenticated client is limited to the size of the reply buffer.
     fn hard_limit(&self, executor: &Executor) -> u64 {
-        let limit = executor.server.output_bytes_max(&self.client.info, self.class());
+        let limit = executor.server.output_bytes_max(&self.client.info, self.client.output_class());
         if !executor.server.is_unauthenticated(&self.client) {
             return limit;
         }
@@ -402,7 +401,8 @@ impl Conn {
             self.soft_limit_since_ms = None;
             return false;
         }
-        let limit = executor.server.config.client_output_buffer_limit.get(self.class());
+        let limit =
+            executor.server.config.client_output_buffer_limit.get(self.client.output_class());
         let hard = self.hard_limit(executor);
         let mut is_over = hard > 0 && pending > hard;
         if limit.soft > 0 && pending > limit.soft {
@@ -416,14 +416,6 @@ impl Conn {
             self.report_over_limit(executor);
         }
         is_over
-    }
-
-    fn class(&self) -> ClientClass {
-        if self.client.flags.has(ClientFlags::PUBSUB) {
-            ClientClass::Pubsub
-        } else {
-            ClientClass::Normal
-        }
     }
 
     pub(super) fn report_over_limit(&self, executor: &Executor) {

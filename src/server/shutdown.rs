@@ -91,8 +91,13 @@ impl Server {
     /// Starts a shutdown if a signal is pending, and continues one whose wait for replicas is over.
     /// Called by the cron of worker 0.
     pub fn check_shutdown(&self) {
-        if self.shutdown.is_signalled() && self.shutdown.deadline_ms().is_none() {
-            let flags = match self.shutdown.signal.swap(NO_SIGNAL, Ordering::Relaxed) {
+        if self.shutdown.is_signalled()
+            && self.shutdown.deadline_ms().is_none()
+            && let signal = self.shutdown.signal.swap(NO_SIGNAL, Ordering::Relaxed)
+            // SHUTDOWN ABORT may have cleared it in the meantime.
+            && signal != NO_SIGNAL
+        {
+            let flags = match signal {
                 SIGINT => self.config.shutdown_on_sigint.get(),
                 _ => self.config.shutdown_on_sigterm.get(),
             };

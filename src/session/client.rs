@@ -8,6 +8,7 @@ use super::info::{ClientFlags, ClientInfo, Trace};
 use super::message::{ConnId, PushMode};
 use crate::acl::Account;
 use crate::commands::{Command, CommandError, PendingReply, TimeoutReply, WaitTarget};
+use crate::config::ClientClass;
 use crate::keyspace::WatchFlag;
 use crate::migration::slots::SlotMigration;
 use crate::protocol::{OwnedArgs, RespVersion};
@@ -277,6 +278,11 @@ pub struct Client {
 const ELEMENT_OVERHEAD_BYTES: usize = 48;
 
 impl Client {
+    /// Returns the class whose `client-output-buffer-limit` applies to this client.
+    pub fn output_class(&self) -> ClientClass {
+        if self.flags.has(ClientFlags::PUBSUB) { ClientClass::Pubsub } else { ClientClass::Normal }
+    }
+
     pub fn new(info: Arc<ClientInfo>, user: Option<Arc<Account>>) -> Self {
         Self {
             id: info.id,

@@ -141,11 +141,20 @@ pub(crate) fn is_secret(command: &Command, args: &Args<'_>, index: usize) -> boo
         }
         "acl|setuser" | "acl|getuser" | "acl|deluser" => index >= 2,
         "migrate" => {
-            index > 6
-                && !(6..index).any(|at| args.is(at, "keys"))
-                && (args.is(index - 1, "auth")
-                    || args.is(index - 1, "auth2")
-                    || index > 7 && args.is(index - 2, "auth2"))
+            // Skip over the credentials, because a user name may look like an option.
+            let mut option = 6;
+            while option < index && !args.is(option, "keys") {
+                let credentials = match () {
+                    () if args.is(option, "auth") => 1,
+                    () if args.is(option, "auth2") => 2,
+                    () => 0,
+                };
+                if index <= option + credentials {
+                    return true;
+                }
+                option += 1 + credentials;
+            }
+            false
         }
         _ => false,
     }
