@@ -11,10 +11,10 @@ use std::ptr::NonNull;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tsubame::types::table::{Pointer, Table, hash_bytes};
+use tsubame_types::table::{Pointer, Table, hash_bytes};
 
 #[global_allocator]
-static ALLOCATOR: tsubame::sys::Allocator = tsubame::sys::Allocator;
+static ALLOCATOR: tsubame_base::sys::Allocator = tsubame_base::sys::Allocator;
 
 const ENTRIES: u64 = 1_000_000;
 const LOOKUPS: usize = 1 << 20;

@@ -1,36 +1,21 @@
-//! The server's parsers of untrusted input, for the fuzz targets. They do not depend on the rest of
-//! the server, so their source files are compiled here directly.
+//! The server's parsers of untrusted input that the fuzz targets compile by path, because their
+//! crates would bring in TLS, Tokio and Lua.
 
-#![allow(dead_code, unreachable_pub, reason = "the fuzz targets use only part of these modules")]
+#![allow(dead_code, unreachable_pub, reason = "the targets use only part of the included code")]
 
 pub mod aof;
-pub mod cluster;
-pub mod keyspace;
-#[path = "../src/protocol/mod.rs"]
-pub mod protocol;
-#[path = "../src/rdb/mod.rs"]
-pub mod rdb;
-#[path = "../src/types/mod.rs"]
-pub mod types;
+#[path = "../crates/cluster/src/message/mod.rs"]
+pub mod message;
+#[path = "../crates/cluster/src/node.rs"]
+pub mod node;
+#[path = "../crates/cluster/src/node_id.rs"]
+mod node_id;
+#[path = "../crates/cluster/src/nodes_conf.rs"]
+pub mod nodes_conf;
+#[path = "../crates/cluster/src/settings.rs"]
+pub mod settings;
+#[path = "../crates/cluster/src/slot_set.rs"]
+mod slot_set;
 
-/// Stubs for the server's `sys` module. There is no lazy-free thread, so values are dropped
-/// immediately.
-mod sys {
-    /// The fuzz targets have no memory limit.
-    #[derive(Debug, Default)]
-    pub struct TemporaryMemory;
-
-    impl TemporaryMemory {
-        pub fn set(&self, _bytes: usize) {}
-    }
-
-    pub mod lazy_free {
-        pub fn discard<T>(what: T) {
-            drop(what);
-        }
-
-        pub fn free_in_background<T>(what: T) {
-            drop(what);
-        }
-    }
-}
+pub use node_id::NodeId;
+pub use slot_set::{SLOTS, SlotSet};

@@ -9,11 +9,12 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use crate::config::Config;
-use crate::rdb::{Dialect, Item, Parser, RdbError, Record};
-use crate::scripting::functions::LibrarySource;
-use crate::sys::unix_ms;
-use crate::types::Limits;
+use tsubame_base::sys::unix_ms;
+use tsubame_config::Config;
+use tsubame_scripting::functions::LibrarySource;
+use tsubame_storage::keyspace::FromConfig;
+use tsubame_storage::rdb::{Dialect, Item, Parser, RdbError, Record};
+use tsubame_types::Limits;
 
 const USAGE: &str = "Usage: tsubame check-rdb FILE\n";
 /// Interval between progress reports.

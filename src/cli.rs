@@ -7,11 +7,13 @@ use std::io::{Read, Write};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use crate::config::{
+use tsubame_config::{
     Config, ConfigSource, Declarations, Invocation, LoadError, TSUBAME_VERSION, VALKEY_VERSION,
 };
+
 use crate::persistence::aof::check;
-use crate::sys::{limits, process};
+use crate::process;
+use crate::process::limits;
 use crate::{check_rdb, crash, form_cluster, local_cluster, logging, manual};
 
 /// A subcommand that runs instead of the server if its name is the first argument.
@@ -126,7 +128,7 @@ pub fn start(args: &[Vec<u8>], is_command: &dyn Fn(&[u8]) -> bool) -> Result<Sta
             print(&format!(
                 "Tsubame server v={VALKEY_VERSION} sha=00000000:0 malloc={} bits={} build=0 \
                  tsubame={TSUBAME_VERSION}\n",
-                crate::sys::allocator::NAME,
+                tsubame_base::sys::allocator::NAME,
                 usize::BITS
             ));
             Err(ExitCode::SUCCESS)

@@ -16,8 +16,8 @@ use nix::libc::{c_int, c_void, siginfo_t};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 use rustix::fs::{Mode, OFlags};
 use signal_hook::low_level::emulate_default_handler;
+use tsubame_config::{Config, TSUBAME_VERSION};
 
-use crate::config::{Config, TSUBAME_VERSION};
 use crate::logging;
 
 /// The path of the log file, or `None` if the log goes to standard output.

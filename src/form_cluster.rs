@@ -13,9 +13,8 @@ use std::time::{Duration, Instant};
 
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use signal_hook::consts::{SIGINT, SIGTERM};
-
-use crate::config::{Config, SetContext};
-use crate::shard::SLOTS;
+use tsubame_base::shard::SLOTS;
+use tsubame_config::{Config, SetContext};
 
 const USAGE: &str = "\
 Usage: tsubame form-cluster [--replicas N] [--timeout SECONDS]
@@ -47,7 +46,7 @@ pub(crate) fn tls_settings(directives: &[(String, String)]) -> Result<Arc<Client
         let set = config.set(&[(name.as_bytes(), value.as_bytes())], SetContext::default());
         set.map_err(|error| error.to_string())?;
     }
-    crate::tls::client_config(&config).map_err(|error| error.to_string())
+    tsubame_transport::tls::client_config(&config).map_err(|error| error.to_string())
 }
 
 /// Runs the tool.

@@ -1,44 +1,32 @@
 //! Tsubame: a multi-threaded, Redis-compatible, clustered in-memory key-value server.
 
-pub mod acl;
 pub mod admin;
 pub mod check_rdb;
 pub mod cli;
-pub mod cluster;
 pub mod commands;
-pub mod config;
 pub mod crash;
 pub mod dispatch;
 pub mod form_cluster;
-pub mod glob;
-pub mod keyspace;
 pub mod local_cluster;
 pub mod logging;
 pub mod manual;
 pub mod migration;
 pub mod net;
-pub mod oplog;
 pub mod persistence;
-pub mod protocol;
+pub mod process;
 pub mod pubsub;
-pub mod rdb;
 pub mod replication;
-pub mod scripting;
 pub mod server;
 pub mod session;
-pub mod shard;
-pub mod stats;
-pub mod sys;
-pub mod tls;
-pub mod types;
 
 #[cfg(test)]
 mod tests {
     use std::fs;
     use std::path::Path;
 
-    /// The layers from top to bottom. A layer must not import a higher one.
-    const LAYERS: [&str; 5] = ["net", "dispatch", "commands", "keyspace", "types"];
+    /// The layers from top to bottom. A layer must not import a higher one. The compiler
+    /// enforces this for the layers in `crates/`.
+    const LAYERS: [&str; 3] = ["net", "dispatch", "commands"];
 
     fn check(dir: &Path, above: &[&str]) {
         for entry in fs::read_dir(dir).expect("the source directory is readable").flatten() {

@@ -17,12 +17,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
+use tsubame_base::sys::{error_text, huge_pages};
 
 use crate::form_cluster::{
     Credentials, NodeConnection, Poller, form, password_from_env, tls_settings,
 };
-use crate::sys::process::PARENT_PID_ENV;
-use crate::sys::{error_text, huge_pages};
+use crate::process::PARENT_PID_ENV;
 
 const USAGE: &str = "\
 Usage: tsubame local-cluster [--port N] [--nodes N] [--replicas N] [--kill-one] [--tls] [--dir PATH] [directives for every node]

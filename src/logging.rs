@@ -16,8 +16,7 @@ use tracing::field::{Field, Visit};
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
-
-use crate::config::{Choice, Config, LogFormat, LogLevel, LogTimestampFormat};
+use tsubame_config::{Choice, Config, LogFormat, LogLevel, LogTimestampFormat};
 
 /// The replication role shown in every log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
 use tsubame::persistence::aof::check;
-use tsubame::sys::process;
-use tsubame::{check_rdb, cli, commands, server, sys};
+use tsubame::{check_rdb, cli, commands, process, server};
+use tsubame_base::sys;
 
 #[global_allocator]
-static ALLOCATOR: tsubame::sys::Allocator = tsubame::sys::Allocator;
+static ALLOCATOR: tsubame_base::sys::Allocator = tsubame_base::sys::Allocator;
 
 /// Called by the loader before the first allocation.
 #[cfg(target_os = "linux")]
@@ -21,7 +21,7 @@ static ALLOCATOR: tsubame::sys::Allocator = tsubame::sys::Allocator;
 static BEFORE_MAIN: extern "C" fn() = sys::huge_pages::suspend;
 
 fn main() -> ExitCode {
-    sys::title::prepare();
+    process::title::prepare();
     let args: Vec<Vec<u8>> = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
     let program = std::env::args().next().unwrap_or_default();
     // As with Redis and Valkey, the check tools can be links to the server binary and are selected

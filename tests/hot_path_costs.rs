@@ -15,13 +15,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use tsubame::config::Config;
-use tsubame::keyspace::{Obj, ObjType};
-use tsubame::types::hash::{Hash, HashLimits, Ttl};
-use tsubame::types::list::{End, List, NodeLimit};
-use tsubame::types::set::{Set, SetLimits};
-use tsubame::types::stream::StreamNodeLimits;
-use tsubame::types::zset::{Limits, Zset};
+use tsubame_config::Config;
+use tsubame_storage::keyspace::{Obj, ObjType};
+use tsubame_types::hash::{Hash, HashLimits, Ttl};
+use tsubame_types::list::{End, List, NodeLimit};
+use tsubame_types::set::{Set, SetLimits};
+use tsubame_types::stream::StreamNodeLimits;
+use tsubame_types::zset::{Limits, Zset};
 
 #[allow(dead_code, reason = "this binary uses only some of the helpers")]
 #[path = "it/support.rs"]

@@ -87,7 +87,7 @@ fn hello(hello: &Value) {
 fn replication(text: &str) {
     let Some(reported) = ReplicationInfo::parse(text) else { return };
     for replica in &reported.replicas {
-        assert!(reported.behind(replica) <= reported.offset);
+        assert!(reported.lag_bytes(replica) <= reported.offset);
     }
     let longer = format!("{text}\r\nsome_new_field:1\r\n");
     assert_eq!(ReplicationInfo::parse(&longer), Some(reported));

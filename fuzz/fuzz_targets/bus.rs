@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tsubame_fuzz::cluster::message::{Body, LIGHT_HEADER_LEN, Message, frame_len};
+use tsubame_fuzz::message::{Body, LIGHT_HEADER_LEN, Message, frame_len};
 
 fn check(packet: &[u8]) {
     let Some(start) = packet.first_chunk::<LIGHT_HEADER_LEN>() else {

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tsubame_fuzz::cluster::nodes_conf::NodesConf;
+use tsubame_fuzz::nodes_conf::NodesConf;
 
 fuzz_target!(|text: &str| {
     if let Ok(conf) = NodesConf::parse(text) {

@@ -3,15 +3,15 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use tsubame_fuzz::keyspace::Entry;
-use tsubame_fuzz::rdb::{
+use tsubame_storage::keyspace::Entry;
+use tsubame_storage::rdb::{
     Checksum, Decoded, Encoder, Format, Item, Parser, dump, dump_functions, restore, restore_functions,
 };
-use tsubame_fuzz::types::Limits;
-use tsubame_fuzz::types::hash::HashLimits;
-use tsubame_fuzz::types::list::NodeLimit;
-use tsubame_fuzz::types::set::SetLimits;
-use tsubame_fuzz::types::zset;
+use tsubame_types::Limits;
+use tsubame_types::hash::HashLimits;
+use tsubame_types::list::NodeLimit;
+use tsubame_types::set::SetLimits;
+use tsubame_types::zset;
 
 const LIMITS: fn() -> Limits = || Limits {
     list: NodeLimit::new(4),

@@ -5,7 +5,7 @@
 use libfuzzer_sys::fuzz_target;
 use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
-use tsubame_fuzz::protocol::{Limits, Progress, ProtocolError, Resume, Span, parse_request};
+use tsubame_base::protocol::{RequestLimits, ParseStatus, ProtocolError, PartialRequest, Span, parse_request};
 
 /// When an overlong line is rejected depends on chunking. No line is overlong below this length.
 const INPUT_LEN_MAX: usize = 64 * 1024;
@@ -21,23 +21,23 @@ struct Outcome {
 
 /// Feeds `pieces` to the parser in order, as a connection does. With `waits_for_bytes`, parsing
 /// resumes only when the buffer has as many bytes as the parser asked for.
-fn feed<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, limits: Limits, waits_for_bytes: bool) -> Outcome {
+fn feed<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, limits: RequestLimits, waits_for_bytes: bool) -> Outcome {
     let (mut buf, mut resume, mut requests) = (Vec::new(), None, Vec::new());
     for piece in pieces {
         buf.extend_from_slice(piece);
         let mut pos = 0;
         while pos < buf.len() {
-            let wanted = resume.as_deref().map_or(0, Resume::bytes_needed);
+            let wanted = resume.as_deref().map_or(0, PartialRequest::bytes_needed);
             if waits_for_bytes && buf.len() < wanted {
                 break;
             }
             let (start, mut spans) = (pos, Vec::new());
             match parse_request(&mut buf, &mut pos, &mut spans, limits, &mut resume) {
-                Ok(Progress::Request) => {
+                Ok(ParseStatus::Request) => {
                     assert!(pos > start && pos <= buf.len(), "a request must consume bytes");
                     requests.push(args(&buf[start..pos], start, &spans));
                 }
-                Ok(Progress::Incomplete) => {
+                Ok(ParseStatus::Incomplete) => {
                     assert_eq!(pos, start);
                     break;
                 }
@@ -87,7 +87,7 @@ fuzz_target!(|input: &[u8]| {
     if bytes.len() > INPUT_LEN_MAX {
         return;
     }
-    let limits = Limits { bulk_bytes_max: 512 << 20, authenticated: flags & 1 == 0 };
+    let limits = RequestLimits { bulk_bytes_max: 512 << 20, authenticated: flags & 1 == 0 };
     let whole = feed([bytes], limits, false);
     let waits_for_bytes = flags & 2 != 0;
     assert_eq!(whole, feed(bytes.chunks(usize::from(*step) % 40 + 1), limits, waits_for_bytes));
@@ -103,7 +103,7 @@ fuzz_target!(|input: &[u8]| {
     }
     // Both parsers must accept the multibulk encoding of every parsed request, including inline
     // ones.
-    let unlimited = Limits { authenticated: true, ..limits };
+    let unlimited = RequestLimits { authenticated: true, ..limits };
     for request in whole.requests.iter().filter(|request| !request.is_empty()).take(4) {
         let bytes = encode(request);
         let again = feed([&bytes[..]], unlimited, false);

@@ -9,15 +9,15 @@ use axum::http::{StatusCode, header, uri::Authority};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use tsubame_acl::{Account, DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
+use tsubame_base::protocol::OwnedArgs;
+use tsubame_base::sys::unix_ms;
+use tsubame_config::TlsAuthClients;
 
 use super::AdminServer;
 use super::service::Peer;
-use crate::acl::{Account, DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
-use crate::config::TlsAuthClients;
-use crate::protocol::OwnedArgs;
 use crate::server::Server;
 use crate::session::RelayedClient;
-use crate::sys::unix_ms;
 
 /// An authenticated user.
 #[derive(Debug, Clone)]

@@ -20,13 +20,13 @@ use axum::{Extension, Json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tsubame_storage::oplog::write_command;
 
 use super::auth::Login;
 use super::batch::{Batch, PARSING_FACTOR};
 use super::buffer::{Buffer, MemoryCharge};
 use super::service::Peer;
 use super::{AdminServer, loopback, reply_json};
-use crate::oplog::write_command;
 use crate::server::Server;
 use crate::session::{ADMIN_REPLY_BYTES_MAX, Relay};
 

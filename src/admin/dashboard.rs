@@ -15,6 +15,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
+use tsubame_base::sys::unix_ms;
+use tsubame_config::{TSUBAME_VERSION, VALKEY_VERSION};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::AdminServer;
@@ -23,11 +25,9 @@ use super::buffer::{Buffer, BufferFull};
 use super::events::{Event, EventLog};
 use super::history::{FIELDS, History, Sample};
 use super::service::Peer;
-use crate::config::{TSUBAME_VERSION, VALKEY_VERSION};
 use crate::persistence::RejectReason;
 use crate::server::Server;
 use crate::session::ADMIN_REPLY_BYTES_MAX;
-use crate::sys::unix_ms;
 
 /// Interval at which the recorder polls for changes. It matches the cluster's cron interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::Serialize;
+use tsubame_base::sys::unix_ms;
+use tsubame_cluster::message::NodeFlags;
+use tsubame_cluster::node::{Node, NodeKey};
+use tsubame_cluster::state::Cluster;
+use tsubame_cluster::{ClusterHandle, SLOTS};
 
-use crate::cluster::message::NodeFlags;
-use crate::cluster::node::{Node, NodeKey};
-use crate::cluster::state::Cluster;
-use crate::cluster::{ClusterHandle, SLOTS};
 use crate::replication::{LinkState, ReplicaState};
 use crate::server::Server;
-use crate::sys::unix_ms;
 
 /// Number of events kept.
 const EVENTS_MAX: usize = 400;

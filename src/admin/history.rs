@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::Serialize;
+use tsubame_base::sys::{cpu_seconds, thread_cpu_seconds, unix_ms};
+use tsubame_storage::stats::{CoarseHistogram, rss};
 
 use crate::replication::ReplicaState;
 use crate::server::Server;
 use crate::session::ClientFlags;
-use crate::stats::{CoarseHistogram, rss};
-use crate::sys::{cpu_seconds, thread_cpu_seconds, unix_ms};
 
 /// The interval in seconds and the number of samples for each resolution: 15 minutes, 2 hours and 1
 /// day. Together they take at most 0.5 MB.
@@ -105,7 +105,8 @@ impl Totals {
                 commands.insert(id, count);
             }
         }
-        let total = |counter: fn(&crate::stats::WorkerStats) -> u64| server.total(counter);
+        let total =
+            |counter: fn(&tsubame_storage::stats::WorkerStats) -> u64| server.total(counter);
         Self {
             at_ms: unix_ms(),
             counters: [

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::net::UnixStream;
+use tsubame_transport::socket::Socket;
 
-use crate::net::Socket;
 use crate::server::Server;
 use crate::session::{Message, Relay, RelayedClient};
 

@@ -20,14 +20,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
+use tsubame_transport::stream::Stream;
+use tsubame_transport::tls::user_names;
 
 use super::buffer::MemoryCharge;
 use super::dashboard::{self, Recorder};
 use super::limiter::{ConnectionLimiter, ConnectionSlot};
 use super::{AdminServer, commands, metrics, probes};
-use crate::net::{ListenError, Stream, bind_admin};
+use crate::net::{ListenError, bind_admin};
 use crate::server::{Server, Watchdog};
-use crate::tls::user_names;
 
 /// Timeout for the TLS handshake and for reading the request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,12 +4,12 @@
 use std::sync::LazyLock;
 
 use smallvec::SmallVec;
+use tsubame_acl::{AccessRequest, Catalog, CatalogEntry, ChannelAccess, DatabaseAccess, KeyAccess};
+use tsubame_base::protocol::{Args, parse_i64};
 
 use super::cx::Cx;
 use super::spec::{Acl, Channels, Flags, KeyFlags};
 use super::table::{Command, CommandTable};
-use crate::acl::{AccessRequest, Catalog, CatalogEntry, ChannelAccess, DatabaseAccess, KeyAccess};
-use crate::protocol::{Args, parse_i64};
 
 /// Returns the catalog of all commands under their declared names. ACL rules are not affected by
 /// `rename-command`.

@@ -2,11 +2,12 @@
 //!
 //! Cost is measured in steps. Reading one element is one step.
 
+use tsubame_base::sys::fault_injection;
+use tsubame_storage::keyspace::{KeyRef, Obj};
+use tsubame_types::list::List;
+
 use super::cx::CommandResult;
 use super::error::CommandError;
-use crate::keyspace::{KeyRef, Obj};
-use crate::sys::fault_injection;
-use crate::types::list::List;
 
 /// The cost from which a command is offloaded. It corresponds to about one millisecond.
 pub const OFFLOAD_THRESHOLD: usize = 20_000;

@@ -1,10 +1,11 @@
 //! The context that is passed to a command handler.
 
+use tsubame_base::protocol::{Args, OwnedArgs, Reply, parse_i64};
+use tsubame_storage::keyspace::{BlockedKind, Keyspace, StrRef};
+
 use super::error::CommandError;
 use super::spec::{CommandSpec, Run};
 use super::wait_target::WaitTarget;
-use crate::keyspace::{BlockedKind, Keyspace, StrRef};
-use crate::protocol::{Args, OwnedArgs, Reply, parse_i64};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, REPLY_BUFFER_BYTES_MAX};
 

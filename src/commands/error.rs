@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 
-use crate::config::Config;
-use crate::keyspace::WrongType;
-use crate::protocol::{Args, escape_arg};
-use crate::types::hll;
+use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_config::Config;
+use tsubame_storage::keyspace::WrongType;
+use tsubame_types::hll;
 
 /// An error reply. Clients match on the first word, so every error code has a variant. `Err`
 /// carries the text that follows `ERR`.

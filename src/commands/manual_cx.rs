@@ -1,12 +1,13 @@
 //! The context of commands that acquire their locks manually, such as SCAN and INFO.
 
+use tsubame_base::protocol::Reply;
+use tsubame_base::shard::ShardSet;
+use tsubame_storage::keyspace::Keyspace;
+
 use super::cx::CommandResult;
 use super::error::CommandError;
 use super::pending::PendingReply;
-use crate::keyspace::Keyspace;
-use crate::protocol::Reply;
 use crate::server::Server;
-use crate::shard::ShardSet;
 
 /// The part of the keyspace that a command wants to lock.
 #[derive(Debug, Clone, Copy)]

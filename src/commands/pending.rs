@@ -6,11 +6,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tsubame_base::shared_bytes::SharedBytes;
+
 use super::cx::CommandResult;
 use super::error::CommandError;
 use crate::server::Server;
 use crate::session::Message;
-use crate::types::SharedBytes;
 
 /// The receiving end of a one-shot result that a client waits for.
 #[derive(Debug)]

@@ -1,7 +1,8 @@
 //! Argument parsing shared by SRANDMEMBER, HRANDFIELD and ZRANDMEMBER.
 
+use tsubame_base::protocol::parse_i64;
+
 use crate::commands::CommandError;
-use crate::protocol::parse_i64;
 
 /// Parses the number of elements to sample. A negative count allows repetitions. Rejects
 /// `i64::MIN`, so the absolute value cannot overflow.

@@ -1,8 +1,9 @@
 //! The cursor, options and reply format shared by SCAN, HSCAN, SSCAN and ZSCAN.
 
+use tsubame_base::glob;
+use tsubame_base::protocol::{Args, Reply, parse_i64};
+
 use crate::commands::CommandError;
-use crate::glob;
-use crate::protocol::{Args, Reply, parse_i64};
 
 /// The command-specific options that a scan command accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

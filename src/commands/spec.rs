@@ -2,14 +2,14 @@
 //! are all derived from a [`CommandSpec`].
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::Args;
+use tsubame_config::{Config, ProtectedAction};
+use tsubame_scripting::{Callee, ScriptFlags, Scripting};
 
 use super::cx::{CommandResult, Cx};
 use super::error::CommandError;
 use super::manual_cx::ManualCx;
 use super::table::KeyPositions;
-use crate::config::{Config, ProtectedAction};
-use crate::protocol::Args;
-use crate::scripting::{Callee, ScriptFlags, Scripting};
 
 /// The group of a command in COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::{LazyLock, OnceLock};
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::{Args, parse_i64};
 
 use super::GROUPS;
 use super::spec::{BeginSearch, CommandSpec, FindKeys, Flags, KeyFlags, KeySpec, Run};
-use crate::protocol::{Args, parse_i64};
 
 /// The maximum length of a command name.
 const NAME_BYTES_MAX: usize = 256;

@@ -1,8 +1,9 @@
 //! Parses the timeout argument of blocking commands.
 
+use tsubame_base::protocol::parse_i64;
+use tsubame_types::long_double::LongDouble;
+
 use super::{CommandError, Cx};
-use crate::protocol::parse_i64;
-use crate::types::long_double::LongDouble;
 
 /// Parses a timeout in seconds and returns the deadline in Unix milliseconds. Returns `None` for 0,
 /// which blocks indefinitely.

@@ -1,7 +1,8 @@
 //! The condition that WAIT and WAITAOF block on.
 
+use tsubame_base::protocol::Reply;
+
 use super::CommandError;
-use crate::protocol::Reply;
 use crate::server::Server;
 
 /// The acknowledgements that a client requires for its last write.

@@ -6,10 +6,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tsubame_acl::{Denial, DenialContext, DenialEvent, DenialReason, User};
+use tsubame_base::protocol::{Args, parse_i64};
+
 use super::executor::Executor;
-use crate::acl::{Denial, DenialContext, DenialEvent, DenialReason, User};
 use crate::commands::{Command, CommandError, describe_client};
-use crate::protocol::{Args, parse_i64};
 use crate::session::Client;
 
 /// A command that the user is not permitted to run.

@@ -1,16 +1,17 @@
 //! Admission checks, which a command must pass before it is run or queued.
 
+use tsubame_acl::DenialContext;
+use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_base::shard::ShardSet;
+use tsubame_storage::keyspace::Key;
+
 use super::access;
 use super::executor::Executor;
 use super::script;
-use crate::acl::DenialContext;
 use crate::commands::{Command, CommandError, CommandResult, CommandTable, Flags, Run};
-use crate::keyspace::Key;
 use crate::persistence::RejectReason;
-use crate::protocol::{Args, escape_arg};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags};
-use crate::shard::ShardSet;
 
 /// Returns the command or subcommand that `args` names.
 pub(super) fn lookup(args: &Args<'_>) -> Result<&'static Command, CommandError> {

@@ -8,23 +8,24 @@
 //! A blocked command may need other shards than the writer. [`Executor::with_shards`] also latches
 //! these if one of the writer's keys has waiters. A script or a served command can change further
 //! keys, whose waiters may need shards that are not latched. Such a key stays in
-//! [`Effects::ready`](crate::keyspace::Effects::ready) until [`serve_deferred_keys`] retries it
+//! [`Effects::ready`](tsubame_storage::keyspace::Effects::ready) until [`serve_deferred_keys`] retries it
 //! with the right latches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tsubame_acl::{Account, DenialContext};
+use tsubame_base::protocol::{Args, OwnedArgs, RespVersion};
+use tsubame_base::shard::{ShardSet, Ticket};
+use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey, Waiter};
+
 use super::call::{Origin, call, write_error};
 use super::executor::Executor;
 use super::routing::{shards_of, shards_of_current_keys};
 use super::{access, key_locks, redirect};
-use crate::acl::{Account, DenialContext};
 use crate::commands::{BlockRequest, Command};
-use crate::keyspace::{Key, KeyHint, ReadyKey, Waiter};
-use crate::protocol::{Args, OwnedArgs, RespVersion};
 use crate::pubsub::Tracker;
 use crate::session::{BlockedState, Client, ClientFlags, ClientInfo, Message};
-use crate::shard::{ShardSet, Ticket};
 
 /// The flags that the proxy client inherits from the blocked client.
 const TRACKING_FLAGS: ClientFlags = ClientFlags::TRACKING.or(ClientFlags::CACHING);

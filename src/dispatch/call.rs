@@ -1,13 +1,14 @@
 //! Runs a command handler under the locks that it needs, and records its statistics.
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_storage::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
+
 use super::command_locks::{self, StopReason};
+use super::command_log::{CommandCost, record_command};
 use super::executor::Executor;
 use super::{blocking, hot_keys, tracking};
 use crate::commands::{BlockRequest, Command, CommandError, CommandResult, Cx, Flags, Run, RunFn};
-use crate::keyspace::{ExpiryPolicy, Key, KeyHint, Keyspace};
-use crate::protocol::{Args, Reply};
 use crate::session::{BlockedState, Client, ClientFlags, ClientInfo};
-use crate::stats::CommandCost;
 
 /// The context in which a command is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -240,7 +241,7 @@ pub(super) fn record_call(
         stats.latency.record(nanos);
     }
     let cost = CommandCost { micros: nanos / 1000, reply_bytes: reply_bytes as u64 };
-    executor.server.diagnostics.record_command(config, command, args, info, cost, executor.now_ms);
+    record_command(&executor.server, command, args, info, cost, executor.now_ms);
 }
 
 /// Writes the error reply, if any, and records the call. `start` is the tick at which the command

@@ -1,5 +1,9 @@
 //! Locking for commands that choose their own locks, such as `EXEC`, `EVAL`, `SCAN` and `SORT`.
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_base::shard::ShardSet;
+use tsubame_storage::keyspace::Keyspace;
+
 use super::call::{Origin, execute, propagate};
 use super::executor::{Busy, Executor};
 use super::process::drop_reply;
@@ -8,10 +12,7 @@ use super::{exec, key_locks, redirect, reservations, routing, script};
 use crate::commands::{
     Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
 };
-use crate::keyspace::Keyspace;
-use crate::protocol::{Args, Reply};
 use crate::session::{Client, ClientFlags};
-use crate::shard::ShardSet;
 
 /// Why a command stopped before it had any effect.
 #[derive(Debug, Clone, PartialEq, Eq)]

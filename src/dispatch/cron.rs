@@ -6,13 +6,14 @@
 
 use std::sync::atomic::Ordering;
 
+use tsubame_cluster::SlotSet;
+use tsubame_config::Config;
+use tsubame_storage::keyspace::{Key, VolatileCounts};
+use tsubame_storage::stats::WorkerStats;
+
 use super::executor::{Busy, Executor};
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
-use crate::cluster::SlotSet;
-use crate::config::Config;
-use crate::keyspace::{Key, VolatileCounts};
 use crate::server::PausePurpose;
-use crate::stats::WorkerStats;
 
 /// The share of time that active expiry may use, and the increase for each level of
 /// `active-expire-effort` above 1.

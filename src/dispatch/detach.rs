@@ -7,11 +7,12 @@
 //! A script reattaches when it ends, or when it calls a command that needs more than the declared
 //! keys. An `EXEC` detaches and reattaches around each expensive command and each suspension.
 
+use tsubame_base::shard::{HeldLatches, ShardSet, WakeSet};
+use tsubame_base::sys::{fault_injection, unix_ms};
+use tsubame_storage::keyspace::{Key, Keyspace, Store};
+
 use super::executor::Executor;
 use super::fiber::ResumePolicy;
-use crate::keyspace::{Key, Keyspace, Store};
-use crate::shard::{HeldLatches, ShardSet, WakeSet};
-use crate::sys::{fault_injection, unix_ms};
 
 /// Maximum number of keys that a transaction may detach. Detaching more would itself hold the
 /// latches for milliseconds.

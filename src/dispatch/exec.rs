@@ -3,6 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use tsubame_acl::DenialContext;
+use tsubame_base::protocol::Reply;
+use tsubame_base::shard::ShardSet;
+use tsubame_storage::keyspace::{Key, KeyHint, WatchFlag};
+
 use super::call::{Origin, write_error};
 use super::command_locks::CommandLocks;
 use super::detach::{DETACH_KEYS_MAX, KeyNames, TransactionState, detach_after_us};
@@ -10,13 +15,9 @@ use super::executor::Executor;
 use super::fiber::ResumePolicy;
 use super::restartable::LockConflict;
 use super::{access, monitor, offload_nested, routing};
-use crate::acl::DenialContext;
 use crate::commands::transactions::{discard_transaction, end_multi};
 use crate::commands::{Command, CommandError, CommandResult, Flags, Run};
-use crate::keyspace::{Key, KeyHint, WatchFlag};
-use crate::protocol::Reply;
 use crate::session::{Client, ClientFlags, QueuedCommand, WatchedKey};
-use crate::shard::ShardSet;
 
 /// Runs the client's transaction and writes its reply.
 pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandResult {

@@ -6,22 +6,23 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use tsubame_acl::DenialEvent;
+use tsubame_base::protocol::{OwnedArgs, SharedPart};
+use tsubame_base::shard::{EXECUTORS_PER_WORKER, HeldLatches, ShardSet, WakeSet};
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory, fault_injection, unix_us};
+use tsubame_storage::keyspace::{
+    Effects, FlushedTables, KeyHint, Keyspace, Obj, ShardData, VolatileCounts, WatchFlag,
+};
+use tsubame_storage::stats::{HotKeySampler, WorkerStats};
+
 use super::blocking;
 use super::detach::{Detached, TransactionState};
 use super::fiber::TimeSlice;
 use super::memory::EvictionState;
 use super::restartable::{LockConflict, RollbackStats};
-use crate::acl::DenialEvent;
-use crate::keyspace::{
-    Effects, FlushedTables, KeyHint, Keyspace, Obj, ShardData, VolatileCounts, WatchFlag,
-};
-use crate::protocol::{OwnedArgs, SharedPart};
 use crate::server::Server;
 use crate::session::WatchedKey;
-use crate::shard::{EXECUTORS_PER_WORKER, HeldLatches, ShardSet, WakeSet};
-use crate::stats::{HotKeySampler, WorkerStats};
-use crate::sys::{CapacityCheck, TemporaryMemory, fault_injection, unix_us};
-use crate::types::SharedBytes;
 
 /// Number of failed attempts to latch a set of shards after which a command takes the global
 /// barrier, to avoid starvation.

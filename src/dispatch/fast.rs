@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use tsubame_acl::Account;
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Key, KeyHint};
+
 use super::call::{Origin, execute, finish_call};
 use super::executor::Executor;
 use super::{hot_keys, slot_stats};
-use crate::acl::Account;
 use crate::commands::{Command, CommandError, CommandTable, Run};
-use crate::keyspace::{Key, KeyHint};
-use crate::protocol::Args;
 use crate::server::Server;
 use crate::session::{Client, ClientFlags};
 

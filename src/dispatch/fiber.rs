@@ -11,9 +11,9 @@ use std::ptr::NonNull;
 
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
+use tsubame_base::sys::{TemporaryMemory, fault_injection, temporary};
 
 use super::executor::{EventLoopState, Executor};
-use crate::sys::{TemporaryMemory, fault_injection, temporary};
 
 /// Stack size of a worker and of a fiber. It equals the default of the main thread, because Lua
 /// pattern matching recurses deeply.

@@ -2,12 +2,12 @@
 //! keys. The commands of an `EXEC` count individually.
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Key, KeyHint};
+use tsubame_storage::stats::KeyCost;
 
 use super::executor::Executor;
 use crate::commands::Command;
-use crate::keyspace::{Key, KeyHint};
-use crate::protocol::Args;
-use crate::stats::KeyCost;
 
 /// Samples the command that has just run. Its reply starts at `reply_start` in `out`. `window_key`
 /// is the key of a fast-path command.

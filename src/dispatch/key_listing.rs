@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use tsubame_base::glob;
+use tsubame_base::protocol::{Args, Reply, RespVersion};
+use tsubame_base::shard::AtomicSlotSet;
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::TemporaryMemory;
+use tsubame_storage::keyspace::{KeyCollector, KeyNames, key_slot};
 
 use super::executor::{Busy, Executor};
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
 use crate::commands::{CommandError, Completion, Outcome, PendingReply};
-use crate::glob;
-use crate::keyspace::{KeyCollector, KeyNames, key_slot};
-use crate::protocol::{Args, Reply, RespVersion};
 use crate::session::{Client, ClientFlags, Message};
-use crate::shard::AtomicSlotSet;
-use crate::sys::TemporaryMemory;
-use crate::types::SharedBytes;
 
 /// Number of buckets scanned between two readings of the clock.
 const BUCKETS_PER_STEP: usize = 8;

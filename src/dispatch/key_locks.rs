@@ -4,14 +4,15 @@
 //! table, and a service thread sends them. That thread then posts a [`Task`] that deletes the
 //! migrated keys and releases the locks.
 
+use tsubame_base::protocol::Args;
+use tsubame_base::shard::WakeSet;
+use tsubame_storage::keyspace::{Key, KeyHint};
+
 use super::blocking;
 use super::executor::Executor;
 use super::routing;
 use super::task::Task;
 use crate::commands::{Command, CommandResult, Completion, Flags, Group, Run};
-use crate::keyspace::{Key, KeyHint};
-use crate::protocol::Args;
-use crate::shard::WakeSet;
 
 /// Returns `true` if the command must be parked because of a key lock. The current keys must be
 /// loaded and their shards latched.

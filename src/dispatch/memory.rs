@@ -6,18 +6,20 @@
 //! merely cannot proceed right now, writes wait. See `docs/internals/eviction.md`.
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::Args;
+use tsubame_base::shard::WakeSet;
+use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
+use tsubame_base::sys::{CapacityCheck, temporary};
+use tsubame_config::MaxmemoryPolicy;
+use tsubame_storage::keyspace::{
+    CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool,
+};
 
 use super::executor::Executor;
 use super::script;
 use crate::commands::{Command, Flags, Run};
-use crate::config::MaxmemoryPolicy;
-use crate::keyspace::{CandidateState, Entry, EvictableCounts, EvictionCandidate, EvictionPool};
 use crate::persistence::RejectReason;
-use crate::protocol::Args;
 use crate::session::Client;
-use crate::shard::WakeSet;
-use crate::sys::lazy_free::{FreeSequence, LARGE_BYTES};
-use crate::sys::{CapacityCheck, temporary};
 
 /// Eviction attempts between two readings of the clock.
 const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;

@@ -17,6 +17,7 @@ mod admission;
 mod blocking;
 mod call;
 mod command_locks;
+mod command_log;
 mod cron;
 mod detach;
 mod exec;

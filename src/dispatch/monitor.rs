@@ -1,12 +1,13 @@
 //! `MONITOR`: sends every command to all monitoring clients, in execution order.
 
+use tsubame_base::protocol::Args;
+use tsubame_base::sys::unix_us;
+use tsubame_storage::keyspace::Event;
+
+use super::command_log::is_secret;
 use super::executor::Executor;
 use crate::commands::{Command, Flags};
-use crate::keyspace::Event;
-use crate::protocol::Args;
 use crate::session::{Client, ClientFlags};
-use crate::stats::is_secret;
-use crate::sys::unix_us;
 
 /// Sends a command to the monitors, if there are any. Skips admin commands and those flagged
 /// `SKIP_MONITOR`.

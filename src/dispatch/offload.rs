@@ -9,6 +9,13 @@
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 
+use tsubame_base::protocol::{Args, OwnedArgs, Reply, RespVersion, SharedPart};
+use tsubame_base::shard::WakeSet;
+use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+use tsubame_base::sys::TemporaryMemory;
+use tsubame_storage::keyspace::{DetachedEntries, Effects, ExpiryPolicy, Key, KeyHint, Keyspace};
+use tsubame_storage::stats::WorkerStats;
+
 use super::call::{self, Origin, hold_reply_until_durable, propagate};
 use super::detach::TransactionState;
 use super::executor::{Busy, Executor};
@@ -17,14 +24,8 @@ use super::{hot_keys, monitor, offload_nested, reservations, routing, tracking};
 use crate::commands::{
     Command, CommandError, Completion, Cx, Flags, Outcome, PendingReply, Run, RunFn,
 };
-use crate::keyspace::{DetachedEntries, Effects, ExpiryPolicy, Key, KeyHint, Keyspace};
-use crate::protocol::{Args, OwnedArgs, Reply, RespVersion, SharedPart};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, Message};
-use crate::shard::WakeSet;
-use crate::stats::WorkerStats;
-use crate::sys::TemporaryMemory;
-use crate::types::{LONG_BYTES, SharedBytes};
 
 /// Maximum number of concurrently offloaded commands per worker. More threads would only take CPU
 /// time from the workers.

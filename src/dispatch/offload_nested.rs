@@ -9,6 +9,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::thread;
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_base::sys::TemporaryMemory;
+use tsubame_storage::keyspace::Keyspace;
+use tsubame_storage::stats::WorkerStats;
+
 use super::call::{self, Origin};
 use super::command_locks::StopReason;
 use super::detach::KeyNames;
@@ -16,11 +21,7 @@ use super::executor::Executor;
 use super::fiber::ResumePolicy;
 use super::{hot_keys, tracking};
 use crate::commands::{Command, CommandResult, Cx, Flags, Run, RunFn};
-use crate::keyspace::Keyspace;
-use crate::protocol::{Args, Reply};
 use crate::session::{Client, ClientFlags, Message};
-use crate::stats::WorkerStats;
-use crate::sys::TemporaryMemory;
 
 /// Like [`call::call`], for a command inside a transaction. `list_keys` returns the transaction's
 /// declared keys, or `None` if there are too many to detach.

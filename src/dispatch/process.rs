@@ -1,6 +1,8 @@
 //! The general path for a client's command, from lookup to reply. It handles every case that the
 //! fast path does not.
 
+use tsubame_base::protocol::{Args, OwnedArgs, Reply};
+
 use super::call::{Origin, call, write_error};
 use super::command_locks::{self, StopReason};
 use super::executor::{Busy, Executor};
@@ -9,7 +11,6 @@ use super::{
     reservations, routing, script, slot_stats,
 };
 use crate::commands::{Command, CommandError, Flags, Group, Run, transactions};
-use crate::protocol::{Args, OwnedArgs, Reply};
 use crate::server::{PauseKind, PausePurpose};
 use crate::session::{Client, ClientFlags, QueuedCommand};
 

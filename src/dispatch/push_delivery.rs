@@ -4,9 +4,10 @@
 //! rounds. Delivering them here gives two guarantees. A message published before a command precedes
 //! the reply to that command. No message of a channel follows the confirmation of `UNSUBSCRIBE`.
 
+use tsubame_base::protocol::Args;
+
 use super::admission;
 use super::executor::Executor;
-use crate::protocol::Args;
 use crate::session::{Client, ClientFlags, Message, PushMode};
 
 /// Appends the client's pending push messages to `out`, encoded for `push_mode`.

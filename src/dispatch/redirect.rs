@@ -1,12 +1,13 @@
 //! Cluster redirection: checks that this node serves a command's slot, and builds the error if it
 //! does not. In standalone mode, a replica can redirect clients to its primary.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_cluster::slot_map::{Access, DownError, Redirect, RedirectError, Route, SlotMap};
+use tsubame_storage::keyspace::Key;
+
 use super::admission::any_command_flags;
 use super::executor::Executor;
-use crate::cluster::slot_map::{Access, DownError, Redirect, RedirectError, Route, SlotMap};
 use crate::commands::{Command, CommandError, Flags, Run, cluster_address_kind};
-use crate::keyspace::Key;
-use crate::protocol::{Args, parse_i64};
 use crate::replication::Primary;
 use crate::session::{Client, ClientFlags};
 

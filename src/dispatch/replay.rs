@@ -10,17 +10,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use tsubame_acl::Account;
+use tsubame_base::protocol::{Args, RespVersion, Span};
+use tsubame_base::shard::spin_wait;
+use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey};
 
 use super::call::{Origin, call, execute, record_call};
 use super::executor::{Busy, Executor};
 use super::{admission, routing};
-use crate::acl::Account;
 use crate::commands::{Command, CommandError, Run};
-use crate::keyspace::{Key, KeyHint, ReadyKey};
-use crate::protocol::{Args, RespVersion, Span};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, Message};
-use crate::shard::spin_wait;
 
 /// A logged command that has been looked up and is ready to be replayed.
 #[derive(Debug, Clone, Copy)]

@@ -9,10 +9,10 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use tsubame_base::shard::WakeSet;
 
 use super::executor::Executor;
 use crate::session::Client;
-use crate::shard::WakeSet;
 
 /// Number of successive key locks that a client waits for before it reserves its keys.
 const LOCK_WAITS_MAX: u8 = 3;

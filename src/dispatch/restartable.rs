@@ -11,11 +11,11 @@
 //! finally runs under the global barrier.
 
 use smallvec::SmallVec;
+use tsubame_base::shard::ShardSet;
+use tsubame_storage::stats::{CommandCounts, KeyspaceCounts};
 
 use super::executor::{Busy, Executor};
 use crate::commands::Command;
-use crate::shard::ShardSet;
-use crate::stats::{CommandCounts, KeyspaceCounts};
 
 /// Number of conflicting runs after which a transaction takes the global barrier.
 const RUNS_MAX: u32 = 4;

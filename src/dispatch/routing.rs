@@ -1,10 +1,11 @@
 //! Extracts the keys of a command and maps them to shards.
 
+use tsubame_base::protocol::Args;
+use tsubame_base::shard::{ShardSet, Shards};
+use tsubame_storage::keyspace::{Key, KeyHint, ShardData, key_slot};
+
 use super::executor::Executor;
 use crate::commands::{Command, Group, Run};
-use crate::keyspace::{Key, KeyHint, ShardData, key_slot};
-use crate::protocol::Args;
-use crate::shard::{ShardSet, Shards};
 
 /// Returns the shards of a command's keys. The set is empty if the arguments are invalid.
 pub(super) fn shards_of(

@@ -8,6 +8,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
+use tsubame_acl::DenialContext;
+use tsubame_base::protocol::{Args, OwnedArgs, RespVersion};
+use tsubame_base::shard::ShardSet;
+use tsubame_scripting::{
+    CallOutcome, Callee, Interrupt, LogLevel, ReplicationTargets, ScriptCall, ScriptFlags,
+    ScriptHost, ScriptOutcome, ScriptResp, SlowFunction, UnknownCommand,
+};
+use tsubame_storage::keyspace::{Key, KeyHint};
 
 use super::call::Origin;
 use super::command_locks::CommandLocks;
@@ -16,19 +24,11 @@ use super::executor::Executor;
 use super::fiber::ResumePolicy;
 use super::restartable::LockConflict;
 use super::{access, admission, key_locks, monitor, offload_nested, redirect, routing};
-use crate::acl::DenialContext;
 use crate::commands::{
     Command, CommandError, CommandResult, CommandTable, FindScriptFn, Flags, Group, Run,
 };
-use crate::keyspace::{Key, KeyHint};
-use crate::protocol::{Args, OwnedArgs, RespVersion};
-use crate::scripting::{
-    CallOutcome, Callee, Interrupt, LogLevel, ReplicationTargets, ScriptCall, ScriptFlags,
-    ScriptHost, ScriptOutcome, ScriptResp, SlowFunction, UnknownCommand,
-};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags};
-use crate::shard::ShardSet;
 
 /// Maximum number of declared keys that are prefetched before a script runs.
 const PREFETCHED_KEYS_MAX: usize = 16;

@@ -2,9 +2,10 @@
 //!
 //! Only client commands that have a slot are counted. `EXEC` and scripts count as a whole.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::Key;
+
 use super::executor::Executor;
-use crate::keyspace::Key;
-use crate::protocol::Args;
 use crate::session::{BlockedState, Client};
 
 impl Executor {

@@ -1,12 +1,13 @@
 //! Client-side caching: records the keys that clients read, and limits the size of the tracking
 //! table.
 
+use tsubame_base::protocol::Args;
+use tsubame_base::sys::lazy_free;
+
 use super::executor::Executor;
 use super::fast::FastCommand;
 use crate::commands::{Command, Cx, Flags};
-use crate::protocol::Args;
 use crate::session::{Client, ClientFlags};
-use crate::sys::lazy_free;
 
 /// Maximum number of tracked keys invalidated in one call, to bound the delay for the current
 /// client.

@@ -1,7 +1,8 @@
 //! Removes the `WATCH` registrations that a client has left behind.
 
+use tsubame_storage::keyspace::{Key, WatchFlag};
+
 use super::executor::Executor;
-use crate::keyspace::{Key, WatchFlag};
 use crate::session::WatchedKey;
 
 /// Removes a client's watches from their shards. Returns `false` if a shard is busy; the caller

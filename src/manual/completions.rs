@@ -1,7 +1,8 @@
 //! Shell completion scripts. For a value that is not a keyword, the shell completes file names.
 
+use tsubame_config::{Description, describe};
+
 use crate::cli::TOOLS;
-use crate::config::{Description, describe};
 
 pub(super) fn bash() -> String {
     let mut values = String::new();

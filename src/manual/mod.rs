@@ -1,6 +1,6 @@
 //! `tsubame man` and `tsubame completions`.
 //!
-//! Both are generated from the declarations of the directives ([`crate::config::describe`]) and
+//! Both are generated from the declarations of the directives ([`tsubame_config::describe`]) and
 //! tools ([`crate::cli::TOOLS`]), so they need no separate maintenance.
 
 mod completions;

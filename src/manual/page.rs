@@ -1,9 +1,9 @@
 //! Generates the man page.
 
 use roff::{Inline, Roff, bold, italic, roman};
+use tsubame_config::{Description, TSUBAME_VERSION, describe};
 
 use crate::cli::TOOLS;
-use crate::config::{Description, TSUBAME_VERSION, describe};
 
 const SIGNALS: &[(&str, &str)] = &[
     (

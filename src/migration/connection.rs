@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tsubame_storage::oplog::write_command;
+use tsubame_transport::stream::Stream;
+use tsubame_transport::tls::TlsContext;
 
 use super::{MigrateBatch, MigrateTarget};
-use crate::net::Stream;
-use crate::oplog::write_command;
-use crate::tls::TlsContext;
 
 /// The size of one write. The timeout applies to each write separately.
 const WRITE_CHUNK_BYTES: usize = 64 * 1024;

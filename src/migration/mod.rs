@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
+use tsubame_base::shared_bytes::SharedBytes;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
 use self::slots::SlotMigrations;
@@ -25,7 +26,6 @@ use crate::commands::{CommandError, CommandResult, Completion};
 use crate::dispatch::{Busy, Executor, MigrateResult, Task, finish_migrate};
 use crate::server::Server;
 use crate::session::Message;
-use crate::types::SharedBytes;
 
 /// A cached connection is closed after it has been idle for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,16 +4,16 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use rustix::buffer::spare_capacity;
+use tsubame_base::protocol::{PartialRequest, RequestLimits};
+use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+use tsubame_base::sys::lazy_free;
+use tsubame_transport::socket::Socket;
+use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
 use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
-use super::socket::Socket;
 use crate::dispatch::Executor;
-use crate::protocol::{PartialRequest, RequestLimits};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, ClientRegistry, REPLY_BUFFER_BYTES_MAX};
-use crate::sys::lazy_free;
-use crate::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
-use crate::types::{LONG_BYTES, SharedBytes};
 
 /// What a connection is waiting for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

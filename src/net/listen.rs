@@ -8,10 +8,9 @@ use std::sync::Arc;
 use mio::net::TcpListener;
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket as RawSocket, Type};
-
-use super::socket::Listener;
-use crate::config::Config;
-use crate::sys::error_text;
+use tsubame_base::sys::error_text;
+use tsubame_config::Config;
+use tsubame_transport::socket::Listener;
 
 /// The listening sockets of the process. Every worker accepts from all of them, so that a busy
 /// worker does not delay new connections.

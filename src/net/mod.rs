@@ -12,10 +12,6 @@ mod listen;
 mod output_queue;
 mod readiness;
 mod round;
-mod socket;
-mod stream;
 
 pub use event_loop::EventLoop;
 pub use listen::{ListenError, Listeners, bind_admin, bind_all};
-pub use socket::{Listener, Socket};
-pub use stream::Stream;

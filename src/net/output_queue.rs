@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::ops::Deref;
 
-use crate::sys::TemporaryMemory;
-use crate::types::{SharedBytes, size_class};
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::{TemporaryMemory, size_class};
 
 /// Minimum capacity of a chunk.
 const CHUNK_BYTES_MIN: usize = 16 * 1024;

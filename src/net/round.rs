@@ -11,25 +11,25 @@
 //! Scripts and `EXEC` are run by the caller, which can suspend them and serve other clients. Such a
 //! request leaves the round with everything that it needs ([`TransactionRequest`]).
 
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+
+use smallvec::SmallVec;
+use tsubame_base::protocol::{
+    Args, ParseStatus, ProtocolError, Reply, RequestLimits, SharedPart, Span, parse_request,
+};
+use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
+use tsubame_storage::keyspace::{Key, KeyHint};
+
 use crate::commands::{Flags, Group};
 use crate::dispatch::{
     Executor, FastCommand, FastPath, NextAction, check_fast_path, process, run_fast,
 };
-use crate::keyspace::{Key, KeyHint};
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
-use crate::protocol::{
-    Args, ParseStatus, ProtocolError, Reply, RequestLimits, SharedPart, Span, parse_request,
-};
 use crate::session::{ClientFlags, REPLY_BUFFER_BYTES_MAX};
-use crate::sys::{CapacityCheck, TemporaryMemory};
-use crate::types::{LONG_BYTES, SharedBytes};
-
-use smallvec::SmallVec;
-
-use std::io;
-use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 /// Maximum number of commands in a window. Longer windows bring no further gain.
 const WINDOW_MAX: usize = u32::BITS as usize;

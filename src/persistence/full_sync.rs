@@ -13,18 +13,18 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
+use tsubame_base::shard::WakeSet;
+use tsubame_base::sys::{allocator, error_text, sync_parent_dir, unix_ms};
+use tsubame_config::DisklessLoad;
+use tsubame_scripting::functions::Registry;
 
 use super::aof;
 use super::load::{
     self, LoadError, LoadMode, LoadOptions, LoadStats, RdbInfo, StagedLoad, run_exclusive,
 };
 use super::save::{IncrementalFsyncFile, SaveKind};
-use crate::config::DisklessLoad;
 use crate::dispatch::Executor;
-use crate::scripting::functions::Registry;
 use crate::server::{PauseKind, PausePurpose, Server};
-use crate::shard::WakeSet;
-use crate::sys::{allocator, error_text, sync_parent_dir, unix_ms};
 
 /// How often a waiting synchronization checks its condition and for shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -315,7 +315,10 @@ impl TempFile {
         let path = server.config.dir.get().join(name);
         let incremental_fsync = server.config.rdb_save_incremental_fsync.get();
         Ok(Self {
-            out: IncrementalFsyncFile::new(crate::sys::create_temp_file(&path)?, incremental_fsync),
+            out: IncrementalFsyncFile::new(
+                tsubame_base::sys::create_temp_file(&path)?,
+                incremental_fsync,
+            ),
             path,
             len: 0,
         })

@@ -12,22 +12,22 @@ use std::thread::Scope;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tsubame_base::protocol::parse_u64;
+use tsubame_base::sys::{error_text, unix_ms};
+use tsubame_cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, OpenSlot, decode_open_slots};
+use tsubame_cluster::{NodeId, SLOTS};
+use tsubame_config::Config;
+use tsubame_scripting::functions::{FunctionEngine, LibraryError, Registry};
+use tsubame_storage::keyspace::{DuplicateKey, Entry, FromConfig, Key, Keyspace, Usage};
+use tsubame_storage::rdb::{Decoded, Item, Parser, RdbError, Record};
+use tsubame_types::Limits;
 
 use super::{Persistence, RejectReason};
-use crate::cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, OpenSlot, decode_open_slots};
-use crate::cluster::{NodeId, SLOTS};
-use crate::config::Config;
 use crate::dispatch::{Executor, TASK_SLICE_US, Task, TaskProgress};
-use crate::keyspace::{DuplicateKey, Entry, Key, Keyspace, Usage};
 use crate::migration::slots::{MigrationState, RedisImport, SlotRanges};
-use crate::protocol::parse_u64;
-use crate::rdb::{Decoded, Item, Parser, RdbError, Record};
 use crate::replication::ReplId;
-use crate::scripting::functions::{FunctionEngine, LibraryError, Registry};
 use crate::server::Server;
 use crate::session::Message;
-use crate::sys::{error_text, unix_ms};
-use crate::types::Limits;
 
 /// A batch is dispatched when it reaches either of these limits.
 const BATCH_RECORDS: usize = 256;

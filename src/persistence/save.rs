@@ -11,14 +11,14 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use tsubame_base::shard::WakeSet;
+use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
+use tsubame_config::SavePoint;
+use tsubame_storage::rdb::{Encoder, Format};
 
 use super::RejectReason;
 use super::snapshot::{self, SnapshotError, SnapshotHandle, SnapshotOptions, SnapshotPoint};
-use crate::config::SavePoint;
-use crate::rdb::{Encoder, Format};
 use crate::server::{PauseKind, PausePurpose, Server};
-use crate::shard::WakeSet;
-use crate::sys::{create_temp_file, error_text, unix_ms};
 
 /// The delay in seconds before the save points retry a failed save.
 const RETRY_DELAY_S: u64 = 5;
@@ -411,17 +411,17 @@ impl Server {
     /// Returns an encoder for the configured RDB format and compression.
     pub fn rdb_encoder(&self) -> Encoder {
         let format = match self.config.rdb_format.get() {
-            crate::config::RdbFormat::Valkey80 => Format::Valkey80,
-            crate::config::RdbFormat::Redis12 => Format::Redis12,
-            crate::config::RdbFormat::Redis11 => Format::Redis11,
-            crate::config::RdbFormat::Redis10 => Format::Redis10,
+            tsubame_config::RdbFormat::Valkey80 => Format::Valkey80,
+            tsubame_config::RdbFormat::Redis12 => Format::Redis12,
+            tsubame_config::RdbFormat::Redis11 => Format::Redis11,
+            tsubame_config::RdbFormat::Redis10 => Format::Redis10,
         };
         Encoder { format, compress: self.config.rdbcompression.get() }
     }
 
     /// Returns `true` if snapshots and DUMP payloads of unknown, newer RDB versions are accepted.
     pub fn accepts_newer_rdb(&self) -> bool {
-        self.config.rdb_version_check.get() == crate::config::RdbVersionCheck::Relaxed
+        self.config.rdb_version_check.get() == tsubame_config::RdbVersionCheck::Relaxed
     }
 }
 

@@ -1,7 +1,8 @@
 //! Computes how much free disk space spill files must leave for the AOF and the RDB file.
 
+use tsubame_base::sys::SpillArea;
+
 use crate::server::Server;
-use crate::sys::SpillArea;
 
 impl Server {
     /// Returns the area for optional spill files. They leave space for one snapshot plus

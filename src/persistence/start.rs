@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use tsubame_base::shard::WakeSet;
+use tsubame_base::sys::{error_text, unix_ms};
+
 use super::Job;
 use super::aof::{self, load::AofError};
 use super::load::{LoadError, LoadMode, LoadOptions, load, load_and_resume_log};
 use crate::server::{PauseKind, PausePurpose, Server};
-use crate::shard::WakeSet;
-use crate::sys::{error_text, unix_ms};
 
 /// For this long after startup, clients are paused instead of receiving `-LOADING`. Many programs
 /// treat a server as ready once they can connect. Loading a small data set or creating a new AOF

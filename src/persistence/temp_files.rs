@@ -11,9 +11,8 @@ use std::path::Path;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
-
-use crate::config::Config;
-use crate::sys::error_text;
+use tsubame_base::sys::error_text;
+use tsubame_config::Config;
 
 /// The largest process ID that Linux assigns. A larger number is probably a date.
 const PID_MAX: i32 = 1 << 22;

@@ -19,9 +19,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 
-use crate::glob;
-use crate::protocol::{Reply, RespVersion};
 use crate::session::{ClientInfo, ConnId, PushMessage};
+use tsubame_base::glob;
+use tsubame_base::protocol::{Reply, RespVersion};
 
 pub use monitors::Monitors;
 pub use push_batch::PushBatch;

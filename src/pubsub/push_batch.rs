@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use tsubame_base::shard::Mailbox;
+
 use crate::server::WorkerMailbox;
 use crate::session::{ClientInfo, Message, PushMessage};
-use crate::shard::Mailbox;
 
 /// Push messages that are posted to all their mailboxes atomically.
 pub struct PushBatch<'a> {

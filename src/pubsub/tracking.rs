@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::RwLock;
+use tsubame_base::protocol::{Reply, RespVersion};
+use tsubame_storage::keyspace::{Invalidation, TrackingState};
 
 use super::PushBatch;
-use crate::keyspace::{Invalidation, TrackingState};
-use crate::protocol::{Reply, RespVersion};
 use crate::session::{ClientInfo, PushMessage};
 
 /// The channel on which RESP2 subscribers receive invalidations.

@@ -19,19 +19,19 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
+use tsubame_acl::Account;
+use tsubame_base::protocol::{
+    Args, ParseStatus, PartialRequest, RequestLimits, RespVersion, Span, parse_i64, parse_request,
+};
+use tsubame_base::sys::unix_ms;
 
 use super::LinkState;
 use super::plan::BatchPlan;
 use super::primary_link::{LinkError, PrimaryConnection, record_received, repl_timeout};
-use crate::acl::Account;
 use crate::dispatch::{Busy, Executor, Task};
 use crate::persistence::RejectReason;
-use crate::protocol::{
-    Args, ParseStatus, PartialRequest, RequestLimits, RespVersion, Span, parse_i64, parse_request,
-};
 use crate::server::{PausePurpose, Server};
 use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
-use crate::sys::unix_ms;
 
 /// The target size of a batch, per two workers. A single transaction may exceed it.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -478,8 +478,9 @@ impl Drop for Applier {
 
 #[cfg(test)]
 mod tests {
+    use tsubame_storage::oplog::write_command;
+
     use super::*;
-    use crate::oplog::write_command;
 
     fn commands(lines: &[&str]) -> Vec<u8> {
         let mut out = Vec::new();

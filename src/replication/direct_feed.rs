@@ -11,11 +11,11 @@ use std::sync::atomic::Ordering;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::net::SendFlags;
 use tokio::sync::Notify;
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_storage::oplog::Reader;
 
 use super::{ReplId, Replica};
-use crate::oplog::Reader;
 use crate::server::Server;
-use crate::types::SharedBytes;
 
 /// The maximum number of bytes that a worker sends itself, because its clients wait meanwhile.
 const PUSH_BYTES_MAX: u64 = 128 * 1024;

@@ -6,9 +6,10 @@
 
 use std::sync::atomic::Ordering;
 
+use tsubame_config::{PropagationErrorBehavior, UnsupportedCommand};
+
 use super::{ReplHistory, Replication};
 use crate::commands::{Command, CommandError};
-use crate::config::{PropagationErrorBehavior, UnsupportedCommand};
 use crate::persistence::RejectReason;
 use crate::server::Server;
 

@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
+use tsubame_storage::oplog::PendingWrites;
+
 use super::{Replica, ReplicaState, Replication};
-use crate::oplog::PendingWrites;
 use crate::server::{PauseKind, PausePurpose, Server};
 
 /// The state of a failover.

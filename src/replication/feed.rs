@@ -12,19 +12,19 @@ use rand::Rng;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
+use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request, parse_u64};
+use tsubame_base::sys::{monotonic_ms, unix_ms};
+use tsubame_storage::oplog::Reader;
+use tsubame_storage::rdb::Format;
+use tsubame_transport::stream::Stream;
 
 use super::apply::run_exclusive_async;
 use super::direct_feed::{DirectFeed, FeedClosed, FeedRegistration};
 use super::snapshots::{SnapshotKind, SnapshotScheduler, StartedSnapshot};
 use super::transfer::{TransferError, TransferReader};
 use super::{NewReplica, ReplId, Replica, ReplicaHandshake, ReplicaState, SyncRequest};
-use crate::net::Stream;
-use crate::oplog::Reader;
-use crate::protocol::{Args, ParseStatus, RequestLimits, parse_request, parse_u64};
-use crate::rdb::Format;
 use crate::server::Server;
 use crate::session::Message;
-use crate::sys::{monotonic_ms, unix_ms};
 
 /// The number of log bytes that are read per iteration.
 const SEND_CHUNK_BYTES: usize = 256 * 1024;

@@ -4,10 +4,10 @@
 use std::io;
 
 use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tsubame_storage::rdb::{Checksum, Encoder};
 
 use super::feed::random_eof_marker;
 use super::{ReplId, ReplicaHandshake, SyncRequest};
-use crate::rdb::{Checksum, Encoder};
 use crate::server::Server;
 
 /// The contents of a filtered snapshot.

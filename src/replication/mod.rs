@@ -42,15 +42,15 @@ pub use history::{ReplHistory, ReplId};
 pub use primary_link::connect;
 pub use service::start;
 
-use crate::cluster::NodeId;
 use crate::commands::{Completion, WaitTarget};
-use crate::config::Config;
-use crate::net::Socket;
-use crate::oplog::Reader;
-use crate::rdb::Format;
 use crate::session::ClientInfo;
-use crate::sys::monotonic_ms;
 use direct_feed::DirectFeed;
+use tsubame_base::sys::monotonic_ms;
+use tsubame_cluster::NodeId;
+use tsubame_config::Config;
+use tsubame_storage::oplog::Reader;
+use tsubame_storage::rdb::Format;
+use tsubame_transport::socket::Socket;
 
 /// The options that a replica announced with REPLCONF before it requested a sync.
 #[derive(Debug, Clone, Default)]

@@ -7,11 +7,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use tsubame_base::protocol::{Args, parse_i64};
+
 use super::Halt;
 use super::apply::Batch;
 use crate::commands::CommandError;
 use crate::dispatch::{Executor, ReplayBatch, ReplayCommand, feed_monitors_from_primary};
-use crate::protocol::{Args, parse_i64};
 use crate::session::Client;
 
 /// A command name from the primary is truncated to this length for INFO and the server log.

@@ -10,13 +10,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, lookup_host};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+use tsubame_config::{UnsupportedCommand, VALKEY_VERSION};
+use tsubame_storage::oplog::write_command;
+use tsubame_transport::stream::Stream;
 
 use super::apply::{Applier, run_exclusive_async};
 use super::{Halt, LinkState, ReplId, backoff};
-use crate::config::{UnsupportedCommand, VALKEY_VERSION};
 use crate::dispatch::Executor;
-use crate::net::Stream;
-use crate::oplog::write_command;
 use crate::persistence::full_sync::FullSync;
 use crate::persistence::load::{LoadError, LogPosition, RdbInfo};
 use crate::server::Server;

@@ -10,18 +10,18 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::{self, AbortHandle};
 use tokio::time::{MissedTickBehavior, interval, timeout};
+use tsubame_base::sys::{monotonic_ms, unix_ms};
+use tsubame_config::ClientClass;
+use tsubame_storage::oplog::write_command;
 
 use super::apply::run_exclusive_async;
 use super::failover::FailoverDecision;
 use super::snapshots::SnapshotScheduler;
 use super::{Replica, ReplicaState, ServiceRequest, feed, primary_link};
 use crate::commands::{CommandError, Completion, WaitTarget};
-use crate::config::ClientClass;
 use crate::dispatch::Executor;
-use crate::oplog::write_command;
 use crate::persistence::RejectReason;
 use crate::server::{PausePurpose, Server};
-use crate::sys::{monotonic_ms, unix_ms};
 
 const CRON_INTERVAL: Duration = Duration::from_millis(100);
 

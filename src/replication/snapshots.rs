@@ -11,17 +11,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
+use tsubame_cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, encode_open_slots};
+use tsubame_storage::keyspace::Db;
+use tsubame_storage::oplog::Reader;
+use tsubame_storage::rdb::{Encoder, Format, Unsupported};
 
 use super::backoff::SyncFailures;
 use super::transfer::{Transfer, TransferReader};
 use super::{RdbFormats, ReplId, Replica};
-use crate::cluster::nodes_conf::{OPEN_SLOTS_AUX_FIELD, encode_open_slots};
 use crate::dispatch::Executor;
-use crate::keyspace::Db;
-use crate::oplog::Reader;
 use crate::persistence::load::run_exclusive;
 use crate::persistence::snapshot::{self, SnapshotError, SnapshotOptions};
-use crate::rdb::{Encoder, Format, Unsupported};
 use crate::server::Server;
 
 /// How often a delayed snapshot checks whether `repl-diskless-sync-delay` has changed.

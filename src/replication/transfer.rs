@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::{SpillArea, TemporaryMemory, unix_ms};
+use tsubame_storage::oplog::{Oplog, Reader};
 
 use super::primary_link::repl_timeout;
-use crate::oplog::{Oplog, Reader};
 use crate::persistence::snapshot::SnapshotHandle;
 use crate::server::{PausePurpose, Server};
-use crate::sys::{SpillArea, TemporaryMemory, unix_ms};
-use crate::types::SharedBytes;
 
 /// The writer waits, or spills, while this much is buffered in memory.
 const WINDOW_BYTES: u64 = 4 << 20;

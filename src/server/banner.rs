@@ -2,7 +2,8 @@
 
 use std::io::IsTerminal;
 
-use crate::config::{Config, TSUBAME_VERSION, VALKEY_VERSION};
+use tsubame_config::{Config, TSUBAME_VERSION, VALKEY_VERSION};
+
 use crate::logging;
 
 /// Logs the logo if the log goes to a terminal or `always-show-logo` is set, and a single line

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tsubame_cluster::bus::{AuthPolicy, PolicyWatch};
+use tsubame_config::Config;
 
 use super::Server;
-use crate::cluster::bus::{AuthPolicy, PolicyWatch};
-use crate::config::Config;
 
 /// A shorter secret can be guessed offline from recorded bus traffic.
 const SECRET_BYTES_ADVISED: usize = 16;

@@ -6,24 +6,24 @@ use std::net::{IpAddr, TcpListener};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use crate::cluster::bus::{self, BusHost, PolicyWatch};
-use crate::cluster::nodes_conf::{NodesConfError, NodesFile};
-use crate::cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
-use crate::cluster::state::{Cluster, ReplState, Role};
-use crate::cluster::{Clocks, ClusterHandle, SLOTS, SlotSet};
-use crate::config::{self, Config, ConfigSaveBehavior};
-use crate::dispatch::{Busy, Executor, Task, drop_slots};
-use crate::keyspace::key_slot;
-use crate::oplog::PendingWrites;
-use crate::replication::LinkState;
-use crate::session::Message;
-use crate::shard::WakeSet;
-
-use crate::sys::{monotonic_ms, unix_ms};
-use crate::tls::TlsContext;
+use tsubame_base::shard::WakeSet;
+use tsubame_base::sys::{monotonic_ms, unix_ms};
+use tsubame_cluster::bus::{BusHost, PolicyWatch};
+use tsubame_cluster::nodes_conf::{NodesConfError, NodesFile};
+use tsubame_cluster::settings::{AnnounceSettings, ClientAnnounce, ClusterSettings, EndpointType};
+use tsubame_cluster::state::{Cluster, ReplState, Role};
+use tsubame_cluster::{Clocks, ClusterHandle, SLOTS, SlotSet, bus};
+use tsubame_config as config;
+use tsubame_config::{Config, ConfigSaveBehavior};
+use tsubame_storage::keyspace::key_slot;
+use tsubame_storage::oplog::PendingWrites;
+use tsubame_transport::tls::TlsContext;
 
 use super::watchdog::Watchdog;
 use super::{PauseKind, PausePurpose, Server};
+use crate::dispatch::{Busy, Executor, Task, drop_slots};
+use crate::replication::LinkState;
+use crate::session::Message;
 
 /// An error that prevents a cluster node from starting.
 #[derive(Debug, thiserror::Error)]

@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-
-use crate::oplog::Reader;
-use crate::rdb;
+use tsubame_storage::oplog::Reader;
+use tsubame_storage::rdb;
 
 /// The default interval at which `rbp` in `CLIENT LIST`, the peak reply size, is reset.
 pub const REPLY_PEAK_RESET_MS: i64 = 5000;

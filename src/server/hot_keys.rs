@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use tsubame_base::sys::{cpu_seconds, unix_ms};
+use tsubame_storage::stats::{HotKeyOptions, HotKeySample, HotKeySampler, HotKeys};
 
 use super::Server;
-use crate::stats::{HotKeyOptions, HotKeySample, HotKeySampler, HotKeys};
-use crate::sys::{cpu_seconds, unix_ms};
 
 /// Cumulative resource usage of the server.
 #[derive(Debug, Clone, Copy, Default)]

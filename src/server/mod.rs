@@ -16,28 +16,28 @@ mod watchdog;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use crate::acl::{RuleContext, Users};
 use crate::commands::{CommandTable, SlotsReplyCache};
-use crate::config::{AclPubsubDefault, ClientClass, Config};
 use crate::dispatch::Reservations;
-use crate::keyspace::{ExpiryPolicy, Store};
 use crate::migration::Migration;
 use crate::net::Listeners;
-use crate::oplog::{DurableOffset, Oplog};
 use crate::persistence::{Persistence, RejectReason};
 use crate::pubsub::{Monitors, PubSub, PushBatch, Trackers};
 use crate::replication::Replication;
-use crate::scripting::Scripting;
 use crate::session::{
     ADMIN_REPLY_BYTES_MAX, Client, ClientFlags, ClientInfo, ClientRegistry, Message,
     REPLY_BUFFER_BYTES_MAX,
 };
-use crate::shard::{Barrier, Mailbox, StarvationGuard, WakeSet};
-use crate::stats::{
+use tsubame_acl::{RuleContext, Users};
+use tsubame_base::shard::{Barrier, Mailbox, StarvationGuard, WakeSet};
+use tsubame_base::sys::{huge_pages, program_pages};
+use tsubame_config::{AclPubsubDefault, ClientClass, Config};
+use tsubame_scripting::Scripting;
+use tsubame_storage::keyspace::{ExpiryPolicy, Store};
+use tsubame_storage::oplog::{DurableOffset, Oplog};
+use tsubame_storage::stats::{
     CommandStats, Counter, Diagnostics, MemoryAccounting, OverLimitTimer, RateMetric, WorkerStats,
 };
-use crate::sys::{huge_pages, program_pages};
-use crate::tls::Tls;
+use tsubame_transport::tls::Tls;
 
 pub use cluster::ClusterStartError;
 pub use debug_switches::{DebugSwitches, REPLY_PEAK_RESET_MS};
@@ -99,7 +99,7 @@ pub struct Server {
     pub trackers: Trackers,
     pub is_cluster: bool,
     /// The cluster state of this node. `None` in standalone mode.
-    pub cluster: Option<Arc<crate::cluster::ClusterHandle>>,
+    pub cluster: Option<Arc<tsubame_cluster::ClusterHandle>>,
     /// Cached replies that describe the slot map.
     pub slots_replies: SlotsReplyCache,
     pub debug: DebugSwitches,
@@ -111,7 +111,7 @@ pub struct Server {
     stopping: AtomicBool,
     /// The sequence number for the next client that blocks.
     pub next_wait_number: AtomicU64,
-    pub lazy_free: crate::sys::LazyFree,
+    pub lazy_free: tsubame_base::sys::LazyFree,
     /// Tracks memory usage.
     pub accounting: Arc<MemoryAccounting>,
     /// Tracks for how long `maxmemory` has been exceeded.
@@ -310,7 +310,7 @@ impl Server {
         if used > self.diagnostics.memory_at_start() + huge_pages::ENABLE_THRESHOLD_BYTES {
             huge_pages::resume();
         }
-        self.diagnostics.rates.sample(crate::sys::unix_us(), |measure| match measure {
+        self.diagnostics.rates.sample(tsubame_base::sys::unix_us(), |measure| match measure {
             RateMetric::Commands => self.total(|worker| worker.commands_processed.get()),
             RateMetric::InputBytes => self.total(|worker| worker.net_input_bytes.get()),
             RateMetric::OutputBytes => self.total(|worker| worker.net_output_bytes.get()),

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use tsubame_config::ClientClass;
+use tsubame_storage::keyspace::{Event, NotifyClass};
+
 use super::Server;
-use crate::config::ClientClass;
-use crate::keyspace::{Event, NotifyClass};
 
 impl Server {
     /// Delivers and drains `events`. Call it while the changed shards are latched, so that clients

@@ -4,12 +4,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use tsubame_base::shard::WakeSet;
 
 use super::Server;
 use crate::commands::Completion;
 use crate::dispatch::Task;
 use crate::session::Message;
-use crate::shard::WakeSet;
 
 /// The commands that a pause delays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,13 +3,14 @@
 //! A function that takes `log` must be called with all shards held. `log` is the pending log record
 //! of the calling executor.
 
+use tsubame_base::shard::WakeSet;
+use tsubame_config::RdbFormat;
+use tsubame_storage::oplog::PendingWrites;
+
 use super::Server;
-use crate::config::RdbFormat;
 use crate::logging::{self, Role};
-use crate::oplog::PendingWrites;
 use crate::replication::ReplId;
 use crate::session::Message;
-use crate::shard::WakeSet;
 
 impl Server {
     /// Makes this server a replica of `host:port`.

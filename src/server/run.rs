@@ -7,31 +7,34 @@ use std::time::Duration;
 
 use mio::{Poll, Waker};
 use rand::Rng;
+use tsubame_acl as acl;
+use tsubame_acl::{AclFileError, RuleContext, SetUserError, UserDeclaration, Users};
+use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER, StarvationGuard};
+use tsubame_base::sys::{LazyFree, affinity, huge_pages, unix_ms};
+use tsubame_config::{AclPubsubDefault, Config, VALKEY_VERSION, quote};
+use tsubame_scripting::{Scripting, ServerIdentity};
+use tsubame_storage::keyspace::Store;
+use tsubame_storage::oplog::{DurableOffset, PendingWrites};
+use tsubame_storage::stats::{Diagnostics, MemoryAccounting, OverLimitTimer, WorkerStats};
+use tsubame_transport::tls::{Tls, TlsError};
+use tsubame_types::table::set_hash_seed;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::banner;
 use super::cluster::{self, ClusterStartError};
 use super::{DebugSwitches, HotKeyTracker, PauseState, Server, Shutdown, WorkerMailbox, shutdown};
-use crate::acl::{self, AclFileError, RuleContext, SetUserError, UserDeclaration, Users};
 use crate::admin;
 use crate::commands::{self, CommandTable, SlotsReplyCache};
-use crate::config::{AclPubsubDefault, Config, VALKEY_VERSION, quote};
 use crate::dispatch::{Reservations, STACK_BYTES};
-use crate::keyspace::Store;
 use crate::logging;
 use crate::migration::Migration;
 use crate::net::{EventLoop, ListenError, Listeners, bind_all};
-use crate::oplog::{DurableOffset, PendingWrites};
 use crate::persistence::{self, Persistence, StartError};
+use crate::process;
+use crate::process::title;
 use crate::pubsub::{Monitors, PubSub, Trackers};
 use crate::replication::{self, Replication};
-use crate::scripting::{Scripting, ServerIdentity};
 use crate::session::ClientRegistry;
-use crate::shard::{Barrier, EXECUTORS_PER_WORKER, StarvationGuard};
-use crate::stats::{Diagnostics, MemoryAccounting, OverLimitTimer, WorkerStats};
-use crate::sys::{LazyFree, affinity, huge_pages, process, title, unix_ms};
-use crate::tls::{Tls, TlsError};
-use crate::types::table::set_hash_seed;
 
 /// An error that prevents startup or stops the server.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +77,9 @@ pub fn run(
         0 => std::thread::available_parallelism().map_or(1, usize::from),
         threads => threads,
     };
-    huge_pages::apply_config(&config);
+    if !config.huge_pages.get() {
+        huge_pages::disable();
+    }
     let is_cluster = config.cluster_enabled.get();
     persistence::temp_files::remove_stale(&config);
     let prepared = if is_cluster { Some(cluster::prepare(&config)?) } else { None };

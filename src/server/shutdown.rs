@@ -17,16 +17,17 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGALRM, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
+use tsubame_base::sys::unix_ms;
+use tsubame_cluster::state::Cluster;
+use tsubame_config::ShutdownFlags;
 
 use super::{PauseKind, PausePurpose, Server};
-use crate::cluster::state::Cluster;
-use crate::config::ShutdownFlags;
 use crate::crash;
 use crate::dispatch::Task;
 use crate::persistence::save::remove_unfinished_save;
+use crate::process;
 use crate::replication::{Replica, ReplicaState};
 use crate::session::Message;
-use crate::sys::{process, unix_ms};
 
 /// No signal has this number.
 const NO_SIGNAL: i32 = 0;

@@ -5,9 +5,9 @@
 //! in one loop iteration without using the CPU, for example on a hung disk.
 
 use parking_lot::Mutex;
+use tsubame_base::sys::{monotonic_ms, thread_cpu_seconds};
 
 use super::Server;
-use crate::sys::{monotonic_ms, thread_cpu_seconds};
 
 /// A worker's loop iteration when it was first seen, or when it last used the CPU.
 #[derive(Debug, Clone, Copy, Default)]

@@ -4,17 +4,18 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use tsubame_acl::Account;
+use tsubame_base::protocol::{OwnedArgs, RespVersion};
+use tsubame_base::shard::{ShardSet, Ticket};
+use tsubame_config::ClientClass;
+use tsubame_storage::keyspace::WatchFlag;
+
 use super::info::{ClientFlags, ClientInfo, Trace};
 use super::message::{ConnId, PushMode};
-use crate::acl::Account;
 use crate::commands::{Command, CommandError, PendingReply, TimeoutReply, WaitTarget};
-use crate::config::ClientClass;
-use crate::keyspace::WatchFlag;
 use crate::migration::slots::SlotMigration;
-use crate::protocol::{OwnedArgs, RespVersion};
 use crate::pubsub::{ChannelKind, Tracker};
 use crate::replication::{ReplicaHandshake, SyncRequest};
-use crate::shard::{ShardSet, Ticket};
 
 /// A command queued by `MULTI`.
 #[derive(Debug)]

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use tsubame_acl::DEFAULT_USER;
 
 use super::Relay;
 use super::message::ConnId;
-use crate::acl::DEFAULT_USER;
 
 /// The size of a client's static reply buffer in Valkey. Replies up to this size do not count
 /// towards the output limits.

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::acl::Account;
+use tsubame_acl::Account;
+use tsubame_base::protocol::RespVersion;
+use tsubame_base::shard::Ticket;
+
 use crate::dispatch::{ParallelReplay, Task};
-use crate::protocol::RespVersion;
-use crate::shard::Ticket;
 
 /// Identifies a connection by its worker, its slot in that worker's table, and its client ID. Slots
 /// are reused, but client IDs are not.
@@ -89,9 +90,9 @@ pub struct RelayedClient {
 #[derive(Debug)]
 pub enum Message {
     /// A new connection that another worker has accepted.
-    Accepted(crate::net::Socket),
+    Accepted(tsubame_transport::socket::Socket),
     /// An internal connection that carries the commands of an admin port client.
-    Relayed(crate::net::Socket, Box<(RelayedClient, Arc<super::Relay>)>),
+    Relayed(tsubame_transport::socket::Socket, Box<(RelayedClient, Arc<super::Relay>)>),
     /// Retry parked and paused connections: a lock may have been released, or a pause may have
     /// ended.
     Retry,

@@ -9,7 +9,7 @@ use crate::support::{Server, TEST_TIMEOUT, free_port, wait_until};
 const OLD: &str = "the-old-secret-of-the-bus";
 const NEW: &str = "the-new-secret-of-the-bus";
 /// A MEET message that a Valkey node sent.
-const MEET: &[u8] = include_bytes!("../../src/cluster/message/captured/meet.bin");
+const MEET: &[u8] = include_bytes!("../../crates/cluster/src/message/captured/meet.bin");
 
 fn start_node(options: &[&str]) -> Server {
     Server::start(

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tsubame::config::Config;
-use tsubame::keyspace::Entry;
-use tsubame::rdb::{self, Checksum, Decoded, Encoder, Format, Item, Parser};
-use tsubame::types::Limits;
+use tsubame_config::Config;
+use tsubame_storage::keyspace::{Entry, FromConfig};
+use tsubame_storage::rdb;
+use tsubame_storage::rdb::{Checksum, Decoded, Encoder, Format, Item, Parser};
+use tsubame_types::Limits;
 
 use crate::compat_regressions::{assert_replies, call, start};
 use crate::support::{Client, Reply, Server};

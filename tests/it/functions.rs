@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use tsubame::rdb::{Item, Parser};
+use tsubame_storage::rdb::{Item, Parser};
 
 use crate::compat_regressions::{assert_replies, call, info};
 use crate::scripting::start;

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tsubame::config::Config;
-use tsubame::keyspace::{Obj, ValueRef};
-use tsubame::rdb::{Decoded, Item, Parser};
-use tsubame::types::Limits;
-use tsubame::types::listpack::Value;
+use tsubame_config::Config;
+use tsubame_storage::keyspace::{FromConfig, Obj, ValueRef};
+use tsubame_storage::rdb::{Decoded, Item, Parser};
+use tsubame_types::Limits;
+use tsubame_types::listpack::Value;
 
 use crate::compat_regressions::{assert_replies, call, info};
 use crate::support::{Client, Server, wait_until};

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tsubame::config::Config;
-use tsubame::keyspace::ValueRef;
-use tsubame::rdb::{Decoded, Item, Parser};
-use tsubame::types::Limits;
+use tsubame_config::Config;
+use tsubame_storage::keyspace::{FromConfig, ValueRef};
+use tsubame_storage::rdb::{Decoded, Item, Parser};
+use tsubame_types::Limits;
 
 use crate::compat_regressions::{assert_replies, call, info};
 use crate::limits::is_closed;

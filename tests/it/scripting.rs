@@ -1,7 +1,7 @@
 //! Scripting tests that need a real server, because they involve several clients, several workers
 //! or time.
 //!
-//! Individual replies are covered by the recorded cases in `src/scripting`.
+//! Individual replies are covered by the recorded cases in `crates/scripting/src`.
 
 use std::thread;
 

@@ -1,19 +1,19 @@
-//! Compiles the synchronization code of `src/shard` and SCRIPT KILL against loom. The models are
+//! Compiles the synchronization code of `tsubame_base::shard` and SCRIPT KILL against loom. The models are
 //! next to that code.
 //!
 //! Run with `cargo test --release --manifest-path tests/loom/Cargo.toml`.
 
 #![allow(dead_code, unreachable_pub, reason = "the models use only part of the included code")]
 
-#[path = "../../src/shard/barrier.rs"]
+#[path = "../../crates/base/src/shard/barrier.rs"]
 mod barrier;
-#[path = "../../src/shard/latch.rs"]
+#[path = "../../crates/base/src/shard/latch.rs"]
 mod latch;
-#[path = "../../src/shard/mailbox.rs"]
+#[path = "../../crates/base/src/shard/mailbox.rs"]
 mod mailbox;
-#[path = "../../src/scripting/running.rs"]
+#[path = "../../crates/scripting/src/running.rs"]
 mod running;
-#[path = "../../src/shard/sync.rs"]
+#[path = "../../crates/base/src/shard/sync.rs"]
 mod sync;
-#[path = "../../src/shard/ticket.rs"]
+#[path = "../../crates/base/src/shard/ticket.rs"]
 mod ticket;

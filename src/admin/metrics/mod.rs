@@ -17,8 +17,10 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use exposition::Format;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tsubame_base::shard::ShardSet;
 
 use super::auth::Login;
 use super::buffer::Buffer;
@@ -28,8 +30,6 @@ use crate::commands::server::KeyspaceCounts;
 use crate::dispatch::Task;
 use crate::server::Server;
 use crate::session::Message;
-use crate::shard::ShardSet;
-use exposition::Format;
 
 /// How long a scrape waits for a worker to count the keys. The whole response should take less than
 /// 10 ms.

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use tsubame_config::{Percentiles, TSUBAME_VERSION};
+use tsubame_storage::stats::{CommandLogKind, Distribution};
+
 use super::exposition::{Exposition, Format, MetricType};
 use super::names::{COUNTERS, GAUGES};
 use crate::commands::server::{KeyspaceCounts, render_sections};
-use crate::config::{Percentiles, TSUBAME_VERSION};
 use crate::server::{CommandTotals, Server};
-use crate::stats::{CommandLogKind, Distribution};
 
 /// The `INFO` sections to export. Command statistics are read directly from the counters, which
 /// have more detail.
@@ -463,7 +464,7 @@ fn write_workers(page: &mut Exposition, server: &Server) {
     for (name, load) in names.iter().zip(&server.conn_counts) {
         family.sample(&[("thread", name)], load.load(Ordering::Relaxed));
     }
-    type Value<'a> = &'a dyn Fn(&crate::stats::WorkerStats) -> f64;
+    type Value<'a> = &'a dyn Fn(&tsubame_storage::stats::WorkerStats) -> f64;
     let values: [(&str, &str, Value<'_>); 5] = [
         ("tsubame_thread_busy_seconds_total", "Time that a worker was not idle.", &|worker| {
             seconds(worker.loop_ticks.get())

@@ -1,12 +1,13 @@
 //! Single-bit commands: `GETBIT` and `SETBIT`.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+
 use super::parse_bit_offset;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
 
 static GETBIT: CommandSpec = CommandSpec {
     name: "getbit",

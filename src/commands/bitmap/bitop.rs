@@ -3,15 +3,15 @@
 use std::borrow::Cow;
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, NotifyClass, ObjType, StrRef};
+use tsubame_types::bits::{BitOp, combine};
 
 use crate::commands::cost::{BYTES_PER_STEP, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::{Key, KeyRef, Keyspace, NotifyClass, ObjType, StrRef};
-use crate::protocol::Args;
-use crate::types::bits::{BitOp, combine};
 
 static BITOP: CommandSpec = CommandSpec {
     name: "bitop",

@@ -1,15 +1,15 @@
 //! `BITFIELD` and `BITFIELD_RO`, which access integers of arbitrary width within a string.
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::{Args, Reply, parse_i64};
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::bitfield::{FieldType, Overflow};
 
 use super::check_bit_offset;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::{Args, Reply, parse_i64};
-use crate::types::bitfield::{FieldType, Overflow};
 
 static BITFIELD: CommandSpec = CommandSpec {
     name: "bitfield",

@@ -5,8 +5,9 @@ mod bitop;
 mod field;
 mod range;
 
+use tsubame_base::protocol::parse_i64;
+
 use super::{CommandError, CommandSpec, Cx};
-use crate::protocol::parse_i64;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
     &[bit::COMMANDS, bitop::COMMANDS, field::COMMANDS, range::COMMANDS];

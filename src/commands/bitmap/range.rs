@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 
+use tsubame_base::protocol::Args;
+use tsubame_types::bits;
+
 use crate::commands::cost::{BYTES_PER_STEP, PROBE_STEPS, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
     int_arg,
 };
-use crate::protocol::Args;
-use crate::types::bits;
 
 static BITCOUNT: CommandSpec = CommandSpec {
     name: "bitcount",

@@ -1,17 +1,18 @@
 //! CLUSTER subcommands that operate on the keys of a slot.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_base::shard::ShardSet;
+use tsubame_cluster::SLOTS;
+use tsubame_cluster::slot_stats::{Metric, SlotUsage, sort_by_metric};
+use tsubame_storage::keyspace::{Key, Keyspace, key_slot};
+use tsubame_types::table::Table;
+
 use super::{cluster, keys_in_slot, slot_arg, slot_len};
-use crate::cluster::SLOTS;
-use crate::cluster::slot_stats::{Metric, SlotUsage, sort_by_metric};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
     int_arg,
 };
-use crate::keyspace::{Key, Keyspace, key_slot};
-use crate::protocol::{Args, parse_i64};
 use crate::server::Server;
-use crate::shard::ShardSet;
-use crate::types::table::Table;
 
 pub(super) static CLUSTER_KEYSLOT: CommandSpec = CommandSpec {
     name: "keyslot",

@@ -3,14 +3,15 @@
 
 use std::net::IpAddr;
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_cluster::settings::BUS_PORT_OFFSET;
+use tsubame_cluster::state::{AdminError, FailoverMode};
+
 use super::{cluster, has_keys};
-use crate::cluster::settings::BUS_PORT_OFFSET;
-use crate::cluster::state::{AdminError, FailoverMode};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
 use crate::persistence::RejectReason;
-use crate::protocol::{Args, parse_i64};
 use crate::session::ClientFlags;
 
 pub(super) static CLUSTER_MEET: CommandSpec = CommandSpec {

@@ -3,16 +3,17 @@
 
 use std::sync::Arc;
 
+use tsubame_base::protocol::{Args, escape_arg, parse_i64};
+use tsubame_cluster::state::Cluster;
+use tsubame_cluster::{ClusterHandle, NodeId, SlotSet};
+
 use super::{cluster, slot_arg};
-use crate::cluster::state::Cluster;
-use crate::cluster::{ClusterHandle, NodeId, SlotSet};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
 use crate::migration::slots::{
     DUPLICATE_IMPORT, MigrationState, RedisImport, SlotMigration, SlotRanges,
 };
-use crate::protocol::{Args, escape_arg, parse_i64};
 use crate::server::Server;
 use crate::session::ClientFlags;
 

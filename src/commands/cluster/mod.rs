@@ -13,14 +13,14 @@ mod trim;
 
 pub use slots_cache::SlotsReplyCache;
 
-use crate::cluster::slot_map::AddressKind;
-use crate::cluster::state::AdminError;
-use crate::cluster::{ClusterHandle, SLOTS};
 use crate::commands::{Arity, CommandError, CommandSpec, Cx, Group, Run};
-use crate::keyspace::Keyspace;
-use crate::protocol::{Args, parse_i64};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags};
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_cluster::slot_map::AddressKind;
+use tsubame_cluster::state::AdminError;
+use tsubame_cluster::{ClusterHandle, SLOTS};
+use tsubame_storage::keyspace::Keyspace;
 
 /// Returns the text of CLUSTER INFO.
 pub(in crate::commands) fn info_text(cluster: &ClusterHandle) -> String {

@@ -11,17 +11,17 @@
 use std::ops::Range;
 use std::sync::OnceLock;
 
+use tsubame_base::protocol::Args;
+use tsubame_cluster::SLOTS;
+use tsubame_storage::keyspace::key_slot;
+use tsubame_types::table::hash_bytes;
+
 use super::{cluster, slot_arg, slot_len};
-use crate::cluster::SLOTS;
 use crate::commands::generic::{ScanOptions, pattern_slot, scan_tables};
-use crate::commands::scan_args;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, KeyFlags, KeySpec,
-    ManualCx, Run,
+    ManualCx, Run, scan_args,
 };
-use crate::keyspace::key_slot;
-use crate::protocol::Args;
-use crate::types::table::hash_bytes;
 
 static CLUSTERSCAN: CommandSpec = CommandSpec {
     name: "clusterscan",

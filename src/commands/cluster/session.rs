@@ -1,8 +1,9 @@
 //! Commands that set the cluster flags of a client: ASKING, READONLY and READWRITE.
 
+use tsubame_base::protocol::Args;
+
 use super::cluster;
 use crate::commands::{Acl, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run};
-use crate::protocol::Args;
 use crate::session::ClientFlags;
 
 static ASKING: CommandSpec = CommandSpec {

@@ -3,14 +3,15 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_cluster::state::{AdminError, SetSlot};
+use tsubame_storage::keyspace::Keyspace;
+
 use super::{cluster, has_keys, keys_in_slot, slot_arg};
-use crate::cluster::state::{AdminError, SetSlot};
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, PendingReply,
     Run, WaitTarget,
 };
-use crate::keyspace::Keyspace;
-use crate::protocol::{Args, parse_i64};
 use crate::server::Server;
 
 /// How long CLUSTER SETSLOT waits for replicas if no TIMEOUT is given.

@@ -2,11 +2,11 @@
 //! failover.
 
 use parking_lot::Mutex;
-
-use crate::cluster::describe::{self, SlotNode};
-use crate::cluster::state::Cluster;
-use crate::protocol::{Reply, RespVersion};
-use crate::types::SharedBytes;
+use tsubame_base::protocol::{Reply, RespVersion};
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_cluster::describe;
+use tsubame_cluster::describe::SlotNode;
+use tsubame_cluster::state::Cluster;
 
 /// One entry for each of four address kinds and two protocol versions.
 const CACHE_ENTRIES_MAX: usize = 8;

@@ -1,10 +1,12 @@
 //! CLUSTER subcommands that report the topology and state of the cluster.
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_cluster::describe;
+use tsubame_cluster::describe::{LinkInfo, Shard, ShardNode};
+use tsubame_cluster::state::AdminError;
+
 use super::{address_kind, cluster};
-use crate::cluster::describe::{self, LinkInfo, Shard, ShardNode};
-use crate::cluster::state::AdminError;
 use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run};
-use crate::protocol::{Args, Reply};
 
 pub(super) static CLUSTER_INFO: CommandSpec = CommandSpec {
     name: "info",
@@ -144,7 +146,7 @@ pub(super) static CLUSTER_HELP: CommandSpec = CommandSpec {
     ..CommandSpec::DEFAULT
 };
 
-pub(super) fn info_text(cluster: &crate::cluster::ClusterHandle) -> String {
+pub(super) fn info_text(cluster: &tsubame_cluster::ClusterHandle) -> String {
     cluster.with(|cluster, _| describe::info(cluster))
 }
 

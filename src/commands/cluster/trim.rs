@@ -1,11 +1,12 @@
 //! TRIMSLOTS, which Redis 8.4+ uses to delete the keys of exported slots and of failed imports.
 
+use tsubame_base::protocol::Args;
+use tsubame_cluster::SlotSet;
+
 use super::{cluster, slot_arg};
-use crate::cluster::SlotSet;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
-use crate::protocol::Args;
 use crate::session::ClientFlags;
 
 static TRIMSLOTS: CommandSpec = CommandSpec {

@@ -1,12 +1,12 @@
 //! ECHO, PING, QUIT, RESET, SELECT.
 
 use smallvec::smallvec;
+use tsubame_base::protocol::{Args, RespVersion};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, db_arg,
+    pubsub, transactions,
 };
-use crate::commands::{pubsub, transactions};
-use crate::protocol::{Args, RespVersion};
 use crate::session::ClientFlags;
 
 static ECHO: CommandSpec = CommandSpec {

@@ -1,12 +1,13 @@
 //! HELLO and AUTH.
 
-use crate::acl::{DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
+use tsubame_acl::{DEFAULT_USER, DenialContext, DenialEvent, DenialKind};
+use tsubame_base::protocol::{Args, Reply, RespVersion, escape_arg, parse_i64};
+use tsubame_config::{TSUBAME_VERSION, VALKEY_VERSION};
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
     describe_client,
 };
-use crate::config::{TSUBAME_VERSION, VALKEY_VERSION};
-use crate::protocol::{Args, Reply, RespVersion, escape_arg, parse_i64};
 use crate::server::Server;
 use crate::session::ClientFlags;
 

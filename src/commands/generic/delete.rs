@@ -1,10 +1,11 @@
 //! DEL, UNLINK, EXISTS, TOUCH, TYPE.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{ExpiryPolicy, KeyRef};
+
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::keyspace::{ExpiryPolicy, KeyRef};
-use crate::protocol::Args;
 
 static DEL: CommandSpec = CommandSpec {
     name: "del",

@@ -1,15 +1,17 @@
 //! DUMP and RESTORE: serialize and deserialize a value in RDB format.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{FromConfig, NotifyClass, Usage};
+use tsubame_storage::rdb;
+use tsubame_storage::rdb::{Decoded, Encoder, Format, PayloadError};
+use tsubame_types::Limits;
+
 use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::{NotifyClass, Usage};
-use crate::protocol::Args;
-use crate::rdb::{self, Decoded, Encoder, Format, PayloadError};
 use crate::session::ClientFlags;
-use crate::types::Limits;
 
 static DUMP: CommandSpec = CommandSpec {
     name: "dump",

@@ -1,12 +1,13 @@
 //! Commands that set, read or remove the expiry time of a key: EXPIRE, TTL, PERSIST and their
 //! variants.
 
+use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_storage::keyspace::{KeyRef, NotifyClass};
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::{KeyRef, NotifyClass};
-use crate::protocol::{Args, escape_arg};
 
 static EXPIRE: CommandSpec = CommandSpec {
     name: "expire",

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
+use tsubame_base::protocol::Args;
+use tsubame_base::shard::ShardSet;
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_storage::keyspace::{Key, Keyspace};
+use tsubame_storage::oplog::write_command;
+use tsubame_storage::rdb;
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, FindKeys, Flags, Group, KeyFlags,
     KeyPosition, KeyPositions, KeySpec, ManualCx, PendingReply, Run, int_arg,
 };
-use crate::keyspace::{Key, Keyspace};
 use crate::migration::{MigrateBatch, MigrateTarget};
-use crate::oplog::write_command;
-use crate::protocol::Args;
-use crate::rdb;
 use crate::server::Server;
-use crate::shard::ShardSet;
-use crate::types::SharedBytes;
 
 const KEY_FLAGS: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
 
@@ -262,8 +263,9 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&MIGRATE];
 
 #[cfg(test)]
 mod tests {
+    use tsubame_base::protocol::OwnedArgs;
+
     use super::*;
-    use crate::protocol::OwnedArgs;
 
     #[test]
     fn finds_the_single_key_or_the_keys_after_the_keyword() {

@@ -1,11 +1,12 @@
 //! OBJECT: inspects the encoding and access statistics of a value.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{KeyRef, Obj, ValueRef};
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::{KeyRef, Obj, ValueRef};
-use crate::protocol::Args;
 
 static OBJECT: CommandSpec = CommandSpec {
     name: "object",

@@ -1,14 +1,14 @@
 //! RENAME, RENAMENX, COPY, MOVE.
 
 use smallvec::{SmallVec, smallvec};
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Key, NotifyClass};
 
 use crate::commands::cost::{copy_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, db_arg,
 };
-use crate::keyspace::{Key, NotifyClass};
-use crate::protocol::Args;
 
 static RENAME: CommandSpec = CommandSpec {
     name: "rename",

@@ -1,19 +1,20 @@
 //! SCAN, KEYS and RANDOMKEY: iterate over or sample the keys of a database.
 
-use crate::cluster::SlotSet;
+use std::ops::Range;
+
+use rand::Rng;
+use tsubame_base::glob;
+use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_base::shard::{SLOTS, ShardSet};
+use tsubame_cluster::SlotSet;
+use tsubame_storage::keyspace::{Entry, ExpiryPolicy, Key, Keyspace, key_slot};
+use tsubame_types::table::{PAGE_CURSOR_BITS, Table};
+
 use crate::commands::cost::offload_if_expensive;
-use crate::commands::scan_args;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
-    int_arg,
+    int_arg, scan_args,
 };
-use crate::glob;
-use crate::keyspace::{Entry, ExpiryPolicy, Key, Keyspace, key_slot};
-use crate::protocol::{Args, escape_arg};
-use crate::shard::{SLOTS, ShardSet};
-use crate::types::table::{PAGE_CURSOR_BITS, Table};
-use rand::Rng;
-use std::ops::Range;
 
 static KEYS: CommandSpec = CommandSpec {
     name: "keys",

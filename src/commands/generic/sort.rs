@@ -9,6 +9,13 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Keyspace, NotifyClass, Obj, StrRef};
+use tsubame_types::double::parse_double;
+use tsubame_types::hash::Hash;
+use tsubame_types::list::{End, List};
+use tsubame_types::listpack::Value;
+use tsubame_types::zset::order_key;
 
 use super::pattern_slot;
 use crate::commands::access::may_read_all_keys;
@@ -18,13 +25,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags,
     KeyPosition, KeyPositions, KeySpec, Run, int_arg,
 };
-use crate::keyspace::{Keyspace, NotifyClass, Obj, StrRef};
-use crate::protocol::Args;
-use crate::types::double::parse_double;
-use crate::types::hash::Hash;
-use crate::types::list::{End, List};
-use crate::types::listpack::Value;
-use crate::types::zset::order_key;
 
 const COMPLEXITY: &str = "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).";
 

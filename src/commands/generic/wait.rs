@@ -1,12 +1,13 @@
 //! WAIT and WAITAOF.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::BlockedKind;
+
 use crate::commands::timeout::parse_timeout_ms;
 use crate::commands::{
-    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
+    Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, TimeoutReply,
+    WaitTarget, int_arg,
 };
-use crate::commands::{TimeoutReply, WaitTarget};
-use crate::keyspace::BlockedKind;
-use crate::protocol::Args;
 
 static WAIT: CommandSpec = CommandSpec {
     name: "wait",

@@ -1,13 +1,14 @@
 //! `GEOADD`.
 
+use tsubame_base::protocol::Args;
+use tsubame_types::zset::AddFlags;
+
 use super::parse_point;
 use crate::commands::sorted_set::{AddRequest, add_entries};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::protocol::Args;
-use crate::types::zset::AddFlags;
 
 static GEOADD: CommandSpec = CommandSpec {
     name: "geoadd",

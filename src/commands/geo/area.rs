@@ -1,11 +1,12 @@
 //! Parses the search area of a geospatial query.
 
+use tsubame_base::protocol::{Args, escape_arg, parse_i64};
+use tsubame_types::double::parse_double;
+use tsubame_types::geo::{GeoPoint, SearchArea, Shape};
+use tsubame_types::zset::Zset;
+
 use super::{parse_point, parse_unit};
 use crate::commands::{CommandError, CommandResult};
-use crate::protocol::{Args, escape_arg, parse_i64};
-use crate::types::double::parse_double;
-use crate::types::geo::{GeoPoint, SearchArea, Shape};
-use crate::types::zset::Zset;
 
 /// How the center of the search was specified.
 #[derive(Debug, Clone, Copy)]

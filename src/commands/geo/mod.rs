@@ -7,11 +7,12 @@ mod radius;
 mod read;
 mod search;
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_types::double::parse_double;
+use tsubame_types::geo::GeoPoint;
+use tsubame_types::long_double::LongDouble;
+
 use super::{Arg, CommandError, CommandSpec};
-use crate::protocol::{Args, Reply};
-use crate::types::double::parse_double;
-use crate::types::geo::GeoPoint;
-use crate::types::long_double::LongDouble;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
     &[add::COMMANDS, radius::COMMANDS, read::COMMANDS, search::COMMANDS];

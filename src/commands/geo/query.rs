@@ -3,17 +3,17 @@
 use std::cmp::Ordering;
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_storage::keyspace::{NotifyClass, Obj};
+use tsubame_types::geo::{GeoPoint, SearchArea};
+use tsubame_types::listpack::Value;
+use tsubame_types::zset::{Limits, ScoreBound, Zset};
 
 use super::area::AreaArgs;
 use super::{write_distance, write_point};
 use crate::commands::cost::{PROBE_STEPS, offload_if_expensive};
 use crate::commands::sorted_set::{limits, write_member};
 use crate::commands::{CommandError, CommandResult, Cx, int_arg};
-use crate::keyspace::{NotifyClass, Obj};
-use crate::protocol::{Args, Reply};
-use crate::types::geo::{GeoPoint, SearchArea};
-use crate::types::listpack::Value;
-use crate::types::zset::{Limits, ScoreBound, Zset};
 
 /// The syntax in which a command specifies its search area.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

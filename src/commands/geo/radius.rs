@@ -1,12 +1,13 @@
 //! `GEORADIUS` and its variants, which `GEOSEARCH` supersedes.
 
+use tsubame_base::protocol::Args;
+
 use super::UNIT;
 use super::query::{SearchForm, search};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, FindKeys, Flags, Group, KeyFlags, KeyPosition,
     KeyPositions, KeySpec, Run,
 };
-use crate::protocol::Args;
 
 const COMPLEXITY: &str = "O(N+log(M)) where N is the number of elements inside the bounding box of the circular area delimited by center and radius and M is the number of items inside the index.";
 const HISTORY: &[(&str, &str)] =
@@ -184,8 +185,9 @@ pub(super) static COMMANDS: &[&CommandSpec] =
 
 #[cfg(test)]
 mod tests {
+    use tsubame_base::protocol::OwnedArgs;
+
     use super::*;
-    use crate::protocol::OwnedArgs;
 
     /// Only the shard of the reported destination is latched, so it must be the key that the
     /// command writes.

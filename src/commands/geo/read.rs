@@ -1,12 +1,13 @@
 //! Commands that look up members: `GEODIST`, `GEOHASH` and `GEOPOS`.
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_types::geo::GeoPoint;
+use tsubame_types::zset::Zset;
+
 use super::{UNIT, parse_unit, write_distance, write_point};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
-use crate::protocol::{Args, Reply};
-use crate::types::geo::GeoPoint;
-use crate::types::zset::Zset;
 
 static GEODIST: CommandSpec = CommandSpec {
     name: "geodist",

@@ -1,11 +1,12 @@
 //! `GEOSEARCH` and `GEOSEARCHSTORE`.
 
+use tsubame_base::protocol::Args;
+
 use super::UNIT;
 use super::query::{SearchForm, search};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::protocol::Args;
 
 const COMPLEXITY: &str = "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape";
 const HISTORY: &[(&str, &str)] =

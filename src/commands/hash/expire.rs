@@ -1,13 +1,14 @@
 //! Commands that set the expiry time of hash fields: HEXPIRE, HEXPIREAT, HPEXPIRE and HPEXPIREAT.
 
+use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_types::hash::Hash;
+
 use super::FieldChanges;
 use super::fields::{self, TimeFormat};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::protocol::{Args, escape_arg};
-use crate::types::hash::Hash;
 
 static HEXPIRE: CommandSpec = CommandSpec {
     name: "hexpire",

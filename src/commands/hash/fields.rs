@@ -1,8 +1,9 @@
 //! Parses the arguments shared by the newer hash commands: `FIELDS numfields field ...` and expiry
 //! times.
 
+use tsubame_base::protocol::{Args, parse_i64};
+
 use crate::commands::{CommandError, Cx};
-use crate::protocol::{Args, parse_i64};
 
 /// Returns the usual error for a `numfields` that does not match the arguments.
 pub(super) fn numfields_error() -> CommandError {

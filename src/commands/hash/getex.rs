@@ -1,5 +1,8 @@
 //! HGETEX: reads hash fields and changes their expiry.
 
+use tsubame_base::protocol::Args;
+use tsubame_types::hash::Hash;
+
 use super::FieldChanges;
 use super::fields::{self, TimeFormat};
 use super::read::bulk_or_null;
@@ -7,8 +10,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::protocol::Args;
-use crate::types::hash::Hash;
 
 static HGETEX: CommandSpec = CommandSpec {
     name: "hgetex",

@@ -1,15 +1,16 @@
 //! HINCRBY and HINCRBYFLOAT.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::Key;
+use tsubame_types::hash::{Hash, SetOutcome, Ttl};
+use tsubame_types::listpack::Value;
+use tsubame_types::long_double::LongDouble;
+
 use super::FieldChanges;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::Key;
-use crate::protocol::{Args, parse_i64};
-use crate::types::hash::{Hash, SetOutcome, Ttl};
-use crate::types::listpack::Value;
-use crate::types::long_double::LongDouble;
 
 static HINCRBY: CommandSpec = CommandSpec {
     name: "hincrby",

@@ -14,9 +14,10 @@ mod setex;
 mod ttl;
 mod write;
 
+use tsubame_storage::keyspace::{FromConfig, Key, NotifyClass};
+use tsubame_types::hash::{Hash, HashLimits};
+
 use super::{CommandSpec, Cx};
-use crate::keyspace::{Key, NotifyClass};
-use crate::types::hash::{Hash, HashLimits};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     expire::COMMANDS,

@@ -1,14 +1,15 @@
 //! HRANDFIELD.
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_types::hash::Hash;
+use tsubame_types::listpack::Value;
+
 use super::read::bulk_or_null;
 use crate::commands::cost::{offload_if_expensive, sample_steps};
 use crate::commands::random::{count_arg, pair_count_arg};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
-use crate::protocol::{Args, Reply};
-use crate::types::hash::Hash;
-use crate::types::listpack::Value;
 
 static HRANDFIELD: CommandSpec = CommandSpec {
     name: "hrandfield",

@@ -1,12 +1,13 @@
 //! Commands that read fields: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HEXISTS, HSTRLEN.
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_types::hash::Hash;
+use tsubame_types::listpack::Value;
+
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::protocol::{Args, Reply};
-use crate::types::hash::Hash;
-use crate::types::listpack::Value;
 
 static HGET: CommandSpec = CommandSpec {
     name: "hget",

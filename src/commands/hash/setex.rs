@@ -1,14 +1,15 @@
 //! HSETEX: conditionally sets hash fields and their expiry.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::hash::{Hash, SetOutcome, Ttl};
+
 use super::FieldChanges;
 use super::fields::{self, TimeFormat};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
-use crate::types::hash::{Hash, SetOutcome, Ttl};
 
 static HSETEX: CommandSpec = CommandSpec {
     name: "hsetex",

@@ -1,13 +1,14 @@
 //! Commands that read or remove the expiry of hash fields: HTTL, HPTTL, HEXPIRETIME, HPEXPIRETIME
 //! and HPERSIST.
 
+use tsubame_base::protocol::Args;
+use tsubame_types::hash::Hash;
+
 use super::{FieldChanges, fields};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::protocol::Args;
-use crate::types::hash::Hash;
 
 static HTTL: CommandSpec = CommandSpec {
     name: "httl",

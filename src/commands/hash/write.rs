@@ -1,13 +1,14 @@
 //! Commands that set and remove fields: HSET, HMSET, HSETNX, HDEL, HGETDEL.
 
+use tsubame_base::protocol::Args;
+use tsubame_types::hash::{Hash, SetOutcome, Ttl};
+
 use super::read::bulk_or_null;
 use super::{FieldChanges, fields};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::protocol::Args;
-use crate::types::hash::{Hash, SetOutcome, Ttl};
 
 static HSET: CommandSpec = CommandSpec {
     name: "hset",

@@ -1,13 +1,15 @@
 //! `PFCOUNT`.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::hll;
+use tsubame_types::hll::{Corrupt, Registers};
+
 use super::{modify_hll, with_hll};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
-use crate::types::hll::{self, Corrupt, Registers};
 
 static PFCOUNT: CommandSpec = CommandSpec {
     name: "pfcount",

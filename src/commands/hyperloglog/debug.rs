@@ -1,13 +1,15 @@
 //! Debugging commands: `PFDEBUG` and `PFSELFTEST`.
 
+use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::hll;
+use tsubame_types::hll::{REGISTERS, Registers};
+
 use super::{modify_hll, sparse_bytes_max};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::{Args, escape_arg};
-use crate::types::hll::{self, REGISTERS, Registers};
 
 static PFDEBUG: CommandSpec = CommandSpec {
     name: "pfdebug",

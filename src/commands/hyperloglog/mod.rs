@@ -4,9 +4,10 @@ mod count;
 mod debug;
 mod write;
 
+use tsubame_storage::keyspace::{Entry, Key, StrRef, ValueRef};
+use tsubame_types::hll;
+
 use super::{CommandError, CommandSpec, Cx};
-use crate::keyspace::{Entry, Key, StrRef, ValueRef};
-use crate::types::hll;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
     &[count::COMMANDS, debug::COMMANDS, write::COMMANDS];

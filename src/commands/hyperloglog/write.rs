@@ -1,12 +1,14 @@
 //! Commands that modify HyperLogLogs: `PFADD` and `PFMERGE`.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::hll;
+use tsubame_types::hll::{Corrupt, Registers};
+
 use super::{modify_hll, sparse_bytes_max, with_hll};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
-use crate::types::hll::{self, Corrupt, Registers};
 
 static PFADD: CommandSpec = CommandSpec {
     name: "pfadd",

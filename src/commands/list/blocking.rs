@@ -3,17 +3,18 @@
 //! Each behaves like its non-blocking variant if there is an element to pop. Otherwise the client
 //! blocks, and the whole command is executed again when one of the keys receives a list.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{BlockedKind, ObjType};
+use tsubame_types::list::End;
+
 use super::move_one::move_element;
 use super::parse_end;
 use super::pop::{MultiPopArgs, pop_many, pop_one};
-use crate::commands::TimeoutReply;
 use crate::commands::timeout::parse_timeout_secs;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
+    TimeoutReply,
 };
-use crate::keyspace::{BlockedKind, ObjType};
-use crate::protocol::Args;
-use crate::types::list::End;
 
 static BLMOVE: CommandSpec = CommandSpec {
     name: "blmove",

@@ -11,10 +11,11 @@ mod remove;
 pub(in crate::commands) use self::pop::{parse_count_option, parse_numkeys};
 pub(in crate::commands) use self::read::index_range;
 use super::{CommandError, CommandSpec, Cx};
-use crate::keyspace::{Key, NotifyClass};
-use crate::protocol::{Args, Reply};
-use crate::types::list::{End, NodeLimit};
-use crate::types::listpack::Value;
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_storage::keyspace::FromConfig;
+use tsubame_storage::keyspace::{Key, NotifyClass};
+use tsubame_types::list::{End, NodeLimit};
+use tsubame_types::listpack::Value;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     move_many::COMMANDS,

@@ -1,5 +1,9 @@
 //! LMOVEM and BLMOVEM, from Redis 8.10: move several elements between lists.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{BlockedKind, NotifyClass, ObjType};
+use tsubame_types::list::{End, List};
+
 use super::node_limit;
 use super::notify_popped;
 use super::parse_end;
@@ -8,9 +12,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, TimeoutReply,
 };
-use crate::keyspace::{BlockedKind, NotifyClass, ObjType};
-use crate::protocol::{Args, parse_i64};
-use crate::types::list::{End, List};
 
 const KEYS: &[KeySpec] = &[
     KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),

@@ -1,13 +1,14 @@
 //! Commands that move an element between lists: LMOVE, RPOPLPUSH.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{NotifyClass, ObjType};
+use tsubame_types::list::{End, List};
+
 use super::{node_limit, notify_popped, parse_end};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::{NotifyClass, ObjType};
-use crate::protocol::Args;
-use crate::types::list::{End, List};
 
 static LMOVE: CommandSpec = CommandSpec {
     name: "lmove",

@@ -1,13 +1,14 @@
 //! Commands that pop list elements: LPOP, RPOP and LMPOP.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_types::list::{End, List};
+
 use super::{bulk_value, node_limit, notify_popped, parse_end};
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::protocol::{Args, parse_i64};
-use crate::types::list::{End, List};
 
 static LMPOP: CommandSpec = CommandSpec {
     name: "lmpop",

@@ -1,14 +1,15 @@
 //! Commands that add or replace elements: LPUSH, RPUSH, LPUSHX, RPUSHX, LINSERT, LSET.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::list::{End, List};
+
 use super::node_limit;
 use crate::commands::cost::{list_search_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
-use crate::types::list::{End, List};
 
 static LINSERT: CommandSpec = CommandSpec {
     name: "linsert",

@@ -1,5 +1,8 @@
 //! Commands that read lists: LINDEX, LLEN, LPOS, LRANGE.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_types::list::List;
+
 use super::bulk_value;
 use crate::commands::cost::{
     LIST_ITEMS_PER_STEP, OFFLOAD_THRESHOLD, list_search_steps, offload_if_expensive,
@@ -8,8 +11,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::protocol::{Args, parse_i64};
-use crate::types::list::List;
 
 static LINDEX: CommandSpec = CommandSpec {
     name: "lindex",

@@ -1,14 +1,15 @@
 //! Commands that remove elements by value or by index: LREM, LTRIM.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::list::{End, List};
+
 use super::node_limit;
 use super::read::{index_range, parse_negatable};
 use crate::commands::cost::{LIST_ITEMS_PER_STEP, list_search_steps, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run, int_arg,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
-use crate::types::list::{End, List};
 
 static LREM: CommandSpec = CommandSpec {
     name: "lrem",

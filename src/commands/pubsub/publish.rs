@@ -1,11 +1,12 @@
 //! PUBLISH, SPUBLISH and PUBSUB.
 
+use tsubame_base::protocol::{Args, OwnedArgs};
+use tsubame_storage::keyspace::{Event, key_slot};
+
 use crate::commands::{
     Arg, Arity, Channels, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags,
     KeySpec, Run,
 };
-use crate::keyspace::{Event, key_slot};
-use crate::protocol::{Args, OwnedArgs};
 use crate::pubsub::ChannelKind;
 
 static PUBLISH: CommandSpec = CommandSpec {

@@ -1,11 +1,12 @@
 //! SUBSCRIBE, UNSUBSCRIBE and their pattern and shard variants.
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_storage::keyspace::key_slot;
+
 use crate::commands::{
     Arg, Arity, Channels, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags,
     KeySpec, Run,
 };
-use crate::keyspace::key_slot;
-use crate::protocol::{Args, Reply};
 use crate::pubsub::ChannelKind;
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, Subscriptions};

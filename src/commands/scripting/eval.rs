@@ -1,10 +1,11 @@
 //! EVAL, EVALSHA and their read-only variants.
 
+use tsubame_base::protocol::Args;
+use tsubame_scripting::{Callee, ScriptDigest, ScriptFlags, ScriptOrigin, Scripting};
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandSpec, Flags, Group, KeyFlags, KeySpec, Run, int_arg,
 };
-use crate::protocol::Args;
-use crate::scripting::{Callee, ScriptDigest, ScriptFlags, ScriptOrigin, Scripting};
 
 const FLAGS: Flags =
     Flags::NOSCRIPT.or(Flags::SKIP_MONITOR).or(Flags::STALE).or(Flags::NO_MANDATORY_KEYS);

@@ -1,9 +1,10 @@
 //! FCALL and FCALL_RO.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_scripting::{Callee, ScriptFlags, Scripting};
+
 use super::eval::{KEYS, READ_KEYS, checked_key_count};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandSpec, Flags, Group, Run};
-use crate::protocol::{Args, parse_i64};
-use crate::scripting::{Callee, ScriptFlags, Scripting};
 
 const FLAGS: Flags =
     Flags::NOSCRIPT.or(Flags::SKIP_MONITOR).or(Flags::STALE).or(Flags::NO_MANDATORY_KEYS);

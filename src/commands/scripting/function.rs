@@ -2,13 +2,14 @@
 
 use std::time::Instant;
 
+use tsubame_base::glob;
+use tsubame_base::protocol::{Args, Reply, escape_arg};
+use tsubame_scripting::functions::Function;
+
 use super::{kill, library, parse_flush_mode};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::glob;
-use crate::protocol::{Args, Reply, escape_arg};
-use crate::scripting::functions::Function;
 
 static FUNCTION: CommandSpec = CommandSpec {
     name: "function",

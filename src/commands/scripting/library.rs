@@ -6,12 +6,14 @@
 
 use std::time::Duration;
 
+use tsubame_base::protocol::{Args, escape_arg};
+use tsubame_scripting::functions::{LibraryError, LibrarySource, Registry};
+use tsubame_storage::rdb;
+use tsubame_storage::rdb::{Encoder, Format};
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
 };
-use crate::protocol::{Args, escape_arg};
-use crate::rdb::{self, Encoder, Format};
-use crate::scripting::functions::{LibraryError, LibrarySource, Registry};
 
 /// Time limit for the top-level code of a library, as in Valkey.
 const LOAD_TIMEOUT: Duration = Duration::from_millis(500);

@@ -6,9 +6,10 @@ mod function;
 mod library;
 mod script;
 
+use tsubame_base::protocol::Args;
+use tsubame_scripting::KillOutcome;
+
 use super::{CommandError, CommandResult, CommandSpec, Cx};
-use crate::protocol::Args;
-use crate::scripting::KillOutcome;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
     &[eval::COMMANDS, fcall::COMMANDS, function::COMMANDS, script::COMMANDS];

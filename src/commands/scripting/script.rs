@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use tsubame_base::protocol::Args;
+use tsubame_scripting::{ScriptDigest, ScriptOrigin};
+
 use super::{kill, parse_flush_mode};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::protocol::Args;
-use crate::scripting::{ScriptDigest, ScriptOrigin};
 
 static SCRIPT: CommandSpec = CommandSpec {
     name: "script",

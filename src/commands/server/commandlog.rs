@@ -1,10 +1,11 @@
 //! SLOWLOG and COMMANDLOG: the logs of slow commands, large requests and large replies.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::stats::CommandLogKind;
+
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::protocol::{Args, parse_i64};
-use crate::stats::CommandLogKind;
 
 static SLOWLOG: CommandSpec = CommandSpec {
     name: "slowlog",

@@ -1,11 +1,12 @@
 //! CONFIG: reads and changes the configuration at runtime.
 
+use tsubame_base::protocol::Args;
+use tsubame_config::{ProtectedAction, SetContext, SetError};
+
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, pubsub,
 };
-use crate::config::{ProtectedAction, SetContext, SetError};
 use crate::persistence::RejectReason;
-use crate::protocol::Args;
 
 static CONFIG: CommandSpec = CommandSpec {
     name: "config",

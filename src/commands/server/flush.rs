@@ -1,11 +1,11 @@
 //! Commands on whole databases: DBSIZE, FLUSHDB, FLUSHALL and SWAPDB.
 
 use smallvec::smallvec;
+use tsubame_base::protocol::{Args, parse_i64};
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, ManualCx, Run,
 };
-use crate::protocol::{Args, parse_i64};
 
 static DBSIZE: CommandSpec = CommandSpec {
     name: "dbsize",

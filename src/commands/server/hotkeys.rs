@@ -1,12 +1,13 @@
 //! HOTKEYS, from Redis 8.6: finds the keys that use the most CPU time and network traffic.
 
-use crate::cluster::SLOTS;
+use tsubame_base::protocol::{Args, Reply, parse_i64};
+use tsubame_cluster::SLOTS;
+use tsubame_storage::stats::{HotKeyOptions, KeyCost};
+
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::protocol::{Args, Reply, parse_i64};
 use crate::server::{HotKeyReport, Server};
-use crate::stats::{HotKeyOptions, KeyCost};
 
 const COUNT_DEFAULT: usize = 10;
 const COUNT_MAX: i64 = 64;

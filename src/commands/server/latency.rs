@@ -1,11 +1,12 @@
 //! LATENCY: latency spike events and per-command latency histograms.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::stats::{Distribution, LatencySeries};
+
 use super::reply::find_command;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::protocol::Args;
-use crate::stats::{Distribution, LatencySeries};
 
 static LATENCY: CommandSpec = CommandSpec {
     name: "latency",

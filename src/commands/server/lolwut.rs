@@ -1,10 +1,10 @@
 //! LOLWUT: draws a random flock of swallows over a field.
 
-use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg};
 use rand::Rng;
+use tsubame_base::protocol::Args;
+use tsubame_config::{TSUBAME_VERSION, VALKEY_VERSION};
 
-use crate::config::{TSUBAME_VERSION, VALKEY_VERSION};
-use crate::protocol::Args;
+use crate::commands::{Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg};
 
 static LOLWUT: CommandSpec = CommandSpec {
     name: "lolwut",

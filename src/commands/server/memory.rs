@@ -1,13 +1,14 @@
 //! MEMORY: reports on memory usage.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{KeyRef, Obj, ValueRef};
+use tsubame_storage::stats::MemoryUsage;
+
 use super::info::OplogMemory;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     ManualCx, Run,
 };
-use crate::keyspace::{KeyRef, Obj, ValueRef};
-use crate::protocol::{Args, parse_i64};
-use crate::stats::MemoryUsage;
 
 static MEMORY: CommandSpec = CommandSpec {
     name: "memory",
@@ -255,7 +256,7 @@ fn stats(cx: &mut ManualCx<'_>, _args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-fn write_double_field(reply: &mut crate::protocol::Reply<'_>, name: &str, value: f64) {
+fn write_double_field(reply: &mut tsubame_base::protocol::Reply<'_>, name: &str, value: f64) {
     reply.bulk_str(name);
     reply.double_text(format!("{value}").as_bytes());
 }
@@ -290,7 +291,7 @@ fn doctor(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 }
 
 fn purge(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
-    crate::sys::allocator::purge();
+    tsubame_base::sys::allocator::purge();
     cx.reply.ok();
     Ok(())
 }

@@ -26,8 +26,8 @@ pub use info::KeyspaceCounts;
 pub(crate) use info::render_sections;
 
 use super::{CommandError, CommandSpec, ManualCx};
-use crate::keyspace::Keyspace;
-use crate::protocol::Reply;
+use tsubame_base::protocol::Reply;
+use tsubame_storage::keyspace::Keyspace;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     acl::COMMANDS,

@@ -1,12 +1,13 @@
 //! MODULE. Modules are not supported, so loading always fails. MODULE LIST reports only the server
 //! itself.
 
+use tsubame_base::protocol::Args;
+use tsubame_config::{Config, ProtectedAction};
+
 use crate::commands::connection::write_modules;
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::config::{Config, ProtectedAction};
-use crate::protocol::Args;
 
 /// Restricts LOAD, LOADEX and UNLOAD according to `enable-module-command`.
 const PERMISSION: Option<fn(&Config) -> ProtectedAction> =

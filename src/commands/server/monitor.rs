@@ -1,7 +1,8 @@
 //! MONITOR: streams every executed command to the connection.
 
+use tsubame_base::protocol::Args;
+
 use crate::commands::{Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run};
-use crate::protocol::Args;
 use crate::session::ClientFlags;
 
 static MONITOR: CommandSpec = CommandSpec {

@@ -1,16 +1,17 @@
 //! Replication commands: REPLICAOF, ROLE and FAILOVER, and the replica handshake (REPLCONF, PSYNC
 //! and SYNC).
 
-use crate::cluster::NodeId;
+use tsubame_base::protocol::{Args, escape_arg, parse_i64, split_quoted};
+use tsubame_base::sys::monotonic_ms;
+use tsubame_cluster::NodeId;
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::protocol::{Args, escape_arg, parse_i64, split_quoted};
 use crate::replication::{
     Failover, FailoverError, FailoverState, RdbFilter, ReplicaState, SyncRequest,
 };
 use crate::session::ClientFlags;
-use crate::sys::monotonic_ms;
 
 const REPLICAOF_FLAGS: Flags =
     Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_ASYNC_LOADING);

@@ -1,7 +1,8 @@
 //! Helpers shared by the replies that describe commands.
 
+use tsubame_base::protocol::Reply;
+
 use crate::commands::{Command, CommandTable};
-use crate::protocol::Reply;
 
 /// Writes flags or categories as a set of simple strings.
 pub(super) fn write_flag_set<'a>(reply: &mut Reply<'_>, names: impl Iterator<Item = &'a str>) {

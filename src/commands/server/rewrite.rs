@@ -1,8 +1,9 @@
 //! BGREWRITEAOF.
 
+use tsubame_base::protocol::Args;
+
 use crate::commands::{Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run};
 use crate::persistence::aof::rewrite::{InProgress, RewriteStart};
-use crate::protocol::Args;
 
 static BGREWRITEAOF: CommandSpec = CommandSpec {
     name: "bgrewriteaof",

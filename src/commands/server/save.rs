@@ -2,11 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
+use tsubame_base::protocol::Args;
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
 use crate::persistence::save::SaveKind;
-use crate::protocol::Args;
 
 static BGSAVE: CommandSpec = CommandSpec {
     name: "bgsave",

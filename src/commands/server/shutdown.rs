@@ -1,10 +1,11 @@
 //! SHUTDOWN.
 
+use tsubame_base::protocol::Args;
+use tsubame_config::ShutdownFlags;
+
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
-use crate::config::ShutdownFlags;
-use crate::protocol::Args;
 use crate::server::ShutdownStatus;
 
 static SHUTDOWN: CommandSpec = CommandSpec {

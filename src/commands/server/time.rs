@@ -1,7 +1,8 @@
 //! TIME.
 
+use tsubame_base::protocol::Args;
+
 use crate::commands::{Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run};
-use crate::protocol::Args;
 
 static TIME: CommandSpec = CommandSpec {
     name: "time",

@@ -3,14 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, ObjType};
+use tsubame_types::listpack::Value;
+use tsubame_types::set::{Set, SetLimits};
+
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
-use crate::keyspace::{Key, KeyRef, Keyspace, ObjType};
-use crate::protocol::Args;
-use crate::types::listpack::Value;
-use crate::types::set::{Set, SetLimits};
 
 static SINTER: CommandSpec = CommandSpec {
     name: "sinter",

@@ -1,14 +1,15 @@
 //! Commands that count the result of a set operation: SINTERCARD, and SUNIONCARD and SDIFFCARD from
 //! Redis 8.10.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_types::hll;
+use tsubame_types::set::Set;
+
 use super::algebra::{self, SourceKeys};
 use crate::commands::cost::{count_up_to, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
-use crate::protocol::{Args, parse_i64};
-use crate::types::hll;
-use crate::types::set::Set;
 
 const NUMKEYS: Arg = Arg::integer("numkeys");
 const KEYS: Arg = Arg::key("key").multiple();

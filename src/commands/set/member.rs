@@ -1,12 +1,13 @@
 //! Basic set commands: SADD, SREM, SMOVE, SCARD, SISMEMBER, SMISMEMBER and SMEMBERS.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::set::Set;
+
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
-use crate::types::set::Set;
 
 static SADD: CommandSpec = CommandSpec {
     name: "sadd",

@@ -7,8 +7,10 @@ mod random;
 mod scan;
 mod store;
 
+use tsubame_storage::keyspace::FromConfig;
+use tsubame_types::set::SetLimits;
+
 use super::{CommandSpec, Cx};
-use crate::types::set::SetLimits;
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     algebra::COMMANDS,

@@ -1,14 +1,15 @@
 //! Commands that pick random members: SPOP and SRANDMEMBER.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::set::Set;
+
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive, sample_steps};
 use crate::commands::random::count_arg;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::{Args, parse_i64};
-use crate::types::set::Set;
 
 /// The maximum number of members in one propagated SREM.
 const SREM_BATCH_MAX: usize = 1024;

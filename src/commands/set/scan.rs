@@ -1,12 +1,13 @@
 //! SSCAN.
 
+use tsubame_base::protocol::Args;
+use tsubame_types::set::Set;
+
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::scan_args::{self, AllowedOptions, ScanArgs};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
-use crate::protocol::Args;
-use crate::types::set::Set;
 
 static SSCAN: CommandSpec = CommandSpec {
     name: "sscan",

@@ -1,14 +1,15 @@
 //! Set operations that store their result: SINTERSTORE, SUNIONSTORE and SDIFFSTORE.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{NotifyClass, Obj};
+use tsubame_types::listpack::Listpack;
+use tsubame_types::set::Set;
+
 use super::algebra::{self, SourceKeys};
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::keyspace::{NotifyClass, Obj};
-use crate::protocol::Args;
-use crate::types::listpack::Listpack;
-use crate::types::set::Set;
 
 static SINTERSTORE: CommandSpec = CommandSpec {
     name: "sinterstore",

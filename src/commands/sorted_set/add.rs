@@ -1,15 +1,16 @@
 //! Commands that add members or change scores: ZADD, ZINCRBY.
 
+use smallvec::SmallVec;
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::double::parse_double;
+use tsubame_types::zset::{AddFlags, AddOutcome, Zset};
+
 use super::{limits, write_score};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
-use crate::types::double::parse_double;
-use crate::types::zset::{AddFlags, AddOutcome, Zset};
-use smallvec::SmallVec;
 
 static ZADD: CommandSpec = CommandSpec {
     name: "zadd",

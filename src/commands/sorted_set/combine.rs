@@ -4,6 +4,13 @@
 
 use std::collections::HashMap;
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{Key, Keyspace, ObjType};
+use tsubame_types::double::{format_double, parse_double};
+use tsubame_types::listpack::Value;
+use tsubame_types::set::Set;
+use tsubame_types::zset::Zset;
+
 use super::range::store_result;
 use super::{limits, write_entry, write_members_header};
 use crate::commands::cost::{STEPS_PER_UPDATE, count_up_to, offload_if_expensive};
@@ -11,12 +18,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::{Key, Keyspace, ObjType};
-use crate::protocol::{Args, parse_i64};
-use crate::types::double::{format_double, parse_double};
-use crate::types::listpack::Value;
-use crate::types::set::Set;
-use crate::types::zset::Zset;
 
 static ZDIFF: CommandSpec = CommandSpec {
     name: "zdiff",

@@ -11,10 +11,11 @@ mod scan;
 
 pub(super) use self::add::{Request as AddRequest, add_entries};
 use super::{CommandError, CommandSpec, Cx};
-use crate::protocol::Reply;
-use crate::types::double::{format_double, parse_bound};
-use crate::types::listpack::Value;
-use crate::types::zset::{LexBound, Limits, ScoreBound};
+use tsubame_base::protocol::Reply;
+use tsubame_storage::keyspace::FromConfig;
+use tsubame_types::double::{format_double, parse_bound};
+use tsubame_types::listpack::Value;
+use tsubame_types::zset::{LexBound, Limits, ScoreBound};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     add::COMMANDS,

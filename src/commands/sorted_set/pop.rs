@@ -1,5 +1,9 @@
 //! Commands that pop sorted set members: ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{BlockedKind, NotifyClass};
+use tsubame_types::zset::Zset;
+
 use super::{write_entry, write_member, write_score};
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::list::{parse_count_option, parse_numkeys};
@@ -8,9 +12,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, TimeoutReply,
 };
-use crate::keyspace::{BlockedKind, NotifyClass};
-use crate::protocol::{Args, parse_i64};
-use crate::types::zset::Zset;
 
 static BZMPOP: CommandSpec = CommandSpec {
     name: "bzmpop",

@@ -1,6 +1,8 @@
 //! ZRANDMEMBER.
 
 use rand::Rng;
+use tsubame_base::protocol::Args;
+use tsubame_types::zset::Zset;
 
 use super::{write_entry, write_member, write_members_header};
 use crate::commands::cost::{offload_if_expensive, sample_steps};
@@ -8,8 +10,6 @@ use crate::commands::random::{count_arg, pair_count_arg};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
-use crate::protocol::Args;
-use crate::types::zset::Zset;
 
 static ZRANDMEMBER: CommandSpec = CommandSpec {
     name: "zrandmember",

@@ -4,15 +4,16 @@
 
 use std::ops::Range;
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{Key, NotifyClass, Obj};
+use tsubame_types::zset::{LexBound, ScoreBound, Zset};
+
 use super::{limits, parse_lex_range, parse_score_range, write_entry, write_members_header};
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::{Key, NotifyClass, Obj};
-use crate::protocol::{Args, parse_i64};
-use crate::types::zset::{LexBound, ScoreBound, Zset};
 
 static ZRANGE: CommandSpec = CommandSpec {
     name: "zrange",

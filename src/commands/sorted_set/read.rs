@@ -1,13 +1,14 @@
 //! Commands that look up or count members: ZCARD, ZCOUNT, ZLEXCOUNT, ZMSCORE, ZRANK, ZREVRANK and
 //! ZSCORE.
 
+use tsubame_base::protocol::Args;
+use tsubame_types::zset::Zset;
+
 use super::{parse_lex_range, parse_score_range, write_score};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::protocol::Args;
-use crate::types::zset::Zset;
 
 static ZCARD: CommandSpec = CommandSpec {
     name: "zcard",

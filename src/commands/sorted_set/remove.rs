@@ -2,6 +2,10 @@
 
 use std::ops::Range;
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::zset::Zset;
+
 use super::range::rank_range;
 use super::{parse_lex_range, parse_score_range};
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
@@ -9,9 +13,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
-use crate::types::zset::Zset;
 
 static ZREM: CommandSpec = CommandSpec {
     name: "zrem",

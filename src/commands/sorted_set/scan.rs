@@ -1,13 +1,14 @@
 //! ZSCAN.
 
+use tsubame_base::protocol::Args;
+use tsubame_types::double::{format_double, format_general};
+use tsubame_types::zset::Zset;
+
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::scan_args::{self, AllowedOptions, ScanArgs};
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
 };
-use crate::protocol::Args;
-use crate::types::double::{format_double, format_general};
-use crate::types::zset::Zset;
 
 static ZSCAN: CommandSpec = CommandSpec {
     name: "zscan",

@@ -1,5 +1,9 @@
 //! Commands that acknowledge entries: XACK, and XACKDEL from Redis 8.2.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::stream::{DeleteOutcome, Stream};
+
 use super::delete::{DeleteArgs, IDS, write_deletion};
 use super::ids::parse_ids;
 use super::read_for_update;
@@ -7,9 +11,6 @@ use super::trim::REFERENCES;
 use crate::commands::{
     Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec, Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
-use crate::types::stream::{DeleteOutcome, Stream};
 
 static XACK: CommandSpec = CommandSpec {
     name: "xack",

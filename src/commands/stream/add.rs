@@ -1,6 +1,10 @@
 //! XADD and XSETID.
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::listpack;
+use tsubame_types::stream::{Entries, Field, Stream, StreamId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::ids::{NewId, parse_id};
@@ -11,11 +15,7 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
 use crate::session::ClientFlags;
-use crate::types::listpack;
-use crate::types::stream::{Entries, Field, Stream, StreamId};
 
 static XADD: CommandSpec = CommandSpec {
     name: "xadd",

@@ -2,6 +2,11 @@
 
 use std::ops::Bound;
 
+use tsubame_base::protocol::{Args, Reply, escape_arg, parse_i64};
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::stream;
+use tsubame_types::stream::{ConsumerId, Entry, PendingEntry, Stream, StreamId, UNOWNED};
+
 use super::ids::{Ids, parse_id, parse_start};
 use super::propagate::{GroupProgress, GroupPropagator, PelChanges};
 use super::{no_key_or_group_error, read_for_update, write_entry, write_id};
@@ -9,9 +14,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::{Args, Reply, escape_arg, parse_i64};
-use crate::types::stream::{self, ConsumerId, Entry, PendingEntry, Stream, StreamId, UNOWNED};
 
 static XAUTOCLAIM: CommandSpec = CommandSpec {
     name: "xautoclaim",

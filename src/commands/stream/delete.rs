@@ -1,14 +1,15 @@
 //! Commands that delete entries by ID: XDEL, and XDELEX from Redis 8.2.
 
+use tsubame_base::protocol::{Args, Reply, parse_i64};
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::stream::{DeleteOutcome, RefPolicy, Stream};
+
 use super::ids::{Ids, parse_ids};
 use super::trim::{REFERENCES, parse_references};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::{Args, Reply, parse_i64};
-use crate::types::stream::{DeleteOutcome, RefPolicy, Stream};
 
 static XDEL: CommandSpec = CommandSpec {
     name: "xdel",

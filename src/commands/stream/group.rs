@@ -1,5 +1,10 @@
 //! XGROUP: manages consumer groups and their consumers.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Key, NotifyClass};
+use tsubame_types::stream;
+use tsubame_types::stream::Stream;
+
 use super::ids::{parse_bound, parse_id};
 use super::no_such_group_error;
 use crate::commands::cost::{STEPS_PER_UPDATE, offload_if_expensive};
@@ -7,9 +12,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::{Key, NotifyClass};
-use crate::protocol::Args;
-use crate::types::stream::{self, Stream};
 
 static XGROUP: CommandSpec = CommandSpec {
     name: "xgroup",

@@ -1,10 +1,10 @@
 //! Parses stream IDs: `ms-seq`, or `ms` with an implied sequence number.
 
 use smallvec::SmallVec;
+use tsubame_base::protocol::{Args, parse_u64};
+use tsubame_types::stream::StreamId;
 
 use crate::commands::CommandError;
-use crate::protocol::{Args, parse_u64};
-use crate::types::stream::StreamId;
 
 /// The IDs of one command. Stored inline, because most commands have few.
 pub(super) type Ids = SmallVec<[StreamId; 8]>;

@@ -1,13 +1,15 @@
 //! XINFO: inspects streams, consumer groups and consumers.
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_types::stream;
+use tsubame_types::stream::{Consumer, Entry, Stream, StreamId, UNOWNED};
+
 use super::{no_such_group_error, unlimited_if_zero, write_entries, write_entry, write_id};
 use crate::commands::cost::offload_if_expensive;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
     int_arg,
 };
-use crate::protocol::{Args, Reply};
-use crate::types::stream::{self, Consumer, Entry, Stream, StreamId, UNOWNED};
 
 static XINFO: CommandSpec = CommandSpec {
     name: "xinfo",

@@ -16,11 +16,12 @@ mod read;
 mod reclaim;
 mod trim;
 
+use tsubame_base::protocol::{Reply, escape_arg};
+use tsubame_storage::keyspace::{Key, Keyspace, WrongType};
+use tsubame_types::listpack::Value;
+use tsubame_types::stream::{Entry, Stream, StreamId, StreamNodeLimits};
+
 use super::{CommandError, CommandSpec, Cx};
-use crate::keyspace::{Key, Keyspace, WrongType};
-use crate::protocol::{Reply, escape_arg};
-use crate::types::listpack::Value;
-use crate::types::stream::{Entry, Stream, StreamId, StreamNodeLimits};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] = &[
     acknowledge::COMMANDS,

@@ -1,6 +1,9 @@
 //! XNACK, from Redis 8.8: releases pending entries so that other consumers can claim them
 //! immediately.
 
+use tsubame_base::protocol::{Args, escape_arg, parse_i64};
+use tsubame_types::stream::{PendingEntry, Stream, UNOWNED};
+
 use super::ids::parse_ids;
 use super::propagate::{GroupProgress, GroupPropagator, PelChanges};
 use super::{no_key_or_group_error, read_for_update};
@@ -8,8 +11,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::protocol::{Args, escape_arg, parse_i64};
-use crate::types::stream::{PendingEntry, Stream, UNOWNED};
 
 static XNACK: CommandSpec = CommandSpec {
     name: "xnack",

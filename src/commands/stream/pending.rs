@@ -1,13 +1,15 @@
 //! XPENDING: inspects the pending entries list (PEL) of a consumer group.
 
+use tsubame_base::protocol::{Args, Reply};
+use tsubame_types::stream;
+use tsubame_types::stream::{PendingEntry, Stream, StreamId, UNOWNED};
+
 use super::ids::{parse_end, parse_start};
 use super::{no_key_or_group_error, write_id};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
     int_arg,
 };
-use crate::protocol::{Args, Reply};
-use crate::types::stream::{self, PendingEntry, Stream, StreamId, UNOWNED};
 
 static XPENDING: CommandSpec = CommandSpec {
     name: "xpending",

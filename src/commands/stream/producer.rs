@@ -1,14 +1,15 @@
 //! Idempotent producers, from Redis 8.6: XCFGSET sets the deduplication limits, and XIDMPRECORD
 //! propagates the idempotent IDs of XADD.
 
+use tsubame_base::protocol::Args;
+use tsubame_types::stream::{IdmpLimits, Stream};
+
 use super::ids::parse_id;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::protocol::Args;
 use crate::session::ClientFlags;
-use crate::types::stream::{IdmpLimits, Stream};
 
 /// The IDMP and IDMPAUTO options of XADD.
 pub(super) const IDMP_ARG: Arg = Arg::one_of(

@@ -3,8 +3,8 @@
 //! Replicas and the AOF receive the individual deliveries, because replaying the command at another
 //! time would select different entries.
 
-use crate::keyspace::{Key, Keyspace};
-use crate::types::stream::{Group, PendingEntry, StreamId};
+use tsubame_storage::keyspace::{Key, Keyspace};
+use tsubame_types::stream::{Group, PendingEntry, StreamId};
 
 /// Propagates the changes that a command made for one consumer of one group.
 pub(super) struct GroupPropagator<'a, 'k> {

@@ -1,5 +1,8 @@
 //! XLEN, XRANGE and XREVRANGE.
 
+use tsubame_base::protocol::Args;
+use tsubame_types::stream::Stream;
+
 use super::ids::{parse_end, parse_start};
 use super::write_entries;
 use crate::commands::cost::{OFFLOAD_THRESHOLD, offload_if_expensive};
@@ -7,8 +10,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::protocol::Args;
-use crate::types::stream::Stream;
 
 static XLEN: CommandSpec = CommandSpec {
     name: "xlen",

@@ -2,6 +2,11 @@
 
 use std::ops::Bound;
 
+use tsubame_base::protocol::{Args, OwnedArgs, Reply, escape_arg, parse_i64};
+use tsubame_storage::keyspace::{BlockedKind, NotifyClass};
+use tsubame_types::stream;
+use tsubame_types::stream::{Entries, PendingEntry, Stream, StreamId};
+
 use super::ids::parse_id;
 use super::propagate::{GroupProgress, GroupPropagator, PelChanges};
 use super::{read_for_update, reclaim, unlimited_if_zero, write_entry, write_id};
@@ -10,9 +15,6 @@ use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, FindKeys, Flags, Group,
     KeyFlags, KeyPosition, KeyPositions, KeySpec, Run, TimeoutReply, int_arg,
 };
-use crate::keyspace::{BlockedKind, NotifyClass};
-use crate::protocol::{Args, OwnedArgs, Reply, escape_arg, parse_i64};
-use crate::types::stream::{self, Entries, PendingEntry, Stream, StreamId};
 
 const STREAMS: Arg =
     Arg::block("streams", &[Arg::key("key").multiple(), Arg::string("id").multiple()])

@@ -1,9 +1,10 @@
 //! The CLAIM option of XREADGROUP, from Redis 8.4: delivers idle pending entries before new ones.
 
+use tsubame_base::protocol::Reply;
+use tsubame_types::stream::{Entries, Entry, Group, PendingEntry, StreamId, UNOWNED};
+
 use super::propagate::PelChanges;
 use super::{write_fields, write_id};
-use crate::protocol::Reply;
-use crate::types::stream::{Entries, Entry, Group, PendingEntry, StreamId, UNOWNED};
 
 /// Returns up to `count` pending entries that have been idle for at least `min_idle_ms`, oldest
 /// first.

@@ -1,14 +1,15 @@
 //! XTRIM, and the options that it shares with XADD.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::NotifyClass;
+use tsubame_types::stream::{RefPolicy, Stream, TrimOptions, TrimStrategy};
+
 use super::ids::{INVALID_ID, NewId, parse_id};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::NotifyClass;
-use crate::protocol::Args;
 use crate::session::ClientFlags;
-use crate::types::stream::{RefPolicy, Stream, TrimOptions, TrimStrategy};
 
 pub(super) const TRIM_ARGS: &[Arg] = &[
     Arg::one_of(

@@ -1,14 +1,14 @@
 //! Conditions on a key's string value, and the commands built on them: DELIFEQ from Valkey, and
 //! DELEX and DIGEST from Redis 8.4.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::Key;
-use crate::protocol::Args;
 
 static DELEX: CommandSpec = CommandSpec {
     name: "delex",

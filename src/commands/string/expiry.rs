@@ -1,7 +1,8 @@
 //! The expiry options shared by SET, GETEX, MSETEX and related commands.
 
+use tsubame_base::protocol::{Args, parse_i64};
+
 use crate::commands::{CommandError, Cx};
-use crate::protocol::{Args, parse_i64};
 
 /// The requested change to a key's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,12 +1,13 @@
 //! INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{Key, NotifyClass, ValueRef};
+use tsubame_types::long_double::LongDouble;
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::{Key, NotifyClass, ValueRef};
-use crate::protocol::{Args, parse_i64};
-use crate::types::long_double::LongDouble;
 
 static DECR: CommandSpec = CommandSpec {
     name: "decr",

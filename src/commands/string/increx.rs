@@ -1,15 +1,16 @@
 //! INCREX, from Redis 8.8: increments a counter with bounds and an expiry, for example for rate
 //! limiting.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{Key, KeyRef, NotifyClass, StrRef};
+use tsubame_types::long_double::LongDouble;
+
 use super::expiry::{self, Expiry};
 use super::incr::set_float;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::{Key, KeyRef, NotifyClass, StrRef};
-use crate::protocol::{Args, parse_i64};
-use crate::types::long_double::LongDouble;
 
 static INCREX: CommandSpec = CommandSpec {
     name: "increx",

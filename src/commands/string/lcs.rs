@@ -1,12 +1,13 @@
 //! LCS: the longest common subsequence of two strings.
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Key, StrRef};
+
 use crate::commands::cost::{LIST_ITEMS_PER_STEP, offload_if_expensive};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeySpec, Run,
     int_arg,
 };
-use crate::keyspace::{Key, StrRef};
-use crate::protocol::Args;
 
 static LCS: CommandSpec = CommandSpec {
     name: "lcs",

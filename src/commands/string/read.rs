@@ -2,13 +2,14 @@
 
 use std::ops::Range;
 
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{KeyRef, NotifyClass, StrRef};
+
 use super::expiry::{self, Expiry};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run, int_arg,
 };
-use crate::keyspace::{KeyRef, NotifyClass, StrRef};
-use crate::protocol::Args;
 
 static GET: CommandSpec = CommandSpec {
     name: "get",

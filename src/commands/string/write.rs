@@ -2,14 +2,15 @@
 
 use std::ops::Range;
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{Key, NotifyClass, StrRef};
+
 use super::condition::Condition;
 use super::expiry::{self, Expiry};
 use crate::commands::{
     Acl, Arg, Arity, BeginSearch, CommandError, CommandResult, CommandSpec, Cx, FindKeys, Flags,
     Group, KeyFlags, KeySpec, Run, int_arg,
 };
-use crate::keyspace::{Key, NotifyClass, StrRef};
-use crate::protocol::{Args, parse_i64};
 
 static APPEND: CommandSpec = CommandSpec {
     name: "append",

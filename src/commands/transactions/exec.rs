@@ -1,13 +1,15 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
+use std::sync::atomic::Ordering;
+
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::Key;
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, KeyFlags, KeySpec,
     Run,
 };
-use crate::keyspace::Key;
-use crate::protocol::Args;
 use crate::session::{Client, ClientFlags, Multi, WatchedKey};
-use std::sync::atomic::Ordering;
 
 static DISCARD: CommandSpec = CommandSpec {
     name: "discard",

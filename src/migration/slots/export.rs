@@ -15,20 +15,20 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::time::{Instant, interval, timeout};
+use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_request};
+use tsubame_base::shard::WakeSet;
+use tsubame_base::sys::{TemporaryMemory, unix_ms};
+use tsubame_config::ClientClass;
+use tsubame_storage::oplog::{Reader, write_command};
+use tsubame_transport::stream::Stream;
 
 use super::filter::{FilterError, SlotFilter};
 use super::{MigrationState, SlotMigration, syncslots_command};
-use crate::config::ClientClass;
 use crate::migration::run_on_worker;
-use crate::net::Stream;
-use crate::oplog::{Reader, write_command};
 use crate::persistence::snapshot::slots::{BatchEvent, QUEUE_BYTES, SlotBatch, SnapshotPoints};
-use crate::protocol::{Args, ParseStatus, RequestLimits, parse_request};
 use crate::replication::connect;
 use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::{ClientFlags, ClientInfo, ConnId};
-use crate::shard::WakeSet;
-use crate::sys::{TemporaryMemory, unix_ms};
 
 /// The number of log bytes that are read at a time.
 const LOG_READ_BYTES: usize = 256 * 1024;

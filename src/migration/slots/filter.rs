@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use tsubame_base::protocol::{Args, ParseStatus, RequestLimits, parse_i64, parse_request};
+use tsubame_storage::keyspace::Key;
+use tsubame_storage::oplog::write_command;
+
 use crate::commands::CommandTable;
-use crate::keyspace::Key;
-use crate::oplog::write_command;
 use crate::persistence::snapshot::slots::SnapshotPoints;
-use crate::protocol::{Args, ParseStatus, RequestLimits, parse_i64, parse_request};
 
 /// A condition in the log that aborts the migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -7,20 +7,23 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, interval, timeout};
+use tsubame_acl::Account;
+use tsubame_base::protocol::{
+    Args, ParseStatus, RequestLimits, RespVersion, parse_i64, parse_request,
+};
+use tsubame_base::sys::unix_ms;
+use tsubame_cluster::SlotSet;
+use tsubame_transport::socket::Socket;
+use tsubame_transport::stream::Stream;
 
 use super::replicas::{ReplicaAckTimeout, ReplicaWait};
 use super::{DUPLICATE_IMPORT, MigrationState, SlotMigration, propagate_finish, syncslots_command};
-use crate::acl::Account;
-use crate::cluster::SlotSet;
 use crate::commands::Flags;
 use crate::dispatch::{Busy, Executor, ReplayBatch, ReplayCommand};
 use crate::migration::run_on_worker;
-use crate::net::{Socket, Stream};
 use crate::persistence::RejectReason;
-use crate::protocol::{Args, ParseStatus, RequestLimits, RespVersion, parse_i64, parse_request};
 use crate::server::{PausePurpose, Server};
 use crate::session::{Client, ClientFlags, ClientInfo};
-use crate::sys::unix_ms;
 
 /// The limits of one batch of commands. The worker serves its clients between batches.
 const BATCH_COMMANDS: usize = 256;

@@ -22,15 +22,15 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::redis::RedisImport;
-use crate::acl::Account;
-use crate::cluster::slot_map::SlotMap;
-use crate::cluster::{NodeId, SlotSet};
 use crate::dispatch::Task;
-use crate::net::Socket;
-use crate::oplog::PendingWrites;
 use crate::server::Server;
 use crate::session::{ClientInfo, Message};
-use crate::sys::unix_ms;
+use tsubame_acl::Account;
+use tsubame_base::sys::unix_ms;
+use tsubame_cluster::slot_map::SlotMap;
+use tsubame_cluster::{NodeId, SlotSet};
+use tsubame_storage::oplog::PendingWrites;
+use tsubame_transport::socket::Socket;
 
 const NO_THREAD: &str = "The migration thread is not running";
 
@@ -498,7 +498,7 @@ fn propagate_finish(log: &mut PendingWrites, name: &NodeId, state: MigrationStat
 fn syncslots_command(subcommand: &str) -> Vec<u8> {
     let mut out = Vec::new();
     let args = [b"CLUSTER", &b"SYNCSLOTS"[..], subcommand.as_bytes()];
-    crate::oplog::write_command(&mut out, args.into_iter());
+    tsubame_storage::oplog::write_command(&mut out, args.into_iter());
     out
 }
 

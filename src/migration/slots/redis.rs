@@ -7,8 +7,9 @@
 //! <task id>:<source id>:<target id>:<import|migrate>:<state>:<first>-<last> <first>-<last> ...
 //! ```
 
+use tsubame_cluster::{NodeId, SLOTS};
+
 use super::{MigrationState, SlotRanges};
-use crate::cluster::{NodeId, SLOTS};
 
 /// The state of a slot import on a Redis primary.
 #[derive(Debug, PartialEq, Eq)]

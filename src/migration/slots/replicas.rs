@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tsubame_cluster::NodeId;
+use tsubame_cluster::message::NodeFlags;
 
-use crate::cluster::NodeId;
-use crate::cluster::message::NodeFlags;
 use crate::replication::ReplicaState;
 use crate::server::Server;
 

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use mio::Token;
 use rand::Rng;
+use tsubame_base::sys::{lazy_free, unix_ms};
+use tsubame_transport::socket::{Listener, Socket};
 
 use super::{EventLoop, FIRST_LISTENER_TOKEN};
 use crate::net::conn::{Conn, ConnState};
-use crate::net::socket::{Listener, Socket};
 use crate::replication::NewReplica;
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message, Relay, RelayedClient};
-use crate::sys::{lazy_free, unix_ms};
 
 /// A worker whose current loop iteration has taken longer than this gets no new connections.
 const STALLED_US: u64 = 5_000;

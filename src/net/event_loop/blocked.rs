@@ -4,16 +4,17 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tsubame_base::protocol::Reply;
+use tsubame_base::shard::{CancelOutcome, Ticket};
+use tsubame_storage::keyspace::ReadyKey;
+
 use super::{ConnState, EventLoop};
 use crate::commands::{CommandError, Flags, write_timeout};
 use crate::dispatch::{
     TaskProgress, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
     unregister_blocked, unregister_watches,
 };
-use crate::keyspace::ReadyKey;
-use crate::protocol::Reply;
 use crate::session::{Client, ClientFlags, ConnId, UnblockReason};
-use crate::shard::{CancelOutcome, Ticket};
 
 /// Minimum interval between time-based retries of a blocked command.
 const RETRY_INTERVAL_MS_MIN: u64 = 10;

@@ -3,10 +3,11 @@
 
 use std::sync::atomic::Ordering;
 
+use tsubame_base::sys::CapacityCheck;
+
 use super::EventLoop;
 use crate::dispatch::{Task, ticks_per_second};
 use crate::session::{ClientFlags, ClientInfo, Message};
-use crate::sys::CapacityCheck;
 
 /// Minimum number of clients that one cron tick visits.
 const CLIENTS_PER_TICK_MIN: usize = 5;

@@ -1,14 +1,15 @@
 //! TLS handshakes. Each takes up to a millisecond, so a loop iteration runs only a few. Existing
 //! clients then stay responsive when thousands of new ones connect at once.
 
+use tsubame_acl::{DenialContext, DenialEvent, DenialKind};
+use tsubame_transport::socket::Socket;
+use tsubame_transport::tls::user_names;
+
 use super::accept::protected_mode_reply;
 use super::{ConnState, EventLoop};
-use crate::acl::{DenialContext, DenialEvent, DenialKind};
 use crate::commands::describe_client;
 use crate::net::readiness::Ready;
-use crate::net::socket::Socket;
 use crate::session::ClientFlags;
-use crate::tls::user_names;
 
 /// Time for handshakes per loop iteration.
 const HANDSHAKE_BUDGET_US: u64 = 500;

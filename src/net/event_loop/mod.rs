@@ -26,6 +26,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mio::{Poll, Token};
+use tsubame_base::protocol::Reply;
+use tsubame_base::sys::TemporaryMemory;
+use tsubame_config::ClientClass;
+use tsubame_storage::keyspace::WatchFlag;
+use tsubame_transport::socket::Listener;
 
 use self::background::BackgroundTasks;
 use self::scheduler::Scheduler;
@@ -33,14 +38,9 @@ use super::conn::ConnState;
 use super::conns::ConnTable;
 use super::readiness::Readiness;
 use super::round::{ConnOutcome, Round};
-use super::socket::Listener;
-use crate::config::ClientClass;
 use crate::dispatch::{Executor, NextAction, Task};
-use crate::keyspace::WatchFlag;
-use crate::protocol::Reply;
 use crate::server::Server;
 use crate::session::{BlockedState, ClientFlags, ConnId, Message, PushMessage, WatchedKey};
-use crate::sys::TemporaryMemory;
 
 const WAKE: Token = Token(usize::MAX);
 /// The token of the first listener. Lower tokens are connection slots.
@@ -606,7 +606,7 @@ impl EventLoop {
         let conn = &mut self.conns[slot];
         let limits = conn.limits(&self.executor.server);
         let limit = self.executor.server.config.client_query_buffer_limit.get() as usize;
-        let limit = limit.min(crate::protocol::REQUEST_BYTES_MAX);
+        let limit = limit.min(tsubame_base::protocol::REQUEST_BYTES_MAX);
         // As in Valkey, the commands that MULTI has queued count towards the limit.
         let queued = conn.client.multi.as_ref().map_or(0, |multi| multi.argument_bytes);
         if conn.query_buffer.len() + queued > limit {

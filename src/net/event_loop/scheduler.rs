@@ -9,6 +9,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tsubame_base::shard::EXECUTORS_PER_WORKER;
+use tsubame_base::sys::CapacityCheck;
+
 use super::{ConnState, EventLoop};
 use crate::dispatch::{
     Executor, Fiber, NextAction, ResumePolicy, SliceOutcome, StackPool, Suspension, TimeSlice,
@@ -16,8 +19,6 @@ use crate::dispatch::{
 use crate::net::readiness::Ready;
 use crate::net::round::{REPLY_DELAY_US_MAX, Round, TransactionRequest};
 use crate::session::{ClientFlags, ConnId, Message};
-use crate::shard::EXECUTORS_PER_WORKER;
-use crate::sys::CapacityCheck;
 
 /// Maximum length of a time slice. Below it, a transaction gets as much time as the preceding loop
 /// iteration took.

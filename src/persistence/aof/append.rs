@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use crate::types::SharedBytes;
+use tsubame_base::shared_bytes::SharedBytes;
 
 /// The file operations that [`Appender`] needs. Tests implement it to inject failures.
 pub(super) trait AppendTarget: Write {

@@ -9,11 +9,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use tsubame_base::protocol::Args;
+use tsubame_base::sys::error_text;
+use tsubame_storage::rdb;
+use tsubame_storage::rdb::Item;
+
 use super::manifest::{Manifest, ManifestError};
 use super::reader::{CommandReader, ReadError};
-use crate::protocol::Args;
-use crate::rdb::{self, Item};
-use crate::sys::error_text;
 
 /// The repair that the command line requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

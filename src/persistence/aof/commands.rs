@@ -3,17 +3,17 @@
 
 use std::io::{self, Read, Write};
 
-use crate::keyspace::{Entry, Obj, ValueRef};
-use crate::rdb::{Decoded, Item, Parser, RdbError};
-use crate::sys::unix_ms;
-use crate::types::Limits;
-use crate::types::double::format_double;
-use crate::types::list::NodeRef;
-use crate::types::listpack::Value;
-use crate::types::snapshot::SnapshotPart;
-use crate::types::stream::{
-    self, IdmpLimits, Stream, StreamId, StreamMetadata, StreamPart, for_each_in_node,
+use tsubame_base::sys::unix_ms;
+use tsubame_storage::keyspace::{Entry, Obj, ValueRef};
+use tsubame_storage::rdb::{Decoded, Item, Parser, RdbError};
+use tsubame_types::double::format_double;
+use tsubame_types::list::NodeRef;
+use tsubame_types::listpack::Value;
+use tsubame_types::snapshot::SnapshotPart;
+use tsubame_types::stream::{
+    IdmpLimits, Stream, StreamId, StreamMetadata, StreamPart, for_each_in_node,
 };
+use tsubame_types::{Limits, stream};
 
 /// The maximum number of elements per command, as in Redis and Valkey.
 const ELEMENTS_MAX: usize = 64;

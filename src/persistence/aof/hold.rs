@@ -4,11 +4,12 @@
 //! also applies while the AOF has no base yet: the durable offset does not advance, so replies to
 //! writes are held until the first rewrite has finished.
 
-use crate::config::AppendFsync;
+use tsubame_base::shard::WakeSet;
+use tsubame_config::AppendFsync;
+
 use crate::dispatch::{Executor, Task};
 use crate::server::{PauseKind, PausePurpose, Server};
 use crate::session::Message;
-use crate::shard::WakeSet;
 
 /// Applies a change of `appendonly` or `appendfsync`, from any thread.
 pub(super) fn update(server: &Server) {

@@ -15,23 +15,24 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
 
+use tsubame_acl::Account;
+use tsubame_base::protocol::{Args, RespVersion};
+use tsubame_base::sys::error_text;
+use tsubame_config::Config;
+use tsubame_scripting::functions::Registry;
+
 use super::check::has_rdb_magic;
 use super::files::{AofLocation, open_locked};
 use super::manifest::{Manifest, ManifestEntry, ManifestError};
 use super::reader::{Block, BlockItem, CommandReader, ReadError};
-use crate::acl::Account;
 use crate::commands::CommandError;
-use crate::config::Config;
 use crate::dispatch::{Executor, ReplayCommand, TASK_SLICE_US, Task, TaskProgress};
 use crate::persistence::load::{
     LoadError, LoadMode, LoadOptions, LogPosition, load_without_status, receive, replace_all,
 };
-use crate::protocol::{Args, RespVersion};
 use crate::replication::ReplId;
-use crate::scripting::functions::Registry;
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, ConnId, Message};
-use crate::sys::error_text;
 
 /// A batch is dispatched when it reaches either of these limits.
 const BATCH_COMMANDS: usize = 16 * 1024;
@@ -394,7 +395,7 @@ impl<'a> Replayer<'a> {
             };
             match logged.command.full_name.as_str() {
                 "select" => {
-                    let number = crate::protocol::parse_i64(args.at(1)).unwrap_or(-1);
+                    let number = tsubame_base::protocol::parse_i64(args.at(1)).unwrap_or(-1);
                     let db = self.server.store.select_db(number);
                     self.db = db.ok_or(ReplayError::Command(CommandError::err(
                         "DB index is out of range",

@@ -16,8 +16,8 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use crate::config::{quote, split_args};
-use crate::sys::replace_file;
+use tsubame_base::sys::replace_file;
+use tsubame_config::{quote, split_args};
 
 /// The length limit of a manifest line, including the newline.
 const LINE_BYTES_MAX: usize = 1024;

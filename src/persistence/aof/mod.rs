@@ -28,7 +28,6 @@ use std::thread::{JoinHandle, Thread};
 
 use parking_lot::Mutex;
 
-use crate::oplog::DurableOffset;
 use crate::replication::ReplId;
 use crate::server::Server;
 use files::AofLocation;
@@ -36,6 +35,7 @@ use rewrite::RewriteTracker;
 pub(super) use rewrite::watch_config;
 pub use start::ReloadAofError;
 use syncer::{AofSyncer, SyncerRequest};
+use tsubame_storage::oplog::DurableOffset;
 use writer::AofWriter;
 
 /// How often a worker yields the CPU while the writer is locked before it leaves the write to the
@@ -43,7 +43,7 @@ use writer::AofWriter;
 const LOCK_ATTEMPTS_MAX: u32 = 200;
 
 /// The AOF state that is shared between threads. "The log" in this module is the operation log
-/// ([`crate::oplog`]), and log offsets are replication offsets.
+/// ([`tsubame_storage::oplog`]), and log offsets are replication offsets.
 #[derive(Debug, Default)]
 pub struct Aof {
     /// The syncer thread. `None` while the AOF is off.

@@ -6,10 +6,10 @@
 use std::io::{self, Read};
 use std::mem;
 
-use crate::protocol::{
+use tsubame_base::protocol::{
     Args, ParseStatus, PartialRequest, ProtocolError, RequestLimits, Span, parse_request, parse_u64,
 };
-use crate::types::{LONG_BYTES, SharedBytes};
+use tsubame_base::shared_bytes::{LONG_BYTES, SharedBytes};
 
 /// The read size, unless a command is longer.
 const BLOCK_BYTES: usize = 1 << 20;

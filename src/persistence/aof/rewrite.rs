@@ -13,6 +13,12 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tsubame_base::sys::{create_temp_file, error_text, unix_ms};
+use tsubame_config::{AppendFsync, Config};
+use tsubame_storage::keyspace::FromConfig;
+use tsubame_storage::oplog::OutOfRange;
+use tsubame_storage::rdb::{Encoder, Format};
+use tsubame_types::Limits;
 
 use super::commands::{ConvertError, rdb_to_commands};
 use super::files::{AofLocation, open_locked};
@@ -21,18 +27,13 @@ use super::manifest::{Manifest, ManifestError};
 use super::syncer::{AofSyncer, NewBase, SyncState, SyncerRequest};
 use super::writer::AofWriter;
 use super::{Aof, Waker};
-use crate::config::{AppendFsync, Config};
 use crate::dispatch::Executor;
-use crate::oplog::OutOfRange;
 use crate::persistence::load::run_exclusive;
 use crate::persistence::save::IncrementalFsyncFile;
 use crate::persistence::snapshot::{
     self, SnapshotError, SnapshotHandle, SnapshotPermit, SnapshotPointHook,
 };
-use crate::rdb::{Encoder, Format};
 use crate::server::Server;
-use crate::sys::{create_temp_file, error_text, unix_ms};
-use crate::types::Limits;
 
 const BUFFER_BYTES: usize = 256 * 1024;
 

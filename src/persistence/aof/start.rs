@@ -6,6 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
+use tsubame_base::shard::WakeSet;
+
 use super::files::{AofLocation, open_locked};
 use super::load::{AofError, AofFiles, find};
 use super::manifest::{Manifest, ManifestEntry};
@@ -14,7 +16,6 @@ use crate::persistence::load::{
     LoadMode, LoadOptions, LogPosition, load_without_status, run_exclusive,
 };
 use crate::server::{PauseKind, PausePurpose, Server};
-use crate::shard::WakeSet;
 
 /// The AOF that was found at startup, if any.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 //! and its files while the AOF is on.
 //!
 //! With `appendfsync always` it also writes the log, as one group commit for all waiting clients.
-//! Their replies are released when the durable offset advances ([`crate::oplog::DurableOffset`]).
+//! Their replies are released when the durable offset advances ([`tsubame_storage::oplog::DurableOffset`]).
 //! With other policies the workers write the log ([`super::writer`]), and this thread writes only
 //! what they could not.
 
@@ -15,14 +15,15 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::{Duration, Instant};
 
+use tsubame_base::sys::{error_text, unix_ms};
+use tsubame_config::AppendFsync;
+
 use super::Waker;
 use super::files::{AofLocation, open_locked};
 use super::manifest::Manifest;
 use super::writer::AofWriter;
-use crate::config::AppendFsync;
 use crate::server::Server;
 use crate::session::Message;
-use crate::sys::{error_text, unix_ms};
 
 /// The delay before a failed write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -13,13 +13,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::{error_text, unix_ms};
+use tsubame_config::AppendFsync;
+use tsubame_storage::oplog::{Reader, write_command};
+
 use super::append::{Appender, WriteFailure};
-use crate::config::AppendFsync;
-use crate::oplog::{Reader, write_command};
 use crate::replication::ReplId;
 use crate::server::Server;
-use crate::sys::{error_text, unix_ms};
-use crate::types::SharedBytes;
 
 /// The minimum interval between log messages about write errors.
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(30);

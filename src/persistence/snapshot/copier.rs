@@ -5,14 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 
+use tsubame_base::sys::TemporaryMemory;
+use tsubame_base::sys::allocator::thread_balance;
+use tsubame_config::Config;
+use tsubame_storage::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef};
+use tsubame_storage::rdb::{Encoder, Unsupported};
+use tsubame_types::snapshot::IncrementalSnapshot;
+
 use super::SnapshotHandle;
 use super::large::{LargeValue, LargeValueQueue};
-use crate::config::Config;
-use crate::keyspace::{Block, Entry, EntrySink, Obj, Usage, ValueRef};
-use crate::rdb::{Encoder, Unsupported};
-use crate::sys::TemporaryMemory;
-use crate::sys::allocator::thread_balance;
-use crate::types::snapshot::IncrementalSnapshot;
 
 /// Walkers pause while more than this many bytes are queued.
 const QUEUED_BYTES_MAX: usize = 16 << 20;

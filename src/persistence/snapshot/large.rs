@@ -1,4 +1,4 @@
-//! Copies large values incrementally ([`crate::types::snapshot`]), one at a time.
+//! Copies large values incrementally ([`tsubame_types::snapshot`]), one at a time.
 //!
 //! A value is looked up by its current key, which follows renames. If the key is deleted or
 //! overwritten, the snapshot takes ownership of the value and the sequencer thread finishes the
@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::Sender;
 
 use parking_lot::{Mutex, MutexGuard};
+use tsubame_storage::keyspace::{Entry, Usage};
+use tsubame_storage::rdb::{PartEncoder, Unsupported};
+use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::copier::{Copier, Fragment, SharedState};
-use crate::keyspace::{Entry, Usage};
-use crate::rdb::{PartEncoder, Unsupported};
-use crate::types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 /// Encoded output is sent to the sequencer thread when it reaches this size.
 const PART_BYTES: usize = 32 * 1024;

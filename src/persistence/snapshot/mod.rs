@@ -2,7 +2,7 @@
 //!
 //! [`take`] blocks, so it runs on a service thread. A worker creates the *snapshot point* under the
 //! global barrier. Each worker then iterates over its share of the shards in time slices
-//! ([`walker`]), and writers copy an entry before they change it (see [`crate::keyspace`]). Entries
+//! ([`walker`]), and writers copy an entry before they change it (see [`tsubame_storage::keyspace`]). Entries
 //! are encoded into blocks of a few kilobytes ([`copier`]), and large values are copied
 //! incrementally ([`large`]). The *sequencer* thread orders the blocks and computes the checksum
 //! ([`stream`]). The calling thread writes the result to its destination.
@@ -24,20 +24,20 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
+use tsubame_base::sys::unix_ms;
+use tsubame_scripting::functions::Registry;
+use tsubame_storage::keyspace::{Block, EntrySink};
+use tsubame_storage::rdb::{Checksum, Encoder, Unsupported};
+use tsubame_storage::stats::ScratchThread;
 
 use self::copier::{Copier, Fragment, SharedState};
 use self::spool::Spool;
 use self::stream::{Sequencer, SnapshotWriter};
 use self::walker::Walker;
 use crate::dispatch::{Executor, Task};
-use crate::keyspace::{Block, EntrySink};
 use crate::migration::slots::SlotMigration;
-use crate::rdb::{Checksum, Encoder, Unsupported};
-use crate::scripting::functions::Registry;
 use crate::server::Server;
 use crate::session::Message;
-use crate::stats::ScratchThread;
-use crate::sys::unix_ms;
 
 /// Queued output beyond this size is spilled to disk. Only entries copied by writers can reach the
 /// limit, because walkers pause earlier.

@@ -11,17 +11,17 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::TemporaryMemory;
+use tsubame_cluster::SLOTS;
+use tsubame_storage::keyspace::{Block, Entry, EntrySink, Key, Obj};
+use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 use super::{POLL_INTERVAL, acquire_permit};
-use crate::cluster::SLOTS;
 use crate::dispatch::{Busy, Executor, TASK_SLICE_US, Task, TaskProgress};
-use crate::keyspace::{Block, Entry, EntrySink, Key, Obj};
 use crate::persistence::aof::commands::{PartWriter, frame_string, write_entry};
 use crate::server::Server;
 use crate::session::Message;
-use crate::sys::TemporaryMemory;
-use crate::types::SharedBytes;
-use crate::types::snapshot::{IncrementalSnapshot, SnapshotPart, SnapshotSink};
 
 /// The walker stops while this many bytes are queued.
 pub const QUEUE_BYTES: u64 = 1 << 20;

@@ -10,9 +10,9 @@ use std::mem;
 use std::sync::atomic::Ordering;
 
 use parking_lot::{Condvar, Mutex};
+use tsubame_base::sys::{Extent, SpillArea, SpillWriter};
 
 use super::copier::SharedState;
-use crate::sys::{Extent, SpillArea, SpillWriter};
 
 /// The size of a queued chunk.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -8,13 +8,14 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use tsubame_base::sys::unix_ms;
+use tsubame_config::{Config, VALKEY_VERSION};
+use tsubame_storage::keyspace::Block;
+use tsubame_storage::rdb::{Checksum, Encoder, Format};
+
 use super::copier::{Fragment, SharedState};
 use super::{POLL_INTERVAL, SnapshotError, SnapshotHandle, SnapshotPoint};
-use crate::config::{Config, VALKEY_VERSION};
-use crate::keyspace::Block;
-use crate::rdb::{Checksum, Encoder, Format};
 use crate::server::Server;
-use crate::sys::unix_ms;
 
 /// The number of elements of an owned value that are copied between polls of the channel.
 const STEP_ELEMENTS: usize = 1024;

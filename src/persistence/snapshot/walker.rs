@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use tsubame_storage::keyspace::{Block, Key};
+use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
+
 use super::copier::Copier;
 use crate::dispatch::{Executor, TASK_SLICE_US, TaskProgress};
-use crate::keyspace::{Block, Key};
-use crate::types::snapshot::{IncrementalSnapshot, SnapshotSink};
 
 /// The number of buckets, or of elements of a large value, that are copied between clock checks.
 const STEP_BUCKETS: usize = 4;

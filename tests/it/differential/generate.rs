@@ -4,8 +4,7 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-
-use tsubame::rdb::Checksum;
+use tsubame_storage::rdb::Checksum;
 
 use super::templates::{self, Rule, Template};
 

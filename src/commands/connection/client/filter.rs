@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use tsubame_base::protocol::{Args, escape_arg, parse_i64};
+
 use super::describe::{FLAG_LETTERS, capabilities, flag_letters};
 use crate::commands::CommandError;
-use crate::protocol::{Args, escape_arg, parse_i64};
 use crate::session::{ClientFlags, ClientInfo};
 
 /// The client types of the TYPE filter.
@@ -248,8 +249,9 @@ impl Condition {
 
 #[cfg(test)]
 mod tests {
+    use tsubame_base::protocol::OwnedArgs;
+
     use super::*;
-    use crate::protocol::OwnedArgs;
     use crate::session::ConnId;
 
     fn parse(args: &[&str]) -> Result<Filter, String> {

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tsubame_base::protocol::Args;
+
 use super::describe;
 use super::filter::Filter;
 use crate::commands::{CommandError, CommandResult, Cx};
-use crate::protocol::Args;
 use crate::session::{ClientFlags, ClientInfo, Message};
 
 fn parse_filter(cx: &Cx<'_>, args: &Args<'_>) -> Result<Filter, CommandError> {

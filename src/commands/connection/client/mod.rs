@@ -16,10 +16,10 @@ use super::hello::is_valid_client_name;
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, PendingReply, Run,
 };
-use crate::protocol::{Args, escape_arg, parse_i64};
 use crate::server::PauseKind;
 use crate::session::{ClientFlags, Message, ReplyMode};
-use crate::shard::WakeSet;
+use tsubame_base::protocol::{Args, escape_arg, parse_i64};
+use tsubame_base::shard::WakeSet;
 
 static CLIENT: CommandSpec = CommandSpec {
     name: "client",

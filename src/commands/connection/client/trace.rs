@@ -3,10 +3,11 @@
 //! This command is a Tsubame extension. `tsubame-client` sends it immediately before traced
 //! requests, and only to servers that identify themselves as Tsubame in their reply to HELLO.
 
+use tsubame_base::protocol::{Args, parse_i64};
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run,
 };
-use crate::protocol::{Args, parse_i64};
 
 pub(super) static CLIENT_TRACE: CommandSpec = CommandSpec {
     name: "trace",

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tsubame_base::protocol::{Args, escape_arg};
+
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Cx, Flags, Group, Run, int_arg,
 };
-use crate::protocol::{Args, escape_arg};
 use crate::pubsub::{Tracker, TrackingMode};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, Prefixes};

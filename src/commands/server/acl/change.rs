@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::acl::{ChannelRevocation, DEFAULT_USER, User, read_file, write_file};
+use tsubame_acl::{ChannelRevocation, DEFAULT_USER, User, read_file, write_file};
+use tsubame_base::protocol::Args;
+
 use crate::commands::{CommandError, CommandResult, Cx};
-use crate::protocol::Args;
 use crate::session::{ClientFlags, ClientInfo};
 
 const NO_ACL_FILE: CommandError = CommandError::err(

@@ -1,8 +1,9 @@
 //! ACL GETUSER, LIST and USERS.
 
-use crate::acl::Permissions;
+use tsubame_acl::Permissions;
+use tsubame_base::protocol::{Args, Reply};
+
 use crate::commands::{CommandResult, Cx};
-use crate::protocol::{Args, Reply};
 
 pub(super) fn getuser(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let reply = &mut cx.reply;

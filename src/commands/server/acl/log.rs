@@ -1,9 +1,10 @@
 //! ACL LOG.
 
+use tsubame_acl::AclLogEntry;
+use tsubame_base::protocol::{Args, Reply};
+
 use super::check_max_args;
-use crate::acl::AclLogEntry;
 use crate::commands::{CommandResult, Cx, int_arg};
-use crate::protocol::{Args, Reply};
 
 /// The number of entries returned if no count is given.
 const DEFAULT_COUNT: usize = 10;

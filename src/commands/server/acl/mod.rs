@@ -5,12 +5,12 @@ mod describe;
 mod log;
 
 use rand::RngCore;
+use tsubame_base::protocol::{Args, escape_arg};
 
 use crate::commands::{
     Arg, Arity, CommandError, CommandResult, CommandSpec, CommandTable, Cx, Flags, Group, Run,
     int_arg,
 };
-use crate::protocol::{Args, escape_arg};
 
 const GENPASS_BITS_MAX: i64 = 4096;
 

@@ -1,8 +1,9 @@
 //! COMMAND DOCS.
 
+use tsubame_base::protocol::{Args, Reply};
+
 use super::super::reply::{find_command, write_flag_set};
 use crate::commands::{Arg, ArgKind, Command, CommandResult, CommandTable, Cx};
-use crate::protocol::{Args, Reply};
 
 /// Replies with the documentation of the named commands, or of all if none is named. Unknown names
 /// are skipped.

@@ -3,9 +3,10 @@
 
 use std::sync::OnceLock;
 
+use tsubame_base::protocol::{Args, Reply, RespVersion};
+
 use super::super::reply::{find_command, write_flag_set};
 use crate::commands::{BeginSearch, Command, CommandResult, CommandTable, Cx, FindKeys, KeySpec};
-use crate::protocol::{Args, Reply, RespVersion};
 
 /// Handles COMMAND without a subcommand, which describes every command.
 pub(super) fn all(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {

@@ -1,10 +1,11 @@
 //! COMMAND GETKEYS and GETKEYSANDFLAGS.
 
+use tsubame_base::protocol::Args;
+
 use super::super::reply::write_flag_set;
 use crate::commands::{
     CommandError, CommandResult, CommandTable, Cx, Flags, KeyFlags, KeyPositions,
 };
-use crate::protocol::Args;
 
 pub(super) fn get_keys(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let call = args.from(2);

@@ -1,8 +1,9 @@
 //! COMMAND COUNT and COMMAND LIST.
 
+use tsubame_base::glob;
+use tsubame_base::protocol::Args;
+
 use crate::commands::{Acl, Command, CommandError, CommandResult, CommandTable, Cx};
-use crate::glob;
-use crate::protocol::Args;
 
 pub(super) fn count(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     cx.reply.len_int(CommandTable::get().top_level().count());

@@ -5,8 +5,9 @@ mod entry;
 mod keys;
 mod list;
 
+use tsubame_base::protocol::Args;
+
 use crate::commands::{Acl, Arg, Arity, CommandResult, CommandSpec, Cx, Flags, Group, Run};
-use crate::protocol::Args;
 
 static COMMAND: CommandSpec = CommandSpec {
     name: "command",

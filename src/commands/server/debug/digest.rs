@@ -4,12 +4,12 @@
 //! of Valkey and Redis, so a dataset can be compared with the server that it was copied from.
 
 use sha1::{Digest as _, Sha1};
+use tsubame_base::protocol::Args;
+use tsubame_storage::keyspace::{Key, KeyRef, Obj, ObjType, ValueRef};
+use tsubame_types::double::format_grisu;
+use tsubame_types::listpack::Value;
 
 use crate::commands::{CommandResult, ManualCx};
-use crate::keyspace::{Key, KeyRef, Obj, ObjType, ValueRef};
-use crate::protocol::Args;
-use crate::types::double::format_grisu;
-use crate::types::listpack::Value;
 
 pub(super) fn digest_dataset(cx: &mut ManualCx<'_>) -> CommandResult {
     let digest = cx.with_barrier(|ks| {

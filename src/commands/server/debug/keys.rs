@@ -1,9 +1,10 @@
 //! DEBUG subcommands that inspect or generate keys.
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_storage::keyspace::{Key, KeyRef, Keyspace, Obj, ValueRef};
+
 use crate::commands::generic::encoding_of;
 use crate::commands::{CommandError, CommandResult, ManualCx};
-use crate::keyspace::{Key, KeyRef, Keyspace, Obj, ValueRef};
-use crate::protocol::{Args, parse_i64};
 
 /// Runs `f` under the global barrier, which waits for offloaded commands that may own the value.
 fn with_keyspace<R>(
@@ -109,7 +110,8 @@ pub(super) fn listpack(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
 
 pub(super) fn sdslen(cx: &mut ManualCx<'_>, name: &[u8]) -> CommandResult {
     describe_key(cx, name, |found| {
-        if found.kind() != crate::keyspace::ObjType::String || encoding_of(found) == "int" {
+        if found.kind() != tsubame_storage::keyspace::ObjType::String || encoding_of(found) == "int"
+        {
             return Err(CommandError::err("Not an sds encoded string."));
         }
         let key = found.key_bytes().len();

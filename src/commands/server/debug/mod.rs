@@ -9,12 +9,13 @@ mod switches;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tsubame_base::glob;
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_types::list::set_packed_threshold;
+
 use crate::commands::{
     Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
 };
-use crate::glob;
-use crate::protocol::{Args, parse_i64};
-use crate::types::list::set_packed_threshold;
 
 static DEBUG: CommandSpec = CommandSpec {
     name: "debug",
@@ -177,7 +178,7 @@ fn sleep(cx: &mut ManualCx<'_>, seconds: &[u8]) -> CommandResult {
 /// Sets the size from which a list element is stored in its own node. 0 restores the default, which
 /// follows the node size limit.
 fn packed_threshold(cx: &mut ManualCx<'_>, size: &[u8]) -> CommandResult {
-    match crate::config::parse_memory(size) {
+    match tsubame_config::parse_memory(size) {
         Some(size) if size < 1 << 32 => {
             set_packed_threshold(size as usize);
             cx.reply.ok();

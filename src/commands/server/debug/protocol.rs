@@ -1,7 +1,8 @@
 //! DEBUG PROTOCOL: sample replies of every RESP type, for testing clients.
 
+use tsubame_base::protocol::Reply;
+
 use crate::commands::{CommandError, CommandResult};
-use crate::protocol::Reply;
 
 pub(super) fn reply(reply: &mut Reply<'_>, kind: &[u8]) -> CommandResult {
     match kind.to_ascii_lowercase().as_slice() {

@@ -1,9 +1,11 @@
 //! DEBUG RELOAD and DEBUG LOADAOF: reload the dataset from disk.
 
+use tsubame_base::protocol::Args;
+
 use crate::commands::{CommandError, CommandResult, ManualCx, PendingReply};
+use crate::persistence::ReloadError;
 use crate::persistence::aof::ReloadAofError;
-use crate::persistence::{ReloadError, load::LoadMode};
-use crate::protocol::Args;
+use crate::persistence::load::LoadMode;
 
 /// Handles `DEBUG RELOAD [MERGE] [NOFLUSH] [NOSAVE]`.
 pub(super) fn reload(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {

@@ -2,11 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_base::sys::{allocator, fault_injection};
+use tsubame_config::ShutdownFlags;
+
 use crate::commands::{CommandError, CommandResult, ManualCx, PendingReply};
-use crate::config::ShutdownFlags;
-use crate::protocol::{Args, parse_i64};
 use crate::server::{REPLY_PEAK_RESET_MS, Server, ShutdownStatus};
-use crate::sys::{allocator, fault_injection};
 
 pub(super) fn pause_cron(cx: &mut ManualCx<'_>, paused: &[u8]) {
     cx.server.debug.cron_paused.store(is_on(paused), Relaxed);

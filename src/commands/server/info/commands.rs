@@ -1,9 +1,10 @@
 //! The commandstats, errorstats and latencystats sections of INFO.
 
+use tsubame_config::Percentiles;
+use tsubame_storage::stats::Distribution;
+
 use super::InfoWriter;
-use crate::config::Percentiles;
 use crate::server::CommandTotals;
-use crate::stats::Distribution;
 
 pub(super) fn commandstats(out: &mut InfoWriter<'_>) {
     out.section("Commandstats");

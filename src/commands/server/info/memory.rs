@@ -1,8 +1,9 @@
 //! The memory section of INFO.
 
+use tsubame_storage::stats::human_bytes;
+
 use super::{InfoWriter, sections};
 use crate::server::{LogMemory, Server};
-use crate::stats::human_bytes;
 
 pub(super) fn memory(out: &mut InfoWriter<'_>) {
     let server = out.server;
@@ -63,7 +64,7 @@ pub(super) fn memory(out: &mut InfoWriter<'_>) {
     out.field("mem_cluster_links", links);
     write_zeros(out, &["mem_cluster_slot_import", "mem_cluster_slot_export"]);
     out.field("mem_aof_buffer", log.aof);
-    out.field("mem_allocator", crate::sys::allocator::NAME);
+    out.field("mem_allocator", tsubame_base::sys::allocator::NAME);
     write_zeros(out, &["mem_overhead_db_hashtable_rehashing", "active_defrag_running"]);
     out.field("lazyfree_pending_objects", server.lazy_free.pending());
     out.field("lazyfreed_objects", server.lazy_free.freed());

@@ -13,11 +13,11 @@ use super::{BlockingKeys, KeyCount};
 use crate::commands::{
     Acl, Arg, Arity, CommandError, CommandResult, CommandSpec, Flags, Group, ManualCx, Run,
 };
-use crate::keyspace::Keyspace;
-use crate::protocol::Args;
 use crate::server::Server;
 use crate::session::ClientFlags;
-use crate::sys::unix_ms;
+use tsubame_base::protocol::Args;
+use tsubame_base::sys::unix_ms;
+use tsubame_storage::keyspace::Keyspace;
 
 static INFO: CommandSpec = CommandSpec {
     name: "info",

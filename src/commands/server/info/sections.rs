@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
+use tsubame_base::sys::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_us};
+use tsubame_config::{Choice, MaxmemoryPolicy, Supervised, TSUBAME_VERSION, VALKEY_VERSION};
+
 use super::InfoWriter;
-use crate::config::{Choice, MaxmemoryPolicy, Supervised, TSUBAME_VERSION, VALKEY_VERSION};
 use crate::persistence::RejectReason;
 use crate::replication::{LinkState, Primary, ReplId};
 use crate::server::PauseKind;
 use crate::session::ClientFlags;
-use crate::sys::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_us};
 
 static OS: LazyLock<String> = LazyLock::new(|| {
     let uname = rustix::system::uname();
@@ -361,7 +362,7 @@ pub(super) fn hot_keys(out: &mut InfoWriter<'_>) {
 pub(super) fn scripting_engines(out: &mut InfoWriter<'_>) {
     let scripting = &out.server.scripting;
     let bytes = scripting.vm_bytes() + scripting.function_vm_bytes();
-    let overhead = size_of::<crate::scripting::Scripting>();
+    let overhead = size_of::<tsubame_scripting::Scripting>();
     out.section("Scripting Engines");
     out.field("engines_count", 1);
     out.field("engines_total_used_memory", bytes);

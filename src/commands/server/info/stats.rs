@@ -2,10 +2,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tsubame_acl::DenialKind;
+use tsubame_storage::stats::{Counter, RateMetric, WorkerStats};
+
 use super::InfoWriter;
-use crate::acl::DenialKind;
 use crate::pubsub::ChannelKind;
-use crate::stats::{Counter, RateMetric, WorkerStats};
 
 pub(super) fn stats(out: &mut InfoWriter<'_>) {
     let server = out.server;

@@ -1,0 +1,9 @@
+//! Operating system interfaces, latches, mailboxes and the RESP protocol.
+//!
+//! This crate does not know about commands or client sessions. `ARCHITECTURE.md` describes the layers.
+
+pub mod glob;
+pub mod protocol;
+pub mod shard;
+pub mod shared_bytes;
+pub mod sys;

@@ -1,0 +1,181 @@
+//! Reference-counted buffers that avoid copying long strings.
+//!
+//! The request, the stored value and the replies all share one buffer. The lazy-free thread frees
+//! it, because releasing hundreds of megabytes takes milliseconds.
+
+use std::fmt;
+use std::ops::{Deref, Range};
+use std::sync::Arc;
+
+use crate::sys::size_class;
+use crate::sys::{TemporaryMemory, lazy_free};
+
+/// Minimum length in bytes from which a string is shared instead of copied.
+pub const LONG_BYTES: usize = 256 * 1024;
+
+/// A slice of a reference-counted, copy-on-write buffer.
+#[derive(Clone)]
+pub struct SharedBytes {
+    buffer: Arc<Buffer>,
+    start: usize,
+    end: usize,
+}
+
+struct Buffer(Vec<u8>, TemporaryMemory);
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        lazy_free::free_buffer(std::mem::take(&mut self.0));
+    }
+}
+
+impl SharedBytes {
+    /// Creates a buffer that does not count towards `maxmemory`, such as a reply.
+    pub fn temporary(bytes: Vec<u8>) -> Self {
+        let this = Self::from(bytes);
+        this.buffer.1.set(this.heap_bytes());
+        this
+    }
+
+    /// Makes a [temporary](Self::temporary) buffer count towards `maxmemory`.
+    pub fn end_temporary(&self) {
+        self.buffer.1.set(0);
+    }
+
+    /// Returns a subslice that shares the buffer.
+    pub fn slice(&self, range: Range<usize>) -> Self {
+        assert!(range.start <= range.end && range.end <= self.len());
+        let (start, end) = (self.start + range.start, self.start + range.end);
+        Self { buffer: self.buffer.clone(), start, end }
+    }
+
+    /// Returns a shared handle to `bytes` if they lie within this slice and cover more than half of
+    /// the buffer. A smaller slice is not shared, because it would keep the whole buffer alive.
+    pub fn try_share(&self, bytes: &[u8]) -> Option<Self> {
+        let start = bytes.as_ptr().addr().checked_sub(self.as_ptr().addr())?;
+        let is_inside = start + bytes.len() <= self.len();
+        let is_most_of_buffer = bytes.len() > self.buffer.0.capacity() / 2;
+        (is_inside && is_most_of_buffer).then(|| self.slice(start..start + bytes.len()))
+    }
+
+    /// Returns the whole buffer if this is the only handle to it.
+    pub fn into_buffer(self) -> Option<Vec<u8>> {
+        let mut buffer = Arc::into_inner(self.buffer)?;
+        Some(std::mem::take(&mut buffer.0))
+    }
+
+    /// Writes `patch` at offset `at`, growing the slice if necessary. A gap before `at` is filled
+    /// with zeros.
+    pub fn write_at(&mut self, at: usize, patch: &[u8]) {
+        let (bytes, start) = self.make_unique();
+        write_at(bytes, start + at, patch);
+        self.end = bytes.len();
+    }
+
+    /// Returns the bytes for modification. Copies them first if the buffer is shared.
+    pub fn bytes_mut(&mut self) -> &mut [u8] {
+        let (bytes, start) = self.make_unique();
+        &mut bytes[start..]
+    }
+
+    /// Unshares the buffer and truncates it to the end of this slice. Returns the buffer and the
+    /// start offset of the slice.
+    fn make_unique(&mut self) -> (&mut Vec<u8>, usize) {
+        if Arc::get_mut(&mut self.buffer).is_none() {
+            *self = Self::from(self.to_vec());
+        }
+        let buffer = Arc::get_mut(&mut self.buffer).expect("the buffer was just unshared");
+        buffer.0.truncate(self.end);
+        (&mut buffer.0, self.start)
+    }
+
+    /// Returns the allocated size of the buffer in bytes.
+    pub fn heap_bytes(&self) -> usize {
+        size_class(self.buffer.0.capacity())
+    }
+}
+
+/// Writes `patch` at offset `at`, growing `bytes` if necessary. A gap before `at` is filled with
+/// zeros.
+pub fn write_at(bytes: &mut Vec<u8>, at: usize, patch: &[u8]) {
+    let growth = (at + patch.len()).saturating_sub(bytes.len());
+    if bytes.is_empty() {
+        // Do not over-allocate for a new string, which may never grow again.
+        bytes.reserve_exact(growth);
+    } else {
+        bytes.reserve(growth);
+    }
+    bytes.resize(bytes.len().max(at), 0);
+    let (overwritten, appended) = patch.split_at(patch.len().min(bytes.len() - at));
+    bytes[at..at + overwritten.len()].copy_from_slice(overwritten);
+    bytes.extend_from_slice(appended);
+}
+
+impl From<Vec<u8>> for SharedBytes {
+    fn from(bytes: Vec<u8>) -> Self {
+        let end = bytes.len();
+        Self { buffer: Arc::new(Buffer(bytes, TemporaryMemory::default())), start: 0, end }
+    }
+}
+
+impl Deref for SharedBytes {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        &self.buffer.0[self.start..self.end]
+    }
+}
+
+impl fmt::Debug for SharedBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SharedBytes({} bytes)", self.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_write_allocates_the_exact_size() {
+        let mut bytes = Vec::new();
+        write_at(&mut bytes, 100_000, b"x");
+        assert_eq!((bytes.len(), bytes.capacity()), (100_001, 100_001));
+    }
+
+    #[test]
+    fn slice_is_shared_only_if_it_covers_most_of_the_buffer() {
+        let whole = SharedBytes::from(b"SET key value".to_vec());
+        let slice = whole.try_share(&whole[4..]).expect("the slice covers most of the buffer");
+        assert_eq!(&slice[..], b"key value");
+        assert!(
+            whole.try_share(&whole[8..]).is_none(),
+            "a small slice must not keep the buffer alive"
+        );
+        assert!(slice.try_share(&whole[..]).is_none() && slice.try_share(&[0; 9]).is_none());
+        assert!(whole.into_buffer().is_none(), "the slice still shares the buffer");
+        assert_eq!(slice.into_buffer().as_deref(), Some(&b"SET key value"[..]));
+    }
+
+    #[test]
+    fn writes_do_not_affect_other_handles() {
+        let whole = SharedBytes::from(b"SET key value\r\n".to_vec());
+        let mut value = whole.slice(4..13);
+        value.write_at(9, b"!");
+        assert_eq!(&value[..], b"key value!");
+        let sent = value.slice(0..3);
+        value.write_at(12, b"x");
+        assert_eq!((&value[..], &sent[..]), (&b"key value!\0\0x"[..], &b"key"[..]));
+        drop(whole);
+        let mut unshared = SharedBytes::from(b"0123456789".to_vec()).slice(2..8);
+        unshared.write_at(1, b"ab");
+        assert_eq!(&unshared[..], b"2ab567");
+        unshared.write_at(5, b"cd");
+        assert_eq!(&unshared[..], b"2ab56cd");
+        let sent = unshared.clone();
+        unshared.bytes_mut()[0] = b'x';
+        unshared.bytes_mut()[6] = b'y';
+        assert_eq!((&unshared[..], &sent[..]), (&b"xab56cy"[..], &b"2ab56cd"[..]));
+    }
+}

@@ -1,0 +1,42 @@
+//! Operating system and allocator interfaces, and the lazy-free thread.
+
+pub mod affinity;
+#[cfg(feature = "jemalloc")]
+pub mod allocator;
+#[cfg(not(feature = "jemalloc"))]
+#[path = "system_allocator.rs"]
+pub mod allocator;
+mod capacity;
+pub mod fault_injection;
+mod files;
+#[cfg(feature = "jemalloc")]
+mod heap;
+pub mod huge_pages;
+pub mod large_allocs;
+pub mod lazy_free;
+pub mod program_pages;
+mod size_class;
+mod spill;
+pub mod temporary;
+mod time;
+
+#[cfg(not(feature = "jemalloc"))]
+pub use allocator::Allocator;
+pub use capacity::CapacityCheck;
+pub use files::{create_temp_file, replace_file, sync_parent_dir};
+#[cfg(feature = "jemalloc")]
+pub use heap::Allocator;
+pub use lazy_free::LazyFree;
+pub use size_class::size_class;
+pub use spill::{Extent, SpillArea, SpillWriter};
+pub use temporary::TemporaryMemory;
+pub use time::{cpu_seconds, monotonic_ms, thread_cpu_seconds, unix_ms, unix_us};
+
+/// Returns the `strerror` text of an error, without the "(os error N)" suffix.
+pub fn error_text(error: &std::io::Error) -> String {
+    let text = error.to_string();
+    match text.find(" (os error") {
+        Some(end) => text[..end].to_owned(),
+        None => text,
+    }
+}

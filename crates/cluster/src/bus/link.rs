@@ -1,0 +1,234 @@
+//! The task of one bus connection. It reads complete messages and writes queued ones.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::net::TcpSocket;
+use tokio::sync::mpsc::{Sender, UnboundedReceiver};
+use tokio::time::timeout;
+use tsubame_transport::stream::Stream;
+use tsubame_transport::tls::TlsContext;
+
+use super::Event;
+use super::auth::AuthError;
+use super::channel::{Channel, PolicyWatch, Reader, log_failure};
+use crate::handle::ClusterHandle;
+use crate::message::{DecodeError, FrameError, LIGHT_HEADER_LEN, Message, frame_len, peek_type};
+use crate::node::LinkId;
+
+/// Maximum message size on a link that is not yet associated with a node.
+const UNKNOWN_PEER_MESSAGE_MAX: usize = 1 << 20;
+
+/// The reason why a connection was closed.
+#[derive(Debug, thiserror::Error)]
+enum LinkError {
+    #[error("connection closed")]
+    Closed,
+    #[error(transparent)]
+    Channel(#[from] AuthError),
+    #[error("authentication is now required")]
+    Unauthenticated,
+    #[error("Bad message length or signature received on the Cluster bus: {0}")]
+    Frame(#[from] FrameError),
+    #[error("Invalid message received on the Cluster bus: {0}")]
+    Decode(#[from] DecodeError),
+    #[error("Message of {0} bytes from an unknown node on the Cluster bus")]
+    UnknownPeerMessageTooLong(usize),
+}
+
+/// A batch is written once it reaches this size, even if more messages are queued.
+const BATCH_BYTES: usize = 64 << 10;
+
+/// The outgoing messages of a connection. Heartbeats and votes (`urgent`) have priority over
+/// published messages (`bulk`), which may be produced faster than the peer reads them.
+pub(super) struct SendQueue {
+    pub(super) urgent: UnboundedReceiver<Arc<[u8]>>,
+    pub(super) bulk: UnboundedReceiver<Arc<[u8]>>,
+    /// Used to count the published messages that are dropped with the connection.
+    pub(super) handle: Arc<ClusterHandle>,
+}
+
+impl Drop for SendQueue {
+    fn drop(&mut self) {
+        let count = self.bulk.len() as u64;
+        if count > 0 {
+            tracing::warn!(
+                "Dropped {count} published messages because their cluster link was closed"
+            );
+            self.handle.with_deferred_save(|cluster, _| cluster.record_dropped_publishes(count));
+        }
+    }
+}
+
+impl SendQueue {
+    /// Waits for messages and replaces the contents of `batch` with them. Returns `false` if the
+    /// queue is closed.
+    async fn next_batch(&mut self, batch: &mut Vec<u8>) -> bool {
+        batch.clear();
+        let first = tokio::select! {
+            biased;
+            message = self.urgent.recv() => message,
+            message = self.bulk.recv() => message,
+        };
+        let Some(first) = first else { return false };
+        batch.extend_from_slice(&first);
+        while batch.len() < BATCH_BYTES {
+            let next = self.urgent.try_recv().or_else(|_| self.bulk.try_recv());
+            let Ok(message) = next else { break };
+            batch.extend_from_slice(&message);
+        }
+        true
+    }
+}
+
+pub(super) struct Target {
+    pub(super) ip: String,
+    pub(super) port: u16,
+    pub(super) source: Option<IpAddr>,
+    pub(super) timeout: Duration,
+    /// The TLS context, or `None` if the bus does not use TLS.
+    pub(super) tls: io::Result<Option<Arc<TlsContext>>>,
+    pub(super) policy: PolicyWatch,
+}
+
+/// Opens an outbound connection and serves it.
+pub(super) async fn connect(
+    link: LinkId,
+    target: Target,
+    events: Sender<Event>,
+    handle: Arc<ClusterHandle>,
+    send_queue: SendQueue,
+) {
+    let opening = Channel::open(|| open_stream(&target), target.policy.clone());
+    let channel = match timeout(target.timeout, opening).await {
+        Ok(channel) => channel,
+        Err(elapsed) => Err(AuthError::Io(elapsed.into())),
+    };
+    let channel = match channel {
+        Ok(channel) => channel,
+        Err(error) => {
+            let Target { ip, port, .. } = &target;
+            if matches!(error, AuthError::Io(_)) {
+                tracing::debug!("Unable to connect to Cluster Node [{ip}]:{port} -> {error}");
+            } else {
+                log_failure(Some(format!("{ip}:{port}")), &error);
+            }
+            // Sending fails only after the bus loop has ended.
+            let _ = events.send(Event::Closed(link)).await;
+            return;
+        }
+    };
+    if events.send(Event::Connected(link)).await.is_ok() {
+        serve(link, channel, events, handle, send_queue).await;
+    }
+}
+
+async fn open_stream(target: &Target) -> io::Result<Stream> {
+    let tls = target.tls.as_ref().map_err(|error| io::Error::other(error.to_string()))?.clone();
+    let name = (target.ip.as_str(), target.port);
+    let address = match target.ip.parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, target.port),
+        // An announced hostname. It is resolved on another thread.
+        Err(_) => tokio::net::lookup_host(name)
+            .await?
+            .next()
+            .ok_or_else(|| io::Error::from(io::ErrorKind::AddrNotAvailable))?,
+    };
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if let Some(source) = target.source.filter(|source| source.is_ipv4() == address.is_ipv4()) {
+        socket.bind(SocketAddr::new(source, 0))?;
+    }
+    let socket = socket.connect(address).await?;
+    // Bus messages are small and latency-sensitive. A failure here is harmless.
+    let _ = socket.set_nodelay(true);
+    Stream::connect(socket, &target.ip, tls).await
+}
+
+/// Reads and writes until the connection ends or the task is aborted.
+pub(super) async fn serve(
+    link: LinkId,
+    channel: Channel,
+    events: Sender<Event>,
+    handle: Arc<ClusterHandle>,
+    mut send_queue: SendQueue,
+) {
+    let (peer, forbidden) = (channel.peer(), channel.wait_until_forbidden());
+    let queued = handle.with(|cluster, _| cluster.queued_bytes(link)).unwrap_or_default();
+    let (mut reader, mut writer) = channel.split();
+    let write = async {
+        let mut batch = Vec::new();
+        while send_queue.next_batch(&mut batch).await {
+            let written = writer.write_all(&batch).await;
+            handle.record_drained(queued.fetch_sub(batch.len(), Ordering::Relaxed) - batch.len());
+            written.map_err(AuthError::Io)?;
+        }
+        Err::<(), LinkError>(LinkError::Closed)
+    };
+    let read = async {
+        loop {
+            let (len, message) = read_message(link, &mut reader, &handle).await?;
+            let Some(message) = message else { continue };
+            if events.send(Event::Message { link, len, message }).await.is_err() {
+                return Err::<(), LinkError>(LinkError::Closed);
+            }
+        }
+    };
+    let transfer = async {
+        tokio::select! {
+            result = read => result,
+            result = write => result,
+        }
+    };
+    let result = tokio::select! {
+        biased;
+        () = forbidden => Err(LinkError::Unauthenticated),
+        result = transfer => result,
+    };
+    if let Err(error) = result {
+        match (&error, peer) {
+            (LinkError::Channel(error), _) => log_failure(peer, error),
+            (LinkError::Closed | LinkError::Unauthenticated, _) => {
+                tracing::debug!(?link, "Cluster link closed: {error}");
+            }
+            (_, Some(peer)) => tracing::warn!("{error} (from {peer}); closing the link"),
+            (_, None) => tracing::warn!("{error}; closing the link"),
+        }
+    }
+    // Sending fails only after the bus loop has ended.
+    let _ = events.send(Event::Closed(link)).await;
+}
+
+/// Reads the next message and returns it with its length. The message is `None` if it could not be
+/// decoded and should be skipped.
+async fn read_message(
+    link: LinkId,
+    reader: &mut Reader,
+    handle: &ClusterHandle,
+) -> Result<(usize, Option<Message>), LinkError> {
+    let mut bytes = Vec::new();
+    reader.fill(&mut bytes, LIGHT_HEADER_LEN).await?;
+    let start = *bytes.first_chunk().expect("the header was read");
+    let len = frame_len(&start)?;
+    let is_unknown_peer =
+        || handle.with(|cluster, _| cluster.link(link).is_none_or(|link| link.node.is_none()));
+    if len > UNKNOWN_PEER_MESSAGE_MAX && is_unknown_peer() {
+        return Err(LinkError::UnknownPeerMessageTooLong(len));
+    }
+    reader.fill(&mut bytes, len).await?;
+    match Message::decode(&bytes) {
+        Ok(message) => Ok((len, Some(message))),
+        Err(error) => {
+            let kind = peek_type(&start);
+            handle.with(|cluster, _| cluster.on_invalid_message(kind, len));
+            if is_unknown_peer() {
+                return Err(error.into());
+            }
+            // A known node may run a newer version with messages that this one cannot decode.
+            tracing::warn!(?link, "Invalid message received on the Cluster bus: {error}");
+            Ok((len, None))
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Configuration: every directive of Valkey 9.1, declared once.
+//!
+//! Each directive is one entry in [`table`]. The entry generates a field of [`Config`], which the
+//! server reads without locking or parsing (a relaxed atomic or a swapped pointer). It also drives
+//! the configuration file and command-line parsers, `CONFIG GET`, `CONFIG SET` with its validation,
+//! `CONFIG REWRITE` and the man page.
+//!
+//! This module does not know about clients, keys or event loops. Code that must react to a change
+//! registers a hook with [`Config::on_change`].
+
+mod args;
+mod cell;
+mod check;
+mod directive;
+mod enums;
+mod load;
+mod manual;
+mod memory;
+mod rewrite;
+mod set;
+mod special;
+mod table;
+mod words;
+
+pub use args::{ConfigSource, Invocation};
+pub use cell::{Bool, Enum, Flags, Int, Size, Text};
+pub use enums::*;
+pub use load::{Declarations, LoadError};
+pub use manual::{Description, Syntax, describe};
+pub use memory::parse_memory;
+pub use rewrite::RewriteError;
+pub use set::{SetContext, SetError};
+pub use special::{
+    Bind, BufferLimit, ClientClass, Dir, KeyspaceEventClasses, OomScoreAdjValues,
+    OutputBufferLimits, Percentiles, RdmaBind, ReplicaOf, SavePoint, SavePoints, SlotStatsEnabled,
+};
+pub use table::Config;
+pub use words::{quote, split_args};
+
+/// The Valkey version that the server is compatible with, used in `valkey_version` and error
+/// messages.
+pub const VALKEY_VERSION: &str = "9.1.2";
+/// The version of Tsubame.
+pub const TSUBAME_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,0 +1,430 @@
+//! Loads configuration files, including `include` directives, and reports fatal errors.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tsubame_acl::UserDeclaration;
+use tsubame_base::glob;
+use tsubame_base::sys::error_text;
+
+use super::directive::{Source, lookup};
+use super::enums::AclPubsubDefault;
+use super::table::{Config, DIRECTIVES};
+use super::words::split_args;
+use super::{ConfigSource, VALKEY_VERSION};
+
+/// Obsolete directives. They are accepted with one argument and ignored.
+const DEPRECATED: [&str; 5] = [
+    "list-max-ziplist-entries",
+    "list-max-ziplist-value",
+    "lua-replicate-commands",
+    "io-threads-do-reads",
+    "events-per-io-thread",
+];
+
+/// Limits the nesting of `include`, so that a cycle does not overflow the stack.
+const INCLUDE_DEPTH_MAX: usize = 64;
+
+/// A configuration error that prevents startup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LoadError {
+    /// An invalid line or combination of settings. [`std::fmt::Display`] formats the report for
+    /// standard error.
+    Fatal {
+        /// The 1-based number and the text of the line, or `None` if the error concerns the whole
+        /// configuration.
+        line: Option<(usize, String)>,
+        /// The error message.
+        reason: String,
+    },
+    /// An error that is written to the log instead of standard error.
+    Logged(String),
+}
+
+impl std::fmt::Display for LoadError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Logged(text) => f.write_str(text),
+            Self::Fatal { line, reason } => {
+                writeln!(f, "\n*** FATAL CONFIG FILE ERROR (Version {VALKEY_VERSION}) ***")?;
+                if let Some((number, text)) = line {
+                    writeln!(f, "Reading the configuration file, at line {number}")?;
+                    writeln!(f, ">>> '{text}'")?;
+                }
+                f.write_str(reason)
+            }
+        }
+    }
+}
+
+impl std::error::Error for LoadError {}
+
+/// The parts of a configuration that are not directive values.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Declarations {
+    /// `rename-command OLD NEW`, in order; an empty NEW removes the command.
+    pub renames: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The `user` lines.
+    pub users: Vec<UserDeclaration>,
+}
+
+/// Applies configuration text to a [`Config`].
+pub(super) struct Loader<'a> {
+    pub(super) config: &'a Config,
+    pub(super) declarations: Declarations,
+    /// Returns `true` if a command with this name exists, for `rename-command`.
+    pub(super) is_command: &'a dyn Fn(&[u8]) -> bool,
+}
+
+impl Loader<'_> {
+    /// Reads a file, or the concatenation of all files that match a glob pattern.
+    pub(super) fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
+        use std::os::unix::ffi::OsStrExt;
+        let cannot_open = |path: &Path, error: &io::Error| {
+            let text = error_text(error);
+            LoadError::Logged(format!(
+                "Fatal error, can't open config file '{}': {text}",
+                path.display()
+            ))
+        };
+        if !glob::is_pattern(path.as_os_str().as_bytes()) {
+            return match std::fs::read(path) {
+                Ok(content) => Ok(content),
+                // With `fopen` and `fgets`, a directory reads as an empty file.
+                Err(error) if error.kind() == io::ErrorKind::IsADirectory => Ok(Vec::new()),
+                Err(error) => Err(cannot_open(path, &error)),
+            };
+        }
+        let mut content = Vec::new();
+        for file in expand_glob(path) {
+            content.extend(std::fs::read(&file).map_err(|error| cannot_open(&file, &error))?);
+        }
+        Ok(content)
+    }
+
+    /// Applies every line of `content`, then validates the resulting configuration.
+    pub(super) fn load(&mut self, content: &[u8], depth: usize) -> Result<(), LoadError> {
+        for (index, line) in content.split(|b| *b == b'\n').enumerate() {
+            let line = trim(line);
+            if matches!(line, [] | [b'#', ..]) {
+                continue;
+            }
+            self.load_line(line, depth).map_err(|error| match error {
+                LineError::Reason(reason) => {
+                    LoadError::Fatal { line: Some((index + 1, redacted_line(line))), reason }
+                }
+                LineError::Included(error) => error,
+            })?;
+        }
+        self.validate()
+    }
+
+    fn load_line(&mut self, line: &[u8], depth: usize) -> Result<(), LineError> {
+        let words = split_args(line).ok_or("Unbalanced quotes in configuration line")?;
+        let Some((name, values)) = words.split_first() else { return Ok(()) };
+        let name = name.to_ascii_lowercase();
+        let values: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
+        match lookup(&name) {
+            Some(index) => Ok(self.set_directive(index, &values)?),
+            None => self.load_declaration(&name, &values, depth),
+        }
+    }
+
+    fn set_directive(&self, index: usize, values: &[&[u8]]) -> Result<(), String> {
+        let directive = DIRECTIVES[index];
+        match (directive.properties().multi, values) {
+            (false, [_]) => {}
+            (false, _) => return Err("wrong number of arguments".to_owned()),
+            // One quoted argument may hold all values, as in `--save "900 1"`.
+            (true, [words]) if !words.is_empty() => {
+                let words = split_args(words).unwrap_or_default();
+                let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+                return directive.set(self.config, &words, Source::File).map(drop);
+            }
+            (true, _) => {}
+        }
+        directive.set(self.config, values, Source::File).map(drop)
+    }
+
+    fn load_declaration(
+        &mut self,
+        name: &[u8],
+        values: &[&[u8]],
+        depth: usize,
+    ) -> Result<(), LineError> {
+        match (name, values) {
+            (b"include", [path]) => {
+                use std::os::unix::ffi::OsStrExt;
+                if depth == INCLUDE_DEPTH_MAX {
+                    return Err(LineError::from("Too many levels of include"));
+                }
+                let path = Path::new(std::ffi::OsStr::from_bytes(path));
+                let content = Self::read(path).map_err(LineError::Included)?;
+                self.load(&content, depth + 1).map_err(LineError::Included)
+            }
+            (b"rename-command", [from, to]) => Ok(self.load_rename(from, to)?),
+            (b"user", [name, rules @ ..]) => Ok(self.load_user(name, rules)?),
+            (b"loadmodule", [path, ..]) => {
+                let path = String::from_utf8_lossy(path);
+                let text = format!("Can't load module from {path}: server aborting");
+                Err(LineError::Included(LoadError::Logged(text)))
+            }
+            (b"sentinel", _) => Err("sentinel directive while not in sentinel mode".into()),
+            _ if name.contains(&b'.') => match values {
+                [] => Err("Module config specified without value".into()),
+                _ => Err(LineError::Included(LoadError::Logged(
+                    "Module Configuration detected without loadmodule directive or no ApplyConfig \
+                     call: aborting"
+                        .to_owned(),
+                ))),
+            },
+            (_, [_]) if DEPRECATED.iter().any(|old| old.as_bytes() == name) => Ok(()),
+            _ => Err("Bad directive or wrong number of arguments".into()),
+        }
+    }
+
+    /// Parses a `user` line. Like Valkey 9.1, an error counts the position of the invalid rule from
+    /// the word `user`, and so quotes the wrong argument.
+    fn load_user(&mut self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
+        let user_error = |word: &[u8], reason: &str| {
+            format!("Error in user declaration '{}': {reason}", String::from_utf8_lossy(word))
+        };
+        if name.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
+            return Err(user_error(name, "Spaces not allowed in ACL usernames"));
+        }
+        let users = &mut self.declarations.users;
+        if users.iter().any(|user| user.name == name) {
+            let reason = "Duplicate user found. A user can only be defined once in config files";
+            return Err(user_error(name, reason));
+        }
+        let all_channels = self.config.acl_pubsub_default.get() == AclPubsubDefault::AllChannels;
+        let user = UserDeclaration::parse(name, rules, all_channels).map_err(|(at, error)| {
+            let words: Vec<&[u8]> = [b"user", name].iter().chain(rules).copied().collect();
+            user_error(words[at], &error.to_string())
+        })?;
+        users.push(user);
+        Ok(())
+    }
+
+    fn load_rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), &'static str> {
+        let renames = &mut self.declarations.renames;
+        let same = |a: &[u8], b: &[u8]| a.eq_ignore_ascii_case(b);
+        let exists = |name: &[u8], renames: &[(Vec<u8>, Vec<u8>)]| {
+            // The last `rename-command` that mentions the name decides.
+            let last = renames.iter().rev().find_map(|(from, to)| {
+                if same(to, name) { Some(true) } else { same(from, name).then_some(false) }
+            });
+            last.unwrap_or_else(|| (self.is_command)(name))
+        };
+        if !exists(from, renames) {
+            return Err("No such command in rename-command");
+        }
+        if !to.is_empty() && !same(from, to) && exists(to, renames) {
+            return Err("Target command name already exists");
+        }
+        renames.push((from.to_vec(), to.to_vec()));
+        Ok(())
+    }
+
+    fn validate(&self) -> Result<(), LoadError> {
+        let fatal = |reason: String| Err(LoadError::Fatal { line: None, reason });
+        if !self.config.logfile.is_empty() {
+            let mut options = std::fs::OpenOptions::new();
+            let path = self.config.logfile.path();
+            if let Err(error) = options.append(true).create(true).open(path) {
+                return fatal(format!("Can't open the log file: {}", error_text(&error)));
+            }
+        }
+        if self.config.cluster_enabled.get() && self.config.replicaof.get().is_some() {
+            return fatal("replicaof directive not allowed in cluster mode".to_owned());
+        }
+        self.config.normalize();
+        Ok(())
+    }
+}
+
+enum LineError {
+    Reason(String),
+    /// An error that is reported unchanged, such as one from an included file.
+    Included(LoadError),
+}
+
+impl From<&str> for LineError {
+    fn from(reason: &str) -> Self {
+        Self::Reason(reason.to_owned())
+    }
+}
+
+impl From<String> for LineError {
+    fn from(reason: String) -> Self {
+        Self::Reason(reason)
+    }
+}
+
+/// Returns a line for an error report, with the value of a sensitive directive redacted.
+fn redacted_line(line: &[u8]) -> String {
+    let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    match Config::is_sensitive(name) {
+        true => format!("{} (redacted)", String::from_utf8_lossy(name)),
+        false => String::from_utf8_lossy(line).into_owned(),
+    }
+}
+
+fn trim(line: &[u8]) -> &[u8] {
+    let is_blank = |b: &u8| matches!(b, b' ' | b'\t' | b'\r' | b'\n');
+    let start = line.iter().position(|b| !is_blank(b)).unwrap_or(line.len());
+    let end = line.iter().rposition(|b| !is_blank(b)).map_or(start, |last| last + 1);
+    &line[start..end]
+}
+
+/// Returns the sorted paths that match a glob pattern. Wildcards can appear in any component and do
+/// not match a leading dot.
+fn expand_glob(pattern: &Path) -> Vec<PathBuf> {
+    use std::os::unix::ffi::OsStrExt;
+    let mut paths = vec![PathBuf::new()];
+    for component in pattern.components() {
+        let name = component.as_os_str().as_bytes();
+        if !glob::is_pattern(name) {
+            paths.iter_mut().for_each(|path| path.push(component));
+            continue;
+        }
+        paths = paths.iter().flat_map(|dir| matching_entries(dir, name)).collect();
+    }
+    paths.retain(|path| path.exists());
+    paths.sort();
+    paths
+}
+
+fn matching_entries(dir: &Path, pattern: &[u8]) -> Vec<PathBuf> {
+    use std::os::unix::ffi::OsStrExt;
+    let listed = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
+    let Ok(entries) = std::fs::read_dir(listed) else { return Vec::new() };
+    let names = entries.flatten().map(|entry| entry.file_name());
+    names
+        .filter(|name| {
+            let bytes = name.as_bytes();
+            let dots_agree = !bytes.starts_with(b".") || pattern.starts_with(b".");
+            dots_agree && glob::matches(pattern, bytes)
+        })
+        .map(|name| dir.join(name))
+        .collect()
+}
+
+impl Config {
+    /// Loads the file, standard input and options of `source`.
+    pub fn load(
+        &self,
+        source: &ConfigSource,
+        is_command: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Declarations, LoadError> {
+        let mut content = match &source.file {
+            Some(path) => Loader::read(path)?,
+            None => Vec::new(),
+        };
+        content.extend_from_slice(&source.stdin);
+        if !source.options.is_empty() {
+            // Line numbers in error reports count this newline, even without a file.
+            content.push(b'\n');
+            content.extend_from_slice(&source.options);
+        }
+        let mut loader = Loader { config: self, declarations: Declarations::default(), is_command };
+        loader.load(&content, 0)?;
+        Ok(loader.declarations)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(text: &str) -> Result<(Config, Declarations), String> {
+        let config = Config::default();
+        let source = ConfigSource { options: text.as_bytes().to_vec(), ..Default::default() };
+        let is_command = |name: &[u8]| name.eq_ignore_ascii_case(b"get");
+        let declarations = config.load(&source, &is_command).map_err(|error| error.to_string())?;
+        Ok((config, declarations))
+    }
+
+    fn check_fatal(text: &str, report: &str) {
+        let head = "\n*** FATAL CONFIG FILE ERROR (Version 9.1.2) ***\n";
+        assert_eq!(load(text).err(), Some(format!("{head}{report}")), "{text}");
+    }
+
+    #[test]
+    fn config_lines_are_applied() {
+        let (config, declarations) = load(
+            "# comment\n  PORT 7000 \r\n\nsave 1 2\nsave 3 4\nbind 127.0.0.1 -::1\n\
+             client-output-buffer-limit \"pubsub 1 2 3\"\nuser bob on >x\nrename-command GET G\n\
+             lua-replicate-commands yes\nhz 1000",
+        )
+        .unwrap();
+        assert_eq!(config.port.get(), 7000);
+        assert_eq!(config.show("save").unwrap(), b"1 2 3 4");
+        assert_eq!(config.bind.get().len(), 2);
+        assert_eq!(config.client_output_buffer_limit.get(crate::ClientClass::Pubsub).hard, 1);
+        assert_eq!(config.hz.get(), 500);
+        assert_eq!(declarations.renames, [(b"GET".to_vec(), b"G".to_vec())]);
+        assert_eq!(
+            declarations.users,
+            [UserDeclaration::parse(b"bob", &[b"on", b">x"], false).unwrap()]
+        );
+    }
+
+    #[test]
+    fn invalid_user_line_reports_the_same_argument_as_valkey() {
+        let check = |text: &str, reason: &str| {
+            let error = load(text).map(drop).unwrap_err().to_string();
+            let expected = format!("Error in user declaration {reason}");
+            assert!(error.contains(&expected), "{text}: {error}");
+        };
+        check("user bob on blah", "'bob': Syntax error");
+        check("user bob #zz", "'user': The password hash must be exactly 64 characters");
+        check("user bob <x", "'user': The password you are trying to remove");
+        check("user bob ~a &c %R~x %RW~y %Z~y", "'%R~x': Syntax error");
+        check("user \"default off\"", "'default off': Spaces not allowed in ACL usernames");
+        check("user bob on\nuser bob off", "'bob': Duplicate user found.");
+    }
+
+    #[test]
+    fn invalid_line_report_matches_valkey() {
+        // Options start on line 2, because a newline separates them from the file.
+        let at = |line: &str, text: &str, reason: &str| {
+            format!("Reading the configuration file, at line {line}\n>>> '{text}'\n{reason}")
+        };
+        let bad = "Bad directive or wrong number of arguments";
+        check_fatal("foo 1", &at("2", "foo 1", bad));
+        check_fatal("port 0\n  FOO  bar ", &at("3", "FOO  bar", bad));
+        check_fatal("port", &at("2", "port", "wrong number of arguments"));
+        check_fatal("port a b", &at("2", "port a b", "wrong number of arguments"));
+        check_fatal("hz \"1", &at("2", "hz \"1", "Unbalanced quotes in configuration line"));
+        check_fatal(
+            "rename-command nope x",
+            &at("2", "rename-command nope x", "No such command in rename-command"),
+        );
+        check_fatal(
+            "replicaof h 1\ncluster-enabled yes",
+            "replicaof directive not allowed in cluster mode",
+        );
+        check_fatal("logfile /nonexistent/x", "Can't open the log file: No such file or directory");
+    }
+
+    #[test]
+    fn included_files_report_their_own_line() {
+        let dir = std::env::temp_dir().join(format!("tsubame-load-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        std::fs::write(dir.join("a.conf"), "timeout 5\n").unwrap();
+        std::fs::write(dir.join("b.conf"), "\nbogus 1\n").unwrap();
+        let path = dir.display();
+        let (config, _) =
+            load(&format!("include {path}/a*.conf\ninclude {path}/none*.conf")).unwrap();
+        assert_eq!(config.timeout.get(), 5);
+        let report = load(&format!("port 1\ninclude {path}/b.conf")).err().unwrap();
+        assert!(report.contains("at line 2\n>>> 'bogus 1'"), "{report}");
+        let report = load(&format!("include {path}/none.conf")).err().unwrap();
+        let expected = format!("Fatal error, can't open config file '{path}/none.conf': ");
+        assert_eq!(report, expected + "No such file or directory");
+        std::fs::write(dir.join("c.conf"), format!("include {path}/c.conf\n")).unwrap();
+        assert!(load(&format!("include {path}/c.conf")).is_err());
+        std::fs::remove_dir_all(&dir).unwrap();
+    }
+}

@@ -1,0 +1,77 @@
+//! Per-interpreter state for native functions.
+
+use std::cell::{Cell, RefCell};
+
+use tsubame_base::sys::{CapacityCheck, TemporaryMemory};
+
+use super::functions::RegisteredFunction;
+use super::random::ScriptRandom;
+
+/// The RESP version in which a script receives replies and returns values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum ScriptResp {
+    #[default]
+    Resp2,
+    Resp3,
+}
+
+/// The server name and versions that scripts see, such as `server.SERVER_NAME`.
+#[derive(Debug, Clone)]
+pub struct ServerIdentity {
+    /// `SERVER_NAME`.
+    pub server_name: &'static str,
+    /// `VALKEY_VERSION`, in the form `major.minor.patch`.
+    pub version: &'static str,
+    /// `REDIS_VERSION`: the version of Redis that scripts may assume.
+    pub redis_version: &'static str,
+}
+
+/// The Rust-side state of one interpreter.
+#[derive(Debug)]
+pub(crate) struct LuaContext {
+    pub(crate) identity: ServerIdentity,
+    /// The state of `math.random`.
+    pub(crate) random: ScriptRandom,
+    /// Set by `redis.setresp`; every script starts with RESP2.
+    pub(crate) resp: Cell<ScriptResp>,
+    /// Registry slot of the table that maps each read-only proxy to its backing table.
+    pub(crate) proxy_targets: Cell<i32>,
+    /// Registry slot of the table that maps each read-only proxy to the metatable that scripts see.
+    pub(crate) visible_metatables: Cell<i32>,
+    /// Registry slot of the backing table of the globals, in which KEYS and ARGV are set.
+    pub(crate) globals: Cell<i32>,
+    /// The reply buffer of `redis.call`, reused between calls.
+    pub(crate) reply: RefCell<Vec<u8>>,
+    /// The buffer in which `redis.call` formats numeric arguments, also reused.
+    pub(crate) numbers: RefCell<Vec<u8>>,
+    /// Accounts for the unused capacity of the two buffers.
+    spare_capacity: TemporaryMemory,
+    /// The functions registered so far, while a library is loading.
+    pub(crate) registered: RefCell<Option<Vec<RegisteredFunction>>>,
+}
+
+impl LuaContext {
+    pub(crate) fn new(identity: ServerIdentity) -> LuaContext {
+        LuaContext {
+            identity,
+            random: ScriptRandom::default(),
+            resp: Cell::default(),
+            proxy_targets: Cell::default(),
+            visible_metatables: Cell::default(),
+            globals: Cell::default(),
+            reply: RefCell::default(),
+            numbers: RefCell::default(),
+            spare_capacity: TemporaryMemory::default(),
+            registered: RefCell::default(),
+        }
+    }
+
+    /// Accounts for the spare capacity of the buffers, and shrinks them if `check` asks for that.
+    /// Called between scripts.
+    pub(crate) fn check_buffers(&self, check: &mut CapacityCheck) {
+        check.exclude(&self.spare_capacity, |check| {
+            check.visit(&mut *self.reply.borrow_mut());
+            check.visit(&mut *self.numbers.borrow_mut());
+        });
+    }
+}

@@ -1,0 +1,105 @@
+//! Lua scripting: EVAL scripts and functions.
+//!
+//! Each worker has an [`Interpreter`] that runs sandboxed Lua 5.1. The [`ScriptCache`], which maps
+//! a SHA-1 digest to source code, is shared. Functions have their own interpreters and registry
+//! ([`functions`]). A running script accesses the server only through a [`ScriptHost`], and its
+//! result is written to a buffer as RESP.
+//!
+//! This module does not know about connections, shards or the keyspace.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tsubame_base::shard::EXECUTORS_PER_WORKER;
+
+mod api;
+mod cache;
+mod callee;
+mod context;
+mod convert;
+mod errors;
+pub mod functions;
+mod host;
+mod interpreter;
+mod libraries;
+mod lua;
+mod number;
+mod pool;
+mod random;
+mod running;
+mod sandbox;
+mod shebang;
+#[cfg(test)]
+mod tests;
+
+pub use cache::{Script, ScriptCache, ScriptCacheStats, ScriptDigest, ScriptOrigin};
+pub use callee::Callee;
+pub use context::{ScriptResp, ServerIdentity};
+use functions::SharedRegistry;
+pub use host::{CallOutcome, Interrupt, LogLevel, ReplicationTargets, ScriptHost, UnknownCommand};
+pub use interpreter::{Interpreter, ScriptCall, ScriptLoadError, ScriptOutcome};
+pub use running::{KillOutcome, RunningScripts};
+pub use shebang::{ScriptFlags, ShebangError};
+
+/// The scripting state that all workers share.
+#[derive(Debug)]
+pub struct Scripting {
+    identity: ServerIdentity,
+    pub cache: ScriptCache,
+    pub functions: SharedRegistry,
+    pub running: RunningScripts,
+    /// The long-running function of each executor, indexed by executor ID.
+    pub slow_functions: Box<[Mutex<Option<SlowFunction>>]>,
+    /// Lua heap size of each script interpreter.
+    interpreter_bytes: Box<[AtomicUsize]>,
+    /// Lua heap size of each function interpreter.
+    engine_bytes: Box<[AtomicUsize]>,
+}
+
+/// A running function, as reported by FUNCTION STATS.
+#[derive(Debug, Clone)]
+pub struct SlowFunction {
+    pub name: Box<str>,
+    /// The command that called it.
+    pub command: Vec<Box<[u8]>>,
+    pub started_at: Instant,
+}
+
+impl Scripting {
+    pub fn new(worker_count: usize, identity: ServerIdentity) -> Scripting {
+        let executor_count = worker_count * EXECUTORS_PER_WORKER;
+        let counters = || (0..executor_count).map(|_| AtomicUsize::new(0)).collect();
+        Scripting {
+            identity,
+            cache: ScriptCache::default(),
+            functions: SharedRegistry::default(),
+            running: RunningScripts::new(executor_count),
+            slow_functions: (0..executor_count).map(|_| Mutex::default()).collect(),
+            interpreter_bytes: counters(),
+            engine_bytes: counters(),
+        }
+    }
+
+    /// Returns the memory used by the script cache, the libraries and all interpreters, in bytes.
+    pub fn bytes(&self) -> u64 {
+        let sources = self.cache.stats().bytes + self.functions.get().bytes();
+        (sources + self.vm_bytes() + self.function_vm_bytes()) as u64
+    }
+
+    /// Returns the Lua heap size of all script interpreters (`used_memory_vm_eval` in INFO).
+    pub fn vm_bytes(&self) -> usize {
+        self.interpreter_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Returns the Lua heap size of all function interpreters (`used_memory_vm_functions` in INFO).
+    pub fn function_vm_bytes(&self) -> usize {
+        self.engine_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+    }
+}
+
+/// Encodes bytes as lowercase hexadecimal.
+fn hex(bytes: &[u8]) -> String {
+    let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
+    bytes.iter().flat_map(|&byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+}

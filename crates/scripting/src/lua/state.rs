@@ -1,0 +1,337 @@
+//! A Lua interpreter: memory management, compilation and calls.
+
+#![expect(unsafe_code, reason = "calls the Lua C API; see the invariants in the parent module")]
+
+use std::alloc::{self, Layout};
+use std::cell::Cell;
+use std::ffi::{CStr, c_int, c_void};
+use std::ptr::{self, NonNull};
+use std::time::{Duration, Instant};
+
+use mlua::ffi;
+use tsubame_base::sys::{CapacityCheck, size_class, temporary};
+
+use super::frame::{Frame, LuaResult, Raised};
+use crate::context::LuaContext;
+use crate::host::{Interrupt, ScriptHost};
+
+/// Number of VM instructions between calls to the host's `tick`.
+const INSTRUCTIONS_PER_TICK: c_int = 1000;
+
+/// A collection starts once the garbage may exceed the live data by this many bytes. With a larger
+/// value, the working set of scripts would not fit in the CPU core's private caches.
+const GARBAGE_MIN: usize = 64 << 10;
+
+/// The size of one incremental GC step, in kilobytes. The clock is checked between steps.
+const GC_STEP_KB: c_int = 64;
+
+/// The per-interpreter state that every frame can access.
+pub(super) struct Shared {
+    pub(super) context: LuaContext,
+    bytes: Cell<usize>,
+    /// The host of the current call. It is taken out while in use, so it is never borrowed twice.
+    host: Cell<Option<NonNull<dyn ScriptHost>>>,
+    /// Work done by native functions since the last tick. See [`Frame::charge_steps`].
+    steps: Cell<usize>,
+}
+
+/// A reference to a function in the Lua registry of one interpreter.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FunctionRef(i32);
+
+/// A Lua interpreter. It stays on the thread that created it.
+pub(crate) struct LuaState {
+    raw: NonNull<ffi::lua_State>,
+    shared: NonNull<Shared>,
+    error_handler: Option<FunctionRef>,
+    /// The heap size after the last collection.
+    live_bytes: usize,
+    /// Set while another GC cycle may free more memory. A cycle misses objects that become garbage
+    /// while it runs, and shrinks the string table by at most half.
+    is_collecting: bool,
+}
+
+impl LuaState {
+    /// Creates an interpreter with only the base, table, string, math and os libraries.
+    pub(crate) fn new(context: LuaContext) -> LuaState {
+        let shared = Box::new(Shared {
+            context,
+            bytes: Cell::new(0),
+            host: Cell::new(None),
+            steps: Cell::new(0),
+        });
+        let shared = NonNull::from(Box::leak(shared));
+        // SAFETY: `allocate` follows lua_Alloc's contract, and its data outlives the interpreter.
+        let raw = unsafe { ffi::lua_newstate(allocate, shared.as_ptr().cast()) };
+        let raw = NonNull::new(raw).expect("the allocator never returns null");
+        // SAFETY: a fresh state. Each library is opened as documented, by a call with its name.
+        // That can only fail for lack of memory, which the allocator never reports.
+        unsafe {
+            ffi::lua_atpanic(raw.as_ptr(), on_panic);
+            for (name, open) in [
+                (c"", ffi::luaopen_base as ffi::lua_CFunction),
+                (c"table", ffi::luaopen_table),
+                (c"string", ffi::luaopen_string),
+                (c"math", ffi::luaopen_math),
+                (c"os", ffi::luaopen_os),
+            ] {
+                ffi::lua_pushcclosure(raw.as_ptr(), open, 0);
+                ffi::lua_pushstring_(raw.as_ptr(), name.as_ptr());
+                ffi::lua_call(raw.as_ptr(), 1, 0);
+            }
+        }
+        LuaState { raw, shared, error_handler: None, live_bytes: 0, is_collecting: false }
+    }
+
+    /// Calls `build` with direct access to the interpreter, outside any script.
+    pub(crate) fn configure(&mut self, build: impl FnOnce(&mut Frame<'_>)) {
+        let mut frame = self.frame();
+        let top = frame.top();
+        build(&mut frame);
+        frame.pop_to(top);
+        self.set_gc_pause(self.bytes());
+    }
+
+    /// Sets the message handler for [`LuaState::call`], which sees every error first and may
+    /// replace it.
+    pub(crate) fn set_error_handler<F>(&mut self, handler: F)
+    where
+        F: Fn(&mut Frame<'_>) -> LuaResult + Copy + 'static,
+    {
+        let mut frame = self.frame();
+        frame.push_function(handler, 0);
+        let handler = FunctionRef(frame.pop_to_registry());
+        self.error_handler = Some(handler);
+    }
+
+    /// Compiles source code. On failure, returns Lua's error message.
+    pub(crate) fn compile(&mut self, source: &[u8], name: &CStr) -> Result<FunctionRef, Vec<u8>> {
+        let mut frame = self.frame();
+        match frame.load(source, name) {
+            Ok(()) => Ok(FunctionRef(frame.pop_to_registry())),
+            Err(Raised) => {
+                let message = frame.bytes(-1).unwrap_or(b"unknown error").to_vec();
+                frame.pop(1);
+                Err(message)
+            }
+        }
+    }
+
+    /// Releases a function, so that it can be garbage collected.
+    pub(crate) fn release_function(&mut self, function: FunctionRef) {
+        self.frame().free_registry(function.0);
+    }
+
+    /// Calls `function`. `push_arguments` pushes the arguments and returns their count. `finish` is
+    /// called with the single result, or the error value, on top of the stack.
+    pub(crate) fn call<'h, R>(
+        &mut self,
+        function: FunctionRef,
+        host: &mut (dyn ScriptHost + 'h),
+        push_arguments: impl FnOnce(&mut Frame<'_>) -> usize,
+        finish: impl FnOnce(&mut Frame<'_>, Result<(), Raised>) -> R,
+    ) -> R {
+        let raw = self.raw.as_ptr();
+        let host = NonNull::from(host);
+        // SAFETY: only the lifetime changes. The pointer is removed again before this function
+        // returns, while `host` is still borrowed.
+        let host = unsafe {
+            std::mem::transmute::<NonNull<dyn ScriptHost + 'h>, NonNull<dyn ScriptHost>>(host)
+        };
+        // SAFETY: `shared` lives as long as `self`.
+        let shared = unsafe { self.shared.as_ref() };
+        let outer = shared.host.replace(Some(host));
+        let error_handler = self.error_handler;
+        let mut frame = self.frame();
+        let base = frame.top();
+        match error_handler {
+            Some(FunctionRef(slot)) => frame.push_registry(slot),
+            None => frame.push_nil(),
+        }
+        frame.push_registry(function.0);
+        let arg_count = push_arguments(&mut frame);
+        assert!(frame.top() == base + 2 + arg_count as i32);
+        let handler_index = if error_handler.is_some() { base + 1 } else { 0 };
+        // SAFETY: the handler, the function and its arguments are on the stack, and this call
+        // catches all errors.
+        let status = unsafe {
+            ffi::lua_sethook(raw, Some(count_hook), ffi::LUA_MASKCOUNT, INSTRUCTIONS_PER_TICK);
+            let status = ffi::lua_pcall(raw, arg_count as c_int, 1, handler_index);
+            ffi::lua_sethook(raw, None, 0, 0);
+            status
+        };
+        let result = if status == ffi::LUA_OK { Ok(()) } else { Err(Raised) };
+        let finished = finish(&mut frame, result);
+        shared.host.set(outer);
+        frame.context().random.end_script();
+        frame.pop_to(base);
+        shared.context.check_buffers(&mut CapacityCheck::new(false));
+        finished
+    }
+
+    /// Sets the GC pause so that the next cycle starts at twice `live_bytes` plus [`GARBAGE_MIN`].
+    fn set_gc_pause(&mut self, live_bytes: usize) {
+        let percent = 200 + GARBAGE_MIN * 100 / live_bytes.max(GARBAGE_MIN / 100);
+        // SAFETY: a live state.
+        unsafe { ffi::lua_gc(self.raw.as_ptr(), ffi::LUA_GCSETPAUSE, percent as c_int) };
+    }
+
+    /// Collects garbage incrementally for at most `time_limit`, if the heap has grown enough. Must
+    /// be called periodically.
+    pub(crate) fn collect_garbage(&mut self, time_limit: Duration) {
+        if !self.is_collecting && self.bytes() > 2 * self.live_bytes + GARBAGE_MIN {
+            (self.is_collecting, self.live_bytes) = (true, usize::MAX);
+        }
+        let start = Instant::now();
+        while self.is_collecting && start.elapsed() < time_limit {
+            // SAFETY: a live state. No script code runs, because scripts cannot create finalizers
+            // unless `lua-enable-insecure-api` exposes `newproxy`.
+            let is_cycle_complete =
+                unsafe { ffi::lua_gc(self.raw.as_ptr(), ffi::LUA_GCSTEP, GC_STEP_KB) } == 1;
+            if is_cycle_complete {
+                let before = self.live_bytes;
+                self.live_bytes = self.bytes();
+                // Continue until the size is stable. It may also have grown, if a script ran in the
+                // meantime.
+                self.is_collecting = self.live_bytes.abs_diff(before) > before / 8;
+                self.set_gc_pause(self.live_bytes);
+            }
+        }
+    }
+
+    /// Returns the size of the Lua heap in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        // SAFETY: `shared` lives as long as `self`.
+        unsafe { self.shared.as_ref() }.bytes.get()
+    }
+
+    pub(crate) fn context(&self) -> &LuaContext {
+        // SAFETY: `shared` lives as long as `self`.
+        &unsafe { self.shared.as_ref() }.context
+    }
+
+    fn frame(&mut self) -> Frame<'_> {
+        // SAFETY: a live state, borrowed mutably for as long as the frame is used.
+        unsafe { Frame::new(self.raw.as_ptr()) }
+    }
+}
+
+impl Drop for LuaState {
+    fn drop(&mut self) {
+        // SAFETY: both were created in `new` and are no longer used. The interpreter is closed
+        // first, because its last deallocations update `shared`.
+        unsafe {
+            ffi::lua_close(self.raw.as_ptr());
+            drop(Box::from_raw(self.shared.as_ptr()));
+        }
+    }
+}
+
+impl Frame<'_> {
+    /// Pops a function and stores it in the Lua registry.
+    pub(crate) fn pop_function(&mut self) -> FunctionRef {
+        FunctionRef(self.pop_to_registry())
+    }
+
+    /// Releases a function, so that it can be garbage collected.
+    pub(crate) fn release_function(&self, function: FunctionRef) {
+        self.free_registry(function.0);
+    }
+
+    /// Calls `f` with the host of the current call. Returns `None` outside a call.
+    pub(crate) fn with_host<R>(&self, f: impl FnOnce(&mut dyn ScriptHost) -> R) -> Option<R> {
+        let shared = self.shared();
+        let mut host = shared.host.take()?;
+        // SAFETY: `LuaState::call` borrows the host mutably until it has removed this pointer. The
+        // pointer was taken above, so no other code can use it during `f`.
+        let result = f(unsafe { host.as_mut() });
+        shared.host.set(Some(host));
+        Some(result)
+    }
+
+    /// Calls the host's `tick`. If the host stops the script, returns an error that it cannot
+    /// catch.
+    pub(crate) fn tick(&self) -> Result<(), Raised> {
+        match self.with_host(|host| host.tick()) {
+            Some(Interrupt::Stop(message)) => Err(self.stop(message)),
+            Some(Interrupt::Continue) | None => Ok(()),
+        }
+    }
+
+    /// Accounts for work in a native function, where the instruction hook does not run, and ticks
+    /// when enough has accumulated. One step is roughly the cost of one Lua instruction.
+    pub(crate) fn charge_steps(&self, steps: usize) -> Result<(), Raised> {
+        let shared = self.shared();
+        let steps = shared.steps.get().saturating_add(steps);
+        if steps < INSTRUCTIONS_PER_TICK as usize {
+            shared.steps.set(steps);
+            return Ok(());
+        }
+        shared.steps.set(0);
+        self.tick()
+    }
+
+    /// Stops the script with an error that it cannot catch: a line hook raises the error again.
+    pub(crate) fn abandon(&self) -> Raised {
+        self.stop("abandoned")
+    }
+
+    fn stop(&self, message: &str) -> Raised {
+        // SAFETY: a live state.
+        unsafe { ffi::lua_sethook(self.raw(), Some(count_hook), ffi::LUA_MASKLINE, 0) };
+        self.raise_plain(message)
+    }
+}
+
+/// The Lua allocator. Running out of memory aborts the process, so Lua never sees a failure.
+unsafe extern "C" fn allocate(
+    data: *mut c_void,
+    block: *mut c_void,
+    old_len: usize,
+    new_len: usize,
+) -> *mut c_void {
+    // Lua needs alignment for doubles and pointers.
+    let layout =
+        |len| Layout::from_size_align(len, 8).expect("allocation size is below isize::MAX");
+    // SAFETY: `data` is the `Shared` given to lua_newstate.
+    let bytes = unsafe { &(*data.cast::<Shared>()).bytes };
+    let old_len = if block.is_null() { 0 } else { old_len };
+    bytes.set(bytes.get() + new_len - old_len);
+    // Exclude the Lua heap from `maxmemory`: most of it is garbage, and eviction cannot shrink the
+    // rest.
+    let allocated = |len| if len == 0 { 0 } else { size_class(len) as i64 };
+    temporary::exclude(allocated(new_len) - allocated(old_len));
+    if new_len == 0 {
+        if old_len > 0 {
+            // SAFETY: allocated below with this size.
+            unsafe { alloc::dealloc(block.cast(), layout(old_len)) };
+        }
+        return ptr::null_mut();
+    }
+    let new_block = if old_len == 0 {
+        // SAFETY: the size is not zero.
+        unsafe { alloc::alloc(layout(new_len)) }
+    } else {
+        // SAFETY: the block was allocated here with the old size, and the new size is not zero.
+        unsafe { alloc::realloc(block.cast(), layout(old_len), new_len) }
+    };
+    if new_block.is_null() {
+        alloc::handle_alloc_error(layout(new_len));
+    }
+    new_block.cast()
+}
+
+/// Handles an error outside any protected call, from which the interpreter cannot recover.
+unsafe extern "C-unwind" fn on_panic(_raw: *mut ffi::lua_State) -> c_int {
+    std::process::abort()
+}
+
+/// The instruction hook, which lets the host suspend or stop the script.
+unsafe extern "C-unwind" fn count_hook(raw: *mut ffi::lua_State, _: *mut ffi::lua_Debug) {
+    // SAFETY: Lua calls hooks with a live state and LUA_MINSTACK free slots.
+    let frame = unsafe { Frame::new(raw) };
+    if let Err(Raised) = frame.tick() {
+        // SAFETY: the error value is on top, and nothing here needs dropping.
+        unsafe { ffi::lua_error(raw) };
+    }
+}

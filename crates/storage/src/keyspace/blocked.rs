@@ -1,0 +1,348 @@
+//! Clients that are blocked on keys by `BLPOP` and similar commands.
+//!
+//! A waiter is registered in the shard of each of its keys. The worker that changes a key serves
+//! the matching waiters in FIFO order, before it releases the latches of the command. A waiter can
+//! time out or disconnect concurrently on its own worker. Its [`Ticket`] resolves that race.
+
+use std::any::Any;
+use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasherDefault, Hasher};
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+use tsubame_base::shard::{ShardSet, Ticket};
+
+use super::key::Key;
+use super::obj::ObjType;
+
+/// The value type that a blocked client waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BlockedKind {
+    List,
+    Zset,
+    Stream,
+    /// A consumer group of a stream. Deleting the stream or the group also ends the wait, because
+    /// the client could never be served.
+    StreamGroup,
+    /// Not blocked on a key, as with `WAIT`.
+    None,
+}
+
+impl BlockedKind {
+    /// Returns `true` if the wait may end now that the key has type `kind` (`None` if the key does
+    /// not exist).
+    pub fn is_served_by(self, kind: Option<ObjType>) -> bool {
+        match self {
+            Self::List => kind == Some(ObjType::List),
+            Self::Zset => kind == Some(ObjType::Zset),
+            Self::Stream => kind == Some(ObjType::Stream),
+            Self::StreamGroup => true,
+            Self::None => false,
+        }
+    }
+}
+
+/// A blocked client in the queue of a key.
+#[derive(Debug, Clone)]
+pub struct Waiter {
+    pub ticket: Arc<Ticket>,
+    pub kind: BlockedKind,
+    /// The state that `dispatch` needs to run the command again. It is opaque to this module.
+    pub call: Arc<dyn Any + Send + Sync>,
+}
+
+/// A key with at least one blocked client.
+#[derive(Debug)]
+struct BlockingKey {
+    db: u16,
+    name: Box<[u8]>,
+    /// Waiters in arrival order, which is also the order of their ticket numbers.
+    queue: VecDeque<Waiter>,
+    /// Number of waiters that read through a consumer group.
+    group_waiters: usize,
+    /// The key has changed and is queued for serving its waiters.
+    is_ready: bool,
+}
+
+impl BlockingKey {
+    /// Returns the index of the first waiter whose ticket number is at least `number`.
+    fn position(&self, number: u64) -> usize {
+        self.queue.partition_point(|waiter| waiter.ticket.number < number)
+    }
+}
+
+/// A pass-through hasher for map keys that are already hashes.
+#[derive(Debug, Default)]
+struct IdentityHasher(u64);
+
+impl Hasher for IdentityHasher {
+    fn write(&mut self, _bytes: &[u8]) {
+        unreachable!("only u64 hashes are used as keys")
+    }
+
+    fn write_u64(&mut self, hash: u64) {
+        self.0 = hash;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+/// The blocked clients of one shard.
+#[derive(Debug, Default)]
+pub struct Waiters {
+    /// Indexed by key hash. Keys with the same name in different databases share an entry.
+    keys: HashMap<u64, SmallVec<[BlockingKey; 1]>, BuildHasherDefault<IdentityHasher>>,
+    cross_shard: CrossShardWaits,
+}
+
+impl Waiters {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Returns the number of keys with blocked clients.
+    pub fn len(&self) -> usize {
+        self.keys.values().map(SmallVec::len).sum()
+    }
+
+    /// Returns the number of keys whose deletion would unblock a client.
+    pub fn group_key_count(&self) -> usize {
+        self.keys.values().flatten().filter(|key| key.group_waiters > 0).count()
+    }
+
+    /// Returns `true` if a client is blocked on a key with this hash in any database.
+    #[inline]
+    pub fn has_waiters(&self, hash: u64) -> bool {
+        !self.is_empty() && self.keys.contains_key(&hash)
+    }
+
+    /// Returns the clients that are blocked on a key with this hash in any database.
+    pub fn for_hash(&self, hash: u64) -> impl Iterator<Item = &Waiter> {
+        self.keys.get(&hash).into_iter().flatten().flat_map(|key| &key.queue)
+    }
+
+    /// Adds a waiter. `shards` is the set of all shards that its command needs.
+    pub fn add(&mut self, db: u16, key: &Key<'_>, waiter: Waiter, shards: &ShardSet) {
+        self.cross_shard.add(waiter.ticket.number, shards);
+        let same_hash = self.keys.entry(key.hash).or_default();
+        let found = same_hash.iter().position(|other| other.db == db && *other.name == *key.bytes);
+        let index = found.unwrap_or_else(|| {
+            let (name, queue) = (key.bytes.into(), VecDeque::new());
+            same_hash.push(BlockingKey { db, name, queue, group_waiters: 0, is_ready: false });
+            same_hash.len() - 1
+        });
+        same_hash[index].group_waiters += usize::from(waiter.kind == BlockedKind::StreamGroup);
+        same_hash[index].queue.push_back(waiter);
+    }
+
+    fn find(&mut self, db: u16, key: &Key<'_>) -> Option<&mut BlockingKey> {
+        let same_hash = self.keys.get_mut(&key.hash)?;
+        same_hash.iter_mut().find(|other| other.db == db && *other.name == *key.bytes)
+    }
+
+    /// Returns the first active waiter after ticket number `after` that a value of type `kind` can
+    /// serve. `kind` is `None` if the key does not exist.
+    pub fn next(
+        &mut self,
+        db: u16,
+        key: &Key<'_>,
+        after: Option<u64>,
+        kind: Option<ObjType>,
+    ) -> Option<Waiter> {
+        let key = self.find(db, key)?;
+        let first = after.map_or(0, |number| key.position(number + 1));
+        let mut rest = key.queue.range(first..);
+        rest.find(|waiter| waiter.kind.is_served_by(kind) && !waiter.ticket.has_ended()).cloned()
+    }
+
+    /// Marks a key as ready after a change that left it with type `kind` (`None` if deleted).
+    /// Returns `true` if a waiter may be served and the key was not already marked.
+    pub(super) fn mark_ready(&mut self, db: u16, key: &Key<'_>, kind: Option<ObjType>) -> bool {
+        let Some(key) = self.find(db, key) else { return false };
+        let is_collection = kind.is_some_and(|kind| kind != ObjType::String);
+        (is_collection || key.group_waiters > 0) && !std::mem::replace(&mut key.is_ready, true)
+    }
+
+    /// Clears the ready mark, so that the next change queues the key again.
+    pub fn clear_ready(&mut self, db: u16, key: &Key<'_>) {
+        if let Some(key) = self.find(db, key) {
+            key.is_ready = false;
+        }
+    }
+
+    /// Removes a client from the queue of a key.
+    pub fn remove(&mut self, db: u16, key: &Key<'_>, ticket: &Ticket) {
+        self.cross_shard.remove(ticket.number);
+        let Some(found) = self.find(db, key) else { return };
+        let range = found.position(ticket.number)..found.position(ticket.number + 1);
+        let removed = found.queue.drain(range);
+        found.group_waiters -=
+            removed.filter(|waiter| waiter.kind == BlockedKind::StreamGroup).count();
+        if !found.queue.is_empty() {
+            return;
+        }
+        if let Some(same_hash) = self.keys.get_mut(&key.hash) {
+            same_hash.retain(|other| !other.queue.is_empty());
+            if same_hash.is_empty() {
+                self.keys.remove(&key.hash);
+            }
+        }
+    }
+
+    /// Adds the shards that may be needed to serve the waiters of this shard.
+    pub fn extend_lock_set(&self, set: &mut ShardSet) {
+        set.insert_all(&self.cross_shard.shards);
+    }
+
+    /// Returns the keys of `db` that have blocked clients.
+    pub(super) fn keys_in_db(&self, db: u16) -> Vec<Box<[u8]>> {
+        let keys = self.keys.values().flatten().filter(|key| key.db == db);
+        keys.map(|key| key.name.clone()).collect()
+    }
+}
+
+/// Blocked commands that need more than one shard. A worker latches the union of their shards
+/// before it serves a waiter, so that union is cached here.
+#[derive(Debug, Default)]
+struct CrossShardWaits {
+    waits: HashMap<u64, ShardSet>,
+    /// The union of all `waits`. It may still include shards of removed waits.
+    shards: ShardSet,
+    /// Number of waits removed since `shards` was last recomputed.
+    removed: usize,
+}
+
+impl CrossShardWaits {
+    fn add(&mut self, number: u64, shards: &ShardSet) {
+        if shards.iter().nth(1).is_some() {
+            self.waits.insert(number, *shards);
+            self.shards.insert_all(shards);
+        }
+    }
+
+    /// Removes a wait. The union is recomputed lazily, at amortized constant cost per removal.
+    fn remove(&mut self, number: u64) {
+        if self.waits.remove(&number).is_none() {
+            return;
+        }
+        self.removed += 1;
+        if self.removed >= self.waits.len() {
+            self.removed = 0;
+            self.shards = ShardSet::EMPTY;
+            self.waits.values().for_each(|shards| self.shards.insert_all(shards));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shard_set(shards: impl IntoIterator<Item = usize>) -> ShardSet {
+        let mut set = ShardSet::default();
+        shards.into_iter().for_each(|shard| set.insert(shard));
+        set
+    }
+
+    /// Registers a waiter on `keys` in database 0, for a command that needs `shards`.
+    fn wait(waiters: &mut Waiters, number: u64, keys: &[&str], shards: &ShardSet) -> Arc<Ticket> {
+        let ticket = Arc::new(Ticket::new(number));
+        for key in keys {
+            let (ticket, call) = (ticket.clone(), Arc::new(()));
+            let waiter = Waiter { ticket, kind: BlockedKind::List, call };
+            waiters.add(0, &Key::new(key.as_bytes()), waiter, shards);
+        }
+        ticket
+    }
+
+    fn next(waiters: &mut Waiters, after: Option<u64>) -> Option<u64> {
+        let found = waiters.next(0, &Key::new(b"k"), after, Some(ObjType::List));
+        found.map(|waiter| waiter.ticket.number)
+    }
+
+    /// Regression test: the position of the last waiter tried was an index from the head of the
+    /// queue, so removals made the iteration skip a waiter.
+    #[test]
+    fn removing_waiters_does_not_skip_others() {
+        let mut waiters = Waiters::default();
+        let tickets: Vec<_> =
+            (0..5).map(|n| wait(&mut waiters, n, &["k"], &ShardSet::EMPTY)).collect();
+        assert_eq!(next(&mut waiters, None), Some(0));
+        tickets[2].cancel();
+        for ticket in &tickets[..2] {
+            ticket.cancel();
+            waiters.remove(0, &Key::new(b"k"), ticket);
+        }
+        assert_eq!(next(&mut waiters, Some(0)), Some(3));
+        assert_eq!(next(&mut waiters, Some(3)), Some(4));
+        assert_eq!(next(&mut waiters, Some(4)), None);
+    }
+
+    #[test]
+    fn next_matches_database_and_value_type() {
+        let mut waiters = Waiters::default();
+        wait(&mut waiters, 0, &["k"], &ShardSet::EMPTY);
+        let key = Key::new(b"k");
+        assert!(waiters.next(0, &key, None, Some(ObjType::Zset)).is_none());
+        assert!(waiters.next(1, &key, None, Some(ObjType::List)).is_none());
+        assert!(waiters.next(0, &key, None, Some(ObjType::List)).is_some());
+    }
+
+    #[test]
+    fn deletion_wakes_only_consumer_group_readers() {
+        let mut waiters = Waiters::default();
+        let key = Key::new(b"k");
+        wait(&mut waiters, 0, &["k"], &ShardSet::EMPTY);
+        assert!(!waiters.mark_ready(0, &key, None));
+        let ticket = Arc::new(Ticket::new(1));
+        let (kind, call) = (BlockedKind::StreamGroup, Arc::new(()));
+        let waiter = Waiter { ticket: ticket.clone(), kind, call };
+        waiters.add(0, &key, waiter, &ShardSet::EMPTY);
+        assert!(waiters.mark_ready(0, &key, None));
+        assert_eq!(waiters.next(0, &key, None, None).map(|waiter| waiter.kind), Some(kind));
+        waiters.clear_ready(0, &key);
+        waiters.remove(0, &key, &ticket);
+        assert!(!waiters.mark_ready(0, &key, Some(ObjType::String)));
+    }
+
+    #[test]
+    fn key_is_marked_ready_once_until_served() {
+        let mut waiters = Waiters::default();
+        let key = Key::new(b"k");
+        let list = Some(ObjType::List);
+        assert!(!waiters.mark_ready(0, &key, list), "no client is blocked");
+        let ticket = wait(&mut waiters, 0, &["k", "k", "l"], &ShardSet::EMPTY);
+        assert_eq!([(); 2].map(|()| waiters.mark_ready(0, &key, list)), [true, false]);
+        assert!(!waiters.mark_ready(1, &key, list), "no client is blocked in that database");
+        waiters.clear_ready(0, &key);
+        assert!(waiters.mark_ready(0, &key, list));
+        waiters.remove(0, &key, &ticket);
+        assert!(!waiters.mark_ready(0, &key, list) && !waiters.has_waiters(key.hash));
+        assert_eq!(waiters.len(), 1);
+    }
+
+    /// A writer adds one precomputed set to its own, however many clients are blocked. Shards of
+    /// removed waits are dropped once there are as many removed waits as remaining ones.
+    #[test]
+    fn cross_shard_waits_share_one_shard_set() {
+        let mut waiters = Waiters::default();
+        let keys: Vec<String> = (0..100).map(|n| n.to_string()).collect();
+        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+        let tickets: Vec<_> =
+            (1..=4).map(|n| wait(&mut waiters, n, &keys, &shard_set([0, n as usize]))).collect();
+        wait(&mut waiters, 5, &keys, &shard_set([9]));
+        assert_eq!((waiters.len(), waiters.cross_shard.waits.len()), (100, 4));
+        let mut after_each = Vec::new();
+        for ticket in &tickets {
+            let mut set = ShardSet::default();
+            waiters.extend_lock_set(&mut set);
+            after_each.push(set.iter().collect::<Vec<_>>());
+            keys.iter().for_each(|key| waiters.remove(0, &Key::new(key.as_bytes()), ticket));
+        }
+        assert_eq!(after_each, [&[0, 1, 2, 3, 4][..], &[0, 1, 2, 3, 4], &[0, 3, 4], &[0, 4]]);
+        assert!(waiters.cross_shard.shards.is_empty());
+    }
+}

@@ -1,0 +1,362 @@
+//! The part of one database that lives in one shard.
+
+use std::sync::Arc;
+
+use tsubame_types::table::{Pointer, Ref, RefMut, Table, prefetch_line};
+
+use super::counts::{KeyCounts, ShardCount};
+use super::entry::Entry;
+use super::fields::FieldExpiryIndex;
+use super::key::Key;
+use super::listing::Listing;
+use super::snapshot::{CopiedMark, RemovedTables, SnapshotIter};
+
+/// How the keys of a shard are divided into tables.
+///
+/// Cluster mode uses one table per slot, so that the keys of a slot can be listed, counted and
+/// moved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Layout {
+    Single,
+    /// Slots are assigned to shards round-robin, so slot `s` is table `s >> shard_bits` of its
+    /// shard.
+    PerSlot {
+        shard_bits: u32,
+    },
+}
+
+/// The number of keys with an expiry time and the sum of those times, for the average TTL.
+#[derive(Debug, Clone, Copy, Default)]
+struct ExpiryStats {
+    count: usize,
+    /// Each expiry time has at most 63 bits, so the sum cannot overflow.
+    sum: u128,
+}
+
+impl ExpiryStats {
+    #[inline]
+    fn add(&mut self, expiry: Option<u64>) {
+        if let Some(at) = expiry {
+            self.count += 1;
+            self.sum += u128::from(at);
+        }
+    }
+
+    #[inline]
+    fn remove(&mut self, expiry: Option<u64>) {
+        if let Some(at) = expiry {
+            self.count -= 1;
+            self.sum -= u128::from(at);
+        }
+    }
+}
+
+/// The index of a table within a [`Db`].
+pub type TableId = usize;
+
+/// One database of one shard.
+pub struct Db {
+    layout: Layout,
+    /// Empty until the first key is inserted.
+    pub(super) tables: Box<[Table<Entry>]>,
+    keys: usize,
+    expiry_stats: ExpiryStats,
+    /// Counts of all keys and of keys with an expiry time, by table and for the whole shard. Used
+    /// by eviction.
+    pub(super) counts: KeyCounts,
+    pub(super) field_expiries: FieldExpiryIndex,
+    /// The value of the snapshot bit in entries that the latest snapshot has copied or that were
+    /// created after it started.
+    pub(super) copied_mark: CopiedMark,
+    /// The snapshot in progress, if any.
+    pub(super) snapshot: Option<Box<SnapshotIter>>,
+    /// The `KEYS` commands in progress.
+    pub(super) listings: Vec<Listing>,
+}
+
+impl Db {
+    /// Creates an empty database whose keys are added to the shard total `shard`.
+    pub(super) fn new(layout: Layout, shard: Arc<ShardCount>) -> Self {
+        Self {
+            layout,
+            tables: Box::default(),
+            keys: 0,
+            expiry_stats: ExpiryStats::default(),
+            counts: KeyCounts::new(shard),
+            field_expiries: FieldExpiryIndex::default(),
+            copied_mark: CopiedMark::default(),
+            snapshot: None,
+            listings: Vec::new(),
+        }
+    }
+
+    /// Returns the number of keys, including expired keys that have not been deleted yet.
+    pub fn len(&self) -> usize {
+        self.keys
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.keys == 0
+    }
+
+    /// Returns the number of keys with an expiry time.
+    pub fn expires(&self) -> usize {
+        self.expiry_stats.count
+    }
+
+    /// Returns the sum of all expiry times, in Unix milliseconds.
+    pub fn expiry_sum_ms(&self) -> u128 {
+        self.expiry_stats.sum
+    }
+
+    /// Returns a lower bound for the expiry times of all keys and hash fields, or `None` if nothing
+    /// expires.
+    pub(super) fn min_expiry(&self) -> Option<u64> {
+        let key_expiry = match self.expiry_stats.count {
+            0 => None,
+            _ => self.tables.iter().filter_map(Table::min_expiry_ms).min(),
+        };
+        key_expiry.into_iter().chain(self.field_expiries.min_expiry()).min()
+    }
+
+    pub fn table_count(&self) -> usize {
+        match self.layout {
+            Layout::Single => 1,
+            Layout::PerSlot { shard_bits } => tsubame_base::shard::SLOTS >> shard_bits,
+        }
+    }
+
+    pub(super) fn table_id(&self, slot: u16) -> TableId {
+        match self.layout {
+            Layout::Single => 0,
+            Layout::PerSlot { shard_bits } => usize::from(slot) >> shard_bits,
+        }
+    }
+
+    #[inline]
+    fn table_for_slot(&self, slot: u16) -> Option<&Table<Entry>> {
+        self.tables.get(self.table_id(slot))
+    }
+
+    #[inline]
+    fn table_for_slot_mut(&mut self, slot: u16) -> Option<&mut Table<Entry>> {
+        let id = self.table_id(slot);
+        self.tables.get_mut(id)
+    }
+
+    pub fn table(&self, id: TableId) -> Option<&Table<Entry>> {
+        self.tables.get(id)
+    }
+
+    /// Returns the table of a slot. Returns `None` outside cluster mode or if the tables are not
+    /// allocated.
+    pub fn slot_table(&self, slot: u16) -> Option<&Table<Entry>> {
+        match self.layout {
+            Layout::Single => None,
+            Layout::PerSlot { .. } => self.table_for_slot(slot),
+        }
+    }
+
+    pub fn tables(&self) -> &[Table<Entry>] {
+        &self.tables
+    }
+
+    #[inline]
+    pub fn find(&self, key: &Key<'_>) -> Option<Ref<'_, Entry>> {
+        self.table_for_slot(key.slot)?.find(key.hash, key.bytes)
+    }
+
+    #[inline]
+    pub fn find_mut(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
+        self.before_write(key);
+        self.table_for_slot_mut(key.slot)?.find_mut(key.hash, key.bytes)
+    }
+
+    /// Copies an entry to the snapshot in progress, if any, before the entry changes.
+    #[inline]
+    fn before_write(&mut self, key: &Key<'_>) {
+        if self.snapshot.is_some() {
+            self.copy_to_snapshot(key);
+        }
+    }
+
+    #[cold]
+    fn copy_to_snapshot(&mut self, key: &Key<'_>) {
+        let id = self.table_id(key.slot);
+        let (Some(snapshot), Some(table)) = (&mut self.snapshot, self.tables.get_mut(id)) else {
+            return;
+        };
+        if let Some(mut entry) = table.find_mut(key.hash, key.bytes) {
+            snapshot.copy_before_write(id, &mut entry);
+        }
+    }
+
+    /// Inserts an entry whose key must not exist. Returns the earliest expiry time of the key or
+    /// its hash fields.
+    #[must_use = "the expiry time must be registered for active expiry"]
+    pub fn insert(&mut self, key: &Key<'_>, mut entry: Entry) -> Option<u64> {
+        debug_assert_eq!(entry.key_bytes(), key.bytes);
+        entry.set_snapshot_bit(self.copied_mark.for_table(self.table_id(key.slot)));
+        self.allocate();
+        self.keys += 1;
+        let expiry = entry.expires_at_ms();
+        self.expiry_stats.add(expiry);
+        self.counts.add(self.table_id(key.slot), 1, expiry.is_some().into());
+        let field_expiry = self.field_expiries.on_insert(key, &entry);
+        let table = self.table_for_slot_mut(key.slot).expect("tables were just allocated");
+        table.insert_unique(key.hash, entry);
+        if !self.listings.is_empty() {
+            self.listings_on_insert(self.table_id(key.slot), key.hash);
+        }
+        match (expiry, field_expiry) {
+            (Some(a), Some(b)) => Some(a.min(b)),
+            (a, b) => a.or(b),
+        }
+    }
+
+    /// Reserves capacity for `keys` entries in the table of `key`, if that table has never been
+    /// used.
+    pub fn reserve(&mut self, key: &Key<'_>, keys: usize) {
+        self.allocate();
+        self.table_for_slot_mut(key.slot).expect("tables were just allocated").reserve(keys);
+    }
+
+    fn allocate(&mut self) {
+        if self.tables.is_empty() {
+            self.tables = (0..self.table_count()).map(|_| Table::new()).collect();
+            self.counts.reset(self.tables.len());
+        }
+    }
+
+    pub fn remove(&mut self, key: &Key<'_>) -> Option<Entry> {
+        self.before_write(key);
+        let entry = self.table_for_slot_mut(key.slot)?.remove(key.hash, key.bytes)?;
+        if !self.listings.is_empty() {
+            self.listings_on_remove(self.table_id(key.slot), key.hash, &entry);
+        }
+        self.keys -= 1;
+        self.counts.add(self.table_id(key.slot), -1, -i64::from(entry.expires_at_ms().is_some()));
+        self.expiry_stats.remove(entry.expires_at_ms());
+        self.field_expiries.on_remove(&entry);
+        Some(entry)
+    }
+
+    /// Finds an entry by the hash of its key.
+    pub fn find_hash(&self, slot: u16, hash: u64) -> Option<Ref<'_, Entry>> {
+        self.table_for_slot(slot)?.find_by_hash(hash)
+    }
+
+    /// Sets or clears the expiry time of an existing key.
+    pub fn set_expiry(&mut self, key: &Key<'_>, expiry: Option<u64>) {
+        self.before_write(key);
+        let Some(table) = self.table_for_slot_mut(key.slot) else { return };
+        let Some(mut entry) = table.find_mut(key.hash, key.bytes) else { return };
+        let old = entry.expires_at_ms();
+        entry.set_expiry(expiry);
+        drop(entry);
+        if let Some(at) = expiry {
+            table.record_expiry(key.hash, at);
+        }
+        let delta = i64::from(expiry.is_some()) - i64::from(old.is_some());
+        if delta != 0 {
+            self.counts.add(self.table_id(key.slot), 0, delta);
+        }
+        self.expiry_stats.remove(old);
+        self.expiry_stats.add(expiry);
+    }
+
+    /// Empties the database. Returns the tables, to be freed elsewhere, with any unfinished
+    /// snapshot of them.
+    pub fn take(&mut self) -> RemovedTables {
+        self.keys = 0;
+        self.counts.reset(0);
+        self.expiry_stats = ExpiryStats::default();
+        self.field_expiries.clear();
+        self.listings.clear();
+        RemovedTables { tables: std::mem::take(&mut self.tables), snapshot: self.snapshot.take() }
+    }
+
+    /// Removes and returns the table of one slot, to be freed elsewhere.
+    pub fn take_slot(&mut self, slot: u16) -> Option<RemovedTables> {
+        let table = std::mem::take(self.table_for_slot_mut(slot)?);
+        self.listings.clear();
+        let id = self.table_id(slot);
+        self.keys -= table.len();
+        self.counts.clear_table(id);
+        if self.expiry_stats.count > 0 || self.field_expiries.len() > 0 {
+            for entry in table.iter() {
+                self.expiry_stats.remove(entry.expires_at_ms());
+                self.field_expiries.on_remove(&entry);
+            }
+        }
+        let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.for_table(id));
+        Some(RemovedTables { tables: Box::new([table]), snapshot })
+    }
+
+    /// Removes expired entries from one table and passes each to `on_removed`.
+    ///
+    /// Examines about `budget` entries starting at `cursor`. Returns the next cursor, or 0 at the
+    /// end of the table.
+    pub fn sweep_expired(
+        &mut self,
+        id: TableId,
+        now_ms: u64,
+        cursor: u64,
+        budget: usize,
+        mut on_removed: impl FnMut(Entry),
+    ) -> u64 {
+        let Some(table) = self.tables.get_mut(id) else { return 0 };
+        let (mut removed_count, snapshot, listings) = (0, &mut self.snapshot, &mut self.listings);
+        let next = table.sweep_expired(now_ms, budget, cursor, |mut entry| {
+            if let Some(snapshot) = snapshot {
+                snapshot.copy_before_write(id, &mut entry);
+            }
+            listings.iter_mut().for_each(|listing| listing.on_remove(id, entry.hash(), &entry));
+            removed_count += 1;
+            self.expiry_stats.remove(entry.expires_at_ms());
+            self.field_expiries.on_remove(&entry);
+            on_removed(entry);
+        });
+        self.keys -= removed_count;
+        self.counts.add(id, -(removed_count as i64), -(removed_count as i64));
+        next.cursor
+    }
+
+    /// Returns the bytes allocated by the tables, excluding the entries.
+    pub fn table_bytes(&self) -> usize {
+        self.tables.iter().map(Table::allocated_bytes).sum()
+    }
+
+    /// Prefetches the table header of a slot. Cluster mode has too many tables to keep them cached.
+    #[inline]
+    pub fn prefetch_table(&self, slot: u16) {
+        if let Some(table) = self.table_for_slot(slot) {
+            prefetch_line(std::ptr::from_ref(table).cast());
+        }
+    }
+
+    /// Prefetches the bucket for a hash.
+    #[inline]
+    pub fn prefetch_bucket(&self, slot: u16, hash: u64) {
+        if let Some(table) = self.table_for_slot(slot) {
+            table.prefetch_bucket(hash);
+        }
+    }
+
+    /// Prefetches the memory `depth` pointers away from the entry that probably matches `hash`,
+    /// along the path to `element` if given. The entry and the levels before `depth` should already
+    /// be cached. Returns `true` if there is a deeper level.
+    #[inline]
+    pub fn prefetch_value(&self, slot: u16, hash: u64, depth: u32, element: Option<&[u8]>) -> bool {
+        let likely = self.table_for_slot(slot).and_then(|table| table.find_likely(hash));
+        likely.as_deref().and_then(Entry::obj).is_some_and(|obj| obj.prefetch(depth, element))
+    }
+
+    /// Prefetches the entries that may match a hash. The bucket should already be cached.
+    #[inline]
+    pub fn prefetch_entry(&self, slot: u16, hash: u64) {
+        if let Some(table) = self.table_for_slot(slot) {
+            table.prefetch_entry(hash);
+        }
+    }
+}

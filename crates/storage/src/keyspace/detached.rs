@@ -1,0 +1,143 @@
+//! Detaches entries from their shards, so that a long-running command does not block other keys.
+//!
+//! The shards are latched only to detach and to reattach. In between, the command runs on a private
+//! scratch store ([`super::Store::new_scratch`]) and its keys are locked ([`super::LockTable`]). An
+//! empty placeholder replaces each entry, so that key names and counts are unchanged for commands
+//! such as `SCAN`. A placeholder never expires and is never evicted.
+//!
+//! A key lock applies to a name, so the key is detached from every database that contains it.
+//!
+//! Watching, blocked and tracking clients are registered only in the shard. The scratch store
+//! therefore records changes and tracked reads, and they are applied when the entries are
+//! reattached.
+
+use tsubame_base::sys::fault_injection;
+
+use super::entry::Entry;
+use super::key::Key;
+use super::obj::Obj;
+use super::view::Keyspace;
+
+/// Entries in transit between their shards and a scratch store.
+#[derive(Debug)]
+pub struct DetachedEntries {
+    /// The distinct key names, including those of keys that do not exist.
+    names: Vec<Box<[u8]>>,
+    entries: Vec<DetachedEntry>,
+    /// The modified keys, as an index into `names` and a database.
+    changed: Vec<(usize, u16)>,
+    /// Tracked reads that are still valid, as an index into `names` and a client ID.
+    readers: Vec<(usize, u64)>,
+}
+
+#[derive(Debug)]
+struct DetachedEntry {
+    db: u16,
+    /// Index into `DetachedEntries::names`.
+    name_index: usize,
+    entry: Entry,
+}
+
+impl DetachedEntries {
+    pub fn names(&self) -> &[Box<[u8]>] {
+        &self.names
+    }
+}
+
+impl Keyspace<'_> {
+    /// Locks the keys and replaces their entries with placeholders. Their shards must be latched.
+    pub fn detach_entries(&mut self, mut names: Vec<Box<[u8]>>) -> DetachedEntries {
+        names.sort_unstable();
+        names.dedup();
+        // Lock first, so that eviction always counts the keys as either detached or present.
+        let keys = names.iter().map(|name| Key::new(name));
+        let store = self.store;
+        let is_volatile = |key: &Key<'_>| {
+            let dbs = self.shard(store.shards.of_slot(key.slot)).dbs();
+            dbs.iter().any(|db| db.find(key).is_some_and(|entry| entry.expires_at_ms().is_some()))
+        };
+        let volatile: Vec<u64> = keys.clone().filter(is_volatile).map(|key| key.hash).collect();
+        store.lock_table.lock_detached(keys);
+        store.lock_table.record_volatile(volatile.into_iter());
+        self.take_entries(names, |entry| {
+            Some(Entry::object(entry.key_bytes(), Obj::empty(entry.kind()), None))
+        })
+    }
+
+    /// Inserts detached entries into this scratch store. Returns the key names.
+    pub fn move_into_scratch(&mut self, detached: DetachedEntries) -> Vec<Box<[u8]>> {
+        let DetachedEntries { names, entries, .. } = detached;
+        self.insert_all(&names, entries);
+        names
+    }
+
+    /// Removes the entries with these names from this scratch store, with their recorded changes
+    /// and readers.
+    pub fn take_from_scratch(&mut self, names: Vec<Box<[u8]>>) -> DetachedEntries {
+        let mut detached = self.take_entries(names, |_| None);
+        let changes = self.store.changed_keys.as_ref().expect("this is a scratch store").lock();
+        for (name, bytes) in detached.names.iter().enumerate() {
+            let key = Key::new(bytes);
+            let locations = changes.range((key.hash, 0)..=(key.hash, u16::MAX));
+            detached.changed.extend(locations.map(|(_, db)| (name, *db)));
+            detached.readers.extend(self.take_readers(&key).iter().map(|reader| (name, *reader)));
+        }
+        detached
+    }
+
+    /// Moves the entries back into their shards and unlocks the keys. The shards must be latched.
+    pub fn reattach_entries(&mut self, detached: DetachedEntries) {
+        let DetachedEntries { names, entries, changed, readers } = detached;
+        // Remove the placeholders.
+        let names = self.take_entries(names, |_| None).names;
+        fault_injection::maybe_delay();
+        let locations: Vec<_> = entries.iter().map(|item| (item.name_index, item.db)).collect();
+        self.insert_all(&names, entries);
+        // Unlock last, so that eviction always counts the keys as either detached or present.
+        self.store.lock_table.unlock_detached(names.iter().map(|name| Key::new(name)));
+        for (name, db) in changed {
+            self.with_db(db).signal_modified(&Key::new(&names[name]));
+        }
+        // Destroying a consumer group unblocks its readers but does not count as a change to the
+        // key.
+        for (name, db) in locations {
+            self.with_db(db).wake_blocked(&Key::new(&names[name]));
+        }
+        for (name, reader) in readers {
+            self.track_read(&Key::new(&names[name]), reader, |_| true);
+        }
+    }
+
+    fn insert_all(&mut self, names: &[Box<[u8]>], entries: Vec<DetachedEntry>) {
+        for DetachedEntry { db, name_index: name, entry } in entries {
+            let key = Key::new(&names[name]);
+            let expires = self.db_for_key_mut(db, &key).insert(&key, entry);
+            if let Some(at) = expires {
+                self.record_expiry(&key, at);
+            }
+        }
+    }
+
+    /// Removes the entries with these names from all databases, and inserts the placeholder for
+    /// each, if any.
+    fn take_entries(
+        &mut self,
+        names: Vec<Box<[u8]>>,
+        make_placeholder: impl Fn(&Entry) -> Option<Entry>,
+    ) -> DetachedEntries {
+        let mut entries = Vec::new();
+        for (name, bytes) in names.iter().enumerate() {
+            let key = Key::new(bytes);
+            for db in 0..self.shard_for_key_mut(&key).dbs().len() as u16 {
+                let shard_db = self.db_for_key_mut(db, &key);
+                let Some(entry) = shard_db.remove(&key) else { continue };
+                if let Some(placeholder) = make_placeholder(&entry) {
+                    let expires = shard_db.insert(&key, placeholder);
+                    debug_assert_eq!(expires, None);
+                }
+                entries.push(DetachedEntry { db, name_index: name, entry });
+            }
+        }
+        DetachedEntries { names, entries, changed: Vec::new(), readers: Vec::new() }
+    }
+}

@@ -1,0 +1,846 @@
+//! A keyspace entry: one allocation that holds the header, expiry time, key and a small value.
+//!
+//! There are two layouts. The *embedded* layout holds a string or an integer if key and value are
+//! short. Its fields are unaligned:
+//!
+//! ```text
+//!   0     1        4      5      6            6|14   6|14+klen
+//!   +-----+--------+------+------+------------+------+-------+
+//!   |flags| access | klen | vlen |  expiry?   | key  | value |
+//!   +-----+--------+------+------+------------+------+-------+
+//! ```
+//!
+//! The *object* layout holds an [`Obj`] at an aligned offset:
+//!
+//! ```text
+//!   0     1        4         8            32           32|40
+//!   +-----+--------+---------+------------+------------+------+
+//!   |flags| access | klen u32|    Obj     |  expiry?   | key  |
+//!   +-----+--------+---------+------------+------------+------+
+//! ```
+//!
+//! `access` is the 24-bit LRU clock or LFU counter. `expiry` is 8 bytes of Unix milliseconds,
+//! because `PEXPIREAT` accepts 63 bits. An embedded integer takes 1, 2, 4 or 8 little-endian bytes.
+//! With the 6-byte header, a 16-byte key and a 32-byte value fit the 56-byte size class, or the
+//! 64-byte class with an expiry time.
+//!
+//! # Invariants
+//! - The size of the allocation is derived from the header and is not stored elsewhere.
+//! - `Obj` is initialised if and only if the `OBJECT` flag is set.
+#![expect(unsafe_code, reason = "manual memory layout")]
+
+use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
+use std::marker::PhantomData;
+use std::mem::{self, ManuallyDrop};
+use std::ptr::{self, NonNull};
+
+use tsubame_base::protocol::parse_i64;
+use tsubame_base::shared_bytes::{LONG_BYTES, write_at};
+use tsubame_base::sys::size_class;
+use tsubame_types::snapshot::IncrementalSnapshot;
+use tsubame_types::table::{Pointer, Ref, RefMut, prefetch_line};
+
+use super::obj::{Obj, ObjType, Typed, WrongType};
+use super::str_ref::StrRef;
+
+const OBJECT: u8 = 1;
+const INTEGER: u8 = 2;
+const HAS_EXPIRY: u8 = 4;
+/// The string was modified in place, so `OBJECT ENCODING` reports `raw`, as in Redis and Valkey.
+const RAW_ENCODING: u8 = 8;
+/// Tracks whether a snapshot has copied the entry. Its meaning flips with each snapshot; see
+/// [`super::snapshot`].
+const SNAPSHOT_BIT: u8 = 16;
+
+const EMBEDDED_HEADER: usize = 6;
+const OBJECT_HEADER: usize = 8 + size_of::<Obj>();
+const EXPIRY_BYTES: usize = 8;
+
+/// Spare capacity of a temporary string buffer, so that small appends do not reallocate it.
+const SPARE_CAPACITY_BYTES: usize = 16;
+
+/// Maximum size of an embedded entry. Longer strings are stored as [`Obj::Raw`].
+pub const EMBEDDED_BYTES_MAX: usize = 192;
+
+const _: () = assert!(size_of::<Obj>() <= 24 && align_of::<Obj>() == 8);
+
+/// A key with its value and metadata.
+#[repr(transparent)]
+pub struct Entry(NonNull<u8>);
+
+// SAFETY: an entry owns its allocation, and its contents are `Send`.
+unsafe impl Send for Entry {}
+
+/// A borrowed view of an entry's value.
+#[derive(Debug, Clone, Copy)]
+pub enum ValueRef<'a> {
+    Bytes(&'a [u8]),
+    Int(i64),
+    Obj(&'a Obj),
+}
+
+impl Entry {
+    /// Creates a string entry. The value is stored as an integer if possible, and embedded if it is
+    /// short.
+    pub fn string(key: &[u8], value: &[u8], expiry: Option<u64>) -> Self {
+        if let Some(int) = as_integer(value) {
+            return Self::int(key, int, expiry);
+        }
+        Self::text(key, value, expiry)
+    }
+
+    /// Like [`Entry::string`], but never uses the integer encoding.
+    pub fn text(key: &[u8], value: &[u8], expiry: Option<u64>) -> Self {
+        if !fits_embedded(key.len(), value.len()) {
+            return Self::object(key, Obj::text(value.to_vec()), expiry);
+        }
+        let mut entry = Self::embedded(key, value.len(), 0, expiry);
+        entry.embedded_value_mut().copy_from_slice(value);
+        entry
+    }
+
+    pub fn int(key: &[u8], value: i64, expiry: Option<u64>) -> Self {
+        let width = int_width(value);
+        if !fits_embedded(key.len(), width) {
+            return Self::object(key, Obj::Int(value), expiry);
+        }
+        let mut entry = Self::embedded(key, width, INTEGER, expiry);
+        entry.embedded_value_mut().copy_from_slice(&value.to_le_bytes()[..width]);
+        entry
+    }
+
+    pub fn object(key: &[u8], obj: Obj, expiry: Option<u64>) -> Self {
+        let flags = OBJECT | if expiry.is_some() { HAS_EXPIRY } else { 0 };
+        let raw = allocate(object_size(key.len(), flags));
+        // SAFETY: the allocation is 8-aligned and holds OBJECT_HEADER, the expiry time and the key.
+        // All of its bytes are written here before they are read.
+        unsafe {
+            raw.as_ptr().write(flags);
+            ptr::write_bytes(raw.as_ptr().add(1), 0, 3);
+            raw.as_ptr().add(4).cast::<u32>().write(key.len() as u32);
+            raw.as_ptr().add(8).cast::<Obj>().write(obj);
+            let key_offset = OBJECT_HEADER + expiry_bytes(flags);
+            ptr::copy_nonoverlapping(key.as_ptr(), raw.as_ptr().add(key_offset), key.len());
+        }
+        let mut entry = Self(raw);
+        if let Some(at) = expiry {
+            entry.write_expiry(at);
+        }
+        entry
+    }
+
+    fn embedded(key: &[u8], value_len: usize, kind: u8, expiry: Option<u64>) -> Self {
+        let flags = kind | if expiry.is_some() { HAS_EXPIRY } else { 0 };
+        let raw = allocate(embedded_size(key.len(), value_len, flags));
+        // SAFETY: the allocation holds the header, expiry time, key and value. The value is zeroed,
+        // so that no reference ever points to uninitialised bytes.
+        unsafe {
+            raw.as_ptr().write(flags);
+            ptr::write_bytes(raw.as_ptr().add(1), 0, 3);
+            raw.as_ptr().add(4).write(key.len() as u8);
+            raw.as_ptr().add(5).write(value_len as u8);
+            let key_offset = EMBEDDED_HEADER + expiry_bytes(flags);
+            ptr::copy_nonoverlapping(key.as_ptr(), raw.as_ptr().add(key_offset), key.len());
+            ptr::write_bytes(raw.as_ptr().add(key_offset + key.len()), 0, value_len);
+        }
+        let mut entry = Self(raw);
+        if let Some(at) = expiry {
+            entry.write_expiry(at);
+        }
+        entry
+    }
+
+    #[inline]
+    fn byte(&self, at: usize) -> u8 {
+        debug_assert!(at < 8);
+        // SAFETY: every layout is longer than 6 bytes, and the object layout is longer than 8.
+        unsafe { *self.0.as_ptr().add(at) }
+    }
+
+    #[inline]
+    fn flags(&self) -> u8 {
+        self.byte(0)
+    }
+
+    fn set_flags(&mut self, flags: u8) {
+        // SAFETY: the first byte of the allocation holds the flags.
+        unsafe { self.0.as_ptr().write(flags) }
+    }
+
+    #[inline]
+    fn is_object(&self) -> bool {
+        self.flags() & OBJECT != 0
+    }
+
+    #[inline]
+    fn key_span(&self) -> (usize, usize) {
+        if self.is_object() {
+            // SAFETY: an object entry stores the key length at offset 4, which is aligned.
+            let len = unsafe { self.0.as_ptr().add(4).cast::<u32>().read() };
+            (OBJECT_HEADER + expiry_bytes(self.flags()), len as usize)
+        } else {
+            (EMBEDDED_HEADER + expiry_bytes(self.flags()), usize::from(self.byte(4)))
+        }
+    }
+
+    #[inline]
+    pub fn key_bytes(&self) -> &[u8] {
+        let (at, len) = self.key_span();
+        // SAFETY: the layout puts `len` initialised key bytes at `at`.
+        unsafe { std::slice::from_raw_parts(self.0.as_ptr().add(at), len) }
+    }
+
+    #[inline]
+    fn embedded_value(&self) -> &[u8] {
+        debug_assert!(!self.is_object());
+        let (at, len) = self.key_span();
+        // SAFETY: an embedded entry stores `vlen` value bytes after its key.
+        unsafe {
+            std::slice::from_raw_parts(self.0.as_ptr().add(at + len), usize::from(self.byte(5)))
+        }
+    }
+
+    fn embedded_value_mut(&mut self) -> &mut [u8] {
+        debug_assert!(!self.is_object());
+        let (at, len) = self.key_span();
+        let value_len = usize::from(self.byte(5));
+        // SAFETY: as in `embedded_value`, and the entry is borrowed mutably.
+        unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(at + len), value_len) }
+    }
+
+    #[inline]
+    pub fn value(&self) -> ValueRef<'_> {
+        if let Some(obj) = self.obj() {
+            return match obj {
+                Obj::Int(value) => ValueRef::Int(*value),
+                Obj::Raw(bytes) => ValueRef::Bytes(bytes),
+                Obj::Long(bytes) => ValueRef::Bytes(bytes),
+                other => ValueRef::Obj(other),
+            };
+        }
+        let bytes = self.embedded_value();
+        if self.flags() & INTEGER == 0 {
+            return ValueRef::Bytes(bytes);
+        }
+        ValueRef::Int(match *bytes {
+            [a] => i64::from(a as i8),
+            [a, b] => i64::from(i16::from_le_bytes([a, b])),
+            [a, b, c, d] => i64::from(i32::from_le_bytes([a, b, c, d])),
+            [a, b, c, d, e, f, g, h] => i64::from_le_bytes([a, b, c, d, e, f, g, h]),
+            _ => unreachable!("integers are 1, 2, 4 or 8 bytes wide"),
+        })
+    }
+
+    #[inline]
+    pub fn obj(&self) -> Option<&Obj> {
+        // SAFETY: the OBJECT flag guarantees an initialised, aligned `Obj` at offset 8.
+        self.is_object().then(|| unsafe { &*self.0.as_ptr().add(8).cast::<Obj>() })
+    }
+
+    #[inline]
+    pub fn obj_mut(&mut self) -> Option<&mut Obj> {
+        // SAFETY: as in `obj`, and the entry is borrowed mutably.
+        self.is_object().then(|| unsafe { &mut *self.0.as_ptr().add(8).cast::<Obj>() })
+    }
+
+    pub fn kind(&self) -> ObjType {
+        self.obj().map_or(ObjType::String, Obj::kind)
+    }
+
+    /// Returns `true` if the string was modified in place since it was set.
+    pub fn is_raw_encoded(&self) -> bool {
+        self.flags() & RAW_ENCODING != 0
+    }
+
+    pub fn set_raw_encoded(&mut self) {
+        self.set_flags(self.flags() | RAW_ENCODING);
+    }
+
+    /// Returns the expiry time in Unix milliseconds.
+    #[inline]
+    pub fn expires_at_ms(&self) -> Option<u64> {
+        if self.flags() & HAS_EXPIRY == 0 {
+            return None;
+        }
+        let at = if self.is_object() { OBJECT_HEADER } else { EMBEDDED_HEADER };
+        let mut bytes = [0u8; 8];
+        // SAFETY: the HAS_EXPIRY flag guarantees an 8-byte expiry time at `at`.
+        unsafe {
+            ptr::copy_nonoverlapping(self.0.as_ptr().add(at), bytes.as_mut_ptr(), EXPIRY_BYTES);
+        }
+        Some(u64::from_le_bytes(bytes))
+    }
+
+    fn write_expiry(&mut self, expiry: u64) {
+        debug_assert!(self.flags() & HAS_EXPIRY != 0);
+        let at = if self.is_object() { OBJECT_HEADER } else { EMBEDDED_HEADER };
+        let bytes = expiry.to_le_bytes();
+        // SAFETY: the HAS_EXPIRY flag guarantees 8 writable bytes at `at`.
+        unsafe {
+            ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(at), EXPIRY_BYTES);
+        }
+    }
+
+    /// Sets or clears the expiry.
+    pub fn set_expiry(&mut self, expiry: Option<u64>) {
+        let has_expiry = self.flags() & HAS_EXPIRY != 0;
+        match expiry {
+            Some(at) if has_expiry => self.write_expiry(at),
+            None if !has_expiry => {}
+            _ => {
+                let header = if self.is_object() { OBJECT_HEADER } else { EMBEDDED_HEADER };
+                let old = self.size();
+                if let Some(at) = expiry {
+                    self.resize(old, old + EXPIRY_BYTES);
+                    // SAFETY: the allocation has just grown by the distance that the key and value
+                    // move.
+                    unsafe {
+                        let from = self.0.as_ptr().add(header);
+                        ptr::copy(from, from.add(EXPIRY_BYTES), old - header);
+                    }
+                    self.set_flags(self.flags() | HAS_EXPIRY);
+                    self.write_expiry(at);
+                } else {
+                    // SAFETY: the bytes after the expiry time move down over it, within the
+                    // allocation. The end of the allocation is unused afterwards.
+                    unsafe {
+                        let to = self.0.as_ptr().add(header);
+                        ptr::copy(to.add(EXPIRY_BYTES), to, old - header - EXPIRY_BYTES);
+                    }
+                    self.set_flags(self.flags() & !HAS_EXPIRY);
+                    self.resize(old, old - EXPIRY_BYTES);
+                }
+            }
+        }
+    }
+
+    /// Returns the 24 bits of LRU clock or LFU state.
+    #[inline]
+    pub fn access(&self) -> u32 {
+        u32::from_le_bytes([self.byte(1), self.byte(2), self.byte(3), 0])
+    }
+
+    pub fn set_access(&mut self, access: u32) {
+        let bytes = access.to_le_bytes();
+        // SAFETY: bytes 1 to 3 hold the access bits in both layouts.
+        unsafe { ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(1), 3) }
+    }
+
+    /// Returns the bit that tracks whether a snapshot has copied this entry.
+    #[inline]
+    pub(super) fn snapshot_bit(&self) -> bool {
+        self.flags() & SNAPSHOT_BIT != 0
+    }
+
+    #[inline]
+    pub(super) fn set_snapshot_bit(&mut self, bit: bool) {
+        self.set_flags(self.flags() & !SNAPSHOT_BIT | if bit { SNAPSHOT_BIT } else { 0 });
+    }
+
+    /// Copies the access bits and the snapshot bit from the entry that this one replaces.
+    fn inherit_metadata(&mut self, old: &Entry) {
+        self.set_access(old.access());
+        self.set_snapshot_bit(old.snapshot_bit());
+    }
+
+    /// Replaces the value with a string. Keeps the key, expiry time and access bits.
+    pub fn set_string(&mut self, value: &[u8]) {
+        if let Some(int) = as_integer(value) {
+            return self.set_int(int);
+        }
+        self.set_text(value);
+    }
+
+    /// Like [`Entry::set_string`], but never uses the integer encoding, as after `APPEND` or
+    /// `SETRANGE`.
+    pub fn set_text(&mut self, value: &[u8]) {
+        if fits_embedded(self.key_span().1, value.len()) {
+            return self.set_embedded(value, 0);
+        }
+        match self.obj_mut() {
+            Some(Obj::Raw(old))
+                if value.len() < LONG_BYTES
+                    && size_class(old.capacity()) == size_class(value.len()) =>
+            {
+                // Reuse the buffer: a new allocation would have the same size class.
+                old.clear();
+                old.reserve_exact(value.len());
+                old.extend_from_slice(value);
+                self.set_flags(self.flags() & !RAW_ENCODING);
+            }
+            _ => self.set_obj(Obj::text(value.to_vec())),
+        }
+    }
+
+    pub fn set_int(&mut self, value: i64) {
+        let width = int_width(value);
+        if !fits_embedded(self.key_span().1, width) {
+            return self.set_obj(Obj::Int(value));
+        }
+        self.set_embedded(&value.to_le_bytes()[..width], INTEGER);
+    }
+
+    fn set_embedded(&mut self, value: &[u8], kind: u8) {
+        if self.is_object() {
+            let mut new_entry =
+                Self::embedded(self.key_bytes(), value.len(), kind, self.expires_at_ms());
+            new_entry.embedded_value_mut().copy_from_slice(value);
+            new_entry.inherit_metadata(self);
+            *self = new_entry;
+            return;
+        }
+        let old = self.size();
+        let size = old - usize::from(self.byte(5)) + value.len();
+        if size != old {
+            self.resize(old, size);
+            // SAFETY: byte 5 of an embedded entry is the value length. The value bytes are written
+            // below before they are read.
+            unsafe { self.0.as_ptr().add(5).write(value.len() as u8) }
+        }
+        let (at, len) = self.key_span();
+        // SAFETY: the allocation holds `value.len()` bytes after the key. `value` cannot overlap
+        // them, because the entry is borrowed mutably.
+        unsafe {
+            ptr::copy_nonoverlapping(value.as_ptr(), self.0.as_ptr().add(at + len), value.len());
+        }
+        self.set_flags(self.flags() & !(INTEGER | RAW_ENCODING) | kind);
+    }
+
+    /// Replaces the value with an object. Keeps the key, expiry time and access bits.
+    pub fn set_obj(&mut self, obj: Obj) {
+        if let Some(old) = self.obj_mut() {
+            mem::replace(old, obj).drop_or_hand_to_snapshot();
+            self.set_flags(self.flags() & !RAW_ENCODING);
+            return;
+        }
+        let mut new_entry = Self::object(self.key_bytes(), obj, self.expires_at_ms());
+        new_entry.inherit_metadata(self);
+        *self = new_entry;
+    }
+
+    /// Writes `patch` into the string at offset `at`, extending the string if necessary.
+    pub fn write_at(&mut self, at: usize, patch: &[u8]) {
+        if let Some(Obj::Long(bytes)) = self.obj_mut() {
+            bytes.write_at(at, patch);
+            self.set_raw_encoded();
+        } else {
+            self.modify_buffer(|bytes| write_at(bytes, at, patch));
+        }
+    }
+
+    /// Truncates the string to `len` bytes, which must not exceed its length.
+    pub(super) fn truncate(&mut self, len: usize) {
+        match self.obj_mut() {
+            Some(Obj::Long(bytes)) if len >= LONG_BYTES => **bytes = bytes.slice(0..len),
+            _ => self.modify_buffer(|bytes| bytes.truncate(len)),
+        }
+    }
+
+    /// Passes the string to `modify` as a resizable buffer. The string is copied first unless it is
+    /// an [`Obj::Raw`]. Short strings stay embedded.
+    pub fn modify_buffer<R>(&mut self, modify: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+        let result = match self.obj_mut() {
+            Some(Obj::Raw(bytes)) => {
+                let result = modify(bytes);
+                if bytes.len() >= LONG_BYTES {
+                    let bytes = mem::take(bytes);
+                    self.set_obj(Obj::text(bytes));
+                }
+                result
+            }
+            _ => {
+                let mut bytes = match self.value() {
+                    ValueRef::Bytes(bytes) => {
+                        let mut buffer = Vec::with_capacity(bytes.len() + SPARE_CAPACITY_BYTES);
+                        buffer.extend_from_slice(bytes);
+                        buffer
+                    }
+                    ValueRef::Int(int) => itoa::Buffer::new().format(int).as_bytes().to_vec(),
+                    ValueRef::Obj(_) => unreachable!("only strings can be modified as a buffer"),
+                };
+                let result = modify(&mut bytes);
+                if fits_embedded(self.key_span().1, bytes.len()) {
+                    self.set_embedded(&bytes, 0);
+                } else {
+                    self.set_obj(Obj::text(bytes));
+                }
+                result
+            }
+        };
+        self.set_raw_encoded();
+        result
+    }
+
+    /// Passes the string to `modify` in place, after padding it with zeros to at least `len` bytes.
+    pub fn modify_bytes<R>(&mut self, len: usize, modify: impl FnOnce(&mut [u8]) -> R) -> R {
+        let is_long_enough = matches!(self.value(), ValueRef::Bytes(bytes) if bytes.len() >= len);
+        if !is_long_enough {
+            // Extends the string, and converts an integer to text.
+            self.write_at(len, b"");
+        }
+        self.set_raw_encoded();
+        match self.obj_mut() {
+            Some(Obj::Raw(bytes)) => modify(bytes),
+            Some(Obj::Long(bytes)) => modify(bytes.bytes_mut()),
+            _ => modify(self.embedded_value_mut()),
+        }
+    }
+
+    /// Moves the value, expiry time and access bits into an entry with another key.
+    pub fn renamed(mut self, key: &[u8]) -> Self {
+        let expiry = self.expires_at_ms();
+        let access = self.access();
+        let is_raw = self.is_raw_encoded();
+        let mut new_entry = if let Some(obj) = self.obj_mut() {
+            let obj = mem::replace(obj, Obj::Int(0));
+            if let Some(sink) = obj.snapshot_sink() {
+                sink.on_rename(key);
+            }
+            Self::object(key, obj, expiry)
+        } else {
+            match self.value() {
+                ValueRef::Int(value) => Self::int(key, value, expiry),
+                ValueRef::Bytes(bytes) if fits_embedded(key.len(), bytes.len()) => {
+                    let mut new_entry = Self::embedded(key, bytes.len(), 0, expiry);
+                    new_entry.embedded_value_mut().copy_from_slice(bytes);
+                    new_entry
+                }
+                ValueRef::Bytes(bytes) => Self::object(key, Obj::Raw(bytes.to_vec()), expiry),
+                ValueRef::Obj(_) => unreachable!("embedded entries hold no object"),
+            }
+        };
+        new_entry.set_access(access);
+        if is_raw {
+            new_entry.set_raw_encoded();
+        }
+        new_entry
+    }
+
+    /// Returns a copy with another key and the given expiry time.
+    pub fn duplicate(&self, key: &[u8], expiry: Option<u64>) -> Self {
+        match self.value() {
+            ValueRef::Int(value) => Self::int(key, value, expiry),
+            ValueRef::Bytes(bytes) if fits_embedded(key.len(), bytes.len()) => {
+                let mut new_entry = Self::embedded(key, bytes.len(), 0, expiry);
+                new_entry.embedded_value_mut().copy_from_slice(bytes);
+                if self.is_raw_encoded() {
+                    new_entry.set_raw_encoded();
+                }
+                new_entry
+            }
+            ValueRef::Bytes(bytes) => Self::object(key, Obj::Raw(bytes.to_vec()), expiry),
+            ValueRef::Obj(obj) => Self::object(key, obj.clone(), expiry),
+        }
+    }
+
+    /// Returns the address of the allocation, for prefetching.
+    pub(super) fn address(&self) -> *const u8 {
+        self.0.as_ptr()
+    }
+
+    /// Returns the size of the allocation in bytes.
+    pub fn size(&self) -> usize {
+        let (_, key_len) = self.key_span();
+        if self.is_object() {
+            object_size(key_len, self.flags())
+        } else {
+            embedded_size(key_len, usize::from(self.byte(5)), self.flags())
+        }
+    }
+
+    fn resize(&mut self, old: usize, new: usize) {
+        if layout(old) == layout(new) {
+            return;
+        }
+        // SAFETY: `old` is the current size of the allocation, and `new` is not zero.
+        let raw = unsafe { realloc(self.0.as_ptr(), layout(old), layout(new).size()) };
+        self.0 = NonNull::new(raw).unwrap_or_else(|| handle_alloc_error(layout(new)));
+    }
+}
+
+/// A borrowed entry. References obtained from it live as long as the borrow of its table.
+#[derive(Clone, Copy)]
+pub struct KeyRef<'a>(NonNull<u8>, PhantomData<&'a Entry>);
+
+impl<'a> KeyRef<'a> {
+    fn entry(self) -> ManuallyDrop<Entry> {
+        ManuallyDrop::new(Entry(self.0))
+    }
+
+    #[inline]
+    pub fn value(self) -> ValueRef<'a> {
+        // SAFETY: the value is owned by the entry's allocation, which lives for 'a.
+        unsafe { mem::transmute::<ValueRef<'_>, ValueRef<'a>>(self.entry().value()) }
+    }
+
+    pub fn key_bytes(self) -> &'a [u8] {
+        // SAFETY: the key is in the entry's allocation, which lives for 'a.
+        unsafe { mem::transmute::<&[u8], &'a [u8]>(self.entry().key_bytes()) }
+    }
+
+    pub fn obj(self) -> Option<&'a Obj> {
+        // SAFETY: the object is in the entry's allocation, which lives for 'a.
+        unsafe { mem::transmute::<Option<&Obj>, Option<&'a Obj>>(self.entry().obj()) }
+    }
+
+    /// Returns the value if it is a string.
+    #[inline]
+    pub fn string(self) -> Result<StrRef<'a>, WrongType> {
+        StrRef::try_from(self)
+    }
+
+    /// Returns the value if it is a collection of type `T`.
+    #[inline]
+    pub fn typed<T: Typed>(self) -> Result<&'a T, WrongType> {
+        self.obj().and_then(T::of).ok_or(WrongType)
+    }
+
+    pub fn kind(self) -> ObjType {
+        self.entry().kind()
+    }
+
+    pub fn expires_at_ms(self) -> Option<u64> {
+        self.entry().expires_at_ms()
+    }
+
+    pub fn access(self) -> u32 {
+        self.entry().access()
+    }
+
+    pub fn is_raw_encoded(self) -> bool {
+        self.entry().is_raw_encoded()
+    }
+
+    /// Sets the access bits through a shared reference.
+    ///
+    /// # Safety
+    /// The caller must have exclusive access to the entry's keyspace, so that the access bits are
+    /// not read concurrently.
+    #[inline]
+    pub(super) unsafe fn set_access(self, access: u32) {
+        self.entry().set_access(access);
+    }
+
+    /// Returns the size of the entry's allocation in bytes.
+    pub fn size(self) -> usize {
+        self.entry().size()
+    }
+
+    pub fn duplicate(self, key: &[u8], expiry: Option<u64>) -> Entry {
+        self.entry().duplicate(key, expiry)
+    }
+
+    /// Returns the same reference with an unbounded lifetime.
+    ///
+    /// # Safety
+    /// The caller must tie the result to a borrow of the table that holds the entry.
+    pub(super) unsafe fn extend_lifetime<'b>(self) -> KeyRef<'b> {
+        KeyRef(self.0, PhantomData)
+    }
+}
+
+impl<'a> From<Ref<'a, Entry>> for KeyRef<'a> {
+    fn from(guard: Ref<'a, Entry>) -> Self {
+        Self(guard.0, PhantomData)
+    }
+}
+
+/// Converts an entry guard into a reference to its object that lives as long as the table borrow.
+pub(super) fn into_obj_mut<'a>(mut guard: RefMut<'a, Entry>) -> Option<&'a mut Obj> {
+    let obj: Option<&mut Obj> = guard.obj_mut();
+    // SAFETY: the object is in the entry's allocation, which the guard's borrow of the table keeps
+    // alive and exclusive for 'a. Dropping the guard does not move it.
+    unsafe { mem::transmute::<Option<&mut Obj>, Option<&'a mut Obj>>(obj) }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let size = self.size();
+        if let Some(obj) = self.obj_mut() {
+            if obj.snapshot_sink().is_some() {
+                mem::replace(obj, Obj::Int(0)).drop_or_hand_to_snapshot();
+            }
+            // SAFETY: the OBJECT flag guarantees an initialised `Obj` at offset 8. It is not used
+            // again.
+            unsafe { ptr::drop_in_place(self.0.as_ptr().add(8).cast::<Obj>()) }
+        }
+        // SAFETY: the entry owns the allocation, which has this size and alignment.
+        unsafe { dealloc(self.0.as_ptr(), layout(size)) }
+    }
+}
+
+impl std::fmt::Debug for Entry {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Entry({:?}, {:?})", self.key_bytes().escape_ascii(), self.kind())
+    }
+}
+
+// SAFETY: `into_raw` releases ownership of the allocation and `from_raw` reclaims it. Heap
+// addresses fit in 48 bits on every platform that the table supports.
+unsafe impl Pointer for Entry {
+    fn into_raw(self) -> NonNull<u8> {
+        let raw = self.0;
+        std::mem::forget(self);
+        raw
+    }
+
+    unsafe fn from_raw(raw: NonNull<u8>) -> Self {
+        Self(raw)
+    }
+
+    #[inline]
+    fn key(&self) -> &[u8] {
+        self.key_bytes()
+    }
+
+    #[inline]
+    fn expires_at_ms(&self) -> Option<u64> {
+        self.expires_at_ms()
+    }
+
+    /// Prefetches two cache lines: a typical entry is about one line long and is rarely aligned to
+    /// one.
+    #[inline]
+    fn prefetch(raw: NonNull<u8>) {
+        prefetch_line(raw.as_ptr());
+        prefetch_line(raw.as_ptr().wrapping_add(48));
+    }
+}
+
+fn as_integer(value: &[u8]) -> Option<i64> {
+    if value.len() > 20 { None } else { parse_i64(value) }
+}
+
+fn int_width(value: i64) -> usize {
+    if i8::try_from(value).is_ok() {
+        1
+    } else if i16::try_from(value).is_ok() {
+        2
+    } else if i32::try_from(value).is_ok() {
+        4
+    } else {
+        8
+    }
+}
+
+fn fits_embedded(key_len: usize, value_len: usize) -> bool {
+    key_len <= usize::from(u8::MAX)
+        && key_len + value_len + EMBEDDED_HEADER + EXPIRY_BYTES <= EMBEDDED_BYTES_MAX
+}
+
+fn expiry_bytes(flags: u8) -> usize {
+    if flags & HAS_EXPIRY == 0 { 0 } else { EXPIRY_BYTES }
+}
+
+fn embedded_size(key_len: usize, value_len: usize, flags: u8) -> usize {
+    EMBEDDED_HEADER + expiry_bytes(flags) + key_len + value_len
+}
+
+fn object_size(key_len: usize, flags: u8) -> usize {
+    OBJECT_HEADER + expiry_bytes(flags) + key_len
+}
+
+/// Rounds the size up to 8 bytes, the spacing of the allocator's size classes, so that growth
+/// within a class needs no `realloc`.
+fn layout(size: usize) -> Layout {
+    let align = align_of::<Obj>();
+    Layout::from_size_align(size.next_multiple_of(align), align)
+        .expect("entries are far below isize::MAX")
+}
+
+fn allocate(size: usize) -> NonNull<u8> {
+    // SAFETY: `size` includes the header, so it is not zero.
+    let raw = unsafe { alloc(layout(size)) };
+    NonNull::new(raw).unwrap_or_else(|| handle_alloc_error(layout(size)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn text(entry: &Entry) -> Vec<u8> {
+        match entry.value() {
+            ValueRef::Bytes(bytes) => bytes.to_vec(),
+            ValueRef::Int(int) => int.to_string().into_bytes(),
+            ValueRef::Obj(_) => panic!("a string was expected"),
+        }
+    }
+
+    #[test]
+    fn typical_entry_takes_56_bytes() {
+        assert!(Entry::string(&[b'k'; 16], &[b'v'; 32], None).size() <= 56);
+        assert!(Entry::string(&[b'k'; 16], &[b'v'; 32], Some(1)).size() <= 64);
+        assert!(Entry::string(&[b'k'; 16], b"123456789", None).size() <= 32);
+    }
+
+    #[derive(Debug, Clone)]
+    enum Op {
+        Set(Vec<u8>),
+        Text(Vec<u8>),
+        Int(i64),
+        SetExpiry(Option<u64>),
+        Append(Vec<u8>),
+        SetByte(usize, u8),
+        Truncate(usize),
+        Rename(Vec<u8>),
+        Access(u32),
+    }
+
+    fn op() -> impl Strategy<Value = Op> {
+        let bytes = || proptest::collection::vec(any::<u8>(), 0..300);
+        prop_oneof![
+            bytes().prop_map(Op::Set),
+            bytes().prop_map(Op::Text),
+            any::<i64>().prop_map(Op::Int),
+            (-200i64..200).prop_map(Op::Int),
+            proptest::option::of(any::<u64>()).prop_map(Op::SetExpiry),
+            bytes().prop_map(Op::Append),
+            (0usize..300, any::<u8>()).prop_map(|(at, byte)| Op::SetByte(at, byte)),
+            (0usize..300).prop_map(Op::Truncate),
+            bytes().prop_map(Op::Rename),
+            (0u32..1 << 24).prop_map(Op::Access),
+        ]
+    }
+
+    proptest! {
+        /// After any sequence of operations, an entry matches a model made of plain variables.
+        #[test]
+        fn entry_matches_a_reference_model(ops in proptest::collection::vec(op(), 0..30)) {
+            let (mut key, mut value) = (b"key".to_vec(), b"value".to_vec());
+            let (mut expiry, mut access) = (None, 0);
+            let mut entry = Entry::string(&key, &value, None);
+            for op in ops {
+                match op {
+                    Op::Set(bytes) => { entry.set_string(&bytes); value = bytes; }
+                    Op::Text(bytes) => { entry.set_text(&bytes); value = bytes; }
+                    Op::Int(int) => { entry.set_int(int); value = int.to_string().into_bytes(); }
+                    Op::SetExpiry(at) => { entry.set_expiry(at); expiry = at; }
+                    Op::Append(bytes) => {
+                        entry.write_at(value.len(), &bytes);
+                        value.extend_from_slice(&bytes);
+                    }
+                    Op::SetByte(at, byte) => {
+                        entry.modify_bytes(at + 1, |bytes| bytes[at] = byte);
+                        value.resize(value.len().max(at + 1), 0);
+                        value[at] = byte;
+                    }
+                    Op::Truncate(len) => {
+                        entry.modify_buffer(|bytes| bytes.truncate(len));
+                        value.truncate(len);
+                    }
+                    Op::Rename(bytes) => { entry = entry.renamed(&bytes); key = bytes; }
+                    Op::Access(bits) => { entry.set_access(bits); access = bits; }
+                }
+                prop_assert_eq!(entry.key_bytes(), &key[..]);
+                prop_assert_eq!(text(&entry), value.clone());
+                prop_assert_eq!(entry.expires_at_ms(), expiry);
+                prop_assert_eq!(entry.access(), access);
+            }
+            let copy = entry.duplicate(b"other", None);
+            prop_assert_eq!(text(&copy), value);
+            prop_assert_eq!(copy.expires_at_ms(), None);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Active expiry of hash fields.
+//!
+//! Each [`Db`] has an index of the hashes with expiring fields. It maps each key to a lower bound
+//! of the expiry times of its fields. Setting a field TTL or inserting such a hash updates the
+//! index. The index is only a hint: a stale entry is corrected when it becomes due.
+
+use tsubame_types::blob::Field;
+use tsubame_types::hash::Hash;
+use tsubame_types::table::{Table, hash_bytes};
+
+use super::db::Db;
+use super::entry::{Entry, into_obj_mut};
+use super::events::NotifyClass;
+use super::key::Key;
+use super::obj::{Obj, Typed};
+use super::view::Keyspace;
+
+/// Limits for one step: the hashes examined, and the fields examined per hash.
+const STEP_HASHES: usize = 20;
+const STEP_FIELDS: usize = 400;
+
+/// The index. Each key is stored as a [`Field`] with an expiry time and an empty value.
+#[derive(Default)]
+pub(super) struct FieldExpiryIndex(Table<Field>);
+
+impl FieldExpiryIndex {
+    /// Lowers the recorded bound for `key` to `at`, adding the key if necessary.
+    fn record(&mut self, key: &Key<'_>, at: u64) {
+        if let Some(mut indexed) = self.0.find_mut(key.hash, key.bytes) {
+            if indexed.expires_at_ms().is_none_or(|before| at < before) {
+                indexed.set_expiry(Some(at));
+                indexed.record_expiry(at);
+            }
+            return;
+        }
+        self.0.insert_unique(key.hash, Field::new(key.bytes, b"", Some(at)));
+    }
+
+    /// Indexes a new entry if it is a hash with expiring fields. Returns a lower bound of their
+    /// expiry times.
+    #[inline]
+    pub(super) fn on_insert(&mut self, key: &Key<'_>, entry: &Entry) -> Option<u64> {
+        let at = as_hash(entry).and_then(Hash::min_expiry_ms)?;
+        self.record(key, at);
+        Some(at)
+    }
+
+    /// Removes a hash that has no expiring fields left.
+    fn remove(&mut self, key: &Key<'_>) {
+        self.0.remove(key.hash, key.bytes);
+    }
+
+    /// Updates the index for a removed entry.
+    #[inline]
+    pub(super) fn on_remove(&mut self, entry: &Entry) {
+        if as_hash(entry).is_some_and(|fields| fields.volatile_len() > 0) {
+            self.0.remove(hash_bytes(entry.key_bytes()), entry.key_bytes());
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0 = Table::new();
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn min_expiry(&self) -> Option<u64> {
+        self.0.min_expiry_ms()
+    }
+
+    /// Removes and returns some of the keys that are due.
+    fn take_due(&mut self, now_ms: u64) -> Vec<Field> {
+        let mut due = Vec::new();
+        self.0.sweep_expired(now_ms, STEP_HASHES, 0, |key| due.push(key));
+        due
+    }
+}
+
+fn as_hash(entry: &Entry) -> Option<&Hash> {
+    match entry.obj() {
+        Some(Obj::Hash(hash)) => Some(hash),
+        _ => None,
+    }
+}
+
+impl Db {
+    /// Returns the number of hashes with expiring fields.
+    pub fn volatile_hashes(&self) -> usize {
+        self.field_expiries.len()
+    }
+
+    /// Returns `true` if any hash field has a TTL. Unlike the count, this ignores stale index
+    /// entries.
+    pub fn has_field_ttls(&self) -> bool {
+        self.field_expiries.0.iter().any(|indexed| {
+            let entry = self.find(&Key::new(indexed.name()));
+            entry.is_some_and(|entry| as_hash(&entry).is_some_and(|hash| hash.volatile_len() > 0))
+        })
+    }
+}
+
+impl Keyspace<'_> {
+    /// Records that a field of the hash at `key` expires at `at`.
+    pub fn record_field_expiry(&mut self, key: &Key<'_>, at: u64) {
+        let db = self.db;
+        self.db_for_key_mut(db, key).field_expiries.record(key, at);
+        self.record_expiry(key, at);
+    }
+
+    /// Records that the hash at `key` has no expiring fields left.
+    pub fn clear_field_expiry(&mut self, key: &Key<'_>) {
+        let db = self.db;
+        self.db_for_key_mut(db, key).field_expiries.remove(key);
+    }
+
+    /// Deletes some expired fields in a latched shard. Returns the number of hashes processed, or 0
+    /// if none is due.
+    pub fn sweep_fields_step(&mut self, shard: usize) -> usize {
+        let now_ms = self.now_ms;
+        for db in 0..self.shard(shard).dbs().len() as u16 {
+            let due = self.shard_mut(shard).db_mut(db).field_expiries.take_due(now_ms);
+            for key in &due {
+                self.expire_fields(db, &Key::new(key.name()));
+            }
+            if !due.is_empty() {
+                return due.len();
+            }
+        }
+        0
+    }
+
+    fn propagate_expired_fields(&mut self, key: &Key<'_>, expired: &[Field], is_empty: bool) {
+        let names = expired.iter().map(Field::name);
+        self.effects.log.push_with(self.db, |w| w.arg("HDEL").arg(key.bytes).args(names));
+        if is_empty {
+            self.propagate_deletion(self.db, key, self.store.config.lazyfree_lazy_expire.get());
+        }
+        self.effects.log.end_transaction();
+    }
+
+    fn expire_fields(&mut self, db: u16, key: &Key<'_>) {
+        let (now_ms, is_logged) = (self.now_ms, self.effects.log.is_enabled);
+        if self.store.importing.contains(key.slot) {
+            // The source node of an importing slot expires its fields. Check again later.
+            self.db_for_key_mut(db, key).field_expiries.record(key, now_ms + 1000);
+            return;
+        }
+        let Some(entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
+        let Some(hash) = into_obj_mut(entry).and_then(Hash::of_mut) else { return };
+        let mut expired = Vec::new();
+        let sweep = hash.sweep_expired(now_ms, STEP_FIELDS, 0, |field| {
+            expired.extend(is_logged.then_some(field));
+        });
+        let (is_empty, earliest) = (hash.is_empty(), hash.min_expiry_ms());
+        if sweep.removed > 0 {
+            self.stats.expired_fields.add(sweep.removed as u64);
+            let mut ks = self.with_db(db);
+            ks.elements_removed(key, NotifyClass::HASH, "hexpired", 0, is_empty);
+            // Expiry invalidates the key, although it does not add to the dirty counter.
+            ks.signal_modified(key);
+            if is_logged {
+                ks.propagate_expired_fields(key, &expired, is_empty);
+            }
+        }
+        if let Some(at) = earliest {
+            self.db_for_key_mut(db, key).field_expiries.record(key, at);
+        }
+    }
+}

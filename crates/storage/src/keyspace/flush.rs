@@ -1,0 +1,194 @@
+//! Flushes and swaps whole databases, and drops slots. Operations on whole databases require the
+//! global barrier.
+
+use tsubame_base::shard::SLOTS;
+use tsubame_types::table::Table;
+
+use super::db::Db;
+use super::key::{Key, key_slot};
+use super::view::{FlushedTables, Keyspace};
+use super::watch::Presence;
+use crate::oplog::ChangeScope;
+
+/// A slot with more keys than this is dropped incrementally, `DROP_STEP_BUCKETS` buckets at a time.
+const DROP_SLOT_KEYS_MAX: usize = 256;
+const DROP_STEP_BUCKETS: usize = 8;
+
+impl Keyspace<'_> {
+    /// Empties a database and adds its key count to the dirty counter. The tables are moved to
+    /// `effects.flushed`. They appear in the lazy-free statistics only if `is_async` is set.
+    pub fn flush(&mut self, db: u16, is_async: bool) {
+        let mut removed = 0;
+        for shard in 0..self.store.shards.count() {
+            let data = self.shard_mut(shard);
+            let (shard_db, watchers) = data.db_and_watchers(db);
+            watchers
+                .touch_all(db, |key| (shard_db.find(&Key::new(key)).is_some(), Presence::Absent));
+            let shard_db = data.db_mut(db);
+            if !shard_db.is_empty() {
+                removed += shard_db.len();
+                let tables = shard_db.take();
+                self.effects.flushed.push(FlushedTables { tables, counts_in_stats: is_async });
+            }
+            self.wake_all(shard, db);
+        }
+        self.stats.dirty.add(removed as u64);
+        // Propagate even if the database was empty, because a replica may still have keys in it.
+        self.effects.log.mark_dirty();
+        self.effects.log.record_key(ChangeScope::Everything);
+        self.queue_invalidate_all();
+    }
+
+    /// Drops the keys of a slot that another node now serves. Its shard must be latched.
+    pub fn drop_slot(&mut self, slot: u16) {
+        let shard = self.store.shards.of_slot(slot);
+        self.invalidate_slot(slot);
+        for db in 0..self.store.databases() {
+            if self.shard(shard).db(db).slot_table(slot).is_none_or(Table::is_empty) {
+                continue;
+            }
+            tracing::info!("Deleting keys in dirty slot {slot} of database {db}");
+            let is_logged = self.is_logged();
+            let data = self.shard_mut(shard);
+            let (shard_db, watchers) = data.db_and_watchers(db);
+            watchers.touch_all(db, |key| {
+                let key = Key::new(key);
+                let existed = key.slot == slot && shard_db.find(&key).is_some();
+                (existed, if existed { Presence::Absent } else { presence(shard_db, &key, 0) })
+            });
+            let names: Vec<Vec<u8>> = match shard_db.slot_table(slot).filter(|_| is_logged) {
+                Some(table) => table.iter().map(|entry| entry.key_bytes().to_vec()).collect(),
+                None => Vec::new(),
+            };
+            if let Some(tables) = data.db_mut(db).take_slot(slot) {
+                self.effects.flushed.push(FlushedTables { tables, counts_in_stats: true });
+            }
+            for name in names {
+                self.effects.log.push_with(db, |command| command.arg("UNLINK").arg(&name));
+                self.effects.log.end_transaction();
+            }
+        }
+    }
+
+    /// Drops a few keys of a slot that another node now serves. Returns `false` once the slot is
+    /// small enough for [`Self::drop_slot`]. `cursor` keeps the position between calls.
+    pub fn shrink_slot(&mut self, slot: u16, cursor: &mut u64) -> bool {
+        let dbs = self.shard(self.store.shards.of_slot(slot)).dbs();
+        let mut tables =
+            (0..).zip(dbs).filter_map(|(db, shard_db)| Some((db, shard_db.slot_table(slot)?)));
+        let Some((db, table)) = tables.find(|(_, table)| table.len() > DROP_SLOT_KEYS_MAX) else {
+            return false;
+        };
+        let mut names: Vec<Box<[u8]>> = Vec::new();
+        for _ in 0..DROP_STEP_BUCKETS {
+            *cursor = table.scan(*cursor, |entry| names.push(entry.key_bytes().into()));
+        }
+        for name in &names {
+            self.with_db(db).unlink_without_event(&Key::new(name));
+            self.effects.log.end_transaction();
+        }
+        true
+    }
+
+    /// Deletes the keys of the slots for which `is_deleted` returns `true`, without keyspace
+    /// events.
+    pub fn delete_slots(&mut self, is_deleted: impl Fn(u16) -> bool) {
+        let len = |ks: &Self| (0..ks.store.databases()).map(|db| ks.db_len(db)).sum::<usize>();
+        let before = len(self);
+        if self.store.is_per_slot() && !self.is_logged() {
+            let slots = (0..SLOTS as u16).filter(|slot| is_deleted(*slot));
+            slots.for_each(|slot| self.drop_slot(slot));
+        } else {
+            for shard in 0..self.store.shards.count() {
+                for db in 0..self.shard(shard).dbs().len() as u16 {
+                    let entries = self.shard(shard).db(db).tables().iter().flat_map(Table::iter);
+                    let names: Vec<Box<[u8]>> = entries
+                        .filter(|entry| is_deleted(key_slot(entry.key_bytes())))
+                        .map(|entry| entry.key_bytes().into())
+                        .collect();
+                    names
+                        .iter()
+                        .for_each(|name| self.with_db(db).unlink_without_event(&Key::new(name)));
+                }
+            }
+        }
+        self.stats.dirty.add((before - len(self)) as u64);
+    }
+
+    /// Removes a key of a slot that this node no longer owns. It is propagated as `UNLINK`, which
+    /// every kind of replica supports.
+    fn unlink_without_event(&mut self, key: &Key<'_>) {
+        if self.remove_silently(key) {
+            self.invalidate_key(key);
+            self.propagate_deletion(self.db, key, true);
+        }
+    }
+
+    /// Swaps two databases. This counts as one change, even if `a == b`. Blocked and watching
+    /// clients keep their database number.
+    pub fn swap_dbs(&mut self, a: u16, b: u16) {
+        self.add_dirty(1);
+        if a == b {
+            return;
+        }
+        self.effects.log.record_key(ChangeScope::Everything);
+        let now_ms = self.now_ms;
+        for shard in 0..self.store.shards.count() {
+            let data = self.shard_mut(shard);
+            data.swap(a, b);
+            for (db, other) in [(a, b), (b, a)] {
+                let (now, before, watchers) = data.dbs_and_watchers(db, other);
+                watchers.touch_all(db, |key| {
+                    let key = Key::new(key);
+                    (before.find(&key).is_some(), presence(now, &key, now_ms))
+                });
+            }
+            self.wake_all(shard, a);
+            self.wake_all(shard, b);
+        }
+        // Valkey and Redis send no invalidation here, which leaves client-side caches stale.
+        self.queue_invalidate_all();
+    }
+
+    /// Signals all clients that are blocked on keys of `db` in one shard.
+    fn wake_all(&mut self, shard: usize, db: u16) {
+        for key in self.shard(shard).waiters.keys_in_db(db) {
+            self.signal_ready(db, &Key::new(&key));
+        }
+    }
+
+    /// Returns the number of keys of `db` in one shard that belong to hidden slots, which are being
+    /// imported or are pending deletion.
+    pub fn hidden_len(&self, shard: usize, db: u16) -> usize {
+        let data = self.shard(shard).db(db);
+        let tables = self.store.hidden_slots(shard).filter_map(|slot| data.slot_table(slot));
+        tables.map(Table::len).sum()
+    }
+
+    /// Returns the number of keys in a database, over all shards.
+    pub fn db_len(&self, db: u16) -> usize {
+        (0..self.store.shards.count()).map(|shard| self.shard(shard).db(db).len()).sum()
+    }
+
+    /// Like [`Keyspace::db_len`], but excludes the keys of hidden slots.
+    pub fn visible_len(&self, db: u16) -> usize {
+        if !self.store.has_hidden_slots() {
+            return self.db_len(db);
+        }
+        let hidden = |shard| self.hidden_len(shard, db);
+        self.db_len(db) - (0..self.store.shards.count()).map(hidden).sum::<usize>()
+    }
+
+    /// Returns the number of keys with an expiry time in a database, over all shards.
+    pub fn db_expires(&self, db: u16) -> usize {
+        (0..self.store.shards.count()).map(|shard| self.shard(shard).db(db).expires()).sum()
+    }
+}
+
+pub(super) fn presence(db: &Db, key: &Key<'_>, now_ms: u64) -> Presence {
+    match db.find(key).map(|entry| entry.expires_at_ms()) {
+        None => Presence::Absent,
+        Some(Some(at)) if at <= now_ms => Presence::Expired,
+        Some(_) => Presence::Live,
+    }
+}

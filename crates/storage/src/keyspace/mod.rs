@@ -1,0 +1,58 @@
+//! Databases, entries, expiry and eviction.
+//!
+//! [`Store`] owns the shards. [`Keyspace`] is a command's view of the shards that its worker has
+//! latched, in the client's database. This module does not know about sockets, RESP or command
+//! names.
+
+mod access;
+mod blocked;
+mod changes;
+mod counts;
+mod db;
+mod detached;
+mod entry;
+mod events;
+mod evict;
+mod expire;
+mod fields;
+mod flush;
+mod key;
+mod limits;
+mod listing;
+mod loading;
+mod lock_table;
+mod obj;
+mod replica_keys;
+mod shard_data;
+mod snapshot;
+mod store;
+mod str_ref;
+mod strings;
+mod tracking;
+mod undo;
+mod usage;
+mod view;
+mod watch;
+
+pub use blocked::{BlockedKind, Waiter, Waiters};
+pub use db::{Db, TableId};
+pub use detached::DetachedEntries;
+pub use entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
+pub use events::{Event, Invalidation, NotifyClass};
+pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionPool};
+pub use expire::{ExpiryPolicy, VolatileCounts};
+pub use key::{Key, KeyHint, key_slot};
+pub use limits::FromConfig;
+pub use listing::{KeyCollector, KeyNames};
+pub use loading::DuplicateKey;
+pub use lock_table::LockTable;
+pub use obj::{Obj, ObjType, Typed, WrongType};
+pub use replica_keys::ReplicaKeys;
+pub use shard_data::ShardData;
+pub use snapshot::{Block, EntrySink, RemovedTables};
+pub use store::Store;
+pub use str_ref::StrRef;
+pub use tracking::{TrackingState, TrackingTable};
+pub use usage::Usage;
+pub use view::{Effects, FlushedTables, Keyspace, ReadyKey};
+pub use watch::{WatchFlag, Watchers};

@@ -1,0 +1,180 @@
+//! The store, which owns all data of the server.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tsubame_base::shard::{AtomicSlotSet, Shards, shard_count};
+use tsubame_config::Config;
+
+use super::counts::ShardCount;
+use super::db::{Layout, TableId};
+use super::lock_table::LockTable;
+use super::replica_keys::ReplicaKeys;
+use super::shard_data::ShardData;
+use super::tracking::TrackingState;
+
+/// All shards, and the keyspace state that is shared between them.
+pub struct Store {
+    pub shards: Shards<ShardData>,
+    pub config: Arc<Config>,
+    databases: u16,
+    /// Which databases a command has ever selected, for `MEMORY STATS`.
+    selected: Box<[AtomicBool]>,
+    per_slot: bool,
+    /// A lower bound of the expiry times in each shard, which lets active expiry skip the shard.
+    /// Written only under the shard's latch.
+    min_expiries: Box<[AtomicU64]>,
+    /// The number of keys in each shard, readable without its latch.
+    pub(super) counts: Box<[Arc<ShardCount>]>,
+    /// Slots that are being imported. Until this node owns them, only the source node counts,
+    /// lists, evicts and expires their keys. A slot's flag changes only while all shards are held
+    /// or the slot is empty.
+    pub importing: AtomicSlotSet,
+    /// Slots that this node no longer owns and whose keys have not been deleted yet. These keys are
+    /// hidden from clients.
+    pub pending_deletion: Arc<AtomicSlotSet>,
+    /// Keys that are locked by `MIGRATE` or by long-running commands.
+    pub lock_table: LockTable,
+    /// Keys that this server must expire itself while it is a replica.
+    pub replica_keys: ReplicaKeys,
+    pub tracking: TrackingState,
+    /// In a scratch store, the hashes and databases of the modified keys. `None` in the main store.
+    pub(super) changed_keys: Option<Mutex<BTreeSet<(u64, u16)>>>,
+}
+
+impl Store {
+    /// Creates a store for `threads` workers. `latching_threads` also counts service threads that
+    /// take latches; if it is 1, latching is disabled.
+    pub fn new(
+        config: Arc<Config>,
+        threads: usize,
+        latching_threads: usize,
+        cluster: bool,
+    ) -> Self {
+        let count = shard_count(threads);
+        let databases = if cluster {
+            config.cluster_databases.get() as u16
+        } else {
+            config.databases.get() as u16
+        };
+        let layout = if cluster {
+            Layout::PerSlot { shard_bits: count.trailing_zeros() }
+        } else {
+            Layout::Single
+        };
+        let counts: Box<[Arc<ShardCount>]> = (0..count).map(|_| Arc::default()).collect();
+        let shards = Shards::new(count, latching_threads == 1, |shard| {
+            ShardData::new(layout, counts[shard].clone())
+        });
+        let min_expiries = (0..count).map(|_| AtomicU64::new(u64::MAX)).collect();
+        let selected = (0..databases).map(|db| AtomicBool::new(db == 0)).collect();
+        let (lock_table, replica_keys) = (LockTable::default(), ReplicaKeys::default());
+        let tracking = TrackingState::default();
+        Self {
+            shards,
+            config,
+            databases,
+            selected,
+            per_slot: cluster,
+            min_expiries,
+            counts,
+            importing: AtomicSlotSet::default(),
+            pending_deletion: Arc::default(),
+            lock_table,
+            replica_keys,
+            tracking,
+            changed_keys: None,
+        }
+    }
+
+    /// Creates a single-threaded scratch store for entries detached from this store.
+    pub fn new_scratch(&self) -> Self {
+        let mut scratch = Self::new(self.config.clone(), 1, 1, false);
+        scratch.databases = self.databases;
+        // Record changes through the client tracking hook, so that the normal write path needs no
+        // additional check.
+        scratch.changed_keys = Some(Mutex::default());
+        scratch.tracking.set_client_counts(1, 0);
+        scratch
+    }
+
+    /// Returns a lower bound for the expiry times in a shard, in Unix milliseconds.
+    pub fn min_expiry(&self, shard: usize) -> u64 {
+        self.min_expiries[shard].load(Ordering::Relaxed)
+    }
+
+    /// Records that something in a latched shard expires at `at`.
+    pub(super) fn record_expiry(&self, shard: usize, at: u64) {
+        if at < self.min_expiry(shard) {
+            self.set_min_expiry(shard, at);
+        }
+    }
+
+    pub(super) fn set_min_expiry(&self, shard: usize, at: u64) {
+        self.min_expiries[shard].store(at, Ordering::Relaxed);
+    }
+
+    pub fn databases(&self) -> u16 {
+        self.databases
+    }
+
+    /// Validates a database number from a command and marks it as selected. Returns `None` if it is
+    /// out of range.
+    pub fn select_db(&self, number: i64) -> Option<u16> {
+        let db = u16::try_from(number).ok().filter(|db| *db < self.databases)?;
+        self.selected[usize::from(db)].store(true, Ordering::Relaxed);
+        Some(db)
+    }
+
+    /// Returns `true` if a command has ever selected this database. Always `true` for database 0.
+    pub fn was_selected(&self, db: u16) -> bool {
+        self.selected[usize::from(db)].load(Ordering::Relaxed)
+    }
+
+    /// Returns `true` if a table of a shard belongs to an importing slot.
+    #[inline]
+    pub fn is_table_importing(&self, shard: usize, table: TableId) -> bool {
+        self.importing.has_any() && self.importing.contains(self.slot_of_table(shard, table))
+    }
+
+    /// Returns `true` if any slot is hidden, because it is importing or pending deletion.
+    #[inline]
+    pub fn has_hidden_slots(&self) -> bool {
+        self.importing.has_any() || self.pending_deletion.has_any()
+    }
+
+    /// Returns `true` if the keys of a slot are hidden from clients.
+    pub fn is_slot_hidden(&self, slot: u16) -> bool {
+        self.importing.contains(slot) || self.pending_deletion.contains(slot)
+    }
+
+    /// Returns the hidden slots of a shard.
+    pub fn hidden_slots(&self, shard: usize) -> impl Iterator<Item = u16> + '_ {
+        let count = self.shards.count();
+        let pending_deletion = self.pending_deletion.iter_shard(shard, count);
+        let importing = self.importing.iter_shard(shard, count);
+        importing.chain(pending_deletion.filter(|slot| !self.importing.contains(*slot)))
+    }
+
+    /// Returns the slot that a table of a shard belongs to.
+    fn slot_of_table(&self, shard: usize, table: TableId) -> u16 {
+        (table * self.shards.count() + shard) as u16
+    }
+
+    /// Returns `true` if a table of a shard belongs to a hidden slot.
+    pub fn is_table_hidden(&self, shard: usize, table: TableId) -> bool {
+        self.has_hidden_slots() && self.is_slot_hidden(self.slot_of_table(shard, table))
+    }
+
+    /// Returns the number of tables per database, over all shards.
+    pub fn table_count(&self) -> usize {
+        if self.per_slot { tsubame_base::shard::SLOTS } else { self.shards.count() }
+    }
+
+    /// Returns `true` if each slot has its own table (cluster mode).
+    pub fn is_per_slot(&self) -> bool {
+        self.per_slot
+    }
+}

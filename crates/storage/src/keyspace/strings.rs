@@ -1,0 +1,159 @@
+//! Keyspace operations on string values.
+
+use std::iter;
+use std::ops::Range;
+
+use tsubame_base::shared_bytes::LONG_BYTES;
+
+use super::entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
+use super::key::Key;
+use super::obj::{Obj, ObjType, WrongType};
+use super::str_ref::StrRef;
+use super::view::Keyspace;
+
+impl Keyspace<'_> {
+    /// Looks up a string for reading.
+    #[inline]
+    pub fn read_string(&mut self, key: &Key<'_>) -> Result<Option<StrRef<'_>>, WrongType> {
+        self.read_entry(key).map(KeyRef::string).transpose()
+    }
+
+    /// Looks up a string before a write, without counting a hit, a miss or an access.
+    pub fn peek_string(&mut self, key: &Key<'_>) -> Result<Option<StrRef<'_>>, WrongType> {
+        self.peek(key).map(KeyRef::string).transpose()
+    }
+
+    /// Like [`Keyspace::peek_string`], but counts as an access, even if the type is wrong.
+    pub fn touch_string(&mut self, key: &Key<'_>) -> Result<Option<StrRef<'_>>, WrongType> {
+        self.touch(key).map(KeyRef::string).transpose()
+    }
+
+    /// Sets a key to a string, replacing a value of any type. Clears the expiry time unless
+    /// `keep_ttl` is set.
+    #[inline]
+    pub fn set_string(&mut self, key: &Key<'_>, value: &[u8], keep_ttl: bool) {
+        if value.len() >= LONG_BYTES {
+            return self.set_long(key, value, keep_ttl);
+        }
+        let is_text = self.is_script;
+        let new_entry = |expiry| match is_text {
+            true => Entry::text(key.bytes, value, expiry),
+            false => Entry::string(key.bytes, value, expiry),
+        };
+        let modify = |entry: &mut Entry| {
+            let is_string = entry.kind() == ObjType::String;
+            match (is_string, is_text) {
+                (true, true) => entry.set_text(value),
+                (true, false) => entry.set_string(value),
+                (false, _) => {}
+            }
+            (is_string, entry.expires_at_ms())
+        };
+        match self.modify_entry(key, modify) {
+            None => self.insert_entry(key, new_entry(None)),
+            Some((true, Some(_))) if !keep_ttl => self.set_expiry(key, None),
+            Some((true, _)) => {}
+            Some((false, expiry)) => {
+                let expiry = expiry.filter(|_| keep_ttl);
+                self.without_touch(|ks| ks.put_entry(key, new_entry(expiry)));
+            }
+        }
+    }
+
+    /// Stores a long string. A value that makes up most of its request shares the request buffer
+    /// instead of being copied.
+    #[cold]
+    fn set_long(&mut self, key: &Key<'_>, value: &[u8], keep_ttl: bool) {
+        let obj = match self.request.and_then(|request| request.try_share(value)) {
+            Some(shared) => Obj::Long(Box::new(shared)),
+            None => Obj::text(value.to_vec()),
+        };
+        let mut obj = Some(obj);
+        let found = self.modify_entry(key, |entry| {
+            let is_string = entry.kind() == ObjType::String;
+            if let Some(obj) = obj.take_if(|_| is_string) {
+                entry.set_obj(obj);
+            }
+            entry.expires_at_ms()
+        });
+        match (found, obj) {
+            (None, Some(obj)) => self.insert_entry(key, Entry::object(key.bytes, obj, None)),
+            (Some(expiry), Some(obj)) => {
+                let expiry = expiry.filter(|_| keep_ttl);
+                self.without_touch(|ks| ks.put_entry(key, Entry::object(key.bytes, obj, expiry)));
+            }
+            (Some(Some(_)), None) if !keep_ttl => self.set_expiry(key, None),
+            _ => {}
+        }
+    }
+
+    /// Sets a key to computed bytes, replacing a value of any type. They are never encoded as an
+    /// integer, and `OBJECT ENCODING` reports `raw`.
+    pub fn set_raw(&mut self, key: &Key<'_>, value: Vec<u8>) {
+        let mut entry = if value.len() < EMBEDDED_BYTES_MAX {
+            Entry::text(key.bytes, &value, None)
+        } else {
+            Entry::object(key.bytes, Obj::text(value), None)
+        };
+        entry.set_raw_encoded();
+        self.put_entry(key, entry);
+    }
+
+    /// Writes `patch` at offset `at` of a string that must exist, extending it if necessary. Does
+    /// not count as an access.
+    pub fn write_string_at(&mut self, key: &Key<'_>, at: usize, patch: &[u8]) {
+        self.modify_ranges(key, iter::once(at..at + patch.len()), |entry| {
+            entry.write_at(at, patch)
+        });
+    }
+
+    /// Passes a string to `modify`, which may write only within `ranges`. The key is created and
+    /// padded with zeros as needed. Returns the result of `modify` and whether the string was
+    /// created or extended.
+    pub fn modify_string<R>(
+        &mut self,
+        key: &Key<'_>,
+        ranges: impl Iterator<Item = Range<usize>> + Clone,
+        modify: impl FnOnce(&mut [u8]) -> R,
+    ) -> Result<(R, bool), WrongType> {
+        let len = ranges.clone().map(|range| range.end).max().unwrap_or(0);
+        let old_len = self.touch_string(key)?.map(StrRef::len);
+        if old_len.is_none() {
+            // Allocate a long string zeroed, so that the kernel supplies its pages lazily.
+            let zeros = if len < LONG_BYTES { Vec::new() } else { vec![0; len] };
+            self.set_raw(key, zeros);
+        }
+        let result = self.modify_ranges(key, ranges, |entry| entry.modify_bytes(len, modify));
+        Ok((result, old_len.is_none_or(|old_len| old_len < len)))
+    }
+
+    /// Sets a key to the integer that `next` computes from the current value (`None` if the key
+    /// does not exist). Keeps the expiry time and needs only one lookup. Used by `INCR` and similar
+    /// commands.
+    #[inline]
+    pub fn update_int<E>(
+        &mut self,
+        key: &Key<'_>,
+        next: impl Fn(Option<ValueRef<'_>>) -> Result<i64, E>,
+    ) -> Result<i64, E> {
+        let updated = self.modify_entry(key, |entry| {
+            let value = next(Some(entry.value()))?;
+            entry.set_int(value);
+            Ok(value)
+        });
+        if let Some(updated) = updated {
+            return updated;
+        }
+        let value = next(None)?;
+        self.insert_entry(key, Entry::int(key.bytes, value, None));
+        Ok(value)
+    }
+
+    /// Sets a key to an integer, keeping its expiry.
+    #[inline]
+    pub fn set_int(&mut self, key: &Key<'_>, value: i64) {
+        if self.modify_entry(key, |entry| entry.set_int(value)).is_none() {
+            self.insert_entry(key, Entry::int(key.bytes, value, None));
+        }
+    }
+}

@@ -1,0 +1,652 @@
+//! The keyspace as a running command sees it: the latched shards, one database and a fixed time.
+#![expect(unsafe_code, reason = "conditional returns of borrows that the borrow checker rejects")]
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::time::Instant;
+
+use tsubame_base::shard::{HeldLatches, ShardSet};
+use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_base::sys::{CapacityCheck, unix_us};
+use tsubame_types::table::RefMut;
+
+use super::access::AccessClock;
+use super::db::Db;
+use super::entry::{Entry, KeyRef, into_obj_mut};
+use super::events::{Event, NotifyClass};
+use super::expire::ExpiryPolicy;
+use super::key::{Key, KeyHint};
+use super::obj::{Obj, ObjType, Typed, WrongType};
+use super::shard_data::ShardData;
+use super::snapshot::RemovedTables;
+use super::store::Store;
+use super::undo::UndoState;
+use super::usage::Usage;
+use crate::oplog::PendingWrites;
+use crate::stats::WorkerStats;
+
+/// A key whose blocked clients may now be served.
+#[derive(Debug)]
+pub struct ReadyKey {
+    pub db: u16,
+    pub key: Box<[u8]>,
+}
+
+/// Tables and their entries, to be freed by the lazy-free thread.
+#[derive(Debug)]
+pub struct FlushedTables {
+    pub tables: RemovedTables,
+    /// Whether the keys are included in the lazy-free statistics.
+    pub counts_in_stats: bool,
+}
+
+/// Work that a command defers until it ends, either under its latches or after their release.
+///
+/// Each executor has one. The vectors keep their capacity between commands.
+#[derive(Debug, Default)]
+pub struct Effects {
+    /// Keys whose blocked clients must be served, in the order of the changes.
+    pub ready: Vec<ReadyKey>,
+    /// Events to publish, in the order in which they occurred.
+    pub events: Vec<Event>,
+    /// Removed entries, which are freed after the latches are released.
+    pub garbage: Vec<Entry>,
+    pub flushed: Vec<FlushedTables>,
+    /// Samples of at least 1 ms for the latency monitor: the event name and the milliseconds.
+    pub latency_samples: Vec<(&'static str, u64)>,
+    /// The undo log of the running transaction.
+    pub undo: UndoState,
+    /// Commands to append to the oplog.
+    pub log: PendingWrites,
+    /// Set after a lock conflict: the shards that the command must latch when it is retried.
+    pub lock_conflict: Option<Box<ShardSet>>,
+}
+
+impl Effects {
+    pub fn is_empty(&self) -> bool {
+        self.ready.is_empty()
+            && self.events.is_empty()
+            && self.garbage.is_empty()
+            && self.flushed.is_empty()
+            && self.latency_samples.is_empty()
+            && self.log.is_empty()
+    }
+
+    /// Checks all buffers for excess capacity.
+    pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
+        let Self { ready, events, garbage, flushed, latency_samples, undo, log, lock_conflict: _ } =
+            self;
+        check.visit(ready);
+        check.visit(events);
+        check.visit(garbage);
+        check.visit(flushed);
+        check.visit(latency_samples);
+        undo.check_capacity(check);
+        log.check_capacity(check);
+    }
+}
+
+/// A command's view of the data. Every key that it accesses must be in a latched shard.
+pub struct Keyspace<'a> {
+    pub store: &'a Store,
+    pub effects: &'a mut Effects,
+    pub stats: &'a WorkerStats,
+    held: &'a mut HeldLatches,
+    /// The client's database.
+    pub db: u16,
+    /// The start time of the command, transaction or script, in Unix milliseconds.
+    pub now_ms: u64,
+    pub expiry_policy: ExpiryPolicy,
+    /// In a transaction or script, the time that all its commands see, in Unix microseconds. Zero
+    /// until first requested.
+    pub frozen_time_us: Option<&'a mut u64>,
+    /// The caller is a script. As in Valkey, the strings that it sets are not encoded as integers.
+    pub is_script: bool,
+    /// `CLIENT NO-TOUCH`: lookups do not update the LRU and LFU bits.
+    pub no_touch: bool,
+    /// ID of the writing client, for `CLIENT TRACKING NOLOOP`. Zero if there is none or the ID is
+    /// irrelevant.
+    pub writer_id: u64,
+    /// The buffer of a large request. A long string value can reference it instead of being copied.
+    pub request: Option<&'a SharedBytes>,
+    /// Precomputed hashes of the command's keys, whose bytes do not move while the view exists.
+    /// `next_hint` is the index of the key that is most likely needed next.
+    hints: &'a [KeyHint],
+    next_hint: Cell<usize>,
+}
+
+impl<'a> Keyspace<'a> {
+    pub fn new(
+        store: &'a Store,
+        held: &'a mut HeldLatches,
+        effects: &'a mut Effects,
+        stats: &'a WorkerStats,
+        db: u16,
+        now_ms: u64,
+    ) -> Self {
+        Self {
+            store,
+            effects,
+            stats,
+            held,
+            db,
+            now_ms,
+            frozen_time_us: None,
+            is_script: false,
+            expiry_policy: ExpiryPolicy::Delete,
+            no_touch: false,
+            writer_id: 0,
+            request: None,
+            hints: &[],
+            next_hint: Cell::new(0),
+        }
+    }
+
+    /// Returns a view of the same shards for database `db`.
+    pub fn with_db(&mut self, db: u16) -> Keyspace<'_> {
+        Keyspace {
+            store: self.store,
+            effects: self.effects,
+            stats: self.stats,
+            held: self.held,
+            db,
+            now_ms: self.now_ms,
+            frozen_time_us: self.frozen_time_us.as_deref_mut(),
+            is_script: self.is_script,
+            expiry_policy: self.expiry_policy,
+            no_touch: self.no_touch,
+            writer_id: self.writer_id,
+            request: self.request,
+            hints: &[],
+            next_hint: Cell::new(0),
+        }
+    }
+
+    /// Supplies the precomputed hashes and slots of the command's keys.
+    #[inline]
+    pub fn set_key_hints(&mut self, hints: &'a [KeyHint]) {
+        self.hints = hints;
+    }
+
+    /// Returns the [`Key`] for `bytes`, using a hint if one matches.
+    #[inline]
+    pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
+        for at in [self.next_hint.get(), 0] {
+            if let Some(key) = self.hints.get(at).and_then(|hint| hint.resolve(bytes)) {
+                self.next_hint.set(at + 1);
+                return key;
+            }
+        }
+        Key::new(bytes)
+    }
+
+    /// Returns the time in Unix microseconds. It is constant within a transaction or script.
+    pub fn now_us(&mut self) -> u64 {
+        match &mut self.frozen_time_us {
+            None => unix_us(),
+            Some(time) => {
+                if **time == 0 {
+                    **time = unix_us();
+                }
+                **time
+            }
+        }
+    }
+
+    /// Tries to latch the shards of additional keys without blocking. `names` passes each key name
+    /// to its callback. Returns `false` if a shard is busy or a key is detached. The command must
+    /// then be retried with the larger lock set.
+    pub fn extend_lock_set(&mut self, names: impl FnOnce(&mut dyn FnMut(&[u8]))) -> bool {
+        let (shards, lock_table) = (&self.store.shards, &self.store.lock_table);
+        if self.held.holds_all() && !lock_table.has_detached() {
+            return true;
+        }
+        let (mut wanted, mut hashes) = (ShardSet::EMPTY, Vec::new());
+        names(&mut |name| {
+            let key = Key::new(name);
+            wanted.insert(shards.of_slot(key.slot));
+            hashes.push(key.hash);
+        });
+        let is_acquired = wanted.iter().all(|shard| shards.spin_lock(self.held, shard))
+            && !(lock_table.has_detached()
+                && hashes.iter().any(|hash| lock_table.is_locked(*hash)));
+        if !is_acquired {
+            self.stats.lock_contended.add(1);
+            wanted.insert_all(&self.held.latched());
+            self.effects.lock_conflict = Some(Box::new(wanted));
+        }
+        is_acquired
+    }
+
+    /// Returns `true` if the shard of the key is latched.
+    pub fn is_latched(&self, key: &Key<'_>) -> bool {
+        self.held.contains(self.store.shards.of_slot(key.slot))
+    }
+
+    pub fn shard(&self, index: usize) -> &ShardData {
+        self.store.shards.data(self.held, index)
+    }
+
+    pub fn shard_mut(&mut self, index: usize) -> &mut ShardData {
+        self.store.shards.data_mut(self.held, index)
+    }
+
+    pub fn shard_for_key_mut(&mut self, key: &Key<'_>) -> &mut ShardData {
+        let index = self.store.shards.of_slot(key.slot);
+        self.shard_mut(index)
+    }
+
+    /// Returns the part of database `db` in the key's shard.
+    pub fn db_for_key_mut(&mut self, db: u16, key: &Key<'_>) -> &mut Db {
+        self.shard_for_key_mut(key).db_mut(db)
+    }
+
+    fn db_for_key(&self, db: u16, key: &Key<'_>) -> &Db {
+        self.shard(self.store.shards.of_slot(key.slot)).db(db)
+    }
+
+    /// Returns the time, in Unix milliseconds, up to which expiry times count as elapsed.
+    #[inline]
+    pub fn expiry_cutoff_ms(&self) -> u64 {
+        self.expiry_policy.expiry_cutoff_ms(self.now_ms)
+    }
+
+    /// Finds a key that has not expired. An expired key is deleted, except by a read under
+    /// [`ExpiryPolicy::Hide`].
+    #[inline]
+    fn find_live(&mut self, key: &Key<'_>, is_read: bool) -> Option<KeyRef<'_>> {
+        let (db, now_ms, policy) = (self.db, self.now_ms, self.expiry_policy);
+        let found = KeyRef::from(self.db_for_key_mut(db, key).find(key)?);
+        if found.expires_at_ms().is_none_or(|at| at > now_ms || policy == ExpiryPolicy::Ignore) {
+            // SAFETY: the result is tied to the borrow of `self`, through which the entry's table
+            // is reached. The borrow checker rejects this only because of the conditional return.
+            return Some(unsafe { found.extend_lifetime() });
+        }
+        if !is_read || policy == ExpiryPolicy::Delete {
+            self.delete_expired(db, key, 0);
+        }
+        None
+    }
+
+    /// Like [`Keyspace::find_live`], but for writing. Saves the key to the undo log first.
+    #[inline]
+    fn find_live_mut(&mut self, key: &Key<'_>) -> Option<RefMut<'_, Entry>> {
+        let (db, now_ms, policy) = (self.db, self.now_ms, self.expiry_policy);
+        if self.effects.undo.is_active() {
+            self.save_value(db, key);
+        }
+        let found = self.db_for_key_mut(db, key).find_mut(key)?;
+        if found.expires_at_ms().is_none_or(|at| at > now_ms || policy == ExpiryPolicy::Ignore) {
+            // SAFETY: the result is tied to the borrow of `self`, as in `find_live`.
+            return Some(unsafe { found.unbind_lifetime() });
+        }
+        drop(found);
+        self.delete_expired(db, key, 0);
+        None
+    }
+
+    /// Deletes an expired key and propagates the deletion. `writer_id` is the client that caused
+    /// the expiry, or 0.
+    fn delete_expired(&mut self, db: u16, key: &Key<'_>, writer_id: u64) {
+        let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return };
+        let lazy = self.store.config.lazyfree_lazy_expire.get();
+        if let Some(entry) = self.save_for_undo(db, key, entry) {
+            self.free_entry(entry, lazy, "expire-del");
+        }
+        self.stats.expired_keys.add(1);
+        let mut ks = self.with_db(db);
+        ks.writer_id = writer_id;
+        ks.changed(key, NotifyClass::EXPIRED, "expired", 0);
+        self.propagate_deletion(db, key, lazy);
+    }
+
+    /// Offers a removed entry to the undo log. Returns the entry if a rollback does not need it.
+    #[inline]
+    pub(super) fn save_for_undo(&mut self, db: u16, key: &Key<'_>, entry: Entry) -> Option<Entry> {
+        if self.effects.undo.is_active() { self.save_removed(db, key, entry) } else { Some(entry) }
+    }
+
+    /// Frees a removed entry. If `lazy` is set, this happens after the latches are released.
+    /// Otherwise it happens now, and a slow free is reported to the latency monitor as `event`.
+    pub(super) fn free_entry(&mut self, entry: Entry, lazy: bool, event: &'static str) {
+        if lazy {
+            self.effects.garbage.push(entry);
+            return;
+        }
+        let start = Instant::now();
+        drop(entry);
+        let millis = start.elapsed().as_millis() as u64;
+        if millis > 0 {
+            self.effects.latency_samples.push((event, millis));
+        }
+    }
+
+    /// Returns `true` if setting this expiry time must delete the key or field immediately. Always
+    /// `false` in `import-mode` and under [`ExpiryPolicy::Ignore`].
+    pub fn is_already_expired(&self, expiry: u64) -> bool {
+        expiry <= self.now_ms
+            && self.expiry_policy != ExpiryPolicy::Ignore
+            && !self.store.config.import_mode.get()
+    }
+
+    /// Deletes a key that a command gave an expiry time in the past. This is handled like a normal
+    /// expiry, but also adds to the dirty counter.
+    pub fn expire_now(&mut self, key: &Key<'_>) {
+        if self.exists(key) {
+            self.delete_expired(self.db, key, self.writer_id);
+            self.add_dirty(1);
+            self.effects.log.mark_rewritten();
+        }
+    }
+
+    /// Looks up a key for reading. Applies lazy expiry, counts a hit or a miss, and updates the
+    /// access bits.
+    #[inline]
+    pub fn read_entry(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
+        self.lookup_read(key, true, true)
+    }
+
+    /// Like [`Keyspace::read_entry`], but does not update the access bits. For commands that read
+    /// only metadata. `notify` controls the `keymiss` event, which `OBJECT` suppresses.
+    pub fn inspect(&mut self, key: &Key<'_>, notify: bool) -> Option<KeyRef<'_>> {
+        self.lookup_read(key, false, notify)
+    }
+
+    #[inline]
+    fn lookup_read(&mut self, key: &Key<'_>, touch: bool, notify: bool) -> Option<KeyRef<'_>> {
+        let (access, stats) = (self.access_clock(), self.stats);
+        // SAFETY: the result is tied to the borrow of `self`, as in `find_live`. The borrow checker
+        // rejects this only because of the branch for a missing key.
+        let found = self.find_live(key, true).map(|found| unsafe { found.extend_lifetime() });
+        let Some(found) = found else {
+            stats.keyspace_misses.add(1);
+            if notify {
+                self.notify(NotifyClass::KEY_MISS, "keymiss", key);
+            }
+            return None;
+        };
+        stats.keyspace_hits.add(1);
+        if touch {
+            let old = found.access();
+            let new = access.after_access(old);
+            // Avoid dirtying the cache line if the bits are unchanged.
+            if new != old {
+                // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
+                unsafe { found.set_access(new) };
+            }
+        }
+        Some(found)
+    }
+
+    /// Looks up a key before a write. Deletes an expired key but has no other side effects.
+    pub fn peek(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
+        self.find_live(key, false)
+    }
+
+    /// Like [`Keyspace::peek`], but counts as an access. For write commands that may not reach the
+    /// value, such as `EXPIRE` or a `SET` whose condition fails.
+    pub fn touch(&mut self, key: &Key<'_>) -> Option<KeyRef<'_>> {
+        let access = self.access_clock();
+        let found = self.find_live(key, false)?;
+        // SAFETY: `self` is borrowed mutably, so no other code reads the entry.
+        unsafe { found.set_access(access.after_access(found.access())) };
+        Some(found)
+    }
+
+    /// Runs `f` without updating access bits, for keys that the command has already accessed.
+    #[inline]
+    pub fn without_touch<R>(&mut self, f: impl FnOnce(&mut Self) -> R) -> R {
+        let before = std::mem::replace(&mut self.no_touch, true);
+        let result = f(self);
+        self.no_touch = before;
+        result
+    }
+
+    /// Records the time of a modification under an LRM (least recently modified) eviction policy.
+    #[inline]
+    pub(super) fn record_modification(&mut self, key: &Key<'_>) {
+        if self.store.config.maxmemory_policy.get().is_lrm() {
+            self.reset_access(key);
+        }
+    }
+
+    /// Resets the access bits of a key to those of a new key.
+    #[inline(never)]
+    fn reset_access(&mut self, key: &Key<'_>) {
+        let (db, initial) = (self.db, self.access_clock().initial());
+        if let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key) {
+            entry.set_access(initial);
+        }
+    }
+
+    /// Like [`Keyspace::peek`], but only hides an expired key and so needs no mutable borrow. For
+    /// commands that borrow several values at once, after [`Keyspace::prepare_reads`].
+    pub fn peek_shared(&self, key: &Key<'_>) -> Option<KeyRef<'_>> {
+        let found = KeyRef::from(self.db_for_key(self.db, key).find(key)?);
+        found.expires_at_ms().is_none_or(|at| at > self.expiry_cutoff_ms()).then_some(found)
+    }
+
+    /// Looks up each key for reading, which deletes expired keys and updates statistics. Stops at
+    /// the first key whose type is not in `types`, because the command will fail there.
+    pub fn prepare_reads<'k>(
+        &mut self,
+        keys: impl IntoIterator<Item = &'k Key<'k>>,
+        types: &[ObjType],
+    ) {
+        for key in keys {
+            if self.read_entry(key).is_some_and(|found| !types.contains(&found.kind())) {
+                break;
+            }
+        }
+    }
+
+    /// Looks up a value of type `T` for reading.
+    pub fn read<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&T>, WrongType> {
+        self.read_entry(key).map(KeyRef::typed).transpose()
+    }
+
+    /// Looks up a value of type `T` for writing.
+    pub fn write<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>, WrongType> {
+        self.write_with(self.access_clock(), key)
+    }
+
+    /// Like [`Keyspace::write`], for a key that the command has already accessed.
+    pub fn write_no_touch<T: Typed>(&mut self, key: &Key<'_>) -> Result<Option<&mut T>, WrongType> {
+        self.write_with(self.access_clock().with_no_touch(true), key)
+    }
+
+    #[inline]
+    fn write_with<T: Typed>(
+        &mut self,
+        access: AccessClock,
+        key: &Key<'_>,
+    ) -> Result<Option<&mut T>, WrongType> {
+        let Some(mut entry) = self.find_live_mut(key) else { return Ok(None) };
+        touch(access, &mut entry);
+        into_obj_mut(entry).and_then(T::of_mut).ok_or(WrongType).map(Some)
+    }
+
+    /// Looks up a value of type `T` for writing, and creates an empty one if the key does not
+    /// exist.
+    ///
+    /// If the value is still empty afterwards, the caller must delete the key.
+    pub fn write_or_create<T: Typed + Default>(
+        &mut self,
+        key: &Key<'_>,
+    ) -> Result<&mut T, WrongType> {
+        self.write_or_create_with(self.access_clock(), key)
+    }
+
+    /// Like [`Keyspace::write_or_create`], for a key that the command has already accessed.
+    pub fn write_or_create_no_touch<T: Typed + Default>(
+        &mut self,
+        key: &Key<'_>,
+    ) -> Result<&mut T, WrongType> {
+        self.write_or_create_with(self.access_clock().with_no_touch(true), key)
+    }
+
+    #[inline]
+    fn write_or_create_with<T: Typed + Default>(
+        &mut self,
+        access: AccessClock,
+        key: &Key<'_>,
+    ) -> Result<&mut T, WrongType> {
+        // SAFETY: the result is tied to the borrow of `self`, as in `find_live_mut`. The borrow
+        // checker rejects this only because of the branch that creates the entry.
+        let found = self.find_live_mut(key).map(|found| unsafe { found.unbind_lifetime() });
+        let entry = match found {
+            Some(mut entry) => {
+                touch(access, &mut entry);
+                entry
+            }
+            None => {
+                self.insert_entry(key, Entry::object(key.bytes, T::default().into_obj(), None));
+                let db = self.db;
+                self.db_for_key_mut(db, key).find_mut(key).expect("the key was just inserted")
+            }
+        };
+        into_obj_mut(entry).and_then(T::of_mut).ok_or(WrongType)
+    }
+
+    /// Returns `true` if the key exists. Deletes it if it has expired.
+    pub fn exists(&mut self, key: &Key<'_>) -> bool {
+        self.peek(key).is_some()
+    }
+
+    /// Inserts an entry whose key must not exist.
+    pub fn insert_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
+        entry.set_access(self.access_clock().initial());
+        let db = self.db;
+        if self.effects.undo.is_active() {
+            self.save_absence(db, key);
+        }
+        let expires = self.db_for_key_mut(db, key).insert(key, entry);
+        if let Some(at) = expires {
+            self.record_expiry(key, at);
+        }
+        self.notify(NotifyClass::NEW, "new", key);
+    }
+
+    /// Sets the idle time or frequency of an existing key, if `maxmemory-policy` tracks that
+    /// metric.
+    pub fn set_usage(&mut self, key: &Key<'_>, usage: Usage) {
+        let db = self.db;
+        if let Some(access) = usage.to_access_bits(self.now_ms, &self.store.config)
+            && let Some(mut entry) = self.db_for_key_mut(db, key).find_mut(key)
+        {
+            entry.set_access(access);
+        }
+    }
+
+    /// Stores an object without an expiry time, replacing any existing value.
+    pub fn set_obj(&mut self, key: &Key<'_>, obj: Obj) {
+        self.put_entry(key, Entry::object(key.bytes, obj, None));
+    }
+
+    /// Stores an entry, replacing any existing one. The key keeps its access history.
+    pub fn put_entry(&mut self, key: &Key<'_>, mut entry: Entry) {
+        let db = self.db;
+        let Some(bits) = self.peek(key).map(KeyRef::access) else {
+            return self.insert_entry(key, entry);
+        };
+        entry.set_access(self.access_clock().after_access(bits));
+        let part = self.db_for_key_mut(db, key);
+        let old = part.remove(key);
+        let expires = part.insert(key, entry);
+        let old = old.and_then(|old| self.save_for_undo(db, key, old));
+        self.effects.garbage.extend(old);
+        if let Some(at) = expires {
+            self.record_expiry(key, at);
+        }
+    }
+
+    /// Modifies an entry in place. Returns `None` if the key does not exist.
+    pub fn modify_entry<R>(
+        &mut self,
+        key: &Key<'_>,
+        modify: impl FnOnce(&mut Entry) -> R,
+    ) -> Option<R> {
+        let access = self.access_clock();
+        let mut entry = self.find_live_mut(key)?;
+        touch(access, &mut entry);
+        Some(modify(&mut entry))
+    }
+
+    /// Modifies a string that must exist. `modify` may write only within `ranges`, which can extend
+    /// past the end.
+    pub(super) fn modify_ranges<R>(
+        &mut self,
+        key: &Key<'_>,
+        ranges: impl Iterator<Item = Range<usize>>,
+        modify: impl FnOnce(&mut Entry) -> R,
+    ) -> R {
+        let db = self.db;
+        if self.effects.undo.is_active() {
+            ranges.for_each(|part| self.save_range(db, key, part));
+        }
+        let mut entry = self
+            .db_for_key_mut(db, key)
+            .find_mut(key)
+            .expect("the caller checked that the key exists");
+        modify(&mut entry)
+    }
+
+    /// Moves an entry to another name or database, where the key must not exist. Emits only the
+    /// `new` event; the caller reports the change.
+    pub fn move_entry(&mut self, from: &Key<'_>, to_db: u16, to: &Key<'_>) {
+        let db = self.db;
+        if self.effects.undo.is_active() {
+            self.save_value(db, from);
+        }
+        let Some(entry) = self.db_for_key_mut(db, from).remove(from) else { return };
+        if self.effects.undo.is_active() {
+            self.save_move((db, from), (to_db, to), &entry);
+        }
+        let entry = if from.bytes == to.bytes { entry } else { entry.renamed(to.bytes) };
+        self.with_db(to_db).insert_entry(to, entry);
+    }
+
+    /// Sets or clears the expiry time of an existing key.
+    pub fn set_expiry(&mut self, key: &Key<'_>, expiry: Option<u64>) {
+        let db = self.db;
+        if self.effects.undo.is_active() {
+            self.save_range(db, key, 0..0);
+        }
+        self.db_for_key_mut(db, key).set_expiry(key, expiry);
+        if let Some(at) = expiry {
+            self.record_expiry(key, at);
+        }
+    }
+
+    /// Records for active expiry that the key, or one of its hash fields, expires at `at`.
+    pub(super) fn record_expiry(&self, key: &Key<'_>, at: u64) {
+        self.store.record_expiry(self.store.shards.of_slot(key.slot), at);
+        if self.expiry_policy == ExpiryPolicy::Hide && !self.store.config.replica_read_only.get() {
+            self.store.replica_keys.insert(self.db, key.bytes);
+        }
+    }
+
+    #[inline]
+    pub(super) fn access_clock(&self) -> AccessClock {
+        AccessClock::new(self.now_ms, &self.store.config).with_no_touch(self.no_touch)
+    }
+
+    /// Decodes the idle time in seconds, for `OBJECT IDLETIME`.
+    pub fn idle_s(&self, access_bits: u32) -> u32 {
+        self.access_clock().idle_s(access_bits)
+    }
+
+    /// Decodes the LFU counter, for `OBJECT FREQ`.
+    pub fn frequency(&self, access_bits: u32) -> u32 {
+        self.access_clock().frequency(access_bits)
+    }
+}
+
+#[inline]
+fn touch(access: AccessClock, entry: &mut Entry) {
+    let old = entry.access();
+    let new = access.after_access(old);
+    if new != old {
+        entry.set_access(new);
+    }
+}

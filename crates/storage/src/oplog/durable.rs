@@ -1,0 +1,175 @@
+//! Tracks how much of the log is durable, and which workers wait for it to advance.
+//!
+//! With `appendfsync always`, a reply is held until the client's last write and the writes that it
+//! has read are synced. For this, the end offset of the last write to each key is stored in a table
+//! indexed by key hash. A collision can delay a reply unnecessarily, but never releases one too
+//! early.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
+
+use tsubame_base::shard::WakeSet;
+
+use super::ChangeScope;
+
+/// Number of hash bits that index the table of key offsets.
+const KEY_BITS: u32 = 16;
+
+/// The fsynced log offset, and the offsets that held replies wait for.
+#[derive(Debug, Default)]
+pub struct DurableOffset {
+    holds_replies: AtomicBool,
+    /// All data before this offset has been fsynced.
+    synced: AtomicU64,
+    /// Workers with waiting clients, as a bit mask of worker indexes modulo 64.
+    waiting_workers: AtomicU64,
+    /// Number of waiting clients, used for group commit.
+    waiting_clients: AtomicUsize,
+    /// The end offset of the last write to each key, indexed by hash. Allocated when replies are
+    /// first held.
+    key_offsets: OnceLock<Box<[AtomicU64]>>,
+    /// The end offset of the last operation on a whole database.
+    flush_offset: AtomicU64,
+}
+
+impl DurableOffset {
+    /// Returns `true` if replies wait for `fsync`.
+    #[inline]
+    pub fn holds_replies(&self) -> bool {
+        self.holds_replies.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether replies wait for `fsync`.
+    pub fn set_holds_replies(&self, holds: bool) {
+        if holds && !self.holds_replies() {
+            let new_table = || (0..1 << KEY_BITS).map(|_| AtomicU64::new(0)).collect();
+            self.key_offsets.get_or_init(new_table);
+            self.clear_offsets();
+        }
+        self.holds_replies.store(holds, Ordering::SeqCst);
+    }
+
+    /// Starts tracking a file that is synced up to `offset`.
+    pub fn start(&self, offset: u64) {
+        self.synced.store(offset, Ordering::SeqCst);
+    }
+
+    /// Resets the state after the log has restarted at `offset`, which invalidates all earlier
+    /// offsets.
+    pub fn restart(&self, offset: u64) {
+        self.clear_offsets();
+        self.start(offset);
+    }
+
+    fn clear_offsets(&self) {
+        let offsets = self.key_offsets.get().into_iter().flatten();
+        offsets.chain([&self.flush_offset]).for_each(|offset| offset.store(0, Ordering::Relaxed));
+    }
+
+    /// Records a write whose log data ends at `end`. The modified shards must still be latched.
+    pub fn record_change(&self, changed: ChangeScope, end: u64) {
+        let offset = match (changed, self.key_offsets.get()) {
+            (ChangeScope::Key(hash), Some(offsets)) => &offsets[index(hash)],
+            _ => &self.flush_offset,
+        };
+        offset.fetch_max(end, Ordering::Relaxed);
+    }
+
+    /// Returns the offset that must be synced before the value of a key is sent to a client.
+    #[inline]
+    pub fn required_for_key(&self, hash: u64) -> u64 {
+        let changed =
+            self.key_offsets.get().map_or(0, |all| all[index(hash)].load(Ordering::Relaxed));
+        changed.max(self.flush_offset.load(Ordering::Relaxed))
+    }
+
+    /// Returns the offset up to which the log has been fsynced.
+    pub fn synced(&self) -> u64 {
+        self.synced.load(Ordering::Acquire)
+    }
+
+    /// Registers `worker` to be woken at the next advance. The caller must check the offset again
+    /// afterwards.
+    pub fn register_waiter(&self, worker: usize) {
+        self.waiting_workers.fetch_or(1 << (worker % 64), Ordering::SeqCst);
+        // Pairs with the fence in `advance`: the caller either sees the new offset or is woken.
+        fence(Ordering::SeqCst);
+    }
+
+    /// Records that the log is synced up to `offset`. Returns the workers to wake.
+    pub fn advance(&self, offset: u64) -> WakeSet {
+        self.synced.store(offset, Ordering::SeqCst);
+        fence(Ordering::SeqCst);
+        WakeSet(self.waiting_workers.swap(0, Ordering::SeqCst))
+    }
+
+    /// Returns the workers to wake after replicas have acknowledged more of the log.
+    pub fn take_waiters(&self) -> WakeSet {
+        fence(Ordering::SeqCst);
+        WakeSet(self.waiting_workers.swap(0, Ordering::SeqCst))
+    }
+
+    /// Updates the total after a worker's number of waiting clients has changed from `before` to
+    /// `now`.
+    pub fn update_waiting_clients(&self, before: usize, now: usize) {
+        if now >= before {
+            self.waiting_clients.fetch_add(now - before, Ordering::Relaxed);
+        } else {
+            self.waiting_clients.fetch_sub(before - now, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the number of waiting clients.
+    pub fn waiting_clients(&self) -> usize {
+        self.waiting_clients.load(Ordering::Relaxed)
+    }
+}
+
+fn index(hash: u64) -> usize {
+    // Use the top bits of the hash.
+    (hash >> (64 - KEY_BITS)) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reply_waits_for_the_last_key_write_and_the_last_flush() {
+        let durable = DurableOffset::default();
+        durable.record_change(ChangeScope::Key(7 << 48), 5);
+        durable.set_holds_replies(true);
+        assert_eq!(durable.required_for_key(7 << 48), 0, "replies do not wait for earlier writes");
+        durable.record_change(ChangeScope::Key(7 << 48), 20);
+        durable.record_change(ChangeScope::Key(7 << 48), 10);
+        assert_eq!([durable.required_for_key(7 << 48), durable.required_for_key(8 << 48)], [20, 0]);
+        durable.record_change(ChangeScope::Everything, 15);
+        assert_eq!(
+            [durable.required_for_key(7 << 48), durable.required_for_key(8 << 48)],
+            [20, 15]
+        );
+    }
+
+    /// A registered worker is either woken or sees the new offset after it registers.
+    #[test]
+    fn registered_worker_never_misses_a_wakeup() {
+        let (durable, wakeups) = (&DurableOffset::default(), &AtomicU64::new(0));
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                for offset in 1..=20_000 {
+                    let workers = durable.advance(offset);
+                    wakeups.fetch_add(workers.0 & 1, Ordering::SeqCst);
+                }
+            });
+            let (mut seen, mut seen_wakeups) = (0, 0);
+            while seen < 20_000 {
+                durable.register_waiter(64);
+                seen = durable.synced();
+                while seen < 20_000 && wakeups.load(Ordering::SeqCst) == seen_wakeups {
+                    std::hint::spin_loop();
+                }
+                seen_wakeups = wakeups.load(Ordering::SeqCst);
+            }
+        });
+    }
+}

@@ -1,0 +1,446 @@
+//! Decodes serialized values into entries.
+//!
+//! The input is untrusted, so every invariant of the value types is checked. A declared element
+//! count never causes an allocation beyond what the input can hold.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+
+use smallvec::SmallVec;
+use tsubame_types::hash::{Hash, HashLimits, SetOutcome, Ttl};
+use tsubame_types::intset::Intset;
+use tsubame_types::list::{End, List, NodeLimit};
+use tsubame_types::listpack::{Listpack, Value};
+use tsubame_types::set::{Set, SetLimits};
+use tsubame_types::table::hash_bytes;
+use tsubame_types::zset::{AddOutcome, Zset};
+use tsubame_types::{Limits, zset};
+
+use super::code::{NODE_PACKED, NODE_PLAIN, RdbType};
+use super::error::RdbError;
+use super::reader::{EncodedString, Reader};
+use super::{stream, ziplist, zipmap};
+use crate::keyspace::{EMBEDDED_BYTES_MAX, Entry, Obj};
+
+/// The result of decoding a record.
+#[derive(Debug)]
+pub enum Decoded {
+    Entry(Entry),
+    /// An empty collection. Redis and Valkey never write one, and skip it when loading.
+    Empty,
+    /// A hash whose fields have all expired.
+    Expired,
+}
+
+impl Decoded {
+    pub fn is_entry(&self) -> bool {
+        matches!(self, Self::Entry(_))
+    }
+}
+
+/// Decodes the next value in `reader` into an entry for `key`.
+pub(super) fn decode_entry(
+    kind: RdbType,
+    key: &[u8],
+    expires_at_ms: Option<u64>,
+    reader: &mut Reader<'_>,
+    limits: &Limits,
+    expiry_cutoff_ms: u64,
+) -> Result<Decoded, RdbError> {
+    let obj = match kind {
+        RdbType::String => {
+            return Ok(Decoded::Entry(decode_string(
+                key,
+                reader.encoded_string()?,
+                expires_at_ms,
+            )?));
+        }
+        RdbType::List => Obj::List(decode_list(reader, limits.list)?),
+        RdbType::ListZiplist => {
+            let mut list = List::loader(limits.list);
+            list.append_listpack(ziplist::to_listpack(&reader.string()?)?);
+            Obj::List(list.finish(limits.list))
+        }
+        RdbType::ListQuicklist | RdbType::ListQuicklist2 => {
+            Obj::List(decode_quicklist(kind, reader, limits.list)?)
+        }
+        RdbType::Set => Obj::Set(decode_set(reader, &limits.set)?),
+        RdbType::SetIntset => Obj::Set(decode_intset(&reader.string()?, &limits.set)?),
+        RdbType::SetListpack => Obj::Set(decode_listpack_set(&reader.string()?, &limits.set)?),
+        RdbType::ZsetText | RdbType::Zset => Obj::Zset(decode_zset(kind, reader, limits.zset)?),
+        RdbType::ZsetZiplist => {
+            Obj::Zset(decode_listpack_zset(ziplist::to_listpack(&reader.string()?)?, limits.zset)?)
+        }
+        RdbType::ZsetListpack => {
+            Obj::Zset(decode_listpack_zset(decode_listpack(&reader.string()?)?, limits.zset)?)
+        }
+        RdbType::HashZipmap => {
+            let pack = zipmap::to_listpack(&reader.string()?)?;
+            let longest = pack.iter().map(Value::len).max().unwrap_or(0);
+            let mut hash = decode_listpack_hash(pack, &limits.hash)?;
+            // Redis and Valkey check the element lengths only for this encoding.
+            hash.convert_for_size_hint(0, longest, &limits.hash);
+            Obj::Hash(hash)
+        }
+        RdbType::HashZiplist => {
+            Obj::Hash(decode_listpack_hash(ziplist::to_listpack(&reader.string()?)?, &limits.hash)?)
+        }
+        RdbType::HashListpack => {
+            Obj::Hash(decode_listpack_hash(decode_listpack(&reader.string()?)?, &limits.hash)?)
+        }
+        RdbType::Hash
+        | RdbType::HashExpiry
+        | RdbType::HashTtls
+        | RdbType::HashTtlsPreGa
+        | RdbType::HashListpackTtls
+        | RdbType::HashListpackTtlsPreGa => {
+            let mut fields = HashBuilder::new(&limits.hash, expiry_cutoff_ms);
+            fields.read(kind, reader)?;
+            if fields.hash.is_empty() && fields.has_expired {
+                return Ok(Decoded::Expired);
+            }
+            Obj::Hash(fields.hash)
+        }
+        RdbType::Stream1
+        | RdbType::Stream2
+        | RdbType::Stream3
+        | RdbType::Stream4
+        | RdbType::Stream5 => Obj::Stream(Box::new(stream::decode(kind, reader)?)),
+        RdbType::Module | RdbType::ModulePreGa => {
+            return Err(RdbError::Module(module_name(reader.length()?)));
+        }
+    };
+    if is_empty(&obj) {
+        return Ok(Decoded::Empty);
+    }
+    Ok(Decoded::Entry(Entry::object(key, obj, expires_at_ms)))
+}
+
+fn is_empty(obj: &Obj) -> bool {
+    match obj {
+        Obj::Int(_) | Obj::Raw(_) | Obj::Long(_) => false,
+        Obj::List(list) => list.is_empty(),
+        Obj::Set(set) => set.is_empty(),
+        Obj::Zset(zset) => zset.is_empty(),
+        Obj::Hash(hash) => hash.is_empty(),
+        // An empty stream still has its last ID and consumer groups.
+        Obj::Stream(_) => false,
+    }
+}
+
+/// Decodes a module type ID: nine 6-bit characters, followed by a 10-bit version.
+pub(super) fn module_name(id: u64) -> String {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at) & 0x3F) as usize])).collect()
+}
+
+fn decode_string(
+    key: &[u8],
+    text: EncodedString<'_>,
+    expires_at_ms: Option<u64>,
+) -> Result<Entry, RdbError> {
+    Ok(match text {
+        EncodedString::Int(int) => Entry::int(key, int.into(), expires_at_ms),
+        _ => match text.bytes()? {
+            // Reuse the decompression buffer to avoid a copy. The string is too long to be an
+            // integer.
+            Cow::Owned(bytes) if bytes.len() > EMBEDDED_BYTES_MAX => {
+                Entry::object(key, Obj::text(bytes), expires_at_ms)
+            }
+            bytes => Entry::string(key, &bytes, expires_at_ms),
+        },
+    })
+}
+
+fn decode_listpack(bytes: &[u8]) -> Result<Listpack, RdbError> {
+    Listpack::from_bytes(bytes).map_err(|_| RdbError::Malformed("corrupt listpack"))
+}
+
+// Lists
+
+fn decode_list(reader: &mut Reader<'_>, limit: NodeLimit) -> Result<List, RdbError> {
+    let mut list = List::new();
+    for _ in 0..reader.length()? {
+        list.push(End::Tail, [&*reader.string()?], limit);
+    }
+    list.choose_encoding(limit);
+    Ok(list)
+}
+
+fn decode_quicklist(
+    kind: RdbType,
+    reader: &mut Reader<'_>,
+    limit: NodeLimit,
+) -> Result<List, RdbError> {
+    let mut list = List::loader(limit);
+    for _ in 0..reader.length()? {
+        if kind == RdbType::ListQuicklist {
+            list.append_listpack(ziplist::to_listpack(&reader.string()?)?);
+            continue;
+        }
+        let container = reader.length()?;
+        let node = reader.string()?;
+        match u8::try_from(container) {
+            Ok(NODE_PACKED) => list.append_listpack(decode_listpack(&node)?),
+            Ok(NODE_PLAIN) if !node.is_empty() => list.append_plain(&node),
+            _ => return Err(RdbError::Malformed("corrupt quicklist node")),
+        }
+    }
+    Ok(list.finish(limit))
+}
+
+/// Reads and inserts `count` elements in groups. `read` prefetches each element's bucket, so that
+/// the cache misses of a group overlap.
+fn insert_prefetched<S, T>(
+    count: u64,
+    collection: &mut S,
+    mut read: impl FnMut(&S) -> Result<T, RdbError>,
+    mut add: impl FnMut(&mut S, T) -> Result<(), RdbError>,
+) -> Result<(), RdbError> {
+    const GROUP_LEN: u64 = 16;
+    let mut group = SmallVec::<[T; GROUP_LEN as usize]>::new();
+    let mut left = count;
+    while left > 0 {
+        for _ in 0..left.min(GROUP_LEN) {
+            group.push(read(collection)?);
+        }
+        left -= group.len() as u64;
+        group.drain(..).try_for_each(|element| add(collection, element))?;
+    }
+    Ok(())
+}
+
+// Sets
+
+fn decode_set(reader: &mut Reader<'_>, limits: &SetLimits) -> Result<Set, RdbError> {
+    let count = reader.length()?;
+    let mut set =
+        if count > limits.intset_entries as u64 { Set::Table(Box::default()) } else { Set::new() };
+    set.reserve(reader.capacity_for(count));
+    let read = |set: &Set| {
+        let member = reader.string()?;
+        set.prefetch(1, Some(&member));
+        Ok(member)
+    };
+    let add = |set: &mut Set, member: Cow<'_, [u8]>| {
+        if set.add(&member, limits) { Ok(()) } else { Err(DUPLICATE) }
+    };
+    insert_prefetched(count, &mut set, read, add)?;
+    Ok(set)
+}
+
+fn decode_intset(bytes: &[u8], limits: &SetLimits) -> Result<Set, RdbError> {
+    let ints = Intset::from_bytes(bytes).map_err(|_| RdbError::Malformed("corrupt intset"))?;
+    let mut set = Set::Intset(ints);
+    set.convert_for_size_hint(b"0", set.len(), limits);
+    Ok(set)
+}
+
+fn decode_listpack_set(bytes: &[u8], limits: &SetLimits) -> Result<Set, RdbError> {
+    let pack = decode_listpack(bytes)?;
+    check_unique(pack.iter())?;
+    let mut set = Set::Listpack(pack);
+    set.convert_for_size_hint(b"", set.len(), limits);
+    Ok(set)
+}
+
+// Sorted sets
+
+fn decode_zset(
+    kind: RdbType,
+    reader: &mut Reader<'_>,
+    limits: zset::Limits,
+) -> Result<Zset, RdbError> {
+    // Start with the large encoding, because a listpack does not distinguish -0 from 0. Valkey also
+    // converts only at the end.
+    let mut zset = Zset::new();
+    zset.convert_for_size_hint(usize::MAX, 0, limits);
+    let count = reader.length()?;
+    zset.reserve(reader.capacity_for(count));
+    let read = |zset: &Zset| {
+        let member = reader.string()?;
+        zset.prefetch(1, Some(&member));
+        let score = match kind {
+            RdbType::Zset => f64::from_le_bytes(reader.array()?),
+            _ => reader.score_text()?,
+        };
+        Ok((member, score))
+    };
+    let add = |zset: &mut Zset, (member, score): (Cow<'_, [u8]>, f64)| {
+        insert_member(zset, score, &member, limits)
+    };
+    insert_prefetched(count, &mut zset, read, add)?;
+    zset.pack_if_small(limits);
+    Ok(zset)
+}
+
+fn insert_member(
+    zset: &mut Zset,
+    score: f64,
+    member: &[u8],
+    limits: zset::Limits,
+) -> Result<(), RdbError> {
+    if score.is_nan() {
+        return Err(RdbError::Malformed("score is not a number"));
+    }
+    match zset.insert(score, member, limits) {
+        AddOutcome::Added(_) => Ok(()),
+        _ => Err(DUPLICATE),
+    }
+}
+
+fn decode_listpack_zset(pack: Listpack, limits: zset::Limits) -> Result<Zset, RdbError> {
+    check_pairs(&pack)?;
+    let score_of = |value: Value<'_>| match value {
+        Value::Int(int) => Some(int as f64),
+        Value::Str(text) => {
+            std::str::from_utf8(text).ok()?.parse().ok().filter(|score: &f64| !score.is_nan())
+        }
+    };
+    let mut last: Option<(f64, Value<'_>)> = None;
+    let mut is_ordered = true;
+    for (member, score) in pack.pairs() {
+        let score = score_of(score).ok_or(RdbError::Malformed("score is not a number"))?;
+        is_ordered &= last.is_none_or(|(last_score, last_member)| {
+            last_score < score || last_score == score && is_before(last_member, member)
+        });
+        last = Some((score, member));
+    }
+    if !is_ordered {
+        // No server writes an unsorted listpack, but range queries depend on the order.
+        let mut zset = Zset::new();
+        for (member, score) in pack.pairs() {
+            let member = member.bytes(&mut itoa::Buffer::new()).to_vec();
+            insert_member(&mut zset, score_of(score).unwrap_or_default(), &member, limits)?;
+        }
+        return Ok(zset);
+    }
+    let mut zset = Zset::from_listpack(pack);
+    zset.convert_for_size_hint(zset.len(), 0, limits);
+    Ok(zset)
+}
+
+fn is_before(a: Value<'_>, b: Value<'_>) -> bool {
+    a.bytes(&mut itoa::Buffer::new()) < b.bytes(&mut itoa::Buffer::new())
+}
+
+// Hashes
+
+fn decode_listpack_hash(pack: Listpack, limits: &HashLimits) -> Result<Hash, RdbError> {
+    check_pairs(&pack)?;
+    let mut hash = Hash::Listpack(pack);
+    hash.convert_for_size_hint(hash.len(), 0, limits);
+    Ok(hash)
+}
+
+/// Builds a hash field by field.
+struct HashBuilder<'a> {
+    hash: Hash,
+    limits: &'a HashLimits,
+    expiry_cutoff_ms: u64,
+    has_expired: bool,
+}
+
+impl<'a> HashBuilder<'a> {
+    fn new(limits: &'a HashLimits, expiry_cutoff_ms: u64) -> Self {
+        Self { hash: Hash::new(), limits, expiry_cutoff_ms, has_expired: false }
+    }
+
+    fn read(&mut self, kind: RdbType, reader: &mut Reader<'_>) -> Result<(), RdbError> {
+        let min_expiry_ms = match kind {
+            RdbType::HashTtls | RdbType::HashListpackTtls => u64::from_le_bytes(reader.array()?),
+            _ => 0,
+        };
+        if matches!(kind, RdbType::HashListpackTtls | RdbType::HashListpackTtlsPreGa) {
+            return self.read_listpack(&decode_listpack(&reader.string()?)?);
+        }
+        let count = reader.length()?;
+        // A hash with field expiry times never uses the listpack encoding.
+        let expected = match kind {
+            RdbType::Hash => usize::try_from(count).unwrap_or(usize::MAX),
+            _ => usize::MAX,
+        };
+        self.hash.convert_for_size_hint(expected, 0, self.limits);
+        self.hash.reserve(reader.capacity_for(count));
+        let read = |fields: &Self| {
+            let mut expires_at_ms = match kind {
+                RdbType::HashTtls => match reader.length()? {
+                    0 => None,
+                    ttl => Some(min_expiry_ms.saturating_add(ttl - 1)),
+                },
+                RdbType::HashTtlsPreGa => Some(reader.length()?).filter(|at| *at > 0),
+                _ => None,
+            };
+            let (name, value) = (reader.string()?, reader.string()?);
+            fields.hash.prefetch(1, Some(&name));
+            if kind == RdbType::HashExpiry {
+                expires_at_ms = match i64::from_le_bytes(reader.array()?) {
+                    -1 => None,
+                    at => Some(u64::try_from(at).map_err(|_| INVALID_EXPIRY)?),
+                }
+            }
+            Ok((name, value, expires_at_ms))
+        };
+        insert_prefetched(count, self, read, |fields, (name, value, expires_at_ms)| {
+            fields.add(&name, &value, expires_at_ms)
+        })
+    }
+
+    /// Reads triples of name, value and expiry time. A time of zero means no expiry.
+    fn read_listpack(&mut self, pack: &Listpack) -> Result<(), RdbError> {
+        let mut values = pack.iter();
+        let (mut name_digits, mut value_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+        while let Some(name) = values.next() {
+            let (Some(value), Some(Value::Int(at))) = (values.next(), values.next()) else {
+                return Err(RdbError::Malformed("truncated listpack"));
+            };
+            let expires_at_ms = u64::try_from(at).map_err(|_| INVALID_EXPIRY)?;
+            let (name, value) = (name.bytes(&mut name_digits), value.bytes(&mut value_digits));
+            self.add(name, value, Some(expires_at_ms).filter(|at| *at > 0))?;
+        }
+        Ok(())
+    }
+
+    fn add(
+        &mut self,
+        name: &[u8],
+        value: &[u8],
+        expires_at_ms: Option<u64>,
+    ) -> Result<(), RdbError> {
+        if expires_at_ms.is_some_and(|at| at < self.expiry_cutoff_ms) {
+            self.has_expired = true;
+            return Ok(());
+        }
+        let ttl = expires_at_ms.map_or(Ttl::Clear, Ttl::At);
+        // No field has expired at time 0, so duplicates are always detected.
+        match self.hash.set(name, value, ttl, self.limits, 0) {
+            SetOutcome::New => Ok(()),
+            SetOutcome::Updated | SetOutcome::ReplacedExpired => Err(DUPLICATE),
+        }
+    }
+}
+
+// Duplicate checks
+
+const DUPLICATE: RdbError = RdbError::Malformed("duplicate element");
+const INVALID_EXPIRY: RdbError = RdbError::Malformed("invalid field expiry time");
+
+/// Checks that a listpack consists of pairs whose first elements are unique.
+fn check_pairs(pack: &Listpack) -> Result<(), RdbError> {
+    if !pack.len().is_multiple_of(2) {
+        return Err(RdbError::Malformed("truncated listpack"));
+    }
+    check_unique(pack.pairs().map(|(name, _)| name))
+}
+
+fn check_unique<'v>(mut values: impl Iterator<Item = Value<'v>> + Clone) -> Result<(), RdbError> {
+    let mut digits = itoa::Buffer::new();
+    let mut hashes: SmallVec<[u64; 128]> =
+        values.clone().map(|value| hash_bytes(value.bytes(&mut digits))).collect();
+    hashes.sort_unstable();
+    if hashes.is_sorted_by(|a, b| a < b) {
+        return Ok(());
+    }
+    let mut seen = HashSet::new();
+    if values.all(|value| seen.insert(value.to_vec())) { Ok(()) } else { Err(DUPLICATE) }
+}

@@ -1,0 +1,431 @@
+//! Splits an RDB stream into items.
+//!
+//! One thread reads for all decoders, so [`Parser`] only finds item boundaries. It scans its
+//! buffer, records the length of each complete item, and returns the items as slices of one shared
+//! block. It never blocks for more input than the requested item needs, and never allocates based
+//! on a declared length.
+
+use std::collections::VecDeque;
+use std::io::{ErrorKind, Read};
+
+use bytes::{Buf, Bytes, BytesMut};
+use tsubame_types::Limits;
+
+use super::checksum::Checksum;
+use super::code::{Dialect, RdbType, op};
+use super::decode::{self, Decoded, module_name};
+use super::error::RdbError;
+use super::layout::{Part, Scanner, are_items_empty, opcode_layout, value_layout};
+use super::reader::{ReadError, Reader};
+use crate::keyspace::Usage;
+
+const MAGIC_BYTES: usize = 9;
+const CHECKSUM_BYTES: usize = 8;
+/// The length of the job name in a slot import record.
+const JOB_NAME_LEN: usize = 40;
+/// The maximum size of one read.
+const READ_BYTES: usize = 256 * 1024;
+/// The allocation size of a block, which its records share.
+const BLOCK_BYTES: usize = 1024 * 1024;
+
+/// An element of an RDB file.
+#[derive(Debug)]
+pub enum Item {
+    /// An aux field. Unknown fields should be ignored.
+    Aux {
+        name: Vec<u8>,
+        value: Vec<u8>,
+    },
+    /// Selects the database for the following keys.
+    SelectDb(u64),
+    /// The number of keys in this database, and the number that have an expiry time.
+    ResizeDb {
+        keys: u64,
+        expires: u64,
+    },
+    /// The same counts for one hash slot.
+    SlotInfo {
+        slot: u64,
+        keys: u64,
+        expires: u64,
+    },
+    /// A slot import that was in progress on the source: its job name and slot ranges.
+    SlotImport {
+        job: Vec<u8>,
+        ranges: Vec<(u64, u64)>,
+    },
+    Key(Record),
+    /// The source code of a function library.
+    Function(Vec<u8>),
+    /// Module data that belongs to no key. Redis and Valkey reject the file if they lack the
+    /// module.
+    ModuleAux {
+        module: String,
+        /// The record contains only zeros and empty strings, which is typical of an unused module.
+        is_empty: bool,
+    },
+    /// The end of the file. The checksum matched or was not checked.
+    End,
+}
+
+/// A serialized key and value.
+#[derive(Debug, Clone)]
+pub struct Record {
+    /// The expiry time in Unix milliseconds.
+    pub expires_at_ms: Option<u64>,
+    pub usage: Option<Usage>,
+    kind: RdbType,
+    /// The serialized key, followed by the value.
+    bytes: Bytes,
+}
+
+impl Record {
+    pub fn key(&self) -> Result<Vec<u8>, RdbError> {
+        Ok(Reader::new(&self.bytes).string()?.into_owned())
+    }
+
+    /// Returns the name that TYPE reports.
+    pub fn type_name(&self) -> &'static str {
+        self.kind.type_name()
+    }
+
+    /// Returns the name of the encoding as Redis and Valkey log it.
+    pub fn encoding_name(&self) -> &'static str {
+        self.kind.encoding_name()
+    }
+
+    /// Returns the serialized size of the key and value.
+    pub fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    /// Decodes the key and value. Hash fields that expire before `expiry_cutoff_ms` are dropped, as
+    /// on a primary that loads a file.
+    pub fn decode(&self, limits: &Limits, expiry_cutoff_ms: u64) -> Result<Decoded, RdbError> {
+        let mut reader = Reader::new(&self.bytes);
+        let key = reader.string()?;
+        decode::decode_entry(
+            self.kind,
+            &key,
+            self.expires_at_ms,
+            &mut reader,
+            limits,
+            expiry_cutoff_ms,
+        )
+    }
+}
+
+/// A streaming RDB parser.
+pub struct Parser<R> {
+    source: R,
+    /// The version and dialect, once the header has been read.
+    header: Option<(u16, Dialect)>,
+    /// The bytes after the last complete item, and how far `scanner` has advanced in them.
+    buffer: BytesMut,
+    scanned: usize,
+    scanner: Scanner,
+    /// Whether the item ends where the current scan ends. It does not after a prefix opcode such as
+    /// an expiry time.
+    ends_item: bool,
+    /// The scanner has reached the EOF opcode.
+    has_reached_eof: bool,
+    /// Complete items that have not been returned, and their lengths.
+    items: Bytes,
+    lens: VecDeque<usize>,
+    /// The error to return after those items.
+    pending_error: Option<RdbError>,
+    position: u64,
+    checksum: Option<Checksum>,
+    accept_newer: bool,
+}
+
+impl<R: Read> Parser<R> {
+    pub fn new(source: R) -> Self {
+        Self {
+            source,
+            header: None,
+            buffer: BytesMut::new(),
+            scanned: 0,
+            scanner: Scanner::new(),
+            ends_item: true,
+            has_reached_eof: false,
+            items: Bytes::new(),
+            lens: VecDeque::new(),
+            pending_error: None,
+            position: 0,
+            checksum: Some(Checksum::new()),
+            accept_newer: false,
+        }
+    }
+
+    /// Disables checksum verification (`rdbchecksum no`).
+    pub fn without_checksum(mut self) -> Self {
+        self.checksum = None;
+        self
+    }
+
+    /// Accepts unknown, newer RDB versions, provided that all opcodes and types are known
+    /// (`rdb-version-check relaxed`).
+    pub fn accepting_newer(mut self) -> Self {
+        self.accept_newer = true;
+        self
+    }
+
+    /// Returns the RDB version and dialect. Reads the header on the first call.
+    pub fn version(&mut self) -> Result<(u16, Dialect), RdbError> {
+        if let Some(header) = self.header {
+            return Ok(header);
+        }
+        while self.buffer.len() < MAGIC_BYTES {
+            self.fill()?;
+        }
+        let magic = self.buffer.split_to(MAGIC_BYTES);
+        let header = parse_magic(&magic, self.accept_newer)?;
+        if let Some(checksum) = &mut self.checksum {
+            checksum.update(&magic);
+        }
+        self.position = MAGIC_BYTES as u64;
+        self.header = Some(header);
+        Ok(header)
+    }
+
+    /// Returns the offset after the last returned item. After an error, this is the start of the
+    /// corrupt item.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns the source and the bytes that were read beyond the end of the RDB data.
+    pub fn into_rest(self) -> (R, Bytes) {
+        (self.source, self.buffer.freeze())
+    }
+
+    /// Returns the next item. After the last item, every call returns [`Item::End`].
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "parsing is fallible and never yields `None`"
+    )]
+    pub fn next(&mut self) -> Result<Item, RdbError> {
+        let (version, dialect) = self.version()?;
+        while self.lens.is_empty() {
+            if let Some(error) = self.pending_error.take() {
+                return Err(error);
+            }
+            if self.is_fully_scanned() {
+                return Ok(Item::End);
+            }
+            self.scan(version, dialect);
+            if self.lens.is_empty() && self.pending_error.is_none() {
+                self.fill()?;
+            }
+        }
+        let len = self.lens.pop_front().unwrap_or_default();
+        let bytes = self.items.split_to(len);
+        let item = parse_item(bytes, dialect, self.checksum.as_ref())?;
+        self.position += len as u64;
+        Ok(item)
+    }
+
+    /// Returns `true` if all items of the file have been found.
+    fn is_fully_scanned(&self) -> bool {
+        self.has_reached_eof && self.scanner.is_done()
+    }
+
+    /// Finds the complete items in the buffer.
+    fn scan(&mut self, version: u16, dialect: Dialect) {
+        let mut reader = Reader::new(&self.buffer);
+        reader.position = self.scanned;
+        let mut end = 0;
+        let result = loop {
+            match self.scanner.advance(&mut reader) {
+                Ok(()) => {}
+                Err(ReadError::Incomplete) => break Ok(()),
+                Err(error) => break Err(error.into()),
+            }
+            if self.ends_item && reader.position > end {
+                self.lens.push_back(reader.position - end);
+                end = reader.position;
+            }
+            let code = match reader.byte() {
+                Ok(code) if !self.has_reached_eof => code,
+                _ => break Ok(()),
+            };
+            self.ends_item = !is_prefix(code);
+            self.has_reached_eof = code == op::EOF;
+            if let Err(error) = start_item(&mut self.scanner, code, version, dialect) {
+                break Err(error);
+            }
+        };
+        self.scanned = reader.position - end;
+        self.items = self.buffer.split_to(end).freeze();
+        // The last item includes the checksum, which is not part of the checksummed data.
+        let footer =
+            if self.is_fully_scanned() && has_checksum(version) { CHECKSUM_BYTES } else { 0 };
+        if let Some(checksum) = &mut self.checksum {
+            checksum.update(&self.items[..end.saturating_sub(footer)]);
+        }
+        self.pending_error = result.err();
+    }
+
+    /// Reads more input into the buffer.
+    fn fill(&mut self) -> Result<(), RdbError> {
+        let len = self.buffer.len();
+        if self.buffer.capacity() - len < READ_BYTES {
+            // The buffer doubles for an item larger than a block, so its size stays proportional to
+            // the input.
+            self.buffer.reserve(len.max(BLOCK_BYTES));
+        }
+        let read_len = READ_BYTES.min(self.buffer.capacity() - len);
+        self.buffer.resize(len + read_len, 0);
+        let result = loop {
+            match self.source.read(&mut self.buffer[len..]) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                result => break result,
+            }
+        };
+        self.buffer.truncate(len + result.as_ref().copied().unwrap_or(0));
+        match result? {
+            0 => Err(RdbError::Truncated),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Parses the magic string into a version and dialect.
+fn parse_magic(magic: &[u8], accept_newer: bool) -> Result<(u16, Dialect), RdbError> {
+    let (digits, dialect) = match magic.strip_prefix(b"VALKEY") {
+        Some(digits) => (digits, Dialect::Valkey),
+        None => (magic.strip_prefix(b"REDIS").ok_or(RdbError::Magic)?, Dialect::Redis),
+    };
+    let digits = std::str::from_utf8(digits).map_err(|_| RdbError::Magic)?;
+    let version: u16 = digits.parse().map_err(|_| RdbError::Magic)?;
+    if Dialect::from_version(version, accept_newer) != Some(dialect) {
+        return Err(RdbError::Version(String::from_utf8_lossy(magic).into_owned()));
+    }
+    Ok((version, dialect))
+}
+
+fn has_checksum(version: u16) -> bool {
+    version >= 5
+}
+
+/// Returns `true` if the opcode is metadata for the following key, such as its expiry time.
+fn is_prefix(code: u8) -> bool {
+    matches!(code, op::EXPIRETIME_MS | op::EXPIRETIME | op::IDLE | op::FREQ)
+}
+
+/// Prepares the scanner for the data that follows `code`.
+fn start_item(
+    scanner: &mut Scanner,
+    code: u8,
+    version: u16,
+    dialect: Dialect,
+) -> Result<(), RdbError> {
+    if code == op::EOF {
+        scanner.push(if has_checksum(version) {
+            &[Part::Bytes(CHECKSUM_BYTES as u64)]
+        } else {
+            &[]
+        });
+    } else if let Some(parts) = opcode_layout(code) {
+        scanner.push(parts);
+    } else if code == op::FUNCTION_PRE_GA {
+        return Err(RdbError::Malformed(
+            "the function format of Redis 7.0 release candidates is not supported",
+        ));
+    } else {
+        let Some(kind) = RdbType::from_code(code, dialect) else {
+            return Err(RdbError::UnknownType(code));
+        };
+        let Some(parts) = value_layout(kind) else {
+            let text = "the module format of Redis 4.0 release candidates is not supported";
+            return Err(RdbError::Malformed(text));
+        };
+        scanner.push(parts);
+        scanner.push(&[Part::String]);
+    }
+    Ok(())
+}
+
+/// Parses an item that is known to be complete.
+fn parse_item(
+    mut bytes: Bytes,
+    dialect: Dialect,
+    checksum: Option<&Checksum>,
+) -> Result<Item, RdbError> {
+    let (mut expires_at_ms, mut usage) = (None, None);
+    let mut reader = Reader::new(&bytes);
+    let kind = loop {
+        let code = reader.byte()?;
+        match code {
+            // A negative time is treated as expired.
+            op::EXPIRETIME_MS => {
+                let at = i64::from_le_bytes(reader.array()?);
+                expires_at_ms = Some(u64::try_from(at).unwrap_or(0));
+            }
+            op::EXPIRETIME => {
+                let at = i32::from_le_bytes(reader.array()?);
+                expires_at_ms = Some(u64::try_from(at).unwrap_or(0) * 1000);
+            }
+            op::IDLE => usage = Some(Usage::Idle(reader.length()?)),
+            op::FREQ => usage = Some(Usage::Frequency(reader.byte()?)),
+            _ => match RdbType::from_code(code, dialect) {
+                Some(kind) => break kind,
+                None => return parse_opcode(code, &mut reader, checksum),
+            },
+        }
+    };
+    let at = reader.position;
+    bytes.advance(at);
+    Ok(Item::Key(Record { expires_at_ms, usage, kind, bytes }))
+}
+
+fn parse_opcode(
+    code: u8,
+    reader: &mut Reader<'_>,
+    checksum: Option<&Checksum>,
+) -> Result<Item, RdbError> {
+    Ok(match code {
+        op::AUX => {
+            let name = reader.string()?.into_owned();
+            Item::Aux { name, value: reader.string()?.into_owned() }
+        }
+        op::SELECTDB => Item::SelectDb(reader.length()?),
+        op::RESIZEDB => Item::ResizeDb { keys: reader.length()?, expires: reader.length()? },
+        op::SLOT_INFO => Item::SlotInfo {
+            slot: reader.length()?,
+            keys: reader.length()?,
+            expires: reader.length()?,
+        },
+        op::SLOT_IMPORT => {
+            let job = reader.string()?.into_owned();
+            if job.len() != JOB_NAME_LEN {
+                return Err(ReadError::Malformed("Invalid slot import job name length").into());
+            }
+            let count = reader.length()?;
+            let ranges = (0..count).map(|_| Ok((reader.length()?, reader.length()?)));
+            Item::SlotImport { job, ranges: ranges.collect::<Result<_, ReadError>>()? }
+        }
+        op::FUNCTION => Item::Function(reader.string()?.into_owned()),
+        op::MODULE_AUX => {
+            let module = module_name(reader.length()?);
+            // The first item says whether the record precedes or follows the keys.
+            let _when = (reader.length()?, reader.length()?);
+            Item::ModuleAux { module, is_empty: are_items_empty(reader)? }
+        }
+        _ => {
+            // The EOF opcode. A stored checksum of zero means that there is none.
+            if let (Some(checksum), Ok(stored)) = (checksum, reader.array()) {
+                let (stored, computed) = (u64::from_le_bytes(stored), checksum.value());
+                if stored != 0 && stored != computed {
+                    return Err(RdbError::Checksum { stored, computed });
+                }
+            }
+            Item::End
+        }
+    })
+}

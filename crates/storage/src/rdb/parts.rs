@@ -1,0 +1,205 @@
+//! Serializes a large value part by part during an incremental snapshot. The header is written
+//! first, from the state at the snapshot point.
+
+use tsubame_types::list::NodeRef;
+use tsubame_types::listpack::Value;
+use tsubame_types::snapshot::SnapshotPart;
+
+use super::code::RdbType;
+use super::encoder::{Encoder, REDIS_FIELD_EXPIRY_MAX, Unsupported, write_length};
+use crate::keyspace::{Entry, Obj, Usage};
+
+/// Longer elements are not compressed, because that would block other clients.
+const COMPRESS_BYTES_MAX: usize = 64 * 1024;
+
+/// Encodes the parts of one value.
+#[derive(Debug)]
+pub struct PartEncoder {
+    encoder: Encoder,
+    kind: RdbType,
+    /// No field of the hash expires before this time.
+    min_expiry_ms: u64,
+}
+
+impl PartEncoder {
+    /// Writes the key and the header of its value. Returns `None` for a string.
+    pub fn start(
+        encoder: Encoder,
+        out: &mut Vec<u8>,
+        entry: &Entry,
+        usage: Option<Usage>,
+    ) -> Result<Option<Self>, Unsupported> {
+        let mut min_expiry_ms = 0;
+        let kind = match entry.obj() {
+            None | Some(Obj::Int(_) | Obj::Raw(_) | Obj::Long(_)) => return Ok(None),
+            Some(Obj::List(_)) => RdbType::ListQuicklist2,
+            Some(Obj::Set(_)) => RdbType::Set,
+            Some(Obj::Zset(_)) => RdbType::Zset,
+            Some(Obj::Hash(hash)) => encoder.hash_type(hash)?,
+            Some(Obj::Stream(stream)) => encoder.stream_type(stream),
+        };
+        encoder.key_metadata(out, entry, usage);
+        out.push(kind.code());
+        encoder.string(out, entry.key_bytes());
+        match entry.obj() {
+            Some(Obj::List(list)) => write_length(out, list.node_count() as u64),
+            Some(Obj::Set(set)) => write_length(out, set.len() as u64),
+            Some(Obj::Zset(zset)) => write_length(out, zset.len() as u64),
+            Some(Obj::Hash(hash)) => {
+                min_expiry_ms = hash.min_expiry_ms().unwrap_or(0).min(REDIS_FIELD_EXPIRY_MAX);
+                encoder.hash_header(out, kind, hash, min_expiry_ms);
+            }
+            Some(Obj::Stream(stream)) => write_length(out, stream.entries.node_count() as u64),
+            _ => unreachable!("strings have no parts"),
+        }
+        Ok(Some(Self { encoder, kind, min_expiry_ms }))
+    }
+
+    pub fn write(&self, out: &mut Vec<u8>, part: SnapshotPart<'_>) {
+        let encoder = |len: usize| Encoder {
+            compress: self.encoder.compress && len <= COMPRESS_BYTES_MAX,
+            ..self.encoder
+        };
+        match part {
+            SnapshotPart::Member(member) => encoder(member.len()).string(out, member),
+            SnapshotPart::ScoredMember(member, score) => {
+                encoder(member.len()).string(out, member);
+                out.extend_from_slice(&score.to_le_bytes());
+            }
+            SnapshotPart::Field { name, value, expires_at_ms } => {
+                let fields = (self.kind, self.min_expiry_ms);
+                let (name, value) = (Value::Str(name), Value::Str(value));
+                encoder(name.len().max(value.len())).field(out, fields, name, value, expires_at_ms);
+            }
+            SnapshotPart::ListNode(NodeRef::Plain(element)) => {
+                encoder(element.len()).list_node(out, NodeRef::Plain(element));
+            }
+            SnapshotPart::ListNode(node) => self.encoder.list_node(out, node),
+            SnapshotPart::StreamNode(first, node) => self.encoder.stream_node(out, first, node),
+            SnapshotPart::Stream(part) => self.encoder.stream_part(out, self.kind, part),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+    use tsubame_types::snapshot::{IncrementalSnapshot, SnapshotSink};
+    use tsubame_types::stream::{Group, PendingEntry, Stream, StreamId, StreamNodeLimits, UNOWNED};
+
+    use super::*;
+    use crate::rdb::Format;
+
+    struct RecordingSink(PartEncoder, Mutex<Vec<u8>>);
+
+    impl SnapshotSink for RecordingSink {
+        fn write_part(&self, part: SnapshotPart<'_>) {
+            self.0.write(&mut self.1.lock(), part);
+        }
+
+        fn on_rename(&self, _: &[u8]) {}
+
+        fn take_ownership(&self, _: Box<dyn IncrementalSnapshot + Send>, _: usize) {}
+    }
+
+    fn random_name(rng: &mut StdRng) -> Vec<u8> {
+        // This includes the empty name.
+        "x".repeat(rng.random_range(0..4)).into_bytes()
+    }
+
+    fn mutate(stream: &mut Stream, rng: &mut StdRng) {
+        match rng.random_range(0..60) {
+            0 => _ = stream.groups.remove(&random_name(rng)),
+            1 => _ = stream.groups.add(&random_name(rng), Group::new(StreamId::new(3, 4), Some(5))),
+            2 => _ = stream.start_recording(),
+            3 => stream.commit(),
+            4 => stream.rollback(),
+            5 => _ = stream.groups.remove_pending(StreamId::new(1, rng.random_range(0..500))),
+            10..20 => {
+                let (producer, mark) = (random_name(rng), rng.random_range(0..90u8));
+                let id = StreamId::new(1, rng.random_range(0..500));
+                stream.producers_mut().record_iid(&producer, &[mark], id, 1);
+            }
+            6..10 => {
+                let id = stream.entries.next_id(0).expect("IDs are not exhausted");
+                stream.entries.push(id, &[(b"a", b"b")], StreamNodeLimits { bytes: 0, entries: 5 });
+            }
+            _ => {}
+        }
+        let Some(group) = stream.groups.get_mut(&random_name(rng)) else { return };
+        let consumer = random_name(rng);
+        let consumer =
+            group.create_consumer(&consumer, 7).or_else(|| group.find_consumer(&consumer));
+        let consumer = consumer.expect("the consumer exists");
+        match rng.random_range(0..40) {
+            0 => {
+                group.delete_consumer(consumer);
+                return;
+            }
+            1 => group.last_id = StreamId::new(1, rng.random_range(0..500)),
+            2 => group.record_seen(consumer, rng.random_range(0..500), true),
+            _ => {}
+        }
+        for _ in 0..rng.random_range(0..40) {
+            let id = StreamId::new(rng.random_range(1..3), rng.random_range(0..500));
+            match rng.random_range(0..9) {
+                0..4 => group.set_pending(
+                    id,
+                    PendingEntry { delivered_at_ms: 8, delivery_count: id.seq, consumer },
+                ),
+                4 => group.set_pending(
+                    id,
+                    PendingEntry { delivered_at_ms: 0, delivery_count: 1, consumer: UNOWNED },
+                ),
+                _ => _ = group.remove_pending(id),
+            }
+        }
+    }
+
+    /// The output is byte-identical to a one-shot dump, even if groups are changed, deleted and
+    /// recreated during the copy.
+    #[test]
+    fn incremental_stream_copy_matches_the_snapshot_point() {
+        let encoder = Encoder { format: Format::Valkey80, compress: false };
+        for _ in 0..300 {
+            let seed = rand::random();
+            let mut rng = StdRng::seed_from_u64(seed);
+            let mut stream = Stream::default();
+            (0..rng.random_range(0..100)).for_each(|_| mutate(&mut stream, &mut rng));
+            stream.commit();
+            let mut entry = Entry::object(b"key", Obj::Stream(Box::new(stream)), None);
+            let mut expected = Vec::new();
+            encoder.entry(&mut expected, &entry, None).expect("every format supports streams");
+            let mut header = Vec::new();
+            let parts = PartEncoder::start(encoder, &mut header, &entry, None);
+            let parts =
+                parts.expect("every format supports streams").expect("the value is not a string");
+            let written = Arc::new(RecordingSink(parts, Mutex::new(header)));
+            let Some(Obj::Stream(stream)) = entry.obj_mut() else { panic!("expected a stream") };
+            stream.start_snapshot(written.clone());
+            let mut changes_left = rng.random_range(0..100);
+            loop {
+                if changes_left > 0 && rng.random() {
+                    changes_left -= 1;
+                    mutate(stream, &mut rng);
+                } else {
+                    // A snapshot never advances in the middle of a script.
+                    if rng.random() {
+                        stream.commit()
+                    } else {
+                        stream.rollback()
+                    }
+                    if stream.snapshot_step(rng.random_range(1..90)) {
+                        break;
+                    }
+                }
+            }
+            stream.end_snapshot();
+            assert!(*written.1.lock() == expected, "seed {seed}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! DUMP payloads, which hold one serialized value.
+//!
+//! ```text
+//! type value version:u16 CRC64:u64, of everything before it      both little-endian
+//! ```
+
+use tsubame_types::Limits;
+
+use super::checksum::Checksum;
+use super::code::{Dialect, Format, RdbType};
+use super::decode::{self, Decoded};
+use super::encoder::{Encoder, Unsupported};
+use super::error::RdbError;
+use super::reader::Reader;
+use crate::keyspace::ValueRef;
+
+const FOOTER_BYTES: usize = 10;
+
+/// The reason that a payload was rejected.
+#[derive(Debug, thiserror::Error)]
+pub enum PayloadError {
+    #[error("DUMP payload version or checksum are wrong")]
+    Footer,
+    #[error("Bad data format")]
+    Content { encoding: &'static str, error: RdbError },
+}
+
+/// Serializes a value into a payload for [`restore`].
+pub fn dump(encoder: &Encoder, value: ValueRef<'_>) -> Result<Vec<u8>, Unsupported> {
+    let mut out = Vec::new();
+    encoder.typed_value(&mut out, value, |_, _| {})?;
+    append_footer(&mut out, encoder.format);
+    Ok(out)
+}
+
+/// Appends the RDB version and the checksum.
+pub(super) fn append_footer(out: &mut Vec<u8>, format: Format) {
+    out.extend_from_slice(&format.version().to_le_bytes());
+    let checksum = Checksum::compute(out);
+    out.extend_from_slice(&checksum.to_le_bytes());
+}
+
+/// Returns a copy of `payload` with a recomputed checksum.
+pub fn with_checksum(payload: &[u8]) -> Vec<u8> {
+    let mut payload = payload[..payload.len().saturating_sub(8)].to_vec();
+    let checksum = Checksum::compute(&payload);
+    payload.extend_from_slice(&checksum.to_le_bytes());
+    payload
+}
+
+/// Verifies the footer and returns the content and its dialect. Returns `None` if the checksum is
+/// wrong or the version is unknown. `accept_newer` allows newer versions.
+pub(super) fn verify_footer(payload: &[u8], accept_newer: bool) -> Option<(&[u8], Dialect)> {
+    let (content, footer) = payload.split_at(payload.len().checked_sub(FOOTER_BYTES)?);
+    let dialect = Dialect::from_version(u16::from_le_bytes([footer[0], footer[1]]), accept_newer)?;
+    let is_valid = Checksum::compute(&payload[..content.len() + 2]).to_le_bytes() == footer[2..];
+    is_valid.then_some((content, dialect))
+}
+
+/// Decodes a payload into an entry for `key`. Hash fields that expire before `expiry_cutoff_ms` are
+/// dropped. `accept_newer` allows unknown, newer RDB versions.
+pub fn restore(
+    payload: &[u8],
+    key: &[u8],
+    expires_at_ms: Option<u64>,
+    limits: &Limits,
+    expiry_cutoff_ms: u64,
+    accept_newer: bool,
+) -> Result<Decoded, PayloadError> {
+    let (content, dialect) = verify_footer(payload, accept_newer).ok_or(PayloadError::Footer)?;
+    let mut reader = Reader::new(content);
+    let content_error = |encoding| move |error| PayloadError::Content { encoding, error };
+    let code = reader.byte().map_err(RdbError::from).map_err(content_error("Type"))?;
+    let kind = RdbType::from_code(code, dialect).ok_or(RdbError::UnknownType(code));
+    let kind = kind.map_err(content_error("Type"))?;
+    decode::decode_entry(kind, key, expires_at_ms, &mut reader, limits, expiry_cutoff_ms)
+        .map_err(content_error(kind.encoding_name()))
+}

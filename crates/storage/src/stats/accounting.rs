@@ -1,0 +1,367 @@
+//! Tracks the memory that the process uses, and how much of it counts towards `maxmemory`.
+//!
+//! The allocator counts the bytes that each thread has allocated and freed. Workers publish the
+//! difference, their *balance*, between commands, so memory that a command allocates and frees
+//! again is never visible. A balance can be negative if the thread frees memory that another thread
+//! allocated. A *scratch* thread runs one job whose allocations are all temporary. The usage of all
+//! other, *untracked* threads is derived from the allocator's statistics. See
+//! `docs/internals/eviction.md`.
+
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use tsubame_base::sys::allocator::{self, ThreadCounters, thread_balance};
+use tsubame_base::sys::lazy_free::PendingFrees;
+use tsubame_base::sys::temporary::{self, ThreadRole};
+use tsubame_base::sys::{TemporaryMemory, large_allocs, monotonic_ms};
+
+use super::memory::MemoryUsage;
+
+/// The total is corrected if it differs from the allocator's statistics by more than this.
+const DRIFT_BYTES_MAX: i64 = 1 << 20;
+
+/// How long a reading of the allocator's statistics is cached. A reading takes 60 µs.
+const READING_CACHE_MS: u64 = 100;
+
+/// The published balance of one thread. Only that thread writes it.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub struct PublishedBalance {
+    used: AtomicI64,
+    /// `used` without temporary memory.
+    counted: AtomicI64,
+    counters: OnceLock<ThreadCounters>,
+}
+
+impl PublishedBalance {
+    /// Publishes the current balance of the calling thread.
+    #[inline]
+    pub fn publish(&self) {
+        if temporary::role() != ThreadRole::Publishing {
+            self.attach();
+        }
+        self.used.store(thread_balance(), Ordering::Relaxed);
+        self.counted.store(temporary::counted_balance(), Ordering::Release);
+    }
+
+    #[cold]
+    fn attach(&self) {
+        temporary::set_role(ThreadRole::Publishing);
+        self.counters.get_or_init(ThreadCounters::current);
+    }
+
+    /// Returns the net bytes that the thread has freed since it last published.
+    pub fn freed_since_published(&self) -> u64 {
+        let live = self.counters.get().map_or(0, |counters| balance(counters.read()));
+        (self.used.load(Ordering::Relaxed) - live).max(0) as u64
+    }
+}
+
+/// Process-wide memory accounting. See the module documentation.
+#[derive(Debug)]
+pub struct MemoryAccounting {
+    shares: Box<[PublishedBalance]>,
+    /// Bytes held by untracked threads.
+    untracked: AtomicI64,
+    scratch: Mutex<ScratchThreads>,
+    /// When `untracked` was last corrected, and [`temporary::untracked_releases`] at that time.
+    corrected_ms: AtomicU64,
+    corrected_releases: AtomicU64,
+    /// The time and value of the last reading.
+    reading: Mutex<(u64, MemoryUsage)>,
+    /// Frees that are in progress, whose memory is still counted.
+    pub frees: Arc<PendingFrees>,
+}
+
+#[derive(Debug, Default)]
+struct ScratchThreads {
+    running: Vec<Arc<ScratchCounters>>,
+    /// The balances of finished threads. They count towards `maxmemory` once their
+    /// [`TemporaryMemory`] is dropped.
+    finished: i64,
+}
+
+#[derive(Debug)]
+struct ScratchCounters {
+    counters: ThreadCounters,
+    /// The part of the thread's balance that is untracked.
+    base: AtomicI64,
+}
+
+impl ScratchCounters {
+    fn balance(&self) -> i64 {
+        balance(self.counters.read()) - self.base.load(Ordering::Relaxed)
+    }
+}
+
+/// While this exists, nothing that its thread allocates counts towards `maxmemory`.
+#[derive(Debug)]
+#[must_use = "the thread is a scratch thread until this is dropped"]
+pub struct ScratchThread<'a> {
+    accounting: &'a MemoryAccounting,
+    counters: Arc<ScratchCounters>,
+    remainder: &'a TemporaryMemory,
+}
+
+impl ScratchThread<'_> {
+    /// Runs `work` as if on an untracked thread. For code that passes buffers to such threads.
+    pub fn untracked<R>(&self, work: impl FnOnce() -> R) -> R {
+        let before = thread_balance();
+        let result = work();
+        self.counters.base.fetch_add(thread_balance() - before, Ordering::Relaxed);
+        result
+    }
+}
+
+impl Drop for ScratchThread<'_> {
+    fn drop(&mut self) {
+        temporary::set_role(ThreadRole::Untracked);
+        let mut threads = self.accounting.scratch.lock();
+        threads.running.retain(|other| !Arc::ptr_eq(other, &self.counters));
+        let balance = self.counters.balance();
+        threads.finished += balance;
+        self.remainder.adopt(balance);
+    }
+}
+
+impl MemoryAccounting {
+    /// Creates the accounting for `threads` publishing threads. The calling thread has index 0.
+    pub fn new(threads: usize) -> Self {
+        let this = Self {
+            shares: (0..threads).map(|_| PublishedBalance::default()).collect(),
+            untracked: AtomicI64::new(0),
+            scratch: Mutex::default(),
+            corrected_ms: AtomicU64::new(0),
+            corrected_releases: AtomicU64::new(0),
+            reading: Mutex::default(),
+            frees: Arc::default(),
+        };
+        this.share(0).publish();
+        this.untracked.store(allocator::usage()[0] as i64 - thread_balance(), Ordering::Relaxed);
+        this
+    }
+
+    /// Returns the current usage, with allocator and kernel statistics that are at most 100 ms old.
+    pub fn memory(&self) -> MemoryUsage {
+        let mut reading = self.reading.lock();
+        let now_ms = monotonic_ms();
+        if now_ms >= reading.0 + READING_CACHE_MS {
+            self.correct_with(|| {
+                *reading = (now_ms, MemoryUsage::read());
+                reading.1.allocated
+            });
+        }
+        MemoryUsage { allocated: self.used(), ..reading.1 }
+    }
+
+    /// Returns the published balance of a thread.
+    #[inline]
+    pub fn share(&self, thread: usize) -> &PublishedBalance {
+        &self.shares[thread]
+    }
+
+    /// Returns the bytes in use.
+    pub fn used(&self) -> u64 {
+        let threads = self.scratch.lock();
+        let scratch: i64 = threads.running.iter().map(|thread| thread.balance()).sum();
+        let shares: i64 = self.shares.iter().map(|share| share.used.load(Ordering::Relaxed)).sum();
+        (shares + scratch + threads.finished + self.untracked.load(Ordering::Relaxed)).max(0) as u64
+    }
+
+    /// Returns the bytes that count towards `maxmemory`, which excludes temporary memory.
+    #[inline]
+    pub fn counted(&self) -> u64 {
+        let shares: i64 = self.shares.iter().map(|it| it.counted.load(Ordering::Acquire)).sum();
+        let others =
+            self.untracked.load(Ordering::Relaxed) - temporary::excluded_by_other_threads();
+        (shares + others).max(0) as u64
+    }
+
+    /// Turns the calling thread, which must be untracked, into a scratch thread. Memory that it
+    /// leaves allocated is added to `remainder`, and counts once that is dropped.
+    pub fn scratch_thread<'a>(&'a self, remainder: &'a TemporaryMemory) -> ScratchThread<'a> {
+        let before = temporary::set_role(ThreadRole::Scratch);
+        debug_assert_eq!(before, ThreadRole::Untracked);
+        let counters = ThreadCounters::current();
+        let counters = Arc::new(ScratchCounters { counters, base: thread_balance().into() });
+        self.scratch.lock().running.push(counters.clone());
+        ScratchThread { accounting: self, counters, remainder }
+    }
+
+    /// Runs `work`, which frees memory, on any thread. Eviction waits until the free is accounted
+    /// for.
+    pub fn account_free<R>(&self, work: impl FnOnce() -> R) -> R {
+        let _freeing = self.frees.start();
+        let before = thread_balance();
+        let result = work();
+        match temporary::role() {
+            ThreadRole::Untracked => {
+                self.untracked.fetch_add(thread_balance() - before, Ordering::Relaxed);
+            }
+            ThreadRole::Publishing => {
+                let counters = ThreadCounters::current();
+                let is_own = |share: &&PublishedBalance| share.counters.get() == Some(&counters);
+                self.shares.iter().filter(is_own).for_each(PublishedBalance::publish);
+            }
+            ThreadRole::Scratch => {}
+        }
+        result
+    }
+
+    /// Updates the usage of the untracked threads from the allocator's statistics.
+    pub fn correct(&self) {
+        self.correct_with(|| allocator::usage()[0]);
+    }
+
+    /// Like [`MemoryAccounting::correct`], but skipped if the last correction is less than `age_ms`
+    /// old and no untracked thread is known to have freed memory since.
+    pub fn correct_if_older(&self, age_ms: u64) {
+        if monotonic_ms() >= self.corrected_ms.load(Ordering::Acquire) + age_ms
+            || temporary::untracked_releases() != self.corrected_releases.load(Ordering::Acquire)
+        {
+            self.correct();
+        }
+    }
+
+    /// Compares the allocator's total with the live counters of the tracked threads, not with what
+    /// they have published: otherwise the transient allocations of running commands would be
+    /// counted.
+    fn correct_with(&self, read_allocated: impl FnOnce() -> u64) {
+        let threads = self.scratch.lock();
+        let releases = temporary::untracked_releases();
+        let tracked = || {
+            let shares = self.shares.iter().filter_map(|share| share.counters.get());
+            let shares = shares.map(|counters| (counters, 0));
+            let scratch = threads.running.iter();
+            let scratch = scratch.map(|it| (&it.counters, it.base.load(Ordering::Relaxed)));
+            shares.chain(scratch).fold((0, 0), |(allocated, freed), (counters, base)| {
+                let [thread_allocated, thread_freed] = counters.read();
+                (allocated + thread_allocated as i64 - base, freed + thread_freed as i64)
+            })
+        };
+        let before = tracked();
+        let (allocated, in_progress) = large_allocs::in_progress_during(read_allocated);
+        let after = tracked();
+        // The threads keep running, so only a lower and an upper bound are known for their balance
+        // at the time of the reading.
+        let rest = allocated as i64 - threads.finished - self.untracked.load(Ordering::Relaxed);
+        let (min, max) = (before.0 - after.1, after.0 - before.1 + in_progress as i64);
+        let drift = 0.max(rest - max).min(rest - min);
+        if drift.abs() > DRIFT_BYTES_MAX {
+            self.untracked.fetch_add(drift, Ordering::Relaxed);
+        }
+        self.corrected_ms.store(monotonic_ms(), Ordering::Release);
+        self.corrected_releases.store(releases, Ordering::Release);
+    }
+}
+
+fn balance([allocated, freed]: [u64; 2]) -> i64 {
+    allocated.wrapping_sub(freed) as i64
+}
+
+/// Measures the time during which memory usage exceeds `maxmemory`.
+#[derive(Debug, Default)]
+pub struct OverLimitTimer {
+    /// Start of the current period in Unix milliseconds, or 0 while usage is within the limit.
+    since_ms: AtomicU64,
+    total_ms: AtomicU64,
+}
+
+impl OverLimitTimer {
+    /// Records whether usage currently exceeds the limit.
+    pub fn update(&self, is_over: bool, now_ms: u64) {
+        let since = self.since_ms.load(Ordering::Relaxed);
+        if is_over && since == 0 {
+            self.since_ms.store(now_ms, Ordering::Relaxed);
+        } else if !is_over && since != 0 {
+            // If several workers get here, only one adds the period.
+            let since = self.since_ms.swap(0, Ordering::Relaxed);
+            if since != 0 {
+                self.total_ms.fetch_add(now_ms.saturating_sub(since), Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Resets the timer for `CONFIG RESETSTAT`. A current period restarts at the next update.
+    pub fn reset(&self) {
+        self.since_ms.store(0, Ordering::Relaxed);
+        self.total_ms.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns the length of the current period over the limit, or 0.
+    pub fn current_ms(&self, now_ms: u64) -> u64 {
+        match self.since_ms.load(Ordering::Relaxed) {
+            0 => 0,
+            since => now_ms.saturating_sub(since),
+        }
+    }
+
+    /// Returns the total time over the limit since startup or the last reset.
+    pub fn total_ms(&self, now_ms: u64) -> u64 {
+        self.total_ms.load(Ordering::Relaxed) + self.current_ms(now_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_over_maxmemory_is_counted_once() {
+        let timer = OverLimitTimer::default();
+        timer.update(true, 1000);
+        timer.update(true, 1500);
+        assert_eq!((timer.current_ms(2000), timer.total_ms(2000)), (1000, 1000));
+        timer.update(false, 2500);
+        timer.update(false, 3000);
+        assert_eq!((timer.current_ms(9000), timer.total_ms(9000)), (0, 1500));
+        timer.update(true, 9000);
+        timer.reset();
+        assert_eq!((timer.current_ms(9500), timer.total_ms(9500)), (0, 0));
+        timer.update(true, 9600);
+        assert_eq!((timer.current_ms(9700), timer.total_ms(9700)), (100, 100));
+    }
+
+    /// Regression test: keys were evicted for log chunks that the replication thread had already
+    /// freed.
+    #[test]
+    #[cfg(feature = "jemalloc")]
+    #[expect(unsafe_code, reason = "unit tests do not use jemalloc as the global allocator")]
+    fn frees_are_accounted_immediately_and_only_once() {
+        use std::alloc::{GlobalAlloc, Layout};
+        use std::sync::atomic::AtomicPtr;
+
+        use tsubame_base::sys::Allocator;
+        let layout = Layout::new::<[u8; 8 << 20]>();
+        for has_share in [false, true] {
+            let accounting = MemoryAccounting::new(1);
+            let before = accounting.used();
+            // SAFETY: the size is not zero.
+            let block = AtomicPtr::new(unsafe { Allocator.alloc(layout) });
+            accounting.share(0).publish();
+            assert!(accounting.used() >= before + (8 << 20));
+            // SAFETY: allocated above with this layout.
+            let dealloc = || unsafe { Allocator.dealloc(block.into_inner(), layout) };
+            let free = || accounting.account_free(dealloc);
+            match has_share {
+                true => free(),
+                false => std::thread::scope(|scope| drop(scope.spawn(free))),
+            }
+            accounting.share(0).publish();
+            assert!(accounting.used().abs_diff(before) < 10_000);
+        }
+    }
+
+    #[test]
+    fn correction_covers_untracked_threads() {
+        let accounting = MemoryAccounting::new(2);
+        accounting.correct_with(|| 100 << 20);
+        accounting.share(0).publish();
+        let used = accounting.used();
+        assert!(used.abs_diff(100 << 20) < 10_000, "{used}");
+        // A small difference is within the error of the allocator's statistics.
+        accounting.correct_with(|| (100 << 20) + 100_000);
+        assert_eq!(accounting.used(), used);
+    }
+}

@@ -1,0 +1,26 @@
+//! Statistics, command logs and memory accounting. Each worker writes its own counters, and readers
+//! sum them.
+
+mod accounting;
+mod commandlog;
+mod counter;
+mod diagnostics;
+mod errors;
+mod histogram;
+mod hot_keys;
+mod latency;
+mod memory;
+mod rates;
+mod slots;
+
+pub use accounting::{MemoryAccounting, OverLimitTimer, ScratchThread};
+pub use commandlog::{CommandLog, CommandLogEntry, CommandLogKind, truncate_args};
+pub use counter::{CommandCounts, CommandStats, Counter, KeyspaceCounts, WorkerStats};
+pub use diagnostics::Diagnostics;
+pub use errors::ErrorStats;
+pub use histogram::{CoarseHistogram, Distribution, Histogram};
+pub use hot_keys::{HotKeyOptions, HotKeySample, HotKeySampler, HotKeys, KeyCost};
+pub use latency::{LatencyEvents, LatencySample, LatencySeries};
+pub use memory::{MemoryUsage, human_bytes, rss};
+pub use rates::{RateMetric, Rates};
+pub use slots::{SlotCounter, SlotCounters};

@@ -1,0 +1,206 @@
+//! One type for TCP, Unix and TLS sockets, and one for their listeners.
+
+use std::io::{self, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+
+use mio::event::Source;
+use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use mio::{Interest, Registry, Token};
+use rustix::buffer::Buffer;
+use rustix::net::{RecvFlags, SendFlags};
+
+use crate::tls::{Session, Tls, Transport};
+
+/// A connected socket.
+#[derive(Debug)]
+pub enum Socket {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+    Tls(Box<TlsSocket>),
+}
+
+/// A TCP socket with its TLS session.
+#[derive(Debug)]
+pub struct TlsSocket {
+    pub(super) tcp: TcpStream,
+    pub session: Session,
+}
+
+impl TlsSocket {
+    /// Receives and decrypts data. See [`Session::receive`].
+    pub fn receive(&mut self, max: usize, on_data: impl FnMut(&[u8])) -> io::Result<usize> {
+        self.session.receive(&self.tcp, max, on_data)
+    }
+}
+
+impl Transport for TcpStream {
+    fn receive(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        Ok(rustix::net::recv(self, buffer, RecvFlags::empty())?.0)
+    }
+
+    fn send(&self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(rustix::net::send(self, bytes, SendFlags::NOSIGNAL)?)
+    }
+}
+
+impl Socket {
+    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        // Register both directions at once. Their edges are reported together, so this causes no
+        // extra wake-ups, and a short write needs no further system call.
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        match self {
+            Self::Tcp(socket) => socket.register(registry, token, interest),
+            Self::Unix(socket) => socket.register(registry, token, interest),
+            Self::Tls(socket) => socket.tcp.register(registry, token, interest),
+        }
+    }
+
+    pub fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
+        match self {
+            Self::Tcp(socket) => socket.deregister(registry),
+            Self::Unix(socket) => socket.deregister(registry),
+            Self::Tls(socket) => socket.tcp.deregister(registry),
+        }
+    }
+
+    /// Returns the underlying TCP socket, or `None` for a Unix socket.
+    pub fn tcp(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Tcp(socket) => Some(socket),
+            Self::Unix(_) => None,
+            Self::Tls(socket) => Some(&socket.tcp),
+        }
+    }
+
+    /// Duplicates the descriptor, so that another thread can write to the socket directly. Returns
+    /// `None` for TLS or on failure.
+    pub fn try_clone_plaintext(&self) -> Option<OwnedFd> {
+        match self {
+            Self::Tcp(_) | Self::Unix(_) => self.as_fd().try_clone_to_owned().ok(),
+            Self::Tls(_) => None,
+        }
+    }
+
+    /// Returns the peer and local addresses, formatted for `CLIENT LIST`.
+    pub fn addresses(&self, unix_path: &str) -> (String, String) {
+        let Some(socket) = self.tcp() else {
+            return (format!("{unix_path}:0"), format!("{unix_path}:0"));
+        };
+        let show = |addr: io::Result<std::net::SocketAddr>| {
+            addr.map_or_else(|_| "?:0".to_owned(), |addr| addr.to_string())
+        };
+        (show(socket.peer_addr()), show(socket.local_addr()))
+    }
+
+    /// Sends the TLS `close_notify` alert, by which the peer can tell a close from a broken
+    /// connection. The socket itself is closed on drop.
+    pub fn send_close_notify(&mut self) {
+        if let Self::Tls(socket) = self {
+            socket.session.close(&socket.tcp);
+        }
+    }
+
+    pub fn fd(&self) -> RawFd {
+        self.as_fd().as_raw_fd()
+    }
+}
+
+// I/O uses raw system calls. The libc wrappers are thread cancellation points, which adds a call on
+// entry and on exit in a multi-threaded process. `recv` and `send` also bypass the file layer: with
+// `read` and `write`, a server that does only I/O is 2-4% slower.
+impl Socket {
+    /// Receives into `buffer`, which may be the spare capacity of a vector. Must not be used for
+    /// TLS sockets.
+    #[inline]
+    pub fn receive<B: Buffer<u8, Output = usize>>(&self, buffer: B) -> io::Result<usize> {
+        Ok(rustix::net::recv(self.as_fd(), buffer, RecvFlags::empty())?.0)
+    }
+}
+
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Tcp(socket) => socket.as_fd(),
+            Self::Unix(socket) => socket.as_fd(),
+            Self::Tls(socket) => socket.tcp.as_fd(),
+        }
+    }
+}
+
+impl Write for Socket {
+    /// After `WouldBlock`, the caller must retry with the same bytes.
+    #[inline]
+    fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
+        if let Self::Tls(socket) = self {
+            return socket.session.send(&socket.tcp, buf);
+        }
+        Ok(rustix::net::send(self.as_fd(), buf, SendFlags::NOSIGNAL)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A listening socket.
+#[derive(Debug)]
+pub enum Listener {
+    Tcp(TcpListener),
+    Tls(TcpListener),
+    Unix(UnixListener, std::path::PathBuf),
+}
+
+impl Listener {
+    /// Registers the listener with a poll. If several polls are waiting, a new connection wakes
+    /// only one of them.
+    #[cfg(target_os = "linux")]
+    pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        use rustix::event::epoll::{self, EventData, EventFlags};
+        let flags = EventFlags::IN | EventFlags::ET | EventFlags::EXCLUSIVE;
+        Ok(epoll::add(registry, self, EventData::new_u64(token.0 as u64), flags)?)
+    }
+
+    /// Registers the listener with a poll. A new connection wakes all registered polls.
+    #[cfg(not(target_os = "linux"))]
+    pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        let fd = self.as_fd().as_raw_fd();
+        mio::unix::SourceFd(&fd).register(registry, token, Interest::READABLE)
+    }
+
+    pub fn deregister(&self, registry: &Registry) -> io::Result<()> {
+        let fd = self.as_fd().as_raw_fd();
+        mio::unix::SourceFd(&fd).deregister(registry)
+    }
+
+    pub fn accept(&self, tls: &Tls) -> io::Result<Socket> {
+        let socket = match self {
+            Self::Tcp(listener) | Self::Tls(listener) => listener.accept()?.0,
+            Self::Unix(listener, _) => return Ok(Socket::Unix(listener.accept()?.0)),
+        };
+        // The server batches replies itself, so Nagle's algorithm would only add latency.
+        let _ = socket.set_nodelay(true);
+        if matches!(self, Self::Tcp(_)) {
+            return Ok(Socket::Tcp(socket));
+        }
+        let context = tls.context().ok_or(io::ErrorKind::ConnectionRefused)?;
+        let session = context.accept_client().map_err(io::Error::other)?;
+        Ok(Socket::Tls(Box::new(TlsSocket { tcp: socket, session })))
+    }
+}
+
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Tcp(listener) | Self::Tls(listener) => listener.as_fd(),
+            Self::Unix(listener, _) => listener.as_fd(),
+        }
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        if let Self::Unix(_, path) = self {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}

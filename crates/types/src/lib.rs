@@ -1,0 +1,25 @@
+//! The data structures that implement values. This module does not depend on keys, clients or RESP.
+
+pub mod bitfield;
+pub mod bits;
+pub mod blob;
+mod deque_snapshot;
+pub mod double;
+pub mod geo;
+pub mod hash;
+pub mod hll;
+pub mod intset;
+mod limits;
+pub mod list;
+pub mod listpack;
+pub mod long_double;
+mod quicklist;
+pub mod set;
+pub mod snapshot;
+pub mod stream;
+pub mod table;
+mod thin;
+mod undo_log;
+pub mod zset;
+
+pub use limits::Limits;

@@ -1,0 +1,415 @@
+//! The entries of a stream in ID order, and the metadata about deleted entries.
+//!
+//! Nodes are stored in a B-tree, keyed by the ID of their first entry. Appending, trimming at the
+//! head and finding an ID therefore stay fast in a long stream, and an append never has to move
+//! existing nodes.
+
+use std::collections::BTreeMap;
+
+use smallvec::{SmallVec, smallvec};
+
+use super::id::StreamId;
+use super::node::{Entry, Field, Node};
+use super::radix;
+use super::snapshot::NodesSnapshot;
+use crate::listpack;
+use crate::undo_log::UndoLog;
+
+/// The node size limits `stream-node-max-bytes` and `stream-node-max-entries`. 0 means no limit.
+#[derive(Debug, Clone, Copy)]
+pub struct StreamNodeLimits {
+    pub bytes: usize,
+    pub entries: usize,
+}
+
+/// The counters and IDs of a stream that are available without reading its entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StreamMetadata {
+    pub len: u64,
+    /// Number of entries that were ever added.
+    pub entries_added: u64,
+    /// ID of the first entry, or zero if the stream is empty.
+    pub first_id: StreamId,
+    /// The highest ID that was added or set explicitly.
+    pub last_id: StreamId,
+    /// The highest ID that was deleted explicitly. Trimming does not update it.
+    pub max_deleted_id: StreamId,
+}
+
+/// Selects the entries that trimming keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TrimStrategy {
+    /// Keeps this many of the newest entries.
+    MaxLen(u64),
+    /// Keeps the entries with this ID or a higher one.
+    MinId(StreamId),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct TrimOptions {
+    pub strategy: TrimStrategy,
+    /// Only removes whole nodes (the `~` option).
+    pub is_approximate: bool,
+    /// Maximum number of entries to delete. 0 means no limit.
+    pub limit: u64,
+}
+
+/// The information needed to revert one change.
+pub(super) enum UndoRecord {
+    /// The metadata when recording started.
+    Metadata(StreamMetadata),
+    /// An entry was appended.
+    EntryAdded,
+    /// Entries were marked as deleted. Holds the key of their node and their offsets in it.
+    EntriesDeleted(StreamId, SmallVec<[usize; 1]>),
+    NodeRemoved(StreamId, Node),
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Entries {
+    pub(super) nodes: BTreeMap<StreamId, Node>,
+    metadata: StreamMetadata,
+    pub(super) undo_log: UndoLog<UndoRecord, NodesSnapshot>,
+}
+
+impl Entries {
+    pub fn metadata(&self) -> StreamMetadata {
+        self.metadata
+    }
+
+    /// Replaces the metadata. The caller must check that it is consistent with the entries.
+    pub fn set_metadata(&mut self, metadata: StreamMetadata) {
+        self.metadata = metadata;
+        // A lower last ID lets new entries reuse the IDs of deleted ones. Those must be removed,
+        // because the IDs in a stream have to increase.
+        while let Some((&first, node)) = self.nodes.last_key_value()
+            && node.last_id(first) > metadata.last_id
+        {
+            let mut truncated = node.clone();
+            truncated.truncate_deleted(first, metadata.last_id);
+            self.remove_node(first);
+            if truncated.total_count() > 0 {
+                self.nodes.insert(first, truncated);
+                break;
+            }
+        }
+    }
+
+    /// Prefetches the last node, which appends and most reads access.
+    #[inline]
+    pub fn prefetch_last(&self, depth: u32) {
+        if let Some((_, node)) = self.nodes.last_key_value() {
+            node.prefetch(depth);
+        }
+    }
+
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Returns the nodes with the IDs of their first entries, as stored in RDB.
+    pub fn nodes(&self) -> impl DoubleEndedIterator<Item = (StreamId, &Node)> {
+        self.nodes.iter().map(|(first, node)| (*first, node))
+    }
+
+    /// Returns the number of nodes that the radix tree of Redis or Valkey would have for this
+    /// stream.
+    pub fn radix_node_count(&self) -> usize {
+        radix::node_count(self.nodes.keys().copied())
+    }
+
+    /// Returns the heap usage in bytes, estimated from the first `samples` nodes.
+    pub fn heap_bytes(&self, samples: usize) -> usize {
+        let count = self.nodes.len();
+        let sampled = count.min(samples);
+        let bytes: usize = self.nodes.values().take(sampled).map(Node::heap_bytes).sum();
+        let estimate = (bytes as u64 * count as u64).checked_div(sampled as u64);
+        estimate.unwrap_or(0) as usize + super::btree_bytes::<(StreamId, Node)>(count)
+    }
+
+    // --- reading --------------------------------------------------------------------------------
+
+    /// Returns the key of the node that contains `id`, or would contain it.
+    fn node_key_for(&self, id: StreamId) -> Option<StreamId> {
+        self.nodes.range(..=id).next_back().map(|(first, _)| *first)
+    }
+
+    /// Returns the entries with IDs in `from..=to`.
+    pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
+        let nodes = self.nodes.range(self.node_key_for(from).unwrap_or(from)..);
+        nodes
+            .flat_map(|(first, node)| node.entries(*first))
+            .skip_while(move |entry| entry.id < from)
+            .take_while(move |entry| entry.id <= to)
+    }
+
+    /// Returns the entries with IDs in `from..=to`, in reverse order.
+    pub fn range_rev(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
+        let nodes = self.nodes.range(..=to).rev();
+        nodes
+            .flat_map(|(first, node)| node.entries_rev(*first))
+            .skip_while(move |entry| entry.id > to)
+            .take_while(move |entry| entry.id >= from)
+    }
+
+    /// Returns the number of entries in the nodes that overlap the range. Stops counting once
+    /// `limit` is reached.
+    pub fn estimate_count(&self, from: StreamId, to: StreamId, limit: usize) -> usize {
+        let mut count = 0;
+        for (first, node) in self.nodes.range(..=to).rev() {
+            count += node.live_count();
+            if *first <= from || count >= limit {
+                break;
+            }
+        }
+        count
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.range(StreamId::ZERO, StreamId::MAX)
+    }
+
+    pub fn get(&self, id: StreamId) -> Option<Entry<'_>> {
+        self.range(id, id).next()
+    }
+
+    /// Returns the ID of the last entry that is not deleted.
+    pub fn last_entry_id(&self) -> Option<StreamId> {
+        self.range_rev(StreamId::ZERO, StreamId::MAX).next().map(|entry| entry.id)
+    }
+
+    /// Returns `true` if an entry at or after `id` may have been deleted. In that case, counting
+    /// the entries read from there does not track the number of entries added.
+    pub fn has_tombstones_from(&self, id: StreamId) -> bool {
+        let StreamMetadata { len, first_id, max_deleted_id, .. } = self.metadata;
+        len > 0
+            && max_deleted_id != StreamId::ZERO
+            && first_id <= max_deleted_id
+            && id <= max_deleted_id
+    }
+
+    /// Returns the number of entries that had been added up to and including `id`. Returns `None`
+    /// if that is unknown, because `id` is in the middle of the stream or deletions have left gaps.
+    pub fn estimate_entries_read(&self, id: StreamId) -> Option<i64> {
+        let StreamMetadata { len, entries_added: added, first_id, last_id, max_deleted_id } =
+            self.metadata;
+        let (len, added) = (len as i64, added as i64);
+        if added == 0 || id == last_id || len == 0 && id < last_id {
+            return Some(added);
+        }
+        let has_no_gaps = max_deleted_id == StreamId::ZERO || max_deleted_id < first_id;
+        // For an ID below the highest deleted ID, an unknown number of deleted entries follow it.
+        // ID zero is the exception, because it precedes all entries.
+        let is_past_deleted = id == StreamId::ZERO || id >= max_deleted_id;
+        if id > first_id || !has_no_gaps || !is_past_deleted {
+            return None;
+        }
+        Some(added - len + i64::from(id == first_id))
+    }
+
+    // --- modification ---------------------------------------------------------------------------
+
+    /// Returns the ID for an entry added at `now_ms`, or `None` if IDs are exhausted. As in Valkey,
+    /// it is always above the last ID.
+    pub fn next_id(&self, now_ms: u64) -> Option<StreamId> {
+        let last = self.metadata.last_id;
+        if now_ms > last.ms { Some(StreamId::new(now_ms, 0)) } else { last.next() }
+    }
+
+    /// Appends an entry. `id` must be greater than the last ID of the stream.
+    pub fn push(&mut self, id: StreamId, fields: &[Field<'_>], limits: StreamNodeLimits) {
+        debug_assert!(id > self.metadata.last_id, "entry IDs must increase");
+        let bytes: usize = fields.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let bytes_max = match limits.bytes {
+            0 => listpack::BYTES_MAX,
+            bytes => bytes.min(listpack::BYTES_MAX),
+        };
+        let last = self.nodes.last_entry().filter(|last| {
+            let node = last.get();
+            node.listpack_bytes() + bytes < bytes_max
+                && (limits.entries == 0 || node.total_count() < limits.entries)
+        });
+        match last {
+            Some(mut last) => {
+                let first = *last.key();
+                if let Some(snapshot) = self.undo_log.snapshot_mut() {
+                    snapshot.save(first, last.get());
+                }
+                last.get_mut().push(first, id, fields);
+            }
+            None => {
+                if let Some(snapshot) = self.undo_log.snapshot_mut() {
+                    snapshot.exclude(id);
+                }
+                let mut node = Node::new(fields);
+                node.push(id, id, fields);
+                self.nodes.insert(id, node);
+            }
+        }
+        self.metadata.len += 1;
+        self.metadata.entries_added = self.metadata.entries_added.wrapping_add(1);
+        self.metadata.last_id = id;
+        if self.metadata.len == 1 {
+            self.metadata.first_id = id;
+        }
+        self.undo_log.record(|| UndoRecord::EntryAdded);
+    }
+
+    /// Appends a node from an untrusted listpack. Returns `false` if it is corrupt or out of order.
+    /// Updates the length and the last ID from its entries; [`Entries::set_metadata`] can override
+    /// them later.
+    pub fn push_node(&mut self, first: StreamId, bytes: &[u8]) -> bool {
+        let Some(node) = Node::from_listpack(first, bytes) else { return false };
+        if !self.nodes.is_empty() && first <= self.metadata.last_id {
+            return false;
+        }
+        self.metadata.last_id = node.last_id(first);
+        self.metadata.len += node.live_count() as u64;
+        self.nodes.insert(first, node);
+        if self.metadata.first_id == StreamId::ZERO {
+            self.update_first_id();
+        }
+        true
+    }
+
+    /// Deletes an entry. Returns `false` if it does not exist.
+    pub fn remove(&mut self, id: StreamId) -> bool {
+        let Some((&first, node)) = self.nodes.range_mut(..=id).next_back() else { return false };
+        let Some(at) = node.find(first, id) else { return false };
+        if node.live_count() == 1 {
+            self.remove_node(first);
+        } else {
+            if let Some(snapshot) = self.undo_log.snapshot_mut() {
+                snapshot.save(first, node);
+            }
+            node.delete(&[at]);
+            self.undo_log.record(|| UndoRecord::EntriesDeleted(first, smallvec![at]));
+        }
+        self.metadata.len -= 1;
+        self.metadata.max_deleted_id = self.metadata.max_deleted_id.max(id);
+        if id == self.metadata.first_id {
+            self.update_first_id();
+        }
+        true
+    }
+
+    fn remove_node(&mut self, first: StreamId) {
+        let Some(node) = self.nodes.remove(&first) else { return };
+        let is_recording = self.undo_log.is_recording();
+        if let Some(snapshot) = self.undo_log.snapshot_mut() {
+            if !is_recording {
+                return snapshot.save_removed(first, node);
+            }
+            snapshot.save(first, &node);
+        }
+        self.undo_log.record(|| UndoRecord::NodeRemoved(first, node));
+    }
+
+    fn update_first_id(&mut self) {
+        let first = self.iter().next().map(|entry| entry.id);
+        self.metadata.first_id = first.unwrap_or(StreamId::ZERO);
+    }
+
+    /// Deletes entries from the head and returns their number. If `can_delete` is given, entries
+    /// for which it returns `false` are kept. It may be called twice for an entry.
+    ///
+    /// Nodes are removed as in Valkey, which can leave a node whose entries are all marked as
+    /// deleted.
+    pub fn trim(
+        &mut self,
+        trim: &TrimOptions,
+        mut can_delete: Option<&mut dyn FnMut(StreamId) -> bool>,
+    ) -> u64 {
+        let (mut deleted, mut next) = (0, StreamId::ZERO);
+        while let Some((&first, node)) = self.nodes.range(next..).next() {
+            let (len, live) = (self.metadata.len, node.live_count() as u64);
+            let (is_done, removes_node) = match trim.strategy {
+                TrimStrategy::MaxLen(threshold) => {
+                    (len <= threshold, len.saturating_sub(live) >= threshold)
+                }
+                TrimStrategy::MinId(id) => (first >= id, node.last_id(first) < id),
+            };
+            if is_done || trim.limit > 0 && deleted + live > trim.limit {
+                break;
+            }
+            let removes_node = removes_node
+                && can_delete.as_mut().is_none_or(|can_delete| {
+                    node.entries(first).map(|entry| entry.id).all(&mut **can_delete)
+                });
+            if removes_node {
+                self.remove_node(first);
+                self.metadata.len -= live;
+                deleted += live;
+            } else if trim.is_approximate {
+                break;
+            } else {
+                let surplus = match trim.strategy {
+                    TrimStrategy::MaxLen(threshold) => (len - threshold) as usize,
+                    TrimStrategy::MinId(_) => usize::MAX,
+                };
+                let offsets = node
+                    .offsets(first)
+                    .take_while(|(_, id)| match trim.strategy {
+                        TrimStrategy::MaxLen(_) => true,
+                        TrimStrategy::MinId(threshold) => *id < threshold,
+                    })
+                    .filter(|(_, id)| can_delete.as_mut().is_none_or(|can_delete| can_delete(*id)))
+                    .map(|(at, _)| at);
+                let offsets: SmallVec<[usize; 1]> = offsets.take(surplus).collect();
+                self.metadata.len -= offsets.len() as u64;
+                deleted += offsets.len() as u64;
+                if let Some(node) = self.nodes.get_mut(&first).filter(|_| !offsets.is_empty()) {
+                    if let Some(snapshot) = self.undo_log.snapshot_mut() {
+                        snapshot.save(first, node);
+                    }
+                    node.delete(&offsets);
+                    self.undo_log.record(|| UndoRecord::EntriesDeleted(first, offsets));
+                }
+            }
+            let Some(successor) = first.next() else { break };
+            next = successor;
+        }
+        if deleted > 0 {
+            self.update_first_id();
+        }
+        deleted
+    }
+
+    // --- rollback -------------------------------------------------------------------------------
+
+    pub(super) fn start_recording(&mut self) {
+        if !self.undo_log.is_recording() {
+            self.undo_log.start_recording();
+            self.undo_log.record(|| UndoRecord::Metadata(self.metadata));
+        }
+    }
+
+    pub(super) fn is_recording(&self) -> bool {
+        self.undo_log.is_recording()
+    }
+
+    pub(super) fn commit(&mut self) {
+        self.undo_log.commit();
+    }
+
+    pub(super) fn rollback(&mut self) {
+        for record in self.undo_log.take_records() {
+            match record {
+                UndoRecord::Metadata(metadata) => self.metadata = metadata,
+                UndoRecord::EntryAdded => {
+                    let mut last = self.nodes.last_entry().expect("the added entry exists");
+                    last.get_mut().pop();
+                    if last.get().total_count() == 0 {
+                        last.remove();
+                    }
+                }
+                UndoRecord::EntriesDeleted(first, offsets) => {
+                    self.nodes.get_mut(&first).expect("the node exists").restore(&offsets);
+                }
+                UndoRecord::NodeRemoved(first, node) => {
+                    self.nodes.insert(first, node);
+                }
+            }
+        }
+    }
+}

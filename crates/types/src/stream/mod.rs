@@ -1,0 +1,225 @@
+//! The stream type.
+//!
+//! A stream is a log of entries in ID order, each with field-value pairs, plus the consumer groups
+//! that read it. Appending, trimming at the head and finding an ID are O(log n) in the number of
+//! nodes. A node holds up to about 100 entries.
+//!
+//! Entries and groups are independent. A group can have pending entries that were deleted, and a
+//! deletion consults the groups only if the command requests it. This module does not depend on
+//! keys, clients or RESP.
+
+mod entries;
+mod group;
+mod groups;
+mod id;
+mod node;
+mod producers;
+mod radix;
+mod snapshot;
+mod snapshot_groups;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+pub use self::entries::{Entries, StreamMetadata, StreamNodeLimits, TrimOptions, TrimStrategy};
+pub use self::group::{Consumer, ConsumerId, Group, PendingEntry, UNOWNED};
+pub use self::groups::Groups;
+pub use self::id::{IdText, StreamId};
+pub use self::node::{Entry, Field};
+pub use self::producers::{IdmpLimits, ProducerIids, Producers};
+pub use self::snapshot::{StreamPart, for_each_in_node};
+use super::table::prefetch_all;
+use tsubame_base::sys::size_class;
+
+/// A single-node stream with at most this many consumers and pending entries is copied for a
+/// rollback instead of using an undo log.
+const COPIED_GROUP_ITEMS_MAX: usize = 64;
+
+/// A stream value. Unlike other collections, an empty stream is not deleted.
+#[derive(Debug, Clone, Default)]
+pub struct Stream {
+    pub entries: Entries,
+    pub groups: Groups,
+    /// State for idempotent producers. `None` until a producer adds an entry or the stream gets its
+    /// own limits.
+    producers: Option<Arc<Producers>>,
+    /// The value of `producers` when recording started.
+    saved_producers: Option<Option<Arc<Producers>>>,
+}
+
+/// How deleting an entry treats references to it in pending entries lists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum RefPolicy {
+    /// Keeps the references.
+    #[default]
+    KeepRef,
+    /// Also removes the references.
+    DelRef,
+    /// Only deletes entries that every group has read and acknowledged.
+    Acked,
+}
+
+impl RefPolicy {
+    /// Returns the command option that selects this policy, or `None` for the default.
+    pub fn as_option_arg(self) -> Option<&'static [u8]> {
+        match self {
+            Self::KeepRef => None,
+            Self::DelRef => Some(b"DELREF"),
+            Self::Acked => Some(b"ACKED"),
+        }
+    }
+}
+
+/// The result of deleting an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeleteOutcome {
+    NotFound,
+    /// The entry does not exist, but it was pending in a group and that reference was removed.
+    RefsRemoved,
+    Deleted,
+    /// A group has not yet read or acknowledged the entry.
+    StillReferenced,
+}
+
+impl Stream {
+    /// Prefetches the data that is `depth` pointers away from the object. Returns `true` if there
+    /// is a further level.
+    #[inline]
+    pub fn prefetch(&self, depth: u32) -> bool {
+        match depth {
+            0 => prefetch_all(self),
+            depth => self.entries.prefetch_last(depth - 1),
+        }
+        depth < 2
+    }
+
+    /// Deletes an entry if the reference policy allows it.
+    pub fn delete(&mut self, id: StreamId, ref_policy: RefPolicy) -> DeleteOutcome {
+        if ref_policy == RefPolicy::Acked && self.groups.is_referenced(id) {
+            return DeleteOutcome::StillReferenced;
+        }
+        let was_pending = ref_policy == RefPolicy::DelRef && self.groups.remove_pending(id);
+        match (self.entries.remove(id), was_pending) {
+            (true, _) => DeleteOutcome::Deleted,
+            (false, true) => DeleteOutcome::RefsRemoved,
+            (false, false) => DeleteOutcome::NotFound,
+        }
+    }
+
+    /// Deletes entries from the head, subject to the reference policy. Returns the number of
+    /// deleted entries.
+    pub fn trim(&mut self, trim: &TrimOptions, ref_policy: RefPolicy) -> u64 {
+        let Self { entries, groups, .. } = self;
+        match ref_policy {
+            RefPolicy::KeepRef => entries.trim(trim, None),
+            RefPolicy::DelRef => entries.trim(
+                trim,
+                Some(&mut |id| {
+                    groups.remove_pending(id);
+                    true
+                }),
+            ),
+            RefPolicy::Acked => entries.trim(trim, Some(&mut |id| !groups.is_referenced(id))),
+        }
+    }
+
+    pub fn producers(&self) -> Option<&Producers> {
+        self.producers.as_deref()
+    }
+
+    /// Returns the producers for modification, creating or unsharing them if necessary.
+    pub fn producers_mut(&mut self) -> &mut Producers {
+        Arc::make_mut(self.producers.get_or_insert_default())
+    }
+
+    /// Returns the ID of the entry that `producer` already added with this idempotent ID, and
+    /// counts the duplicate.
+    pub fn find_duplicate(&mut self, producer: &[u8], iid: &[u8], now_ms: u64) -> Option<StreamId> {
+        let id = self.producers()?.find(producer, iid, now_ms)?;
+        self.producers_mut().duplicates += 1;
+        Some(id)
+    }
+
+    /// Returns the approximate number of allocations that dropping the stream frees.
+    pub fn free_effort(&self) -> usize {
+        let producers = self.producers().map_or(0, Producers::len);
+        self.entries.node_count() + self.group_item_count() + producers
+    }
+
+    /// Returns the total number of consumers and pending entries in all groups.
+    fn group_item_count(&self) -> usize {
+        self.groups.iter().map(|(_, group)| group.consumers().len() + group.pending().len()).sum()
+    }
+
+    /// Returns the heap usage in bytes, estimated from the first `samples` nodes.
+    pub fn heap_bytes(&self, samples: usize) -> usize {
+        let producers = self.producers().map_or(0, Producers::heap_bytes);
+        size_of::<Self>() + self.entries.heap_bytes(samples) + self.groups.heap_bytes() + producers
+    }
+
+    /// Formats the complete state, including the encoded nodes.
+    #[doc(hidden)]
+    pub fn debug_dump(&self) -> String {
+        let entries = &self.entries;
+        let nodes: Vec<_> = entries.nodes().map(|(id, node)| (id, node.to_listpack())).collect();
+        let mut text = format!("{:?} {nodes:?} {:?}", entries.metadata(), self.producers);
+        for (name, group) in self.groups.iter() {
+            text += &format!("\n{name:?} {} {:?}", group.last_id, group.entries_read);
+            for (id, pending_entry) in group.pending() {
+                let consumer = &group.consumer(pending_entry.consumer).name;
+                text += &format!(
+                    " {id} {} {} {consumer:?}",
+                    pending_entry.delivered_at_ms, pending_entry.delivery_count
+                );
+            }
+            group.consumers().for_each(|consumer| text += &format!("\n{consumer:?}"));
+        }
+        text
+    }
+
+    // --- rollback -------------------------------------------------------------------------------
+
+    /// Starts recording undo information. Returns `false` for a small stream, which the caller must
+    /// copy instead. If the stream is already recording, does nothing and returns `true`.
+    pub fn start_recording(&mut self) -> bool {
+        let is_small =
+            self.entries.node_count() <= 1 && self.group_item_count() <= COPIED_GROUP_ITEMS_MAX;
+        if is_small && !self.is_recording() {
+            return false;
+        }
+        if !self.is_recording() {
+            self.saved_producers = Some(self.producers.clone());
+        }
+        self.entries.start_recording();
+        self.groups.start_recording();
+        true
+    }
+
+    /// Returns `true` if changes are being recorded.
+    pub fn is_recording(&self) -> bool {
+        self.entries.is_recording()
+    }
+
+    /// Keeps the changes and discards the undo log.
+    pub fn commit(&mut self) {
+        self.entries.commit();
+        self.groups.commit();
+        self.saved_producers = None;
+    }
+
+    /// Reverts all changes since [`Stream::start_recording`].
+    pub fn rollback(&mut self) {
+        self.entries.rollback();
+        self.groups.rollback();
+        if let Some(producers) = self.saved_producers.take() {
+            self.producers = producers;
+        }
+    }
+}
+
+/// Estimates the heap usage of a standard library B-tree with `len` elements inserted in order. Its
+/// nodes have a capacity of 11, and splits leave 7 elements per node.
+fn btree_bytes<T>(len: usize) -> usize {
+    len.div_ceil(7) * size_class(11 * size_of::<T>() + 16)
+}

@@ -1,0 +1,229 @@
+//! Process management: daemonizing, the PID file, supervisor notifications and the OOM score.
+
+use std::ffi::OsStr;
+use std::io::{self, Write};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use parking_lot::Mutex;
+use tsubame_config::{Config, OomScoreAdj, Supervised};
+
+/// Set in the environment of the daemonized process.
+const DAEMONIZED_ENV: &str = "TSUBAME_IN_BACKGROUND";
+
+/// Set to the parent's PID in the environment of a process that must exit with its parent.
+pub const PARENT_PID_ENV: &str = "TSUBAME_PARENT";
+
+const DEFAULT_PID_FILE: &str = "/var/run/tsubame.pid";
+
+/// Requests `SIGTERM` when the parent process exits, if [`PARENT_PID_ENV`] is set.
+pub fn exit_with_parent() -> io::Result<()> {
+    let Some(parent) = std::env::var_os(PARENT_PID_ENV) else { return Ok(()) };
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))?;
+    // The parent may have exited before the signal was registered.
+    let current = rustix::process::getppid().map(|pid| pid.to_string());
+    if current.is_none_or(|current| parent != *current) {
+        return Err(io::Error::other("the parent process has exited"));
+    }
+    Ok(())
+}
+
+/// Daemonizes if `daemonize` is set, by spawning this program again with the same arguments in a
+/// new session. Returns `true` in the original process, which must then exit.
+///
+/// This spawns instead of forking, because a fork is `unsafe` and must precede the first thread.
+/// `dir` is the original working directory. `stdin` is the input that this process has read, which
+/// is piped to the new one.
+pub fn daemonize(config: &Config, dir: &Path, stdin: &[u8]) -> io::Result<bool> {
+    if !config.daemonize.get()
+        || is_supervised(config)
+        || std::env::var_os(PARENT_PID_ENV).is_some()
+    {
+        return Ok(false);
+    }
+    if std::env::var_os(DAEMONIZED_ENV).is_some() {
+        match rustix::process::setsid() {
+            // After a re-exec, the process already leads its own session.
+            Err(rustix::io::Errno::PERM) | Ok(_) => return Ok(false),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    // The child would inherit the setting and assume that huge pages were disabled deliberately.
+    tsubame_base::sys::huge_pages::resume();
+    let mut args = std::env::args_os();
+    let name = args.next().unwrap_or_else(|| "tsubame".into());
+    let mut child = Command::new("/proc/self/exe")
+        // The name shown by tools such as `ps`.
+        .arg0(name)
+        .args(args)
+        .env(DAEMONIZED_ENV, "1")
+        .current_dir(dir)
+        .stdin(if stdin.is_empty() { Stdio::null() } else { Stdio::piped() })
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+    if let Some(mut pipe) = child.stdin.take() {
+        pipe.write_all(stdin)?;
+    }
+    Ok(true)
+}
+
+/// Re-executes this program in the same process. The original name and arguments are passed in
+/// because the process title has overwritten them. Returns only on failure.
+pub fn reexec(name: &str, args: &[Vec<u8>], dir: &Path) -> io::Error {
+    tsubame_base::sys::huge_pages::resume();
+    let args = args.iter().map(|arg| OsStr::from_bytes(arg));
+    Command::new("/proc/self/exe").arg0(name).args(args).current_dir(dir).exec()
+}
+
+/// The PID file. It is removed on drop.
+#[derive(Debug)]
+pub struct PidFile(PathBuf);
+
+impl PidFile {
+    /// Writes the PID file if `pidfile` is set. With `daemonize` and no `pidfile`, uses the default
+    /// path.
+    pub fn create(config: &Config) -> Option<Self> {
+        let path = match (config.pidfile.is_empty(), config.daemonize.get()) {
+            (false, _) => config.pidfile.path(),
+            (true, true) => PathBuf::from(DEFAULT_PID_FILE),
+            (true, false) => return None,
+        };
+        match std::fs::write(&path, format!("{}\n", std::process::id())) {
+            Ok(()) => Some(Self(path)),
+            Err(error) => {
+                tracing::warn!("Failed to write PID file {}: {error}", path.display());
+                None
+            }
+        }
+    }
+}
+
+impl Drop for PidFile {
+    fn drop(&mut self) {
+        // The file may already have been removed.
+        if std::fs::remove_file(&self.0).is_ok() {
+            tracing::info!("Removing the pid file.");
+        }
+    }
+}
+
+fn supervisor(config: &Config) -> Supervised {
+    match config.supervised.get() {
+        Supervised::Auto if std::env::var_os("UPSTART_JOB").is_some() => Supervised::Upstart,
+        Supervised::Auto if std::env::var_os("NOTIFY_SOCKET").is_some() => Supervised::Systemd,
+        Supervised::Auto => Supervised::No,
+        named => named,
+    }
+}
+
+/// Returns `true` if a service manager started this process and expects a readiness notification.
+fn is_supervised(config: &Config) -> bool {
+    match supervisor(config) {
+        Supervised::Upstart => std::env::var_os("UPSTART_JOB").is_some(),
+        Supervised::Systemd => std::env::var_os("NOTIFY_SOCKET").is_some(),
+        Supervised::Auto | Supervised::No => false,
+    }
+}
+
+/// Notifies the service manager selected by `supervised` that the server accepts connections.
+pub fn notify_ready(config: &Config) {
+    match supervisor(config) {
+        Supervised::Upstart if std::env::var_os("UPSTART_JOB").is_none() => {
+            tracing::warn!("upstart supervision requested, but UPSTART_JOB not found!");
+        }
+        Supervised::Upstart => {
+            // Upstart treats SIGSTOP as the readiness signal and resumes the process.
+            let pid = rustix::process::getpid();
+            if let Err(error) = rustix::process::kill_process(pid, rustix::process::Signal::STOP) {
+                tracing::warn!("Failed to signal readiness to upstart: {error}");
+            }
+        }
+        Supervised::Systemd => {
+            if let Err(error) = notify_systemd("READY=1\nSTATUS=Ready to accept connections\n") {
+                tracing::warn!("Failed to signal readiness to systemd: {error}");
+            }
+        }
+        Supervised::Auto | Supervised::No => {}
+    }
+}
+
+/// Notifies systemd, if it supervises this process, that the server is shutting down.
+pub fn notify_stopping(config: &Config) {
+    if supervisor(config) == Supervised::Systemd && std::env::var_os("NOTIFY_SOCKET").is_some() {
+        // The process exits even if the notification fails.
+        let _ = notify_systemd("STOPPING=1\n");
+    }
+}
+
+fn notify_systemd(state: &str) -> io::Result<()> {
+    let path = std::env::var_os("NOTIFY_SOCKET")
+        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "NOTIFY_SOCKET not found"))?;
+    let address = match path.as_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        path => SocketAddr::from_pathname(std::ffi::OsStr::from_bytes(path))?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
+}
+
+/// Applies `oom-score-adj` and `oom-score-adj-values` now and whenever they change. `is_replica`
+/// selects the value.
+pub fn watch_oom_score_adj(config: &Config, is_replica: impl Fn() -> bool + Send + Sync + 'static) {
+    // The score before the first adjustment, or `None` while it is not adjusted.
+    let original: Mutex<Option<i32>> = Mutex::new(None);
+    let apply = move |config: &Config| {
+        let value = config.oom_score_adj_values.get()[usize::from(is_replica())];
+        let mut original = original.lock();
+        let mode = config.oom_score_adj.get();
+        if original.is_none() && mode == OomScoreAdj::No {
+            return Ok(());
+        }
+        let base = original.or_else(read_score).unwrap_or(0);
+        let score = match mode {
+            OomScoreAdj::No => base,
+            OomScoreAdj::Relative => base + value,
+            OomScoreAdj::Absolute => value,
+        };
+        let score = score.clamp(-1000, 1000).to_string();
+        std::fs::write("/proc/self/oom_score_adj", score).map_err(|error| {
+            tracing::warn!(
+                "Unable to write oom_score_adj: {}",
+                tsubame_base::sys::error_text(&error)
+            );
+            "Failed to set current oom_score_adj. Check server logs.".to_owned()
+        })?;
+        *original = (mode != OomScoreAdj::No).then_some(base);
+        Ok(())
+    };
+    if config.oom_score_adj.get() != OomScoreAdj::No {
+        // The failure has been logged and is not fatal.
+        let _ = apply(config);
+    }
+    config.on_change(&["oom-score-adj", "oom-score-adj-values"], apply);
+}
+
+fn read_score() -> Option<i32> {
+    std::fs::read_to_string("/proc/self/oom_score_adj").ok()?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pid_file_is_removed_on_drop() {
+        let path = std::env::temp_dir().join(format!("tsubame-pid-{}", std::process::id()));
+        let config = Config::default();
+        assert!(PidFile::create(&config).is_none());
+        config.pidfile.store(path.as_os_str().as_bytes());
+        let file = PidFile::create(&config).expect("the directory is writable");
+        let text = std::fs::read_to_string(&path).expect("it was written");
+        assert_eq!(text, format!("{}\n", std::process::id()));
+        drop(file);
+        assert!(!path.exists());
+    }
+}

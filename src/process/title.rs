@@ -1,0 +1,141 @@
+//! Sets the process title that `ps` shows, according to `proc-title-template`.
+//!
+//! The kernel reports the memory in which it placed the arguments. The title overwrites the
+//! arguments and the environment that follows them. The environment is copied elsewhere at startup.
+#![expect(unsafe_code, reason = "moves the environment out of the title area")]
+
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, OnceLock};
+
+use tsubame_config::Config;
+
+/// The memory that holds the title, and the original program name.
+struct TitleArea {
+    start: u64,
+    len: usize,
+    program: String,
+}
+
+static TITLE_AREA: OnceLock<TitleArea> = OnceLock::new();
+
+/// Moves the environment out of the title area. Must be called once, before a second thread exists.
+pub fn prepare() {
+    let program = std::env::args_os().next().unwrap_or_default();
+    let Some((start, len)) = arguments_and_environment() else { return };
+    for (name, value) in std::env::vars_os() {
+        // SAFETY: `main` calls this first, so no other thread can access the environment yet.
+        unsafe { std::env::set_var(name, value) };
+    }
+    let program = String::from_utf8_lossy(program.as_bytes()).into_owned();
+    // A second call would store the same values.
+    let _ = TITLE_AREA.set(TitleArea { start, len, program });
+}
+
+/// Sets the title now and whenever the template changes, unless `set-proc-title` is `no`.
+pub fn watch_config(config: &Arc<Config>) {
+    if !config.set_proc_title.get() {
+        return;
+    }
+    update_title(config);
+    config.on_change(&["proc-title-template"], |config| {
+        update_title(config);
+        Ok(())
+    });
+}
+
+fn update_title(config: &Config) {
+    let Some(area) = TITLE_AREA.get() else { return };
+    let title = expand_template(&config.proc_title_template.string(), |name| {
+        template_value(config, area, name)
+    });
+    if let Err(error) = write_title(area, title.trim().as_bytes()) {
+        tracing::debug!("Failed to set the process title: {error}");
+    }
+}
+
+fn template_value(config: &Config, area: &TitleArea, name: &str) -> String {
+    let port = config.client_port();
+    match name {
+        "title" => area.program.clone(),
+        "listen-addr" if port != 0 => {
+            let bind = config.bind.get();
+            let address = bind.iter().next().map_or("*", String::as_str);
+            format!("{}:{port}", address.trim_start_matches('-'))
+        }
+        "listen-addr" | "unixsocket" => config.unixsocket.string(),
+        "server-mode" if config.cluster_enabled.get() => "[cluster]".to_owned(),
+        "port" => config.port.get().to_string(),
+        "tls-port" => config.tls_port.get().to_string(),
+        "config-file" => {
+            config.file().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default()
+        }
+        _ => String::new(),
+    }
+}
+
+/// Replaces each `{name}` in the template with its value.
+fn expand_template(template: &str, value: impl Fn(&str) -> String) -> String {
+    let mut filled = String::new();
+    let mut rest = template;
+    while let Some((before, tail)) = rest.split_once('{') {
+        let (name, after) = tail.split_once('}').unwrap_or((tail, ""));
+        filled.push_str(before);
+        filled.push_str(&value(name));
+        rest = after;
+    }
+    filled + rest
+}
+
+/// Writes the title, padded with NUL bytes that terminate it.
+fn write_title(area: &TitleArea, title: &[u8]) -> io::Result<()> {
+    let mut bytes = vec![0; area.len];
+    let len = title.len().min(area.len - 1);
+    bytes[..len].copy_from_slice(&title[..len]);
+    File::options().write(true).open("/proc/self/mem")?.write_all_at(&bytes, area.start)
+}
+
+/// Returns the address and length of the arguments and the environment, if they are contiguous.
+fn arguments_and_environment() -> Option<(u64, usize)> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // The name in parentheses can contain any character. Field 3 follows it.
+    let (_, fields) = stat.rsplit_once(") ")?;
+    let mut bounds = fields.split(' ').skip(48 - 3).map_while(|field| field.trim().parse().ok());
+    let (arg_start, arg_end): (u64, u64) = (bounds.next()?, bounds.next()?);
+    let (env_start, env_end): (u64, u64) = (bounds.next()?, bounds.next()?);
+    let len = usize::try_from(env_end.checked_sub(arg_start)?).ok()?;
+    (arg_start != 0 && arg_end == env_start && len > 1).then_some((arg_start, len))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_in_braces_are_replaced() {
+        let value = |name: &str| format!("<{name}>");
+        assert_eq!(expand_template("A {title} {port}{port} b", value), "A <title> <port><port> b");
+        assert_eq!(expand_template("plain", value), "plain");
+    }
+
+    #[test]
+    fn template_values_come_from_the_config() {
+        let config = Config::default();
+        let area = TitleArea { start: 0, len: 0, program: "bin/tsubame".to_owned() };
+        let value = |name: &str| template_value(&config, &area, name);
+        assert_eq!(value("title"), "bin/tsubame");
+        assert_eq!(value("listen-addr"), "*:6379");
+        assert_eq!(value("server-mode"), "");
+        assert_eq!(value("tls-port"), "0");
+        assert_eq!(value("config-file"), "");
+    }
+
+    #[test]
+    fn argument_and_environment_area_is_found() {
+        let (_, len) = arguments_and_environment().expect("/proc/self/stat reports the area");
+        let args: usize = std::env::args_os().map(|arg| arg.len() + 1).sum();
+        assert!(len >= args);
+    }
+}
