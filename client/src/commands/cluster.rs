@@ -1,4 +1,4 @@
-//! Clusters: their nodes and slots. All of it means some primary unless [`on`](crate::Command::on) says which node.
+//! Cluster commands. They go to an arbitrary primary unless [`on`](crate::Command::on) selects a node.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -8,7 +8,7 @@ use super::commands;
 use crate::Value;
 
 commands! {
-    /// `CLUSTER INFO`: the state of the cluster, as a node sees it.
+    /// `CLUSTER INFO`: Returns a node's view of the cluster state.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -16,7 +16,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_INFO cluster_info() -> String;
-    /// `CLUSTER NODES`: the nodes, as a node sees them.
+    /// `CLUSTER NODES`: Returns a node's view of all cluster nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -24,7 +24,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_NODES cluster_nodes() -> String;
-    /// `CLUSTER SLOTS`: who serves which slots. The client learns it by itself: see [`Client::topology`](crate::Client::topology).
+    /// `CLUSTER SLOTS`: Returns the mapping of slots to nodes. The client tracks it automatically; see [`Client::topology`](crate::Client::topology).
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -32,7 +32,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_SLOTS cluster_slots() -> Vec<Value>;
-    /// `CLUSTER SHARDS`: the shards with their nodes.
+    /// `CLUSTER SHARDS`: Returns the shards and their nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -40,7 +40,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_SHARDS cluster_shards() -> Vec<Value>;
-    /// `CLUSTER MYID`: the id of a node.
+    /// `CLUSTER MYID`: Returns the ID of a node.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -48,7 +48,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_MYID cluster_myid() -> String;
-    /// `CLUSTER MYSHARDID`: the id of a node's shard.
+    /// `CLUSTER MYSHARDID`: Returns the ID of a node's shard.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -56,7 +56,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_MYSHARDID cluster_myshardid() -> String;
-    /// `CLUSTER LINKS`: the connections between nodes.
+    /// `CLUSTER LINKS`: Returns a node's cluster bus links.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_nodes(async |client, other| {
@@ -64,7 +64,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_LINKS cluster_links() -> Vec<Value>;
-    /// `CLUSTER KEYSLOT`: the slot of a key; [`Slot::of`](crate::Slot::of) knows it too.
+    /// `CLUSTER KEYSLOT`: Returns the slot of a key. [`Slot::of`](crate::Slot::of) computes it locally.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -73,7 +73,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_KEYSLOT cluster_keyslot(key: arg) -> u16;
-    /// `CLUSTER COUNTKEYSINSLOT`: how many keys a node has in a slot.
+    /// `CLUSTER COUNTKEYSINSLOT`: Returns the number of keys that a node has in a slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -83,7 +83,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_COUNTKEYSINSLOT cluster_countkeysinslot(slot: arg) -> u64;
-    /// `CLUSTER GETKEYSINSLOT`: keys that a node has in a slot.
+    /// `CLUSTER GETKEYSINSLOT`: Returns up to `count` keys that a node has in a slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -93,7 +93,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_GETKEYSINSLOT cluster_getkeysinslot(slot: arg, count: arg) -> Vec<Bytes>;
-    /// `CLUSTER COUNT-FAILURE-REPORTS`: how many nodes say that a node has failed.
+    /// `CLUSTER COUNT-FAILURE-REPORTS`: Returns the number of active failure reports for a node.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -102,7 +102,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_COUNT_FAILURE_REPORTS cluster_count_failure_reports(id: arg) -> u64;
-    /// `CLUSTER SLOT-STATS`: counters of slots.
+    /// `CLUSTER SLOT-STATS`: Returns per-slot statistics.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -110,7 +110,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_SLOT_STATS cluster_slot_stats<M>(query: args<M>) -> Vec<Value>;
-    /// `CLUSTER REPLICAS`: the replicas of a primary.
+    /// `CLUSTER REPLICAS`: Returns the replicas of a primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -119,7 +119,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_REPLICAS cluster_replicas(id: arg) -> Vec<String>;
-    /// `CLUSTER SLAVES`: the old name of CLUSTER REPLICAS.
+    /// `CLUSTER SLAVES`: Works like CLUSTER REPLICAS, of which it is the old name.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -128,7 +128,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_SLAVES cluster_slaves(id: arg) -> Vec<String>;
-    /// `CLUSTER MEET`: makes a node join.
+    /// `CLUSTER MEET`: Connects a node to another node, so that they join the same cluster.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_nodes(async |client, other| {
@@ -136,7 +136,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_MEET cluster_meet(host: arg, port: arg) -> ();
-    /// `CLUSTER FORGET`: makes a node forget another.
+    /// `CLUSTER FORGET`: Removes a node from the receiving node's table.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_nodes(async |client, other| {
@@ -146,7 +146,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_FORGET cluster_forget(id: arg) -> ();
-    /// `CLUSTER REPLICATE`: makes a node the replica of another.
+    /// `CLUSTER REPLICATE`: Makes a node a replica of the given primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_nodes(async |client, other| {
@@ -155,7 +155,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_REPLICATE cluster_replicate(id: arg) -> ();
-    /// `CLUSTER RESET`: makes a node leave, `SOFT` or `HARD`.
+    /// `CLUSTER RESET`: Resets a node's cluster state, either `SOFT` or `HARD`.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -164,7 +164,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_RESET cluster_reset(how: arg) -> ();
-    /// `CLUSTER FAILOVER`: lets a replica take over; `FORCE`, `TAKEOVER`.
+    /// `CLUSTER FAILOVER`: Starts a manual failover on a replica, optionally with `FORCE` or `TAKEOVER`.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_nodes(async |client, other| {
@@ -174,7 +174,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_FAILOVER cluster_failover<M>(how: args<M>) -> ();
-    /// `CLUSTER ADDSLOTS`: gives slots to a node.
+    /// `CLUSTER ADDSLOTS`: Assigns slots to a node.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -183,7 +183,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_ADDSLOTS cluster_addslots<M>(slots: args<M>) -> ();
-    /// `CLUSTER ADDSLOTSRANGE`: gives ranges of slots to a node.
+    /// `CLUSTER ADDSLOTSRANGE`: Assigns ranges of slots to a node.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -192,7 +192,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_ADDSLOTSRANGE cluster_addslotsrange<M>(ranges: pairs<M>) -> ();
-    /// `CLUSTER DELSLOTS`: takes slots from a node.
+    /// `CLUSTER DELSLOTS`: Marks slots as unassigned on a node.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -200,7 +200,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_DELSLOTS cluster_delslots<M>(slots: args<M>) -> ();
-    /// `CLUSTER DELSLOTSRANGE`: takes ranges of slots from a node.
+    /// `CLUSTER DELSLOTSRANGE`: Marks ranges of slots as unassigned on a node.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -208,7 +208,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_DELSLOTSRANGE cluster_delslotsrange<M>(ranges: pairs<M>) -> ();
-    /// `CLUSTER FLUSHSLOTS`: takes all slots from a node.
+    /// `CLUSTER FLUSHSLOTS`: Marks all of a node's own slots as unassigned.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -216,7 +216,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_FLUSHSLOTS cluster_flushslots() -> ();
-    /// `CLUSTER FLUSHSLOT`: deletes the keys of a slot (Valkey).
+    /// `CLUSTER FLUSHSLOT`: Deletes the keys of a slot (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -224,7 +224,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_FLUSHSLOT cluster_flushslot(slot: arg) -> ();
-    /// `CLUSTER SETSLOT`: marks a slot as moving or moved: `MIGRATING id`, `IMPORTING id`, `NODE id`, `STABLE`.
+    /// `CLUSTER SETSLOT`: Sets the state of a slot: `MIGRATING id`, `IMPORTING id`, `NODE id` or `STABLE`.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_nodes(async |client, other| {
@@ -234,7 +234,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_SETSLOT cluster_setslot<M>(slot: arg, state: args<M>) -> ();
-    /// `CLUSTER MIGRATESLOTS`: moves slots to another node as a whole (Valkey).
+    /// `CLUSTER MIGRATESLOTS`: Starts an atomic migration of slots to another node (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_two_nodes(async |client, other| {
@@ -243,7 +243,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_MIGRATESLOTS cluster_migrateslots<M>(what: args<M>) -> ();
-    /// `CLUSTER GETSLOTMIGRATIONS`: the migrations of slots that a node takes part in (Valkey).
+    /// `CLUSTER GETSLOTMIGRATIONS`: Returns the slot migrations that a node takes part in (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -251,11 +251,11 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_GETSLOTMIGRATIONS cluster_getslotmigrations() -> Vec<Value>;
-    /// `CLUSTER CANCELSLOTMIGRATIONS`: ends the migrations that a node has begun (Valkey).
+    /// `CLUSTER CANCELSLOTMIGRATIONS`: Cancels the slot migrations that a node has started (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
-    /// // There are none, and that is an error.
+    /// // Fails if no migration is in progress.
     /// match client.cluster_cancelslotmigrations().await {
     ///     Err(error) if error.to_string().contains("No migrations") => {}
     ///     other => other?,
@@ -263,7 +263,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_CANCELSLOTMIGRATIONS cluster_cancelslotmigrations() -> ();
-    /// `CLUSTER SAVECONFIG`: writes a node's file.
+    /// `CLUSTER SAVECONFIG`: Saves a node's cluster configuration file.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -271,7 +271,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_SAVECONFIG cluster_saveconfig() -> ();
-    /// `CLUSTER BUMPEPOCH`: raises a node's epoch.
+    /// `CLUSTER BUMPEPOCH`: Advances a node's configuration epoch.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {
@@ -279,7 +279,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLUSTER_BUMPEPOCH cluster_bumpepoch() -> String;
-    /// `CLUSTER SET-CONFIG-EPOCH`: sets the epoch of a fresh node.
+    /// `CLUSTER SET-CONFIG-EPOCH`: Sets the configuration epoch of a new node.
     ///
     /// ```
     /// # tsubame_client_testing::with_cluster(async |client| {

@@ -1,4 +1,4 @@
-//! Connection, and publishing.
+//! Connection and publishing commands.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -10,7 +10,7 @@ use super::commands;
 use crate::Value;
 
 commands! {
-    /// `PING`: asks all primaries for a sign of life.
+    /// `PING`: Checks that all primaries respond.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -18,7 +18,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PING ping() -> String;
-    /// `ECHO`: the message back, from some primary.
+    /// `ECHO`: Returns the message from an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -26,7 +26,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ECHO echo(message: arg) -> Bytes;
-    /// `TIME`: some primary's clock: seconds since 1970, and microseconds.
+    /// `TIME`: Returns the Unix time of an arbitrary primary as seconds and microseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -34,7 +34,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     TIME time() -> (u64, u64);
-    /// `PUBLISH`: sends a message to a channel; returns how many clients of the node that took it received it. A channel's messages arrive in the order in which they were sent: while the topology stays the same, all but those of transactions with keys go through one node.
+    /// `PUBLISH`: Publishes a message and returns how many clients of the receiving node got it. Messages to a channel arrive in the order in which they were sent: while the topology is unchanged, they all go through one node, except for those in transactions with keys.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -42,7 +42,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PUBLISH publish(channel: arg, message: arg) -> u64;
-    /// `SPUBLISH`: sends a message to a shard channel; returns how many clients received it.
+    /// `SPUBLISH`: Publishes a message to a shard channel and returns how many clients received it.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -50,7 +50,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SPUBLISH spublish(channel: key, message: arg) -> u64;
-    /// `PUBSUB CHANNELS`: the channels of some node that somebody listens to.
+    /// `PUBSUB CHANNELS`: Returns the channels that have subscribers on an arbitrary node.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -58,7 +58,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PUBSUB_CHANNELS pubsub_channels(pattern: arg) -> Vec<Bytes>;
-    /// `PUBSUB NUMPAT`: how many patterns somebody listens to, on some node.
+    /// `PUBSUB NUMPAT`: Returns the number of subscribed patterns on an arbitrary node.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -66,7 +66,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PUBSUB_NUMPAT pubsub_numpat() -> u64;
-    /// `PUBSUB NUMSUB`: how many listen to channels, on some node.
+    /// `PUBSUB NUMSUB`: Returns the number of subscribers of each channel on an arbitrary node.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -74,7 +74,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PUBSUB_NUMSUB pubsub_numsub<M>(channels: args<M>) -> Vec<(Bytes, u64)>;
-    /// `PUBSUB SHARDCHANNELS`: the shard channels of some node that somebody listens to.
+    /// `PUBSUB SHARDCHANNELS`: Returns the shard channels that have subscribers on an arbitrary node.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -82,7 +82,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PUBSUB_SHARDCHANNELS pubsub_shardchannels(pattern: arg) -> Vec<Bytes>;
-    /// `PUBSUB SHARDNUMSUB`: how many listen to shard channels, on some node.
+    /// `PUBSUB SHARDNUMSUB`: Returns the number of subscribers of each shard channel on an arbitrary node.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -90,7 +90,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PUBSUB_SHARDNUMSUB pubsub_shardnumsub<M>(channels: args<M>) -> Vec<(Bytes, u64)>;
-    /// `CLIENT ID`: the number of the shared connection to some primary.
+    /// `CLIENT ID`: Returns the ID of the shared connection to an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -98,7 +98,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_ID client_id() -> u64;
-    /// `CLIENT INFO`: the line of CLIENT LIST of the shared connection to some primary.
+    /// `CLIENT INFO`: Returns the CLIENT LIST line of the shared connection to an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -106,7 +106,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_INFO client_info() -> String;
-    /// `CLIENT LIST`: the connections of some primary; say of which with `on`.
+    /// `CLIENT LIST`: Returns the connections of an arbitrary primary, or of the node that `on` selects.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -114,7 +114,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_LIST client_list() -> String;
-    /// `CLIENT GETNAME`: the name of the shared connection to some primary.
+    /// `CLIENT GETNAME`: Returns the name of the shared connection to an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -122,7 +122,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_GETNAME client_getname() -> Option<String>;
-    /// `CLIENT GETREDIR`: where invalidations of the shared connection go; -1: tracking is off.
+    /// `CLIENT GETREDIR`: Returns the ID of the client that receives the shared connection's invalidations, or -1 if tracking is off.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -130,7 +130,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_GETREDIR client_getredir() -> i64;
-    /// `CLIENT TRACKINGINFO`: how the shared connection is tracked.
+    /// `CLIENT TRACKINGINFO`: Returns the tracking settings of the shared connection.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -138,7 +138,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_TRACKINGINFO client_trackinginfo() -> HashMap<String, Value>;
-    /// `CLIENT KILL`: closes connections of some primary, as its words say; returns how many.
+    /// `CLIENT KILL`: Closes the connections of an arbitrary primary that match `filter`, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -146,7 +146,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_KILL client_kill<M>(filter: args<M>) -> u64;
-    /// `CLIENT UNBLOCK`: ends the wait of a connection of some primary.
+    /// `CLIENT UNBLOCK`: Unblocks a blocked connection of an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -154,7 +154,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_UNBLOCK client_unblock(id: arg) -> bool;
-    /// `CLIENT PAUSE`: lets some primary answer nobody for a time.
+    /// `CLIENT PAUSE`: Pauses the clients of an arbitrary primary for the given number of milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -162,7 +162,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CLIENT_PAUSE client_pause(milliseconds: arg) -> ();
-    /// `CLIENT UNPAUSE`: ends the pause.
+    /// `CLIENT UNPAUSE`: Resumes clients that CLIENT PAUSE has paused.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

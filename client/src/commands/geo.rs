@@ -1,4 +1,4 @@
-//! Places on earth.
+//! Geospatial commands.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::commands;
 
 commands! {
-    /// `GEOADD`: adds places, given as longitude, latitude and name; returns how many are new.
+    /// `GEOADD`: Adds members, given as longitude, latitude and name. Returns how many were new.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -15,7 +15,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEOADD geoadd<M>(key: key, places: triples<M>) -> u64;
-    /// `GEOPOS`: longitude and latitude of places.
+    /// `GEOPOS`: Returns the longitude and latitude of members.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -23,7 +23,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEOPOS geopos<M>(key: key, members: args<M>) -> Vec<Option<(f64, f64)>>;
-    /// `GEODIST`: the distance of two places in a unit: `m`, `km`, `mi`, `ft`.
+    /// `GEODIST`: Returns the distance between two members in a unit: `m`, `km`, `mi` or `ft`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -31,7 +31,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEODIST geodist(key: key, from: arg, to: arg, unit: arg) -> Option<f64>;
-    /// `GEOHASH`: the geohashes of places.
+    /// `GEOHASH`: Returns the geohashes of members.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -39,7 +39,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEOHASH geohash<M>(key: key, members: args<M>) -> Vec<Option<String>>;
-    /// `GEOSEARCH`: places in an area, as its words say.
+    /// `GEOSEARCH`: Returns the members in the area that `query` describes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -49,7 +49,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEOSEARCH geosearch<M>(key: key, query: args<M>) -> Vec<Bytes>;
-    /// `GEOSEARCHSTORE`: stores places in an area; returns how many.
+    /// `GEOSEARCHSTORE`: Stores the members in the area that `query` describes, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -58,7 +58,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEOSEARCHSTORE geosearchstore<M>(to: key, key: key, query: args<M>) -> u64;
-    /// `GEORADIUS`: places around a point; GEOSEARCH is newer.
+    /// `GEORADIUS`: Returns the members within a radius of a point. Prefer GEOSEARCH.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -66,7 +66,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEORADIUS georadius(key: key, longitude: arg, latitude: arg, radius: arg, unit: arg) -> Vec<Bytes>;
-    /// `GEORADIUS_RO`: GEORADIUS that a replica may answer.
+    /// `GEORADIUS_RO`: Works like GEORADIUS, but is read-only and can run on a replica.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -74,7 +74,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEORADIUS_RO georadius_ro(key: key, longitude: arg, latitude: arg, radius: arg, unit: arg) -> Vec<Bytes>;
-    /// `GEORADIUSBYMEMBER`: places around a place; GEOSEARCH is newer.
+    /// `GEORADIUSBYMEMBER`: Returns the members within a radius of another member. Prefer GEOSEARCH.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -83,7 +83,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GEORADIUSBYMEMBER georadiusbymember(key: key, member: arg, radius: arg, unit: arg) -> Vec<Bytes>;
-    /// `GEORADIUSBYMEMBER_RO`: GEORADIUSBYMEMBER that a replica may answer.
+    /// `GEORADIUSBYMEMBER_RO`: Works like GEORADIUSBYMEMBER, but is read-only and can run on a replica.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

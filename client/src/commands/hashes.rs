@@ -1,4 +1,4 @@
-//! Hashes, and fields that expire.
+//! Hash commands, including field expiry.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{commands, options};
 
 commands! {
-    /// `HSET`: sets fields; returns how many are new.
+    /// `HSET`: Sets fields and returns how many were added.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -17,7 +17,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HSET hset<M>(key: key, fields: pairs<M>) -> u64;
-    /// `HMSET`: the old form of HSET.
+    /// `HMSET`: Sets fields. This is the old form of HSET.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -25,7 +25,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HMSET hmset<M>(key: key, fields: pairs<M>) -> ();
-    /// `HSETNX`: sets a field if it does not exist.
+    /// `HSETNX`: Sets a field if it does not exist. Returns `true` if it was set.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -33,7 +33,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HSETNX hsetnx(key: key, field: arg, value: arg) -> bool;
-    /// `HGET`: the value of a field.
+    /// `HGET`: Returns the value of a field.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -42,7 +42,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HGET hget(key: key, field: arg) -> Option<Bytes>;
-    /// `HMGET`: the values of fields, in their order.
+    /// `HMGET`: Returns the values of the fields, in order.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -50,7 +50,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HMGET hmget<M>(key: key, fields: args<M>) -> Vec<Option<Bytes>>;
-    /// `HGETALL`: all fields and values.
+    /// `HGETALL`: Returns all fields and values.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -59,7 +59,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HGETALL hgetall(key: key) -> HashMap<Bytes, Bytes>;
-    /// `HDEL`: deletes fields; returns how many there were.
+    /// `HDEL`: Deletes fields and returns how many existed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -67,7 +67,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HDEL hdel<M>(key: key, fields: args<M>) -> u64;
-    /// `HEXISTS`: whether a field exists.
+    /// `HEXISTS`: Returns `true` if a field exists.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -75,7 +75,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HEXISTS hexists(key: key, field: arg) -> bool;
-    /// `HLEN`: the number of fields.
+    /// `HLEN`: Returns the number of fields.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -83,7 +83,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HLEN hlen(key: key) -> u64;
-    /// `HSTRLEN`: the length of a field's value.
+    /// `HSTRLEN`: Returns the length of a field's value in bytes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -91,7 +91,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HSTRLEN hstrlen(key: key, field: arg) -> u64;
-    /// `HKEYS`: all fields.
+    /// `HKEYS`: Returns all field names.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -99,7 +99,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HKEYS hkeys(key: key) -> Vec<Bytes>;
-    /// `HVALS`: all values.
+    /// `HVALS`: Returns all values.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -107,7 +107,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HVALS hvals(key: key) -> Vec<Bytes>;
-    /// `HINCRBY`: adds to a field; returns the sum.
+    /// `HINCRBY`: Increments an integer field and returns the new value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -115,7 +115,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HINCRBY hincrby(key: key, field: arg, by: arg) -> i64;
-    /// `HINCRBYFLOAT`: adds a number with a fraction to a field; returns the sum.
+    /// `HINCRBYFLOAT`: Increments a floating-point field and returns the new value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -123,7 +123,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HINCRBYFLOAT hincrbyfloat(key: key, field: arg, by: arg) -> f64;
-    /// `HRANDFIELD`: a random field.
+    /// `HRANDFIELD`: Returns a random field.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -131,7 +131,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HRANDFIELD hrandfield(key: key) -> Option<Bytes>;
-    /// `HRANDFIELD`: random fields, distinct ones if the count is positive.
+    /// `HRANDFIELD`: Returns random fields, which are distinct if `count` is positive.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -139,7 +139,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HRANDFIELD hrandfield_count(key: key, count: arg) -> Vec<Bytes>;
-    /// `HSCAN`: a page of fields and values, and the cursor of the next; it is 0 at the end.
+    /// `HSCAN`: Returns the next cursor and a batch of fields and values. The cursor is 0 when the scan is complete.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -149,7 +149,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HSCAN hscan(key: key, cursor: arg) -> (u64, Vec<(Bytes, Bytes)>), ScanKind;
-    /// `HEXPIRE`: lets fields expire after seconds; for each 1, or why not.
+    /// `HEXPIRE`: Sets the time to live of fields in seconds. Returns for each field 1 if it was set, 2 if the field was deleted, or -2 if the field does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -158,7 +158,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HEXPIRE hexpire<M>(key: key, seconds: arg, fields: fields<M>) -> Vec<i64>;
-    /// `HPEXPIRE`: lets fields expire after milliseconds.
+    /// `HPEXPIRE`: Sets the time to live of fields in milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -166,7 +166,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HPEXPIRE hpexpire<M>(key: key, milliseconds: arg, fields: fields<M>) -> Vec<i64>;
-    /// `HEXPIREAT`: lets fields expire at a time in seconds since 1970.
+    /// `HEXPIREAT`: Sets the expiry time of fields as a Unix timestamp in seconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -174,7 +174,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HEXPIREAT hexpireat<M>(key: key, seconds: arg, fields: fields<M>) -> Vec<i64>;
-    /// `HPEXPIREAT`: lets fields expire at a time in milliseconds since 1970.
+    /// `HPEXPIREAT`: Sets the expiry time of fields as a Unix timestamp in milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -182,7 +182,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HPEXPIREAT hpexpireat<M>(key: key, milliseconds: arg, fields: fields<M>) -> Vec<i64>;
-    /// `HPERSIST`: lets fields expire no more.
+    /// `HPERSIST`: Removes the expiry of fields.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -190,7 +190,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HPERSIST hpersist<M>(key: key, fields: fields<M>) -> Vec<i64>;
-    /// `HTTL`: seconds until fields expire; -1 if one does not, -2 if there is none.
+    /// `HTTL`: Returns each field's time to live in seconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -198,7 +198,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HTTL httl<M>(key: key, fields: fields<M>) -> Vec<i64>;
-    /// `HPTTL`: milliseconds until fields expire.
+    /// `HPTTL`: Returns each field's time to live in milliseconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -206,7 +206,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HPTTL hpttl<M>(key: key, fields: fields<M>) -> Vec<i64>;
-    /// `HEXPIRETIME`: when fields expire, in seconds since 1970.
+    /// `HEXPIRETIME`: Returns each field's expiry time as a Unix timestamp in seconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -214,7 +214,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HEXPIRETIME hexpiretime<M>(key: key, fields: fields<M>) -> Vec<i64>;
-    /// `HPEXPIRETIME`: when fields expire, in milliseconds since 1970.
+    /// `HPEXPIRETIME`: Returns each field's expiry time as a Unix timestamp in milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -222,7 +222,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HPEXPIRETIME hpexpiretime<M>(key: key, fields: fields<M>) -> Vec<i64>;
-    /// `HGETDEL`: the values of fields, which it deletes.
+    /// `HGETDEL`: Returns the values of fields and deletes the fields.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -230,7 +230,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HGETDEL hgetdel<M>(key: key, fields: fields<M>) -> Vec<Option<Bytes>>;
-    /// `HGETEX`: the values of fields, whose expiry it may change as the words say.
+    /// `HGETEX`: Returns the values of fields and changes their expiry according to `options`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -239,7 +239,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     HGETEX hgetex<M, N>(key: key, options: args<M>, fields: fields<N>) -> Vec<Option<Bytes>>;
-    /// `HSETEX`: sets fields and their expiry as the words say.
+    /// `HSETEX`: Sets fields, and their expiry according to `options`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -252,8 +252,8 @@ commands! {
 options! {
     /// Options of HSCAN, SSCAN and ZSCAN.
     ScanKind;
-    /// MATCH: only what matches a pattern.
+    /// MATCH: Returns only the elements that match a glob pattern.
     matching(pattern) => "MATCH";
-    /// COUNT: about how many are looked at in a step.
+    /// COUNT: Examines about `count` elements per call.
     count(count) => "COUNT";
 }

@@ -1,11 +1,11 @@
-//! Counting distinct things in little memory.
+//! HyperLogLog commands, which estimate the number of distinct elements in little memory.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
 use super::commands;
 
 commands! {
-    /// `PFADD`: adds elements; whether the count may have changed.
+    /// `PFADD`: Adds elements. Returns `true` if the estimate may have changed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -13,7 +13,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PFADD pfadd<M>(key: key, elements: args<M>) -> bool;
-    /// `PFCOUNT`: about how many distinct elements were added, to keys of one slot.
+    /// `PFCOUNT`: Returns the approximate number of distinct elements in the union of the keys, which must be in the same slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -22,7 +22,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PFCOUNT pfcount<M>(keys: keys<M>) -> u64;
-    /// `PFMERGE`: joins counters.
+    /// `PFMERGE`: Merges HyperLogLogs into the destination key.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{blocking_commands, commands, options};
 
 commands! {
-    /// `DEL`: deletes keys; returns how many there were. In a cluster it is split by slot.
+    /// `DEL`: Deletes keys and returns how many existed. In a cluster, the request is split by slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -16,7 +16,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     DEL del<M>(keys: keys<M>) -> u64;
-    /// `UNLINK`: deletes keys, and frees their memory in the background.
+    /// `UNLINK`: Deletes keys and frees their memory in the background. Returns how many existed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -24,7 +24,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     UNLINK unlink<M>(keys: keys<M>) -> u64;
-    /// `EXISTS`: how many of the keys exist; a key that is named twice counts twice.
+    /// `EXISTS`: Returns how many of the keys exist. A key that is given twice counts twice.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -33,7 +33,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     EXISTS exists<M>(keys: keys<M>) -> u64;
-    /// `TOUCH`: marks keys as used; returns how many exist.
+    /// `TOUCH`: Updates the last access time of keys and returns how many exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -41,7 +41,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     TOUCH touch<M>(keys: keys<M>) -> u64;
-    /// `TYPE`: the type of a key's value, `none` if there is none.
+    /// `TYPE`: Returns the type of a key's value, or `none` if the key does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -49,7 +49,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     TYPE type_of(key: key) -> String;
-    /// `EXPIRE`: lets a key expire after seconds. False if there is no such key.
+    /// `EXPIRE`: Sets a key's time to live in seconds. Returns `false` if the key does not exist or a condition is not met.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -58,7 +58,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     EXPIRE expire(key: key, seconds: arg) -> bool, ExpireKind;
-    /// `PEXPIRE`: lets a key expire after milliseconds.
+    /// `PEXPIRE`: Sets a key's time to live in milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -66,7 +66,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PEXPIRE pexpire(key: key, milliseconds: arg) -> bool, ExpireKind;
-    /// `EXPIREAT`: lets a key expire at a time in seconds since 1970.
+    /// `EXPIREAT`: Sets a key's expiry time as a Unix timestamp in seconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -74,7 +74,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     EXPIREAT expireat(key: key, seconds: arg) -> bool, ExpireKind;
-    /// `PEXPIREAT`: lets a key expire at a time in milliseconds since 1970.
+    /// `PEXPIREAT`: Sets a key's expiry time as a Unix timestamp in milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -82,7 +82,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PEXPIREAT pexpireat(key: key, milliseconds: arg) -> bool, ExpireKind;
-    /// `PERSIST`: lets a key expire no more.
+    /// `PERSIST`: Removes a key's expiry. Returns `true` if it had one.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -90,7 +90,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PERSIST persist(key: key) -> bool;
-    /// `TTL`: seconds until a key expires; -1 if it does not, -2 if there is none.
+    /// `TTL`: Returns a key's time to live in seconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -98,7 +98,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     TTL ttl(key: key) -> i64;
-    /// `PTTL`: milliseconds until a key expires; -1 if it does not, -2 if there is none.
+    /// `PTTL`: Returns a key's time to live in milliseconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -106,7 +106,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PTTL pttl(key: key) -> i64;
-    /// `EXPIRETIME`: when a key expires, in seconds since 1970.
+    /// `EXPIRETIME`: Returns a key's expiry time as a Unix timestamp in seconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -114,7 +114,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     EXPIRETIME expiretime(key: key) -> i64;
-    /// `PEXPIRETIME`: when a key expires, in milliseconds since 1970.
+    /// `PEXPIRETIME`: Returns a key's expiry time as a Unix timestamp in milliseconds, -1 if it has no expiry, or -2 if it does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -122,7 +122,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PEXPIRETIME pexpiretime(key: key) -> i64;
-    /// `RENAME`: renames a key. Both names must be in one slot.
+    /// `RENAME`: Renames a key. Both names must be in the same slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -131,7 +131,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RENAME rename(key: key, to: key) -> ();
-    /// `RENAMENX`: renames a key if the new name is free.
+    /// `RENAMENX`: Renames a key if the new name does not exist. Returns `true` if it was renamed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -140,7 +140,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RENAMENX renamenx(key: key, to: key) -> bool;
-    /// `COPY`: copies a value to another key of the same slot.
+    /// `COPY`: Copies a value to another key in the same slot. Returns `true` if it was copied.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -149,7 +149,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COPY copy(key: key, to: key) -> bool, CopyKind;
-    /// `MOVE`: moves a key to another database.
+    /// `MOVE`: Moves a key to another database. Returns `true` if it was moved.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -157,7 +157,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MOVE move_to(key: key, database: arg) -> bool;
-    /// `DUMP`: a value in serialized form.
+    /// `DUMP`: Returns the serialized value of a key.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -165,7 +165,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     DUMP dump(key: key) -> Option<Bytes>;
-    /// `RESTORE`: creates a key from its serialized form, to expire after milliseconds or never (0).
+    /// `RESTORE`: Creates a key from a serialized value, with a time to live in milliseconds (0 for no expiry).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -175,7 +175,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RESTORE restore(key: key, milliseconds: arg, dump: arg) -> (), RestoreKind;
-    /// `MIGRATE`: moves a key to another server. It goes to some primary: say to which with `on`.
+    /// `MIGRATE`: Moves a key to another server, with a timeout in milliseconds. The command is sent to an arbitrary primary unless `on` selects a node.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_servers(async |client, other| {
@@ -185,7 +185,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MIGRATE migrate(host: arg, port: arg, key: arg, database: arg, milliseconds: arg) -> String, MigrateKind;
-    /// `OBJECT ENCODING`: how a value is kept in memory.
+    /// `OBJECT ENCODING`: Returns the internal encoding of a value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -194,7 +194,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     OBJECT_ENCODING object_encoding(key: key) -> Option<String>;
-    /// `OBJECT FREQ`: how often a key is used, on a logarithmic scale, under an LFU policy.
+    /// `OBJECT FREQ`: Returns a key's logarithmic access frequency counter. Requires an LFU eviction policy.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -204,7 +204,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     OBJECT_FREQ object_freq(key: key) -> Option<u64>;
-    /// `OBJECT IDLETIME`: seconds since a key was used.
+    /// `OBJECT IDLETIME`: Returns the number of seconds since a key was last accessed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -213,7 +213,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     OBJECT_IDLETIME object_idletime(key: key) -> Option<u64>;
-    /// `OBJECT REFCOUNT`: how many references a value has.
+    /// `OBJECT REFCOUNT`: Returns the reference count of a value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -222,7 +222,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     OBJECT_REFCOUNT object_refcount(key: key) -> Option<u64>;
-    /// `KEYS`: all keys that match a pattern, of all primaries. It stops each server while it runs; see [`Client::scan`](crate::Client::scan).
+    /// `KEYS`: Returns the keys on all primaries that match a pattern. This blocks each server while it runs; prefer [`Client::scan`](crate::Client::scan).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -231,7 +231,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     KEYS keys(pattern: arg) -> Vec<Bytes>;
-    /// `RANDOMKEY`: a random key of some primary.
+    /// `RANDOMKEY`: Returns a random key from an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -239,7 +239,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RANDOMKEY randomkey() -> Option<Bytes>;
-    /// `SORT`: the elements of a list, set or sorted set, in order.
+    /// `SORT`: Returns the sorted elements of a list, set or sorted set.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -248,7 +248,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SORT sort(key: key) -> Vec<Option<Bytes>>, SortKind;
-    /// `SORT_RO`: SORT without STORE, which a replica may answer.
+    /// `SORT_RO`: Returns sorted elements like SORT, but is read-only and can run on a replica.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -259,7 +259,7 @@ commands! {
 }
 
 blocking_commands! {
-    /// `WAIT`: waits until so many replicas have what was written on its own connection before; returns how many have.
+    /// `WAIT`: Blocks until the given number of replicas have acknowledged the previous writes of the same connection, or until the timeout in milliseconds. Returns how many have.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -267,7 +267,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     WAIT wait(replicas: arg, milliseconds: arg) -> u64;
-    /// `WAITAOF`: waits until what was written is on disk, here and on so many replicas.
+    /// `WAITAOF`: Blocks until the previous writes of the same connection are fsynced to the AOF locally and on the given number of replicas, or until the timeout in milliseconds. Returns both counts.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -278,64 +278,65 @@ blocking_commands! {
 }
 
 options! {
-    /// Options of EXPIRE and its relatives.
+    /// Options of EXPIRE and related commands.
     ExpireKind;
-    /// NX: only if it does not expire yet.
+    /// NX: Applies only if the key has no expiry.
     nx() => "NX";
-    /// XX: only if it expires already.
+    /// XX: Applies only if the key has an expiry.
     xx() => "XX";
-    /// GT: only to a later time.
+    /// GT: Applies only if the new expiry is later than the current one.
     gt() => "GT";
-    /// LT: only to an earlier time.
+    /// LT: Applies only if the new expiry is earlier than the current one.
     lt() => "LT";
 }
 
 options! {
     /// Options of COPY.
     CopyKind;
-    /// DB: copies to another database.
+    /// DB: Copies to another database.
     db(number) => "DB";
-    /// REPLACE: overwrites the other key.
+    /// REPLACE: Overwrites the destination key.
     replace() => "REPLACE";
 }
 
 options! {
     /// Options of RESTORE.
     RestoreKind;
-    /// REPLACE: overwrites the key.
+    /// REPLACE: Overwrites an existing key.
     replace() => "REPLACE";
-    /// ABSTTL: the time is a time since 1970.
+    /// ABSTTL: Treats the time to live as a Unix timestamp in milliseconds.
     absttl() => "ABSTTL";
-    /// IDLETIME: seconds since it was used.
+    /// IDLETIME: Sets the key's idle time in seconds.
     idletime(seconds) => "IDLETIME";
-    /// FREQ: how often it was used, on a logarithmic scale.
+    /// FREQ: Sets the key's logarithmic access frequency counter.
     freq(frequency) => "FREQ";
 }
 
 options! {
     /// Options of MIGRATE.
     MigrateKind;
-    /// COPY: keeps the key.
+    /// COPY: Keeps the key on the source server.
     copy() => "COPY";
-    /// REPLACE: overwrites it at the other server.
+    /// REPLACE: Overwrites an existing key on the target server.
     replace() => "REPLACE";
-    /// AUTH: the other server's password.
+    /// AUTH: Authenticates to the target server with a password.
     auth(password) => "AUTH";
 }
 
 options! {
     /// Options of SORT.
     SortKind;
-    /// BY: by the value of the key that the pattern gives for an element.
+    /// BY: Sorts by the value of the key formed by substituting each element into the pattern.
     by(pattern) => "BY";
-    /// LIMIT: skips some and returns at most a number.
+    /// LIMIT: Skips `offset` elements and returns at most `count`.
     limit(offset, count) => "LIMIT";
-    /// GET: returns the value of the key that the pattern gives for an element; `#`: itself.
+    /// GET: Returns the value of the key formed by substituting each element into the pattern.
+    /// The pattern `#` returns the element itself.
     get(pattern) => "GET";
-    /// ASC: the least first.
+    /// ASC: Sorts in ascending order.
     asc() => "ASC";
-    /// DESC: the greatest first.
+    /// DESC: Sorts in descending order.
     desc() => "DESC";
-    /// ALPHA: by text and not by number.
+    /// ALPHA: Sorts lexicographically instead of numerically.
     alpha() => "ALPHA";
 }

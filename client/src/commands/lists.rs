@@ -1,4 +1,4 @@
-//! Lists. What waits for an element is called through [`Client::blocking`](crate::Client::blocking).
+//! List commands. Call the blocking ones through [`Client::blocking`](crate::Client::blocking).
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{blocking_commands, commands, options};
 
 commands! {
-    /// `LPUSH`: prepends elements; returns the length.
+    /// `LPUSH`: Prepends elements to a list and returns its new length.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -15,7 +15,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LPUSH lpush<M>(key: key, elements: args<M>) -> u64;
-    /// `RPUSH`: appends elements; returns the length.
+    /// `RPUSH`: Appends elements to a list and returns its new length.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -23,7 +23,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RPUSH rpush<M>(key: key, elements: args<M>) -> u64;
-    /// `LPUSHX`: prepends elements if the list exists.
+    /// `LPUSHX`: Prepends elements if the list exists, and returns its new length.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -31,7 +31,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LPUSHX lpushx<M>(key: key, elements: args<M>) -> u64;
-    /// `RPUSHX`: appends elements if the list exists.
+    /// `RPUSHX`: Appends elements if the list exists, and returns its new length.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -39,7 +39,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RPUSHX rpushx<M>(key: key, elements: args<M>) -> u64;
-    /// `LPOP`: removes and returns the first element.
+    /// `LPOP`: Removes and returns the first element.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -48,7 +48,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LPOP lpop(key: key) -> Option<Bytes>;
-    /// `RPOP`: removes and returns the last element.
+    /// `RPOP`: Removes and returns the last element.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -56,7 +56,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RPOP rpop(key: key) -> Option<Bytes>;
-    /// `LPOP`: removes and returns the first elements.
+    /// `LPOP`: Removes and returns up to `count` elements from the head.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -65,7 +65,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LPOP lpop_count(key: key, count: arg) -> Vec<Bytes>;
-    /// `RPOP`: removes and returns the last elements.
+    /// `RPOP`: Removes and returns up to `count` elements from the tail.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -73,7 +73,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     RPOP rpop_count(key: key, count: arg) -> Vec<Bytes>;
-    /// `LMPOP`: removes and returns elements from an end (`LEFT`, `RIGHT`) of the first list that has any.
+    /// `LMPOP`: Pops elements from one end (`LEFT` or `RIGHT`) of the first non-empty list. Returns its key and the elements.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -83,7 +83,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LMPOP lmpop<M>(keys: keys_n<M>, end: arg) -> Option<(Bytes, Vec<Bytes>)>, CountKind;
-    /// `LLEN`: the length.
+    /// `LLEN`: Returns the length of a list.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -91,7 +91,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LLEN llen(key: key) -> u64;
-    /// `LRANGE`: elements; both ends are included, and negative ones count from the end.
+    /// `LRANGE`: Returns a range of elements. Both indexes are inclusive, and negative indexes count from the end.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -100,7 +100,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LRANGE lrange(key: key, start: arg, stop: arg) -> Vec<Bytes>;
-    /// `LINDEX`: an element by its position.
+    /// `LINDEX`: Returns the element at an index.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -108,7 +108,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LINDEX lindex(key: key, index: arg) -> Option<Bytes>;
-    /// `LSET`: replaces an element.
+    /// `LSET`: Replaces the element at an index.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -117,7 +117,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LSET lset(key: key, index: arg, element: arg) -> ();
-    /// `LREM`: removes equal elements: from the start, from the end (negative count), or all (0).
+    /// `LREM`: Removes up to `count` occurrences of an element from the head, from the tail if `count` is negative, or all if it is 0. Returns the number removed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -125,7 +125,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LREM lrem(key: key, count: arg, element: arg) -> u64;
-    /// `LTRIM`: keeps only a range.
+    /// `LTRIM`: Trims a list to an inclusive range of indexes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -133,7 +133,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LTRIM ltrim(key: key, start: arg, stop: arg) -> ();
-    /// `LINSERT`: inserts `BEFORE` or `AFTER` an element; the length, or -1 if there is none such.
+    /// `LINSERT`: Inserts an element `BEFORE` or `AFTER` a pivot. Returns the new length, or -1 if the pivot was not found.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -142,7 +142,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LINSERT linsert(key: key, place: arg, pivot: arg, element: arg) -> i64;
-    /// `LPOS`: the position of an element.
+    /// `LPOS`: Returns the index of a matching element.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -151,7 +151,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LPOS lpos(key: key, element: arg) -> Option<u64>, LposKind;
-    /// `LMOVE`: moves an element between ends (`LEFT`, `RIGHT`) of two lists of one slot.
+    /// `LMOVE`: Moves an element from one end (`LEFT` or `RIGHT`) of a list to one end of another list in the same slot, and returns it.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -159,7 +159,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LMOVE lmove(from: key, to: key, from_end: arg, to_end: arg) -> Option<Bytes>;
-    /// `RPOPLPUSH`: moves the last element to the beginning of another list.
+    /// `RPOPLPUSH`: Moves the last element of a list to the head of another list, and returns it.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -170,7 +170,7 @@ commands! {
 }
 
 blocking_commands! {
-    /// `BLPOP`: removes and returns the first element of the first list that has any, with its key; waits for one up to some seconds, or for ever (0).
+    /// `BLPOP`: Pops the first element of the first non-empty list and returns it with its key. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -180,7 +180,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BLPOP blpop<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes)>;
-    /// `BRPOP`: removes and returns the last element of the first list that has any, with its key; waits for one.
+    /// `BRPOP`: Pops the last element of the first non-empty list and returns it with its key. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -188,7 +188,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BRPOP brpop<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes)>;
-    /// `BLMOVE`: moves an element between ends of two lists of one slot; waits for one.
+    /// `BLMOVE`: Moves an element between two lists in the same slot. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -196,7 +196,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BLMOVE blmove(from: key, to: key, from_end: arg, to_end: arg, seconds: arg) -> Option<Bytes>;
-    /// `BRPOPLPUSH`: moves the last element to the beginning of another list; waits for one.
+    /// `BRPOPLPUSH`: Moves the last element of a list to the head of another list. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -204,7 +204,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BRPOPLPUSH brpoplpush(from: key, to: key, seconds: arg) -> Option<Bytes>;
-    /// `BLMPOP`: removes and returns an element from an end of the first list that has any; waits for one.
+    /// `BLMPOP`: Pops an element from one end of the first non-empty list. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -217,15 +217,15 @@ blocking_commands! {
 options! {
     /// Options of LPOS.
     LposKind;
-    /// RANK: the how-manieth match; negative from the end.
+    /// RANK: Selects the nth match. A negative rank searches from the tail.
     rank(rank) => "RANK";
-    /// MAXLEN: looks at so many elements only.
+    /// MAXLEN: Compares at most `count` elements.
     maxlen(count) => "MAXLEN";
 }
 
 options! {
-    /// Options of commands that take several at once.
+    /// Options of commands that accept a COUNT.
     CountKind;
-    /// COUNT: at most so many.
+    /// COUNT: Returns at most `count` elements.
     count(count) => "COUNT";
 }

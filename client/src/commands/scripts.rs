@@ -1,4 +1,4 @@
-//! Scripts and functions; see [`Script`](crate::Script) for calls by hash that load the script where it is missing.
+//! Scripting and function commands. [`Script`](crate::Script) calls a script by its hash and loads it if necessary.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -8,7 +8,7 @@ use super::commands;
 use crate::Value;
 
 commands! {
-    /// `EVAL`: runs a script.
+    /// `EVAL`: Runs a script.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -17,7 +17,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     EVAL eval<M, N>(script: arg, keys: keys_n<M>, args: args<N>) -> Value;
-    /// `EVAL_RO`: runs a script that only reads.
+    /// `EVAL_RO`: Runs a read-only script.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -25,7 +25,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     EVAL_RO eval_ro<M, N>(script: arg, keys: keys_n<M>, args: args<N>) -> Value;
-    /// `EVALSHA`: runs a script by its hash.
+    /// `EVALSHA`: Runs a cached script by its SHA-1 hash.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -34,7 +34,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     EVALSHA evalsha<M, N>(sha1: arg, keys: keys_n<M>, args: args<N>) -> Value;
-    /// `EVALSHA_RO`: runs a script that only reads by its hash.
+    /// `EVALSHA_RO`: Runs a cached read-only script by its SHA-1 hash.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -43,7 +43,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     EVALSHA_RO evalsha_ro<M, N>(sha1: arg, keys: keys_n<M>, args: args<N>) -> Value;
-    /// `SCRIPT LOAD`: loads a script on all nodes; returns its hash.
+    /// `SCRIPT LOAD`: Loads a script on all nodes and returns its SHA-1 hash.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -51,7 +51,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SCRIPT_LOAD script_load(script: arg) -> String;
-    /// `SCRIPT EXISTS`: for each hash whether all primaries have the script.
+    /// `SCRIPT EXISTS`: Returns for each hash whether all primaries have cached the script.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -59,7 +59,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SCRIPT_EXISTS script_exists<M>(sha1s: args<M>) -> Vec<bool>;
-    /// `SCRIPT FLUSH`: forgets all scripts on all nodes.
+    /// `SCRIPT FLUSH`: Clears the script cache on all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -67,16 +67,16 @@ commands! {
     /// # Ok(()) });
     /// ```
     SCRIPT_FLUSH script_flush() -> ();
-    /// `SCRIPT KILL`: stops the script that runs, on all primaries. The connection of the script waits for its end, so this has to come from another client.
+    /// `SCRIPT KILL`: Stops the running script on all primaries. The script blocks its own connection, so send this from another client.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
-    /// // Nothing runs, and that is an error.
+    /// // Fails because no script is running.
     /// assert_eq!(client.script_kill().await.unwrap_err().code(), Some("NOTBUSY"));
     /// # Ok(()) });
     /// ```
     SCRIPT_KILL script_kill() -> ();
-    /// `SCRIPT SHOW`: the source of a script (Valkey).
+    /// `SCRIPT SHOW`: Returns the source of a script (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -85,7 +85,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SCRIPT_SHOW script_show(sha1: arg) -> Bytes;
-    /// `FCALL`: calls a function.
+    /// `FCALL`: Calls a function.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -95,7 +95,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FCALL fcall<M, N>(function: arg, keys: keys_n<M>, args: args<N>) -> Value;
-    /// `FCALL_RO`: calls a function that only reads.
+    /// `FCALL_RO`: Calls a read-only function.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -105,7 +105,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FCALL_RO fcall_ro<M, N>(function: arg, keys: keys_n<M>, args: args<N>) -> Value;
-    /// `FUNCTION LOAD`: loads a library on all primaries; returns its name.
+    /// `FUNCTION LOAD`: Loads a library on all primaries and returns its name.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -114,7 +114,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_LOAD function_load(code: arg) -> String;
-    /// `FUNCTION LOAD`: loads a library in the place of the one of its name, with the word `REPLACE`.
+    /// `FUNCTION LOAD`: Loads a library and replaces an existing one of the same name. Pass `REPLACE` as `mode`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -122,7 +122,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_LOAD function_load_replace(mode: arg, code: arg) -> String;
-    /// `FUNCTION DELETE`: deletes a library on all primaries.
+    /// `FUNCTION DELETE`: Deletes a library on all primaries.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -132,7 +132,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_DELETE function_delete(library: arg) -> ();
-    /// `FUNCTION DUMP`: all libraries of some primary in serialized form.
+    /// `FUNCTION DUMP`: Returns the serialized libraries of an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -140,7 +140,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_DUMP function_dump() -> Bytes;
-    /// `FUNCTION RESTORE`: loads libraries from their serialized form, on all primaries.
+    /// `FUNCTION RESTORE`: Restores serialized libraries on all primaries.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -149,7 +149,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_RESTORE function_restore(dump: arg) -> ();
-    /// `FUNCTION FLUSH`: deletes all libraries on all primaries.
+    /// `FUNCTION FLUSH`: Deletes all libraries on all primaries.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -157,18 +157,18 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_FLUSH function_flush() -> ();
-    /// `FUNCTION KILL`: stops the function that runs, on all primaries. The connection of the function waits for its end, so this has to come from another client.
+    /// `FUNCTION KILL`: Stops the running function on all primaries. The function blocks its own connection, so send this from another client.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
     /// match client.function_kill().await {
-    ///     Err(error) if error.code() == Some("NOTBUSY") => {} // nothing runs
+    ///     Err(error) if error.code() == Some("NOTBUSY") => {} // no function is running
     ///     other => other?,
     /// }
     /// # Ok(()) });
     /// ```
     FUNCTION_KILL function_kill() -> ();
-    /// `FUNCTION LIST`: the libraries of some primary.
+    /// `FUNCTION LIST`: Returns the libraries of an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -176,7 +176,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FUNCTION_LIST function_list() -> Vec<Value>;
-    /// `FUNCTION STATS`: what runs, and what engines there are; say of which node with `on`.
+    /// `FUNCTION STATS`: Returns the running function and the available engines. Select the node with `on`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

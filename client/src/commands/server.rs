@@ -1,4 +1,4 @@
-//! Servers: what they are, what they do, and their settings. Where no key says which node is meant, some primary is; say which with [`on`](crate::Command::on).
+//! Server administration commands. Unless stated otherwise, a command without keys goes to an arbitrary primary. Select a node with [`on`](crate::Command::on).
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -10,7 +10,7 @@ use super::commands;
 use crate::Value;
 
 commands! {
-    /// `DBSIZE`: the number of keys, of all primaries.
+    /// `DBSIZE`: Returns the total number of keys on all primaries.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -18,7 +18,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     DBSIZE dbsize() -> u64;
-    /// `FLUSHALL`: deletes all keys of all databases, on all primaries.
+    /// `FLUSHALL`: Deletes all keys in all databases on all primaries.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -26,7 +26,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FLUSHALL flushall() -> ();
-    /// `FLUSHDB`: deletes all keys of the database, on all primaries.
+    /// `FLUSHDB`: Deletes all keys in the current database on all primaries.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -34,7 +34,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FLUSHDB flushdb() -> ();
-    /// `SWAPDB`: exchanges two databases.
+    /// `SWAPDB`: Swaps two databases.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -42,7 +42,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SWAPDB swapdb(first: arg, second: arg) -> ();
-    /// `INFO`: facts and counters of some primary.
+    /// `INFO`: Returns information and statistics of an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -51,7 +51,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     INFO info<M>(sections: args<M>) -> String;
-    /// `ROLE`: whether a node is a primary or a replica, and its replication.
+    /// `ROLE`: Returns a node's role and replication state.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -59,7 +59,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ROLE role() -> Value;
-    /// `LASTSAVE`: when the data was saved last, in seconds since 1970.
+    /// `LASTSAVE`: Returns the time of the last successful save as a Unix timestamp in seconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -67,7 +67,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LASTSAVE lastsave() -> u64;
-    /// `SAVE`: saves the data and answers nobody meanwhile.
+    /// `SAVE`: Saves a snapshot synchronously, blocking all other clients.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -75,7 +75,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SAVE save() -> ();
-    /// `BGSAVE`: saves the data in the background.
+    /// `BGSAVE`: Saves a snapshot in the background.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -83,7 +83,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BGSAVE bgsave() -> String;
-    /// `BGREWRITEAOF`: writes the append-only file anew in the background.
+    /// `BGREWRITEAOF`: Rewrites the append-only file in the background.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -91,16 +91,16 @@ commands! {
     /// # Ok(()) });
     /// ```
     BGREWRITEAOF bgrewriteaof() -> String;
-    /// `SHUTDOWN`: stops some primary, as its words say. A server that stops does not answer: the error says that the connection was lost.
+    /// `SHUTDOWN`: Shuts down an arbitrary primary. The server does not reply on success, so the result is a connection-lost error.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
     /// let ended = client.shutdown("NOSAVE").no_retry().await;
-    /// assert!(ended.is_err()); // nobody is left to answer
+    /// assert!(ended.is_err()); // the server exits without replying
     /// # Ok(()) });
     /// ```
     SHUTDOWN shutdown<M>(options: args<M>) -> ();
-    /// `REPLICAOF`: makes a server a replica; `NO`, `ONE` makes it a primary.
+    /// `REPLICAOF`: Makes a server a replica of another. The arguments `NO`, `ONE` make it a primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_servers(async |client, other| {
@@ -109,7 +109,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     REPLICAOF replicaof(host: arg, port: arg) -> ();
-    /// `SLAVEOF`: the old name of REPLICAOF.
+    /// `SLAVEOF`: Works like REPLICAOF, of which it is the old name.
     ///
     /// ```
     /// # tsubame_client_testing::with_two_servers(async |client, other| {
@@ -118,7 +118,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SLAVEOF slaveof(host: arg, port: arg) -> ();
-    /// `FAILOVER`: lets a replica take over, as its words say.
+    /// `FAILOVER`: Starts a coordinated failover to a replica.
     ///
     /// ```
     /// # tsubame_client_testing::with_replica(async |client, replica| {
@@ -126,7 +126,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     FAILOVER failover<M>(options: args<M>) -> ();
-    /// `LOLWUT`: a picture.
+    /// `LOLWUT`: Returns a piece of computer art.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -134,7 +134,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LOLWUT lolwut() -> String;
-    /// `CONFIG GET`: settings of some primary.
+    /// `CONFIG GET`: Returns the settings of an arbitrary primary that match the patterns.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -142,7 +142,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CONFIG_GET config_get<M>(patterns: args<M>) -> HashMap<String, String>;
-    /// `CONFIG SET`: changes settings, on all nodes.
+    /// `CONFIG SET`: Changes settings on all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -150,7 +150,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CONFIG_SET config_set<M>(settings: pairs<M>) -> ();
-    /// `CONFIG RESETSTAT`: sets counters to zero, on all nodes.
+    /// `CONFIG RESETSTAT`: Resets the statistics on all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -158,7 +158,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CONFIG_RESETSTAT config_resetstat() -> ();
-    /// `CONFIG REWRITE`: writes the settings to the configuration files, on all nodes.
+    /// `CONFIG REWRITE`: Rewrites the configuration file on all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -167,7 +167,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     CONFIG_REWRITE config_rewrite() -> ();
-    /// `ACL WHOAMI`: the user that the shared connections are authenticated as.
+    /// `ACL WHOAMI`: Returns the user that the shared connections are authenticated as.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -175,7 +175,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_WHOAMI acl_whoami() -> String;
-    /// `ACL CAT`: the categories of commands, or the commands of a category.
+    /// `ACL CAT`: Returns the commands in a category, or all categories if none is given.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -183,7 +183,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_CAT acl_cat<M>(category: args<M>) -> Vec<String>;
-    /// `ACL SETUSER`: creates or changes a user, on all nodes.
+    /// `ACL SETUSER`: Creates or changes a user on all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -191,7 +191,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_SETUSER acl_setuser<M>(user: arg, rules: args<M>) -> ();
-    /// `ACL DELUSER`: deletes users, on all nodes.
+    /// `ACL DELUSER`: Deletes users on all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -199,7 +199,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_DELUSER acl_deluser<M>(users: args<M>) -> u64;
-    /// `ACL GETUSER`: the rules of a user.
+    /// `ACL GETUSER`: Returns the rules of a user.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -207,7 +207,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_GETUSER acl_getuser(user: arg) -> Option<HashMap<String, Value>>;
-    /// `ACL LIST`: the rules of all users.
+    /// `ACL LIST`: Returns the rules of all users.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -215,7 +215,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_LIST acl_list() -> Vec<String>;
-    /// `ACL USERS`: the names of all users.
+    /// `ACL USERS`: Returns the names of all users.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -223,7 +223,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_USERS acl_users() -> Vec<String>;
-    /// `ACL GENPASS`: a random password.
+    /// `ACL GENPASS`: Returns a random password.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -231,7 +231,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_GENPASS acl_genpass() -> String;
-    /// `ACL DRYRUN`: whether a user may execute a command: `OK`, or why not.
+    /// `ACL DRYRUN`: Returns `OK` if a user may run a command, and otherwise the reason.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -239,7 +239,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_DRYRUN acl_dryrun<M>(user: arg, command: args<M>) -> String;
-    /// `ACL LOG`: what was refused lately.
+    /// `ACL LOG`: Returns the most recent denied commands and failed authentications.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -247,7 +247,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_LOG acl_log(count: arg) -> Vec<Value>;
-    /// `ACL LOAD`: reads the users from the file of some primary.
+    /// `ACL LOAD`: Reloads the users from the ACL file on an arbitrary primary.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -255,7 +255,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_LOAD acl_load() -> ();
-    /// `ACL SAVE`: writes the users to their file, on all nodes.
+    /// `ACL SAVE`: Saves the users to the ACL file on all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -264,7 +264,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ACL_SAVE acl_save() -> ();
-    /// `COMMAND COUNT`: how many commands a server knows. The client itself never asks for commands.
+    /// `COMMAND COUNT`: Returns the number of commands that a server supports. The client itself never requests command metadata.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -272,7 +272,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMAND_COUNT command_count() -> u64;
-    /// `COMMAND DOCS`: what commands do.
+    /// `COMMAND DOCS`: Returns the documentation of commands.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -280,7 +280,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMAND_DOCS command_docs<M>(names: args<M>) -> Value;
-    /// `COMMAND GETKEYS`: which arguments are keys.
+    /// `COMMAND GETKEYS`: Returns the keys in a command's arguments.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -288,7 +288,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMAND_GETKEYS command_getkeys<M>(command: args<M>) -> Vec<Bytes>;
-    /// `COMMAND GETKEYSANDFLAGS`: which arguments are keys and what is done with them.
+    /// `COMMAND GETKEYSANDFLAGS`: Returns the keys in a command's arguments, with their access flags.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -296,7 +296,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMAND_GETKEYSANDFLAGS command_getkeysandflags<M>(command: args<M>) -> Vec<Value>;
-    /// `COMMAND INFO`: properties of commands.
+    /// `COMMAND INFO`: Returns the metadata of commands.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -304,7 +304,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMAND_INFO command_info<M>(names: args<M>) -> Vec<Value>;
-    /// `COMMAND LIST`: the names of all commands.
+    /// `COMMAND LIST`: Returns the names of all commands.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -312,7 +312,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMAND_LIST command_list() -> Vec<String>;
-    /// `SLOWLOG GET`: commands that took long, of all nodes.
+    /// `SLOWLOG GET`: Returns the slow log entries of all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -320,7 +320,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SLOWLOG_GET slowlog_get(count: arg) -> Vec<Value>;
-    /// `SLOWLOG LEN`: how many commands the logs of all nodes have.
+    /// `SLOWLOG LEN`: Returns the total number of slow log entries on all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -328,7 +328,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SLOWLOG_LEN slowlog_len() -> u64;
-    /// `SLOWLOG RESET`: empties the logs of all nodes.
+    /// `SLOWLOG RESET`: Clears the slow log on all nodes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -336,7 +336,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SLOWLOG_RESET slowlog_reset() -> ();
-    /// `COMMANDLOG GET`: the log of a kind (Valkey): `slow`, `large-request`, `large-reply`.
+    /// `COMMANDLOG GET`: Returns the entries of a command log: `slow`, `large-request` or `large-reply` (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -344,7 +344,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMANDLOG_GET commandlog_get(count: arg, kind: arg) -> Vec<Value>;
-    /// `COMMANDLOG LEN`: how much the log of a kind has.
+    /// `COMMANDLOG LEN`: Returns the number of entries in a command log.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -352,7 +352,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMANDLOG_LEN commandlog_len(kind: arg) -> u64;
-    /// `COMMANDLOG RESET`: empties the log of a kind.
+    /// `COMMANDLOG RESET`: Clears a command log.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -360,7 +360,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     COMMANDLOG_RESET commandlog_reset(kind: arg) -> ();
-    /// `LATENCY DOCTOR`: advice about latency.
+    /// `LATENCY DOCTOR`: Returns a human-readable latency report.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -368,11 +368,11 @@ commands! {
     /// # Ok(()) });
     /// ```
     LATENCY_DOCTOR latency_doctor() -> String;
-    /// `LATENCY GRAPH`: the latencies of an event as a picture.
+    /// `LATENCY GRAPH`: Returns a text graph of an event's latency.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
-    /// // A script that takes a millisecond at least.
+    /// // A script that takes at least one millisecond.
     /// client.config_set(("latency-monitor-threshold", 1)).await?;
     /// client.eval("for i = 1, 5000000 do end", ["k"], [""; 0]).await?;
     /// let graph = client.latency_graph("command").on(tsubame_client::Route::AnyPrimary).await?;
@@ -380,7 +380,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LATENCY_GRAPH latency_graph(event: arg) -> String;
-    /// `LATENCY HISTOGRAM`: how long commands took.
+    /// `LATENCY HISTOGRAM`: Returns latency histograms of commands, in microseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -388,7 +388,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LATENCY_HISTOGRAM latency_histogram<M>(commands: args<M>) -> Value;
-    /// `LATENCY HISTORY`: the latencies of an event: time and milliseconds.
+    /// `LATENCY HISTORY`: Returns an event's latency samples as Unix time in seconds and latency in milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -396,7 +396,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LATENCY_HISTORY latency_history(event: arg) -> Vec<(u64, u64)>;
-    /// `LATENCY LATEST`: the latest latency of each event.
+    /// `LATENCY LATEST`: Returns the latest latency sample of each event.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -404,7 +404,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LATENCY_LATEST latency_latest() -> Vec<Value>;
-    /// `LATENCY RESET`: forgets the latencies.
+    /// `LATENCY RESET`: Clears the latency samples.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -412,7 +412,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LATENCY_RESET latency_reset() -> u64;
-    /// `MEMORY USAGE`: how many bytes a key takes.
+    /// `MEMORY USAGE`: Returns the memory usage of a key in bytes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -420,7 +420,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MEMORY_USAGE memory_usage(key: key) -> Option<u64>;
-    /// `MEMORY STATS`: what memory is used for.
+    /// `MEMORY STATS`: Returns a breakdown of memory usage.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -428,7 +428,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MEMORY_STATS memory_stats() -> HashMap<String, Value>;
-    /// `MEMORY DOCTOR`: advice about memory.
+    /// `MEMORY DOCTOR`: Returns a human-readable memory report.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -436,7 +436,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MEMORY_DOCTOR memory_doctor() -> String;
-    /// `MEMORY MALLOC-STATS`: what the allocator says.
+    /// `MEMORY MALLOC-STATS`: Returns the allocator's statistics.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -444,7 +444,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MEMORY_MALLOC_STATS memory_malloc_stats() -> String;
-    /// `MEMORY PURGE`: gives unused memory back, on all primaries.
+    /// `MEMORY PURGE`: Releases unused memory to the operating system on all primaries.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -452,7 +452,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MEMORY_PURGE memory_purge() -> ();
-    /// `MODULE LIST`: the modules that are loaded.
+    /// `MODULE LIST`: Returns the loaded modules.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -460,26 +460,26 @@ commands! {
     /// # Ok(()) });
     /// ```
     MODULE_LIST module_list() -> Vec<Value>;
-    /// `MODULE LOAD`: loads a module.
+    /// `MODULE LOAD`: Loads a module.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
-    /// // Servers refuse it unless `enable-module-command` lets them.
+    /// // Servers reject this unless `enable-module-command` allows it.
     /// assert!(client.module_load("/opt/module.so").await.is_err());
     /// # Ok(()) });
     /// ```
     MODULE_LOAD module_load(path: arg) -> ();
-    /// `MODULE LOADEX`: loads a module with settings.
+    /// `MODULE LOADEX`: Loads a module with settings.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
-    /// // Servers refuse it unless `enable-module-command` lets them.
+    /// // Servers reject this unless `enable-module-command` allows it.
     /// let loading = client.module_loadex("/opt/module.so", ["CONFIG", "module.size", "5"]);
     /// assert!(loading.await.is_err());
     /// # Ok(()) });
     /// ```
     MODULE_LOADEX module_loadex<M>(path: arg, options: args<M>) -> ();
-    /// `MODULE UNLOAD`: unloads a module.
+    /// `MODULE UNLOAD`: Unloads a module.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {

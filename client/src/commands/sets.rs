@@ -1,4 +1,4 @@
-//! Sets. Commands over several sets need them in one slot.
+//! Set commands. All keys of a multi-key command must be in the same slot.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -10,7 +10,7 @@ use super::hashes::ScanKind;
 use super::{commands, options};
 
 commands! {
-    /// `SADD`: adds members; returns how many are new.
+    /// `SADD`: Adds members and returns how many were new.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -18,7 +18,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SADD sadd<M>(key: key, members: args<M>) -> u64;
-    /// `SREM`: removes members; returns how many there were.
+    /// `SREM`: Removes members and returns how many existed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -26,7 +26,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SREM srem<M>(key: key, members: args<M>) -> u64;
-    /// `SISMEMBER`: whether it is a member.
+    /// `SISMEMBER`: Returns `true` if the set contains the member.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -34,7 +34,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SISMEMBER sismember(key: key, member: arg) -> bool;
-    /// `SMISMEMBER`: for each whether it is a member.
+    /// `SMISMEMBER`: Returns for each member whether the set contains it.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -42,7 +42,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SMISMEMBER smismember<M>(key: key, members: args<M>) -> Vec<bool>;
-    /// `SMEMBERS`: all members.
+    /// `SMEMBERS`: Returns all members.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -51,7 +51,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SMEMBERS smembers(key: key) -> HashSet<Bytes>;
-    /// `SCARD`: the number of members.
+    /// `SCARD`: Returns the number of members.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -59,7 +59,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SCARD scard(key: key) -> u64;
-    /// `SPOP`: removes and returns a random member.
+    /// `SPOP`: Removes and returns a random member.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -67,7 +67,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SPOP spop(key: key) -> Option<Bytes>;
-    /// `SPOP`: removes and returns random members.
+    /// `SPOP`: Removes and returns up to `count` random members.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -75,7 +75,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SPOP spop_count(key: key, count: arg) -> Vec<Bytes>;
-    /// `SRANDMEMBER`: a random member.
+    /// `SRANDMEMBER`: Returns a random member.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -83,7 +83,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SRANDMEMBER srandmember(key: key) -> Option<Bytes>;
-    /// `SRANDMEMBER`: random members, distinct ones if the count is positive.
+    /// `SRANDMEMBER`: Returns random members, which are distinct if `count` is positive.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -91,7 +91,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SRANDMEMBER srandmember_count(key: key, count: arg) -> Vec<Bytes>;
-    /// `SMOVE`: moves a member to another set.
+    /// `SMOVE`: Moves a member to another set.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -99,7 +99,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SMOVE smove(from: key, to: key, member: arg) -> bool;
-    /// `SINTER`: what is in all sets.
+    /// `SINTER`: Returns the intersection of the sets.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -107,7 +107,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SINTER sinter<M>(keys: keys<M>) -> HashSet<Bytes>;
-    /// `SUNION`: what is in any set.
+    /// `SUNION`: Returns the union of the sets.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -115,7 +115,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SUNION sunion<M>(keys: keys<M>) -> HashSet<Bytes>;
-    /// `SDIFF`: what is in the first set and in no other.
+    /// `SDIFF`: Returns the members of the first set that are in none of the others.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -123,7 +123,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SDIFF sdiff<M>(keys: keys<M>) -> HashSet<Bytes>;
-    /// `SINTERSTORE`: stores what is in all sets; returns how many.
+    /// `SINTERSTORE`: Stores the intersection of the sets and returns its size.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -131,7 +131,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SINTERSTORE sinterstore<M>(to: key, keys: keys<M>) -> u64;
-    /// `SUNIONSTORE`: stores what is in any set; returns how many.
+    /// `SUNIONSTORE`: Stores the union of the sets and returns its size.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -139,7 +139,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SUNIONSTORE sunionstore<M>(to: key, keys: keys<M>) -> u64;
-    /// `SDIFFSTORE`: stores what is in the first set and in no other; returns how many.
+    /// `SDIFFSTORE`: Stores the members of the first set that are in none of the others, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -147,7 +147,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SDIFFSTORE sdiffstore<M>(to: key, keys: keys<M>) -> u64;
-    /// `SINTERCARD`: how many are in all sets.
+    /// `SINTERCARD`: Returns the size of the intersection of the sets.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -155,7 +155,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SINTERCARD sintercard<M>(keys: keys_n<M>) -> u64, SintercardKind;
-    /// `SSCAN`: a page of members, and the cursor of the next; it is 0 at the end.
+    /// `SSCAN`: Returns the next cursor and a batch of members. The cursor is 0 when the scan is complete.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -169,6 +169,6 @@ commands! {
 options! {
     /// Options of SINTERCARD.
     SintercardKind;
-    /// LIMIT: counts no further.
+    /// LIMIT: Stops counting at `count`.
     limit(count) => "LIMIT";
 }

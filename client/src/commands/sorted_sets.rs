@@ -1,4 +1,4 @@
-//! Sorted sets. Commands over several sets need them in one slot.
+//! Sorted set commands. All keys of a multi-key command must be in the same slot.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -11,7 +11,7 @@ use super::{blocking_commands, commands, options};
 use crate::Command;
 
 commands! {
-    /// `ZADD`: sets the scores of members, given as pairs of score and member; returns how many members are new.
+    /// `ZADD`: Adds or updates members, given as pairs of score and member. Returns how many were added.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -19,7 +19,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZADD zadd<M>(key: key, scored: pairs<M>) -> u64;
-    /// `ZADD`: ZADD with options, each a word: `NX`, `XX`, `GT`, `LT`, `CH`.
+    /// `ZADD`: Adds or updates members with options: `NX`, `XX`, `GT`, `LT` or `CH`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -27,7 +27,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZADD zadd_with<M, N>(key: key, options: args<M>, scored: pairs<N>) -> u64;
-    /// `ZREM`: removes members; returns how many there were.
+    /// `ZREM`: Removes members and returns how many existed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -35,7 +35,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZREM zrem<M>(key: key, members: args<M>) -> u64;
-    /// `ZSCORE`: the score of a member.
+    /// `ZSCORE`: Returns the score of a member.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -43,7 +43,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZSCORE zscore(key: key, member: arg) -> Option<f64>;
-    /// `ZMSCORE`: the scores of members, in their order.
+    /// `ZMSCORE`: Returns the scores of the members, in order.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -51,7 +51,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZMSCORE zmscore<M>(key: key, members: args<M>) -> Vec<Option<f64>>;
-    /// `ZINCRBY`: adds to a score; returns the sum.
+    /// `ZINCRBY`: Increments a member's score and returns the new score.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -59,7 +59,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZINCRBY zincrby(key: key, by: arg, member: arg) -> f64;
-    /// `ZCARD`: the number of members.
+    /// `ZCARD`: Returns the number of members.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -67,7 +67,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZCARD zcard(key: key) -> u64;
-    /// `ZCOUNT`: the number of members with a score in a range.
+    /// `ZCOUNT`: Returns the number of members with a score in a range.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -75,7 +75,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZCOUNT zcount(key: key, min: arg, max: arg) -> u64;
-    /// `ZLEXCOUNT`: the number of members in a range of names.
+    /// `ZLEXCOUNT`: Returns the number of members in a lexicographical range.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -83,7 +83,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZLEXCOUNT zlexcount(key: key, min: arg, max: arg) -> u64;
-    /// `ZRANGE`: members in a range, of ranks unless the options say otherwise.
+    /// `ZRANGE`: Returns the members in a range of ranks, or of scores or names if an option selects that.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -93,7 +93,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZRANGE zrange(key: key, start: arg, stop: arg) -> Vec<Bytes>, ZrangeKind;
-    /// `ZRANGESTORE`: stores a range in another sorted set; returns how many.
+    /// `ZRANGESTORE`: Stores a range in another sorted set and returns its size.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -101,7 +101,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZRANGESTORE zrangestore(to: key, key: key, start: arg, stop: arg) -> u64, ZrangeKind;
-    /// `ZREVRANGE`: members in a range of ranks, the highest score first.
+    /// `ZREVRANGE`: Returns the members in a range of ranks, highest score first.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -109,7 +109,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZREVRANGE zrevrange(key: key, start: arg, stop: arg) -> Vec<Bytes>;
-    /// `ZRANGEBYSCORE`: members with a score in a range.
+    /// `ZRANGEBYSCORE`: Returns the members in a range of scores.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -117,7 +117,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZRANGEBYSCORE zrangebyscore(key: key, min: arg, max: arg) -> Vec<Bytes>, LimitKind;
-    /// `ZREVRANGEBYSCORE`: members with a score in a range, the highest first.
+    /// `ZREVRANGEBYSCORE`: Returns the members in a range of scores, highest score first.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -125,7 +125,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZREVRANGEBYSCORE zrevrangebyscore(key: key, max: arg, min: arg) -> Vec<Bytes>, LimitKind;
-    /// `ZRANGEBYLEX`: members in a range of names.
+    /// `ZRANGEBYLEX`: Returns the members in a lexicographical range.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -133,7 +133,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZRANGEBYLEX zrangebylex(key: key, min: arg, max: arg) -> Vec<Bytes>, LimitKind;
-    /// `ZREVRANGEBYLEX`: members in a range of names, the last first.
+    /// `ZREVRANGEBYLEX`: Returns the members in a lexicographical range, in reverse order.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -141,7 +141,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZREVRANGEBYLEX zrevrangebylex(key: key, max: arg, min: arg) -> Vec<Bytes>, LimitKind;
-    /// `ZRANK`: the rank of a member, the lowest score first.
+    /// `ZRANK`: Returns the zero-based rank of a member, counted from the lowest score.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -149,7 +149,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZRANK zrank(key: key, member: arg) -> Option<u64>;
-    /// `ZREVRANK`: the rank of a member, the highest score first.
+    /// `ZREVRANK`: Returns the zero-based rank of a member, counted from the highest score.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -157,7 +157,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZREVRANK zrevrank(key: key, member: arg) -> Option<u64>;
-    /// `ZPOPMIN`: removes and returns the member with the lowest score.
+    /// `ZPOPMIN`: Removes and returns the member with the lowest score.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -165,7 +165,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZPOPMIN zpopmin(key: key) -> Vec<(Bytes, f64)>;
-    /// `ZPOPMAX`: removes and returns the member with the highest score.
+    /// `ZPOPMAX`: Removes and returns the member with the highest score.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -173,7 +173,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZPOPMAX zpopmax(key: key) -> Vec<(Bytes, f64)>;
-    /// `ZPOPMIN`: removes and returns the members with the lowest scores.
+    /// `ZPOPMIN`: Removes and returns the members with the lowest scores.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -181,7 +181,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZPOPMIN zpopmin_count(key: key, count: arg) -> Vec<(Bytes, f64)>;
-    /// `ZPOPMAX`: removes and returns the members with the highest scores.
+    /// `ZPOPMAX`: Removes and returns the members with the highest scores.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -189,7 +189,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZPOPMAX zpopmax_count(key: key, count: arg) -> Vec<(Bytes, f64)>;
-    /// `ZMPOP`: removes and returns members (`MIN`, `MAX`) of the first set that has any.
+    /// `ZMPOP`: Pops the lowest (`MIN`) or highest (`MAX`) members of the first non-empty sorted set. Returns its key and the members.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -197,7 +197,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZMPOP zmpop<M>(keys: keys_n<M>, which: arg) -> Option<(Bytes, Vec<(Bytes, f64)>)>, CountKind;
-    /// `ZREMRANGEBYRANK`: removes a range of ranks; returns how many.
+    /// `ZREMRANGEBYRANK`: Removes the members in a range of ranks and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -205,7 +205,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZREMRANGEBYRANK zremrangebyrank(key: key, start: arg, stop: arg) -> u64;
-    /// `ZREMRANGEBYSCORE`: removes a range of scores; returns how many.
+    /// `ZREMRANGEBYSCORE`: Removes the members in a range of scores and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -213,7 +213,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZREMRANGEBYSCORE zremrangebyscore(key: key, min: arg, max: arg) -> u64;
-    /// `ZREMRANGEBYLEX`: removes a range of names; returns how many.
+    /// `ZREMRANGEBYLEX`: Removes the members in a lexicographical range and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -221,7 +221,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZREMRANGEBYLEX zremrangebylex(key: key, min: arg, max: arg) -> u64;
-    /// `ZRANDMEMBER`: a random member.
+    /// `ZRANDMEMBER`: Returns a random member.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -229,7 +229,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZRANDMEMBER zrandmember(key: key) -> Option<Bytes>;
-    /// `ZRANDMEMBER`: random members, distinct ones if the count is positive.
+    /// `ZRANDMEMBER`: Returns random members, which are distinct if `count` is positive.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -237,7 +237,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZRANDMEMBER zrandmember_count(key: key, count: arg) -> Vec<Bytes>;
-    /// `ZUNION`: members of any set.
+    /// `ZUNION`: Returns the union of the sorted sets.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -245,7 +245,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZUNION zunion<M>(keys: keys_n<M>) -> Vec<Bytes>, ZcombineKind;
-    /// `ZINTER`: members of all sets.
+    /// `ZINTER`: Returns the intersection of the sorted sets.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -253,7 +253,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZINTER zinter<M>(keys: keys_n<M>) -> Vec<Bytes>, ZcombineKind;
-    /// `ZDIFF`: members of the first set and no other.
+    /// `ZDIFF`: Returns the members of the first sorted set that are in none of the others.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -261,7 +261,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZDIFF zdiff<M>(keys: keys_n<M>) -> Vec<Bytes>, ZdiffKind;
-    /// `ZINTERCARD`: how many members are in all sets.
+    /// `ZINTERCARD`: Returns the size of the intersection of the sorted sets.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -269,7 +269,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZINTERCARD zintercard<M>(keys: keys_n<M>) -> u64, SintercardKind;
-    /// `ZUNIONSTORE`: stores members of any set; returns how many.
+    /// `ZUNIONSTORE`: Stores the union of the sorted sets and returns its size.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -277,7 +277,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZUNIONSTORE zunionstore<M>(to: key, keys: keys_n<M>) -> u64, ZcombineKind;
-    /// `ZINTERSTORE`: stores members of all sets; returns how many.
+    /// `ZINTERSTORE`: Stores the intersection of the sorted sets and returns its size.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -285,7 +285,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZINTERSTORE zinterstore<M>(to: key, keys: keys_n<M>) -> u64, ZcombineKind;
-    /// `ZDIFFSTORE`: stores members of the first set and no other; returns how many.
+    /// `ZDIFFSTORE`: Stores the members of the first sorted set that are in none of the others, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -293,7 +293,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     ZDIFFSTORE zdiffstore<M>(to: key, keys: keys_n<M>) -> u64;
-    /// `ZSCAN`: a page of members and scores, and the cursor of the next; it is 0 at the end.
+    /// `ZSCAN`: Returns the next cursor and a batch of members and scores. The cursor is 0 when the scan is complete.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -305,7 +305,7 @@ commands! {
 }
 
 blocking_commands! {
-    /// `BZPOPMIN`: removes and returns the member with the lowest score of the first set that has any; waits for one.
+    /// `BZPOPMIN`: Pops the member with the lowest score from the first non-empty sorted set. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -315,7 +315,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BZPOPMIN bzpopmin<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes, f64)>;
-    /// `BZPOPMAX`: removes and returns the member with the highest score of the first set that has any; waits for one.
+    /// `BZPOPMAX`: Pops the member with the highest score from the first non-empty sorted set. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -323,7 +323,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     BZPOPMAX bzpopmax<M>(keys: keys<M>, seconds: arg) -> Option<(Bytes, Bytes, f64)>;
-    /// `BZMPOP`: removes and returns a member (`MIN`, `MAX`) of the first set that has any; waits for one.
+    /// `BZMPOP`: Pops the lowest (`MIN`) or highest (`MAX`) member of the first non-empty sorted set. Blocks for up to `seconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -336,32 +336,32 @@ blocking_commands! {
 options! {
     /// Options of ZRANGE and ZRANGESTORE.
     ZrangeKind;
-    /// BYSCORE: the range is of scores.
+    /// BYSCORE: Treats the bounds as scores.
     byscore() => "BYSCORE";
-    /// BYLEX: the range is of names.
+    /// BYLEX: Treats the bounds as a lexicographical range.
     bylex() => "BYLEX";
-    /// REV: from the highest.
+    /// REV: Reverses the order.
     rev() => "REV";
-    /// LIMIT: skips some and returns at most a number.
+    /// LIMIT: Skips `offset` elements and returns at most `count`.
     limit(offset, count) => "LIMIT";
 }
 
 options! {
-    /// Options of ZRANGEBYSCORE and its relatives.
+    /// Options of ZRANGEBYSCORE and related commands.
     LimitKind;
-    /// LIMIT: skips some and returns at most a number.
+    /// LIMIT: Skips `offset` elements and returns at most `count`.
     limit(offset, count) => "LIMIT";
 }
 
 options! {
-    /// Options of ZUNION, ZINTER and their storing forms.
+    /// Options of ZUNION, ZINTER and their STORE variants.
     ZcombineKind;
-    /// AGGREGATE: how scores are combined: `SUM`, `MIN`, `MAX`.
+    /// AGGREGATE: Combines scores with `SUM`, `MIN` or `MAX`.
     aggregate(how) => "AGGREGATE";
 }
 
 impl<T, E> Command<T, ZcombineKind, E> {
-    /// WEIGHTS: a factor for each set.
+    /// WEIGHTS: Multiplies the scores of each sorted set by a factor.
     pub fn weights<M>(mut self, factors: impl crate::Args<M>) -> Self {
         self.request.arg("WEIGHTS");
         crate::Args::each(factors).for_each(|factor| self.request.arg(factor));
@@ -374,11 +374,11 @@ options! {
     ZdiffKind;
 }
 
-/// WITHSCORES of the commands that know it.
+/// Implements WITHSCORES for the commands that support it.
 macro_rules! withscores {
     ($($kind:ident)*) => {$(
         impl<E> Command<Vec<Bytes>, $kind, E> {
-            /// WITHSCORES: returns the scores too.
+            /// WITHSCORES: Also returns the scores.
             pub fn withscores(mut self) -> Command<Vec<(Bytes, f64)>, $kind, E> {
                 self.request.arg("WITHSCORES");
                 self.as_()

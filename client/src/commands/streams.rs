@@ -1,4 +1,4 @@
-//! Streams.
+//! Stream commands.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -11,7 +11,7 @@ use super::{blocking_commands, commands, options};
 use crate::Value;
 
 commands! {
-    /// `XADD`: appends an entry; `*` as its id lets the server choose one. Returns the id.
+    /// `XADD`: Appends an entry and returns its ID. With `*` as the ID, the server generates one.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -19,7 +19,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XADD xadd<M>(key: key, id: arg, fields: pairs<M>) -> Bytes;
-    /// `XADD`: XADD with words before the id: `NOMKSTREAM`, `MAXLEN ~ 1000`, `MINID …`.
+    /// `XADD`: Appends an entry with options such as `NOMKSTREAM`, `MAXLEN ~ 1000` or `MINID …`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -27,7 +27,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XADD xadd_with<M, N>(key: key, options: args<M>, id: arg, fields: pairs<N>) -> Option<Bytes>;
-    /// `XLEN`: the number of entries.
+    /// `XLEN`: Returns the number of entries.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -35,7 +35,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XLEN xlen(key: key) -> u64;
-    /// `XDEL`: deletes entries; returns how many there were.
+    /// `XDEL`: Deletes entries and returns how many existed.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -43,7 +43,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XDEL xdel<M>(key: key, ids: args<M>) -> u64;
-    /// `XRANGE`: entries between two ids; `-` and `+` are the ends.
+    /// `XRANGE`: Returns the entries between two IDs. `-` and `+` are the smallest and the largest ID.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -52,7 +52,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XRANGE xrange(key: key, start: arg, end: arg) -> Vec<(Bytes, Vec<(Bytes, Bytes)>)>, CountKind;
-    /// `XREVRANGE`: entries between two ids, the last first.
+    /// `XREVRANGE`: Returns the entries between two IDs, newest first.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -60,7 +60,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XREVRANGE xrevrange(key: key, end: arg, start: arg) -> Vec<(Bytes, Vec<(Bytes, Bytes)>)>, CountKind;
-    /// `XTRIM`: removes the oldest entries, as its words say: `MAXLEN 1000`, `MINID 5-1`; returns how many.
+    /// `XTRIM`: Removes the oldest entries by a strategy such as `MAXLEN 1000` or `MINID 5-1`, and returns their number.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -68,7 +68,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XTRIM xtrim<M>(key: key, how: args<M>) -> u64;
-    /// `XSETID`: sets the last id.
+    /// `XSETID`: Sets the last ID of a stream.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -77,7 +77,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XSETID xsetid(key: key, id: arg) -> ();
-    /// `XACK`: acknowledges entries that a group was given.
+    /// `XACK`: Acknowledges entries that were delivered to a group, and returns how many were pending.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -85,7 +85,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XACK xack<M>(key: key, group: arg, ids: args<M>) -> u64;
-    /// `XCLAIM`: gives entries that wait to another consumer.
+    /// `XCLAIM`: Transfers the given pending entries to a consumer if they have been idle for at least `idle_ms` milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -94,7 +94,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XCLAIM xclaim<M>(key: key, group: arg, consumer: arg, idle_ms: arg, ids: args<M>) -> Value;
-    /// `XAUTOCLAIM`: gives entries that waited long to another consumer.
+    /// `XAUTOCLAIM`: Scans for pending entries that have been idle for at least `idle_ms` milliseconds and transfers them to a consumer.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -103,7 +103,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XAUTOCLAIM xautoclaim(key: key, group: arg, consumer: arg, idle_ms: arg, start: arg) -> Value, CountKind;
-    /// `XPENDING`: how much a group has still to acknowledge.
+    /// `XPENDING`: Returns a summary of a group's pending entries.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -112,7 +112,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XPENDING xpending(key: key, group: arg) -> Value;
-    /// `XPENDING`: what a group has still to acknowledge: id, consumer, idle milliseconds, number of deliveries.
+    /// `XPENDING`: Returns a group's pending entries as ID, consumer, idle time in milliseconds and delivery count.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -121,7 +121,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XPENDING xpending_range(key: key, group: arg, start: arg, end: arg, count: arg) -> Vec<(Bytes, Bytes, u64, u64)>;
-    /// `XGROUP CREATE`: creates a group that reads from behind an id.
+    /// `XGROUP CREATE`: Creates a consumer group that reads the entries after an ID.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -129,7 +129,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XGROUP_CREATE xgroup_create(key: key, group: arg, id: arg) -> (), XgroupKind;
-    /// `XGROUP CREATECONSUMER`: creates a consumer.
+    /// `XGROUP CREATECONSUMER`: Creates a consumer.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -138,7 +138,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XGROUP_CREATECONSUMER xgroup_createconsumer(key: key, group: arg, consumer: arg) -> bool;
-    /// `XGROUP DELCONSUMER`: deletes a consumer; returns how many entries it had still to acknowledge.
+    /// `XGROUP DELCONSUMER`: Deletes a consumer and returns how many pending entries it had.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -147,7 +147,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XGROUP_DELCONSUMER xgroup_delconsumer(key: key, group: arg, consumer: arg) -> u64;
-    /// `XGROUP DESTROY`: deletes a group.
+    /// `XGROUP DESTROY`: Deletes a consumer group.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -156,7 +156,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XGROUP_DESTROY xgroup_destroy(key: key, group: arg) -> bool;
-    /// `XGROUP SETID`: sets the id that a group reads from.
+    /// `XGROUP SETID`: Sets a group's last delivered ID.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -165,7 +165,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XGROUP_SETID xgroup_setid(key: key, group: arg, id: arg) -> ();
-    /// `XINFO STREAM`: facts of a stream.
+    /// `XINFO STREAM`: Returns information about a stream.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -174,7 +174,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XINFO_STREAM xinfo_stream(key: key) -> HashMap<String, Value>;
-    /// `XINFO GROUPS`: facts of its groups.
+    /// `XINFO GROUPS`: Returns information about a stream's consumer groups.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -183,7 +183,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XINFO_GROUPS xinfo_groups(key: key) -> Vec<Value>;
-    /// `XINFO CONSUMERS`: facts of a group's consumers.
+    /// `XINFO CONSUMERS`: Returns information about a group's consumers.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -192,7 +192,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XINFO_CONSUMERS xinfo_consumers(key: key, group: arg) -> Vec<Value>;
-    /// `XREAD`: entries behind an id of each stream, given as pairs of key and id; it does not wait.
+    /// `XREAD`: Returns the entries after an ID in each stream, without blocking. Streams are given as pairs of key and ID.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -201,7 +201,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     XREAD xread<M>(streams: streams<M>) -> HashMap<Bytes, Vec<(Bytes, Vec<(Bytes, Bytes)>)>>;
-    /// `XREADGROUP`: entries that no consumer of the group was given, with `>` as the id; it does not wait.
+    /// `XREADGROUP`: Reads entries as a consumer of a group, without blocking. The ID `>` selects entries that were never delivered.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -214,7 +214,7 @@ commands! {
 }
 
 blocking_commands! {
-    /// `XREAD`: entries behind an id of each stream; waits for one up to some milliseconds, or for ever (0).
+    /// `XREAD`: Returns the entries after an ID in each stream. Blocks for up to `milliseconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -222,7 +222,7 @@ blocking_commands! {
     /// # Ok(()) });
     /// ```
     XREAD xread_block<M>(milliseconds: block, streams: streams<M>) -> HashMap<Bytes, Vec<(Bytes, Vec<(Bytes, Bytes)>)>>;
-    /// `XREADGROUP`: entries that no consumer of the group was given; waits for one.
+    /// `XREADGROUP`: Reads entries as a consumer of a group. Blocks for up to `milliseconds` (0 for no timeout).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -236,8 +236,8 @@ blocking_commands! {
 options! {
     /// Options of XGROUP CREATE.
     XgroupKind;
-    /// MKSTREAM: creates the stream too.
+    /// MKSTREAM: Creates the stream if it does not exist.
     mkstream() => "MKSTREAM";
-    /// ENTRIESREAD: how many entries the group has read.
+    /// ENTRIESREAD: Sets the number of entries that the group has read.
     entriesread(count) => "ENTRIESREAD";
 }

@@ -1,4 +1,4 @@
-//! Strings and bits.
+//! String and bitmap commands.
 //!
 //! Written out by `tests/table.rs` from `data/typed.txt`; do not edit.
 
@@ -8,7 +8,7 @@ use super::{commands, options};
 use crate::Command;
 
 commands! {
-    /// `GET`: the value of a key.
+    /// `GET`: Returns the value of a key, or `None` if the key does not exist.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -17,7 +17,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GET get(key: key) -> Option<Bytes>;
-    /// `SET`: gives a key a value. The reply is null if NX, XX or IFEQ prevented it; with GET, it is the old value.
+    /// `SET`: Sets the value of a key. Returns `None` if NX, XX or IFEQ prevented the write. With GET, returns the old value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -26,7 +26,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SET set(key: key, value: arg) -> Option<Bytes>, SetKind;
-    /// `GETSET`: gives a key a value and returns the old one.
+    /// `GETSET`: Sets the value of a key and returns the old value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -34,7 +34,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GETSET getset(key: key, value: arg) -> Option<Bytes>;
-    /// `GETDEL`: returns the value of a key and deletes it.
+    /// `GETDEL`: Returns the value of a key and deletes the key.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -43,7 +43,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GETDEL getdel(key: key) -> Option<Bytes>;
-    /// `GETEX`: returns the value of a key and may change its expiry.
+    /// `GETEX`: Returns the value of a key and optionally changes its expiry.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -51,7 +51,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GETEX getex(key: key) -> Option<Bytes>, GetExKind;
-    /// `DELIFEQ`: deletes a key if it has this value (Valkey).
+    /// `DELIFEQ`: Deletes a key if it has the given value, and returns `true` if it did (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -60,7 +60,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     DELIFEQ delifeq(key: key, value: arg) -> bool;
-    /// `MGET`: the values of keys, in their order. In a cluster it is split by slot.
+    /// `MGET`: Returns the values of the keys, in order. In a cluster, the request is split by slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -70,7 +70,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MGET mget<M>(keys: keys<M>) -> Vec<Option<Bytes>>;
-    /// `MSET`: gives keys their values. Keys of different slots need `non_atomic`, because they can't be set at once.
+    /// `MSET`: Sets the values of several keys. Keys in different slots cannot be set atomically and require `non_atomic`.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -78,7 +78,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MSET mset<M>(pairs: keyed<M>) -> (), MsetKind;
-    /// `MSETNX`: gives keys their values if none of them exists. All must be in one slot.
+    /// `MSETNX`: Sets the values of several keys if none of them exists. All keys must be in the same slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -86,7 +86,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MSETNX msetnx<M>(pairs: keyed<M>) -> bool;
-    /// `MSETEX`: gives keys of one slot their values and an expiry (Valkey).
+    /// `MSETEX`: Sets the values and the expiry of several keys in the same slot (Valkey).
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -94,7 +94,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     MSETEX msetex<M>(pairs: keyed_n<M>) -> bool, MsetExKind;
-    /// `SETNX`: gives a key a value if it does not exist.
+    /// `SETNX`: Sets the value of a key if the key does not exist. Returns `true` if it was set.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -102,7 +102,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SETNX setnx(key: key, value: arg) -> bool;
-    /// `SETEX`: gives a key a value for some seconds.
+    /// `SETEX`: Sets the value of a key with a time to live in seconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -110,7 +110,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SETEX setex(key: key, seconds: arg, value: arg) -> ();
-    /// `PSETEX`: gives a key a value for some milliseconds.
+    /// `PSETEX`: Sets the value of a key with a time to live in milliseconds.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -118,7 +118,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     PSETEX psetex(key: key, milliseconds: arg, value: arg) -> ();
-    /// `INCR`: adds one; returns the sum.
+    /// `INCR`: Increments an integer by one and returns the new value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -126,7 +126,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     INCR incr(key: key) -> i64;
-    /// `DECR`: subtracts one; returns the difference.
+    /// `DECR`: Decrements an integer by one and returns the new value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -134,7 +134,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     DECR decr(key: key) -> i64;
-    /// `INCRBY`: adds; returns the sum.
+    /// `INCRBY`: Increments an integer and returns the new value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -142,7 +142,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     INCRBY incrby(key: key, by: arg) -> i64;
-    /// `DECRBY`: subtracts; returns the difference.
+    /// `DECRBY`: Decrements an integer and returns the new value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -150,7 +150,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     DECRBY decrby(key: key, by: arg) -> i64;
-    /// `INCRBYFLOAT`: adds a number with a fraction; returns the sum.
+    /// `INCRBYFLOAT`: Increments a floating-point number and returns the new value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -158,7 +158,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     INCRBYFLOAT incrbyfloat(key: key, by: arg) -> f64;
-    /// `APPEND`: appends to a value; returns its new length.
+    /// `APPEND`: Appends to a string and returns its new length in bytes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -166,7 +166,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     APPEND append(key: key, value: arg) -> u64;
-    /// `STRLEN`: the length of a value.
+    /// `STRLEN`: Returns the length of a string in bytes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -174,7 +174,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     STRLEN strlen(key: key) -> u64;
-    /// `GETRANGE`: a part of a value; both ends are included, and negative ones count from the end.
+    /// `GETRANGE`: Returns a substring. Both byte offsets are inclusive, and negative offsets count from the end.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -183,7 +183,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GETRANGE getrange(key: key, start: arg, end: arg) -> Bytes;
-    /// `SUBSTR`: the old name of GETRANGE.
+    /// `SUBSTR`: Returns a substring. This is the old name of GETRANGE.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -191,7 +191,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SUBSTR substr(key: key, start: arg, end: arg) -> Bytes;
-    /// `SETRANGE`: overwrites a part of a value; returns its new length.
+    /// `SETRANGE`: Overwrites a string from a byte offset and returns its new length in bytes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -199,7 +199,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SETRANGE setrange(key: key, offset: arg, value: arg) -> u64;
-    /// `LCS`: the longest common subsequence of two values of one slot.
+    /// `LCS`: Returns the longest common subsequence of two strings in the same slot.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -208,7 +208,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     LCS lcs(first: key, second: key) -> Bytes;
-    /// `SETBIT`: sets or clears a bit; returns the old one.
+    /// `SETBIT`: Sets or clears a bit and returns its old value.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -216,7 +216,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     SETBIT setbit(key: key, offset: arg, bit: arg) -> bool;
-    /// `GETBIT`: a bit.
+    /// `GETBIT`: Returns the bit at an offset.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -224,7 +224,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     GETBIT getbit(key: key, offset: arg) -> bool;
-    /// `BITCOUNT`: the number of bits that are set.
+    /// `BITCOUNT`: Returns the number of set bits.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -233,7 +233,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITCOUNT bitcount(key: key) -> u64;
-    /// `BITCOUNT`: the number of bits that are set in a range of bytes.
+    /// `BITCOUNT`: Returns the number of set bits in a range of bytes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -241,7 +241,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITCOUNT bitcount_range(key: key, start: arg, end: arg) -> u64;
-    /// `BITPOS`: the position of the first bit that is set or clear; -1 if there is none.
+    /// `BITPOS`: Returns the position of the first bit with the given value, or -1 if there is none.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -249,7 +249,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITPOS bitpos(key: key, bit: arg) -> i64;
-    /// `BITPOS`: the position of the first bit that is set or clear within a range of bytes.
+    /// `BITPOS`: Returns the position of the first bit with the given value in a range of bytes, or -1 if there is none.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -257,7 +257,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITPOS bitpos_range(key: key, bit: arg, start: arg, end: arg) -> i64;
-    /// `BITOP`: combines values bit by bit (`AND`, `OR`, `XOR`, `NOT`, `DIFF`, `ONE`, …) and stores the result; returns its length.
+    /// `BITOP`: Stores the result of a bitwise operation (`AND`, `OR`, `XOR`, `NOT`, `DIFF`, `ONE`, …) and returns its length in bytes.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -266,7 +266,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITOP bitop<M>(operation: arg, to: key, keys: keys<M>) -> u64;
-    /// `BITFIELD`: reads, sets and adds to integers of any width, as its words say.
+    /// `BITFIELD`: Reads, sets and increments integer fields of any width. Returns one result per operation.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -275,7 +275,7 @@ commands! {
     /// # Ok(()) });
     /// ```
     BITFIELD bitfield<M>(key: key, operations: args<M>) -> Vec<Option<i64>>;
-    /// `BITFIELD_RO`: reads integers of any width.
+    /// `BITFIELD_RO`: Reads integer fields of any width.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -288,57 +288,57 @@ commands! {
 options! {
     /// Options of SET.
     SetKind;
-    /// EX: expires after seconds.
+    /// EX: Sets the time to live in seconds.
     ex(seconds) => "EX";
-    /// PX: expires after milliseconds.
+    /// PX: Sets the time to live in milliseconds.
     px(milliseconds) => "PX";
-    /// EXAT: expires at a time in seconds since 1970.
+    /// EXAT: Sets the expiry time as a Unix timestamp in seconds.
     exat(seconds) => "EXAT";
-    /// PXAT: expires at a time in milliseconds since 1970.
+    /// PXAT: Sets the expiry time as a Unix timestamp in milliseconds.
     pxat(milliseconds) => "PXAT";
-    /// KEEPTTL: keeps the expiry that the key has.
+    /// KEEPTTL: Keeps the key's current expiry.
     keepttl() => "KEEPTTL";
-    /// NX: only if the key does not exist.
+    /// NX: Sets the key only if it does not exist.
     nx() => "NX";
-    /// XX: only if the key exists.
+    /// XX: Sets the key only if it exists.
     xx() => "XX";
-    /// IFEQ (Valkey): only if the key has this value.
+    /// IFEQ (Valkey): Sets the key only if it has this value.
     ifeq(value) => "IFEQ";
-    /// GET: returns the old value.
+    /// GET: Returns the old value.
     get() => "GET";
 }
 
 options! {
     /// Options of GETEX.
     GetExKind;
-    /// EX: expires after seconds.
+    /// EX: Sets the time to live in seconds.
     ex(seconds) => "EX";
-    /// PX: expires after milliseconds.
+    /// PX: Sets the time to live in milliseconds.
     px(milliseconds) => "PX";
-    /// EXAT: expires at a time in seconds since 1970.
+    /// EXAT: Sets the expiry time as a Unix timestamp in seconds.
     exat(seconds) => "EXAT";
-    /// PXAT: expires at a time in milliseconds since 1970.
+    /// PXAT: Sets the expiry time as a Unix timestamp in milliseconds.
     pxat(milliseconds) => "PXAT";
-    /// PERSIST: expires no more.
+    /// PERSIST: Removes the expiry.
     persist() => "PERSIST";
 }
 
 options! {
     /// Options of MSETEX.
     MsetExKind;
-    /// NX: only if none of the keys exists.
+    /// NX: Sets the keys only if none of them exists.
     nx() => "NX";
-    /// XX: only if all keys exist.
+    /// XX: Sets the keys only if all of them exist.
     xx() => "XX";
-    /// EX: expires after seconds.
+    /// EX: Sets the time to live in seconds.
     ex(seconds) => "EX";
-    /// PX: expires after milliseconds.
+    /// PX: Sets the time to live in milliseconds.
     px(milliseconds) => "PX";
-    /// EXAT: expires at a time in seconds since 1970.
+    /// EXAT: Sets the expiry time as a Unix timestamp in seconds.
     exat(seconds) => "EXAT";
-    /// PXAT: expires at a time in milliseconds since 1970.
+    /// PXAT: Sets the expiry time as a Unix timestamp in milliseconds.
     pxat(milliseconds) => "PXAT";
-    /// KEEPTTL: keeps the expiry that the keys have.
+    /// KEEPTTL: Keeps each key's current expiry.
     keepttl() => "KEEPTTL";
 }
 
@@ -347,8 +347,8 @@ options! {
 pub enum MsetKind {}
 
 impl<T, E> Command<T, MsetKind, E> {
-    /// Allows keys of different slots. Each slot's keys are set at once, the slots one by one; if
-    /// some fail, the others are set all the same.
+    /// Allows keys in different slots. The keys of each slot are set atomically, but the slots are
+    /// independent: if some fail, the others are still set.
     pub fn non_atomic(mut self) -> Self {
         self.request.non_atomic = true;
         self
