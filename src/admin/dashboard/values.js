@@ -95,6 +95,8 @@ function hexDump(part, offset) {
 }
 
 function formatJson(chars) {
+  // JSON.parse would round long numbers, such as 64-bit IDs.
+  if (/[:,[]\s*-?[\d.]{16}/.test(chars)) return null
   try {
     const value = JSON.parse(chars)
     return typeof value === 'object' && value !== null ? JSON.stringify(value, null, 2) : null
@@ -262,7 +264,8 @@ function KeyActions({ target, keyName, meta, onChange }) {
   const edit = async () => {
     const part = decodeText(toBytes(await change('GETRANGE', keyName, 0, STRING_PAGE_BYTES - 1)))
     setOld(part ?? '')
-    setOpen(part === null ? 'binary' : 'value')
+    // A textarea converts CR and CRLF to LF, which would change the value when it is saved.
+    setOpen(part === null || part.includes('\r') ? 'binary' : 'value')
   }
   const dialogs = {
     delete: {
@@ -291,7 +294,7 @@ function KeyActions({ target, keyName, meta, onChange }) {
     },
     binary: {
       title: name,
-      text: 'Binary values cannot be edited here.',
+      text: 'Binary values and values with carriage returns cannot be edited here.',
       button: 'OK',
       onConfirm: () => {},
     },
