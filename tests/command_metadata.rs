@@ -98,19 +98,13 @@ fn command_specs_match_valkey() {
     assert!(mismatches.is_empty(), "{} differences:\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
-/// Name prefixes of Valkey commands that are allowed to be missing.
-const MISSING_PREFIXES: &[&str] =
-    &["acl", "client|caching", "client|getredir", "client|tracking", "fcall", "function"];
-
 #[test]
 fn all_valkey_commands_exist() {
     let known: BTreeSet<&str> =
         CommandTable::get().all().iter().map(|command| command.full_name.as_str()).collect();
     let reference = reference_table();
     let missing = reference.keys().filter(|name| !known.contains(name.as_str()));
-    let is_unexpected =
-        |name: &&String| !MISSING_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-    let missing: Vec<_> = missing.filter(is_unexpected).collect();
+    let missing: Vec<_> = missing.collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
 

@@ -579,7 +579,7 @@ fn replication_against_reference() {
 
 #[test]
 #[ignore = "needs TSUBAME_REFERENCE"]
-fn broken_links_to_valkey_lose_no_writes() {
+fn broken_links_lose_no_writes_against_reference() {
     break_links(&reference(), &start("2"), 100);
     break_links(&start("2"), &reference(), 100);
 }

@@ -170,7 +170,7 @@ fn run(count: usize, cluster: bool, example: &dyn Fn(&[Server]) -> ExampleFuture
 
 /// Returns `true` if the error means that the server does not support a feature.
 fn is_unsupported(error: &str) -> bool {
-    ["unknown command", "unknown subcommand", "cannot follow a primary"]
+    ["unknown command", "unknown subcommand"]
         .iter()
         .any(|missing| error.to_lowercase().contains(missing))
 }
