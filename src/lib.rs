@@ -1,15 +1,11 @@
 //! Tsubame: a multi-threaded, Redis-compatible, clustered in-memory key-value server.
 
 pub mod admin;
-pub mod check_rdb;
 pub mod cli;
 pub mod commands;
 pub mod crash;
 pub mod dispatch;
-pub mod form_cluster;
-pub mod local_cluster;
 pub mod logging;
-pub mod manual;
 pub mod migration;
 pub mod net;
 pub mod persistence;
@@ -18,6 +14,7 @@ pub mod pubsub;
 pub mod replication;
 pub mod server;
 pub mod session;
+pub mod tools;
 
 #[cfg(test)]
 mod tests {

@@ -3,8 +3,8 @@
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-use tsubame::persistence::aof::check;
-use tsubame::{check_rdb, cli, commands, process, server};
+use tsubame::tools::{self, check_aof, check_rdb};
+use tsubame::{cli, commands, process, server};
 use tsubame_base::sys;
 
 #[global_allocator]
@@ -27,13 +27,14 @@ fn main() -> ExitCode {
     // As with Redis and Valkey, the check tools can be links to the server binary and are selected
     // by name.
     if program.ends_with("check-aof") {
-        return check::main(&program, &args);
+        return check_aof::main(&program, &args);
     }
     if program.ends_with("check-rdb") {
-        return check_rdb::main(&cli::to_strings(&args));
+        return check_rdb::main(&tools::to_strings(&args));
     }
-    let tool =
-        cli::TOOLS.iter().find(|tool| args.first().is_some_and(|arg| arg == tool.name.as_bytes()));
+    let tool = tools::TOOLS
+        .iter()
+        .find(|tool| args.first().is_some_and(|arg| arg == tool.name.as_bytes()));
     if let Some(tool) = tool {
         return (tool.run)(&args[1..]);
     }

@@ -1,13 +1,10 @@
-//! `tsubame check-aof`: validates and repairs an AOF.
+//! Offline validation and repair of an AOF, for `tsubame check-aof`.
 //!
-//! The options, output and exit codes match `valkey-check-aof`.
+//! The report matches the output of `valkey-check-aof`.
 
-use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::path::Path;
 
 use tsubame_base::protocol::Args;
 use tsubame_base::sys::error_text;
@@ -19,7 +16,7 @@ use super::reader::{CommandReader, ReadError};
 
 /// The repair that the command line requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Repair {
+pub(crate) enum Repair {
     None,
     /// `--fix`: truncates after the last complete command, once the user confirms.
     Truncate,
@@ -29,7 +26,7 @@ enum Repair {
 
 /// An error that aborts the check. Its message is printed as is.
 #[derive(Debug, thiserror::Error)]
-enum CheckError {
+pub(crate) enum CheckError {
     #[error("Cannot open file {path}: {}{abort}", error_text(.error))]
     Open { path: String, error: io::Error, abort: &'static str },
     #[error("{0}")]
@@ -40,48 +37,8 @@ enum CheckError {
     Invalid(String),
 }
 
-fn usage(program: &str) -> String {
-    format!(
-        "Usage: {program} [--fix|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>\n"
-    )
-}
-
-/// Runs the tool. `args` are the arguments after the program name.
-pub fn main(program: &str, args: &[Vec<u8>]) -> ExitCode {
-    let out = &mut io::stdout().lock();
-    let Some((repair, path)) = parse_args(args) else {
-        // Ignore write errors. The exit code also reports the failure.
-        let _ = out.write_all(usage(program).as_bytes());
-        return ExitCode::FAILURE;
-    };
-    match check(&path, repair, out, &mut io::stdin().lock()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(out, "{error}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn parse_args(args: &[Vec<u8>]) -> Option<(Repair, PathBuf)> {
-    let (path, options) = args.split_last()?;
-    let repair = match options {
-        [] if !path.starts_with(b"--") => Repair::None,
-        [option] if option == b"--fix" => Repair::Truncate,
-        [option, timestamp] if option == b"--truncate-to-timestamp" => {
-            // As in Valkey, timestamp 0 disables truncation.
-            match std::str::from_utf8(timestamp).ok()?.parse().ok()? {
-                0 => Repair::None,
-                timestamp => Repair::TruncateToTimestamp(timestamp),
-            }
-        }
-        _ => return None,
-    };
-    Some((repair, OsStr::from_bytes(path).into()))
-}
-
 /// Checks the manifest or single AOF at `path`. Confirmations are read from `input`.
-fn check(
+pub(crate) fn check(
     path: &Path,
     repair: Repair,
     out: &mut dyn Write,
@@ -360,6 +317,8 @@ fn is_manifest(path: &Path) -> Result<bool, CheckError> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use super::*;
 
     const VALID: &str = "#TS:100\r\n*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n*3\r\n$3\r\nset\r\n$1\r\na\r\n$1\r\n1\r\n\

@@ -7,7 +7,7 @@
 //! and [`check`] validates them offline.
 
 mod append;
-pub mod check;
+pub(crate) mod check;
 pub(crate) mod commands;
 mod files;
 mod hold;

@@ -1,7 +1,7 @@
 //! `tsubame man` and `tsubame completions`.
 //!
 //! Both are generated from the declarations of the directives ([`tsubame_config::describe`]) and
-//! tools ([`crate::cli::TOOLS`]), so they need no separate maintenance.
+//! tools ([`crate::tools::TOOLS`]), so they need no separate maintenance.
 
 mod completions;
 mod page;
@@ -12,12 +12,12 @@ use std::process::ExitCode;
 const USAGE: &str = "Usage: tsubame completions bash|zsh|fish\n";
 
 /// `tsubame man`: prints the man page in roff format.
-pub fn print_man_page(_: &[Vec<u8>]) -> ExitCode {
+pub(super) fn print_man_page(_: &[Vec<u8>]) -> ExitCode {
     print(&page::render())
 }
 
 /// `tsubame completions SHELL`: prints a completion script.
-pub fn print_completions(args: &[Vec<u8>]) -> ExitCode {
+pub(super) fn print_completions(args: &[Vec<u8>]) -> ExitCode {
     let script = match args {
         [shell] if shell == b"bash" => completions::bash(),
         [shell] if shell == b"zsh" => completions::zsh(),

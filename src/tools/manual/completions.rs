@@ -2,7 +2,7 @@
 
 use tsubame_config::{Description, describe};
 
-use crate::cli::TOOLS;
+use crate::tools::TOOLS;
 
 pub(super) fn bash() -> String {
     let mut values = String::new();

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tsubame_base::sys::{error_text, huge_pages};
 
-use crate::form_cluster::{
+use super::form_cluster::{
     Credentials, NodeConnection, Poller, form, password_from_env, tls_settings,
 };
 use crate::process::PARENT_PID_ENV;
@@ -167,7 +167,7 @@ impl Options {
 }
 
 /// Runs a local cluster until it is interrupted.
-pub fn main(args: &[String]) -> ExitCode {
+pub(super) fn main(args: &[String]) -> ExitCode {
     if args.iter().any(|arg| arg == "--help" || arg == "-h") {
         return print(USAGE, ExitCode::SUCCESS);
     }

@@ -28,19 +28,19 @@ client certificate. If the nodes use cluster-bus-secret, start all of them with 
 ";
 
 /// Returns the password from `REDISCLI_AUTH`, the variable that redis-cli also reads.
-pub(crate) fn password_from_env() -> Option<String> {
+pub(super) fn password_from_env() -> Option<String> {
     std::env::var("REDISCLI_AUTH").ok()
 }
 
 /// How a tool connects and authenticates to nodes.
 #[derive(Clone)]
-pub(crate) struct Credentials {
-    pub(crate) password: Option<String>,
-    pub(crate) tls: Option<Arc<ClientConfig>>,
+pub(super) struct Credentials {
+    pub(super) password: Option<String>,
+    pub(super) tls: Option<Arc<ClientConfig>>,
 }
 
 /// Builds the TLS settings of a tool from the names and values of `tls-*` directives.
-pub(crate) fn tls_settings(directives: &[(String, String)]) -> Result<Arc<ClientConfig>, String> {
+pub(super) fn tls_settings(directives: &[(String, String)]) -> Result<Arc<ClientConfig>, String> {
     let config = Config::default();
     for (name, value) in directives {
         let set = config.set(&[(name.as_bytes(), value.as_bytes())], SetContext::default());
@@ -50,7 +50,7 @@ pub(crate) fn tls_settings(directives: &[(String, String)]) -> Result<Arc<Client
 }
 
 /// Runs the tool.
-pub fn main(args: &[String]) -> ExitCode {
+pub(super) fn main(args: &[String]) -> ExitCode {
     if args.iter().any(|arg| arg == "--help" || arg == "-h") {
         let _ = io::stdout().write_all(USAGE.as_bytes());
         return ExitCode::SUCCESS;
@@ -166,13 +166,13 @@ fn is_permanent_error(error: &io::Error) -> bool {
 
 /// Polls a condition until it holds, a timeout elapses or the user interrupts.
 #[derive(Clone, Copy)]
-pub(crate) struct Poller<'a> {
-    pub(crate) interrupted: &'a AtomicBool,
-    pub(crate) timeout: Duration,
+pub(super) struct Poller<'a> {
+    pub(super) interrupted: &'a AtomicBool,
+    pub(super) timeout: Duration,
 }
 
 impl Poller<'_> {
-    pub(crate) fn wait_for(
+    pub(super) fn wait_for(
         self,
         what: &str,
         mut done: impl FnMut() -> io::Result<bool>,
@@ -194,7 +194,7 @@ impl Poller<'_> {
 /// Introduces the nodes to each other, divides the slots among the first `primaries` nodes and
 /// makes the others replicas. Returns `true` if slots were assigned, which happens only for a new
 /// cluster.
-pub(crate) fn form(
+pub(super) fn form(
     nodes: &[SocketAddr],
     primaries: usize,
     credentials: &Credentials,
@@ -306,12 +306,12 @@ trait Transport: Read + Write {}
 impl<T: Read + Write> Transport for T {}
 
 /// A blocking connection to a node, with one command in flight at a time.
-pub(crate) struct NodeConnection {
+pub(super) struct NodeConnection {
     stream: BufReader<Box<dyn Transport>>,
 }
 
 impl NodeConnection {
-    pub(crate) fn open(addr: impl ToSocketAddrs, credentials: &Credentials) -> io::Result<Self> {
+    pub(super) fn open(addr: impl ToSocketAddrs, credentials: &Credentials) -> io::Result<Self> {
         let socket = TcpStream::connect(addr)?;
         socket.set_read_timeout(Some(Duration::from_secs(5)))?;
         let stream: Box<dyn Transport> = match &credentials.tls {
@@ -331,7 +331,7 @@ impl NodeConnection {
 
     /// Sends a command. Returns a status, integer or bulk reply as text, and an error reply as
     /// `Err`.
-    pub(crate) fn call(&mut self, args: &[&str]) -> io::Result<String> {
+    pub(super) fn call(&mut self, args: &[&str]) -> io::Result<String> {
         let mut request = format!("*{}\r\n", args.len());
         for arg in args {
             request.push_str(&format!("${}\r\n{arg}\r\n", arg.len()));

@@ -3,7 +3,7 @@
 use roff::{Inline, Roff, bold, italic, roman};
 use tsubame_config::{Description, TSUBAME_VERSION, describe};
 
-use crate::cli::TOOLS;
+use crate::tools::TOOLS;
 
 const SIGNALS: &[(&str, &str)] = &[
     (
