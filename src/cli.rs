@@ -12,13 +12,11 @@ use tsubame_config::{
 };
 
 use crate::process::limits;
-use crate::tools::TOOLS;
+use crate::tools::{self, print};
 use crate::{crash, logging, process};
 
 fn help() -> String {
-    let tools = TOOLS.iter().map(|tool| {
-        format!("       tsubame {} {}", tool.name, tool.arguments).trim_end().to_owned() + "\n"
-    });
+    let tools = tools::synopses().into_iter().map(|synopsis| format!("       {synopsis}\n"));
     format!(
         "\
 Usage: tsubame [/path/to/tsubame.conf] [options] [-]
@@ -147,9 +145,4 @@ fn log_banner(without_arguments: bool) {
     } else {
         tracing::info!("Configuration loaded");
     }
-}
-
-fn print(text: &str) {
-    // Ignore write errors: the reader may have closed the pipe.
-    let _ = std::io::stdout().write_all(text.as_bytes());
 }

@@ -3,8 +3,7 @@
 use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-use tsubame::tools::{self, check_aof, check_rdb};
-use tsubame::{cli, commands, process, server};
+use tsubame::{cli, commands, process, server, tools};
 use tsubame_base::sys;
 
 #[global_allocator]
@@ -24,19 +23,8 @@ fn main() -> ExitCode {
     process::title::prepare();
     let args: Vec<Vec<u8>> = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
     let program = std::env::args().next().unwrap_or_default();
-    // As with Redis and Valkey, the check tools can be links to the server binary and are selected
-    // by name.
-    if program.ends_with("check-aof") {
-        return check_aof::main(&program, &args);
-    }
-    if program.ends_with("check-rdb") {
-        return check_rdb::main(&tools::to_strings(&args));
-    }
-    let tool = tools::TOOLS
-        .iter()
-        .find(|tool| args.first().is_some_and(|arg| arg == tool.name.as_bytes()));
-    if let Some(tool) = tool {
-        return (tool.run)(&args[1..]);
+    if let Some(code) = tools::run(&program, &args) {
+        return code;
     }
     let start_dir = std::env::current_dir().unwrap_or_default();
     let startup = match cli::start(&args, &commands::is_declared) {

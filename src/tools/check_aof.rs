@@ -2,29 +2,36 @@
 //!
 //! The options, output and exit codes match `valkey-check-aof`.
 
-use std::ffi::OsStr;
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::persistence::aof::check::{Repair, check};
 
-fn usage(program: &str) -> String {
-    format!(
-        "Usage: {program} [--fix|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>\n"
-    )
+#[derive(clap::Args)]
+#[command(override_usage = synopsis(COMMAND))]
+pub(super) struct Args {
+    /// Truncates the file after the last complete command, once you confirm.
+    #[arg(long, conflicts_with = "truncate_to_timestamp")]
+    fix: bool,
+    /// Removes everything that was written after this Unix time.
+    #[arg(long, value_name = "SECONDS", allow_negative_numbers = true)]
+    truncate_to_timestamp: Option<i64>,
+    /// A manifest or a single append-only file.
+    file: PathBuf,
 }
 
-/// Runs the tool. `args` are the arguments after the program name.
-pub fn main(program: &str, args: &[Vec<u8>]) -> ExitCode {
-    let out = &mut io::stdout().lock();
-    let Some((repair, path)) = parse_args(args) else {
-        // Ignore write errors. The exit code also reports the failure.
-        let _ = out.write_all(usage(program).as_bytes());
-        return ExitCode::FAILURE;
+const COMMAND: &str = "tsubame check-aof";
+
+pub(super) fn run(args: &Args) -> ExitCode {
+    let repair = match args.truncate_to_timestamp {
+        None if args.fix => Repair::Truncate,
+        // As in Valkey, timestamp 0 disables truncation.
+        None | Some(0) => Repair::None,
+        Some(timestamp) => Repair::TruncateToTimestamp(timestamp),
     };
-    match check(&path, repair, out, &mut io::stdin().lock()) {
+    let out = &mut io::stdout().lock();
+    match check(&args.file, repair, out, &mut io::stdin().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(out, "{error}");
@@ -33,19 +40,12 @@ pub fn main(program: &str, args: &[Vec<u8>]) -> ExitCode {
     }
 }
 
-fn parse_args(args: &[Vec<u8>]) -> Option<(Repair, PathBuf)> {
-    let (path, options) = args.split_last()?;
-    let repair = match options {
-        [] if !path.starts_with(b"--") => Repair::None,
-        [option] if option == b"--fix" => Repair::Truncate,
-        [option, timestamp] if option == b"--truncate-to-timestamp" => {
-            // As in Valkey, timestamp 0 disables truncation.
-            match std::str::from_utf8(timestamp).ok()?.parse().ok()? {
-                0 => Repair::None,
-                timestamp => Repair::TruncateToTimestamp(timestamp),
-            }
-        }
-        _ => return None,
-    };
-    Some((repair, OsStr::from_bytes(path).into()))
+/// Returns Valkey's response to invalid arguments. `link` is the program name, if the tool was
+/// started through a link.
+pub(super) fn usage(link: Option<&str>) -> String {
+    format!("Usage: {}\n", synopsis(link.unwrap_or(COMMAND)))
+}
+
+fn synopsis(command: &str) -> String {
+    format!("{command} [--fix|--truncate-to-timestamp $timestamp] <file.manifest|file.aof>")
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -16,9 +17,14 @@ use tsubame_storage::keyspace::FromConfig;
 use tsubame_storage::rdb::{Dialect, Item, Parser, RdbError, Record};
 use tsubame_types::Limits;
 
-const USAGE: &str = "Usage: tsubame check-rdb FILE\n";
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(clap::Args)]
+pub(super) struct Args {
+    /// The RDB file.
+    file: PathBuf,
+}
 
 /// Counts of the items found, by type and in total.
 #[derive(Default)]
@@ -39,17 +45,12 @@ struct TypeCount {
     bytes: u64,
 }
 
-/// Checks the file named in `args`.
-pub fn main(args: &[String]) -> ExitCode {
+pub(super) fn run(args: &Args) -> ExitCode {
     let (mut out, mut summary) = (io::stdout().lock(), Summary::default());
-    let [path] = args else {
-        let _ = io::stderr().write_all(USAGE.as_bytes());
-        return ExitCode::FAILURE;
-    };
-    let file = match File::open(path) {
+    let file = match File::open(&args.file) {
         Ok(file) => file,
         Err(error) => {
-            let _ = writeln!(io::stderr(), "{path}: {error}");
+            let _ = writeln!(io::stderr(), "{}: {error}", args.file.display());
             return ExitCode::FAILURE;
         }
     };

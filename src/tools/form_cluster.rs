@@ -6,7 +6,6 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,16 +15,55 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use tsubame_base::shard::SLOTS;
 use tsubame_config::{Config, SetContext};
 
-const USAGE: &str = "\
-Usage: tsubame form-cluster [--replicas N] [--timeout SECONDS]
-                            [--tls --cacert FILE [--cert FILE --key FILE]] HOST:PORT ...
+use super::print;
 
+const DETAILS: &str = "\
 Waits until all nodes respond, then forms a cluster. The first nodes become primaries and the rest
-become replicas, by default one per primary. In an existing cluster, nodes without slots become
-replicas. If the nodes require a password, set the environment variable REDISCLI_AUTH.
-With --tls, each PORT is a TLS port. --cacert names the trusted authority; --cert and --key name the
-client certificate. If the nodes use cluster-bus-secret, start all of them with the same value.
-";
+become replicas. In an existing cluster, nodes without slots become replicas.
+
+If the nodes require a password, set the environment variable REDISCLI_AUTH, and set primaryauth on
+every node. If the nodes use cluster-bus-secret, start all of them with the same value.";
+
+#[derive(clap::Args)]
+#[command(after_help = DETAILS)]
+pub(super) struct Args {
+    /// The number of replicas per primary.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    replicas: u32,
+    /// The time limit for each step.
+    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    timeout: u32,
+    /// Connects with TLS. Each PORT must be a TLS port.
+    #[arg(long, requires = "cacert")]
+    tls: bool,
+    /// The certificate of the trusted authority.
+    #[arg(long, value_name = "FILE", requires = "tls")]
+    cacert: Option<String>,
+    /// The client certificate.
+    #[arg(long, value_name = "FILE", requires = "tls", requires = "key")]
+    cert: Option<String>,
+    /// The private key of the client certificate.
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<String>,
+    /// The addresses of the nodes.
+    #[arg(value_name = "HOST:PORT", required = true)]
+    nodes: Vec<String>,
+}
+
+impl Args {
+    fn credentials(&self) -> Result<Credentials, String> {
+        let files = [
+            ("tls-ca-cert-file", &self.cacert),
+            ("tls-cert-file", &self.cert),
+            ("tls-key-file", &self.key),
+        ];
+        let directives: Vec<_> = (files.into_iter())
+            .filter_map(|(name, path)| Some((name.to_owned(), path.clone()?)))
+            .collect();
+        let tls = self.tls.then(|| tls_settings(&directives)).transpose()?;
+        Ok(Credentials { password: password_from_env(), tls })
+    }
+}
 
 /// Returns the password from `REDISCLI_AUTH`, the variable that redis-cli also reads.
 pub(super) fn password_from_env() -> Option<String> {
@@ -49,90 +87,20 @@ pub(super) fn tls_settings(directives: &[(String, String)]) -> Result<Arc<Client
     tsubame_transport::tls::client_config(&config).map_err(|error| error.to_string())
 }
 
-/// Runs the tool.
-pub(super) fn main(args: &[String]) -> ExitCode {
-    if args.iter().any(|arg| arg == "--help" || arg == "-h") {
-        let _ = io::stdout().write_all(USAGE.as_bytes());
-        return ExitCode::SUCCESS;
+pub(super) fn run(args: &Args) -> io::Result<()> {
+    let credentials = &args.credentials().map_err(io::Error::other)?;
+    let primaries = args.nodes.len() / (1 + args.replicas as usize);
+    if primaries == 0 {
+        return Err(io::Error::other(format!("too few nodes for --replicas {}", args.replicas)));
     }
-    let result = Options::parse(args).map_err(io::Error::other).and_then(|options| run(&options));
-    match result {
-        Ok(text) => {
-            // Ignore write errors: the reader may have closed the pipe.
-            let _ = writeln!(io::stdout(), "{text}");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            let _ = writeln!(io::stderr(), "tsubame form-cluster: {error}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-struct Options {
-    replicas: usize,
-    timeout: Duration,
-    nodes: Vec<String>,
-    credentials: Credentials,
-}
-
-impl Options {
-    fn parse(args: &[String]) -> Result<Self, String> {
-        let credentials = Credentials { password: password_from_env(), tls: None };
-        let mut options =
-            Self { replicas: 1, timeout: Duration::from_secs(300), nodes: Vec::new(), credentials };
-        let (mut uses_tls, mut files) = (false, Vec::new());
-        let mut rest = args.iter();
-        while let Some(arg) = rest.next() {
-            let mut number = || {
-                let value = rest.next().and_then(|text| text.parse::<u32>().ok());
-                value.ok_or_else(|| format!("{arg} takes a number"))
-            };
-            match arg.as_str() {
-                "--replicas" => options.replicas = number()? as usize,
-                "--timeout" => options.timeout = Duration::from_secs(number()?.into()),
-                "--tls" => uses_tls = true,
-                "--cacert" | "--cert" | "--key" => {
-                    let directive = match arg.as_str() {
-                        "--cacert" => "tls-ca-cert-file",
-                        "--cert" => "tls-cert-file",
-                        _ => "tls-key-file",
-                    };
-                    let path = rest.next().ok_or_else(|| format!("{arg} takes a path"))?;
-                    files.push((directive.to_owned(), path.clone()));
-                }
-                option if option.starts_with('-') => {
-                    return Err(format!("unknown option {option}"));
-                }
-                node => options.nodes.push(node.to_owned()),
-            }
-        }
-        let has = |name: &str| files.iter().any(|(directive, _)| directive == name);
-        if uses_tls && has("tls-ca-cert-file") && has("tls-cert-file") == has("tls-key-file") {
-            options.credentials.tls = Some(tls_settings(&files)?);
-        } else if uses_tls || !files.is_empty() {
-            return Err("the TLS options are --tls --cacert FILE [--cert FILE --key FILE]".into());
-        }
-        match options.primaries() {
-            0 => Err(format!("too few nodes\n{USAGE}")),
-            _ => Ok(options),
-        }
-    }
-
-    fn primaries(&self) -> usize {
-        self.nodes.len() / (1 + self.replicas)
-    }
-}
-
-fn run(options: &Options) -> io::Result<String> {
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, interrupted.clone())?;
     }
-    let poller = Poller { interrupted: &interrupted, timeout: options.timeout };
-    let credentials = &options.credentials;
+    let poller =
+        Poller { interrupted: &interrupted, timeout: Duration::from_secs(args.timeout.into()) };
     let mut addrs = Vec::new();
-    for name in &options.nodes {
+    for name in &args.nodes {
         // A host name may not resolve until its node has started.
         poller.wait_for(&format!("{name} to respond"), || {
             let found = name.to_socket_addrs().ok().and_then(|mut found| found.next());
@@ -154,9 +122,10 @@ fn run(options: &Options) -> io::Result<String> {
             Ok(true)
         })?;
     }
-    let is_new = form(&addrs, options.primaries(), credentials, poller)?;
+    let is_new = form(&addrs, primaries, credentials, poller)?;
     let outcome = if is_new { "is formed" } else { "already exists" };
-    Ok(format!("The cluster of {} nodes {outcome}.", addrs.len()))
+    print(&format!("The cluster of {} nodes {outcome}.\n", addrs.len()));
+    Ok(())
 }
 
 /// Returns `true` for an error reply that a retry will not resolve.

@@ -7,11 +7,12 @@
 //! Other servers on the machine are not affected: the tool checks that each port is served by the
 //! process that it started.
 
+use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -22,25 +23,16 @@ use tsubame_base::sys::{error_text, huge_pages};
 use super::form_cluster::{
     Credentials, NodeConnection, Poller, form, password_from_env, tls_settings,
 };
+use super::print;
 use crate::process::PARENT_PID_ENV;
 
-const USAGE: &str = "\
-Usage: tsubame local-cluster [--port N] [--nodes N] [--replicas N] [--kill-one] [--tls] [--dir PATH] [directives for every node]
+const DETAILS: &str = "\
+By default the cluster has three primaries on 127.0.0.1, ports 7000 to 7002, and one replica each on
+7003 to 7005. Each port option sets the port of the first node, and the other nodes use the
+following ports. The address of the first node's dashboard is printed.
 
-Starts a cluster on 127.0.0.1 and stops it on Ctrl-C. By default it has three primaries on ports
-7000 to 7002 and one replica each on 7003 to 7005, with their files in a temporary directory.
-Other options, such as --threads 2, are passed to every node.
-
-Each node has a dashboard, and the address of the first is printed. --admin-port and --tls-port set
-the port of the first node, and the other nodes use the following ports. With --requirepass, the
-replicas also authenticate with that password.
-
---tls encrypts all traffic: the nodes' ports become TLS ports, and the cluster bus and replication use
-TLS. It needs --tls-cert-file, --tls-key-file and --tls-ca-cert-file.
---cluster-bus-secret authenticates the cluster bus without TLS.
-
---kill-one kills a primary once the cluster is up, to demonstrate a failover.
-";
+--tls needs --tls-cert-file, --tls-key-file and --tls-ca-cert-file.
+--cluster-bus-secret authenticates the cluster bus without TLS.";
 
 /// Timeout for each step of starting the nodes and forming the cluster.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,104 +44,124 @@ const ADMIN_PORT_OFFSET: u16 = 100;
 /// Number of log lines shown for a node that fails to start.
 const LOG_TAIL_LINES: usize = 8;
 
-struct Options {
+#[derive(clap::Args)]
+#[command(after_help = DETAILS)]
+pub(super) struct Args {
+    /// The first client port.
+    #[arg(long, default_value_t = 7000)]
     port: u16,
-    /// Number of primaries.
+    /// The number of primaries.
+    #[arg(long, value_name = "N", default_value_t = 3)]
     nodes: u16,
-    /// Number of replicas per primary.
-    replicas: u16,
+    /// The number of replicas per primary: by default 1, or 0 below three primaries.
+    #[arg(long, value_name = "N")]
+    replicas: Option<u16>,
+    /// Kills a primary once the cluster is up, to demonstrate a failover.
+    #[arg(long)]
     kill_one: bool,
+    /// The directory for the nodes' files, instead of a temporary one.
+    #[arg(long, value_name = "PATH")]
     dir: Option<PathBuf>,
-    /// The admin port of the first node, or 0 to disable it. `tls_port` works the same way.
+    /// The first dashboard port, or 0 for no dashboards.
+    #[arg(long, value_name = "PORT")]
     admin_port: Option<u16>,
+    /// The first TLS port.
+    #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     tls_port: u16,
-    password: Option<String>,
-    /// How this tool connects to the nodes. With TLS, the nodes have no plain port.
-    credentials: Credentials,
-    /// The names and values of the `tls-*` directives among the options.
-    tls_directives: Vec<(String, String)>,
+    /// Uses TLS on the client ports, on the cluster bus and for replication.
+    #[arg(long)]
+    tls: bool,
+    /// The password of all nodes. The replicas also authenticate with it.
+    #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
+    requirepass: Option<String>,
+    /// Server options for every node, such as `--threads 2`, in any position.
+    #[arg(value_name = "DIRECTIVE")]
     directives: Vec<String>,
 }
 
+/// Moves the arguments that [`Args`] does not declare behind a `--`. They are server options, which
+/// `clap` cannot parse because it does not know how many values each one takes.
+pub(super) fn move_directives_last(mut args: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut tool = <Args as clap::Args>::augment_args(clap::Command::new("local-cluster"));
+    tool.build();
+    let (mut own, mut directives) = (Vec::new(), vec![OsString::from("--")]);
+    while let Some(arg) = args.next() {
+        let text = arg.to_str().unwrap_or_default();
+        let name = text.split_once('=').map_or(text, |(name, _)| name);
+        let option = tool.get_arguments().find(|option| {
+            option.get_long().is_some_and(|long| name == format!("--{long}"))
+                || option.get_short().is_some_and(|short| name == format!("-{short}"))
+        });
+        match option.map(|option| option.get_action().takes_values() && name == text) {
+            Some(true) => match args.next() {
+                Some(value) => own.extend([arg, value]),
+                // Let `clap` report the missing value, instead of taking the `--` for it.
+                None => return vec![arg],
+            },
+            Some(false) => own.push(arg),
+            None => directives.push(arg),
+        }
+    }
+    [own, directives].concat()
+}
+
+/// The validated arguments, and the settings that follow from them.
+struct Options {
+    args: Args,
+    /// Number of replicas per primary.
+    replicas: u16,
+    /// How this tool connects to the nodes. With TLS, the nodes have no plain port.
+    credentials: Credentials,
+    /// The names and values of the `tls-*` directives, which are removed from `args`.
+    tls_directives: Vec<(String, String)>,
+}
+
 impl Options {
-    fn parse(args: &[String]) -> Result<Self, String> {
-        let mut options = Self {
-            port: 7000,
-            nodes: 3,
-            replicas: 0,
-            kill_one: false,
-            dir: None,
-            admin_port: None,
-            tls_port: 0,
-            password: None,
-            credentials: Credentials { password: None, tls: None },
-            tls_directives: Vec::new(),
-            directives: Vec::new(),
-        };
-        let (mut replicas, mut uses_tls) = (None, false);
-        let mut rest = args.iter();
-        while let Some(arg) = rest.next() {
-            let mut number = |what: &str| {
-                let value = rest.next().and_then(|text| text.parse::<u16>().ok());
-                value.ok_or_else(|| format!("{what} takes a number"))
-            };
-            match arg.as_str() {
-                "--port" => options.port = number("--port")?,
-                "--nodes" => options.nodes = number("--nodes")?,
-                "--replicas" => replicas = Some(number("--replicas")?),
-                "--admin-port" => options.admin_port = Some(number("--admin-port")?),
-                "--tls-port" => options.tls_port = number("--tls-port")?,
-                "--requirepass" => {
-                    options.password =
-                        Some(rest.next().ok_or("--requirepass takes a password")?.clone());
-                }
-                "--kill-one" => options.kill_one = true,
-                "--dir" => {
-                    options.dir = Some(rest.next().ok_or("--dir takes a path")?.into());
-                }
-                "--tls" => uses_tls = true,
-                option if option.starts_with("--tls-") => {
-                    let mut value = rest.next().ok_or(format!("{option} takes a value"))?.clone();
-                    // Each node runs in its own directory.
-                    if (option.ends_with("-file") || option.ends_with("-dir"))
-                        && let Ok(path) = std::path::absolute(&value)
-                    {
-                        value = path.to_string_lossy().into_owned();
-                    }
-                    options.tls_directives.push((option[2..].to_owned(), value));
-                }
-                other => options.directives.push(other.to_owned()),
+    fn new(mut args: Args) -> Result<Self, String> {
+        let mut tls_directives = Vec::new();
+        let mut words = std::mem::take(&mut args.directives).into_iter();
+        while let Some(word) = words.next() {
+            if !word.starts_with("--tls-") {
+                args.directives.push(word);
+                continue;
             }
+            let mut value = words.next().ok_or(format!("{word} takes a value"))?;
+            // Each node runs in its own directory.
+            if (word.ends_with("-file") || word.ends_with("-dir"))
+                && let Ok(path) = std::path::absolute(&value)
+            {
+                value = path.to_string_lossy().into_owned();
+            }
+            tls_directives.push((word[2..].to_owned(), value));
         }
         // `--port 0` with `--tls-port` is the server's own way to request TLS only.
-        if options.port == 0 || uses_tls && options.tls_port != 0 {
-            (options.port, uses_tls) = (std::mem::take(&mut options.tls_port), true);
+        if args.port == 0 || args.tls && args.tls_port != 0 {
+            (args.port, args.tls) = (std::mem::take(&mut args.tls_port), true);
         }
-        options.credentials = Credentials {
-            password: options.password.clone().or_else(password_from_env),
-            tls: uses_tls.then(|| tls_settings(&options.tls_directives)).transpose()?,
+        let credentials = Credentials {
+            password: args.requirepass.clone().or_else(password_from_env),
+            tls: args.tls.then(|| tls_settings(&tls_directives)).transpose()?,
         };
         // With fewer than three primaries, the survivors have no majority and cannot fail over.
-        options.replicas = replicas.unwrap_or(u16::from(options.nodes >= 3));
-        let node_count = u32::from(options.nodes) * (1 + u32::from(options.replicas));
-        let last_bus = u32::from(options.port) + node_count + u32::from(BUS_PORT_OFFSET);
-        let last_other =
-            u32::from(options.admin_port.unwrap_or(0).max(options.tls_port)) + node_count;
-        if options.nodes == 0 || options.port == 0 || last_bus.max(last_other) > 65_536 {
+        let replicas = args.replicas.unwrap_or(u16::from(args.nodes >= 3));
+        let node_count = u32::from(args.nodes) * (1 + u32::from(replicas));
+        let last_bus = u32::from(args.port) + node_count + u32::from(BUS_PORT_OFFSET);
+        let last_other = u32::from(args.admin_port.unwrap_or(0).max(args.tls_port)) + node_count;
+        if args.nodes == 0 || args.port == 0 || last_bus.max(last_other) > 65_536 {
             return Err(
                 "the client and cluster bus ports of all nodes must be in 1..65535".to_owned()
             );
         }
-        if options.kill_one && (options.nodes < 3 || options.replicas == 0) {
+        if args.kill_one && (args.nodes < 3 || replicas == 0) {
             return Err("--kill-one needs three primaries with a replica each".to_owned());
         }
-        Ok(options)
+        Ok(Self { args, replicas, credentials, tls_directives })
     }
 
     /// Returns the first admin port, or `None` if admin ports are disabled or no range is free. The
     /// cluster works without them.
     fn first_admin_port(&self) -> Option<u16> {
-        if let Some(port) = self.admin_port {
+        if let Some(port) = self.args.admin_port {
             return (port != 0).then_some(port);
         }
         let step = (self.ports().len() as u16).next_multiple_of(ADMIN_PORT_OFFSET);
@@ -157,33 +169,13 @@ impl Options {
         let mut offsets = (1..10).filter_map(|times| step.checked_mul(times));
         offsets
             .find(|offset| self.ports().all(|port| port.checked_add(*offset).is_some_and(is_free)))
-            .map(|offset| self.port + offset)
+            .map(|offset| self.args.port + offset)
     }
 
     /// Returns the ports of all nodes, primaries first.
     fn ports(&self) -> std::ops::Range<u16> {
-        self.port..self.port + self.nodes * (1 + self.replicas)
+        self.args.port..self.args.port + self.args.nodes * (1 + self.replicas)
     }
-}
-
-/// Runs a local cluster until it is interrupted.
-pub(super) fn main(args: &[String]) -> ExitCode {
-    if args.iter().any(|arg| arg == "--help" || arg == "-h") {
-        return print(USAGE, ExitCode::SUCCESS);
-    }
-    match Options::parse(args).and_then(|options| run(&options).map_err(|e| e.to_string())) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(io::stderr(), "tsubame local-cluster: {error}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn print(text: &str, code: ExitCode) -> ExitCode {
-    // Ignore write errors: the reader may have closed the pipe.
-    let _ = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
-    code
 }
 
 /// A node process. It is terminated on drop.
@@ -251,12 +243,14 @@ impl Drop for Node {
     }
 }
 
-fn run(options: &Options) -> io::Result<()> {
+/// Runs a local cluster until it is interrupted.
+pub(super) fn run(args: Args) -> io::Result<()> {
+    let options = &Options::new(args).map_err(io::Error::other)?;
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, interrupted.clone())?;
     }
-    let (dir, is_temporary) = match &options.dir {
+    let (dir, is_temporary) = match &options.args.dir {
         Some(dir) => (dir.clone(), false),
         None => {
             let name = format!("tsubame-cluster-{}", std::process::id());
@@ -283,7 +277,7 @@ fn serve(options: &Options, dir: &Path, interrupted: &AtomicBool) -> io::Result<
     let mut nodes = Vec::new();
     let first_admin_port = options.first_admin_port();
     for port in options.ports() {
-        let admin_port = first_admin_port.map(|first| first + (port - options.port));
+        let admin_port = first_admin_port.map(|first| first + (port - options.args.port));
         nodes.push(start_node(options, dir, port, admin_port)?);
     }
     let poller = Poller { interrupted, timeout: START_TIMEOUT };
@@ -291,13 +285,13 @@ fn serve(options: &Options, dir: &Path, interrupted: &AtomicBool) -> io::Result<
         poller.wait_for(&format!("node {} to respond", node.port), || node.is_up())?;
     }
     let addrs: Vec<_> = options.ports().map(|port| (Ipv4Addr::LOCALHOST, port).into()).collect();
-    form(&addrs, options.nodes.into(), &options.credentials, poller)?;
+    form(&addrs, options.args.nodes.into(), &options.credentials, poller)?;
     announce(options, &nodes, dir);
-    if options.kill_one {
+    if options.args.kill_one {
         demo_failover(options, &mut nodes, dir, poller)?;
     }
     show_status(&nodes, interrupted);
-    print("\nStopping.\n", ExitCode::SUCCESS);
+    print("\nStopping.\n");
     Ok(())
 }
 
@@ -307,7 +301,7 @@ fn start_node(
     port: u16,
     admin_port: Option<u16>,
 ) -> io::Result<Node> {
-    let dir = &dir.join(format!("node-{}", port - options.port));
+    let dir = &dir.join(format!("node-{}", port - options.args.port));
     fs::create_dir_all(dir)?;
     let path = dir.join("tsubame.log");
     let log = fs::File::options().create(true).append(true).open(&path)?;
@@ -325,16 +319,19 @@ fn start_node(
     if let Some(port) = admin_port {
         command.args(["--admin-port", &port.to_string()]);
     }
-    if options.tls_port != 0 {
-        command.args(["--tls-port", &(options.tls_port + (port - options.port)).to_string()]);
+    if options.args.tls_port != 0 {
+        command.args([
+            "--tls-port",
+            &(options.args.tls_port + (port - options.args.port)).to_string(),
+        ]);
     }
-    if let Some(password) = &options.password {
+    if let Some(password) = &options.args.requirepass {
         command.args(["--requirepass", password, "--primaryauth", password]);
     }
     for (name, value) in &options.tls_directives {
         command.arg(format!("--{name}")).arg(value);
     }
-    command.args(&options.directives);
+    command.args(&options.args.directives);
     // The parent-death signal is tied to the spawning thread. This is the main thread, which lives
     // as long as the process.
     command.env(PARENT_PID_ENV, std::process::id().to_string());
@@ -349,12 +346,12 @@ fn demo_failover(
     dir: &Path,
     poller: Poller<'_>,
 ) -> io::Result<()> {
-    let (port, replica) = (nodes[0].port, nodes[usize::from(options.nodes)].port);
-    print(&format!("Killing the primary on port {port}.\n"), ExitCode::SUCCESS);
+    let (port, replica) = (nodes[0].port, nodes[usize::from(options.args.nodes)].port);
+    print(&format!("Killing the primary on port {port}.\n"));
     nodes[0].process.kill()?;
     nodes[0].process.wait()?;
     let killed = Instant::now();
-    let successor = &nodes[usize::from(options.nodes)];
+    let successor = &nodes[usize::from(options.args.nodes)];
     poller.wait_for("its replica to take over", || {
         let mut conn = successor.open()?;
         Ok(conn.call(&["INFO", "replication"])?.contains("role:master")
@@ -362,13 +359,13 @@ fn demo_failover(
     })?;
     let seconds = killed.elapsed().as_secs_f64();
     let text = format!("Its replica on port {replica} took over after {seconds:.1} s.\n");
-    print(&text, ExitCode::SUCCESS);
+    print(&text);
     nodes[0] = start_node(options, dir, port, nodes[0].admin_port)?;
     poller.wait_for("the old primary to rejoin as a replica", || {
         Ok(nodes[0].is_up()?
             && nodes[0].open()?.call(&["INFO", "replication"])?.contains("master_link_status:up"))
     })?;
-    print(&format!("Port {port} is back, as a replica of {replica}.\n\n"), ExitCode::SUCCESS);
+    print(&format!("Port {port} is back, as a replica of {replica}.\n\n"));
     Ok(())
 }
 
@@ -378,22 +375,19 @@ fn announce(options: &Options, nodes: &[Node], dir: &Path) {
         format!("    http://127.0.0.1:{port}/#cluster    dashboard\n")
     });
     let tls = tls_flags(options);
-    print(
-        &format!(
-            "The cluster is up: {} nodes on 127.0.0.1, ports {}.\n\n{dashboard}    \
+    print(&format!(
+        "The cluster is up: {} nodes on 127.0.0.1, ports {}.\n\n{dashboard}    \
              redis-cli{tls} -c -p {}\n    \
              redis-benchmark{tls} -p {} --cluster -t get,set -P 16 -q\n    \
              redis-cli{tls} --cluster check 127.0.0.1:{}\n\n\
              Files and logs are in {}. Ctrl-C stops it.\n\n",
-            nodes.len(),
-            ports.join(", "),
-            options.port,
-            options.port,
-            options.port,
-            dir.display()
-        ),
-        ExitCode::SUCCESS,
-    );
+        nodes.len(),
+        ports.join(", "),
+        options.args.port,
+        options.args.port,
+        options.args.port,
+        dir.display()
+    ));
 }
 
 /// The options that redis-cli needs to connect to the nodes.
@@ -444,9 +438,9 @@ fn show_status(nodes: &[Node], interrupted: &AtomicBool) {
             bytes as f64 / f64::from(1 << 20)
         );
         if is_terminal {
-            print(&format!("\r\x1b[K{line}"), ExitCode::SUCCESS);
+            print(&format!("\r\x1b[K{line}"));
         } else {
-            print(&format!("{line}\n"), ExitCode::SUCCESS);
+            print(&format!("{line}\n"));
         }
         for _ in 0..if is_terminal { 10 } else { 100 } {
             if interrupted.load(Ordering::Relaxed) {

@@ -1,73 +1,102 @@
 //! The command-line tools, which run instead of the server.
+//!
+//! Each tool declares its options once, with `clap`. The usage texts, the man page and the shell
+//! completions are derived from those declarations. The server's own options keep Valkey's syntax
+//! and are parsed by [`tsubame_config`].
 
-pub mod check_aof;
-pub mod check_rdb;
+mod check_aof;
+mod check_rdb;
 mod form_cluster;
 mod local_cluster;
 mod manual;
 
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStringExt;
 use std::process::ExitCode;
 
-/// A subcommand that runs instead of the server if its name is the first argument.
-#[derive(Debug)]
-pub struct Tool {
-    pub name: &'static str,
-    /// The argument synopsis for usage texts.
-    pub arguments: &'static str,
-    /// Space-separated words for shell completion.
-    pub completions: &'static str,
-    pub summary: &'static str,
-    /// The entry point. It receives the arguments after the tool's name.
-    pub run: fn(&[Vec<u8>]) -> ExitCode,
+use clap::{Command, CommandFactory, Parser, Subcommand};
+
+// The comment on a variant is its summary in the help, the man page and the completions.
+#[derive(Parser)]
+#[command(name = "tsubame", no_binary_name = true, bin_name = "tsubame")]
+#[command(disable_help_subcommand = true, args_override_self = true)]
+enum Tool {
+    /// Runs a cluster on this machine until you press Ctrl-C.
+    LocalCluster(local_cluster::Args),
+    /// Forms a cluster from running nodes. Run it again to add nodes.
+    FormCluster(form_cluster::Args),
+    /// Validates an RDB file and summarizes its contents.
+    CheckRdb(check_rdb::Args),
+    /// Validates an append-only file, and can truncate it at the first error or at a timestamp.
+    CheckAof(check_aof::Args),
+    /// Prints the manual page: `tsubame man | man -l -`.
+    Man,
+    /// Prints shell completions: `source <(tsubame completions bash)`.
+    Completions { shell: manual::Shell },
 }
 
-/// All tools, in the order used by the help, the man page and the completions.
-pub static TOOLS: &[Tool] = &[
-    Tool {
-        name: "local-cluster",
-        arguments: "[options]",
-        completions: "--port --nodes --replicas --kill-one --dir --help",
-        summary: "Runs a cluster on this machine until you press Ctrl-C.",
-        run: |args| local_cluster::main(&to_strings(args)),
-    },
-    Tool {
-        name: "form-cluster",
-        arguments: "[--replicas N] HOST:PORT ...",
-        completions: "--replicas --timeout --help",
-        summary: "Forms a cluster from running nodes. Run it again to add nodes.",
-        run: |args| form_cluster::main(&to_strings(args)),
-    },
-    Tool {
-        name: "check-rdb",
-        arguments: "FILE",
-        completions: "",
-        summary: "Validates an RDB file and summarizes its contents.",
-        run: |args| check_rdb::main(&to_strings(args)),
-    },
-    Tool {
-        name: "check-aof",
-        arguments: "[--fix|--truncate-to-timestamp SECOND] FILE",
-        completions: "--fix --truncate-to-timestamp",
-        summary: "Validates an append-only file, and can truncate it at the first error or at a \
-            timestamp.",
-        run: |args| check_aof::main(&std::env::args().next().unwrap_or_default(), args),
-    },
-    Tool {
-        name: "man",
-        arguments: "",
-        completions: "",
-        summary: "Prints the manual page: `tsubame man | man -l -`.",
-        run: manual::print_man_page,
-    },
-    Tool {
-        name: "completions",
-        arguments: "bash|zsh|fish",
-        completions: "bash zsh fish",
-        summary: "Prints shell completions: `source <(tsubame completions bash)`.",
-        run: manual::print_completions,
-    },
-];
+/// Runs the tool that the program name or the first argument selects, and returns its exit code.
+/// Returns `None` if they select no tool. `args` excludes the program name.
+pub fn run(program: &str, args: &[Vec<u8>]) -> Option<ExitCode> {
+    // As with Redis and Valkey, the check tools can be links to the server binary.
+    let link = ["check-aof", "check-rdb"].into_iter().find(|name| program.ends_with(name));
+    let mut args =
+        (link.map(OsString::from).into_iter()).chain(args.iter().cloned().map(OsString::from_vec));
+    let name = args.next()?.into_string().ok().filter(|name| Tool::has_subcommand(name))?;
+    let args = match name.as_str() {
+        "local-cluster" => local_cluster::move_directives_last(args),
+        _ => args.collect(),
+    };
+    let tool = match Tool::try_parse_from([OsString::from(&name)].into_iter().chain(args)) {
+        Ok(tool) => tool,
+        Err(help) if !help.use_stderr() => {
+            print(&help.to_string());
+            return Some(ExitCode::SUCCESS);
+        }
+        Err(error) => {
+            if name == "check-aof" {
+                print(&check_aof::usage(link.map(|_| program)));
+            } else {
+                let _ = write!(io::stderr(), "{error}");
+            }
+            // Valkey's tools exit with 1 after a usage error, whereas `clap` would exit with 2.
+            return Some(ExitCode::FAILURE);
+        }
+    };
+    let result = match tool {
+        Tool::LocalCluster(args) => local_cluster::run(args),
+        Tool::FormCluster(args) => form_cluster::run(&args),
+        Tool::CheckRdb(args) => return Some(check_rdb::run(&args)),
+        Tool::CheckAof(args) => return Some(check_aof::run(&args)),
+        Tool::Man => {
+            print(&manual::man_page(&declarations()));
+            Ok(())
+        }
+        Tool::Completions { shell } => {
+            print(&manual::completions(shell, &declarations()));
+            Ok(())
+        }
+    };
+    let Err(error) = result else { return Some(ExitCode::SUCCESS) };
+    // If standard error is closed, only the exit code reports the failure.
+    let _ = writeln!(io::stderr(), "tsubame {name}: {error}");
+    Some(ExitCode::FAILURE)
+}
 
-pub fn to_strings(args: &[Vec<u8>]) -> Vec<String> {
-    args.iter().map(|arg| String::from_utf8_lossy(arg).into_owned()).collect()
+/// Returns the synopsis of each tool, such as `tsubame check-rdb <FILE>`.
+pub fn synopses() -> Vec<String> {
+    declarations().iter().map(manual::synopsis).collect()
+}
+
+/// Returns the declarations of all tools, including the options that `clap` adds.
+fn declarations() -> Vec<Command> {
+    let mut root = Tool::command();
+    root.build();
+    root.get_subcommands().cloned().collect()
+}
+
+/// Writes to standard output and ignores errors: the reader may have closed the pipe.
+pub(crate) fn print(text: &str) {
+    let _ = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
 }

@@ -63,6 +63,7 @@ mod support;
 mod swarm;
 mod temp_files;
 mod tls;
+mod tools;
 mod transactions;
 mod unsupported_commands;
 mod write_side_effects;

@@ -1,20 +1,37 @@
 //! Shell completion scripts. For a value that is not a keyword, the shell completes file names.
 
+use clap::Command;
 use tsubame_config::{Description, describe};
 
-use crate::tools::TOOLS;
+use super::summary;
 
-pub(super) fn bash() -> String {
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub(crate) enum Shell {
+    Bash,
+    Zsh,
+    Fish,
+}
+
+/// Returns the completion script for `shell`.
+pub(crate) fn completions(shell: Shell, tools: &[Command]) -> String {
+    match shell {
+        Shell::Bash => bash(tools),
+        Shell::Zsh => zsh(tools),
+        Shell::Fish => fish(tools),
+    }
+}
+
+fn bash(tools: &[Command]) -> String {
     let mut values = String::new();
     for directive in describe().filter(|directive| !directive.syntax.words.is_empty()) {
         let words = directive.syntax.words.join(" ");
         values.push_str(&format!("    --{}) words='{words}' ;;\n", directive.name));
     }
-    let mut tools = String::new();
-    for tool in TOOLS {
-        tools.push_str(&format!("    {}) words='{}' ;;\n", tool.name, tool.completions));
+    let mut entries = String::new();
+    for tool in tools {
+        entries.push_str(&format!("    {}) words='{}' ;;\n", tool.get_name(), tool_words(tool)));
     }
-    let names: Vec<_> = TOOLS.iter().map(|tool| tool.name).collect();
+    let names: Vec<_> = tools.iter().map(Command::get_name).collect();
     let options: Vec<_> = describe().map(|directive| format!("--{}", directive.name)).collect();
     format!(
         "# Completions of tsubame for bash.
@@ -25,7 +42,7 @@ _tsubame() {{
     words='{names} --help --version'
   else
     case ${{COMP_WORDS[1]}} in
-{tools}    esac
+{entries}    esac
   fi
   if [[ $before == --* ]]; then
     case $before in
@@ -42,7 +59,7 @@ complete -o default -F _tsubame tsubame
     )
 }
 
-pub(super) fn zsh() -> String {
+fn zsh(tools: &[Command]) -> String {
     let mut options = String::new();
     for directive in describe() {
         let values = match directive.syntax.words.as_slice() {
@@ -55,16 +72,17 @@ pub(super) fn zsh() -> String {
         let option = format!("--{}[{summary}]:value:{values}", directive.name);
         options.push_str(&format!("    {}\n", quoted(&option, "'\\''")));
     }
-    let mut tools = String::new();
-    for tool in TOOLS {
+    let mut entries = String::new();
+    for tool in tools {
         let described =
-            format!("{}:{}", tool.name, strip_backticks(tool.summary).replace(':', "\\:"));
-        tools.push_str(&format!("    {}\n", quoted(&described, "'\\''")));
+            format!("{}:{}", tool.get_name(), strip_backticks(&summary(tool)).replace(':', "\\:"));
+        entries.push_str(&format!("    {}\n", quoted(&described, "'\\''")));
     }
     let mut after = String::new();
-    for tool in TOOLS {
-        let words = tool.completions;
-        after.push_str(&format!("    {}) compadd -- {words}; _files; return ;;\n", tool.name));
+    for tool in tools {
+        let words = tool_words(tool);
+        after
+            .push_str(&format!("    {}) compadd -- {words}; _files; return ;;\n", tool.get_name()));
     }
     format!(
         "#compdef tsubame
@@ -72,7 +90,7 @@ pub(super) fn zsh() -> String {
 _tsubame() {{
   local -a tools options
   tools=(
-{tools}  )
+{entries}  )
   options=(
 {options}  )
   if ((CURRENT == 2)); then
@@ -87,22 +105,20 @@ if [[ $funcstack[1] == _tsubame ]]; then _tsubame \"$@\"; else compdef _tsubame 
     )
 }
 
-pub(super) fn fish() -> String {
+fn fish(tools: &[Command]) -> String {
     let mut script = "# Completions of tsubame for fish.\n".to_owned();
-    for tool in TOOLS {
-        let summary = quoted(&strip_backticks(tool.summary), "\\'");
-        let name = tool.name;
+    for tool in tools {
+        let summary = quoted(&strip_backticks(&summary(tool)), "\\'");
+        let name = tool.get_name();
         script.push_str(&format!(
             "complete -c tsubame -n __fish_is_first_token -a {name} -d {summary}\n"
         ));
-        let words = tool.completions;
-        if !words.is_empty() {
-            script.push_str(&format!(
-                "complete -c tsubame -n '__fish_seen_subcommand_from {name}' -f -a '{words}'\n"
-            ));
-        }
+        let words = tool_words(tool);
+        script.push_str(&format!(
+            "complete -c tsubame -n '__fish_seen_subcommand_from {name}' -a '{words}'\n"
+        ));
     }
-    let names: Vec<_> = TOOLS.iter().map(|tool| tool.name).collect();
+    let names: Vec<_> = tools.iter().map(Command::get_name).collect();
     let is_server = format!("not __fish_seen_subcommand_from {}", names.join(" "));
     for directive in describe() {
         let summary = quoted(&first_sentence(&directive), "\\'");
@@ -116,6 +132,13 @@ pub(super) fn fish() -> String {
         ));
     }
     script
+}
+
+/// Returns the long options of a tool and the keywords that it accepts, separated by spaces.
+fn tool_words(tool: &Command) -> String {
+    let options = tool.get_arguments().filter_map(|arg| Some(format!("--{}", arg.get_long()?)));
+    let keywords = tool.get_positionals().flat_map(|arg| arg.get_possible_values());
+    keywords.map(|word| word.get_name().to_owned()).chain(options).collect::<Vec<_>>().join(" ")
 }
 
 /// Returns the first sentence of the summary, for a one-line description.

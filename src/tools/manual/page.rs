@@ -1,9 +1,10 @@
 //! Generates the man page.
 
+use clap::Command;
 use roff::{Inline, Roff, bold, italic, roman};
 use tsubame_config::{Description, TSUBAME_VERSION, describe};
 
-use crate::tools::TOOLS;
+use super::{summary, synopsis};
 
 const SIGNALS: &[(&str, &str)] = &[
     (
@@ -25,7 +26,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("tsubame local-cluster", "Starts a complete cluster on this machine, for testing."),
 ];
 
-pub(super) fn render() -> String {
+/// Returns the man page in roff format.
+pub(crate) fn man_page(tools: &[Command]) -> String {
     let mut page = Roff::new();
     let version = format!("tsubame {TSUBAME_VERSION}");
     // The date is empty, because it would only show when the page was printed.
@@ -44,13 +46,9 @@ pub(super) fn render() -> String {
         bold("-"),
         roman("]"),
     ]);
-    for tool in TOOLS {
+    for tool in tools {
         page.control("br", []);
-        let mut line = vec![bold(format!("tsubame {}", tool.name))];
-        if !tool.arguments.is_empty() {
-            line.extend([roman(" "), italic(tool.arguments)]);
-        }
-        page.text(line);
+        page.text([bold(synopsis(tool))]);
     }
     section(&mut page, "DESCRIPTION");
     let about = "The server reads directives from a configuration file, from standard input if \
@@ -60,10 +58,10 @@ pub(super) fn render() -> String {
         SET` changes most directives at run time, and `CONFIG REWRITE` saves them to the file.";
     page.text(markup(about));
     section(&mut page, "COMMANDS");
-    for tool in TOOLS {
+    for tool in tools {
         page.control("TP", []);
-        page.text([bold(tool.name)]);
-        page.text(markup(tool.summary));
+        page.text([bold(tool.get_name())]);
+        page.text(markup(&format!("{}.", summary(tool))));
     }
     section(&mut page, "DIRECTIVES");
     let sizes = "A size is a number of bytes with an optional suffix: `k`, `m` or `g` for powers \
