@@ -424,7 +424,10 @@ fn show_status(nodes: &[Node], interrupted: &AtomicBool) {
                 continue;
             };
             up += 1;
-            keys += size.parse::<u64>().unwrap_or(0);
+            // Replicas hold copies of the same keys.
+            if info.contains("role:master") {
+                keys += size.parse::<u64>().unwrap_or(0);
+            }
             clients += info_field(&info, "connected_clients").saturating_sub(1);
             commands += info_field(&info, "total_commands_processed");
             bytes += info_field(&info, "used_memory");

@@ -105,3 +105,20 @@ fn nodes_share_the_password_and_get_separate_admin_ports() {
     cluster.kill().expect("the process should be running");
     cluster.wait().expect("the process should exit");
 }
+
+#[test]
+fn status_line_counts_a_replicated_key_once() {
+    let port = free_ports(2);
+    let options = ["--nodes", "1", "--replicas", "1", "--repl-diskless-sync-delay", "0"];
+    let mut cluster = command(port, &options).spawn().expect("the process should be running");
+    let output = BufReader::new(cluster.stdout.take().expect("the stream should be piped")).lines();
+    let mut statuses = output.map_while(Result::ok).filter(|line| line.contains("nodes up"));
+    statuses.next().expect("the cluster should start");
+    let primary = &mut Client::connect(port).expect("the server should accept the connection");
+    assert_replies(primary, &[("SET a 1", "+OK")]);
+    primary.call(&["WAIT", "1", "0"]);
+    let status = statuses.find(|line| !line.contains("| 0 keys"));
+    cluster.kill().expect("the process should be running");
+    cluster.wait().expect("the process should exit");
+    assert!(status.as_ref().is_some_and(|line| line.contains("| 1 keys")), "{status:?}");
+}
