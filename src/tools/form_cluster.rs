@@ -230,7 +230,14 @@ pub(super) fn form(
         })
     })?;
     assign_replicas(&mut conns, &ids, seed)?;
-    poller.wait_for("the replicas to synchronize", || {
+    let goal = match credentials.password {
+        Some(_) => {
+            "the replicas to synchronize (if the nodes require a password, check that primaryauth \
+             is set to that password on all of them)"
+        }
+        None => "the replicas to synchronize",
+    };
+    poller.wait_for(goal, || {
         conns.iter_mut().try_fold(true, |all, conn| {
             Ok(all && !conn.call(&["INFO", "replication"])?.contains("master_link_status:down"))
         })

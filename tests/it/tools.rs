@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use crate::support::Server;
+use crate::support::{Server, wait_until};
 
 /// Runs the binary under the name `program`. Returns the exit code, standard output and standard
 /// error.
@@ -61,4 +61,19 @@ fn check_aof_behaves_like_the_valkey_tool_under_its_name() {
     }
     let (code, report, _) = run_as("valkey-check-aof", "--fix /dev/null");
     assert!(code == Some(0) && report.ends_with("AOF /dev/null is empty\n"), "{report}");
+}
+
+#[test]
+fn form_cluster_names_primaryauth_if_replicas_cannot_authenticate() {
+    let nodes =
+        [(); 2].map(|()| Server::start(&["--cluster-enabled", "yes", "--requirepass", "pw"]));
+    let line =
+        format!("form-cluster --timeout 1 127.0.0.1:{} 127.0.0.1:{}", nodes[0].port, nodes[1].port);
+    // An earlier step may time out first. The next run continues from there.
+    let mut error = String::new();
+    wait_until("the tool waits for the replicas", || {
+        error = run(&line).2;
+        error.contains("the replicas to synchronize")
+    });
+    assert!(error.contains("primaryauth"), "{error}");
 }
