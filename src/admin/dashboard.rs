@@ -202,8 +202,7 @@ mod tests {
         for name in vendored {
             let path = format!("/vendor/{name}");
             let file = FILES.iter().find(|file| file.path == path).expect("it is listed");
-            let sum = Sha256::digest(file.bytes);
-            let sum: String = sum.iter().map(|byte| format!("{byte:02x}")).collect();
+            let sum = hex::encode(Sha256::digest(file.bytes));
             let line = list.lines().find(|line| line.starts_with(&format!("| {name} |")));
             assert!(line.is_some_and(|line| line.contains(&sum)), "{name}: {sum}");
         }

@@ -8,7 +8,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::Rng;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -538,6 +537,5 @@ fn waker_for(notify: &Arc<Notify>) -> impl Fn() + Send + Sync + 'static {
 
 /// Returns 40 random hex digits, which mark the end of a snapshot of unknown length.
 pub(super) fn random_eof_marker() -> String {
-    let mut rng = rand::rng();
-    (0..40).map(|_| char::from_digit(rng.random_range(0..16), 16).unwrap_or('0')).collect()
+    hex::encode(rand::random::<[u8; 20]>())
 }

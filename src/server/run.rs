@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mio::{Poll, Waker};
-use rand::Rng;
 use tsubame_acl as acl;
 use tsubame_acl::{AclFileError, RuleContext, SetUserError, UserDeclaration, Users};
 use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER, StarvationGuard};
@@ -318,6 +317,5 @@ fn quote_config_line(line: &[u8]) -> Vec<u8> {
 
 /// Returns 40 random hexadecimal digits, the format of `run_id` and of node IDs.
 fn run_id() -> String {
-    let mut rng = rand::rng();
-    (0..40).map(|_| char::from_digit(rng.random_range(0..16), 16).unwrap_or('0')).collect()
+    hex::encode(rand::random::<[u8; 20]>())
 }

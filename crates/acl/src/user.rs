@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
+use subtle::{Choice, ConstantTimeEq};
 
 use super::access::{AccessRequest, Denial};
 use super::permissions::Permissions;
@@ -146,8 +147,8 @@ impl User {
         let hash: PasswordHash = Sha256::digest(password).into();
         // Compare all hashes in constant time, so that timing reveals nothing about a password.
         let is_known =
-            self.hashes.iter().fold(false, |known, stored| known | constant_time_eq(stored, &hash));
-        self.is_enabled && (self.is_nopass || is_known)
+            self.hashes.iter().fold(Choice::from(0), |known, stored| known | stored.ct_eq(&hash));
+        self.is_enabled && (self.is_nopass || is_known.into())
     }
 
     /// Returns `true` if the user has all permissions.
@@ -208,8 +209,7 @@ impl User {
 
     /// Returns the password hashes in hexadecimal.
     pub fn passwords(&self) -> impl ExactSizeIterator<Item = String> {
-        let hex = |hash: &PasswordHash| hash.iter().map(|byte| format!("{byte:02x}")).collect();
-        self.hashes.iter().map(hex)
+        self.hashes.iter().map(hex::encode)
     }
 
     /// Returns the root selector, followed by the additional selectors.
@@ -231,23 +231,11 @@ impl User {
 }
 
 fn parse_hash(text: &[u8]) -> Result<PasswordHash, RuleError> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Ok(byte - b'0'),
-        b'a'..=b'f' => Ok(byte - b'a' + 10),
-        _ => Err(RuleError::BadHash),
-    };
-    let mut hash = [0; 32];
-    if text.len() != 2 * hash.len() {
+    // As in Valkey, uppercase digits are rejected.
+    if text.iter().any(u8::is_ascii_uppercase) {
         return Err(RuleError::BadHash);
     }
-    for (byte, pair) in hash.iter_mut().zip(text.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
-    Ok(hash)
-}
-
-fn constant_time_eq(a: &PasswordHash, b: &PasswordHash) -> bool {
-    a.iter().zip(b).fold(0, |differing, (x, y)| differing | (x ^ y)) == 0
+    hex::FromHex::from_hex(text).map_err(|_| RuleError::BadHash)
 }
 
 #[cfg(test)]

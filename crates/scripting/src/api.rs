@@ -257,7 +257,7 @@ fn sha1hex(frame: &mut Frame<'_>) -> LuaResult {
         return Err(raise_error(frame, "wrong number of arguments"));
     }
     let digest = Sha1::digest(frame.arg_bytes(1).unwrap_or_default());
-    frame.push_bytes(super::hex(&digest).as_bytes());
+    frame.push_bytes(hex::encode(digest).as_bytes());
     Ok(1)
 }
 

@@ -43,7 +43,8 @@ impl ScriptDigest {
         ScriptDigest(Sha1::digest(source).into())
     }
 
-    /// Parses 40 hexadecimal digits, ignoring case.
+    /// Parses 40 hexadecimal digits, ignoring case. Every EVALSHA calls this, so it uses a table
+    /// instead of `hex::decode_to_slice`, which branches on each digit.
     pub fn parse(text: &[u8]) -> Option<ScriptDigest> {
         if text.len() != 40 {
             return None;
@@ -59,7 +60,7 @@ impl ScriptDigest {
 
     /// Returns the digest as 40 lowercase hexadecimal digits.
     pub fn to_hex(self) -> String {
-        super::hex(&self.0)
+        hex::encode(self.0)
     }
 }
 

@@ -97,9 +97,3 @@ impl Scripting {
         self.engine_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
     }
 }
-
-/// Encodes bytes as lowercase hexadecimal.
-fn hex(bytes: &[u8]) -> String {
-    let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
-    bytes.iter().flat_map(|&byte| [digit(byte >> 4), digit(byte & 15)]).collect()
-}

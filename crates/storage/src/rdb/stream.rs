@@ -261,11 +261,6 @@ mod tests {
     const CONSUMERS: &str = "0163288a3486a2010000288a3486a20100000200000000000003e800000000000000010000\
         0000000007d000000000000000020164288a3486a2010000ffffffffffffffff00";
 
-    fn from_hex(hex: &str) -> Vec<u8> {
-        let digit = |digit: u8| char::from(digit).to_digit(16).expect("a hex digit") as u8;
-        hex.as_bytes().chunks(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect()
-    }
-
     /// The payloads are from DUMP in Valkey 9.1 and in Redis 7.0, which has no active time.
     #[test]
     fn redis_and_valkey_streams_round_trip() {
@@ -275,7 +270,7 @@ mod tests {
             (RdbType::Stream3, Format::Valkey80, CONSUMERS),
             (RdbType::Stream2, Format::Redis10, redis_consumers),
         ] {
-            let bytes = from_hex(&[STREAM, consumers].concat());
+            let bytes = hex::decode([STREAM, consumers].concat()).expect("hexadecimal digits");
             let mut reader = Reader::new(&bytes);
             let stream = decode(kind, &mut reader).expect("the payload is valid");
             assert_eq!(reader.position, bytes.len());
@@ -289,7 +284,7 @@ mod tests {
     /// After any single-bit flip, the stream is either rejected or safe to read and modify.
     #[test]
     fn corrupt_stream_is_rejected_or_usable() {
-        let original = from_hex(&[STREAM, CONSUMERS].concat());
+        let original = hex::decode([STREAM, CONSUMERS].concat()).expect("hexadecimal digits");
         let mut accepted = 0;
         for at in 0..original.len() {
             for bit in 0..8 {

@@ -25,7 +25,7 @@ impl CertInfo {
         let parsed = Certificate::from_der(certificate).ok()?;
         let serial = parsed.tbs_certificate.serial_number.as_bytes();
         let start = serial.iter().take_while(|byte| **byte == 0).count();
-        let digits = serial[start..].iter().map(|byte| format!("{byte:02X}")).collect::<String>();
+        let digits = hex::encode_upper(&serial[start..]);
         Some(Self {
             serial: if digits.is_empty() { "0".to_owned() } else { digits },
             expires_at_s: parsed.tbs_certificate.validity.not_after.to_unix_duration().as_secs(),

@@ -271,7 +271,7 @@ fn genpass(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     }
     let mut bytes = [0; GENPASS_BITS_MAX as usize / 8];
     rand::rng().fill_bytes(&mut bytes);
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex::encode(bytes);
     cx.reply.bulk_str(&digits[..(bits as usize).div_ceil(4)]);
     Ok(())
 }

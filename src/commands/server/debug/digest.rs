@@ -61,8 +61,7 @@ pub(super) fn digest_values(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandRe
 }
 
 fn write_digest(cx: &mut ManualCx<'_>, digest: &DataDigest) {
-    let text: String = digest.0.iter().map(|byte| format!("{byte:02x}")).collect();
-    cx.reply.simple(&text);
+    cx.reply.simple(&hex::encode(digest.0));
 }
 
 #[derive(Default)]
