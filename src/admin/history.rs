@@ -134,7 +134,7 @@ impl Totals {
 /// Returns the current values of the fields from `memory` to `lag`.
 fn gauges(server: &Server) -> [f32; 6] {
     let clients = server.clients.list();
-    let count = |flag| clients.iter().filter(|info| info.flags().has(flag)).count();
+    let count = |flag| clients.iter().filter(|info| info.flags().intersects(flag)).count();
     let now = server.clock.raw();
     let stall = server.stats.iter().filter_map(|worker| match worker.busy_since.get() {
         0 => None,

@@ -14,15 +14,16 @@ use super::table::{Command, CommandTable};
 /// Returns the catalog of all commands under their declared names. ACL rules are not affected by
 /// `rename-command`.
 pub fn catalog() -> &'static Catalog {
+    static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| Acl::all().names().collect());
     static CATALOG: LazyLock<Catalog> = LazyLock::new(|| {
         let to_entry = |command: &Command| CatalogEntry {
             name: command.full_name.clone(),
-            categories: command.spec.acl_categories().0,
+            categories: command.spec.acl_categories().bits(),
             parent: command.parent,
         };
         let commands = CommandTable::declared().all().iter().map(to_entry).collect();
-        let categories = Acl::NAMES.iter().map(|(category, name)| (*name, category.0)).collect();
-        Catalog::new(commands, categories)
+        let bits = Acl::all().iter().map(|category| category.bits());
+        Catalog::new(commands, NAMES.iter().map(String::as_str).zip(bits).collect())
     });
     &CATALOG
 }
@@ -49,12 +50,14 @@ impl Command {
         let keys = self.keys(args).unwrap_or_default().into_iter().map(|key| KeyAccess {
             arg_index: key.index,
             name: args.at(key.index),
-            reads: key.flags.has(KeyFlags::ACCESS),
-            writes: key.flags.has(KeyFlags::INSERT.or(KeyFlags::DELETE).or(KeyFlags::UPDATE)),
+            reads: key.flags.intersects(KeyFlags::ACCESS),
+            writes: key
+                .flags
+                .intersects(KeyFlags::INSERT.union(KeyFlags::DELETE).union(KeyFlags::UPDATE)),
         });
         AccessRequest {
             command: self.id,
-            is_no_auth: self.flags.has(Flags::NO_AUTH),
+            is_no_auth: self.flags.intersects(Flags::NO_AUTH),
             first_arg: args.get(1),
             databases: self.databases(args, db, databases),
             keys: keys.collect(),
@@ -76,7 +79,7 @@ impl Command {
     /// Returns the databases that a call accesses: those in its arguments, provided that all of
     /// them are valid, and the selected one if the command uses it.
     fn databases(&self, args: &Args<'_>, db: u16, db_count: u16) -> SmallVec<[DatabaseAccess; 2]> {
-        if self.flags.has(Flags::ALL_DBS) {
+        if self.flags.intersects(Flags::ALL_DBS) {
             return (0..db_count).map(|number| DatabaseAccess { number, arg_index: 0 }).collect();
         }
         let db_args = self.spec.find_databases.map(|find| find(args)).unwrap_or_default();
@@ -94,13 +97,13 @@ impl Command {
     }
 
     fn uses_selected_db(&self) -> bool {
-        let has_keys = self.spec.keys.iter().any(|spec| !spec.flags.has(KeyFlags::NOT_KEY));
-        let data_categories = Acl::KEYSPACE.or(Acl::READ).or(Acl::WRITE);
+        let has_keys = self.spec.keys.iter().any(|spec| !spec.flags.intersects(KeyFlags::NOT_KEY));
+        let data_categories = Acl::KEYSPACE.union(Acl::READ).union(Acl::WRITE);
         // SWAPDB has no keys in the selected database and names its databases explicitly.
         let names_all_dbs = self.spec.find_databases.is_some() && !has_keys;
         !names_all_dbs
             && (has_keys
                 || self.spec.find_keys.is_some()
-                || self.spec.acl_categories().has(data_categories))
+                || self.spec.acl_categories().intersects(data_categories))
     }
 }

@@ -127,7 +127,7 @@ impl<'a> Cx<'a> {
     /// buffer limit, so that writing more is pointless. There is no limit for scripts, which
     /// consume their replies themselves.
     pub fn reply_len_max(&self) -> usize {
-        if self.client.flags.has(ClientFlags::PROXY) {
+        if self.client.flags.intersects(ClientFlags::PROXY) {
             return usize::MAX;
         }
         match self.server.output_bytes_max(&self.client.info, self.client.output_class()) {

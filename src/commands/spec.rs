@@ -1,6 +1,7 @@
 //! Command declarations. Arity checks, key extraction, locking, ACL categories and COMMAND replies
 //! are all derived from a [`CommandSpec`].
 
+use bitflags::bitflags;
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
 use tsubame_config::{Config, ProtectedAction};
@@ -81,113 +82,110 @@ impl Arity {
     }
 }
 
-macro_rules! bit_set {
-    ($(#[$doc:meta])* $name:ident($int:ty) { $($(#[$bit_doc:meta])* $bit:ident = $value:expr, $text:expr;)* }) => {
-        $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-        pub struct $name(pub $int);
-
-        impl $name {
-            pub const NONE: Self = Self(0);
-            $($(#[$bit_doc])* pub const $bit: Self = Self(1 << $value);)*
-
-            /// Every flag with its protocol name, in the order in which replies list them.
-            pub const NAMES: &'static [(Self, &'static str)] = &[$((Self::$bit, $text)),*];
-
-            pub const fn or(self, other: Self) -> Self {
-                Self(self.0 | other.0)
-            }
-
-            pub const fn without(self, other: Self) -> Self {
-                Self(self.0 & !other.0)
-            }
-
-            pub const fn has(self, other: Self) -> bool {
-                self.0 & other.0 != 0
-            }
-
-            /// Returns the names of the flags that are set.
-            pub fn names(self) -> impl Iterator<Item = &'static str> {
-                let shown = move |(bit, name): &&(Self, &str)| self.has(*bit) && !name.is_empty();
-                Self::NAMES.iter().filter(shown).map(|(_, name)| *name)
-            }
-        }
-    };
-}
-
-bit_set! {
-    /// Command flags, with the names that COMMAND INFO reports.
-    Flags(u32) {
-        WRITE = 0, "write";
-        READONLY = 1, "readonly";
-        DENYOOM = 2, "denyoom";
-        MODULE = 3, "module";
-        ADMIN = 4, "admin";
-        PUBSUB = 5, "pubsub";
-        NOSCRIPT = 6, "noscript";
-        BLOCKING = 7, "blocking";
-        LOADING = 8, "loading";
-        STALE = 9, "stale";
-        SKIP_MONITOR = 10, "skip_monitor";
-        SKIP_COMMANDLOG = 11, "skip_commandlog";
-        ASKING = 12, "asking";
-        FAST = 13, "fast";
-        NO_AUTH = 14, "no_auth";
+bitflags! {
+    /// Command flags, in the order in which COMMAND INFO reports them.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct Flags: u32 {
+        const WRITE = 1 << 0;
+        const READONLY = 1 << 1;
+        const DENYOOM = 1 << 2;
+        const MODULE = 1 << 3;
+        const ADMIN = 1 << 4;
+        const PUBSUB = 1 << 5;
+        const NOSCRIPT = 1 << 6;
+        const BLOCKING = 1 << 7;
+        const LOADING = 1 << 8;
+        const STALE = 1 << 9;
+        const SKIP_MONITOR = 1 << 10;
+        const SKIP_COMMANDLOG = 1 << 11;
+        const ASKING = 1 << 12;
+        const FAST = 1 << 13;
+        const NO_AUTH = 1 << 14;
         /// The command is not a write but may be propagated to replicas. Not shown by COMMAND.
-        MAY_REPLICATE = 15, "";
-        NO_MANDATORY_KEYS = 16, "no_mandatory_keys";
-        NO_ASYNC_LOADING = 17, "no_async_loading";
-        NO_MULTI = 18, "no_multi";
+        const MAY_REPLICATE = 1 << 15;
+        const NO_MANDATORY_KEYS = 1 << 16;
+        const NO_ASYNC_LOADING = 1 << 17;
+        const NO_MULTI = 1 << 18;
         /// Derived from the key specs: first key, last key and step cannot describe the keys.
-        MOVABLE_KEYS = 19, "movablekeys";
-        ALLOW_BUSY = 20, "allow_busy";
+        const MOVABLE_KEYS = 1 << 19;
+        const ALLOW_BUSY = 1 << 20;
         /// The command requires permission for every database. Not shown by COMMAND.
-        ALL_DBS = 21, "";
+        const ALL_DBS = 1 << 21;
     }
 }
 
-bit_set! {
+impl Flags {
+    /// Returns the names of the flags that COMMAND shows.
+    pub fn names(self) -> impl Iterator<Item = String> {
+        let shown = self.difference(Self::MAY_REPLICATE | Self::ALL_DBS);
+        shown.iter_names().map(|(name, flag)| match flag {
+            Self::MOVABLE_KEYS => "movablekeys".to_owned(),
+            _ => name.to_ascii_lowercase(),
+        })
+    }
+}
+
+bitflags! {
     /// ACL categories. `@read`, `@write`, `@admin`, `@dangerous`, `@pubsub`, `@fast`, `@slow` and
     /// `@blocking` are also derived from the flags. See [`CommandSpec::acl_categories`].
-    Acl(u32) {
-        KEYSPACE = 0, "keyspace";
-        READ = 1, "read";
-        WRITE = 2, "write";
-        SET = 3, "set";
-        SORTEDSET = 4, "sortedset";
-        LIST = 5, "list";
-        HASH = 6, "hash";
-        STRING = 7, "string";
-        BITMAP = 8, "bitmap";
-        HYPERLOGLOG = 9, "hyperloglog";
-        GEO = 10, "geo";
-        STREAM = 11, "stream";
-        PUBSUB = 12, "pubsub";
-        ADMIN = 13, "admin";
-        FAST = 14, "fast";
-        SLOW = 15, "slow";
-        BLOCKING = 16, "blocking";
-        DANGEROUS = 17, "dangerous";
-        CONNECTION = 18, "connection";
-        TRANSACTION = 19, "transaction";
-        SCRIPTING = 20, "scripting";
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct Acl: u32 {
+        const KEYSPACE = 1 << 0;
+        const READ = 1 << 1;
+        const WRITE = 1 << 2;
+        const SET = 1 << 3;
+        const SORTEDSET = 1 << 4;
+        const LIST = 1 << 5;
+        const HASH = 1 << 6;
+        const STRING = 1 << 7;
+        const BITMAP = 1 << 8;
+        const HYPERLOGLOG = 1 << 9;
+        const GEO = 1 << 10;
+        const STREAM = 1 << 11;
+        const PUBSUB = 1 << 12;
+        const ADMIN = 1 << 13;
+        const FAST = 1 << 14;
+        const SLOW = 1 << 15;
+        const BLOCKING = 1 << 16;
+        const DANGEROUS = 1 << 17;
+        const CONNECTION = 1 << 18;
+        const TRANSACTION = 1 << 19;
+        const SCRIPTING = 1 << 20;
     }
 }
 
-bit_set! {
+impl Acl {
+    /// Returns the names of the categories, without the `@`.
+    pub fn names(self) -> impl Iterator<Item = String> {
+        self.iter_names().map(|(name, _)| name.to_ascii_lowercase())
+    }
+}
+
+bitflags! {
     /// How a command accesses a key.
-    KeyFlags(u32) {
-        RO = 0, "RO";
-        RW = 1, "RW";
-        OW = 2, "OW";
-        RM = 3, "RM";
-        ACCESS = 4, "access";
-        UPDATE = 5, "update";
-        INSERT = 6, "insert";
-        DELETE = 7, "delete";
-        NOT_KEY = 8, "not_key";
-        INCOMPLETE = 9, "incomplete";
-        VARIABLE_FLAGS = 10, "variable_flags";
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct KeyFlags: u32 {
+        const RO = 1 << 0;
+        const RW = 1 << 1;
+        const OW = 1 << 2;
+        const RM = 1 << 3;
+        const ACCESS = 1 << 4;
+        const UPDATE = 1 << 5;
+        const INSERT = 1 << 6;
+        const DELETE = 1 << 7;
+        const NOT_KEY = 1 << 8;
+        const INCOMPLETE = 1 << 9;
+        const VARIABLE_FLAGS = 1 << 10;
+    }
+}
+
+impl KeyFlags {
+    /// Returns the names of the flags, as COMMAND shows them.
+    pub fn names(self) -> impl Iterator<Item = String> {
+        self.iter_names().map(|(name, flag)| match flag {
+            Self::RO | Self::RW | Self::OW | Self::RM => name.to_owned(),
+            _ => name.to_ascii_lowercase(),
+        })
     }
 }
 
@@ -245,7 +243,7 @@ impl KeySpec {
         Self {
             begin: BeginSearch::Index(first),
             find: FindKeys::Range { last, step, limit: 0 },
-            flags: KeyFlags::NONE,
+            flags: KeyFlags::empty(),
             notes: None,
         }
     }
@@ -255,7 +253,7 @@ impl KeySpec {
         Self {
             begin: BeginSearch::Unknown,
             find: FindKeys::Unknown,
-            flags: KeyFlags::NONE,
+            flags: KeyFlags::empty(),
             notes: None,
         }
     }
@@ -265,7 +263,7 @@ impl KeySpec {
         Self {
             begin: BeginSearch::Index(count_at),
             find: FindKeys::KeyNum { count_at: 0, first: 1, step: 1 },
-            flags: KeyFlags::NONE,
+            flags: KeyFlags::empty(),
             notes: None,
         }
     }
@@ -275,13 +273,13 @@ impl KeySpec {
         Self {
             begin: BeginSearch::Keyword { word, start },
             find,
-            flags: KeyFlags::NONE,
+            flags: KeyFlags::empty(),
             notes: None,
         }
     }
 
     pub const fn with(mut self, flags: KeyFlags) -> Self {
-        self.flags = self.flags.or(flags);
+        self.flags = self.flags.union(flags);
         self
     }
 
@@ -292,7 +290,7 @@ impl KeySpec {
 
     /// Marks the key as read and returned to the client: `RO access`.
     pub const fn read_only(self) -> Self {
-        self.with(KeyFlags::RO.or(KeyFlags::ACCESS))
+        self.with(KeyFlags::RO.union(KeyFlags::ACCESS))
     }
 }
 
@@ -545,8 +543,8 @@ impl CommandSpec {
         complexity: "O(1)",
         group: Group::Generic,
         arity: Arity::AtLeast(1),
-        flags: Flags::NONE,
-        acl: Acl::NONE,
+        flags: Flags::empty(),
+        acl: Acl::empty(),
         keys: &[],
         find_keys: None,
         key_flags: None,
@@ -573,19 +571,19 @@ impl CommandSpec {
         for (flag, category) in [
             (Flags::WRITE, Acl::WRITE),
             (Flags::READONLY, Acl::READ),
-            (Flags::ADMIN, Acl::ADMIN.or(Acl::DANGEROUS)),
+            (Flags::ADMIN, Acl::ADMIN.union(Acl::DANGEROUS)),
             (Flags::PUBSUB, Acl::PUBSUB),
             (Flags::BLOCKING, Acl::BLOCKING),
         ] {
-            if self.flags.has(flag) {
-                categories = categories.or(category);
+            if self.flags.intersects(flag) {
+                categories = categories.union(category);
             }
         }
         // The read-only scripting commands are not in `@read`, unless they declare it.
-        if categories.has(Acl::READ) && self.acl.has(Acl::SCRIPTING) {
-            categories = Acl(categories.0 & !Acl::READ.0 | self.acl.0);
+        if categories.intersects(Acl::READ) && self.acl.intersects(Acl::SCRIPTING) {
+            categories = categories.difference(Acl::READ) | self.acl;
         }
-        categories.or(if self.flags.has(Flags::FAST) { Acl::FAST } else { Acl::SLOW })
+        categories.union(if self.flags.intersects(Flags::FAST) { Acl::FAST } else { Acl::SLOW })
     }
 
     /// Returns the declared flags and those implied by the key specs.
@@ -594,10 +592,12 @@ impl CommandSpec {
             matches!(spec.begin, BeginSearch::Index(_))
                 && matches!(spec.find, FindKeys::Range { limit: 0 | 1, .. })
         };
-        let has_movable_keys =
-            self.keys.iter().any(|spec| !is_simple(spec) || spec.flags.has(KeyFlags::INCOMPLETE))
-                || self.find_keys.is_some();
-        if has_movable_keys { self.flags.or(Flags::MOVABLE_KEYS) } else { self.flags }
+        let has_movable_keys = self
+            .keys
+            .iter()
+            .any(|spec| !is_simple(spec) || spec.flags.intersects(KeyFlags::INCOMPLETE))
+            || self.find_keys.is_some();
+        if has_movable_keys { self.flags.union(Flags::MOVABLE_KEYS) } else { self.flags }
     }
 
     /// Returns the first key, last key and step for the legacy fields of COMMAND, or zeros if there
@@ -629,6 +629,6 @@ impl CommandSpec {
 
     /// Returns `true` if the command may modify data.
     pub fn is_write(&self) -> bool {
-        self.flags.has(Flags::WRITE)
+        self.flags.intersects(Flags::WRITE)
     }
 }

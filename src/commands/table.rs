@@ -88,7 +88,7 @@ impl Command {
     }
 
     pub fn is_write(&self) -> bool {
-        self.flags.has(Flags::WRITE)
+        self.flags.intersects(Flags::WRITE)
     }
 
     /// Returns the keys in `args`, or `None` if the arguments are malformed. The handler reports
@@ -99,7 +99,7 @@ impl Command {
         }
         let mut found = KeyPositions::new();
         for spec in self.spec.keys {
-            if !spec.flags.has(KeyFlags::NOT_KEY) {
+            if !spec.flags.intersects(KeyFlags::NOT_KEY) {
                 collect_key_positions(spec, args, &mut found)?;
             }
         }
@@ -112,7 +112,7 @@ impl Command {
     /// Like [`Command::keys`], but includes shard channels, which hash to slots like keys.
     pub fn routing_keys(&self, args: &Args<'_>) -> Option<KeyPositions> {
         let mut found = self.keys(args)?;
-        for spec in self.spec.keys.iter().filter(|spec| spec.flags.has(KeyFlags::NOT_KEY)) {
+        for spec in self.spec.keys.iter().filter(|spec| spec.flags.intersects(KeyFlags::NOT_KEY)) {
             collect_key_positions(spec, args, &mut found)?;
         }
         Some(found)

@@ -70,7 +70,7 @@ fn is_unaffected_by_busy_scripts(
             // Tools use `PING` to detect a busy script, as in Valkey. Admin commands may wait for
             // the script: `CLIENT PAUSE`, for example, would then prevent the operator from killing
             // it.
-            Run::Local(_) => command.spec.name != "ping" && !command.flags.has(Flags::ADMIN),
+            Run::Local(_) => command.spec.name != "ping" && !command.flags.intersects(Flags::ADMIN),
             Run::OnShard(_) | Run::Extending(_) | Run::Script { .. } => {
                 !keys.is_empty() && !keys.iter().any(|key| is_busy(args.at(key.index)))
             }
@@ -99,7 +99,7 @@ pub(super) fn busy_script_error(server: &Server) -> CommandError {
 /// Returns `true` if the command may run while a script is busy. `SHUTDOWN` has the flag but
 /// qualifies only with `NOSAVE`.
 pub(super) fn is_allowed_while_busy(command: &Command, args: &Args<'_>) -> bool {
-    command.flags.has(Flags::ALLOW_BUSY)
+    command.flags.intersects(Flags::ALLOW_BUSY)
         && (command.full_name != "shutdown" || (1..args.len()).any(|at| args.is(at, "nosave")))
 }
 
@@ -111,7 +111,7 @@ pub(super) fn check_request(
     command: &'static Command,
     args: &Args<'_>,
 ) -> Result<(), CommandError> {
-    if executor.server.is_unauthenticated(client) && !command.flags.has(Flags::NO_AUTH) {
+    if executor.server.is_unauthenticated(client) && !command.flags.intersects(Flags::NO_AUTH) {
         return Err(CommandError::NoAuth);
     }
     if !command.spec.arity.accepts(args.len())
@@ -124,7 +124,7 @@ pub(super) fn check_request(
     {
         return Err(protected_command_error(command));
     }
-    if client.multi.is_some() && command.flags.has(Flags::NO_MULTI) {
+    if client.multi.is_some() && command.flags.intersects(Flags::NO_MULTI) {
         return Err(CommandError::text(format!(
             "Command '{}' not allowed inside a transaction",
             command.full_name
@@ -143,7 +143,7 @@ pub(super) fn check_state(
     command: &Command,
     args: &Args<'_>,
 ) -> Result<(), CommandError> {
-    if client.flags.has(ClientFlags::PUBSUB)
+    if client.flags.intersects(ClientFlags::PUBSUB)
         && !client.is_resp3()
         && !command.spec.allowed_when_subscribed
     {
@@ -163,7 +163,8 @@ pub(super) fn check_state(
         check_persistence(executor, client, command, args)?;
     }
     let server = &executor.server;
-    let has_flag = |flag| any_command_flags(server, client, command, args, |flags| flags.has(flag));
+    let has_flag =
+        |flag| any_command_flags(server, client, command, args, |flags| flags.intersects(flag));
     if executor.eviction.is_oom && has_flag(Flags::DENYOOM) {
         return Err(CommandError::OutOfMemory);
     }
@@ -174,7 +175,7 @@ pub(super) fn check_state(
         return Err(CommandError::ReadOnly);
     }
     if server.is_stale()
-        && any_command_flags(server, client, command, args, |f| !f.has(Flags::STALE))
+        && any_command_flags(server, client, command, args, |f| !f.intersects(Flags::STALE))
     {
         return Err(match server.has_partial_transaction() {
             true => CommandError::PartialTransaction,
@@ -182,8 +183,8 @@ pub(super) fn check_state(
         });
     }
     // Valkey treats a monitor as a kind of replica, hence the wording.
-    let touches_data = Flags::READONLY.or(Flags::WRITE).or(Flags::MAY_REPLICATE);
-    if client.flags.has(ClientFlags::MONITOR) && has_flag(touches_data) {
+    let touches_data = Flags::READONLY.union(Flags::WRITE).union(Flags::MAY_REPLICATE);
+    if client.flags.intersects(ClientFlags::MONITOR) && has_flag(touches_data) {
         return Err(CommandError::err("Replica can't interact with the keyspace"));
     }
     Ok(())
@@ -200,12 +201,13 @@ fn check_persistence(
     let Server { persistence, config, .. } = &**executor.server;
     let name = config.product_name();
     let server = &executor.server;
-    let needs_data =
-        || any_command_flags(server, client, command, args, |flags| !flags.has(Flags::LOADING));
+    let needs_data = || {
+        any_command_flags(server, client, command, args, |flags| !flags.intersects(Flags::LOADING))
+    };
     if persistence.is_rejecting(RejectReason::Loading) && needs_data() {
         return Err(CommandError::Loading(name));
     }
-    let writes = |flags: Flags| flags.has(Flags::WRITE);
+    let writes = |flags: Flags| flags.intersects(Flags::WRITE);
     let checks_disk = command.spec.name == "ping"
         || any_command_flags(&executor.server, client, command, args, writes);
     if checks_disk { check_disk(&executor.server) } else { Ok(()) }

@@ -28,7 +28,7 @@ use crate::pubsub::Tracker;
 use crate::session::{BlockedState, Client, ClientFlags, ClientInfo, Message};
 
 /// The flags that the proxy client inherits from the blocked client.
-const TRACKING_FLAGS: ClientFlags = ClientFlags::TRACKING.or(ClientFlags::CACHING);
+const TRACKING_FLAGS: ClientFlags = ClientFlags::TRACKING.union(ClientFlags::CACHING);
 
 /// The command of a blocked client. The worker that makes one of its keys ready runs it.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ pub(super) fn block_client(
         db: client.db,
         resp: client.resp,
         tracking: client.tracking.clone(),
-        flags: ClientFlags(client.flags.0 & TRACKING_FLAGS.0),
+        flags: client.flags & TRACKING_FLAGS,
         ticket: ticket.clone(),
         shards,
         retry_at_ms: retry_ms.clone(),
@@ -239,7 +239,7 @@ fn serve_blocked_client(executor: &mut Executor, blocked_call: &Arc<BlockedCall>
         }
     }
     let ticks = std::mem::replace(&mut executor.last_ticks, writer_ticks);
-    let is_served = !client.flags.has(ClientFlags::BLOCKED);
+    let is_served = !client.flags.intersects(ClientFlags::BLOCKED);
     if let (Some(retry_ms), Some(next_ms)) =
         (&blocked_call.retry_at_ms, executor.retry_at_ms.take())
     {

@@ -74,7 +74,7 @@ pub(super) fn call(
     if executor.server.durable_offset.holds_replies() {
         hold_reply_until_durable(executor, command, args);
     }
-    if client.flags.has(ClientFlags::BLOCKED) {
+    if client.flags.intersects(ClientFlags::BLOCKED) {
         // A blocked command is counted once, when it is served or times out.
         return Ok(());
     }
@@ -102,7 +102,7 @@ pub(super) fn hold_reply_until_durable(
     args: &Args<'_>,
 ) {
     let server = executor.server.clone();
-    let accesses_data = command.flags.has(Flags::READONLY) || command.is_write();
+    let accesses_data = command.flags.intersects(Flags::READONLY) || command.is_write();
     let offset = match command.spec.run {
         Run::OnShard(_) => {
             let keys = command.keys(args).unwrap_or_default();
@@ -163,7 +163,7 @@ pub(super) fn execute(
             ks.request = request.as_ref();
             reply = reply.with_shared_parts(shared);
         }
-        ks.no_touch = client.flags.has(ClientFlags::NO_TOUCH);
+        ks.no_touch = client.flags.intersects(ClientFlags::NO_TOUCH);
         ks.writer_id = client.id;
         ks.expiry_policy = server.expired_key_policy(client, *now_ms);
     }
@@ -182,8 +182,8 @@ pub(super) fn execute(
     let result = handler(&mut cx, args);
     // The fast path tracks its reads separately.
     if !matches!(origin, Origin::Window(_))
-        && cx.client.flags.has(ClientFlags::TRACKING)
-        && command.flags.has(Flags::READONLY)
+        && cx.client.flags.intersects(ClientFlags::TRACKING)
+        && command.flags.intersects(Flags::READONLY)
     {
         tracking::track_reads(&mut cx, command, args);
     }
@@ -270,7 +270,7 @@ pub(super) fn finish_call(
     let reply_bytes = executor.reply_bytes(out, reply_start);
     record_call(executor, &client.info, command, args, (ticks, reply_bytes));
     debug_assert!(
-        !command.flags.has(Flags::BLOCKING) || client.blocked.is_none() || result.is_ok()
+        !command.flags.intersects(Flags::BLOCKING) || client.blocked.is_none() || result.is_ok()
     );
 }
 

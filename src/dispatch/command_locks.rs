@@ -49,7 +49,7 @@ pub(super) fn run(
     let (server, now_ms) = (executor.server.clone(), executor.now_ms);
     let (db, resp, worker_id) = (client.db, client.resp, executor.worker_id);
     let is_top_level = matches!(origin, Origin::Client | Origin::Replay);
-    let is_replay = client.flags.has(ClientFlags::REPLAY);
+    let is_replay = client.flags.intersects(ClientFlags::REPLAY);
     let mut pending_reply = client.pending_reply.take();
     let mut locks =
         CommandLocks { executor, client, command, args, is_top_level, stop_reason: None };
@@ -180,7 +180,7 @@ impl LockProvider for CommandLocks<'_> {
         let (args, is_top_level) = (self.args, self.is_top_level);
         // `SCAN` and `RANDOMKEY` come across expired keys incidentally, so these deletions are not
         // wrapped in `MULTI` and `EXEC` in the log.
-        let logs_separately = is_top_level && self.command.flags.has(Flags::READONLY);
+        let logs_separately = is_top_level && self.command.flags.intersects(Flags::READONLY);
         let mut run = |executor: &mut Executor, client: &mut Client| {
             let expired = executor.server.expired_key_policy(client, executor.now_ms);
             let mut ks = executor.keyspace(client.db);

@@ -27,7 +27,7 @@ pub(super) fn record_command(
     now_ms: u64,
 ) {
     let config = &*server.config;
-    let event = if command.flags.has(Flags::FAST) { "fast-command" } else { "command" };
+    let event = if command.flags.intersects(Flags::FAST) { "fast-command" } else { "command" };
     server.diagnostics.record_latency(config, event, cost.micros / 1000, now_ms);
     let is_over = |kind, value: u64| {
         let threshold = CommandLog::threshold(config, kind);
@@ -55,7 +55,7 @@ fn append_entry(
     client: &ClientInfo,
     now_ms: u64,
 ) {
-    if command.flags.has(Flags::SKIP_COMMANDLOG) {
+    if command.flags.intersects(Flags::SKIP_COMMANDLOG) {
         return;
     }
     let config = &*server.config;

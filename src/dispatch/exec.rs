@@ -37,7 +37,7 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
             // Commands that scripts may not call change the client or the server immediately, and
             // cannot be rolled back.
             Run::Local(_) => {
-                is_restartable &= !command.flags.has(Flags::NOSCRIPT);
+                is_restartable &= !command.flags.intersects(Flags::NOSCRIPT);
             }
             Run::Exclusive(_) | Run::Manual(_) | Run::Exec | Run::Container => needs_barrier = true,
         }
@@ -121,8 +121,8 @@ fn run_queue(
                 executor.transaction.keys = keys(client);
                 executor.transaction.must_stay_attached |= executor.transaction.keys.is_none();
             }
-            affects_only_keys &=
-                !command.flags.has(Flags::NOSCRIPT) || !matches!(command.spec.run, Run::Local(_));
+            affects_only_keys &= !command.flags.intersects(Flags::NOSCRIPT)
+                || !matches!(command.spec.run, Run::Local(_));
             executor.transaction.must_stay_attached |=
                 routing::may_access_undeclared_keys(command, &args);
             let result = executor.run_nested(command, |executor| {

@@ -65,7 +65,7 @@ impl Client {
     /// Returns `true` if the client is in no state, such as `MULTI`, that rules out the fast path.
     #[inline]
     pub fn can_use_fast_path(&self) -> bool {
-        !self.flags.has(ClientFlags::SLOW_PATH)
+        !self.flags.intersects(ClientFlags::SLOW_PATH)
     }
 }
 

@@ -55,7 +55,7 @@ fn must_wait_while_keys_locked(executor: &Executor, command: &Command) -> bool {
     command.spec.migrates_keys && lock_table.starvation_guard.has_starving_waiter(executor.now_ms)
         || executor.keys.iter().any(|key| lock_table.is_locked(key.hash))
         || lock_table.has_detached()
-            && !command.flags.has(Flags::READONLY)
+            && !command.flags.intersects(Flags::READONLY)
             && blocking::has_waiter_with_locked_key(executor)
 }
 
@@ -63,9 +63,9 @@ fn must_wait_while_keys_locked(executor: &Executor, command: &Command) -> bool {
 #[inline]
 fn reads_key_names(command: &Command) -> bool {
     match command.spec.run {
-        Run::Exclusive(_) => command.flags.has(Flags::READONLY),
+        Run::Exclusive(_) => command.flags.intersects(Flags::READONLY),
         Run::Manual(_) => {
-            command.flags.has(Flags::READONLY) || command.spec.group == Group::Cluster
+            command.flags.intersects(Flags::READONLY) || command.spec.group == Group::Cluster
         }
         _ => false,
     }

@@ -157,7 +157,7 @@ pub(super) fn may_allocate(
         let flags = script::effective_flags(&executor.server, command, args);
         // A script that declares no flags may call any command.
         let is_script = matches!(command.spec.run, Run::Script { .. });
-        flags.has(Flags::DENYOOM) || is_script && flags.has(Flags::MAY_REPLICATE)
+        flags.intersects(Flags::DENYOOM) || is_script && flags.intersects(Flags::MAY_REPLICATE)
     };
     let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);
     allocates(command, args)

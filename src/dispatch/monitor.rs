@@ -14,7 +14,7 @@ use crate::session::{Client, ClientFlags};
 #[inline]
 pub(super) fn feed(executor: &mut Executor, client: &Client, command: &Command, args: &Args<'_>) {
     if executor.server.monitors.is_empty()
-        || command.flags.has(Flags::SKIP_MONITOR.or(Flags::ADMIN))
+        || command.flags.intersects(Flags::SKIP_MONITOR.union(Flags::ADMIN))
     {
         return;
     }
@@ -38,10 +38,11 @@ pub fn feed_monitors_from_primary(executor: &mut Executor, client: &Client, args
 
 fn send(executor: &mut Executor, client: &Client, command: Option<&Command>, args: &Args<'_>) {
     let now = unix_us();
-    let is_script = client.flags.has(ClientFlags::PROXY) && !client.flags.has(ClientFlags::REPLAY);
+    let is_script = client.flags.intersects(ClientFlags::PROXY)
+        && !client.flags.intersects(ClientFlags::REPLAY);
     let source = if is_script {
         "lua".to_owned()
-    } else if client.flags.has(ClientFlags::UNIX_SOCKET) {
+    } else if client.flags.intersects(ClientFlags::UNIX_SOCKET) {
         format!("unix:{}", executor.server.config.unixsocket.string())
     } else {
         client.info.addr.clone()

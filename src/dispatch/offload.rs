@@ -89,7 +89,7 @@ pub(super) fn start(
     let key_names = keys.iter().map(|key| args.at(key.index).into()).collect();
     // With client-side caching, the reply must arrive before its invalidation. Retry the command as
     // a transaction, which defers push messages for its connection.
-    let may_be_cached = command.flags.has(Flags::READONLY) && tracking::may_cache(client);
+    let may_be_cached = command.flags.intersects(Flags::READONLY) && tracking::may_cache(client);
     if may_be_cached && !executor.is_transaction {
         executor.server.post(executor.worker_id, Message::Retry);
         return Err(Busy);
@@ -116,7 +116,7 @@ pub(super) fn start(
         worker_id: executor.worker_id,
         now_ms: executor.now_ms,
         expiry_policy: executor.server.expired_key_policy(client, executor.now_ms),
-        no_touch: client.flags.has(ClientFlags::NO_TOUCH),
+        no_touch: client.flags.intersects(ClientFlags::NO_TOUCH),
         is_logged: executor.effects.log.is_enabled,
         entries: executor.keyspace(client.db).detach_entries(key_names),
         completion,

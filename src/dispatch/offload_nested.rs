@@ -106,11 +106,11 @@ fn execute_on_thread(
         let mut ks = Keyspace::new(store, held, &mut effects, &stats, client.db, now_ms);
         (ks.expiry_policy, ks.writer_id) = (server.expired_key_policy(client, now_ms), client.id);
         (ks.no_touch, ks.is_script) =
-            (client.flags.has(ClientFlags::NO_TOUCH), origin == Origin::Script);
+            (client.flags.intersects(ClientFlags::NO_TOUCH), origin == Origin::Script);
         let reply = Reply::new(out, client.resp);
         let mut cx = Cx::for_offload(ks, reply, client, &server, command.spec, worker_id);
         let result = handler(&mut cx, args);
-        if command.flags.has(Flags::READONLY) {
+        if command.flags.intersects(Flags::READONLY) {
             tracking::track_reads(&mut cx, command, args);
         }
         if cx.ks.effects.log.needs_end_command() {

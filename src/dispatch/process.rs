@@ -38,8 +38,8 @@ pub fn process(
     let push_mode = client.push_mode();
     push_delivery::deliver_before_command(executor, client, push_mode, out);
     let reply_start = out.len();
-    let was_skipping = client.flags.has(ClientFlags::REPLY_SKIP);
-    let was_asking = client.flags.has(ClientFlags::ASKING);
+    let was_skipping = client.flags.intersects(ClientFlags::REPLY_SKIP);
+    let was_asking = client.flags.intersects(ClientFlags::ASKING);
     let next = admit_and_run(executor, client, args, out);
     executor.flush_acl_log();
     if matches!(next, NextAction::Parked | NextAction::Paused) {
@@ -50,29 +50,29 @@ pub fn process(
     reservations::release(executor, client);
     // Check the flags only after the command: `CLIENT REPLY ON` clears them, so its own reply is
     // sent.
-    let is_silent = client.flags.has(ClientFlags::REPLY_OFF.or(ClientFlags::REPLY_SKIP));
+    let is_silent = client.flags.intersects(ClientFlags::REPLY_OFF.union(ClientFlags::REPLY_SKIP));
     if is_silent && !is_push_reply(args, &out[reply_start..]) {
         drop_reply(executor, out, reply_start);
     }
     push_delivery::deliver_after_command(executor, client, args, push_mode, (out, reply_start));
-    let skips_next = client.flags.has(ClientFlags::REPLY_SKIP_NEXT);
+    let skips_next = client.flags.intersects(ClientFlags::REPLY_SKIP_NEXT);
     // A blocked client's reply comes later, so its skip flag must stay.
     if next != NextAction::Blocked && (was_skipping || skips_next) {
         client.set_flag(ClientFlags::REPLY_SKIP, skips_next);
         client.set_flag(ClientFlags::REPLY_SKIP_NEXT, false);
     }
     // `ASKING` applies to the next command, or to the whole transaction that this command starts.
-    if was_asking && !client.flags.has(ClientFlags::MULTI) && !is_asking(args) {
+    if was_asking && !client.flags.intersects(ClientFlags::MULTI) && !is_asking(args) {
         client.set_flag(ClientFlags::ASKING, false);
     }
     // The same holds for `CLIENT CACHING`, except that other `CLIENT` subcommands do not reset it.
-    if client.flags.has(ClientFlags::CACHING)
-        && !client.flags.has(ClientFlags::MULTI)
+    if client.flags.intersects(ClientFlags::CACHING)
+        && !client.flags.intersects(ClientFlags::MULTI)
         && !args.is(0, "client")
     {
         client.set_flag(ClientFlags::CACHING, false);
     }
-    if client.flags.has(ClientFlags::TRACED) {
+    if client.flags.intersects(ClientFlags::TRACED) {
         client.count_traced();
     }
     executor.stale_watches.append(&mut client.stale_watches);
@@ -267,7 +267,7 @@ fn run_with_locks(
         Run::OnShard(_) | Run::Exclusive(_) => {
             let needs_barrier = matches!(command.spec.run, Run::Exclusive(_));
             let is_expensive = std::mem::take(&mut executor.is_expensive)
-                || client.flags.has(ClientFlags::EXPENSIVE);
+                || client.flags.intersects(ClientFlags::EXPENSIVE);
             // Remember the estimate, so that a retry after parking need not repeat it.
             client.set_flag(ClientFlags::EXPENSIVE, is_expensive);
             let set = routing::shards_of_current_keys(executor);
@@ -309,14 +309,14 @@ fn run_with_locks(
             };
             match needs_barrier {
                 false => executor.with_shards(&set, run_locked)?,
-                true if command.flags.has(Flags::READONLY) => {
+                true if command.flags.intersects(Flags::READONLY) => {
                     executor.with_barrier_for_names(run_locked)?
                 }
                 true => executor.with_barrier(run_locked)?,
             }
         }
         Run::Extending(_) | Run::Manual(_) | Run::Exec | Run::Script { .. } => {
-            let is_expensive = client.flags.has(ClientFlags::EXPENSIVE);
+            let is_expensive = client.flags.intersects(ClientFlags::EXPENSIVE);
             let result = if is_expensive {
                 Err(StopReason::Expensive)
             } else {
@@ -351,7 +351,7 @@ fn run_with_locks(
 /// Returns `true` if the command, or for `EXEC` any queued command, may need a Lua state now.
 fn needs_lua(client: &Client, command: &Command) -> bool {
     let uses_lua =
-        |c: &Command| c.spec.group == Group::Scripting && !c.flags.has(Flags::ALLOW_BUSY);
+        |c: &Command| c.spec.group == Group::Scripting && !c.flags.intersects(Flags::ALLOW_BUSY);
     match &client.multi {
         None => uses_lua(command),
         Some(multi) => {
@@ -425,14 +425,16 @@ fn reject_at_admission(
 fn has_publish_backpressure(executor: &Executor, command: &Command) -> bool {
     let has_backpressure =
         executor.server.cluster.as_ref().is_some_and(|cluster| cluster.has_backpressure());
-    has_backpressure && command.flags.has(Flags::PUBSUB) && command.flags.has(Flags::MAY_REPLICATE)
+    has_backpressure
+        && command.flags.intersects(Flags::PUBSUB)
+        && command.flags.intersects(Flags::MAY_REPLICATE)
 }
 
 fn is_paused(executor: &Executor, client: &Client, command: &Command, args: &Args<'_>) -> bool {
     let Some(kind) = executor.server.pause.kind(executor.now_ms) else { return false };
     let may_write = |command: &Command, args: &Args<'_>| {
         let flags = script::effective_flags(&executor.server, command, args);
-        flags.has(Flags::WRITE.or(Flags::MAY_REPLICATE))
+        flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE))
     };
     match kind {
         PauseKind::All => true,

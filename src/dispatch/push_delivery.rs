@@ -35,7 +35,8 @@ pub(super) fn deliver_after_command(
 ) {
     // Nothing may follow the final reply. Otherwise a monitor would receive the line for its own
     // `QUIT`.
-    if !client.info.has_pending_pushes() || client.flags.has(ClientFlags::CLOSE_AFTER_REPLY) {
+    if !client.info.has_pending_pushes() || client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY)
+    {
         return;
     }
     if ends_subscription(args) {

@@ -66,8 +66,9 @@ pub(super) fn check(
     }
     if request.may_write && !map.is_stable(slot) {
         // Use the flags that the script declares.
-        let runs_write =
-            any_command_flags(&executor.server, client, command, args, |it| it.has(Flags::WRITE));
+        let runs_write = any_command_flags(&executor.server, client, command, args, |it| {
+            it.intersects(Flags::WRITE)
+        });
         request.access.write |= runs_write;
     }
     let route = map.route(slot, request.access);
@@ -107,13 +108,14 @@ pub(super) fn should_redirect_to_primary(
     command: &Command,
     args: &Args<'_>,
 ) -> bool {
-    let has_flag =
-        |flag| any_command_flags(&executor.server, client, command, args, |flags| flags.has(flag));
-    client.flags.has(ClientFlags::CAPA_REDIRECT)
+    let has_flag = |flag| {
+        any_command_flags(&executor.server, client, command, args, |flags| flags.intersects(flag))
+    };
+    client.flags.intersects(ClientFlags::CAPA_REDIRECT)
         && executor.server.replication.is_replica()
         && !executor.server.is_cluster
         && (has_flag(Flags::WRITE)
-            || has_flag(Flags::READONLY) && !client.flags.has(ClientFlags::READONLY))
+            || has_flag(Flags::READONLY) && !client.flags.intersects(ClientFlags::READONLY))
 }
 
 /// Returns the error with which a blocked client must be unblocked if this node no longer serves
@@ -135,10 +137,11 @@ pub(super) fn slot_of(command: &Command, args: &Args<'_>) -> Option<u16> {
 
 fn access_of(client: &Client, command: &Command) -> Access {
     Access {
-        write: command.flags.has(Flags::WRITE),
-        shard_pubsub: command.flags.has(Flags::PUBSUB),
-        asking: client.flags.has(ClientFlags::ASKING) || command.flags.has(Flags::ASKING),
-        readonly: client.flags.has(ClientFlags::READONLY),
+        write: command.flags.intersects(Flags::WRITE),
+        shard_pubsub: command.flags.intersects(Flags::PUBSUB),
+        asking: client.flags.intersects(ClientFlags::ASKING)
+            || command.flags.intersects(Flags::ASKING),
+        readonly: client.flags.intersects(ClientFlags::READONLY),
     }
 }
 

@@ -35,11 +35,11 @@ const PREFETCHED_KEYS_MAX: usize = 16;
 
 /// The client flags that the commands of a script inherit.
 const INHERITED_FLAGS: ClientFlags = ClientFlags::NO_TOUCH
-    .or(ClientFlags::READONLY)
-    .or(ClientFlags::ASKING)
-    .or(ClientFlags::IMPORT_SOURCE)
-    .or(ClientFlags::TRACKING)
-    .or(ClientFlags::CACHING);
+    .union(ClientFlags::READONLY)
+    .union(ClientFlags::ASKING)
+    .union(ClientFlags::IMPORT_SOURCE)
+    .union(ClientFlags::TRACKING)
+    .union(ClientFlags::CACHING);
 
 /// With more declared keys than this, key lookups use binary search.
 const LINEAR_SEARCH_KEYS_MAX: usize = 16;
@@ -53,15 +53,16 @@ const SLOW_FUNCTION_THRESHOLD: Duration = Duration::from_millis(1);
 pub(super) fn effective_flags(server: &Server, command: &Command, args: &Args<'_>) -> Flags {
     let Run::Script { declared, .. } = command.spec.run else { return command.flags };
     let Some(script) = declared(&server.scripting, args) else { return command.flags };
-    let replaced = Flags::STALE.or(Flags::DENYOOM).or(Flags::WRITE).or(Flags::MAY_REPLICATE);
-    let mut flags = command.flags.without(replaced);
+    let replaced =
+        Flags::STALE.union(Flags::DENYOOM).union(Flags::WRITE).union(Flags::MAY_REPLICATE);
+    let mut flags = command.flags.difference(replaced);
     if script.allow_stale {
-        flags = flags.or(Flags::STALE);
+        flags = flags.union(Flags::STALE);
     }
     if !script.no_writes {
-        flags = flags.or(Flags::WRITE);
+        flags = flags.union(Flags::WRITE);
         if !script.allow_oom {
-            flags = flags.or(Flags::DENYOOM);
+            flags = flags.union(Flags::DENYOOM);
         }
     }
     flags
@@ -215,7 +216,7 @@ fn run_locked(
     // Move the user instead of cloning it: all workers would contend for its reference count.
     let user = client.user.take();
     let mut proxy = Client::proxy(client.info.clone(), user, client.db, RespVersion::Resp2);
-    proxy.flags.0 |= client.flags.0 & INHERITED_FLAGS.0;
+    proxy.flags |= client.flags & INHERITED_FLAGS;
     proxy.tracking = client.tracking.clone();
     // `WAIT` in a script needs the client's last write offset.
     proxy.write_offset = client.write_offset;
@@ -234,7 +235,7 @@ fn run_locked(
         client: proxy,
         invocation,
         flags,
-        is_replay: client.flags.has(ClientFlags::REPLAY),
+        is_replay: client.flags.intersects(ClientFlags::REPLAY),
         read_only: invocation.read_only || flags.no_writes,
         slot,
         args,
@@ -619,7 +620,7 @@ impl Host<'_> {
     /// Returns `true` if the slot of the script's declared keys has moved to another node. This
     /// does not apply to a `READONLY` client.
     fn has_lost_slot(&self, error: &CommandError) -> bool {
-        let is_reader = self.client.flags.has(ClientFlags::READONLY);
+        let is_reader = self.client.flags.intersects(ClientFlags::READONLY);
         matches!(error, CommandError::Moved { slot, .. } if !is_reader && self.was_admitted_for(*slot))
     }
 
@@ -653,7 +654,7 @@ impl Host<'_> {
         // use.
         let allows_all_commands = command.spec.group != Group::Scripting
             && server.debug.scripts_allow_all_commands.load(Ordering::Relaxed);
-        if command.flags.has(Flags::NOSCRIPT) && !allows_all_commands {
+        if command.flags.intersects(Flags::NOSCRIPT) && !allows_all_commands {
             return Err(CallError::Text("This Valkey command is not allowed from script"));
         }
         access::check(self.executor, &self.client, command, args, DenialContext::Script).map_err(
@@ -665,10 +666,10 @@ impl Host<'_> {
         let server = &self.executor.server;
         // A script that has already written is allowed to finish.
         let is_first_write = !self.has_written && !self.is_replay;
-        if is_first_write && self.was_oom_at_start && command.flags.has(Flags::DENYOOM) {
+        if is_first_write && self.was_oom_at_start && command.flags.intersects(Flags::DENYOOM) {
             return Err(CallError::Error(CommandError::OutOfMemory));
         }
-        if self.read_only && command.flags.has(Flags::WRITE.or(Flags::MAY_REPLICATE)) {
+        if self.read_only && command.flags.intersects(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
             return Err(CallError::Text("Write commands are not allowed from read-only scripts."));
         }
         // An enclosing `EXEC` that has already written is also allowed to finish, even if the
@@ -684,7 +685,7 @@ impl Host<'_> {
                 return Err(CallError::Error(CommandError::NoReplicas));
             }
         }
-        if !command.flags.has(Flags::STALE) && server.is_stale() {
+        if !command.flags.intersects(Flags::STALE) && server.is_stale() {
             return Err(CallError::Text("Can not execute the command on a stale replica"));
         }
         if server.is_cluster {

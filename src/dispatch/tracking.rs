@@ -14,7 +14,7 @@ use crate::session::{Client, ClientFlags};
 const INVALIDATIONS_PER_CALL_MAX: usize = 100;
 
 fn tracks_reads(client: &Client) -> bool {
-    let has_caching_flag = client.flags.has(ClientFlags::CACHING);
+    let has_caching_flag = client.flags.intersects(ClientFlags::CACHING);
     client.tracking.as_ref().is_some_and(|tracker| tracker.tracks_reads(has_caching_flag))
 }
 
@@ -26,7 +26,7 @@ pub(super) fn may_cache(client: &Client) -> bool {
 /// Records the keys that a tracking client has just read. Their shards must still be latched.
 #[cold]
 pub(super) fn track_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {
-    if !tracks_reads(cx.client) || command.flags.has(Flags::PUBSUB) {
+    if !tracks_reads(cx.client) || command.flags.intersects(Flags::PUBSUB) {
         return;
     }
     let (server, reader) = (cx.server, cx.client.id);
@@ -49,13 +49,13 @@ impl Executor {
         let server = self.server.clone();
         let index = command.single_key(args.len());
         if tracks_reads(client)
-            && command.flags.has(Flags::READONLY)
+            && command.flags.intersects(Flags::READONLY)
             && let Some(key) = index.and_then(|index| key.resolve(args.at(index)))
         {
             let is_tracking = |id| server.trackers.contains(id);
             self.keyspace(client.db).track_read(&key, client.id, is_tracking);
         }
-        if client.flags.has(ClientFlags::CACHING) {
+        if client.flags.intersects(ClientFlags::CACHING) {
             client.set_flag(ClientFlags::CACHING, false);
         }
     }

@@ -144,7 +144,7 @@ impl Conn {
     /// Returns `true` if the connection must be closed after its replies and all of them have been
     /// sent.
     pub(super) fn is_ready_to_close(&self) -> bool {
-        self.output.is_empty() && self.client.flags.has(ClientFlags::CLOSE_AFTER_REPLY)
+        self.output.is_empty() && self.client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY)
     }
 
     /// Sends `bytes` and queues what the socket does not accept. An error means that the connection

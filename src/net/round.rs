@@ -394,16 +394,16 @@ impl Round {
     /// Returns `true` if the request should still run in this round.
     fn is_runnable(&self, conns: &ConnTable, request: Request) -> bool {
         let pipeline = &self.pipelines[request.pipeline as usize];
-        let closing = ClientFlags::CLOSE_AFTER_REPLY.or(ClientFlags::CLOSE_ASAP);
-        pipeline.stopped.is_none() && !conns[pipeline.slot].client.flags.has(closing)
+        let closing = ClientFlags::CLOSE_AFTER_REPLY.union(ClientFlags::CLOSE_ASAP);
+        pipeline.stopped.is_none() && !conns[pipeline.slot].client.flags.intersects(closing)
     }
 
     /// Returns `true` for an expensive request of a tracking client. It runs as a transaction, so
     /// that the client receives no invalidation before the reply.
     fn is_expensive_tracked_request(&self, conns: &ConnTable, request: Request) -> bool {
         let client = &conns[self.pipelines[request.pipeline as usize].slot].client;
-        client.flags.has(ClientFlags::EXPENSIVE)
-            && client.flags.has(ClientFlags::TRACKING)
+        client.flags.intersects(ClientFlags::EXPENSIVE)
+            && client.flags.intersects(ClientFlags::TRACKING)
             && client.pending_reply.is_none()
             && request.spans > 0
             && self.is_runnable(conns, request)
@@ -650,11 +650,11 @@ impl Round {
             else {
                 break;
             };
-            if limits_writes && command.command.flags.has(Flags::DENYOOM) {
+            if limits_writes && command.command.flags.intersects(Flags::DENYOOM) {
                 break;
             }
             if may_track {
-                let is_tracked = client.flags.has(ClientFlags::TRACKING);
+                let is_tracked = client.flags.intersects(ClientFlags::TRACKING);
                 // Pending invalidations, including redirected ones, must precede later replies.
                 // Invalidations caused by a client's own write must directly follow its reply. Only
                 // the general path delivers them.
@@ -664,7 +664,8 @@ impl Round {
                 self.has_tracking_client |= is_tracked;
             }
             if is_replica
-                && (command.command.is_write() || client.flags.has(ClientFlags::CAPA_REDIRECT))
+                && (command.command.is_write()
+                    || client.flags.intersects(ClientFlags::CAPA_REDIRECT))
             {
                 break;
             }
@@ -742,7 +743,7 @@ impl Round {
                 break;
             };
             start = end;
-            if self.has_tracking_client && client.flags.has(ClientFlags::TRACKING) {
+            if self.has_tracking_client && client.flags.intersects(ClientFlags::TRACKING) {
                 executor.track_fast_read(client, command, &self.args(request));
             }
             let next = self.requests[first + index + 1..first + count].first();
@@ -1105,7 +1106,7 @@ impl ConnReplies<'_> {
         conn: &mut Conn,
         (sent_bytes, hold_offset): (usize, u64),
     ) -> bool {
-        if conn.client.flags.has(ClientFlags::CLOSE_ASAP) {
+        if conn.client.flags.intersects(ClientFlags::CLOSE_ASAP) {
             return false;
         }
         if self.range.is_empty() {

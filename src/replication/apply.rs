@@ -367,7 +367,7 @@ impl Applier {
         );
         let fd = i64::from(connection.socket.as_raw_fd());
         let info = Arc::new(ClientInfo::new(conn, peer, local, fd, unix_ms()));
-        info.flags.store(ClientFlags::REPLAY.0, Ordering::Relaxed);
+        info.flags.store(ClientFlags::REPLAY.bits(), Ordering::Relaxed);
         server.clients.add(info.clone());
         let mut client = Box::new(Client::proxy(info.clone(), None, db, RespVersion::Resp2));
         client.set_user(Arc::new(Account::superuser()));

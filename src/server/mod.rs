@@ -330,7 +330,7 @@ impl Server {
     /// Returns `true` if the client must authenticate before it can run other commands.
     #[inline]
     pub fn is_unauthenticated(&self, client: &Client) -> bool {
-        client.flags.has(ClientFlags::UNAUTHENTICATED) && !self.users.allows_anonymous()
+        client.flags.intersects(ClientFlags::UNAUTHENTICATED) && !self.users.allows_anonymous()
     }
 
     /// Returns the context in which ACL rules are currently interpreted.
@@ -362,9 +362,9 @@ impl Server {
     /// Returns how expired keys and fields are treated when `client` accesses them.
     pub fn expired_key_policy(&self, client: &Client, now_ms: u64) -> ExpiryPolicy {
         match self.keeps_expired(now_ms) {
-            _ if client.flags.has(ClientFlags::REPLAY) => ExpiryPolicy::Ignore,
+            _ if client.flags.intersects(ClientFlags::REPLAY) => ExpiryPolicy::Ignore,
             false => ExpiryPolicy::Delete,
-            true if client.flags.has(ClientFlags::IMPORT_SOURCE)
+            true if client.flags.intersects(ClientFlags::IMPORT_SOURCE)
                 && self.config.import_mode.get() =>
             {
                 ExpiryPolicy::Ignore

@@ -281,7 +281,11 @@ const ELEMENT_OVERHEAD_BYTES: usize = 48;
 impl Client {
     /// Returns the class whose `client-output-buffer-limit` applies to this client.
     pub fn output_class(&self) -> ClientClass {
-        if self.flags.has(ClientFlags::PUBSUB) { ClientClass::Pubsub } else { ClientClass::Normal }
+        if self.flags.intersects(ClientFlags::PUBSUB) {
+            ClientClass::Pubsub
+        } else {
+            ClientClass::Normal
+        }
     }
 
     pub fn new(info: Arc<ClientInfo>, user: Option<Arc<Account>>) -> Self {
@@ -364,8 +368,8 @@ impl Client {
     /// Sets or clears a flag and, unless this is a proxy, publishes the flags to other threads.
     pub fn set_flag(&mut self, flag: ClientFlags, on: bool) {
         self.flags.set(flag, on);
-        if !self.flags.has(ClientFlags::PROXY) {
-            self.info.flags.store(self.flags.0, Ordering::Relaxed);
+        if !self.flags.intersects(ClientFlags::PROXY) {
+            self.info.flags.store(self.flags.bits(), Ordering::Relaxed);
         }
     }
 
@@ -389,7 +393,7 @@ impl Client {
 
     pub fn select(&mut self, db: u16) {
         self.db = db;
-        if !self.flags.has(ClientFlags::PROXY) {
+        if !self.flags.intersects(ClientFlags::PROXY) {
             self.info.db.store(u32::from(db), Ordering::Relaxed);
         }
     }
@@ -397,7 +401,7 @@ impl Client {
     pub fn set_resp(&mut self, version: RespVersion) {
         self.resp = version;
         let number = if version == RespVersion::Resp3 { 3 } else { 2 };
-        if !self.flags.has(ClientFlags::PROXY) {
+        if !self.flags.intersects(ClientFlags::PROXY) {
             self.info.resp.store(number, Ordering::Relaxed);
         }
     }
@@ -405,7 +409,7 @@ impl Client {
     /// Returns `true` for a loopback or Unix socket connection.
     pub fn is_local(&self) -> bool {
         let addr = self.info.addr.as_str();
-        self.flags.has(ClientFlags::UNIX_SOCKET)
+        self.flags.intersects(ClientFlags::UNIX_SOCKET)
             || ["127.", "[::1]:", "::1:"].iter().any(|prefix| addr.starts_with(prefix))
     }
 
@@ -414,7 +418,7 @@ impl Client {
     }
 
     pub fn push_mode(&self) -> PushMode {
-        PushMode { version: self.resp, is_subscribed: self.flags.has(ClientFlags::PUBSUB) }
+        PushMode { version: self.resp, is_subscribed: self.flags.intersects(ClientFlags::PUBSUB) }
     }
 
     /// Implements `CLIENT REPLY`.

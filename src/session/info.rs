@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
+use bitflags::bitflags;
 use parking_lot::Mutex;
 use tsubame_acl::DEFAULT_USER;
 
@@ -13,102 +14,84 @@ use super::message::ConnId;
 /// towards the output limits.
 pub const REPLY_BUFFER_BYTES_MAX: u32 = 16 * 1024;
 
-/// Client state flags. `CLIENT LIST` shows many of them as letters, and `CLIENT KILL` can filter by
-/// those.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ClientFlags(pub u32);
+bitflags! {
+    /// Client state flags. `CLIENT LIST` shows many of them as letters, and `CLIENT KILL` can
+    /// filter by those.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct ClientFlags: u32 {
+        const MULTI = 1 << 0;
+        const DIRTY_EXEC = 1 << 1;
+        const BLOCKED = 1 << 2;
+        const PUBSUB = 1 << 3;
+        const MONITOR = 1 << 4;
+        const UNIX_SOCKET = 1 << 5;
+        const READONLY = 1 << 6;
+        const ASKING = 1 << 7;
+        const CLOSE_AFTER_REPLY = 1 << 8;
+        const CLOSE_ASAP = 1 << 9;
+        const NO_EVICT = 1 << 10;
+        const NO_TOUCH = 1 << 11;
+        const REPLY_OFF = 1 << 12;
+        const REPLY_SKIP = 1 << 13;
+        const UNAUTHENTICATED = 1 << 14;
+        /// The client has no connection of its own. It runs commands for a script, a blocked client
+        /// or a log.
+        const PROXY = 1 << 15;
+        const TRACKING = 1 << 16;
+        /// The command is delayed by a pause or runs on another thread. The client is reported as
+        /// blocked.
+        const POSTPONED = 1 << 19;
+        /// The client is blocked with a timeout.
+        const HAS_DEADLINE = 1 << 18;
+        /// `CLIENT REPLY SKIP` is running. The reply of the next command is skipped.
+        const REPLY_SKIP_NEXT = 1 << 20;
+        /// `CLIENT CAPA REDIRECT`: the client understands `-REDIRECT`.
+        const CAPA_REDIRECT = 1 << 17;
 
-impl ClientFlags {
-    pub const MULTI: Self = Self(1 << 0);
-    pub const DIRTY_EXEC: Self = Self(1 << 1);
-    pub const BLOCKED: Self = Self(1 << 2);
-    pub const PUBSUB: Self = Self(1 << 3);
-    pub const MONITOR: Self = Self(1 << 4);
-    pub const UNIX_SOCKET: Self = Self(1 << 5);
-    pub const READONLY: Self = Self(1 << 6);
-    pub const ASKING: Self = Self(1 << 7);
-    pub const CLOSE_AFTER_REPLY: Self = Self(1 << 8);
-    pub const CLOSE_ASAP: Self = Self(1 << 9);
-    pub const NO_EVICT: Self = Self(1 << 10);
-    pub const NO_TOUCH: Self = Self(1 << 11);
-    pub const REPLY_OFF: Self = Self(1 << 12);
-    pub const REPLY_SKIP: Self = Self(1 << 13);
-    pub const UNAUTHENTICATED: Self = Self(1 << 14);
-    /// The client has no connection of its own. It runs commands for a script, a blocked client or
-    /// a log.
-    pub const PROXY: Self = Self(1 << 15);
-    pub const TRACKING: Self = Self(1 << 16);
-    /// The command is delayed by a pause or runs on another thread. The client is reported as
-    /// blocked.
-    pub const POSTPONED: Self = Self(1 << 19);
-    /// The client is blocked with a timeout.
-    pub const HAS_DEADLINE: Self = Self(1 << 18);
-    /// `CLIENT REPLY SKIP` is running. The reply of the next command is skipped.
-    pub const REPLY_SKIP_NEXT: Self = Self(1 << 20);
-    /// `CLIENT CAPA REDIRECT`: the client understands `-REDIRECT`.
-    pub const CAPA_REDIRECT: Self = Self(1 << 17);
+        /// `CLIENT IMPORT-SOURCE`: in `import-mode`, the client sees expired keys.
+        const IMPORT_SOURCE = 1 << 21;
+        /// The client replays a log. Its commands are never rejected, and keys expire only when the
+        /// log deletes them.
+        const REPLAY = 1 << 22;
 
-    /// `CLIENT IMPORT-SOURCE`: in `import-mode`, the client sees expired keys.
-    pub const IMPORT_SOURCE: Self = Self(1 << 21);
-    /// The client replays a log. Its commands are never rejected, and keys expire only when the log
-    /// deletes them.
-    pub const REPLAY: Self = Self(1 << 22);
+        /// The client is a replica or a slot import, so its connection leaves the event loop.
+        const REPLICA = 1 << 23;
 
-    /// The client is a replica or a slot import, so its connection leaves the event loop.
-    pub const REPLICA: Self = Self(1 << 23);
+        /// `CLIENT TRACKING` with `BCAST`.
+        const BROADCAST = 1 << 24;
+        /// The tracking redirect target is gone. Stored separately from the other flags, because
+        /// any worker can detect this.
+        const REDIRECT_BROKEN = 1 << 25;
+        /// `CLIENT CACHING` applies to the next command.
+        const CACHING = 1 << 26;
+        /// The connection uses TLS.
+        const TLS = 1 << 27;
+        /// `CLIENT TRACE` applies to the next commands.
+        const TRACED = 1 << 31;
+        /// The current command is known to be expensive. It is waiting to be offloaded, or has
+        /// been.
+        const EXPENSIVE = 1 << 28;
 
-    /// `CLIENT TRACKING` with `BCAST`.
-    pub const BROADCAST: Self = Self(1 << 24);
-    /// The tracking redirect target is gone. Stored separately from the other flags, because any
-    /// worker can detect this.
-    pub const REDIRECT_BROKEN: Self = Self(1 << 25);
-    /// `CLIENT CACHING` applies to the next command.
-    pub const CACHING: Self = Self(1 << 26);
-    /// The connection uses TLS.
-    pub const TLS: Self = Self(1 << 27);
-    /// `CLIENT TRACE` applies to the next commands.
-    pub const TRACED: Self = Self(1 << 31);
-    /// The current command is known to be expensive. It is waiting to be offloaded, or has been.
-    pub const EXPENSIVE: Self = Self(1 << 28);
+        /// The connection of an outgoing slot migration (`CLUSTER MIGRATESLOTS`). `SLOT_IMPORT`
+        /// marks an incoming one.
+        const SLOT_EXPORT = 1 << 29;
+        const SLOT_IMPORT = 1 << 30;
 
-    /// The connection of an outgoing slot migration (`CLUSTER MIGRATESLOTS`). `SLOT_IMPORT` marks
-    /// an incoming one.
-    pub const SLOT_EXPORT: Self = Self(1 << 29);
-    pub const SLOT_IMPORT: Self = Self(1 << 30);
-
-    /// Any of these flags rules out the fast path.
-    pub const SLOW_PATH: Self = Self(
-        Self::MULTI.0
-            | Self::BLOCKED.0
-            | Self::PUBSUB.0
-            | Self::MONITOR.0
-            | Self::ASKING.0
-            | Self::READONLY.0
-            | Self::CLOSE_AFTER_REPLY.0
-            | Self::CLOSE_ASAP.0
-            | Self::REPLY_OFF.0
-            | Self::REPLY_SKIP.0
-            | Self::NO_TOUCH.0
-            | Self::UNAUTHENTICATED.0
-            | Self::EXPENSIVE.0
-            | Self::TRACED.0,
-    );
-
-    pub const fn or(self, other: Self) -> Self {
-        Self(self.0 | other.0)
-    }
-
-    /// Returns `true` if any of the flags in `other` is set.
-    pub fn has(self, other: Self) -> bool {
-        self.0 & other.0 != 0
-    }
-
-    pub fn set(&mut self, other: Self, on: bool) {
-        if on {
-            self.0 |= other.0;
-        } else {
-            self.0 &= !other.0;
-        }
+        /// Any of these flags rules out the fast path.
+        const SLOW_PATH = Self::MULTI.bits()
+            | Self::BLOCKED.bits()
+            | Self::PUBSUB.bits()
+            | Self::MONITOR.bits()
+            | Self::ASKING.bits()
+            | Self::READONLY.bits()
+            | Self::CLOSE_AFTER_REPLY.bits()
+            | Self::CLOSE_ASAP.bits()
+            | Self::REPLY_OFF.bits()
+            | Self::REPLY_SKIP.bits()
+            | Self::NO_TOUCH.bits()
+            | Self::UNAUTHENTICATED.bits()
+            | Self::EXPENSIVE.bits()
+            | Self::TRACED.bits();
     }
 }
 
@@ -288,11 +271,11 @@ impl ClientInfo {
     /// Shows the client as unblocked to other threads, before its own worker has received the
     /// reply.
     pub fn mark_served(&self) {
-        self.flags.fetch_and(!ClientFlags::BLOCKED.0, Ordering::Relaxed);
+        self.flags.fetch_and(!ClientFlags::BLOCKED.bits(), Ordering::Relaxed);
     }
 
     pub fn flags(&self) -> ClientFlags {
-        let mut flags = ClientFlags(self.flags.load(Ordering::Relaxed));
+        let mut flags = ClientFlags::from_bits_retain(self.flags.load(Ordering::Relaxed));
         let is_broken = self.is_redirect_broken.load(Ordering::Relaxed);
         flags.set(ClientFlags::REDIRECT_BROKEN, is_broken);
         flags
@@ -300,8 +283,8 @@ impl ClientInfo {
 
     /// Returns `true` if the client is closed or closing, so that new messages may not reach it.
     pub fn is_closing(&self) -> bool {
-        let closes = ClientFlags::CLOSE_AFTER_REPLY.or(ClientFlags::CLOSE_ASAP);
-        self.flags().has(closes)
+        let closes = ClientFlags::CLOSE_AFTER_REPLY.union(ClientFlags::CLOSE_ASAP);
+        self.flags().intersects(closes)
             || self.killed.load(Ordering::Acquire)
             || self.is_unregistered.load(Ordering::Acquire)
     }

@@ -101,7 +101,7 @@ impl ClientRegistry {
 
     /// Returns `true` if any client has `flag`.
     pub fn any_has_flag(&self, flag: ClientFlags) -> bool {
-        self.clients.lock().values().any(|info| info.flags().has(flag))
+        self.clients.lock().values().any(|info| info.flags().intersects(flag))
     }
 
     /// Returns the client that uses the most memory among those that match `predicate`.

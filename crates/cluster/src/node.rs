@@ -129,7 +129,7 @@ impl Node {
     }
 
     pub fn has_flag(&self, flags: NodeFlags) -> bool {
-        self.flags.any(flags)
+        self.flags.intersects(flags)
     }
 
     pub fn is_primary(&self) -> bool {

@@ -96,7 +96,7 @@ pub const FLAG_NAMES: &[(NodeFlags, &str)] = &[
 
 /// Formats flags as a comma-separated list, such as `master,fail`.
 pub fn flag_names(flags: NodeFlags) -> String {
-    let set = FLAG_NAMES.iter().filter(|(flag, _)| flags.any(*flag)).map(|(_, name)| *name);
+    let set = FLAG_NAMES.iter().filter(|(flag, _)| flags.intersects(*flag)).map(|(_, name)| *name);
     let names: Vec<&str> = set.collect();
     if names.is_empty() { "noflags".to_owned() } else { names.join(",") }
 }
@@ -183,7 +183,7 @@ impl NodesConf {
                 }
             }
         }
-        let myself = |node: &&SavedNode| node.flags.any(NodeFlags::MYSELF);
+        let myself = |node: &&SavedNode| node.flags.intersects(NodeFlags::MYSELF);
         if conf.nodes.iter().filter(myself).count() != 1 {
             let last = text.lines().last().unwrap_or_default();
             return Err(NodesConfError::Corrupted(last.to_owned()));
@@ -302,17 +302,17 @@ pub fn decode_open_slots(text: &str) -> Vec<OpenSlot> {
 }
 
 fn parse_flags(text: &str) -> Option<NodeFlags> {
-    let mut flags = NodeFlags(0);
+    let mut flags = NodeFlags::empty();
     for name in text.split(',') {
         let flag = match name.to_ascii_lowercase().as_str() {
             "primary" => NodeFlags::PRIMARY,
             "replica" => NodeFlags::REPLICA,
-            "noflags" => NodeFlags(0),
+            "noflags" => NodeFlags::empty(),
             name => FLAG_NAMES.iter().find(|(_, known)| *known == name)?.0,
         };
         flags.set(flag, true);
     }
-    if flags.any(NodeFlags::NOADDR) {
+    if flags.intersects(NodeFlags::NOADDR) {
         flags.set(NodeFlags::FAIL, true);
     }
     Some(flags)

@@ -20,10 +20,10 @@ static BITOP: CommandSpec = CommandSpec {
     complexity: "O(N)",
     group: Group::Bitmap,
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::BITMAP,
     keys: &[
-        KeySpec::at(2).with(KeyFlags::OW.or(KeyFlags::UPDATE)),
+        KeySpec::at(2).with(KeyFlags::OW.union(KeyFlags::UPDATE)),
         KeySpec::range(3, -1, 1).read_only(),
     ],
     // The operations added in Redis 8.2 are omitted, so that clients see the same argument list as

@@ -18,10 +18,15 @@ static BITFIELD: CommandSpec = CommandSpec {
     complexity: "O(1) for each subcommand specified",
     group: Group::Bitmap,
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::BITMAP,
     keys: &[KeySpec::at(1)
-        .with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE).or(KeyFlags::VARIABLE_FLAGS))
+        .with(
+            KeyFlags::RW
+                .union(KeyFlags::ACCESS)
+                .union(KeyFlags::UPDATE)
+                .union(KeyFlags::VARIABLE_FLAGS),
+        )
         .with_notes("The key is only read if all operations are `GET`.")],
     key_flags: Some(key_flags),
     args: &[
@@ -85,7 +90,7 @@ static BITFIELD_RO: CommandSpec = CommandSpec {
     complexity: "O(1) for each subcommand specified",
     group: Group::Bitmap,
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::BITMAP,
     keys: &[KeySpec::at(1).read_only()],
     args: &[
@@ -111,10 +116,10 @@ fn key_flags(args: &Args<'_>) -> KeyFlags {
         } else if args.is(index, "overflow") && remaining >= 1 {
             2
         } else {
-            return KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE);
+            return KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE);
         };
     }
-    KeyFlags::RO.or(KeyFlags::ACCESS)
+    KeyFlags::RO.union(KeyFlags::ACCESS)
 }
 
 #[derive(Debug, Clone, Copy)]

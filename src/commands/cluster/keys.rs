@@ -61,7 +61,7 @@ pub(super) static CLUSTER_FLUSHSLOT: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of keys in the target slot",
     group: Group::Cluster,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::ADMIN).or(Flags::NO_ASYNC_LOADING).or(Flags::ALL_DBS),
+    flags: Flags::WRITE.union(Flags::ADMIN).union(Flags::NO_ASYNC_LOADING).union(Flags::ALL_DBS),
     acl: Acl::KEYSPACE,
     args: &[
         Arg::integer("slot"),
@@ -82,7 +82,7 @@ pub(super) static CLUSTER_SLOT_STATS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of slots based on arguments. O(N*log(N)) with ORDERBY subcommand.",
     group: Group::Cluster,
     arity: Arity::AtLeast(4),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     args: &[Arg::one_of(
         "filter",
         &[

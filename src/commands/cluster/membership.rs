@@ -21,7 +21,7 @@ pub(super) static CLUSTER_MEET: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::AtLeast(4),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[
         Arg::string("ip"),
         Arg::integer("port"),
@@ -39,7 +39,7 @@ pub(super) static CLUSTER_FORGET: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(3),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::string("node-id")],
     run: Run::Local(forget),
     ..CommandSpec::DEFAULT
@@ -52,7 +52,7 @@ pub(super) static CLUSTER_RESET: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of known nodes. The command may execute a FLUSHALL as a side effect.",
     group: Group::Cluster,
     arity: Arity::AtLeast(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::STALE),
     args: &[Arg::one_of(
         "reset-type",
         &[Arg::pure_token("hard", "HARD"), Arg::pure_token("soft", "SOFT")],
@@ -69,7 +69,7 @@ pub(super) static CLUSTER_REPLICATE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::one_of(
         "args",
         &[
@@ -90,7 +90,7 @@ pub(super) static CLUSTER_FAILOVER: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::AtLeast(2),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::one_of(
         "options",
         &[Arg::pure_token("force", "FORCE"), Arg::pure_token("takeover", "TAKEOVER")],
@@ -107,7 +107,7 @@ pub(super) static CLUSTER_SET_CONFIG_EPOCH: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(3),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::integer("config-epoch")],
     run: Run::Local(set_config_epoch),
     ..CommandSpec::DEFAULT
@@ -120,7 +120,7 @@ pub(super) static CLUSTER_BUMPEPOCH: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     tips: &["nondeterministic_output"],
     run: Run::Local(bump_epoch),
     ..CommandSpec::DEFAULT
@@ -133,7 +133,7 @@ pub(super) static CLUSTER_SAVECONFIG: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     run: Run::Local(save_config),
     ..CommandSpec::DEFAULT
 };
@@ -145,7 +145,7 @@ pub(super) static CLUSTER_COUNT_FAILURE_REPORTS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of failure reports",
     group: Group::Cluster,
     arity: Arity::Exactly(3),
-    flags: Flags::ADMIN.or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::STALE),
     args: &[Arg::string("node-id")],
     tips: &["nondeterministic_output"],
     history: &[(
@@ -244,7 +244,7 @@ fn failover(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     // A primary that is shutting down names its successor in the replication stream, which all
     // replicas receive. The other replicas ignore the command, and so does a server that replays it
     // from a file.
-    let is_replicated = cx.client.flags.has(ClientFlags::REPLAY);
+    let is_replicated = cx.client.flags.intersects(ClientFlags::REPLAY);
     let names_replica = args.len() == 5 && args.is(3, "replicaid") && is_replicated;
     let is_loading = || cx.server.persistence.is_rejecting(RejectReason::Loading);
     if names_replica

@@ -24,7 +24,7 @@ pub(super) static CLUSTER_CANCELSLOTMIGRATIONS: CommandSpec = CommandSpec {
     complexity: "O(N), where N is the number of slot migration operations being cancelled.",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING).or(Flags::ALL_DBS),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING).union(Flags::ALL_DBS),
     run: Run::Local(cancel_slot_migrations),
     ..CommandSpec::DEFAULT
 };
@@ -36,7 +36,7 @@ pub(super) static CLUSTER_GETSLOTMIGRATIONS: CommandSpec = CommandSpec {
     complexity: "O(N), where N is the number of active slot import and export jobs.",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     run: Run::Local(get_slot_migrations),
     ..CommandSpec::DEFAULT
 };
@@ -48,7 +48,7 @@ pub(super) static CLUSTER_MIGRATESLOTS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of the slots between all start slot and end slot arguments.",
     group: Group::Cluster,
     arity: Arity::AtLeast(4),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING).or(Flags::ALL_DBS),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING).union(Flags::ALL_DBS),
     args: &[Arg::block(
         "migration-group",
         &[
@@ -70,7 +70,7 @@ pub(super) static CLUSTER_SYNCSLOTS: CommandSpec = CommandSpec {
     complexity: "Depends on subcommand.",
     group: Group::Cluster,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     is_system: true,
     run: Run::Local(sync_slots),
     ..CommandSpec::DEFAULT
@@ -335,7 +335,7 @@ fn end_import(
 /// CLUSTER SYNCSLOTS. Handles ESTABLISH, the first command from the source node. The connection
 /// then leaves the event loop, and the migration code handles the remaining commands.
 fn sync_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
-    if cx.client.flags.has(ClientFlags::REPLAY) {
+    if cx.client.flags.intersects(ClientFlags::REPLAY) {
         // Only the start and the end of an import matter here. Other records are ignored.
         _ = apply_logged_import(cx, args);
         return Ok(());

@@ -93,7 +93,7 @@ fn cluster(server: &Server) -> Result<&ClusterHandle, CommandError> {
 /// Returns the kind of addresses that should be reported to a client.
 pub(crate) fn address_kind(client: &Client) -> AddressKind {
     AddressKind {
-        tls: client.info.flags().has(ClientFlags::TLS),
+        tls: client.info.flags().intersects(ClientFlags::TLS),
         ipv6: client.info.addr.starts_with('['),
     }
 }

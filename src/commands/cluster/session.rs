@@ -26,7 +26,7 @@ static READONLY: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(1),
-    flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
+    flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
     acl: Acl::CONNECTION,
     run: Run::Local(readonly),
     ..CommandSpec::DEFAULT
@@ -39,7 +39,7 @@ static READWRITE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(1),
-    flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
+    flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
     acl: Acl::CONNECTION,
     run: Run::Local(readwrite),
     ..CommandSpec::DEFAULT

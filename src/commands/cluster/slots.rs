@@ -24,7 +24,7 @@ pub(super) static CLUSTER_ADDSLOTS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of hash slot arguments",
     group: Group::Cluster,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::integer("slot").multiple()],
     run: Run::Exclusive(add_slots),
     ..CommandSpec::DEFAULT
@@ -37,7 +37,7 @@ pub(super) static CLUSTER_ADDSLOTSRANGE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
     group: Group::Cluster,
     arity: Arity::AtLeast(4),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()],
     run: Run::Exclusive(add_slots_range),
     ..CommandSpec::DEFAULT
@@ -50,7 +50,7 @@ pub(super) static CLUSTER_DELSLOTS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of hash slot arguments",
     group: Group::Cluster,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::integer("slot").multiple()],
     run: Run::Local(del_slots),
     ..CommandSpec::DEFAULT
@@ -63,7 +63,7 @@ pub(super) static CLUSTER_DELSLOTSRANGE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of the slots between the start slot and end slot arguments.",
     group: Group::Cluster,
     arity: Arity::AtLeast(4),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::block("range", &[Arg::integer("start-slot"), Arg::integer("end-slot")]).multiple()],
     run: Run::Local(del_slots_range),
     ..CommandSpec::DEFAULT
@@ -76,7 +76,7 @@ pub(super) static CLUSTER_FLUSHSLOTS: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     run: Run::Exclusive(flush_slots),
     ..CommandSpec::DEFAULT
 };
@@ -88,7 +88,7 @@ pub(super) static CLUSTER_SETSLOT: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::AtLeast(4),
-    flags: Flags::ADMIN.or(Flags::STALE).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::STALE).union(Flags::NO_ASYNC_LOADING),
     args: &[
         Arg::integer("slot"),
         Arg::one_of(

@@ -15,7 +15,7 @@ pub(super) static CLUSTER_INFO: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     tips: &["nondeterministic_output"],
     run: Run::Local(info),
     ..CommandSpec::DEFAULT
@@ -28,7 +28,7 @@ pub(super) static CLUSTER_NODES: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of Cluster nodes",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     tips: &["nondeterministic_output"],
     run: Run::Local(nodes),
     ..CommandSpec::DEFAULT
@@ -41,7 +41,7 @@ pub(super) static CLUSTER_SLOTS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of Cluster nodes",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     tips: &["nondeterministic_output"],
     history: &[
         ("4.0.0", "The reply includes node IDs."),
@@ -59,7 +59,7 @@ pub(super) static CLUSTER_SHARDS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of cluster nodes",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     tips: &["nondeterministic_output"],
     history: &[("9.1.0", "Each shard includes its `id`, and each node its `availability-zone`.")],
     run: Run::Local(shards),
@@ -86,7 +86,7 @@ pub(super) static CLUSTER_REPLICAS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of replicas.",
     group: Group::Cluster,
     arity: Arity::Exactly(3),
-    flags: Flags::ADMIN.or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::STALE),
     args: &[Arg::string("node-id")],
     tips: &["nondeterministic_output"],
     run: Run::Local(replicas),
@@ -100,7 +100,7 @@ pub(super) static CLUSTER_SLAVES: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of replicas.",
     group: Group::Cluster,
     arity: Arity::Exactly(3),
-    flags: Flags::ADMIN.or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::STALE),
     args: &[Arg::string("node-id")],
     tips: &["nondeterministic_output"],
     deprecated_since: Some("5.0.0"),
@@ -116,7 +116,7 @@ pub(super) static CLUSTER_MYID: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(my_id),
     ..CommandSpec::DEFAULT
 };
@@ -128,7 +128,7 @@ pub(super) static CLUSTER_MYSHARDID: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     tips: &["nondeterministic_output"],
     run: Run::Local(my_shard_id),
     ..CommandSpec::DEFAULT
@@ -141,7 +141,7 @@ pub(super) static CLUSTER_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Cluster,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(help),
     ..CommandSpec::DEFAULT
 };

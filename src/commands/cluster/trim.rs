@@ -16,8 +16,8 @@ static TRIMSLOTS: CommandSpec = CommandSpec {
     complexity: "O(N) for N keys on this node.",
     group: Group::Server,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::ALL_DBS),
-    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
+    flags: Flags::WRITE.union(Flags::ALL_DBS),
+    acl: Acl::KEYSPACE.union(Acl::DANGEROUS),
     args: &[Arg::block(
         "ranges",
         &[
@@ -35,7 +35,7 @@ pub(super) static COMMANDS: &[&CommandSpec] = &[&TRIMSLOTS];
 fn trim_slots(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     // A replayed command was validated when it first ran, so skip the ownership check. A standalone
     // server can also replicate a cluster node or load its AOF.
-    let is_replay = cx.client.flags.has(ClientFlags::REPLAY);
+    let is_replay = cx.client.flags.intersects(ClientFlags::REPLAY);
     let map = if is_replay { None } else { Some(cluster(cx.server)?.map()) };
     let slots = parse_ranges(args)?;
     if let Some(slot) =

@@ -16,7 +16,7 @@ static ECHO: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
+    flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
     acl: Acl::CONNECTION,
     args: &[Arg::string("message")],
     run: Run::Local(echo),
@@ -47,11 +47,11 @@ static QUIT: CommandSpec = CommandSpec {
     group: Group::Connection,
     arity: Arity::AtLeast(1),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::NO_AUTH)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::NO_AUTH)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     allowed_when_subscribed: true,
     runs_in_multi: true,
@@ -67,11 +67,11 @@ static RESET: CommandSpec = CommandSpec {
     group: Group::Connection,
     arity: Arity::Exactly(1),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::NO_AUTH)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::NO_AUTH)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     allowed_when_subscribed: true,
     runs_in_multi: true,
@@ -86,7 +86,7 @@ static SELECT: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST).or(Flags::ALLOW_BUSY),
+    flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST).union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     find_databases: Some(|_| smallvec![1]),
     args: &[Arg::integer("index")],
@@ -102,7 +102,7 @@ fn ping(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 2 {
         return Err(CommandError::WrongArity(cx.spec.name.to_owned()));
     }
-    if cx.client.flags.has(ClientFlags::PUBSUB) && !cx.client.is_resp3() {
+    if cx.client.flags.intersects(ClientFlags::PUBSUB) && !cx.client.is_resp3() {
         cx.reply.array(2);
         cx.reply.bulk(b"pong");
         cx.reply.bulk(args.get(1).unwrap_or_default());
@@ -128,16 +128,16 @@ fn reset(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     transactions::discard_transaction(cx.client);
     pubsub::unsubscribe_all(cx.server, cx.client);
     super::end_tracking(cx.server, cx.client);
-    if cx.client.flags.has(ClientFlags::MONITOR) {
+    if cx.client.flags.intersects(ClientFlags::MONITOR) {
         cx.server.monitors.remove(cx.client.conn);
     }
-    let cleared = ClientFlags::MONITOR.0
-        | ClientFlags::READONLY.0
-        | ClientFlags::ASKING.0
-        | ClientFlags::NO_EVICT.0
-        | ClientFlags::NO_TOUCH.0
-        | ClientFlags::IMPORT_SOURCE.0;
-    cx.client.set_flag(ClientFlags(cleared), false);
+    let cleared = ClientFlags::MONITOR
+        | ClientFlags::READONLY
+        | ClientFlags::ASKING
+        | ClientFlags::NO_EVICT
+        | ClientFlags::NO_TOUCH
+        | ClientFlags::IMPORT_SOURCE;
+    cx.client.set_flag(cleared, false);
     // After CLIENT REPLY SKIP, the reply to RESET is skipped like any other.
     cx.client.set_flag(ClientFlags::REPLY_OFF, false);
     cx.client.select(0);

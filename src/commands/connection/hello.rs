@@ -19,11 +19,11 @@ static AUTH: CommandSpec = CommandSpec {
     group: Group::Connection,
     arity: Arity::AtLeast(2),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::NO_AUTH)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::NO_AUTH)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::string("username").optional().since("6.0.0"), Arg::string("password")],
     history: &[("6.0.0", "Accepts an optional username.")],
@@ -40,11 +40,11 @@ static HELLO: CommandSpec = CommandSpec {
     group: Group::Connection,
     arity: Arity::AtLeast(1),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::NO_AUTH)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::NO_AUTH)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::block(
         "arguments",
@@ -107,7 +107,7 @@ fn authenticate(
 
 /// Records a failed authentication in the ACL log, under the command name that the client sent.
 fn log_auth_failure(cx: &Cx<'_>, user: &[u8], command_name: &[u8]) {
-    let in_transaction = cx.client.flags.has(ClientFlags::MULTI);
+    let in_transaction = cx.client.flags.intersects(ClientFlags::MULTI);
     let denial = DenialEvent {
         kind: DenialKind::Auth,
         context: if in_transaction { DenialContext::Multi } else { DenialContext::Toplevel },

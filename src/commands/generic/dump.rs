@@ -36,9 +36,9 @@ static RESTORE: CommandSpec = CommandSpec {
     complexity: RESTORE_COMPLEXITY,
     group: Group::Generic,
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
-    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
-    keys: &[KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE))],
+    flags: Flags::WRITE.union(Flags::DENYOOM),
+    acl: Acl::KEYSPACE.union(Acl::DANGEROUS),
+    keys: &[KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE))],
     args: RESTORE_ARGS,
     history: RESTORE_HISTORY,
     run: Run::OnShard(restore),
@@ -52,9 +52,9 @@ static RESTORE_ASKING: CommandSpec = CommandSpec {
     complexity: RESTORE_COMPLEXITY,
     group: Group::Server,
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::ASKING),
-    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
-    keys: &[KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE))],
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::ASKING),
+    acl: Acl::KEYSPACE.union(Acl::DANGEROUS),
+    keys: &[KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE))],
     args: RESTORE_ARGS,
     history: RESTORE_HISTORY,
     is_system: true,
@@ -154,7 +154,7 @@ fn restore(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     // Expired hash fields are restored too, and then expire as they would have on the source.
     let mut payload = cx.server.debug.prepare_payload(args.at(3));
     // Redis 8.8 omits the checksum when it migrates slots, and replicates these commands unchanged.
-    if cx.client.flags.has(ClientFlags::REPLAY) && payload.ends_with(&[0; 8]) {
+    if cx.client.flags.intersects(ClientFlags::REPLAY) && payload.ends_with(&[0; 8]) {
         payload = rdb::with_checksum(&payload).into();
     }
     let accepts_newer = cx.server.accepts_newer_rdb();

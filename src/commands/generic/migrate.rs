@@ -16,7 +16,7 @@ use crate::commands::{
 use crate::migration::{MigrateBatch, MigrateTarget};
 use crate::server::Server;
 
-const KEY_FLAGS: KeyFlags = KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE);
+const KEY_FLAGS: KeyFlags = KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE);
 
 static MIGRATE: CommandSpec = CommandSpec {
     name: "migrate",
@@ -26,11 +26,11 @@ static MIGRATE: CommandSpec = CommandSpec {
     group: Group::Generic,
     arity: Arity::AtLeast(6),
     flags: Flags::WRITE,
-    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
+    acl: Acl::KEYSPACE.union(Acl::DANGEROUS),
     keys: &[
         KeySpec::at(3).with(KEY_FLAGS),
         KeySpec::after_keyword("KEYS", -2, FindKeys::Range { last: -1, step: 1, limit: 0 })
-            .with(KEY_FLAGS.or(KeyFlags::INCOMPLETE)),
+            .with(KEY_FLAGS.union(KeyFlags::INCOMPLETE)),
     ],
     find_keys: Some(find_keys),
     args: &[

@@ -65,7 +65,7 @@ static OBJECT_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Generic,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     acl: Acl::KEYSPACE,
     run: Run::Local(object_help),
     ..CommandSpec::DEFAULT

@@ -24,7 +24,7 @@ static KEYS: CommandSpec = CommandSpec {
     group: Group::Generic,
     arity: Arity::Exactly(2),
     flags: Flags::READONLY,
-    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
+    acl: Acl::KEYSPACE.union(Acl::DANGEROUS),
     args: &[Arg::pattern("pattern")],
     tips: &["request_policy:all_shards", "nondeterministic_output_order"],
     run: Run::Exclusive(keys),

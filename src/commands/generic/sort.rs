@@ -56,13 +56,13 @@ static SORT: CommandSpec = CommandSpec {
     complexity: COMPLEXITY,
     group: Group::Generic,
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
-    acl: Acl::SET.or(Acl::SORTEDSET).or(Acl::LIST).or(Acl::DANGEROUS),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
+    acl: Acl::SET.union(Acl::SORTEDSET).union(Acl::LIST).union(Acl::DANGEROUS),
     keys: &[
         SOURCE_KEY,
         PATTERN_KEYS,
         KeySpec::unknown()
-            .with(KeyFlags::OW.or(KeyFlags::UPDATE))
+            .with(KeyFlags::OW.union(KeyFlags::UPDATE))
             .with_notes("`STORE` may appear anywhere among the options."),
     ],
     find_keys: Some(find_keys),
@@ -87,7 +87,7 @@ static SORT_RO: CommandSpec = CommandSpec {
     group: Group::Generic,
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY,
-    acl: Acl::SET.or(Acl::SORTEDSET).or(Acl::LIST).or(Acl::DANGEROUS),
+    acl: Acl::SET.union(Acl::SORTEDSET).union(Acl::LIST).union(Acl::DANGEROUS),
     keys: &[SOURCE_KEY, PATTERN_KEYS],
     args: &[KEY, BY, LIMIT, GET, ORDER, SORTING],
     run: Run::Extending(sort),
@@ -109,8 +109,8 @@ fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
         }
         index += 1;
     }
-    let sorted = KeyPosition { index: 1, flags: KeyFlags::RO.or(KeyFlags::ACCESS) };
-    let flags = KeyFlags::OW.or(KeyFlags::UPDATE);
+    let sorted = KeyPosition { index: 1, flags: KeyFlags::RO.union(KeyFlags::ACCESS) };
+    let flags = KeyFlags::OW.union(KeyFlags::UPDATE);
     let destination = destination.map(|index| KeyPosition { index, flags });
     Some([sorted].into_iter().chain(destination).collect())
 }
@@ -204,7 +204,10 @@ impl<'a> SortOptions<'a> {
             } else if args.is(index, "limit") && remaining >= 2 {
                 options.limit = Some((int_arg(args, index + 1)?, int_arg(args, index + 2)?));
                 index += 2;
-            } else if args.is(index, "store") && remaining >= 1 && cx.spec.flags.has(Flags::WRITE) {
+            } else if args.is(index, "store")
+                && remaining >= 1
+                && cx.spec.flags.intersects(Flags::WRITE)
+            {
                 options.store = Some(args.at(index + 1));
                 index += 1;
             } else if args.is(index, "by") && remaining >= 1 {

@@ -17,9 +17,9 @@ static GEOADD: CommandSpec = CommandSpec {
     complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
     group: Group::Geo,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::GEO,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
         Arg::one_of("condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])

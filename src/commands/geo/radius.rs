@@ -13,9 +13,9 @@ const COMPLEXITY: &str = "O(N+log(M)) where N is the number of elements inside t
 const HISTORY: &[(&str, &str)] =
     &[("6.2.0", "New option `ANY`."), ("7.0.0", "Units may be uppercase.")];
 
-const DESTINATION_FLAGS: KeyFlags = KeyFlags::OW.or(KeyFlags::UPDATE);
+const DESTINATION_FLAGS: KeyFlags = KeyFlags::OW.union(KeyFlags::UPDATE);
 /// The destination flags as declared in the key specs.
-const DESTINATION_SPEC_FLAGS: KeyFlags = DESTINATION_FLAGS.or(KeyFlags::VARIABLE_FLAGS);
+const DESTINATION_SPEC_FLAGS: KeyFlags = DESTINATION_FLAGS.union(KeyFlags::VARIABLE_FLAGS);
 const NEXT_ARG: FindKeys = FindKeys::Range { last: 0, step: 1, limit: 0 };
 
 const WITH: [Arg; 3] = [
@@ -44,7 +44,7 @@ static GEORADIUS: CommandSpec = CommandSpec {
     complexity: COMPLEXITY,
     group: Group::Geo,
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::GEO,
     keys: &[
         KeySpec::at(1).read_only(),
@@ -104,7 +104,7 @@ static GEORADIUSBYMEMBER: CommandSpec = CommandSpec {
     complexity: COMPLEXITY,
     group: Group::Geo,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::GEO,
     keys: &[
         KeySpec::at(1).read_only(),
@@ -158,7 +158,7 @@ static GEORADIUSBYMEMBER_RO: CommandSpec = CommandSpec {
 /// Returns the source key and the destination, which follows the last `STORE` or `STOREDIST`. The
 /// key specs would find the first occurrence of each instead.
 fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
-    let source = KeyPosition { index: 1, flags: KeyFlags::RO.or(KeyFlags::ACCESS) };
+    let source = KeyPosition { index: 1, flags: KeyFlags::RO.union(KeyFlags::ACCESS) };
     let (mut keys, mut index, mut destination) = (KeyPositions::new(), 5, None);
     while index + 1 < args.len() {
         if args.is(index, "store") || args.is(index, "storedist") {

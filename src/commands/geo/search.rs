@@ -77,9 +77,9 @@ static GEOSEARCHSTORE: CommandSpec = CommandSpec {
     complexity: COMPLEXITY,
     group: Group::Geo,
     arity: Arity::AtLeast(8),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::GEO,
-    keys: &[KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE)), KeySpec::at(2).read_only()],
+    keys: &[KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE)), KeySpec::at(2).read_only()],
     args: &[
         Arg::key("destination"),
         Arg::key("source").key_spec(1),

@@ -18,9 +18,9 @@ static HGETEX: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::HASH,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
         Arg::one_of(

@@ -19,9 +19,9 @@ static HINCRBY: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Hash,
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::HASH,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::string("field"), Arg::integer("increment")],
     run: Run::OnShard(hincrby),
     ..CommandSpec::DEFAULT
@@ -34,9 +34,9 @@ static HINCRBYFLOAT: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Hash,
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::HASH,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::string("field"), Arg::double("increment")],
     run: Run::OnShard(hincrbyfloat),
     ..CommandSpec::DEFAULT

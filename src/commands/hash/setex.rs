@@ -18,9 +18,9 @@ static HSETEX: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::HASH,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::INSERT))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::INSERT))],
     args: &[
         Arg::key("key"),
         Arg::one_of("key-condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])

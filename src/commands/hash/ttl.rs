@@ -17,7 +17,7 @@ static HTTL: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
     arity: Arity::AtLeast(5),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::HASH,
     keys: &[KeySpec::at(1).read_only()],
     args: &[
@@ -39,7 +39,7 @@ static HPTTL: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
     arity: Arity::AtLeast(5),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::HASH,
     keys: &[KeySpec::at(1).read_only()],
     args: &[
@@ -61,7 +61,7 @@ static HEXPIRETIME: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
     arity: Arity::AtLeast(5),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::HASH,
     keys: &[KeySpec::at(1).read_only()],
     args: &[
@@ -83,7 +83,7 @@ static HPEXPIRETIME: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
     arity: Arity::AtLeast(5),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::HASH,
     keys: &[KeySpec::at(1).read_only()],
     args: &[
@@ -105,9 +105,9 @@ static HPERSIST: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of specified fields.",
     group: Group::Hash,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::HASH,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
         Arg::block(

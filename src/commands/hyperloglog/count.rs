@@ -18,9 +18,9 @@ static PFCOUNT: CommandSpec = CommandSpec {
     complexity: "O(1) with a very small average constant time when called with a single key. O(N) with N being the number of keys, and much bigger constant times, when called with multiple keys.",
     group: Group::Hyperloglog,
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.or(Flags::MAY_REPLICATE),
+    flags: Flags::READONLY.union(Flags::MAY_REPLICATE),
     acl: Acl::HYPERLOGLOG,
-    keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::RW.or(KeyFlags::ACCESS)).with_notes(
+    keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::RW.union(KeyFlags::ACCESS)).with_notes(
         "RW because a single key caches its count in the value, and that change is replicated.",
     )],
     args: &[Arg::key("key").multiple()],

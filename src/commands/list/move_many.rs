@@ -14,8 +14,8 @@ use crate::commands::{
 };
 
 const KEYS: &[KeySpec] = &[
-    KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE)),
-    KeySpec::at(2).with(KeyFlags::RW.or(KeyFlags::INSERT)),
+    KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE)),
+    KeySpec::at(2).with(KeyFlags::RW.union(KeyFlags::INSERT)),
 ];
 
 const SOURCE: Arg = Arg::key("source");
@@ -43,7 +43,7 @@ static LMOVEM: CommandSpec = CommandSpec {
     complexity: "O(N) for N moved elements.",
     group: Group::List,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::LIST,
     keys: KEYS,
     args: &[SOURCE, DESTINATION, FROM, TO, HOW_MANY],
@@ -58,7 +58,7 @@ static BLMOVEM: CommandSpec = CommandSpec {
     complexity: "O(N) for N moved elements.",
     group: Group::List,
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::BLOCKING),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::BLOCKING),
     acl: Acl::LIST,
     keys: KEYS,
     args: &[SOURCE, DESTINATION, FROM, TO, Arg::double("timeout"), HOW_MANY],

@@ -34,7 +34,7 @@ static LLEN: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::List,
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::LIST,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],

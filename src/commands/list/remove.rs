@@ -20,7 +20,7 @@ static LREM: CommandSpec = CommandSpec {
     arity: Arity::Exactly(4),
     flags: Flags::WRITE,
     acl: Acl::LIST,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::integer("count"), Arg::string("element")],
     run: Run::OnShard(lrem),
     ..CommandSpec::DEFAULT
@@ -35,7 +35,7 @@ static LTRIM: CommandSpec = CommandSpec {
     arity: Arity::Exactly(4),
     flags: Flags::WRITE,
     acl: Acl::LIST,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
     run: Run::OnShard(ltrim),
     ..CommandSpec::DEFAULT

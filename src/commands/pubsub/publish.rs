@@ -17,10 +17,10 @@ static PUBLISH: CommandSpec = CommandSpec {
     group: Group::Pubsub,
     arity: Arity::Exactly(3),
     flags: Flags::PUBSUB
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::MAY_REPLICATE),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::MAY_REPLICATE),
     args: &[Arg::string("channel"), Arg::string("message")],
     channels: Channels::First,
     run: Run::Local(publish),
@@ -53,7 +53,7 @@ static PUBSUB_CHANNELS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of active channels, and assuming constant time pattern matching (relatively short channels and patterns)",
     group: Group::Pubsub,
     arity: Arity::AtLeast(2),
-    flags: Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::pattern("pattern").optional()],
     run: Run::Local(pubsub_channels),
     ..CommandSpec::DEFAULT
@@ -66,7 +66,7 @@ static PUBSUB_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Pubsub,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(pubsub_help),
     ..CommandSpec::DEFAULT
 };
@@ -78,7 +78,7 @@ static PUBSUB_NUMPAT: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Pubsub,
     arity: Arity::Exactly(2),
-    flags: Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::LOADING).union(Flags::STALE),
     run: Run::Local(pubsub_numpat),
     ..CommandSpec::DEFAULT
 };
@@ -90,7 +90,7 @@ static PUBSUB_NUMSUB: CommandSpec = CommandSpec {
     complexity: "O(N) for the NUMSUB subcommand, where N is the number of requested channels",
     group: Group::Pubsub,
     arity: Arity::AtLeast(2),
-    flags: Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::string("channel").optional().multiple()],
     run: Run::Local(pubsub_numsub),
     ..CommandSpec::DEFAULT
@@ -103,7 +103,7 @@ static PUBSUB_SHARDCHANNELS: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of active shard channels, and assuming constant time pattern matching (relatively short shard channels).",
     group: Group::Pubsub,
     arity: Arity::AtLeast(2),
-    flags: Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::pattern("pattern").optional()],
     run: Run::Local(pubsub_shardchannels),
     ..CommandSpec::DEFAULT
@@ -116,7 +116,7 @@ static PUBSUB_SHARDNUMSUB: CommandSpec = CommandSpec {
     complexity: "O(N) for the SHARDNUMSUB subcommand, where N is the number of requested shard channels",
     group: Group::Pubsub,
     arity: Arity::AtLeast(2),
-    flags: Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::string("shardchannel").optional().multiple()],
     run: Run::Local(pubsub_shardnumsub),
     ..CommandSpec::DEFAULT
@@ -130,10 +130,10 @@ static SPUBLISH: CommandSpec = CommandSpec {
     group: Group::Pubsub,
     arity: Arity::Exactly(3),
     flags: Flags::PUBSUB
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::MAY_REPLICATE),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::MAY_REPLICATE),
     keys: &[KeySpec::at(1).with(KeyFlags::NOT_KEY)],
     args: &[Arg::string("shardchannel"), Arg::string("message")],
     channels: Channels::First,

@@ -18,7 +18,7 @@ static SUBSCRIBE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of channels to subscribe to.",
     group: Group::Pubsub,
     arity: Arity::AtLeast(2),
-    flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::string("channel").multiple()],
     channels: Channels::All,
     allowed_when_subscribed: true,
@@ -34,7 +34,7 @@ static UNSUBSCRIBE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of channels to unsubscribe.",
     group: Group::Pubsub,
     arity: Arity::AtLeast(1),
-    flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::string("channel").optional().multiple()],
     allowed_when_subscribed: true,
     replies_with_push: true,
@@ -49,7 +49,7 @@ static PSUBSCRIBE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of patterns to subscribe to.",
     group: Group::Pubsub,
     arity: Arity::AtLeast(2),
-    flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::pattern("pattern").multiple()],
     channels: Channels::Patterns,
     allowed_when_subscribed: true,
@@ -65,7 +65,7 @@ static PUNSUBSCRIBE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of patterns to unsubscribe.",
     group: Group::Pubsub,
     arity: Arity::AtLeast(1),
-    flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::pattern("pattern").optional().multiple()],
     allowed_when_subscribed: true,
     replies_with_push: true,
@@ -80,7 +80,7 @@ static SSUBSCRIBE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of shard channels to subscribe to.",
     group: Group::Pubsub,
     arity: Arity::AtLeast(2),
-    flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::NOT_KEY)],
     args: &[Arg::string("shardchannel").multiple()],
     channels: Channels::All,
@@ -97,7 +97,7 @@ static SUNSUBSCRIBE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of shard channels to unsubscribe.",
     group: Group::Pubsub,
     arity: Arity::AtLeast(1),
-    flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::PUBSUB.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::NOT_KEY)],
     args: &[Arg::string("shardchannel").optional().multiple()],
     allowed_when_subscribed: true,
@@ -139,7 +139,7 @@ fn add_subscriptions(
 ) -> CommandResult {
     // In RESP2, messages would be indistinguishable from the replies of an EXEC or script.
     let in_transaction = !cx.can_block && !cx.client.is_resp3();
-    if in_transaction && cx.client.flags.has(ClientFlags::PROXY) {
+    if in_transaction && cx.client.flags.intersects(ClientFlags::PROXY) {
         return Err(CommandError::text(format!("{reply_kind} is not allowed here")));
     }
     flush_pending_events(cx);

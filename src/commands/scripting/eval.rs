@@ -8,10 +8,10 @@ use crate::commands::{
 };
 
 const FLAGS: Flags =
-    Flags::NOSCRIPT.or(Flags::SKIP_MONITOR).or(Flags::STALE).or(Flags::NO_MANDATORY_KEYS);
+    Flags::NOSCRIPT.union(Flags::SKIP_MONITOR).union(Flags::STALE).union(Flags::NO_MANDATORY_KEYS);
 
 pub(super) const KEYS: KeySpec =
-    KeySpec::counted(2).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE));
+    KeySpec::counted(2).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE));
 
 pub(super) const READ_KEYS: KeySpec = KeySpec::counted(2).read_only();
 
@@ -36,7 +36,7 @@ static EVAL: CommandSpec = CommandSpec {
     complexity: "Depends on the script that is executed.",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
-    flags: FLAGS.or(Flags::MAY_REPLICATE),
+    flags: FLAGS.union(Flags::MAY_REPLICATE),
     acl: Acl::SCRIPTING,
     keys: &[KEYS
         .with_notes("A script may access its keys in any way, so they are treated as modified.")],
@@ -52,7 +52,7 @@ static EVAL_RO: CommandSpec = CommandSpec {
     complexity: "Depends on the script that is executed.",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
-    flags: FLAGS.or(Flags::READONLY),
+    flags: FLAGS.union(Flags::READONLY),
     acl: Acl::SCRIPTING,
     keys: &[READ_KEYS
         .with_notes("A read-only script may read its keys in any way, but cannot modify them.")],
@@ -68,7 +68,7 @@ static EVALSHA: CommandSpec = CommandSpec {
     complexity: "Depends on the script that is executed.",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
-    flags: FLAGS.or(Flags::MAY_REPLICATE),
+    flags: FLAGS.union(Flags::MAY_REPLICATE),
     acl: Acl::SCRIPTING,
     keys: &[KEYS],
     args: DIGEST_ARGS,
@@ -83,7 +83,7 @@ static EVALSHA_RO: CommandSpec = CommandSpec {
     complexity: "Depends on the script that is executed.",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
-    flags: FLAGS.or(Flags::READONLY),
+    flags: FLAGS.union(Flags::READONLY),
     acl: Acl::SCRIPTING,
     keys: &[READ_KEYS],
     args: DIGEST_ARGS,

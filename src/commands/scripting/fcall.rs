@@ -7,7 +7,7 @@ use super::eval::{KEYS, READ_KEYS, checked_key_count};
 use crate::commands::{Acl, Arg, Arity, CommandError, CommandSpec, Flags, Group, Run};
 
 const FLAGS: Flags =
-    Flags::NOSCRIPT.or(Flags::SKIP_MONITOR).or(Flags::STALE).or(Flags::NO_MANDATORY_KEYS);
+    Flags::NOSCRIPT.union(Flags::SKIP_MONITOR).union(Flags::STALE).union(Flags::NO_MANDATORY_KEYS);
 
 const ARGS: &[Arg] = &[
     Arg::string("function"),
@@ -23,7 +23,7 @@ static FCALL: CommandSpec = CommandSpec {
     complexity: "Depends on the function that is executed.",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
-    flags: FLAGS.or(Flags::MAY_REPLICATE),
+    flags: FLAGS.union(Flags::MAY_REPLICATE),
     acl: Acl::SCRIPTING,
     keys: &[KEYS
         .with_notes("A function may access its keys in any way, so they are treated as modified.")],
@@ -39,7 +39,7 @@ static FCALL_RO: CommandSpec = CommandSpec {
     complexity: "Depends on the function that is executed.",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
-    flags: FLAGS.or(Flags::READONLY),
+    flags: FLAGS.union(Flags::READONLY),
     acl: Acl::SCRIPTING,
     keys: &[READ_KEYS
         .with_notes("A read-only function may read its keys in any way, but cannot modify them.")],

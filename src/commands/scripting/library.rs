@@ -29,7 +29,7 @@ pub(super) static LOAD: CommandSpec = CommandSpec {
     complexity: "O(1) (considering compilation time is redundant)",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::NOSCRIPT),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::NOSCRIPT),
     acl: Acl::SCRIPTING,
     args: &[Arg::pure_token("replace", "REPLACE").optional(), Arg::string("function-code")],
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
@@ -57,7 +57,7 @@ pub(super) static RESTORE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of functions on the payload",
     group: Group::Scripting,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::NOSCRIPT),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::NOSCRIPT),
     acl: Acl::SCRIPTING,
     args: &[
         Arg::string("serialized-value"),

@@ -25,7 +25,7 @@ static SLOWLOG_GET: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of entries returned",
     group: Group::Server,
     arity: Arity::AtLeast(2),
-    flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::integer("count").optional()],
     tips: &["request_policy:all_nodes", "nondeterministic_output"],
     history: &[("4.0.0", "Entries include the client's address and name.")],
@@ -40,7 +40,7 @@ static SLOWLOG_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(slowlog_help),
     ..CommandSpec::DEFAULT
 };
@@ -52,7 +52,7 @@ static SLOWLOG_LEN: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::LOADING).union(Flags::STALE),
     tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
     run: Run::Local(slowlog_len),
     ..CommandSpec::DEFAULT
@@ -65,7 +65,7 @@ static SLOWLOG_RESET: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of entries in the slowlog",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::LOADING).union(Flags::STALE),
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
     run: Run::Local(slowlog_reset),
     ..CommandSpec::DEFAULT
@@ -89,7 +89,7 @@ static COMMANDLOG_GET: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of entries returned",
     group: Group::Server,
     arity: Arity::Exactly(4),
-    flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::LOADING).union(Flags::STALE),
     args: &[
         Arg::integer("count"),
         Arg::one_of(
@@ -113,7 +113,7 @@ static COMMANDLOG_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(commandlog_help),
     ..CommandSpec::DEFAULT
 };
@@ -125,7 +125,7 @@ static COMMANDLOG_LEN: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(3),
-    flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::one_of(
         "type",
         &[
@@ -146,7 +146,7 @@ static COMMANDLOG_RESET: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of entries in the commandlog",
     group: Group::Server,
     arity: Arity::Exactly(3),
-    flags: Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::one_of(
         "type",
         &[

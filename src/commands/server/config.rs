@@ -26,7 +26,7 @@ static CONFIG_GET: CommandSpec = CommandSpec {
     complexity: "O(N) when N is the number of configuration parameters provided",
     group: Group::Server,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::string("parameter").multiple()],
     history: &[("7.0.0", "Accepts multiple patterns.")],
     run: Run::Local(config_get),
@@ -40,7 +40,7 @@ static CONFIG_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(config_help),
     ..CommandSpec::DEFAULT
 };
@@ -52,7 +52,7 @@ static CONFIG_RESETSTAT: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
     run: Run::Local(config_resetstat),
     ..CommandSpec::DEFAULT
@@ -65,7 +65,7 @@ static CONFIG_REWRITE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
     run: Run::Local(config_rewrite),
     ..CommandSpec::DEFAULT
@@ -78,7 +78,7 @@ static CONFIG_SET: CommandSpec = CommandSpec {
     complexity: "O(N) when N is the number of configuration parameters provided",
     group: Group::Server,
     arity: Arity::AtLeast(4),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     args: &[Arg::block("data", &[Arg::string("parameter"), Arg::string("value")]).multiple()],
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
     history: &[("7.0.0", "Accepts multiple directives.")],

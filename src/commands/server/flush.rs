@@ -14,7 +14,7 @@ static DBSIZE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(1),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::KEYSPACE,
     tips: &["request_policy:all_shards", "response_policy:agg_sum"],
     run: Run::Manual(dbsize),
@@ -28,8 +28,8 @@ static FLUSHALL: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of keys in all databases",
     group: Group::Server,
     arity: Arity::AtLeast(1),
-    flags: Flags::WRITE.or(Flags::ALL_DBS),
-    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
+    flags: Flags::WRITE.union(Flags::ALL_DBS),
+    acl: Acl::KEYSPACE.union(Acl::DANGEROUS),
     args: &[Arg::one_of(
         "flush-type",
         &[
@@ -52,7 +52,7 @@ static FLUSHDB: CommandSpec = CommandSpec {
     group: Group::Server,
     arity: Arity::AtLeast(1),
     flags: Flags::WRITE,
-    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
+    acl: Acl::KEYSPACE.union(Acl::DANGEROUS),
     args: &[Arg::one_of(
         "flush-type",
         &[
@@ -74,8 +74,8 @@ static SWAPDB: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the count of clients watching or blocking on keys from both databases.",
     group: Group::Server,
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.or(Flags::FAST),
-    acl: Acl::KEYSPACE.or(Acl::DANGEROUS),
+    flags: Flags::WRITE.union(Flags::FAST),
+    acl: Acl::KEYSPACE.union(Acl::DANGEROUS),
     find_databases: Some(|_| smallvec![1, 2]),
     args: &[Arg::integer("index1"), Arg::integer("index2")],
     run: Run::Exclusive(swapdb),

@@ -30,7 +30,7 @@ static GET: CommandSpec = CommandSpec {
     complexity: "O(K) for K reported keys.",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT),
     tips: &["request_policy:special", "response_policy:special", "nondeterministic_output"],
     run: Run::Local(get),
     ..CommandSpec::DEFAULT
@@ -43,7 +43,7 @@ static HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(help),
     ..CommandSpec::DEFAULT
 };
@@ -55,7 +55,7 @@ static RESET: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT),
     tips: &["request_policy:special", "response_policy:special"],
     run: Run::Local(reset),
     ..CommandSpec::DEFAULT
@@ -68,7 +68,7 @@ static START: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::AtLeast(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT),
     args: &[
         Arg::block(
             "metrics",
@@ -99,7 +99,7 @@ static STOP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT),
     tips: &["request_policy:special", "response_policy:special"],
     run: Run::Local(stop),
     ..CommandSpec::DEFAULT

@@ -13,7 +13,7 @@ static LOLWUT: CommandSpec = CommandSpec {
     complexity: "",
     group: Group::Server,
     arity: Arity::AtLeast(1),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     args: &[Arg::integer("version").token("VERSION").optional()],
     run: Run::Local(lolwut),
     ..CommandSpec::DEFAULT

@@ -47,7 +47,7 @@ static MEMORY_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(help),
     ..CommandSpec::DEFAULT
 };

@@ -30,7 +30,7 @@ static HELP: CommandSpec = CommandSpec {
     since: "5.0.0",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(help),
     ..CommandSpec::DEFAULT
 };
@@ -42,7 +42,7 @@ static LIST: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of loaded modules.",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT),
     tips: &["nondeterministic_output_order"],
     run: Run::Local(list),
     ..CommandSpec::DEFAULT
@@ -54,7 +54,7 @@ static LOAD: CommandSpec = CommandSpec {
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::string("path"), Arg::string("arg").optional().multiple()],
     permission: PERMISSION,
     run: Run::Local(load),
@@ -67,7 +67,7 @@ static LOADEX: CommandSpec = CommandSpec {
     since: "7.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING),
     args: &[
         Arg::string("path"),
         Arg::block("configs", &[Arg::string("name"), Arg::string("value")])
@@ -88,7 +88,7 @@ static UNLOAD: CommandSpec = CommandSpec {
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::Exactly(3),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::string("name")],
     permission: PERMISSION,
     run: Run::Local(unload),

@@ -12,7 +12,7 @@ static MONITOR: CommandSpec = CommandSpec {
     complexity: "",
     group: Group::Server,
     arity: Arity::Exactly(1),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     run: Run::Local(monitor),
     ..CommandSpec::DEFAULT
 };
@@ -23,7 +23,7 @@ fn monitor(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     if !cx.can_block {
         return Err(CommandError::err("MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    if !cx.client.flags.has(ClientFlags::MONITOR) {
+    if !cx.client.flags.intersects(ClientFlags::MONITOR) {
         cx.client.set_flag(ClientFlags::MONITOR, true);
         cx.server.monitors.add(&cx.client.info);
     }

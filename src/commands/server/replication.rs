@@ -14,7 +14,7 @@ use crate::replication::{
 use crate::session::ClientFlags;
 
 const REPLICAOF_FLAGS: Flags =
-    Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_ASYNC_LOADING);
+    Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::STALE).union(Flags::NO_ASYNC_LOADING);
 
 const PRIMARY_ARGS: &[Arg] = &[Arg::one_of(
     "args",
@@ -54,8 +54,8 @@ static ROLE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(1),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
-    acl: Acl::ADMIN.or(Acl::DANGEROUS),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::FAST),
+    acl: Acl::ADMIN.union(Acl::DANGEROUS),
     run: Run::Local(role),
     ..CommandSpec::DEFAULT
 };
@@ -68,17 +68,17 @@ static REPLCONF: CommandSpec = CommandSpec {
     group: Group::Server,
     arity: Arity::AtLeast(1),
     flags: Flags::ADMIN
-        .or(Flags::NOSCRIPT)
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::NOSCRIPT)
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::ALLOW_BUSY),
     is_system: true,
     run: Run::Local(replconf),
     ..CommandSpec::DEFAULT
 };
 
 const SYNC_FLAGS: Flags =
-    Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_MULTI).or(Flags::NO_ASYNC_LOADING);
+    Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_MULTI).union(Flags::NO_ASYNC_LOADING);
 
 static PSYNC: CommandSpec = CommandSpec {
     name: "psync",
@@ -112,7 +112,7 @@ static FAILOVER: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::AtLeast(1),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::STALE),
     args: &[
         Arg::block(
             "target",

@@ -5,11 +5,11 @@ use tsubame_base::protocol::Reply;
 use crate::commands::{Command, CommandTable};
 
 /// Writes flags or categories as a set of simple strings.
-pub(super) fn write_flag_set<'a>(reply: &mut Reply<'_>, names: impl Iterator<Item = &'a str>) {
-    let names: Vec<&str> = names.collect();
+pub(super) fn write_flag_set(reply: &mut Reply<'_>, names: impl Iterator<Item = impl AsRef<str>>) {
+    let names: Vec<_> = names.collect();
     reply.set(names.len());
     for name in names {
-        reply.simple(name);
+        reply.simple(name.as_ref());
     }
 }
 

@@ -12,7 +12,7 @@ static BGREWRITEAOF: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(1),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING),
     run: Run::Local(bgrewriteaof),
     ..CommandSpec::DEFAULT
 };

@@ -16,7 +16,7 @@ static BGSAVE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::AtLeast(1),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::NO_ASYNC_LOADING),
     args: &[Arg::one_of(
         "operation",
         &[
@@ -37,8 +37,8 @@ static LASTSAVE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(1),
-    flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
-    acl: Acl::ADMIN.or(Acl::DANGEROUS),
+    flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
+    acl: Acl::ADMIN.union(Acl::DANGEROUS),
     tips: &["nondeterministic_output"],
     run: Run::Local(lastsave),
     ..CommandSpec::DEFAULT
@@ -51,7 +51,10 @@ static SAVE: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the total number of keys in all databases",
     group: Group::Server,
     arity: Arity::Exactly(1),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::NO_ASYNC_LOADING).or(Flags::NO_MULTI),
+    flags: Flags::ADMIN
+        .union(Flags::NOSCRIPT)
+        .union(Flags::NO_ASYNC_LOADING)
+        .union(Flags::NO_MULTI),
     run: Run::Local(save),
     ..CommandSpec::DEFAULT
 };

@@ -16,11 +16,11 @@ static SHUTDOWN: CommandSpec = CommandSpec {
     group: Group::Server,
     arity: Arity::AtLeast(1),
     flags: Flags::ADMIN
-        .or(Flags::NOSCRIPT)
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::NO_MULTI)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::NOSCRIPT)
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::NO_MULTI)
+        .union(Flags::ALLOW_BUSY),
     args: &[Arg::one_of(
         "abort-selector",
         &[

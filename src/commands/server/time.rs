@@ -11,7 +11,7 @@ static TIME: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(1),
-    flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
+    flags: Flags::LOADING.union(Flags::STALE).union(Flags::FAST),
     tips: &["nondeterministic_output"],
     run: Run::Local(time),
     ..CommandSpec::DEFAULT

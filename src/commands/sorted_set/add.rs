@@ -19,9 +19,9 @@ static ZADD: CommandSpec = CommandSpec {
     complexity: "O(log(N)) for each item added, where N is the number of elements in the sorted set.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
         Arg::one_of("condition", &[Arg::pure_token("nx", "NX"), Arg::pure_token("xx", "XX")])
@@ -50,9 +50,9 @@ static ZINCRBY: CommandSpec = CommandSpec {
     complexity: "O(log(N)) where N is the number of elements in the sorted set.",
     group: Group::SortedSet,
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::integer("increment"), Arg::string("member")],
     run: Run::OnShard(zincrby),
     ..CommandSpec::DEFAULT

@@ -45,10 +45,10 @@ static ZDIFFSTORE: CommandSpec = CommandSpec {
     complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is the size of the first set, and K is the size of the result set.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::SORTEDSET,
     keys: &[
-        KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE)),
+        KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE)),
         KeySpec::counted(2).read_only(),
     ],
     args: &[
@@ -107,10 +107,10 @@ static ZINTERSTORE: CommandSpec = CommandSpec {
     complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the number of input sorted sets and M being the number of elements in the resulting sorted set.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::SORTEDSET,
     keys: &[
-        KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE)),
+        KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE)),
         KeySpec::counted(2).read_only(),
     ],
     args: &[
@@ -152,10 +152,10 @@ static ZUNIONSTORE: CommandSpec = CommandSpec {
     complexity: "O(N)+O(M log(M)) with N being the sum of the sizes of the input sorted sets, and M being the number of elements in the resulting sorted set.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::SORTEDSET,
     keys: &[
-        KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE)),
+        KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE)),
         KeySpec::counted(2).read_only(),
     ],
     args: &[

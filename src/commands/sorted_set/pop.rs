@@ -20,9 +20,9 @@ static BZMPOP: CommandSpec = CommandSpec {
     complexity: "O(K) + O(M*log(N)) where K is the number of provided keys, N being the number of elements in the sorted set, and M being the number of elements popped.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::BLOCKING),
+    flags: Flags::WRITE.union(Flags::BLOCKING),
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::counted(2).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
+    keys: &[KeySpec::counted(2).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE))],
     args: &[
         Arg::double("timeout"),
         Arg::integer("numkeys"),
@@ -42,9 +42,11 @@ static BZPOPMAX: CommandSpec = CommandSpec {
     complexity: "O(log(N)) with N being the number of elements in the sorted set.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::BLOCKING).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::BLOCKING).union(Flags::FAST),
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::range(1, -2, 1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
+    keys: &[
+        KeySpec::range(1, -2, 1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE))
+    ],
     args: &[Arg::key("key").multiple(), Arg::double("timeout")],
     history: &[("6.0.0", "`timeout` may be fractional.")],
     run: Run::OnShard(bzpopmax),
@@ -59,9 +61,11 @@ static BZPOPMIN: CommandSpec = CommandSpec {
     complexity: "O(log(N)) with N being the number of elements in the sorted set.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::BLOCKING).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::BLOCKING).union(Flags::FAST),
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::range(1, -2, 1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
+    keys: &[
+        KeySpec::range(1, -2, 1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE))
+    ],
     args: &[Arg::key("key").multiple(), Arg::double("timeout")],
     history: &[("6.0.0", "`timeout` may be fractional.")],
     run: Run::OnShard(bzpopmin),
@@ -77,7 +81,7 @@ static ZMPOP: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE,
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::counted(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
+    keys: &[KeySpec::counted(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE))],
     args: &[
         Arg::integer("numkeys"),
         Arg::key("key").multiple(),
@@ -95,9 +99,9 @@ static ZPOPMAX: CommandSpec = CommandSpec {
     complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::integer("count").optional()],
     run: Run::OnShard(zpopmax),
     ..CommandSpec::DEFAULT
@@ -110,9 +114,9 @@ static ZPOPMIN: CommandSpec = CommandSpec {
     complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::integer("count").optional()],
     run: Run::OnShard(zpopmin),
     ..CommandSpec::DEFAULT
@@ -180,7 +184,7 @@ fn pop(
     // client.
     offload_if_expensive(
         count * STEPS_PER_UPDATE,
-        cx.can_offload && !cx.spec.flags.has(Flags::BLOCKING),
+        cx.can_offload && !cx.spec.flags.intersects(Flags::BLOCKING),
     )?;
     let (ranks, entries) = match end {
         End::Min => (0..count, set.iter(0..count)),
@@ -218,7 +222,7 @@ fn pop(
         End::Max => ("zpopmax", "ZPOPMAX"),
     };
     cx.ks.elements_removed(&key, NotifyClass::ZSET, event, count, count == len);
-    if cx.spec.flags.has(Flags::BLOCKING) {
+    if cx.spec.flags.intersects(Flags::BLOCKING) {
         // Valkey counts two accesses for a blocking pop.
         cx.ks.touch(&key);
     }

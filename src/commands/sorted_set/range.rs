@@ -100,9 +100,9 @@ static ZRANGESTORE: CommandSpec = CommandSpec {
     complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements stored into the destination key.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE)), KeySpec::at(2).read_only()],
+    keys: &[KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE)), KeySpec::at(2).read_only()],
     args: &[
         Arg::key("dst"),
         Arg::key("src").key_spec(1),

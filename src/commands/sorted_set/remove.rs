@@ -21,9 +21,9 @@ static ZREM: CommandSpec = CommandSpec {
     complexity: "O(M*log(N)) with N being the number of elements in the sorted set and M the number of elements to be removed.",
     group: Group::SortedSet,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::string("member").multiple()],
     history: &[("2.4.0", "Several members can be given at once.")],
     run: Run::OnShard(zrem),
@@ -39,7 +39,7 @@ static ZREMRANGEBYLEX: CommandSpec = CommandSpec {
     arity: Arity::Exactly(4),
     flags: Flags::WRITE,
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::string("min"), Arg::string("max")],
     run: Run::OnShard(zremrangebylex),
     ..CommandSpec::DEFAULT
@@ -54,7 +54,7 @@ static ZREMRANGEBYRANK: CommandSpec = CommandSpec {
     arity: Arity::Exactly(4),
     flags: Flags::WRITE,
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::integer("start"), Arg::integer("stop")],
     run: Run::OnShard(zremrangebyrank),
     ..CommandSpec::DEFAULT
@@ -69,7 +69,7 @@ static ZREMRANGEBYSCORE: CommandSpec = CommandSpec {
     arity: Arity::Exactly(4),
     flags: Flags::WRITE,
     acl: Acl::SORTEDSET,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::double("min"), Arg::double("max")],
     run: Run::OnShard(zremrangebyscore),
     ..CommandSpec::DEFAULT

@@ -19,9 +19,9 @@ static XACK: CommandSpec = CommandSpec {
     complexity: "O(1) for each message ID processed.",
     group: Group::Stream,
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::string("group"), Arg::string("id").multiple()],
     run: Run::OnShard(xack),
     ..CommandSpec::DEFAULT
@@ -34,9 +34,9 @@ static XACKDEL: CommandSpec = CommandSpec {
     complexity: "O(1) per ID.",
     group: Group::Stream,
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE).or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE).union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::string("group"), REFERENCES, IDS],
     run: Run::OnShard(xackdel),
     ..CommandSpec::DEFAULT

@@ -24,10 +24,10 @@ static XADD: CommandSpec = CommandSpec {
     complexity: "O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted.",
     group: Group::Stream,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::STREAM,
     keys: &[KeySpec::at(1)
-        .with(KeyFlags::RW.or(KeyFlags::UPDATE))
+        .with(KeyFlags::RW.union(KeyFlags::UPDATE))
         .with_notes("The command may also trim, so it counts as an update")],
     args: &[
         Arg::key("key"),
@@ -54,9 +54,9 @@ static XSETID: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Stream,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
         Arg::string("last-id"),
@@ -85,7 +85,7 @@ fn xadd(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     if parts.total_bytes() > listpack::BYTES_MAX {
         return Err(CommandError::err("Elements are too large to be stored"));
     }
-    if options.idmp.is_some() && cx.client.flags.has(ClientFlags::REPLAY) {
+    if options.idmp.is_some() && cx.client.flags.intersects(ClientFlags::REPLAY) {
         // Redis 8.6 propagates an added entry with its explicit ID, and a rejected duplicate
         // verbatim.
         if requested_id == NewId::Auto {

@@ -22,9 +22,9 @@ static XAUTOCLAIM: CommandSpec = CommandSpec {
     complexity: "O(1) if COUNT is small.",
     group: Group::Stream,
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[
         Arg::key("key"),
         Arg::string("group"),
@@ -47,9 +47,9 @@ static XCLAIM: CommandSpec = CommandSpec {
     complexity: "O(log N) with N being the number of messages in the PEL of the consumer group.",
     group: Group::Stream,
     arity: Arity::AtLeast(6),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
         Arg::string("group"),

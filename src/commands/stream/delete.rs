@@ -18,9 +18,9 @@ static XDEL: CommandSpec = CommandSpec {
     complexity: "O(1) for each single item to delete in the stream, regardless of the stream size.",
     group: Group::Stream,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::string("id").multiple()],
     run: Run::OnShard(xdel),
     ..CommandSpec::DEFAULT
@@ -33,9 +33,9 @@ static XDELEX: CommandSpec = CommandSpec {
     complexity: "O(1) per ID.",
     group: Group::Stream,
     arity: Arity::AtLeast(5),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), REFERENCES, IDS],
     run: Run::OnShard(xdelex),
     ..CommandSpec::DEFAULT

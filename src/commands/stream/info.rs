@@ -63,7 +63,7 @@ static XINFO_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Stream,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     acl: Acl::STREAM,
     run: Run::Local(help),
     ..CommandSpec::DEFAULT

@@ -19,9 +19,9 @@ static XNACK: CommandSpec = CommandSpec {
     complexity: "O(1) per ID.",
     group: Group::Stream,
     arity: Arity::AtLeast(7),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
         Arg::string("group"),

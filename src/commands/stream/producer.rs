@@ -29,9 +29,9 @@ static XCFGSET: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Stream,
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[
         Arg::key("key"),
         Arg::integer("idmp-duration").token("IDMP-DURATION").optional(),
@@ -48,9 +48,9 @@ static XIDMPRECORD: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Stream,
     arity: Arity::Exactly(5),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::string("pid"), Arg::string("iid"), Arg::string("stream-id")],
     run: Run::OnShard(xidmprecord),
     ..CommandSpec::DEFAULT
@@ -80,7 +80,8 @@ pub(super) fn configured_limits(cx: &Cx<'_>) -> Option<IdmpLimits> {
         duration_s: config.stream_idmp_duration.get() as u64,
         max_size: config.stream_idmp_maxsize.get() as u64,
     };
-    (limits != IdmpLimits::default() && !cx.client.flags.has(ClientFlags::REPLAY)).then_some(limits)
+    (limits != IdmpLimits::default() && !cx.client.flags.intersects(ClientFlags::REPLAY))
+        .then_some(limits)
 }
 
 /// Applies the configured limits to a stream that does not track producers yet. Returns them if
@@ -140,7 +141,7 @@ fn xidmprecord(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let id = parse_id(args.at(4))?;
     let (key, now_ms) = (cx.ks.key(args.at(1)), cx.ks.now_ms);
     // A replayed record may refer to an entry that was trimmed by the XADD that added it.
-    let must_exist = !cx.client.flags.has(ClientFlags::REPLAY);
+    let must_exist = !cx.client.flags.intersects(ClientFlags::REPLAY);
     let configured = configured_limits(cx);
     let stream = cx.ks.write::<Stream>(&key)?.ok_or(CommandError::NoSuchKey)?;
     if must_exist && stream.entries.get(id).is_none() {

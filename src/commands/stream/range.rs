@@ -18,7 +18,7 @@ static XLEN: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Stream,
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::STREAM,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],

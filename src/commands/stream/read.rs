@@ -33,7 +33,7 @@ static XREAD: CommandSpec = CommandSpec {
     complexity: "",
     group: Group::Stream,
     arity: Arity::AtLeast(4),
-    flags: Flags::READONLY.or(Flags::BLOCKING),
+    flags: Flags::READONLY.union(Flags::BLOCKING),
     acl: Acl::STREAM,
     keys: &[KeySpec::after_keyword("STREAMS", 1, FIRST_HALF).read_only()],
     find_keys: Some(find_keys),
@@ -55,7 +55,7 @@ static XREADGROUP: CommandSpec = CommandSpec {
     complexity: "For each stream mentioned: O(M) with M being the number of elements returned. If M is constant (e.g. always asking for the first 10 elements with COUNT), you can consider it O(1). On the other side when XREADGROUP blocks, XADD will pay the O(N) time in order to serve the N clients blocked on the stream getting new data.",
     group: Group::Stream,
     arity: Arity::AtLeast(7),
-    flags: Flags::WRITE.or(Flags::BLOCKING),
+    flags: Flags::WRITE.union(Flags::BLOCKING),
     acl: Acl::STREAM,
     keys: &[KeySpec::after_keyword("STREAMS", 4, FIRST_HALF).read_only()],
     find_keys: Some(find_keys),
@@ -95,7 +95,7 @@ fn find_keys(args: &Args<'_>) -> Option<KeyPositions> {
         index += 1 + arity;
     }
     let keys = args.is(index, "streams").then(|| args.len() - index - 1)?;
-    let flags = KeyFlags::RO.or(KeyFlags::ACCESS);
+    let flags = KeyFlags::RO.union(KeyFlags::ACCESS);
     let positions = (index + 1..=index + keys / 2).map(|index| KeyPosition { index, flags });
     (keys % 2 == 0).then(|| positions.collect())
 }

@@ -47,7 +47,7 @@ static XTRIM: CommandSpec = CommandSpec {
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE,
     acl: Acl::STREAM,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::DELETE))],
     args: &[Arg::key("key"), Arg::block("trim", TRIM_ARGS), REFERENCES],
     tips: &["nondeterministic_output"],
     history: &[("6.2.0", "New options `MINID` and `LIMIT`.")],
@@ -194,7 +194,7 @@ impl AddTrimOptions {
                 trim.limit = limit.unwrap_or_else(default)
             }
             // Valkey propagates `~` as `=` but keeps LIMIT, which has already been applied.
-            (_, Some(_)) if cx.client.flags.has(ClientFlags::REPLAY) => {}
+            (_, Some(_)) if cx.client.flags.intersects(ClientFlags::REPLAY) => {}
             (_, Some(_)) => {
                 return Err(CommandError::err(
                     "syntax error, LIMIT cannot be used without the special ~ option",

@@ -18,7 +18,7 @@ static GET: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::String,
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::STRING,
     keys: &[KeySpec::at(1).read_only()],
     args: &[Arg::key("key")],
@@ -33,9 +33,9 @@ static GETDEL: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::String,
     arity: Arity::Exactly(2),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STRING,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::DELETE))],
     args: &[Arg::key("key")],
     run: Run::OnShard(getdel),
     ..CommandSpec::DEFAULT
@@ -48,10 +48,10 @@ static GETEX: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::String,
     arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::FAST),
     acl: Acl::STRING,
     keys: &[KeySpec::at(1)
-        .with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))
+        .with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE))
         .with_notes("Counts as an update because it can change the expiry.")],
     args: &[
         Arg::key("key"),
@@ -108,7 +108,7 @@ static MGET: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of keys to retrieve.",
     group: Group::String,
     arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::STRING,
     keys: &[KeySpec::range(1, -1, 1).read_only()],
     args: &[Arg::key("key").multiple()],
@@ -124,7 +124,7 @@ static STRLEN: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::String,
     arity: Arity::Exactly(2),
-    flags: Flags::READONLY.or(Flags::FAST),
+    flags: Flags::READONLY.union(Flags::FAST),
     acl: Acl::STRING,
     keys: &[KeySpec::at(1).with(KeyFlags::RO)],
     args: &[Arg::key("key")],

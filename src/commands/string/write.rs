@@ -19,9 +19,9 @@ static APPEND: CommandSpec = CommandSpec {
     complexity: "O(1). The amortized time complexity is O(1) assuming the appended value is small and the already present value is of any size, since the dynamic string library used by the server will double the free space available on every reallocation.",
     group: Group::String,
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::STRING,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::INSERT))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::INSERT))],
     args: &[Arg::key("key"), Arg::string("value")],
     run: Run::OnShard(append),
     ..CommandSpec::DEFAULT
@@ -34,9 +34,9 @@ static GETSET: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::String,
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::STRING,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::string("value")],
     run: Run::OnShard(getset),
     ..CommandSpec::DEFAULT
@@ -49,9 +49,9 @@ static MSET: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of keys to set.",
     group: Group::String,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::STRING,
-    keys: &[KeySpec::range(1, -1, 2).with(KeyFlags::OW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::range(1, -1, 2).with(KeyFlags::OW.union(KeyFlags::UPDATE))],
     args: &[Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple()],
     tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
     run: Run::OnShard(mset),
@@ -65,9 +65,9 @@ static MSETNX: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of keys to set.",
     group: Group::String,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::STRING,
-    keys: &[KeySpec::range(1, -1, 2).with(KeyFlags::OW.or(KeyFlags::INSERT))],
+    keys: &[KeySpec::range(1, -1, 2).with(KeyFlags::OW.union(KeyFlags::INSERT))],
     args: &[Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple()],
     run: Run::OnShard(msetnx),
     ..CommandSpec::DEFAULT
@@ -81,15 +81,15 @@ static MSETEX: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of keys to set.",
     group: Group::String,
     arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::STRING,
     keys: &[KeySpec {
         begin: BeginSearch::Index(1),
         find: FindKeys::KeyNum { count_at: 0, first: 1, step: 2 },
-        flags: KeyFlags::NONE,
+        flags: KeyFlags::empty(),
         notes: None,
     }
-    .with(KeyFlags::OW.or(KeyFlags::UPDATE))],
+    .with(KeyFlags::OW.union(KeyFlags::UPDATE))],
     args: &[
         Arg::integer("numkeys"),
         Arg::block("data", &[Arg::key("key"), Arg::string("value")]).multiple(),
@@ -119,9 +119,9 @@ static PSETEX: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::String,
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::STRING,
-    keys: &[KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::integer("milliseconds"), Arg::string("value")],
     run: Run::OnShard(psetex),
     ..CommandSpec::DEFAULT
@@ -134,10 +134,15 @@ static SET: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::String,
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::STRING,
     keys: &[KeySpec::at(1)
-        .with(KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE).or(KeyFlags::VARIABLE_FLAGS))
+        .with(
+            KeyFlags::RW
+                .union(KeyFlags::ACCESS)
+                .union(KeyFlags::UPDATE)
+                .union(KeyFlags::VARIABLE_FLAGS),
+        )
         .with_notes("The old value is read only with `GET`. Otherwise it is just overwritten.")],
     key_flags: Some(set_key_flags),
     args: &[
@@ -187,9 +192,9 @@ static SETEX: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::String,
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::STRING,
-    keys: &[KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::integer("seconds"), Arg::string("value")],
     run: Run::OnShard(setex),
     ..CommandSpec::DEFAULT
@@ -202,9 +207,9 @@ static SETNX: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::String,
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+    flags: Flags::WRITE.union(Flags::DENYOOM).union(Flags::FAST),
     acl: Acl::STRING,
-    keys: &[KeySpec::at(1).with(KeyFlags::OW.or(KeyFlags::INSERT))],
+    keys: &[KeySpec::at(1).with(KeyFlags::OW.union(KeyFlags::INSERT))],
     args: &[Arg::key("key"), Arg::string("value")],
     run: Run::OnShard(setnx),
     ..CommandSpec::DEFAULT
@@ -217,9 +222,9 @@ static SETRANGE: CommandSpec = CommandSpec {
     complexity: "O(1), not counting the time taken to copy the new string in place. Usually, this string is very small so the amortized complexity is O(1). Otherwise, complexity is O(M) with M being the length of the value argument.",
     group: Group::String,
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE.or(Flags::DENYOOM),
+    flags: Flags::WRITE.union(Flags::DENYOOM),
     acl: Acl::STRING,
-    keys: &[KeySpec::at(1).with(KeyFlags::RW.or(KeyFlags::UPDATE))],
+    keys: &[KeySpec::at(1).with(KeyFlags::RW.union(KeyFlags::UPDATE))],
     args: &[Arg::key("key"), Arg::integer("offset"), Arg::string("value")],
     run: Run::OnShard(setrange),
     ..CommandSpec::DEFAULT
@@ -228,9 +233,9 @@ static SETRANGE: CommandSpec = CommandSpec {
 /// Returns the key flags of a SET call. With GET, it also reads the old value.
 fn set_key_flags(args: &Args<'_>) -> KeyFlags {
     if (3..args.len()).any(|index| args.is(index, "get")) {
-        KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::UPDATE)
+        KeyFlags::RW.union(KeyFlags::ACCESS).union(KeyFlags::UPDATE)
     } else {
-        KeyFlags::OW.or(KeyFlags::UPDATE)
+        KeyFlags::OW.union(KeyFlags::UPDATE)
     }
 }
 

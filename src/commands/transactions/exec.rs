@@ -19,10 +19,10 @@ static DISCARD: CommandSpec = CommandSpec {
     group: Group::Transactions,
     arity: Arity::Exactly(1),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::TRANSACTION,
     runs_in_multi: true,
     run: Run::Local(discard),
@@ -36,7 +36,7 @@ static EXEC: CommandSpec = CommandSpec {
     complexity: "Depends on commands in the transaction",
     group: Group::Transactions,
     arity: Arity::Exactly(1),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::SKIP_COMMANDLOG),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::SKIP_COMMANDLOG),
     acl: Acl::TRANSACTION,
     runs_in_multi: true,
     run: Run::Exec,
@@ -51,11 +51,11 @@ static MULTI: CommandSpec = CommandSpec {
     group: Group::Transactions,
     arity: Arity::Exactly(1),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::NO_MULTI)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::NO_MULTI)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::TRANSACTION,
     runs_in_multi: true,
     run: Run::Local(multi),
@@ -70,10 +70,10 @@ static UNWATCH: CommandSpec = CommandSpec {
     group: Group::Transactions,
     arity: Arity::Exactly(1),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::TRANSACTION,
     run: Run::Local(unwatch),
     ..CommandSpec::DEFAULT
@@ -87,11 +87,11 @@ static WATCH: CommandSpec = CommandSpec {
     group: Group::Transactions,
     arity: Arity::AtLeast(2),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::FAST)
-        .or(Flags::NO_MULTI)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::FAST)
+        .union(Flags::NO_MULTI)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::TRANSACTION,
     keys: &[KeySpec::range(1, -1, 1).with(KeyFlags::RO)],
     args: &[Arg::key("key").multiple()],
@@ -113,7 +113,7 @@ fn multi(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
 
 /// Takes the client out of the MULTI state and returns its queued commands.
 pub(crate) fn end_multi(client: &mut Client) -> Option<Box<Multi>> {
-    client.set_flag(ClientFlags(ClientFlags::MULTI.0 | ClientFlags::DIRTY_EXEC.0), false);
+    client.set_flag(ClientFlags::MULTI | ClientFlags::DIRTY_EXEC, false);
     client.info.multi.store(-1, Ordering::Relaxed);
     client.info.multi_bytes.store(0, Ordering::Relaxed);
     client.multi.take()

@@ -711,7 +711,7 @@ impl ClientRegistration {
         );
         let fd = i64::from(socket.as_raw_fd());
         let info = Arc::new(ClientInfo::new(conn, peer, local, fd, unix_ms()));
-        info.flags.store(ClientFlags::SLOT_EXPORT.0, Ordering::Relaxed);
+        info.flags.store(ClientFlags::SLOT_EXPORT.bits(), Ordering::Relaxed);
         server.clients.add(info.clone());
         Self { server: server.clone(), info }
     }

@@ -91,7 +91,7 @@ pub(super) async fn run(
 ) {
     let mut client = Box::new(Client::proxy(info.clone(), user, 0, RespVersion::Resp2));
     client.flags.set(ClientFlags::REPLAY, true);
-    info.flags.fetch_or(ClientFlags::SLOT_IMPORT.0, Ordering::Relaxed);
+    info.flags.fetch_or(ClientFlags::SLOT_IMPORT.bits(), Ordering::Relaxed);
     let import = Import {
         server: server.clone(),
         job: job.clone(),
@@ -419,7 +419,9 @@ impl Import {
             if must_wait_for_pause(&server) {
                 return Err(Busy);
             }
-            if executor.check_oom() && commands.any(|command| command.flags.has(Flags::DENYOOM)) {
+            if executor.check_oom()
+                && commands.any(|command| command.flags.intersects(Flags::DENYOOM))
+            {
                 return Ok(Err(ImportError::OutOfMemory));
             }
             if next == 0 && executor.eviction.is_stalled() {

@@ -150,7 +150,7 @@ impl EventLoop {
         if let Some(flag) = conn.client.watch_flag.take() {
             self.stale_watches.push((conn.client.take_watched(), flag));
         }
-        if conn.client.flags.has(ClientFlags::MONITOR) {
+        if conn.client.flags.intersects(ClientFlags::MONITOR) {
             server.monitors.remove(conn.client.conn);
         }
         conn.socket.send_close_notify();

@@ -109,13 +109,14 @@ impl EventLoop {
     fn unblock(&mut self, slot: usize, reply: &[u8], served: bool) {
         let conn = &mut self.conns[slot];
         let Some(blocked) = conn.client.blocked.take() else { return };
-        let blocked_flags = ClientFlags(ClientFlags::BLOCKED.0 | ClientFlags::HAS_DEADLINE.0);
+        let blocked_flags = ClientFlags::BLOCKED | ClientFlags::HAS_DEADLINE;
         conn.client.set_flag(blocked_flags, false);
         self.executor.record_unblock_in_slot_stats(&blocked, served.then_some(reply.len()));
         self.ended_waits.push(*blocked);
         conn.client.commands += 1;
         conn.client.info.commands.store(conn.client.commands, Ordering::Relaxed);
-        let is_silent = conn.client.flags.has(ClientFlags::REPLY_OFF.or(ClientFlags::REPLY_SKIP));
+        let is_silent =
+            conn.client.flags.intersects(ClientFlags::REPLY_OFF.union(ClientFlags::REPLY_SKIP));
         conn.client.set_flag(ClientFlags::REPLY_SKIP, false);
         if !is_silent {
             self.executor.stats.net_output_bytes.add(reply.len() as u64);
@@ -183,11 +184,14 @@ impl EventLoop {
             let blocked = client.blocked.as_deref()?;
             let (is_for_keys, is_read_only) = (
                 !blocked.keys.is_empty(),
-                client.flags.has(ClientFlags::READONLY) && !blocked.command.flags.has(Flags::WRITE),
+                client.flags.intersects(ClientFlags::READONLY)
+                    && !blocked.command.flags.intersects(Flags::WRITE),
             );
             match &primary {
                 _ if server.is_cluster && is_for_keys || !server.is_cluster && is_read_only => None,
-                Some(address) if is_for_keys && client.flags.has(ClientFlags::CAPA_REDIRECT) => {
+                Some(address)
+                    if is_for_keys && client.flags.intersects(ClientFlags::CAPA_REDIRECT) =>
+                {
                     Some(CommandError::Redirect(address.clone()))
                 }
                 _ => Some(CommandError::Demoted),

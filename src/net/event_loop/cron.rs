@@ -132,11 +132,11 @@ impl EventLoop {
             return;
         }
         let now = self.executor.now_ms;
-        let exempt = ClientFlags::PUBSUB.or(ClientFlags::MONITOR);
+        let exempt = ClientFlags::PUBSUB.union(ClientFlags::MONITOR);
         let mut idle: Vec<usize> = self.conns.iter().map(|(slot, _)| slot).collect();
         idle.retain(|slot| {
             let conn = &mut self.conns[*slot];
-            conn.idle_ms(now) >= timeout_ms && !conn.client.flags.has(exempt)
+            conn.idle_ms(now) >= timeout_ms && !conn.client.flags.intersects(exempt)
         });
         for slot in idle {
             self.close(slot);
@@ -151,7 +151,7 @@ impl EventLoop {
             return;
         }
         let is_evictable = |info: &ClientInfo| {
-            !info.flags().has(ClientFlags::NO_EVICT) && !info.killed.load(Ordering::Relaxed)
+            !info.flags().intersects(ClientFlags::NO_EVICT) && !info.killed.load(Ordering::Relaxed)
         };
         while server.clients.memory() > limit {
             let Some(info) = server.clients.largest(is_evictable) else { return };

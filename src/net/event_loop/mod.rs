@@ -439,7 +439,7 @@ impl EventLoop {
             return self.close(slot);
         }
         // Nothing may follow the client's final reply.
-        if conn.client.flags.has(ClientFlags::CLOSE_AFTER_REPLY) {
+        if conn.client.flags.intersects(ClientFlags::CLOSE_AFTER_REPLY) {
             return conn.client.info.release_push(push.accounted_bytes());
         }
         let durable = &self.executor.server.durable_offset;
@@ -644,7 +644,7 @@ impl EventLoop {
         let slot = outcome.slot;
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let drained = conn.pending_bytes() == 0;
-        if conn.client.flags.has(ClientFlags::REPLICA) {
+        if conn.client.flags.intersects(ClientFlags::REPLICA) {
             return self.hand_off_link(slot);
         }
         let close = outcome.must_close

@@ -126,7 +126,7 @@ impl Message {
         };
         let body = match kind {
             MessageType::Ping | MessageType::Pong | MessageType::Meet => {
-                let with_extensions = header.message_flags.any(MessageFlags::EXTENSIONS);
+                let with_extensions = header.message_flags.intersects(MessageFlags::EXTENSIONS);
                 let extension_count = if with_extensions { extension_count } else { 0 };
                 decode_heartbeat(kind, input, len, gossip_count, extension_count)?
             }
@@ -169,7 +169,7 @@ fn decode_header(input: &mut Input<'_>, port: u16) -> Result<(Header, u16), Deco
     let _unused = input.take::<30>();
     let secondary = input.u16();
     let bus = input.u16();
-    let flags = NodeFlags(input.u16());
+    let flags = NodeFlags::from_bits_retain(input.u16());
     let [state, message_flags, _, _] = input.take();
     let header = Header {
         sender,
@@ -182,7 +182,7 @@ fn decode_header(input: &mut Input<'_>, port: u16) -> Result<(Header, u16), Deco
         ports: Ports { port, secondary, bus },
         flags,
         cluster_ok: state == 0,
-        message_flags: MessageFlags(message_flags),
+        message_flags: MessageFlags::from_bits_retain(message_flags),
     };
     Ok((header, extension_count))
 }
@@ -207,7 +207,7 @@ fn decode_heartbeat(
         let ip = decode_address(&input.take::<IP_LEN>())?;
         let port = input.u16();
         let bus = input.u16();
-        let flags = NodeFlags(input.u16());
+        let flags = NodeFlags::from_bits_retain(input.u16());
         let secondary = input.u16();
         let _unused = input.u16();
         let ports = Ports { port, secondary, bus };

@@ -56,10 +56,11 @@ fn put_header(out: &mut Vec<u8>, header: &Header, extension_count: u16) {
     out.extend_from_slice(&[0; 30]);
     out.extend_from_slice(&header.ports.secondary.to_be_bytes());
     out.extend_from_slice(&header.ports.bus.to_be_bytes());
-    out.extend_from_slice(&header.flags.0.to_be_bytes());
-    let extensions = if extension_count > 0 { MessageFlags::EXTENSIONS } else { MessageFlags(0) };
-    let message_flags = header.message_flags.or(extensions);
-    out.extend_from_slice(&[u8::from(!header.cluster_ok), message_flags.0, 0, 0]);
+    out.extend_from_slice(&header.flags.bits().to_be_bytes());
+    let extensions =
+        if extension_count > 0 { MessageFlags::EXTENSIONS } else { MessageFlags::empty() };
+    let message_flags = header.message_flags | extensions;
+    out.extend_from_slice(&[u8::from(!header.cluster_ok), message_flags.bits(), 0, 0]);
 }
 
 fn put_body(out: &mut Vec<u8>, body: &Body) {
@@ -77,7 +78,7 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
                 put_ip(out, &entry.ip);
                 out.extend_from_slice(&entry.ports.port.to_be_bytes());
                 out.extend_from_slice(&entry.ports.bus.to_be_bytes());
-                out.extend_from_slice(&entry.flags.0.to_be_bytes());
+                out.extend_from_slice(&entry.flags.bits().to_be_bytes());
                 out.extend_from_slice(&entry.ports.secondary.to_be_bytes());
                 out.extend_from_slice(&[0; 2]);
             }

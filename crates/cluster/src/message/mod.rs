@@ -24,6 +24,8 @@ mod tests;
 
 pub use decode::{DecodeError, FrameError, frame_len, peek_type};
 
+use bitflags::bitflags;
+
 use super::{NodeId, SlotSet};
 
 /// Size of a full header in bytes.
@@ -100,48 +102,31 @@ impl MessageType {
     }
 }
 
-/// Node flags, as encoded in the header and in gossip entries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct NodeFlags(pub u16);
-
-impl NodeFlags {
-    pub const PRIMARY: NodeFlags = NodeFlags(1);
-    pub const REPLICA: NodeFlags = NodeFlags(1 << 1);
-    /// Possibly failing: this node cannot reach it.
-    pub const PFAIL: NodeFlags = NodeFlags(1 << 2);
-    /// Failed: a majority of the primaries cannot reach it.
-    pub const FAIL: NodeFlags = NodeFlags(1 << 3);
-    pub const MYSELF: NodeFlags = NodeFlags(1 << 4);
-    /// The handshake is not complete, so its real ID is unknown.
-    pub const HANDSHAKE: NodeFlags = NodeFlags(1 << 5);
-    pub const NOADDR: NodeFlags = NodeFlags(1 << 6);
-    /// Send it MEET instead of PING until it replies.
-    pub const MEET: NodeFlags = NodeFlags(1 << 7);
-    /// A primary that is a valid target for replica migration.
-    pub const MIGRATE_TO: NodeFlags = NodeFlags(1 << 8);
-    pub const NOFAILOVER: NodeFlags = NodeFlags(1 << 9);
-    pub const EXTENSIONS: NodeFlags = NodeFlags(1 << 10);
-    pub const LIGHT_PUBLISH: NodeFlags = NodeFlags(1 << 11);
-    /// Supports light MODULE messages, and a repeated MEET from a known node.
-    pub const LIGHT_MODULE: NodeFlags = NodeFlags(1 << 12);
-    /// A replica that considers its own primary failed.
-    pub const MY_PRIMARY_FAIL: NodeFlags = NodeFlags(1 << 13);
-
-    pub const fn or(self, other: NodeFlags) -> NodeFlags {
-        NodeFlags(self.0 | other.0)
-    }
-
-    /// Returns `true` if any of `flags` is set.
-    pub const fn any(self, flags: NodeFlags) -> bool {
-        self.0 & flags.0 != 0
-    }
-
-    pub fn set(&mut self, flags: NodeFlags, on: bool) {
-        if on {
-            self.0 |= flags.0;
-        } else {
-            self.0 &= !flags.0;
-        }
+bitflags! {
+    /// Node flags, as encoded in the header and in gossip entries. Unknown bits are retained.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct NodeFlags: u16 {
+        const PRIMARY = 1;
+        const REPLICA = 1 << 1;
+        /// Possibly failing: this node cannot reach it.
+        const PFAIL = 1 << 2;
+        /// Failed: a majority of the primaries cannot reach it.
+        const FAIL = 1 << 3;
+        const MYSELF = 1 << 4;
+        /// The handshake is not complete, so its real ID is unknown.
+        const HANDSHAKE = 1 << 5;
+        const NOADDR = 1 << 6;
+        /// Send it MEET instead of PING until it replies.
+        const MEET = 1 << 7;
+        /// A primary that is a valid target for replica migration.
+        const MIGRATE_TO = 1 << 8;
+        const NOFAILOVER = 1 << 9;
+        const EXTENSIONS = 1 << 10;
+        const LIGHT_PUBLISH = 1 << 11;
+        /// Supports light MODULE messages, and a repeated MEET from a known node.
+        const LIGHT_MODULE = 1 << 12;
+        /// A replica that considers its own primary failed.
+        const MY_PRIMARY_FAIL = 1 << 13;
     }
 }
 
@@ -174,32 +159,24 @@ pub struct Ports {
     pub bus: u16,
 }
 
-/// The first of the three flag bytes at the end of the header. The other two are unused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct MessageFlags(pub u8);
-
-impl MessageFlags {
-    /// The primary has paused its clients for a manual failover.
-    pub const PAUSED: MessageFlags = MessageFlags(1);
-    /// Requests a vote even though the primary has not failed.
-    pub const FORCE_ACK: MessageFlags = MessageFlags(1 << 1);
-    /// The sender supports ping extensions, even if this message has none.
-    pub const EXTENSIONS: MessageFlags = MessageFlags(1 << 2);
-    /// The sender is loading its data at startup, so its offset is meaningless. A Tsubame
-    /// extension: Redis and Valkey ignore unknown flags.
-    pub const LOADING: MessageFlags = MessageFlags(1 << 7);
-    /// The sender is a restarted primary that does not serve until it knows that no replica has
-    /// more data. A Tsubame extension, like `LOADING`.
-    pub const RECOVERING: MessageFlags = MessageFlags(1 << 6);
-    /// With `RECOVERING`: the sender restarted without any data.
-    pub const EMPTY: MessageFlags = MessageFlags(1 << 5);
-
-    pub const fn any(self, flags: MessageFlags) -> bool {
-        self.0 & flags.0 != 0
-    }
-
-    pub const fn or(self, other: MessageFlags) -> MessageFlags {
-        MessageFlags(self.0 | other.0)
+bitflags! {
+    /// The first of the three flag bytes at the end of the header. The other two are unused.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct MessageFlags: u8 {
+        /// The primary has paused its clients for a manual failover.
+        const PAUSED = 1;
+        /// Requests a vote even though the primary has not failed.
+        const FORCE_ACK = 1 << 1;
+        /// The sender supports ping extensions, even if this message has none.
+        const EXTENSIONS = 1 << 2;
+        /// The sender is loading its data at startup, so its offset is meaningless. A Tsubame
+        /// extension: Redis and Valkey ignore unknown flags.
+        const LOADING = 1 << 7;
+        /// The sender is a restarted primary that does not serve until it knows that no replica has
+        /// more data. A Tsubame extension, like `LOADING`.
+        const RECOVERING = 1 << 6;
+        /// With `RECOVERING`: the sender restarted without any data.
+        const EMPTY = 1 << 5;
     }
 }
 

@@ -24,7 +24,10 @@ fn valkey_ping_with_all_extensions_round_trips() {
     assert_eq!(header.slots.ranges(), [(0, 5001)]);
     assert_eq!(header.replica_of, None);
     assert_eq!(header.ports, Ports { port: 27001, secondary: 0, bus: 37001 });
-    assert!(header.flags.any(NodeFlags::PRIMARY) && header.flags.any(NodeFlags::LIGHT_PUBLISH));
+    assert!(
+        header.flags.intersects(NodeFlags::PRIMARY)
+            && header.flags.intersects(NodeFlags::LIGHT_PUBLISH)
+    );
     assert!(!header.cluster_ok);
     let Body::Heartbeat {
         heartbeat_kind: HeartbeatKind::Ping,
@@ -170,7 +173,7 @@ fn any_header() -> impl Strategy<Value = Header> {
     )
         .prop_map(|((sender, current_epoch, config_epoch, repl_offset, slots), rest)| {
             let (replica_of, ip, ports, flags, cluster_ok) = rest;
-            let flags = NodeFlags(flags);
+            let flags = NodeFlags::from_bits_retain(flags);
             let message_flags = MessageFlags::EXTENSIONS;
             Header {
                 sender,
@@ -196,7 +199,7 @@ fn any_gossip() -> impl Strategy<Value = Gossip> {
             pong_received,
             ip,
             ports,
-            flags: NodeFlags(flags),
+            flags: NodeFlags::from_bits_retain(flags),
         },
     )
 }

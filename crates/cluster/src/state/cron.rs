@@ -77,7 +77,7 @@ impl Cluster {
 
     fn maintain_link(&mut self, key: NodeKey) {
         let node = self.node(key);
-        if node.has_flag(NodeFlags::MYSELF.or(NodeFlags::NOADDR)) {
+        if node.has_flag(NodeFlags::MYSELF.union(NodeFlags::NOADDR)) {
             return;
         }
         if node.has_flag(NodeFlags::HANDSHAKE) && self.exceeds_handshake_timeout(node) {
@@ -92,9 +92,9 @@ impl Cluster {
             Some(link) => {
                 // A node that never connects to us probably does not know us.
                 let excluded = NodeFlags::HANDSHAKE
-                    .or(NodeFlags::MEET)
-                    .or(NodeFlags::PFAIL)
-                    .or(NodeFlags::FAIL);
+                    .union(NodeFlags::MEET)
+                    .union(NodeFlags::PFAIL)
+                    .union(NodeFlags::FAIL);
                 let lacks_inbound =
                     node.inbound.is_none() && elapsed(node.inbound_closed_at) > timeout;
                 if lacks_inbound
@@ -126,7 +126,7 @@ impl Cluster {
             let key = keys[self.rng.random_range(0..keys.len())];
             let Some(node) = self.nodes.get(&key) else { continue };
             let Some(link) = node.link else { continue };
-            let excluded = NodeFlags::MYSELF.or(NodeFlags::HANDSHAKE);
+            let excluded = NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE);
             if node.has_flag(excluded) || node.ping_sent != 0 {
                 continue;
             }
@@ -143,7 +143,7 @@ impl Cluster {
     /// after a timeout.
     fn check_node(&mut self, key: NodeKey) {
         let node = self.node(key);
-        let skipped = NodeFlags::MYSELF.or(NodeFlags::NOADDR).or(NodeFlags::HANDSHAKE);
+        let skipped = NodeFlags::MYSELF.union(NodeFlags::NOADDR).union(NodeFlags::HANDSHAKE);
         if node.has_flag(skipped) {
             return;
         }
@@ -182,7 +182,7 @@ impl Cluster {
         if node.ping_sent == 0 || ping_delay.min(data_delay) <= timeout {
             return;
         }
-        if !node.has_flag(NodeFlags::PFAIL.or(NodeFlags::FAIL)) {
+        if !node.has_flag(NodeFlags::PFAIL.union(NodeFlags::FAIL)) {
             tracing::debug!("*** NODE {node} possibly failing");
             self.node_mut(key).flags.set(NodeFlags::PFAIL, true);
             self.request_state_update();

@@ -309,11 +309,11 @@ impl Cluster {
 
     /// Iterates over the other replicas of `primary` that are able to fail over.
     fn siblings(&self, primary: NodeKey) -> impl Iterator<Item = &super::Node> {
-        let (me, failing) = (self.myself, NodeFlags::FAIL.or(NodeFlags::PFAIL));
+        let (me, failing) = (self.myself, NodeFlags::FAIL.union(NodeFlags::PFAIL));
         let others = self.node(primary).replicas.iter().filter(move |key| **key != me);
         others
             .map(|key| self.node(*key))
-            .filter(move |node| !node.has_flag(NodeFlags::NOFAILOVER.or(failing)))
+            .filter(move |node| !node.has_flag(NodeFlags::NOFAILOVER | failing))
     }
 
     fn replica_rank(&self) -> usize {
@@ -343,7 +343,7 @@ impl Cluster {
     /// Returns `true` if a majority is reachable but replicas of several shards may have requested
     /// votes in the same epoch, so that none of them wins it.
     fn votes_may_be_split(&self) -> bool {
-        let unreachable = NodeFlags::FAIL.or(NodeFlags::PFAIL);
+        let unreachable = NodeFlags::FAIL.union(NodeFlags::PFAIL);
         // A primary that restarted keeps its FAIL flag for a while, but it votes.
         let is_responsive = |node: &super::Node| {
             self.now.saturating_sub(node.data_received) < self.settings.node_timeout
@@ -433,7 +433,7 @@ impl Cluster {
         if let Some(header) = &mut message.header
             && (self.is_manual_failover_ready() || self.primary_lost_data)
         {
-            header.message_flags = header.message_flags.or(MessageFlags::FORCE_ACK);
+            header.message_flags = header.message_flags.union(MessageFlags::FORCE_ACK);
         }
         for link in links {
             self.send(link, &message);

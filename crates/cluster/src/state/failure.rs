@@ -78,7 +78,7 @@ impl Cluster {
         if self.node(key).has_flag(NodeFlags::FAIL) {
             return;
         }
-        let failing = NodeFlags::FAIL.or(NodeFlags::PFAIL);
+        let failing = NodeFlags::FAIL.union(NodeFlags::PFAIL);
         let mut recipients: Vec<(NodeId, Option<LinkId>)> = (self.nodes.values())
             .filter(|node| node.is_voting() && !node.has_flag(failing))
             .map(|node| (node.id, node.link))

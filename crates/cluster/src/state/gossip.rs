@@ -43,9 +43,9 @@ impl Cluster {
             // No clients are served yet, so there is nothing to pause.
             () if self.repl.is_loading => MessageFlags::LOADING,
             () if self.has_paused() => {
-                MessageFlags::PAUSED.or(self.recovery_flags().unwrap_or(MessageFlags(0)))
+                MessageFlags::PAUSED | self.recovery_flags().unwrap_or_default()
             }
-            () => self.recovery_flags().unwrap_or(MessageFlags(0)),
+            () => self.recovery_flags().unwrap_or_default(),
         }
     }
 
@@ -73,7 +73,7 @@ impl Cluster {
         });
         if let Some(header) = &mut message.header {
             // Advertise support for extensions even if this message has none.
-            header.message_flags = header.message_flags.or(MessageFlags::EXTENSIONS);
+            header.message_flags = header.message_flags.union(MessageFlags::EXTENSIONS);
         }
         if heartbeat_kind == HeartbeatKind::Ping
             && let Some(node) = receiver.and_then(|key| self.nodes.get(&key))
@@ -100,7 +100,7 @@ impl Cluster {
     fn pick_gossip(&mut self, receiver: Option<NodeKey>) -> Vec<Gossip> {
         self.pings_sent += 1;
         let serial = self.pings_sent;
-        let hidden = NodeFlags::HANDSHAKE.or(NodeFlags::NOADDR);
+        let hidden = NodeFlags::HANDSHAKE.union(NodeFlags::NOADDR);
         let keys: Vec<NodeKey> = self.nodes.keys().copied().collect();
         // All nodes except this one and the receiver are candidates.
         let mut candidates = keys.len().saturating_sub(2);
@@ -198,8 +198,8 @@ impl Cluster {
     }
 
     fn process_known_node_gossip(&mut self, sender: NodeKey, key: NodeKey, entry: &Gossip) {
-        let failing = NodeFlags::FAIL.or(NodeFlags::PFAIL);
-        let reported = entry.flags.any(failing);
+        let failing = NodeFlags::FAIL.union(NodeFlags::PFAIL);
+        let reported = entry.flags.intersects(failing);
         if reported {
             if self.node(sender).is_voting() && self.add_failure_report(key, sender) {
                 let (sender, node) = (self.node(sender), self.node(key));
@@ -217,7 +217,7 @@ impl Cluster {
         let pong = (Millis::from(entry.pong_received) * 1000)
             .saturating_add_signed(-self.wall_clock_offset);
         let node = self.node_mut(key);
-        let excluded = failing.or(NodeFlags::HANDSHAKE).or(NodeFlags::MEET);
+        let excluded = failing.union(NodeFlags::HANDSHAKE).union(NodeFlags::MEET);
         if !reported && !node.has_flag(excluded) && node.ping_sent == 0 && reports == 0 {
             // Another node received a pong from it, so our next ping can wait.
             if pong <= now + CLOCK_TOLERANCE && pong > node.pong_received {
@@ -227,7 +227,7 @@ impl Cluster {
 
         // We cannot reach the node but the sender can, at a different address: the node has moved.
         let address = Address::from_wire(entry.ip.clone(), entry.ports, tls_cluster);
-        let has_address = !entry.flags.any(NodeFlags::NOADDR);
+        let has_address = !entry.flags.intersects(NodeFlags::NOADDR);
         if node.has_flag(failing)
             && has_address
             && !reported
@@ -245,10 +245,10 @@ impl Cluster {
     }
 
     fn process_unknown_node_gossip(&mut self, entry: &Gossip) {
-        if entry.flags.any(NodeFlags::NOADDR) || self.is_blacklisted(&entry.node) {
+        if entry.flags.intersects(NodeFlags::NOADDR) || self.is_blacklisted(&entry.node) {
             return;
         }
-        let local = NodeFlags::MYSELF.or(NodeFlags::HANDSHAKE).or(NodeFlags::MEET);
+        let local = NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE).union(NodeFlags::MEET);
         let mut flags = entry.flags;
         flags.set(local, false);
         let mut node = self.new_node(entry.node, flags);

@@ -142,7 +142,7 @@ impl Cluster {
         }
 
         let voting = || self.nodes.values().filter(|node| node.is_voting());
-        let unreachable = NodeFlags::FAIL.or(NodeFlags::PFAIL);
+        let unreachable = NodeFlags::FAIL.union(NodeFlags::PFAIL);
         let size = voting().count();
         let reachable = voting().filter(|node| !node.has_flag(unreachable)).count();
         self.health.size = size;

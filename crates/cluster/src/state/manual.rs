@@ -173,7 +173,7 @@ impl Cluster {
 
     /// Records the offset that our primary reports in every message while its writes are paused.
     pub(super) fn record_paused_offset(&mut self, sender: NodeKey, header: &Header) {
-        let is_paused = header.message_flags.any(MessageFlags::PAUSED);
+        let is_paused = header.message_flags.intersects(MessageFlags::PAUSED);
         if !is_paused || self.myself().replica_of != Some(sender) {
             return;
         }

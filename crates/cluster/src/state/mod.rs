@@ -196,7 +196,7 @@ impl Cluster {
         let mut cluster = Cluster::empty(settings, seed, now);
         let id = NodeId::random(&mut cluster.rng);
         let shard = NodeId::random(&mut cluster.rng);
-        let myself = Node::new(id, shard, NodeFlags::MYSELF.or(NodeFlags::PRIMARY), now);
+        let myself = Node::new(id, shard, NodeFlags::MYSELF.union(NodeFlags::PRIMARY), now);
         cluster.myself = cluster.insert_node(myself);
         tracing::info!("No cluster configuration found, I'm {id}");
         cluster.apply_announce_settings(None);
@@ -432,8 +432,8 @@ impl Cluster {
         } else if previous.is_some_and(|previous| !previous.announce.ip.is_empty()) {
             me.address.ip.clear(); // Learned again from the next PING or MEET.
         }
-        let supported = NodeFlags::EXTENSIONS.or(NodeFlags::LIGHT_PUBLISH);
-        me.flags.set(supported.or(NodeFlags::LIGHT_MODULE), true);
+        let supported = NodeFlags::EXTENSIONS.union(NodeFlags::LIGHT_PUBLISH);
+        me.flags.set(supported.union(NodeFlags::LIGHT_MODULE), true);
         me.flags.set(NodeFlags::NOFAILOVER, settings.replica_no_failover);
         self.request_save(false);
     }

@@ -30,7 +30,7 @@ impl Cluster {
     /// ends.
     pub(super) fn new_handshake_node(&mut self, flags: NodeFlags) -> Node {
         let id = NodeId::random(&mut self.rng);
-        self.new_node(id, flags.or(NodeFlags::HANDSHAKE))
+        self.new_node(id, flags.union(NodeFlags::HANDSHAKE))
     }
 
     pub(super) fn delete_node(&mut self, key: NodeKey) {
@@ -119,7 +119,7 @@ impl Cluster {
             self.remove_replica(old, me);
         }
         let node = self.node_mut(me);
-        node.flags.set(NodeFlags::PRIMARY.or(NodeFlags::MIGRATE_TO), false);
+        node.flags.set(NodeFlags::PRIMARY.union(NodeFlags::MIGRATE_TO), false);
         node.flags.set(NodeFlags::REPLICA, true);
         if close_slots {
             self.migrating.clear();
@@ -194,7 +194,7 @@ impl Cluster {
     /// Returns the outbound links of all other nodes that have completed the handshake.
     pub(super) fn peer_links(&self) -> Vec<LinkId> {
         (self.nodes.values())
-            .filter(|node| !node.has_flag(NodeFlags::MYSELF.or(NodeFlags::HANDSHAKE)))
+            .filter(|node| !node.has_flag(NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE)))
             .filter_map(|node| node.link)
             .collect()
     }

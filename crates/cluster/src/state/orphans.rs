@@ -56,7 +56,7 @@ impl Cluster {
     }
 
     fn count_working_replicas(&self, primary: NodeKey) -> usize {
-        let failing = NodeFlags::FAIL.or(NodeFlags::PFAIL);
+        let failing = NodeFlags::FAIL.union(NodeFlags::PFAIL);
         let replicas = &self.node(primary).replicas;
         replicas.iter().filter(|key| !self.node(**key).has_flag(failing)).count()
     }

@@ -21,7 +21,7 @@ impl Cluster {
         cluster.current_epoch = conf.current_epoch;
         for saved in &conf.nodes {
             let key = cluster.load_node(saved);
-            if saved.flags.any(NodeFlags::MYSELF) {
+            if saved.flags.intersects(NodeFlags::MYSELF) {
                 cluster.myself = key;
             }
         }
@@ -47,8 +47,8 @@ impl Cluster {
         node.announce = saved.announce.clone();
         node.ping_sent = if saved.ping_sent == 0 { 0 } else { now };
         node.pong_received = if saved.pong_received == 0 { 0 } else { now };
-        node.fail_time = if saved.flags.any(NodeFlags::FAIL) { now } else { 0 };
-        let replica = saved.flags.any(NodeFlags::REPLICA) && saved.replica_of.is_some();
+        node.fail_time = if saved.flags.intersects(NodeFlags::FAIL) { now } else { 0 };
+        let replica = saved.flags.intersects(NodeFlags::REPLICA) && saved.replica_of.is_some();
         node.config_epoch = if replica { 0 } else { saved.config_epoch };
         let key = self.insert_node(node);
         for slot in saved.slots.iter() {
@@ -92,7 +92,7 @@ impl Cluster {
         match self.find(&id) {
             Some(key) => key,
             None => {
-                let node = self.new_node(id, NodeFlags(0));
+                let node = self.new_node(id, NodeFlags::empty());
                 self.insert_node(node)
             }
         }

@@ -13,7 +13,7 @@ impl Cluster {
     pub fn publish(&mut self, sharded: bool, channel: &[u8], message: &[u8]) {
         let shard = self.myself().shard;
         let receivers: Vec<(NodeKey, LinkId, bool)> = (self.nodes())
-            .filter(|(_, node)| !node.has_flag(NodeFlags::MYSELF.or(NodeFlags::HANDSHAKE)))
+            .filter(|(_, node)| !node.has_flag(NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE)))
             .filter(|(_, node)| !sharded || node.shard == shard)
             .filter_map(|(key, node)| {
                 Some((key, node.link?, node.has_flag(NodeFlags::LIGHT_PUBLISH)))

@@ -128,7 +128,7 @@ impl Cluster {
     /// Returns the known node that sent a message, and associates an inbound link with it on the
     /// first one. Returns `Err` if the link is closed.
     fn identify_sender(&mut self, link: LinkId, header: &Header) -> Result<Option<NodeKey>, ()> {
-        if header.message_flags.any(crate::message::MessageFlags::EXTENSIONS)
+        if header.message_flags.intersects(crate::message::MessageFlags::EXTENSIONS)
             && let Some(state) = self.links.get_mut(&link)
         {
             state.supports_extensions = true;
@@ -170,7 +170,7 @@ impl Cluster {
         }
         for flag in [NodeFlags::LIGHT_PUBLISH, NodeFlags::LIGHT_MODULE, NodeFlags::MY_PRIMARY_FAIL]
         {
-            node.flags.set(flag, header.flags.any(flag));
+            node.flags.set(flag, header.flags.intersects(flag));
         }
         if node.has_flag(NodeFlags::HANDSHAKE) {
             return;
@@ -213,7 +213,7 @@ impl Cluster {
             return;
         }
         if let Some(sender) = sender {
-            let nofailover = header.flags.any(NodeFlags::NOFAILOVER);
+            let nofailover = header.flags.intersects(NodeFlags::NOFAILOVER);
             let node = self.node_mut(sender);
             node.flags.set(NodeFlags::NOFAILOVER, nofailover);
             if heartbeat_kind == HeartbeatKind::Ping && !node.has_flag(NodeFlags::HANDSHAKE) {
@@ -272,7 +272,7 @@ impl Cluster {
                     None => {
                         let extensions = state.supports_extensions;
                         let address = self.sender_address(link, header);
-                        let mut node = self.new_handshake_node(NodeFlags(0));
+                        let mut node = self.new_handshake_node(NodeFlags::empty());
                         node.address = address;
                         node.flags.set(NodeFlags::EXTENSIONS, extensions);
                         let key = self.insert_node(node);
@@ -326,8 +326,8 @@ impl Cluster {
             self.rename_node(peer, header.sender);
             let node = self.node_mut(peer);
             node.flags.set(NodeFlags::HANDSHAKE, false);
-            let roles = header.flags.0 & NodeFlags::PRIMARY.or(NodeFlags::REPLICA).0;
-            node.flags.set(NodeFlags(roles), true);
+            let roles = header.flags & (NodeFlags::PRIMARY | NodeFlags::REPLICA);
+            node.flags.set(roles, true);
             tracing::debug!("Handshake with node {node} completed.");
             self.request_save(false);
         } else if self.node(peer).id != header.sender
@@ -475,7 +475,7 @@ impl Cluster {
                 }
             }
             let node = self.node_mut(sender);
-            node.flags.set(NodeFlags::PRIMARY.or(NodeFlags::MIGRATE_TO), false);
+            node.flags.set(NodeFlags::PRIMARY.union(NodeFlags::MIGRATE_TO), false);
             node.flags.set(NodeFlags::REPLICA, true);
             self.request_save(true);
             self.request_state_update();
@@ -549,7 +549,7 @@ impl Cluster {
             tracing::info!("Ignoring FAIL message from unknown node {sender} about {failing}");
             return;
         };
-        let excluded = NodeFlags::FAIL.or(NodeFlags::MYSELF);
+        let excluded = NodeFlags::FAIL.union(NodeFlags::MYSELF);
         if let Some(key) = self.find(failing).filter(|key| !self.node(*key).has_flag(excluded)) {
             let (sender, node) = (self.node(sender), self.node(key));
             tracing::info!("FAIL message received from {sender} about {node}");

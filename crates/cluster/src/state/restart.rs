@@ -94,7 +94,9 @@ impl Cluster {
     pub(super) fn recovery_flags(&self) -> Option<MessageFlags> {
         Some(match self.recovery.as_ref()?.loaded {
             None => MessageFlags::LOADING,
-            Some(_) if self.restarted_empty() => MessageFlags::RECOVERING.or(MessageFlags::EMPTY),
+            Some(_) if self.restarted_empty() => {
+                MessageFlags::RECOVERING.union(MessageFlags::EMPTY)
+            }
             Some(_) => MessageFlags::RECOVERING,
         })
     }
@@ -103,7 +105,7 @@ impl Cluster {
     pub(super) fn record_recovery_pong(&mut self, peer: NodeKey, header: &Header) {
         let ping_sent = self.node(peer).ping_sent;
         let Some(recovery) = &mut self.recovery else { return };
-        if header.message_flags.any(MessageFlags::LOADING) {
+        if header.message_flags.intersects(MessageFlags::LOADING) {
             recovery.replied.remove(&peer);
         } else if recovery.loaded.is_some_and(|(at, _)| ping_sent > at) {
             recovery.replied.insert(peer);
@@ -144,7 +146,7 @@ impl Cluster {
             // A primary that loaded all of its writes does not depend on an unreachable replica.
             let is_skipped = recovery.failed_before.contains(&key)
                 || node.has_flag(NodeFlags::NOADDR)
-                || has_all_writes && node.has_flag(NodeFlags::FAIL.or(NodeFlags::PFAIL));
+                || has_all_writes && node.has_flag(NodeFlags::FAIL.union(NodeFlags::PFAIL));
             is_waiting |= !is_skipped || elapsed < WRITABLE_DELAY;
         }
         self.health.is_role_confirmed |= all_replied;
@@ -214,19 +216,19 @@ impl Cluster {
     /// Compares the offset in a message from our primary with our own.
     pub(super) fn check_primary_offset(&mut self, sender: NodeKey, link: LinkId, header: &Header) {
         let (flags, offset) = (header.message_flags, header.repl_offset);
-        if self.myself().replica_of != Some(sender) || flags.any(MessageFlags::LOADING) {
+        if self.myself().replica_of != Some(sender) || flags.intersects(MessageFlags::LOADING) {
             return;
         }
         self.is_primary_serving = header.cluster_ok;
-        self.is_primary_recovering = flags.any(MessageFlags::RECOVERING);
+        self.is_primary_recovering = flags.intersects(MessageFlags::RECOVERING);
         if self.primary_lost_data && self.is_data_obsolete() {
             (self.primary_lost_data, self.election) = (false, None);
         }
         if self.repl.is_streaming || self.repl.is_loading {
             return;
         }
-        if flags.any(MessageFlags::RECOVERING) {
-            if flags.any(MessageFlags::EMPTY)
+        if flags.intersects(MessageFlags::RECOVERING) {
+            if flags.intersects(MessageFlags::EMPTY)
                 && self.has_shard_data
                 && self.last_data_contact().is_none()
             {

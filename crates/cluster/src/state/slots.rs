@@ -136,11 +136,11 @@ impl Cluster {
         for link in silent.filter_map(|(_, node)| node.link).collect::<Vec<_>>() {
             self.send_heartbeat(link, HeartbeatKind::Ping);
         }
-        if !self.node(target).has_flag(NodeFlags::FAIL.or(NodeFlags::PFAIL)) {
+        if !self.node(target).has_flag(NodeFlags::FAIL.union(NodeFlags::PFAIL)) {
             return has_replied(self.node(target));
         }
         let is_up = |node: &Node| {
-            !node.has_flag(NodeFlags::MYSELF.or(NodeFlags::FAIL).or(NodeFlags::PFAIL))
+            !node.has_flag(NodeFlags::MYSELF.union(NodeFlags::FAIL).union(NodeFlags::PFAIL))
         };
         if self.nodes.values().any(|node| node.is_voting() && is_up(node) && !has_replied(node)) {
             return false;

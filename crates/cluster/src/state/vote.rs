@@ -82,7 +82,7 @@ impl Cluster {
 
     fn check_vote_request(&self, replica: NodeKey, request: &Header) -> Result<(), &'static str> {
         let node = self.node(replica);
-        let forced = request.message_flags.any(MessageFlags::FORCE_ACK);
+        let forced = request.message_flags.intersects(MessageFlags::FORCE_ACK);
         if !self.health.safe_to_join && !self.health.is_role_confirmed {
             return Err("it is not safe to vote in this moment");
         }

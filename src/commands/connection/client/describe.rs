@@ -14,7 +14,7 @@ pub(super) const FLAG_LETTERS: [(char, ClientFlags); 18] = [
     ('M', ClientFlags::REPLAY),
     ('P', ClientFlags::PUBSUB),
     ('x', ClientFlags::MULTI),
-    ('b', ClientFlags(ClientFlags::BLOCKED.0 | ClientFlags::POSTPONED.0)),
+    ('b', ClientFlags::BLOCKED.union(ClientFlags::POSTPONED)),
     ('t', ClientFlags::TRACKING),
     ('R', ClientFlags::REDIRECT_BROKEN),
     ('B', ClientFlags::BROADCAST),
@@ -33,14 +33,14 @@ pub(super) const FLAG_LETTERS: [(char, ClientFlags); 18] = [
 pub(super) fn flag_letters(flags: ClientFlags) -> String {
     let letters: String = FLAG_LETTERS
         .iter()
-        .filter(|(_, flag)| flags.has(*flag))
+        .filter(|(_, flag)| flags.intersects(*flag))
         .map(|(letter, _)| letter)
         .collect();
     if letters.is_empty() { "N".to_owned() } else { letters }
 }
 
 pub(super) fn capabilities(flags: ClientFlags) -> &'static str {
-    if flags.has(ClientFlags::CAPA_REDIRECT) { "r" } else { "" }
+    if flags.intersects(ClientFlags::CAPA_REDIRECT) { "r" } else { "" }
 }
 
 /// Returns the CLIENT LIST line of a client, without the trailing newline.
@@ -53,7 +53,8 @@ pub(crate) fn describe_client(server: &Server, info: &ClientInfo, now_ms: u64) -
     let (args, multi) = (info.args_bytes.load(Relaxed), info.multi_bytes.load(Relaxed));
     let output = info.output_bytes.load(Relaxed);
     let total = info.memory.load(Relaxed);
-    let tracker = flags.has(ClientFlags::TRACKING).then(|| server.trackers.get(info.id)).flatten();
+    let tracker =
+        flags.intersects(ClientFlags::TRACKING).then(|| server.trackers.get(info.id)).flatten();
     let (buffer_capacity, peak) =
         (info.reply_buffer_bytes.load(Relaxed), info.reply_peak.load(Relaxed));
     // Report the output as Valkey would store it: a fixed reply buffer, then a list for the rest.

@@ -30,11 +30,11 @@ impl ClientType {
 
     fn from_info(info: &ClientInfo) -> Self {
         let flags = info.flags();
-        if flags.has(ClientFlags::REPLAY) {
+        if flags.intersects(ClientFlags::REPLAY) {
             Self::Primary
-        } else if flags.has(ClientFlags::REPLICA) {
+        } else if flags.intersects(ClientFlags::REPLICA) {
             Self::Replica
-        } else if flags.has(ClientFlags::PUBSUB) {
+        } else if flags.intersects(ClientFlags::PUBSUB) {
             Self::Pubsub
         } else {
             Self::Normal

@@ -61,7 +61,7 @@ static CLIENT_PAUSE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     acl: Acl::CONNECTION,
     args: &[
         Arg::integer("timeout"),
@@ -82,10 +82,10 @@ static CLIENT_REPLY: CommandSpec = CommandSpec {
     group: Group::Connection,
     arity: Arity::Exactly(3),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::NO_MULTI)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::NO_MULTI)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::one_of(
         "action",
@@ -106,7 +106,7 @@ static CLIENT_ID: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(2),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     run: Run::Local(id),
     ..CommandSpec::DEFAULT
@@ -119,7 +119,7 @@ static CLIENT_IMPORT_SOURCE: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(3),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE),
     acl: Acl::CONNECTION,
     args: &[Arg::one_of("enabled", &[Arg::pure_token("on", "ON"), Arg::pure_token("off", "OFF")])],
     run: Run::Local(import_source),
@@ -133,7 +133,7 @@ static CLIENT_INFO: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(2),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE),
     acl: Acl::CONNECTION,
     tips: &["nondeterministic_output"],
     run: Run::Local(info),
@@ -147,7 +147,7 @@ static CLIENT_KILL: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of client connections",
     group: Group::Connection,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     acl: Acl::CONNECTION,
     args: &[Arg::one_of(
         "filter",
@@ -260,7 +260,7 @@ static CLIENT_LIST: CommandSpec = CommandSpec {
     complexity: "O(N) where N is the number of client connections",
     group: Group::Connection,
     arity: Arity::AtLeast(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     acl: Acl::CONNECTION,
     args: &[
         Arg::one_of(
@@ -342,7 +342,7 @@ static CLIENT_UNPAUSE: CommandSpec = CommandSpec {
     complexity: "O(N) Where N is the number of paused clients",
     group: Group::Connection,
     arity: Arity::Exactly(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     acl: Acl::CONNECTION,
     run: Run::Local(unpause),
     ..CommandSpec::DEFAULT
@@ -355,7 +355,7 @@ static CLIENT_CAPA: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::AtLeast(3),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::string("capability").multiple()],
     run: Run::Local(capa),
@@ -369,7 +369,7 @@ static CLIENT_GETNAME: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(2),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     run: Run::Local(getname),
     ..CommandSpec::DEFAULT
@@ -382,7 +382,7 @@ static CLIENT_NO_TOUCH: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(3),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::one_of("enabled", &[Arg::pure_token("on", "ON"), Arg::pure_token("off", "OFF")])],
     run: Run::Local(no_touch),
@@ -396,7 +396,7 @@ static CLIENT_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     acl: Acl::CONNECTION,
     run: Run::Local(help),
     ..CommandSpec::DEFAULT
@@ -410,10 +410,10 @@ static CLIENT_NO_EVICT: CommandSpec = CommandSpec {
     group: Group::Connection,
     arity: Arity::Exactly(3),
     flags: Flags::ADMIN
-        .or(Flags::NOSCRIPT)
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::ALLOW_BUSY),
+        .union(Flags::NOSCRIPT)
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::one_of("enabled", &[Arg::pure_token("on", "ON"), Arg::pure_token("off", "OFF")])],
     run: Run::Local(no_evict),
@@ -427,7 +427,7 @@ static CLIENT_SETINFO: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(4),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::one_of(
         "attr",
@@ -445,7 +445,7 @@ static CLIENT_SETNAME: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(3),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::string("connection-name")],
     tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
@@ -460,7 +460,7 @@ static CLIENT_UNBLOCK: CommandSpec = CommandSpec {
     complexity: "O(log N) where N is the number of client connections",
     group: Group::Connection,
     arity: Arity::AtLeast(3),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     acl: Acl::CONNECTION,
     args: &[
         Arg::integer("client-id"),
@@ -572,7 +572,7 @@ fn reply(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     } else if args.is(2, "off") {
         cx.client.set_reply_mode(ReplyMode::Off);
     } else if args.is(2, "skip") {
-        if !cx.client.flags.has(ClientFlags::REPLY_OFF) {
+        if !cx.client.flags.intersects(ClientFlags::REPLY_OFF) {
             cx.client.set_reply_mode(ReplyMode::Skip);
         }
     } else {
@@ -633,7 +633,8 @@ fn unblock(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
         .and_then(|id| cx.server.clients.get(id))
         // A client that another CLIENT UNBLOCK has already claimed no longer counts as blocked.
         .filter(|info| {
-            info.flags().has(ClientFlags::BLOCKED) && !info.unblock_requested.swap(true, AcqRel)
+            info.flags().intersects(ClientFlags::BLOCKED)
+                && !info.unblock_requested.swap(true, AcqRel)
         });
     if let Some(info) = &blocked {
         let message = Message::Unblock { conn: info.conn, error };

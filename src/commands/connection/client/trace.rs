@@ -17,11 +17,11 @@ pub(super) static CLIENT_TRACE: CommandSpec = CommandSpec {
     group: Group::Connection,
     arity: Arity::AtLeast(3),
     flags: Flags::NOSCRIPT
-        .or(Flags::LOADING)
-        .or(Flags::STALE)
-        .or(Flags::ALLOW_BUSY)
-        .or(Flags::SKIP_COMMANDLOG)
-        .or(Flags::NO_MULTI),
+        .union(Flags::LOADING)
+        .union(Flags::STALE)
+        .union(Flags::ALLOW_BUSY)
+        .union(Flags::SKIP_COMMANDLOG)
+        .union(Flags::NO_MULTI),
     acl: Acl::CONNECTION,
     args: &[Arg::string("traceparent"), Arg::integer("commands").optional()],
     run: Run::Local(trace),

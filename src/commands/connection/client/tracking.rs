@@ -19,7 +19,7 @@ pub(super) static CLIENT_CACHING: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(3),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     args: &[Arg::one_of("mode", &[Arg::pure_token("yes", "YES"), Arg::pure_token("no", "NO")])],
     run: Run::Local(caching),
@@ -33,7 +33,7 @@ pub(super) static CLIENT_GETREDIR: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(2),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE).union(Flags::ALLOW_BUSY),
     acl: Acl::CONNECTION,
     run: Run::Local(getredir),
     ..CommandSpec::DEFAULT
@@ -46,7 +46,7 @@ pub(super) static CLIENT_TRACKING: CommandSpec = CommandSpec {
     complexity: "O(1). Some options may introduce additional complexity.",
     group: Group::Connection,
     arity: Arity::AtLeast(3),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE),
     acl: Acl::CONNECTION,
     args: &[
         Arg::one_of("status", &[Arg::pure_token("on", "ON"), Arg::pure_token("off", "OFF")]),
@@ -68,7 +68,7 @@ pub(super) static CLIENT_TRACKINGINFO: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Connection,
     arity: Arity::Exactly(2),
-    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE),
     acl: Acl::CONNECTION,
     run: Run::Local(trackinginfo),
     ..CommandSpec::DEFAULT
@@ -220,7 +220,7 @@ pub(crate) fn end_tracking(server: &Server, client: &mut Client) {
         let prefixes = prefixes.iter().flat_map(|prefixes| prefixes.iter());
         server.trackers.remove(client.id, prefixes, &server.store.tracking);
         let tracking_flags =
-            ClientFlags::TRACKING.or(ClientFlags::BROADCAST).or(ClientFlags::CACHING);
+            ClientFlags::TRACKING.union(ClientFlags::BROADCAST).union(ClientFlags::CACHING);
         client.set_flag(tracking_flags, false);
         client.info.is_redirect_broken.store(false, Ordering::Relaxed);
     }
@@ -267,7 +267,7 @@ pub(super) fn redirect_id(tracker: Option<&Tracker>) -> i64 {
 fn trackinginfo(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
     let tracker = cx.client.tracking.as_deref();
     let has_mode = |mode: TrackingMode| tracker.is_some_and(|tracker| tracker.mode == mode);
-    let is_caching_set = cx.client.flags.has(ClientFlags::CACHING);
+    let is_caching_set = cx.client.flags.intersects(ClientFlags::CACHING);
     let flags = [
         (tracker.is_none(), "off"),
         (tracker.is_some(), "on"),
@@ -277,7 +277,7 @@ fn trackinginfo(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         (has_mode(TrackingMode::OptOut), "optout"),
         (has_mode(TrackingMode::OptOut) && is_caching_set, "caching-no"),
         (tracker.is_some_and(|tracker| tracker.is_noloop), "noloop"),
-        (cx.client.info.flags().has(ClientFlags::REDIRECT_BROKEN), "broken_redirect"),
+        (cx.client.info.flags().intersects(ClientFlags::REDIRECT_BROKEN), "broken_redirect"),
     ];
     let flags = flags.iter().filter(|(is_set, _)| *is_set);
     let reply = &mut cx.reply;

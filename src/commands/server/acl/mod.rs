@@ -14,8 +14,8 @@ use crate::commands::{
 
 const GENPASS_BITS_MAX: i64 = 4096;
 
-const USER_FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE);
-const ADMIN_FLAGS: Flags = USER_FLAGS.or(Flags::ADMIN);
+const USER_FLAGS: Flags = Flags::NOSCRIPT.union(Flags::LOADING).union(Flags::STALE);
+const ADMIN_FLAGS: Flags = USER_FLAGS.union(Flags::ADMIN);
 
 const USERNAME: Arg = Arg::string("username");
 const ALL_NODES_TIPS: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
@@ -124,7 +124,7 @@ static ACL_HELP: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::Exactly(2),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     run: Run::Local(help),
     ..CommandSpec::DEFAULT
 };

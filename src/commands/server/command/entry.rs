@@ -62,9 +62,7 @@ fn write_entry(reply: &mut Reply<'_>, command: &Command) {
     reply.int(first);
     reply.int(last);
     reply.int(step);
-    let categories: Vec<String> =
-        spec.acl_categories().names().map(|name| format!("@{name}")).collect();
-    write_flag_set(reply, categories.iter().map(String::as_str));
+    write_flag_set(reply, spec.acl_categories().names().map(|name| format!("@{name}")));
     reply.set(spec.tips.len());
     for tip in spec.tips {
         reply.bulk_str(tip);

@@ -42,7 +42,7 @@ fn extract_keys(call: &Args<'_>) -> Result<KeyPositions, CommandError> {
             .ok_or(CommandError::err("Invalid command specified"))?;
     }
     let mut keys = command.spec.keys.iter();
-    let has_no_keys = keys.all(|spec| spec.flags.has(KeyFlags::NOT_KEY));
+    let has_no_keys = keys.all(|spec| spec.flags.intersects(KeyFlags::NOT_KEY));
     if has_no_keys && command.spec.find_keys.is_none() {
         return Err(CommandError::err("The command has no key arguments"));
     }
@@ -51,7 +51,7 @@ fn extract_keys(call: &Args<'_>) -> Result<KeyPositions, CommandError> {
     }
     match command.keys(call) {
         Some(keys) if !keys.is_empty() => Ok(keys),
-        _ if command.flags.has(Flags::NO_MANDATORY_KEYS) => Ok(KeyPositions::new()),
+        _ if command.flags.intersects(Flags::NO_MANDATORY_KEYS) => Ok(KeyPositions::new()),
         _ => Err(CommandError::err("Invalid arguments specified for command")),
     }
 }

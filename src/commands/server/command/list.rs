@@ -38,7 +38,7 @@ pub(super) fn list(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn in_category<'t>(table: &'t CommandTable, name: &[u8]) -> Vec<&'t Command> {
-    let category = Acl::NAMES.iter().find(|(_, n)| n.as_bytes().eq_ignore_ascii_case(name));
-    let Some((category, _)) = category else { return Vec::new() };
-    table.callable().filter(|c| c.spec.acl_categories().has(*category)).collect()
+    let name = String::from_utf8_lossy(name).to_ascii_uppercase();
+    let Some(category) = Acl::from_name(&name) else { return Vec::new() };
+    table.callable().filter(|c| c.spec.acl_categories().intersects(category)).collect()
 }

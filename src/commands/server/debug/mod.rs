@@ -24,7 +24,7 @@ static DEBUG: CommandSpec = CommandSpec {
     complexity: "Depends on subcommand.",
     group: Group::Server,
     arity: Arity::AtLeast(2),
-    flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+    flags: Flags::ADMIN.union(Flags::NOSCRIPT).union(Flags::LOADING).union(Flags::STALE),
     permission: Some(|config| config.enable_debug_command.get()),
     is_system: true,
     run: Run::Manual(debug),

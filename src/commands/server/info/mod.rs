@@ -26,7 +26,7 @@ static INFO: CommandSpec = CommandSpec {
     complexity: "O(1)",
     group: Group::Server,
     arity: Arity::AtLeast(1),
-    flags: Flags::LOADING.or(Flags::STALE),
+    flags: Flags::LOADING.union(Flags::STALE),
     acl: Acl::DANGEROUS,
     args: &[Arg::string("section").optional().multiple()],
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],

@@ -88,7 +88,7 @@ pub(super) fn server(out: &mut InfoWriter<'_>) {
 pub(super) fn clients(out: &mut InfoWriter<'_>) {
     let server = out.server;
     let clients = server.clients.list();
-    let count = |flag| clients.iter().filter(|info| info.flags().has(flag)).count();
+    let count = |flag| clients.iter().filter(|info| info.flags().intersects(flag)).count();
     let watched: u32 = clients.iter().map(|info| info.watched.load(Relaxed)).sum();
     let max_of = |metric: fn(&crate::session::ClientInfo) -> u64| {
         clients.iter().map(|info| metric(info)).max().unwrap_or(0)
@@ -104,7 +104,7 @@ pub(super) fn clients(out: &mut InfoWriter<'_>) {
     let input = max_of(|info| info.query_bytes.load(Relaxed) + info.query_free.load(Relaxed));
     out.field("client_recent_max_input_buffer", input);
     out.field("client_recent_max_output_buffer", max_of(|info| info.output_bytes.load(Relaxed)));
-    let waiting = ClientFlags(ClientFlags::BLOCKED.0 | ClientFlags::POSTPONED.0);
+    let waiting = ClientFlags::BLOCKED | ClientFlags::POSTPONED;
     out.field("blocked_clients", count(waiting));
     out.field("tracking_clients", count(ClientFlags::TRACKING));
     out.field("pubsub_clients", count(ClientFlags::PUBSUB));

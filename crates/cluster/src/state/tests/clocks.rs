@@ -9,7 +9,7 @@ use crate::message::NodeFlags;
 const HOUR: i64 = 3_600_000;
 
 fn sees_any_failure(sim: &Simulation, observer: usize) -> bool {
-    let failing = NodeFlags::FAIL.or(NodeFlags::PFAIL);
+    let failing = NodeFlags::FAIL.union(NodeFlags::PFAIL);
     sim.nodes[observer].cluster.nodes().any(|(_, node)| node.has_flag(failing))
 }
 

@@ -37,7 +37,7 @@ fn single_node_cannot_flag_another_as_failed() {
             sim.has_converged() && sim.nodes.iter().all(|node| node.cluster.is_ok())
         });
         for (observer, node) in [(0, 1), (0, 2), (1, 2), (2, 0)] {
-            let failing = NodeFlags::FAIL.or(NodeFlags::PFAIL);
+            let failing = NodeFlags::FAIL.union(NodeFlags::PFAIL);
             assert!(
                 !sim.has_flag(observer, node, failing),
                 "{observer} still flags {node} as failing"
