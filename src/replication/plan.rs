@@ -4,15 +4,20 @@
 //! enter this server's log, and with it the acknowledged offset, the AOF and the stream to its
 //! replicas.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
 use tsubame_base::protocol::{Args, parse_i64};
+use tsubame_base::shard::SLOTS;
+use tsubame_storage::keyspace::DROP_SLOT_MESSAGE;
 
 use super::Halt;
 use super::apply::Batch;
 use crate::commands::CommandError;
-use crate::dispatch::{Executor, ReplayBatch, ReplayCommand, feed_monitors_from_primary};
+use crate::dispatch::{
+    Executor, ReplayBatch, ReplayCommand, ReplayFailure, feed_monitors_from_primary,
+};
 use crate::session::Client;
 
 /// A command name from the primary is truncated to this length for INFO and the server log.
@@ -41,6 +46,8 @@ pub(super) struct BatchPlan {
     skipped: Vec<Range<usize>>,
     /// The end of the last command to execute. The bytes after it change no data.
     last_write_end: usize,
+    /// The slots that the primary is deleting, each with the index of the command that follows.
+    dropped_slots: VecDeque<(usize, u16)>,
 }
 
 impl BatchPlan {
@@ -53,6 +60,7 @@ impl BatchPlan {
         boundaries.push(unit);
         let (mut cluster_unit, mut unsupported, mut skipped) = (None, None, Vec::new());
         let (mut next_span, mut byte, mut last_write_end, mut in_transaction) = (0, 0, 0, false);
+        let mut dropped_slots = VecDeque::new();
         for len in batch.lens.into_iter().filter(|len| *len > 0) {
             let spans = next_span..next_span + len as usize;
             let bytes = byte..commands.end_of(spans.end - 1);
@@ -64,7 +72,14 @@ impl BatchPlan {
                     // The barrier is held for the whole batch, so these only delimit units.
                     "multi" => in_transaction = true,
                     "exec" => in_transaction = false,
-                    "ping" | "replconf" => {}
+                    "replconf" => {}
+                    "ping" => {
+                        if let Some(slot) =
+                            dropped_slot(&args).filter(|_| server.store.is_per_slot())
+                        {
+                            dropped_slots.push_back((commands.len(), slot));
+                        }
+                    }
                     "select" => {
                         // The batch splitter has checked that the database exists.
                         let db = parse_i64(args.at(1)).and_then(|db| server.store.select_db(db));
@@ -105,26 +120,22 @@ impl BatchPlan {
             unsupported,
             skipped,
             last_write_end,
+            dropped_slots,
         }
     }
 
     /// Runs the plan under the global barrier. Returns where it stopped, unless it ran to the end.
-    pub(super) fn run(self, executor: &mut Executor, client: &mut Client) -> Option<Halt> {
+    pub(super) fn run(mut self, executor: &mut Executor, client: &mut Client) -> Option<Halt> {
         let start = executor.server.oplog.end();
         let last = *self.boundaries.last().expect("the start of the batch is a boundary");
         let split = self.cluster_unit.unwrap_or(last);
-        let mut failure =
-            executor.replay_from_primary(client, &self.commands, 0..split.command_index);
+        let mut failure = self.replay(executor, client, 0..split.command_index);
         let mut end = failure.as_ref().map_or(split, |failure| self.unit_of(failure.index));
         self.append_to_log(executor, 0..end.byte);
         if failure.is_none() && split.byte < last.byte {
             // A CLUSTER command reads its own position from the end of the log.
             self.append_to_log(executor, split.byte..last.byte);
-            failure = executor.replay_from_primary(
-                client,
-                &self.commands,
-                split.command_index..last.command_index,
-            );
+            failure = self.replay(executor, client, split.command_index..last.command_index);
             end = last;
         }
         client.db = end.db;
@@ -150,6 +161,28 @@ impl BatchPlan {
         }
     }
 
+    /// Runs a range of commands, and drops slots at their positions between them.
+    fn replay(
+        &mut self,
+        executor: &mut Executor,
+        client: &mut Client,
+        range: Range<usize>,
+    ) -> Option<ReplayFailure> {
+        let mut start = range.start;
+        while let Some(&(end, slot)) =
+            self.dropped_slots.front().filter(|(end, _)| *end <= range.end)
+        {
+            let failure = executor.replay_from_primary(client, &self.commands, start..end);
+            if failure.is_some() {
+                return failure;
+            }
+            executor.keyspace(0).drop_slot(slot);
+            self.dropped_slots.pop_front();
+            start = end;
+        }
+        executor.replay_from_primary(client, &self.commands, start..range.end)
+    }
+
     /// Returns the start of the unit that contains a command.
     fn unit_of(&self, command_index: usize) -> Boundary {
         self.boundaries[self
@@ -168,6 +201,12 @@ impl BatchPlan {
         }
         executor.append_replicated_log(&self.commands.bytes()[range]);
     }
+}
+
+/// Returns the slot that a `PING` announces as dropped, if it does.
+fn dropped_slot(args: &Args<'_>) -> Option<u16> {
+    let slot = parse_i64(args.get(1)?.strip_prefix(DROP_SLOT_MESSAGE.as_bytes())?)?;
+    u16::try_from(slot).ok().filter(|slot| usize::from(*slot) < SLOTS)
 }
 
 /// Counts and logs a command that failed lookup, and returns its name.

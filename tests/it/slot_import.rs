@@ -159,3 +159,28 @@ fn an_import_fails_when_the_aof_fails_and_its_buffer_evicts_nothing() {
     assert_eq!(call_node(target, "GET {a}own"), "\"value\"");
     assert!(info(target, "mem_aof_buffer") >= 16 << 20);
 }
+
+/// The deletions of a lost slot can reach a replica in several batches, and before the bus tells it
+/// that the slot has moved.
+#[test]
+fn replica_drops_a_lost_slot_before_the_first_deletion() {
+    let [source, target] = start_two_nodes();
+    let replica = replica_of(&source, OPTIONS);
+    let client = &mut source.client();
+    let fill = |client: &mut Client| run(client, "MSET {b}1 x {b}2 x {b}3 x");
+    assert_eq!(call_node(&source, "CLUSTER KEYSLOT {b}"), format!(":{SLOT}"));
+    fill(client);
+    wait_until("the replica has the keys", || keys_in_slot(&replica) == ":3");
+    ok(&source, &format!("DEBUG REPLICATE PING tsubame-drop-slot:{SLOT}"));
+    wait_until("the replica drops the slot", || keys_in_slot(&replica) == ":0");
+
+    // A real migration sends that message first.
+    fill(client);
+    wait_until("the replica has the keys", || keys_in_slot(&replica) == ":3");
+    let mut monitor = replica.client();
+    run(&mut monitor, "MONITOR");
+    migrate(&source, &target);
+    let lines = std::iter::repeat_with(|| monitor.read().expect("a line").to_string());
+    let mut lines = lines.filter(|line| line.contains("UNLINK") || line.contains("drop-slot"));
+    assert!(lines.next().is_some_and(|line| line.contains("drop-slot")));
+}

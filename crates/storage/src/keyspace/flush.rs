@@ -14,6 +14,14 @@ use crate::oplog::ChangeScope;
 const DROP_SLOT_KEYS_MAX: usize = 256;
 const DROP_STEP_BUCKETS: usize = 8;
 
+/// The prefix of the `PING` message that precedes the deletions of a lost slot in the log. The slot
+/// number follows.
+///
+/// The keys are propagated one by one, and a replica may receive them before it learns that the slot
+/// has moved. A Tsubame replica drops the whole slot at this message, so that its readers never see a
+/// part of it. Redis and Valkey replicas ignore the message.
+pub const DROP_SLOT_MESSAGE: &str = "tsubame-drop-slot:";
+
 impl Keyspace<'_> {
     /// Empties a database and adds its key count to the dirty counter. The tables are moved to
     /// `effects.flushed`. They appear in the lazy-free statistics only if `is_async` is set.
@@ -63,6 +71,7 @@ impl Keyspace<'_> {
             if let Some(tables) = data.db_mut(db).take_slot(slot) {
                 self.effects.flushed.push(FlushedTables { tables, counts_in_stats: true });
             }
+            self.propagate_slot_drop(db, slot);
             for name in names {
                 self.effects.log.push_with(db, |command| command.arg("UNLINK").arg(&name));
                 self.effects.log.end_transaction();
@@ -83,11 +92,21 @@ impl Keyspace<'_> {
         for _ in 0..DROP_STEP_BUCKETS {
             *cursor = table.scan(*cursor, |entry| names.push(entry.key_bytes().into()));
         }
+        // Repeated in every step, for a replica that starts from a snapshot between two steps.
+        self.propagate_slot_drop(db, slot);
         for name in &names {
             self.with_db(db).unlink_without_event(&Key::new(name));
             self.effects.log.end_transaction();
         }
         true
+    }
+
+    fn propagate_slot_drop(&mut self, db: u16, slot: u16) {
+        if self.is_logged() {
+            let message = format!("{DROP_SLOT_MESSAGE}{slot}");
+            self.effects.log.push_with(db, |command| command.arg("PING").arg(message.as_bytes()));
+            self.effects.log.end_transaction();
+        }
     }
 
     /// Deletes the keys of the slots for which `is_deleted` returns `true`, without keyspace

@@ -41,6 +41,7 @@ pub use entry::{EMBEDDED_BYTES_MAX, Entry, KeyRef, ValueRef};
 pub use events::{Event, Invalidation, NotifyClass};
 pub use evict::{CandidateState, EvictableCounts, EvictionCandidate, EvictionPool};
 pub use expire::{ExpiryPolicy, VolatileCounts};
+pub use flush::DROP_SLOT_MESSAGE;
 pub use key::{Key, KeyHint, key_slot};
 pub use limits::FromConfig;
 pub use listing::{KeyCollector, KeyNames};
