@@ -424,7 +424,7 @@ fn corrupt_file_prevents_startup() {
     check(&changed, "CRC error");
     // Repeated, because the failure may trigger the shutdown at any point of the startup.
     (0..10).for_each(|_| check(&valid[..valid.len() - 20], "unexpected end of file"));
-    check(b"nothing like it", "magic");
+    check(b"nothing like it", "signature");
 }
 
 /// A second SIGINT abandons the final save, and leaves neither a complete nor a partial file.

@@ -47,7 +47,7 @@ fn acl_file_determines_which_users_can_authenticate() {
     };
     check(&["--aclfile", &file("e", "user bob on blah\n")], "e:1: Syntax error.");
     check(&["--aclfile", "/nonexistent/x"], "No such file or directory");
-    check(&["--aclfile", &others, "--user", "eve", "on"], "declare all users in one place");
+    check(&["--aclfile", &others, "--user", "eve", "on"], "Declare all users in only one");
     check(&["--user", "default off"], "Spaces not allowed in ACL usernames");
     std::fs::remove_dir_all(&dir).expect("the directory exists");
 }
