@@ -176,7 +176,7 @@ mod on {
             db.system.name = "redis",
             db.operation.name = name,
             db.namespace = Empty,
-            db.operation.batch.estimate_size = Empty,
+            db.operation.batch.size = Empty,
             db.response.status_code = Empty,
             error.type = Empty,
             server.address = Empty,

@@ -213,5 +213,5 @@ async fn seeds_come_from_a_file(binary: &Path) {
     client.set("a", 1).await.unwrap();
     std::fs::remove_file(&path).unwrap();
     let missing = Client::builder().seed_source(FileSeeds::new(&path));
-    assert_connect_fails(&missing, "source of seeds").await;
+    assert_connect_fails(&missing, "seed source").await;
 }
