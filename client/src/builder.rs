@@ -124,9 +124,8 @@ impl ClientBuilder {
     ///
     /// The supported forms are:
     ///
-    /// *
-    ///   `redis://[[user:]password@]host[:port][,host[:port]…][/database]`. The scheme may also be `valkey`, or `rediss` or `valkeys`
-    ///   for TLS.
+    /// * `redis://[[user:]password@]host[:port][,host[:port]…][/database]`. The scheme may also be
+    ///   `valkey`, or `rediss` or `valkeys` for TLS.
     /// * `unix:///path` for a Unix socket, with optional parameters such as
     ///   `?db=3&user=ada&pass=secret`.
     /// * A comma-separated list of addresses without a scheme.

@@ -358,7 +358,7 @@ impl Mux {
             command_count: count,
             bytes,
             stream_offset: 0,
-            queued_at: queued_at,
+            queued_at,
             deadline,
             may_probe,
         });

@@ -27,7 +27,7 @@ impl FieldType {
     /// zero.
     pub fn read(self, bytes: &[u8], offset: u64) -> i64 {
         let (window, _) = load_window(bytes, offset);
-        self.from_top_bits((window << (offset % 8) >> 64) as u64)
+        self.decode_top_bits((window << (offset % 8) >> 64) as u64)
     }
 
     /// Writes the field at bit `offset`. The value must fit the field, and the field must lie
@@ -51,14 +51,14 @@ impl FieldType {
             return Some(value as i64);
         }
         match overflow {
-            Overflow::Wrap => Some(self.from_top_bits((value as u64) << (64 - self.bits))),
+            Overflow::Wrap => Some(self.decode_top_bits((value as u64) << (64 - self.bits))),
             Overflow::Saturate => Some(value.clamp(min, max) as i64),
             Overflow::Fail => None,
         }
     }
 
     /// Extracts the value of the field from the top bits of `word`.
-    fn from_top_bits(self, word: u64) -> i64 {
+    fn decode_top_bits(self, word: u64) -> i64 {
         let shift = 64 - self.bits;
         if self.is_signed { word as i64 >> shift } else { (word >> shift) as i64 }
     }

@@ -232,8 +232,8 @@ impl<P: Pointer> Table<P> {
                 unsafe { segment.try_insert(hash, tag_of(hash), raw) };
                 self.root.store(segment.word(), Ordering::Release);
             }
-            // SAFETY: the segment is live, and `&mut self` gives exclusive access.
             Some(SegmentRef { segment, parent })
+                // SAFETY: the segment is live, and `&mut self` gives exclusive access.
                 if unsafe { segment.try_insert(hash, tag_of(hash), raw) } =>
             {
                 if let Some((directory, index)) = parent {
