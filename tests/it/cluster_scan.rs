@@ -184,24 +184,28 @@ fn bus_counters_include_malformed_messages_and_can_be_reset() {
         field(&info, "total_cluster_links_buffer_limit_exceeded") > 0
             && field(&info, "cluster_stats_messages_sent") > 0
     });
-    let mut client = nodes[0].client();
-    for line in [&["MULTI"][..], &["CONFIG", "RESETSTAT"], &["CLUSTER", "INFO"]] {
-        client.call(line);
-    }
-    let Reply::Array(replies) = client.call(&["EXEC"]) else {
-        panic!("expected an array from EXEC")
-    };
-    let Some(Reply::Bulk(info) | Reply::Verbatim(info)) = replies.last() else {
-        panic!("expected a bulk string")
-    };
-    let info = String::from_utf8_lossy(info);
-    for name in [
-        "cluster_stats_messages_sent",
-        "cluster_stats_messages_received",
-        "total_cluster_links_buffer_limit_exceeded",
-    ] {
-        assert_eq!(field(&info, name), 0, "{name}");
-    }
+    // The bus thread keeps counting during a transaction, so a reset may need another attempt.
+    // Without a working reset, the counters never return to zero.
+    wait_for_cluster("the counters are reset", &[&nodes[0]], || {
+        let mut client = nodes[0].client();
+        for line in [&["MULTI"][..], &["CONFIG", "RESETSTAT"], &["CLUSTER", "INFO"]] {
+            client.call(line);
+        }
+        let Reply::Array(replies) = client.call(&["EXEC"]) else {
+            panic!("expected an array from EXEC")
+        };
+        let Some(Reply::Bulk(info) | Reply::Verbatim(info)) = replies.last() else {
+            panic!("expected a bulk string")
+        };
+        let info = String::from_utf8_lossy(info);
+        [
+            "cluster_stats_messages_sent",
+            "cluster_stats_messages_received",
+            "total_cluster_links_buffer_limit_exceeded",
+        ]
+        .iter()
+        .all(|name| field(&info, name) == 0)
+    });
 
     // A MEET message that announces 100 gossip entries but contains none.
     let standalone = start_cluster_node();
