@@ -162,6 +162,8 @@ pub struct SlotMap {
     my_primary: u16,
     migrating: HashMap<u16, u16>,
     importing: HashMap<u16, u16>,
+    /// On a replica, the slots of which it may have only some keys.
+    incomplete: SlotSet,
     /// Slots that this node owns and is not migrating or importing. Empty while the cluster is
     /// down.
     stable: SlotSet,
@@ -198,6 +200,7 @@ impl SlotMap {
             preferred: settings.preferred_endpoint,
             stable: (0..SLOTS).filter(stable).collect(),
             my_primary: index_of(cluster.primary_of(cluster.my_key())),
+            incomplete: cluster.incomplete_slots().clone(),
             owners,
             nodes,
             myself,
@@ -272,7 +275,8 @@ impl SlotMap {
                 return Route::Importing;
             }
         }
-        let can_read_locally = (access.readonly || access.shard_pubsub) && !access.write;
+        let can_read_keys = access.readonly && !self.incomplete.contains(slot);
+        let can_read_locally = (can_read_keys || access.shard_pubsub) && !access.write;
         if owner == self.myself || (can_read_locally && owner == self.my_primary) {
             return Route::Mine;
         }

@@ -228,10 +228,7 @@ impl<'a> Workload<'a> {
     fn read_balances(&mut self, group: usize) {
         let port = *self.ports.choose(&mut self.rng).expect("a server");
         let mget = [command!["MGET"], self.plan.keys(group, "account", ACCOUNTS)].concat();
-        // A lagging replica can serve a slot that it has only partly received key by key; see
-        // docs/compatibility.md. Such plans check the primaries only.
-        let mode = if self.plan.has(Feature::KeyMigration) { "READWRITE" } else { "READONLY" };
-        let commands = [command![mode], mget, command!["READWRITE"]];
+        let commands = [command!["READONLY"], mget, command!["READWRITE"]];
         if let Some([_, Reply::Array(balances), _]) =
             self.router.send_to(port, &commands).as_deref()
         {

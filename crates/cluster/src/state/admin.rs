@@ -288,13 +288,18 @@ impl Cluster {
         slots: impl IntoIterator<Item = u16>,
         offset: u64,
     ) {
-        let Some(source) = self.find(source).filter(|_| self.myself().is_replica()) else { return };
+        if !self.myself().is_replica() {
+            return;
+        }
+        let source = self.find(source);
         let deadline = self.now + self.settings.manual_failover_timeout;
         for slot in slots {
-            if self.owner(slot) == Some(source) {
+            self.incomplete.remove(slot);
+            if let Some(source) = source.filter(|source| self.owner(slot) == Some(*source)) {
                 self.record_handoff(slot, SlotHandoff { source, deadline, offset: Some(offset) });
             }
         }
+        self.version += 1;
     }
 
     /// Records a handoff unless the primary has sent a heartbeat with a later offset, which
@@ -340,6 +345,10 @@ impl Cluster {
     pub fn apply_replicated_set_slot(&mut self, slot: u16, action: SetSlot<'_>, offset: u64) {
         if self.myself().is_primary() {
             return;
+        }
+        match action {
+            SetSlot::Migrating(_) | SetSlot::Importing(_) => _ = self.incomplete.insert(slot),
+            SetSlot::Stable | SetSlot::Node(_) => _ = self.incomplete.remove(slot),
         }
         let find = |id: &[u8]| NodeId::parse(id).and_then(|id| self.find(&id));
         match action {

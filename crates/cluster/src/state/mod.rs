@@ -141,6 +141,10 @@ pub struct Cluster {
     moved: SlotSet,
     migrating: BTreeMap<u16, NodeKey>,
     importing: BTreeMap<u16, NodeKey>,
+    /// On a replica, the slots that are open at its position in the replication stream, so that it
+    /// may have only some of their keys. Unlike `migrating` and `importing`, this ignores the bus,
+    /// which can be far ahead of the stream.
+    incomplete: SlotSet,
     /// For each importing slot that its source no longer claims, when this was first seen.
     import_unclaimed_since: BTreeMap<u16, Millis>,
     /// Slots that this node or its primary has taken, but the cluster may not know that yet.
@@ -220,6 +224,7 @@ impl Cluster {
             moved: SlotSet::new(),
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
+            incomplete: SlotSet::new(),
             import_unclaimed_since: BTreeMap::new(),
             handoffs: BTreeMap::new(),
             granted: SlotSet::new(),
@@ -317,6 +322,11 @@ impl Cluster {
     /// Returns the importing slots and their sources.
     pub fn importing(&self) -> &BTreeMap<u16, NodeKey> {
         &self.importing
+    }
+
+    /// Returns the slots of which this replica may have only some keys.
+    pub(crate) fn incomplete_slots(&self) -> &SlotSet {
+        &self.incomplete
     }
 
     pub fn current_epoch(&self) -> u64 {

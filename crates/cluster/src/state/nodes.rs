@@ -125,6 +125,9 @@ impl Cluster {
             self.migrating.clear();
             self.importing.clear();
         }
+        if close_slots || old.is_none() {
+            self.incomplete = self.importing.keys().chain(self.migrating.keys()).copied().collect();
+        }
         self.handoffs.clear();
         self.add_replica(primary, me);
         let shard = self.node(primary).shard;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::Cluster;
-use crate::NodeId;
 use crate::message::NodeFlags;
 use crate::node::{Node, NodeKey};
 use crate::nodes_conf::{NodesConf, OpenSlot, SavedNode};
 use crate::settings::{ClusterSettings, Millis};
+use crate::{NodeId, SlotSet};
 
 impl Cluster {
     /// Restores the state from `conf`, in which exactly one node must have the `myself` flag.
@@ -74,6 +74,7 @@ impl Cluster {
             let peer = self.find_or_add(*peer);
             let open = if *importing { &mut self.importing } else { &mut self.migrating };
             open.insert(*slot, peer);
+            self.incomplete.insert(*slot);
         }
     }
 
@@ -84,6 +85,7 @@ impl Cluster {
         }
         self.importing.clear();
         self.migrating.clear();
+        self.incomplete = SlotSet::new();
         self.load_open_slots(open);
         self.slots_changed();
     }

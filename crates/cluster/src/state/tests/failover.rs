@@ -562,6 +562,32 @@ fn late_setslot_records_leave_no_open_slots_on_a_replica() {
 }
 
 #[test]
+fn lagging_replica_redirects_reads_of_a_partly_imported_slot() {
+    use crate::slot_map::{Access, Route, SlotMap};
+    with_seeds(3, |sim| {
+        let mut sim = with_replicas(sim, 1);
+        let (source, target) = (sim.nodes[1].cluster.myself().id, sim.nodes[0].cluster.myself().id);
+        let importing = SetSlot::Importing(source.as_str().as_bytes());
+        let assigned = SetSlot::Node(target.as_str().as_bytes());
+        let is_readable = |sim: &Simulation| {
+            let access = Access { readonly: true, ..Access::default() };
+            SlotMap::from_cluster(&sim.nodes[3].cluster).route(6000, access) == Route::Mine
+        };
+        // The stream stalls during the import, and the bus reports its end.
+        sim.nodes[3].cluster.apply_replicated_set_slot(6000, importing, 1);
+        for action in [importing, assigned] {
+            sim.nodes[0].cluster.set_slot(6000, action, 0).expect("import the slot");
+        }
+        sim.flush(0);
+        sim.run_until(5000, Simulation::has_converged);
+        assert!(SlotMap::from_cluster(&sim.nodes[3].cluster).is_owned_by_my_shard(6000));
+        assert!(!is_readable(&sim));
+        sim.nodes[3].cluster.apply_replicated_set_slot(6000, assigned, 2);
+        assert!(is_readable(&sim));
+    });
+}
+
+#[test]
 fn replica_does_not_reclaim_a_slot_its_primary_gave_away() {
     with_seeds(5, |sim| {
         let mut sim = with_replicas(sim, 1);
