@@ -740,6 +740,24 @@ fn expired_ca_in_a_bundle_is_logged_and_not_trusted() {
 }
 
 #[test]
+fn ca_that_is_not_yet_valid_is_not_trusted() {
+    let (ca, next) = (TestCa::new(), TestCa::new());
+    let bundle = ca.read("ca.crt");
+    for (year, is_trusted) in [(2001, true), (3001, false)] {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_before = rcgen::date_time_ymd(year, 1, 1);
+        let next_cert = params.self_signed(next.authority.key()).expect("a certificate");
+        ca.write("ca.crt", &(bundle.clone() + &next_cert.pem()));
+        let TlsServer { server: _server, port } = ca.start(&[]);
+        ca.write("next.crt", &next.read("client.crt"));
+        ca.write("next.key", &next.read("client.key"));
+        assert!(ca.accepts_client(port, "client"));
+        assert_eq!(ca.accepts_client(port, "next"), is_trusted, "valid from {year}");
+    }
+}
+
+#[test]
 fn admin_port_requires_a_client_certificate_except_for_probes() {
     let (ca, other_ca, port) = (TestCa::new(), TestCa::new(), free_port());
     let options = ["--admin-port", &port.to_string(), "--admin-tls", "yes"];

@@ -119,7 +119,7 @@ pub(super) fn read_ca_certs(config: &Config) -> Result<Vec<CertificateDer<'stati
     without_expired(found)
 }
 
-/// Removes expired CA certificates, since rustls does not check their dates. Fails only if none is
+/// Removes expired CA certificates, which can never become valid again. Fails only if none is
 /// valid. Valkey fails if any is invalid, but system bundles often contain an expired one.
 fn without_expired(
     mut ca_certs: Vec<CertificateDer<'static>>,

@@ -167,6 +167,7 @@ impl TlsContext {
                 builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                     verifier: verifier.clone(),
                     standard,
+                    provider: provider.clone(),
                 }))
             };
             let mut settings =

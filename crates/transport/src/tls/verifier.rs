@@ -23,8 +23,8 @@ use rustls::crypto::{
 use rustls::pki_types::{
     CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
 };
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
     SignatureScheme,
@@ -81,6 +81,18 @@ impl CertVerifier {
             .filter_map(|der| Some((der.to_vec(), Certificate::from_der(der).ok()?)));
         let algorithms = provider.signature_verification_algorithms;
         Self { roots, ca_certs: ca_certs.collect(), algorithms }
+    }
+
+    /// Returns the CA certificates that are valid at `now`. rustls does not check their dates.
+    fn roots_at(&self, now: UnixTime) -> Arc<RootCertStore> {
+        let is_valid = |ca_cert: &Certificate| check_validity(ca_cert, now).is_ok();
+        if self.ca_certs.iter().all(|(_, ca_cert)| is_valid(ca_cert)) {
+            return self.roots.clone();
+        }
+        let valid = self.ca_certs.iter().filter(|(_, ca_cert)| is_valid(ca_cert));
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(valid.map(|(der, _)| CertificateDer::from(der.as_slice())));
+        Arc::new(roots)
     }
 
     /// Verifies a peer's end-entity certificate. `standard` performs the normal rustls
@@ -144,7 +156,8 @@ impl CertVerifier {
         check_validity(certificate, now)?;
         let message = body.to_der().map_err(|_| CertificateError::BadEncoding)?;
         let name = der_contents(&certificate.signature_algorithm);
-        let issuers = self.ca_certs.iter().map(|(_, ca_cert)| &ca_cert.tbs_certificate);
+        let issuers = self.ca_certs.iter().filter(|(_, it)| check_validity(it, now).is_ok());
+        let issuers = issuers.map(|(_, ca_cert)| &ca_cert.tbs_certificate);
         let mut issuers = issuers.filter(|ca_cert| ca_cert.subject == body.issuer);
         let is_trusted = issuers.any(|issuer| {
             let mut algorithms = self.algorithms.all.iter();
@@ -213,15 +226,14 @@ impl ServerCertVerifier for ServerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let CertVerifier { roots, algorithms, .. } = &*self.0;
         self.0.verify(end_entity, now, || {
             let end_entity = ParsedCertificate::try_from(end_entity)?;
             verify_server_cert_signed_by_trust_anchor(
                 &end_entity,
-                roots,
+                &self.0.roots_at(now),
                 intermediates,
                 now,
-                algorithms.all,
+                self.0.algorithms.all,
             )
         })?;
         Ok(ServerCertVerified::assertion())
@@ -256,6 +268,7 @@ impl ServerCertVerifier for ServerVerifier {
 pub(super) struct ClientVerifier {
     pub(super) verifier: Arc<CertVerifier>,
     pub(super) standard: Arc<dyn ClientCertVerifier>,
+    pub(super) provider: Arc<CryptoProvider>,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -274,7 +287,15 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.verifier.verify(end_entity, now, || {
-            self.standard.verify_client_cert(end_entity, intermediates, now).map(drop)
+            let roots = self.verifier.roots_at(now);
+            let standard = if Arc::ptr_eq(&roots, &self.verifier.roots) {
+                self.standard.clone()
+            } else {
+                WebPkiClientVerifier::builder_with_provider(roots, self.provider.clone())
+                    .build()
+                    .map_err(|_| CertificateError::UnknownIssuer)?
+            };
+            standard.verify_client_cert(end_entity, intermediates, now).map(drop)
         })?;
         Ok(ClientCertVerified::assertion())
     }
