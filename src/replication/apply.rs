@@ -136,6 +136,9 @@ impl BatchSplitter {
         if progress == ParseStatus::Incomplete {
             return Ok(false);
         }
+        if start + at > Span::OFFSET_MAX {
+            return Err(LinkError::InvalidStream("a transaction exceeds 4 GiB".to_owned()));
+        }
         for span in &mut self.spans[first..] {
             *span = Span::new(span.start as usize + start, span.end as usize + start);
         }

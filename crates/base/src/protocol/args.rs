@@ -10,6 +10,9 @@ pub struct Span {
 }
 
 impl Span {
+    /// The largest offset that a span can hold.
+    pub const OFFSET_MAX: usize = u32::MAX as usize;
+
     pub fn new(start: usize, end: usize) -> Self {
         debug_assert!(start <= end && end <= u32::MAX as usize);
         Self { start: start as u32, end: end as u32 }

@@ -53,6 +53,8 @@ pub enum ProtocolError {
     ExpectedBulk(char),
     #[error("Protocol error: invalid bulk length")]
     InvalidBulk,
+    #[error("Protocol error: request exceeds 4 GiB")]
+    RequestTooBig,
     #[error("Protocol error: invalid CRLF in request")]
     InvalidLineEnd,
     #[error("Protocol error: unauthenticated bulk length")]
@@ -257,6 +259,10 @@ fn parse_bulk(
             if len < 0 || len > limits.bulk_bytes_max.min(REQUEST_BYTES_MAX as i64) {
                 return Err(ProtocolError::InvalidBulk);
             }
+            // A replication stream or an AOF has no query buffer limit that would prevent this.
+            if next + len as usize > Span::OFFSET_MAX {
+                return Err(ProtocolError::RequestTooBig);
+            }
             if len > 16384 && !limits.authenticated {
                 return Err(ProtocolError::UnauthenticatedBulk);
             }
@@ -415,6 +421,15 @@ mod tests {
     use super::*;
 
     const LIMITS: RequestLimits = RequestLimits { bulk_bytes_max: 512 << 20, authenticated: true };
+
+    #[test]
+    fn argument_beyond_the_range_of_a_span_is_rejected() {
+        // The allocation is never touched outside the length line, so it uses no memory.
+        let (mut buf, mut at) = (vec![0; 3 << 30], (3 << 30) - 13);
+        buf[at..].copy_from_slice(b"$2000000000\r\n");
+        let limits = RequestLimits { bulk_bytes_max: i64::MAX, ..LIMITS };
+        assert_eq!(parse_bulk(&buf, &mut at, &mut None, limits), Err(ProtocolError::RequestTooBig));
+    }
 
     fn feed(bytes: &[u8], chunk: usize) -> Result<Vec<Vec<Vec<u8>>>, ProtocolError> {
         let mut requests = Vec::new();
