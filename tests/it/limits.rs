@@ -561,3 +561,16 @@ fn unix_socket_has_the_configured_group_and_permissions() {
     let reason = "Failed opening Unix socket: getgrnam error for group 'no-such-group'";
     assert!(refused.contains(reason), "{refused}");
 }
+
+#[test]
+fn queued_connection_is_accepted_once_file_descriptors_are_available() {
+    use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
+    let server = Server::start(&[]);
+    let pid = Pid::from_raw(server.pid() as i32);
+    let no_files = Rlimit { current: Some(0), ..getrlimit(Resource::Nofile) };
+    let normal = prlimit(pid, Resource::Nofile, no_files).expect("the server is our child");
+    let mut client = server.client();
+    wait_until("accept fails", || server.log().contains("Accepting client connection"));
+    prlimit(pid, Resource::Nofile, normal).expect("the server is our child");
+    assert_eq!(call(&mut client, "PING"), "+PONG");
+}

@@ -50,7 +50,15 @@ impl EventLoop {
                 // `CONFIG SET` has shut this listener down, and its replacement is on the way.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => return,
                 Err(error) => {
-                    tracing::warn!("Accepting client connection: {error}");
+                    // The listener is edge-triggered, so the queued connections cause no further
+                    // event. The cron retries, for example until file descriptors are available.
+                    if !self.failed_listeners.contains(&index) {
+                        self.failed_listeners.push(index);
+                    }
+                    if self.executor.now_ms >= self.next_accept_warning_ms {
+                        self.next_accept_warning_ms = self.executor.now_ms + 1000;
+                        tracing::warn!("Accepting client connection: {error}");
+                    }
                     return;
                 }
             }

@@ -17,6 +17,7 @@ impl EventLoop {
         let now = self.executor.now_ms;
         let hz = ticks_per_second(&self.executor.server.config);
         self.next_tick_ms = now + 1000 / hz;
+        self.pending_listeners.append(&mut self.failed_listeners);
         if self.executor.server.debug.cron_paused.load(Ordering::Relaxed) {
             return;
         }

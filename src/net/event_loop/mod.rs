@@ -93,6 +93,9 @@ pub struct EventLoop {
     listeners: Vec<Arc<Listener>>,
     /// Listeners that may have more connections to accept.
     pending_listeners: Vec<usize>,
+    /// Listeners whose last `accept` failed. The next cron tick retries them.
+    failed_listeners: Vec<usize>,
+    next_accept_warning_ms: u64,
     scheduler: Scheduler,
     next_tick_ms: u64,
     /// The slot at which the client cron continues.
@@ -148,6 +151,8 @@ impl EventLoop {
             push_recipients: Vec::new(),
             listeners: Vec::new(),
             pending_listeners: Vec::new(),
+            failed_listeners: Vec::new(),
+            next_accept_warning_ms: 0,
             scheduler,
             next_tick_ms: 0,
             client_cron_cursor: 0,
