@@ -13,7 +13,7 @@ use crate::server::Server;
 #[derive(Debug, Clone, Copy)]
 pub enum LockScope<'a> {
     Shards(&'a ShardSet),
-    /// All shards, for key names and counts only. Offloaded commands may still own some values.
+    /// All shards, for key names and counts only. Transactions may still own some values.
     KeyNames,
     /// All shards, including all values.
     All,
@@ -21,7 +21,7 @@ pub enum LockScope<'a> {
 
 /// Acquires locks on behalf of a command. Implemented by the dispatcher.
 pub trait LockProvider {
-    /// Runs `f` once with `scope` locked. On `Err`, `f` was not run.
+    /// Runs `f` once with `scope` locked. On `Err`, `f` was not run or could not lock its keys.
     fn with_locks(
         &mut self,
         scope: LockScope<'_>,

@@ -1,5 +1,5 @@
 //! Pending replies for commands that complete on another thread while the client waits: SAVE,
-//! SHUTDOWN, DEBUG RELOAD and all offloaded commands.
+//! SHUTDOWN, DEBUG RELOAD, MIGRATE and KEYS.
 //!
 //! Such a command starts the work and returns [`CommandError::Pending`], which parks the client.
 //! When the work is done, the command is executed again and picks up the result.

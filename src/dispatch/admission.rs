@@ -2,8 +2,6 @@
 
 use tsubame_acl::DenialContext;
 use tsubame_base::protocol::{Args, escape_arg};
-use tsubame_base::shard::ShardSet;
-use tsubame_storage::keyspace::Key;
 
 use super::access;
 use super::executor::Executor;
@@ -56,39 +54,30 @@ fn printable(bytes: &[u8], max: usize) -> String {
     escape_arg(&bytes[..bytes.len().min(max)])
 }
 
-/// Returns `true` if, as far as is known, the command needs no key that a busy script holds.
-fn is_unaffected_by_busy_scripts(
-    executor: &Executor,
+/// Returns `true` if the command may be attempted while a script is busy. It still gets `BUSY` if it
+/// turns out to need a locked key.
+fn may_run_beside_busy_scripts(
+    server: &Server,
     client: &Client,
     command: &Command,
     args: &Args<'_>,
 ) -> bool {
-    let is_busy = |name: &[u8]| executor.server.store.lock_table.is_busy(Key::new(name).hash);
-    let is_unaffected = |command: &Command, args: &Args<'_>| {
-        let keys = command.keys(args).unwrap_or_default();
-        match command.spec.run {
-            // Tools use `PING` to detect a busy script, as in Valkey. Admin commands may wait for
-            // the script: `CLIENT PAUSE`, for example, would then prevent the operator from killing
-            // it.
-            Run::Local(_) => command.spec.name != "ping" && !command.flags.intersects(Flags::ADMIN),
-            Run::OnShard(_) | Run::Extending(_) | Run::Script { .. } => {
-                !keys.is_empty() && !keys.iter().any(|key| is_busy(args.at(key.index)))
-            }
-            _ => command.full_name == "info",
+    let may_run = |command: &Command, args: &Args<'_>| match command.spec.run {
+        // Tools use `PING` to detect a busy script, as in Valkey. Admin commands may wait for the
+        // script: `CLIENT PAUSE`, for example, would then prevent the operator from killing it.
+        Run::Local(_) => command.spec.name != "ping" && !command.flags.intersects(Flags::ADMIN),
+        Run::OnShard(_) | Run::Extending(_) | Run::Script { .. } => {
+            command.keys(args).is_some_and(|keys| !keys.is_empty())
         }
+        _ => command.full_name == "info",
     };
-    // An earlier attempt found that the declared keys are not enough.
-    let needs_barrier = client.retry_shards.as_deref() == Some(&ShardSet::ALL);
-    if needs_barrier || !executor.server.scripting.running.are_all_busy_detached() {
-        return false;
-    }
-    match (command.spec.run, &client.multi) {
-        (Run::Exec, Some(multi)) => {
-            multi.queue.iter().all(|queued| is_unaffected(queued.command, &queued.args.view()))
-                && !client.watched.iter().any(|watched| is_busy(&watched.key))
+    !server.scripting.running.blocks_all()
+        && match (command.spec.run, &client.multi) {
+            (Run::Exec, Some(multi)) => {
+                multi.queue.iter().all(|queued| may_run(queued.command, &queued.args.view()))
+            }
+            _ => may_run(command, args),
         }
-        _ => is_unaffected(command, args),
-    }
 }
 
 /// Returns the `BUSY` error for the script or function that is running too long.
@@ -155,7 +144,7 @@ pub(super) fn check_state(
     }
     if executor.server.scripting.running.is_busy()
         && !is_allowed_while_busy(command, args)
-        && !is_unaffected_by_busy_scripts(executor, client, command, args)
+        && !may_run_beside_busy_scripts(&executor.server, client, command, args)
     {
         return Err(busy_script_error(&executor.server));
     }

@@ -10,19 +10,24 @@
 //! keys, whose waiters may need shards that are not latched. Such a key stays in
 //! [`Effects::ready`](tsubame_storage::keyspace::Effects::ready) until [`serve_deferred_keys`] retries it
 //! with the right latches.
+//!
+//! # Key locks
+//! The lock set of a writer includes all keys of the clients that are blocked on its keys
+//! ([`add_blocked_client_keys`]), so it can always serve them when it commits.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tsubame_acl::{Account, DenialContext};
 use tsubame_base::protocol::{Args, OwnedArgs, RespVersion};
-use tsubame_base::shard::{ShardSet, Ticket};
-use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey, Waiter};
+use tsubame_base::shard::Ticket;
+use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ReadyKey, Waiter};
 
 use super::call::{Origin, call, write_error};
 use super::executor::Executor;
-use super::routing::{shards_of, shards_of_current_keys};
-use super::{access, key_locks, redirect};
+use super::routing::{shards_of, shards_of_lock_set};
+use super::{access, redirect};
 use crate::commands::{BlockRequest, Command};
 use crate::pubsub::Tracker;
 use crate::session::{BlockedState, Client, ClientFlags, ClientInfo, Message};
@@ -45,7 +50,8 @@ pub(super) struct BlockedCall {
     tracking: Option<Arc<Tracker>>,
     flags: ClientFlags,
     ticket: Arc<Ticket>,
-    shards: ShardSet,
+    /// All keys of the command, including those that it is not blocked on.
+    keys: Vec<KeyId>,
     retry_at_ms: Option<Arc<AtomicU64>>,
 }
 
@@ -69,7 +75,9 @@ pub(super) fn block_client(
     let server = executor.server.clone();
     // The ticket is numbered under the latches of the keys, so numbers ascend in every wait queue.
     let ticket = Arc::new(Ticket::new(server.next_wait_number.fetch_add(1, Ordering::Relaxed)));
-    let shards = shards_of(&server.store.shards, command, args);
+    let keys = command.keys(args).unwrap_or_default();
+    let keys: Vec<KeyId> = keys.iter().map(|key| Key::new(args.at(key.index)).id()).collect();
+    let shards = shards_of(&server.store.shards, &keys);
     let owned_args = Arc::new(request.args.unwrap_or_else(|| OwnedArgs::copy(args)));
     let spent_ticks = executor.ticks().wrapping_sub(start);
     let retry_ms = request.retry_ms.map(|at| Arc::new(AtomicU64::new(at)));
@@ -84,7 +92,7 @@ pub(super) fn block_client(
         tracking: client.tracking.clone(),
         flags: client.flags & TRACKING_FLAGS,
         ticket: ticket.clone(),
-        shards,
+        keys,
         retry_at_ms: retry_ms.clone(),
     });
     for key in &request.keys {
@@ -155,25 +163,47 @@ pub fn serve_deferred_keys(executor: &mut Executor) {
     executor.keys.clear();
     let keys = executor.effects.ready.iter().map(|ready| KeyHint::new(&Key::new(&ready.key)));
     executor.keys.extend(keys);
-    let set = shards_of_current_keys(executor);
+    let set = shards_of_lock_set(executor);
     // The closure is empty because every section ends by serving the ready keys.
     let _ = executor.with_shards(&set, |_| ());
     executor.keys.clear();
     executor.flush_acl_log();
 }
 
-/// Returns `true` if a client blocked on one of the current keys cannot be served because another
-/// of its keys is locked. The write must then wait, or a later client could take the data first.
-pub(super) fn has_waiter_with_locked_key(executor: &Executor) -> bool {
+/// Adds to the lock set the keys of all clients that a write to `keys` may unblock, directly or
+/// through other blocked clients. Returns `false` if one of them is unavailable. The write must then
+/// wait, or a later client could take the data first.
+pub(super) fn add_blocked_client_keys(executor: &mut Executor, keys: &[KeyId]) -> bool {
+    let server = executor.server.clone();
+    let shards = &server.store.shards;
+    let has_waiters = |key: &&KeyId| {
+        shards.data(&executor.held, shards.of_slot(key.slot)).waiters.has_waiters(key.hash)
+    };
+    let mut pending: Vec<KeyId> = keys.iter().filter(has_waiters).copied().collect();
+    if pending.is_empty() {
+        return true;
+    }
+    let mut seen: HashSet<u64> = keys.iter().map(|key| key.hash).collect();
+    while let Some(key) = pending.pop() {
+        let waiters =
+            shards.data(&executor.held, shards.of_slot(key.slot)).waiters.for_hash(key.hash);
+        let calls = waiters.filter_map(|waiter| waiter.call.downcast_ref::<BlockedCall>());
+        let found = calls.filter(|call| call.keys.len() > 1).flat_map(|call| &call.keys);
+        let first_new = pending.len();
+        pending.extend(found.filter(|other| seen.insert(other.hash)));
+        let mut ks = executor.keyspace(0);
+        if !pending[first_new..].iter().all(|other| ks.add_to_lock_set(*other)) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Returns `true` if the key can be accessed now: its shard is latched and it is not locked.
+fn is_available(executor: &Executor, key: KeyId) -> bool {
     let shards = &executor.server.store.shards;
-    let held = executor.keys.iter().filter(|key| executor.held.contains(shards.of_slot(key.slot)));
-    held.flat_map(|key| {
-        shards.data(&executor.held, shards.of_slot(key.slot)).waiters.for_hash(key.hash)
-    })
-    .filter_map(|waiter| waiter.call.downcast_ref::<BlockedCall>())
-    .any(|blocked_call| {
-        key_locks::has_locked_key(executor, blocked_call.command, &blocked_call.args.view())
-    })
+    let shard = shards.of_slot(key.slot);
+    executor.held.contains(shard) && !shards.data(&executor.held, shard).locked.contains(key.hash)
 }
 
 /// Serves the clients blocked on one key. Returns `false` if a waiter needs a shard that is not
@@ -182,7 +212,7 @@ fn serve_key(executor: &mut Executor, ready: &ReadyKey) -> bool {
     let server = executor.server.clone();
     let key = Key::new(&ready.key);
     let shard = server.store.shards.of_slot(key.slot);
-    if !executor.held.contains(shard) {
+    if !is_available(executor, key.id()) {
         return false;
     }
     server.store.shards.data_mut(&mut executor.held, shard).waiters.clear_ready(ready.db, &key);
@@ -195,10 +225,7 @@ fn serve_key(executor: &mut Executor, ready: &ReadyKey) -> bool {
         let Some(waiter) = data.waiters.next(ready.db, &key, last_ticket, kind) else { break };
         last_ticket = Some(waiter.ticket.number);
         let Ok(blocked_call) = waiter.call.downcast::<BlockedCall>() else { break };
-        let is_held = blocked_call.shards.iter().all(|shard| executor.held.contains(shard));
-        if !is_held
-            || key_locks::has_locked_key(executor, blocked_call.command, &blocked_call.args.view())
-        {
+        if !blocked_call.keys.iter().all(|key| is_available(executor, *key)) {
             // Stop here to keep FIFO order: later waiters must not overtake this one.
             return false;
         }

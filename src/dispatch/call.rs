@@ -71,12 +71,28 @@ pub(super) fn call(
         let is_expensive = result == Err(CommandError::Offload);
         return Err(if is_expensive { StopReason::Expensive } else { StopReason::Busy });
     }
+    finish(executor, client, (command, args), out, result, origin, (start, reply_start));
+    Ok(())
+}
+
+/// Completes a command that has run outside the fast path: holds its reply if necessary, and records
+/// the call. `start` is the tick at which it started, and `reply_start` the offset of its reply.
+#[inline]
+pub(super) fn finish(
+    executor: &mut Executor,
+    client: &mut Client,
+    (command, args): (&'static Command, &Args<'_>),
+    out: &mut Vec<u8>,
+    result: CommandResult,
+    origin: Origin,
+    (start, reply_start): (u64, usize),
+) {
     if executor.server.durable_offset.holds_replies() {
         hold_reply_until_durable(executor, command, args);
     }
     if client.flags.intersects(ClientFlags::BLOCKED) {
         // A blocked command is counted once, when it is served or times out.
-        return Ok(());
+        return;
     }
     // Count the execution time before blocking, but not the wait itself.
     let start = match origin {
@@ -90,17 +106,12 @@ pub(super) fn call(
     {
         hot_keys::sample(executor, (command, args), None, out, reply_start);
     }
-    Ok(())
 }
 
 /// Holds the reply until the data that it reveals is durable. A command with keys waits only for
 /// the last changes of those keys.
 #[cold]
-pub(super) fn hold_reply_until_durable(
-    executor: &mut Executor,
-    command: &Command,
-    args: &Args<'_>,
-) {
+fn hold_reply_until_durable(executor: &mut Executor, command: &Command, args: &Args<'_>) {
     let server = executor.server.clone();
     let accesses_data = command.flags.intersects(Flags::READONLY) || command.is_write();
     let offset = match command.spec.run {
@@ -139,13 +150,10 @@ pub(super) fn execute(
         keys,
         request_buffer: request,
         shared_reply_parts: shared,
+        transaction,
         ..
     } = executor;
-    let (store, held) = match &mut executor.detached {
-        Some(detached) if origin == Origin::Script => (&detached.store, &mut detached.held),
-        _ => (&server.store, held),
-    };
-    let mut ks = Keyspace::new(store, held, effects, stats, client.db, *now_ms);
+    let mut ks = Keyspace::new(&server.store, held, effects, stats, client.db, *now_ms);
     let is_nested = matches!(origin, Origin::Exec | Origin::Script);
     let mut window_key = None;
     let mut reply = Reply::new(out, client.resp);
@@ -161,7 +169,10 @@ pub(super) fn execute(
         if matches!(origin, Origin::Client | Origin::Replay) {
             ks.set_key_hints(keys);
             ks.request = request.as_ref();
-            reply = reply.with_shared_parts(shared);
+            // The reply of a transaction has a buffer of its own.
+            if !transaction.is_active {
+                reply = reply.with_shared_parts(shared);
+            }
         }
         ks.no_touch = client.flags.intersects(ClientFlags::NO_TOUCH);
         ks.writer_id = client.id;
@@ -176,7 +187,8 @@ pub(super) fn execute(
         spec: command.spec,
         worker: *id,
         can_block,
-        can_offload: can_block || executor.can_offload_nested,
+        can_offload: matches!(origin, Origin::Client | Origin::Window(_))
+            || is_nested && transaction.attempt.can_offload,
         blocked: None,
     };
     let result = handler(&mut cx, args);

@@ -1,14 +1,15 @@
 //! Locking for commands that choose their own locks, such as `EXEC`, `EVAL`, `SCAN` and `SORT`.
 
 use tsubame_base::protocol::{Args, Reply};
-use tsubame_base::shard::ShardSet;
+use tsubame_base::shard::{KeyspaceAccess, ShardSet};
 use tsubame_storage::keyspace::Keyspace;
 
 use super::call::{Origin, execute, propagate};
-use super::executor::{Busy, Executor};
+use super::executor::Executor;
 use super::process::drop_reply;
-use super::restartable::LockConflict;
-use super::{exec, key_locks, redirect, reservations, routing, script};
+use super::transaction::LockConflict;
+use super::wait::Busy;
+use super::{exec, key_locks, push_delivery, redirect, script};
 use crate::commands::{
     Command, CommandError, CommandResult, Flags, LockProvider, LockScope, ManualCx, Run, RunFn,
 };
@@ -91,18 +92,14 @@ fn run_with_extensible_locks(
     origin: Origin,
 ) -> CommandResult {
     let (command, args) = (locks.command, locks.args);
-    // A nested command starts with the latches that its transaction holds.
-    let set = if locks.is_top_level {
-        routing::shards_of_current_keys(locks.executor)
-    } else {
-        ShardSet::EMPTY
-    };
-    locks.run_restartable(&set, |executor, client| {
+    locks.run_restartable(|executor, client| {
         let reply_start = out.len();
         let (result, _) = execute(executor, client, command, handler, args, out, origin);
-        let Some(conflict) = executor.effects.lock_conflict.take() else { return Ok(result) };
+        if !std::mem::take(&mut executor.effects.locks.has_conflict) {
+            return Ok(result);
+        }
         drop_reply(executor, out, reply_start);
-        Err(LockConflict::Shards(conflict))
+        Err(LockConflict::Keys)
     })?
 }
 
@@ -122,38 +119,37 @@ impl CommandLocks<'_> {
     }
 
     /// Like [`CommandLocks::with_shards`], but under the global barrier.
-    pub(super) fn with_barrier<R>(
+    pub(super) fn with_keyspace<R>(
         &mut self,
+        access: KeyspaceAccess,
         f: impl FnOnce(&mut Executor, &mut Client) -> R,
     ) -> Result<R, CommandError> {
         let Self { executor, client, command, args, is_top_level, .. } = self;
-        let result = executor.with_barrier(|executor| {
+        let result = executor.with_keyspace(access, |executor| {
             recheck_under_locks(executor, client, command, args, *is_top_level)?;
             Ok(f(executor, client))
         });
         self.record_stop(result)
     }
 
-    /// Runs `f` as a restartable transaction that starts with the shards of `set`. See
-    /// [`Executor::run_restartable`].
+    /// Runs `f` as a restartable transaction. Inside another transaction, a conflict restarts that
+    /// one.
     pub(super) fn run_restartable<R>(
         &mut self,
-        set: &ShardSet,
         mut f: impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
     ) -> Result<R, CommandError> {
         let Self { executor, client, command, args, is_top_level, .. } = self;
-        let mut retry_shards = client.retry_shards.take();
-        // Other work can lock keys while an `EXEC` is suspended between its commands, so it needs
-        // the undo log even with one worker.
-        let always_undoable = matches!(command.spec.run, Run::Exec);
-        let result =
-            executor.run_restartable(set, &mut retry_shards, always_undoable, |executor| {
-                match recheck_under_locks(executor, client, command, args, *is_top_level) {
-                    Ok(()) => f(executor, client).map(Ok),
-                    Err(reason) => Ok(Err(reason)),
-                }
-            });
-        self.client.retry_shards = retry_shards;
+        let result = if executor.is_nested() {
+            f(executor, client).map(Ok).map_err(|conflict| {
+                executor.transaction.attempt.conflict = Some(conflict);
+                Busy
+            })
+        } else {
+            let admit = |executor: &mut Executor, client: &mut Client| {
+                recheck_under_locks(executor, client, command, args, *is_top_level)
+            };
+            executor.run_restartable(client, admit, f)
+        };
         self.record_stop(result)
     }
 
@@ -181,7 +177,7 @@ impl LockProvider for CommandLocks<'_> {
         // `SCAN` and `RANDOMKEY` come across expired keys incidentally, so these deletions are not
         // wrapped in `MULTI` and `EXEC` in the log.
         let logs_separately = is_top_level && self.command.flags.intersects(Flags::READONLY);
-        let mut run = |executor: &mut Executor, client: &mut Client| {
+        let run = |executor: &mut Executor, client: &mut Client| {
             let expired = executor.server.expired_key_policy(client, executor.now_ms);
             let mut ks = executor.keyspace(client.db);
             ks.expiry_policy = expired;
@@ -194,39 +190,34 @@ impl LockProvider for CommandLocks<'_> {
             }
         };
         match wanted {
-            LockScope::Shards(set) => self.with_shards(set, run),
-            LockScope::KeyNames => {
-                let Self { executor, client, command, .. } = self;
-                let result = executor.with_barrier_for_names(|executor| {
-                    recheck_under_locks(executor, client, command, args, is_top_level)?;
-                    run(executor, client);
-                    Ok(())
-                });
-                self.record_stop(result)
-            }
-            LockScope::All => self.with_barrier(run),
+            LockScope::Shards(set) => self.with_shards(set, run)?,
+            LockScope::KeyNames => self.with_keyspace(KeyspaceAccess::Names, run)?,
+            LockScope::All => self.with_keyspace(KeyspaceAccess::Values, run)?,
         }
+        if std::mem::take(&mut self.executor.effects.locks.has_conflict) {
+            // `MIGRATE` would have overtaken an older request.
+            let busy = self.executor.stop_for_keys(true);
+            return self.record_stop(Err(busy));
+        }
+        Ok(())
     }
 }
 
-/// Repeats, under the locks, the checks whose result may have changed since admission: key locks,
-/// reservations and slot ownership. Nested commands are covered by the checks of their transaction.
+/// Repeats, under the locks, the checks whose result may have changed since admission: key locks and
+/// slot ownership. Nested commands are covered by the checks of their transaction.
 pub(super) fn recheck_under_locks(
-    executor: &Executor,
+    executor: &mut Executor,
     client: &Client,
     command: &Command,
     args: &Args<'_>,
     is_top_level: bool,
 ) -> Result<(), StopReason> {
     if is_top_level {
-        // Check key locks first. The redirect check depends on whether keys exist, which is unknown
-        // for detached keys.
-        if key_locks::must_wait(executor, command)
-            || executor.is_transaction && reservations::is_reserved_by_other(executor, client)
-        {
-            return Err(StopReason::Busy);
-        }
+        // Check key locks first. The redirect check depends on whether keys exist, which is not
+        // decided for locked keys.
+        key_locks::check(executor, client, command).map_err(|Busy| StopReason::Busy)?;
         redirect::check(executor, client, command, args, true).map_err(StopReason::Rejected)?;
+        push_delivery::take_early_pushes(executor, client);
     }
     Ok(())
 }

@@ -11,8 +11,9 @@ use tsubame_config::Config;
 use tsubame_storage::keyspace::{Key, VolatileCounts};
 use tsubame_storage::stats::WorkerStats;
 
-use super::executor::{Busy, Executor};
+use super::executor::Executor;
 use super::task::{TASK_SLICE_US, Task, TaskProgress};
+use super::wait::Busy;
 use crate::server::PausePurpose;
 
 /// The share of time that active expiry may use, and the increase for each level of
@@ -126,6 +127,7 @@ impl Executor {
             // After a promotion, the normal expiry cycle handles these keys.
             let keep_tracking = server.replication.is_replica()
                 && (!is_held
+                    || self.keyspace(db).is_locked(key.id())
                     || self.keyspace(db).peek(&key).is_some_and(|k| k.expires_at_ms().is_some()));
             self.commit();
             if keep_tracking {
@@ -198,7 +200,7 @@ pub fn drop_slots(mut slots: SlotSet) -> Task {
 
 impl Executor {
     /// Deletes some keys of a lost slot, whose shard must be latched. Returns `true` if nothing is
-    /// left to do, or [`Busy`] while some of the keys are detached. A replica deletes nothing: only
+    /// left to do, or [`Busy`] while a transaction owns some of them. A replica deletes nothing: only
     /// its primary's stream changes its data.
     fn drop_lost_slot_step(&mut self, slot: u16, cursor: &mut u64) -> Result<bool, Busy> {
         let server = self.server.clone();
@@ -206,9 +208,7 @@ impl Executor {
         if !server.store.pending_deletion.contains(slot) || server.replication.is_replica() {
             return Ok(true);
         }
-        if !server.store.lock_table.is_slot_attached(slot, self.now_ms) {
-            return Err(Busy);
-        }
+        self.check_slot_access(slot)?;
         if self.keyspace(0).shrink_slot(slot, cursor) {
             return Ok(false);
         }

@@ -1,20 +1,17 @@
 //! `EXEC`: runs the commands queued by `MULTI` under all the locks that they need.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use tsubame_acl::DenialContext;
 use tsubame_base::protocol::Reply;
-use tsubame_base::shard::ShardSet;
+use tsubame_base::shard::KeyspaceAccess;
 use tsubame_storage::keyspace::{Key, KeyHint, WatchFlag};
 
 use super::call::{Origin, write_error};
 use super::command_locks::CommandLocks;
-use super::detach::{DETACH_KEYS_MAX, KeyNames, TransactionState, detach_after_us};
 use super::executor::Executor;
-use super::fiber::ResumePolicy;
-use super::restartable::LockConflict;
-use super::{access, monitor, offload_nested, routing};
+use super::transaction::{Attempt, LockConflict};
+use super::{access, key_locks, monitor, offload, routing};
 use crate::commands::transactions::{discard_transaction, end_multi};
 use crate::commands::{Command, CommandError, CommandResult, Flags, Run};
 use crate::session::{Client, ClientFlags, QueuedCommand, WatchedKey};
@@ -47,10 +44,10 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
     let watched = locks.client.watched.iter().map(|watched| Key::new(&watched.key));
     locks.executor.keys.extend(watched.map(|key| KeyHint::new(&key)));
     let command = locks.command;
-    let set = routing::shards_of_current_keys(locks.executor);
     if needs_barrier || may_conflict && !is_restartable {
         let cluster = locks.executor.server.cluster.clone();
-        let result = locks.with_barrier(|executor, client| {
+        return locks.with_keyspace(KeyspaceAccess::Exclusive, |executor, client| {
+            executor.transaction.attempt = Attempt::default();
             let mut run_exclusive = || {
                 run_queue(executor, client, command, out)
                     .expect("no lock conflict is possible under the barrier")
@@ -60,18 +57,20 @@ pub(super) fn exec(locks: &mut CommandLocks<'_>, out: &mut Vec<u8>) -> CommandRe
                 None => run_exclusive(),
             };
         });
-        // Record that the transaction needs all shards, so that it gets `BUSY` instead of waiting
-        // for a busy script.
-        locks.client.retry_shards = result.is_err().then(|| Box::new(ShardSet::ALL));
-        result
-    } else if may_conflict {
-        locks.run_restartable(&set, |executor, client| run_queue(executor, client, command, out))
-    } else {
-        locks.with_shards(&set, |executor, client| {
-            run_queue(executor, client, command, out)
-                .expect("all shards of the transaction are latched");
-        })
     }
+    // Without an undo log, the transaction must be sure that it can become long.
+    let may_have_to_wait = locks.executor.server.store.lock_table.has_waiters()
+        || !locks.executor.transaction.may_suspend;
+    if may_conflict || is_restartable && may_have_to_wait {
+        return locks.run_restartable(|executor, client| run_queue(executor, client, command, out));
+    }
+    locks.with_shards(&routing::shards_of_lock_set(locks.executor), |executor, client| {
+        executor.transaction.attempt = Attempt::default();
+        executor.transaction.attempt.is_irrevocable = true;
+        executor.transaction.attempt.must_stay_short = !is_restartable;
+        run_queue(executor, client, command, out)
+            .expect("all keys of the transaction are available");
+    })
 }
 
 /// Runs the queued commands with their locks held, unless a watched key has changed. On a lock
@@ -83,6 +82,7 @@ fn run_queue(
     exec: &'static Command,
     out: &mut Vec<u8>,
 ) -> Result<(), LockConflict> {
+    executor.transaction.attempt.will_write = key_locks::may_write(client, exec);
     let Some(multi) = client.multi.take() else { return Ok(()) };
     let (start, db, resp, commands) = (out.len(), client.db, client.resp, client.commands);
     if is_watched_key_modified(executor, client) {
@@ -90,66 +90,17 @@ fn run_queue(
     } else {
         client.set_flag(ClientFlags::MULTI, false);
         Reply::new(out, client.resp).array(multi.queue.len());
-        let mut has_failed = false;
-        executor.transaction = TransactionState::default();
-        // Key locks do not isolate changes to other state. After a command that makes such a
-        // change, the transaction no longer yields between commands.
-        let mut affects_only_keys = true;
-        for queued in &multi.queue {
-            let args = queued.args.view();
-            // Check again: the user may have lost permissions since the command was queued.
-            if let Err(denied) =
-                access::check(executor, client, queued.command, &args, DenialContext::Multi)
-            {
-                let error = CommandError::NoPerm(denied.denial.exec_message());
-                write_error(executor, out, client, &error);
-                if !std::mem::replace(&mut has_failed, true) {
-                    executor.run_nested(exec, |executor| {
-                        executor.stats.commands[exec.id].failed.add(1)
-                    });
-                }
-                continue;
-            }
-            let (command, origin) = (queued.command, Origin::Exec);
-            let keys = |client: &Client| keys_of_transaction(&multi.queue, client);
-            if matches!(command.spec.run, Run::Script { .. })
-                && executor.can_detach()
-                && executor.transaction.keys.is_none()
-            {
-                // A script can detach the transaction but knows only its own keys, so list all keys
-                // now.
-                executor.transaction.keys = keys(client);
-                executor.transaction.must_stay_attached |= executor.transaction.keys.is_none();
-            }
-            affects_only_keys &= !command.flags.intersects(Flags::NOSCRIPT)
-                || !matches!(command.spec.run, Run::Local(_));
-            executor.transaction.must_stay_attached |=
-                routing::may_access_undeclared_keys(command, &args);
-            let result = executor.run_nested(command, |executor| {
-                offload_nested::call(executor, client, command, &args, out, origin, keys)
-            });
-            if result.is_err() {
-                out.truncate(start);
-                client.select(db);
-                client.set_resp(resp);
-                client.commands = commands;
-                client.set_flag(ClientFlags::MULTI, true);
-                client.multi = Some(multi);
-                return Err(executor.take_conflict());
-            }
-            monitor::feed(executor, client, queued.command, &args);
-            if affects_only_keys
-                && executor.can_detach()
-                && executor.is_time_slice_over(
-                    executor.last_end,
-                    detach_after_us(executor.keys.len().min(DETACH_KEYS_MAX)),
-                )
-            {
-                yield_between_commands(executor, client, &multi.queue);
-            }
+        if let Err(conflict) = run_commands(executor, client, exec, &multi.queue, out) {
+            out.truncate(start);
+            client.select(db);
+            client.set_resp(resp);
+            client.commands = commands;
+            client.set_flag(ClientFlags::MULTI, true);
+            client.multi = Some(multi);
+            return Err(conflict);
         }
-        executor.transaction.keys = None;
     }
+    executor.unlock_keys(client);
     if let Some(flag) = client.watch_flag.take() {
         unwatch_keys(executor, &client.watched, &flag);
     }
@@ -159,35 +110,51 @@ fn run_queue(
     Ok(())
 }
 
-/// Detaches and suspends a long transaction between two commands, so that the worker can serve
-/// other clients.
-#[cold]
-fn yield_between_commands(executor: &mut Executor, client: &Client, queue: &[QueuedCommand]) {
-    executor.detach(|| keys_of_transaction(queue, client));
-    if executor.detached.is_some() {
-        executor.suspend(ResumePolicy::Soon);
-        executor.reattach(client.id);
-        // Reattaching many keys can use up the time slice. The transaction would then pay for
-        // detaching and reattaching them after every single command.
-        executor.restart_time_slice();
-    }
-}
-
-/// Returns the keys that the transaction declares or watches, or `None` if there are too many to
-/// detach.
-fn keys_of_transaction(queue: &[QueuedCommand], client: &Client) -> Option<KeyNames> {
-    let declared = queue.iter().flat_map(|queued| {
-        let args = queued.args.view();
-        let keys = queued.command.keys(&args).unwrap_or_default();
-        keys.into_iter().map(move |key| args.at(key.index))
-    });
-    let mut keys = BTreeSet::new();
-    for name in declared.chain(client.watched.iter().map(|watched| &*watched.key)) {
-        if keys.insert(name) && keys.len() > DETACH_KEYS_MAX {
-            return None;
+fn run_commands(
+    executor: &mut Executor,
+    client: &mut Client,
+    exec: &'static Command,
+    queue: &[QueuedCommand],
+    out: &mut Vec<u8>,
+) -> Result<(), LockConflict> {
+    // Look up all scripts now, because other clients can evict them from the cache. Under the
+    // barrier they cannot, but the transaction itself can load and flush scripts.
+    let may_share_keyspace = !executor.effects.locks.covers_keyspace;
+    let scripting = &executor.server.scripting;
+    let find_script = |queued: &QueuedCommand| match queued.command.spec.run {
+        Run::Script { find, .. } if may_share_keyspace => {
+            Some(find(scripting, &queued.args.view()))
+        }
+        _ => None,
+    };
+    let mut callees = queue.iter().filter_map(find_script).collect::<Vec<_>>().into_iter();
+    let mut has_failed = false;
+    for QueuedCommand { command, args } in queue {
+        let args = args.view();
+        if matches!(command.spec.run, Run::Script { .. }) {
+            executor.transaction.attempt.callee = callees.next();
+        }
+        // Check again: the user may have lost permissions since the command was queued.
+        if let Err(denied) = access::check(executor, client, command, &args, DenialContext::Multi) {
+            write_error(executor, out, client, &CommandError::NoPerm(denied.denial.exec_message()));
+            if !std::mem::replace(&mut has_failed, true) {
+                executor
+                    .run_nested(exec, |executor| executor.stats.commands[exec.id].failed.add(1));
+            }
+            continue;
+        }
+        if executor.transaction.is_long()
+            && matches!(command.spec.run, Run::OnShard(_) | Run::Extending(_))
+        {
+            executor.begin_command(command, &args)?;
+        }
+        offload::call_nested(executor, client, command, &args, out, Origin::Exec)?;
+        monitor::feed(executor, client, command, &args);
+        if may_share_keyspace {
+            executor.yield_if_due(executor.last_end)?;
         }
     }
-    Some(keys.into_iter().map(Box::from).collect())
+    Ok(())
 }
 
 /// Returns `true` if a watched key was modified or has expired since `WATCH`.

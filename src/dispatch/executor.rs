@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tsubame_acl::DenialEvent;
 use tsubame_base::protocol::{OwnedArgs, SharedPart};
-use tsubame_base::shard::{EXECUTORS_PER_WORKER, HeldLatches, ShardSet, WakeSet};
+use tsubame_base::shard::{EXECUTORS_PER_WORKER, HeldLatches, KeyspaceAccess, ShardSet, WakeSet};
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{CapacityCheck, TemporaryMemory, fault_injection, unix_us};
 use tsubame_storage::keyspace::{
@@ -17,10 +17,9 @@ use tsubame_storage::keyspace::{
 use tsubame_storage::stats::{HotKeySampler, WorkerStats};
 
 use super::blocking;
-use super::detach::{Detached, TransactionState};
-use super::fiber::TimeSlice;
 use super::memory::EvictionState;
-use super::restartable::{LockConflict, RollbackStats};
+use super::transaction::Transaction;
+use super::wait::{Busy, Obstacle};
 use crate::server::Server;
 use crate::session::WatchedKey;
 
@@ -31,15 +30,10 @@ const LATCH_ATTEMPTS_MAX: u32 = 8;
 /// Objects that consist of more allocations than this are freed by the lazy-free thread.
 const FREE_EFFORT_MAX: usize = 64;
 
-/// A latch, a key lock or the global barrier is not available. The caller parks the connection, and
-/// the worker is woken when it should retry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Busy;
-
 /// Initial and maximum time to wait for other batches to end when acquiring the barrier. No new
 /// batch can start during the wait.
 const BARRIER_TIMEOUT_US: u64 = 1_000;
-const BARRIER_TIMEOUT_US_MAX: u64 = 32_000;
+const BARRIER_TIMEOUT_US_MAX: u64 = 1_024_000;
 
 /// Minimum interval at which a busy worker publishes its writes to log readers.
 const PUBLISH_INTERVAL_US: u64 = 200;
@@ -65,8 +59,8 @@ pub struct Executor {
     pub worker_id: usize,
     /// The index of this executor at the global barrier.
     executor_id: usize,
-    /// Doubles after each failure to acquire the barrier, so that batches of normal length cannot
-    /// starve this executor.
+    /// Doubles after each failure to acquire the barrier, and halves after each success, so that
+    /// long batches cannot starve this executor.
     barrier_timeout_us: u64,
     /// The `Rc` keeps clones local to this thread. Cloning the `Arc` for every command would bounce
     /// its cache line between CPUs.
@@ -92,17 +86,15 @@ pub struct Executor {
     pub transaction_time_us: u64,
     /// ACL denials that have not been added to `ACL LOG` yet.
     pub(super) acl_denials: Vec<DenialEvent>,
-    /// The lock conflict that stopped a nested command or script of the running transaction.
-    pub(super) conflict: Option<LockConflict>,
-    pub(super) rollback_stats: RollbackStats,
-    /// The fast path has found that the next command is expensive.
+    /// What stopped the current attempt of a command or task.
+    pub(super) obstacle: Option<Obstacle>,
+    /// The next command is known to be expensive.
     pub is_expensive: bool,
-    /// The running command is part of a transaction and may report that it is expensive.
-    pub(super) can_offload_nested: bool,
+    /// Push messages that must precede the reply of the running command.
+    pub(super) early_pushes: Vec<u8>,
     /// Nesting depth of locked sections. Only the outermost section acquires and releases locks.
     depth: u32,
-    /// This executor holds the global barrier, and with it all shards. With one worker there is no
-    /// barrier to acquire, but the flag is still set for operations that request it.
+    /// This executor holds the global barrier, and with it all shards.
     is_exclusive: bool,
     /// The index of the home shard that active expiry visits next.
     pub(super) expire_cursor: usize,
@@ -110,22 +102,7 @@ pub struct Executor {
     pub(super) volatile: Vec<VolatileCounts>,
     /// This worker's view of `maxmemory`.
     pub eviction: EvictionState,
-    /// Set while the running transaction is detached.
-    pub(super) detached: Option<Box<Detached>>,
-    /// The running request was taken out of its round because it may run for a long time: it is a
-    /// script, an `EXEC` or an expensive command of a tracking client.
-    pub is_transaction: bool,
-    pub(super) transaction: TransactionState,
-    /// The current time slice. `None` unless running on a fiber, which can be suspended.
-    pub(super) time_slice: Option<TimeSlice>,
-    /// The transaction has been suspended at least once, so the event loop now uses another
-    /// executor.
-    pub(super) has_suspended: bool,
-    /// A transaction on this thread is suspended inside its batch. It cannot continue until this
-    /// executor yields the thread.
-    pub has_suspended_batch: bool,
-    /// New scripts must be parked until this worker's suspended transactions have made progress.
-    pub defers_scripts: bool,
+    pub transaction: Transaction,
     /// Duration of the last command. For nested commands, that of the outermost one.
     pub last_ticks: u64,
     /// The tick at which the last command ended.
@@ -177,22 +154,15 @@ impl Executor {
             clock_read_at,
             transaction_time_us: 0,
             acl_denials: Vec::new(),
-            conflict: None,
-            rollback_stats: RollbackStats::default(),
+            obstacle: None,
             is_expensive: false,
-            can_offload_nested: false,
+            early_pushes: Vec::new(),
             depth: 0,
             is_exclusive: false,
             expire_cursor: 0,
             volatile: Vec::new(),
             eviction: EvictionState::default(),
-            detached: None,
-            is_transaction: false,
-            transaction: TransactionState::default(),
-            time_slice: None,
-            has_suspended: false,
-            has_suspended_batch: false,
-            defers_scripts: false,
+            transaction: Transaction::default(),
             last_ticks: 0,
             last_end: 0,
             retry_at_ms: None,
@@ -321,7 +291,7 @@ impl Executor {
     /// Starts a batch. Returns `false` if another executor holds or is acquiring the global
     /// barrier; this worker is woken when the barrier is released.
     pub fn enter_batch(&mut self) -> bool {
-        self.enter_barrier();
+        self.begin_batch();
         self.refresh_log_state();
         self.server.hot_keys.sync_sampler(&mut self.hot_keys);
         self.is_in_batch()
@@ -330,19 +300,14 @@ impl Executor {
     /// Like [`Executor::enter_batch`], but without refreshing the log and sampling state. Used in
     /// the middle of a transaction.
     #[inline]
-    pub(super) fn enter_barrier(&mut self) -> bool {
+    pub(super) fn begin_batch(&mut self) -> bool {
         debug_assert!(!self.is_in_batch());
-        if self.has_suspended_batch && self.server.store.shards.is_single() {
-            // Single-threaded mode has no latches, so the suspended transaction may be using any
-            // shard.
-            return false;
-        }
         if !self.server.barrier.enter(self.executor_id) {
             self.server
                 .wake(WakeSet(self.server.barrier.abort_enter(self.executor_id, self.worker_id)));
             return false;
         }
-        // SAFETY: this executor has entered the barrier. `leave_batch` and `run_under_barrier`, the
+        // SAFETY: this executor has entered the barrier. `end_batch` and `acquire_barrier`, the
         // only ways out, end the batch first.
         unsafe { self.server.store.shards.begin_batch(&mut self.held) };
         true
@@ -358,10 +323,7 @@ impl Executor {
     /// Ends the batch, if any. Then publishes this executor's writes if that is due, and writes
     /// them to the AOF.
     pub fn leave_batch(&mut self) {
-        if self.is_in_batch() {
-            self.held.end_batch();
-            self.server.wake(WakeSet(self.server.barrier.leave(self.executor_id)));
-        }
+        self.end_batch();
         if self.has_unpublished_writes
             && (self.server.durable_offset.holds_replies()
                 || self.micros(self.ticks().wrapping_sub(self.published_at)) >= PUBLISH_INTERVAL_US)
@@ -369,6 +331,15 @@ impl Executor {
             self.publish_writes();
         }
         self.write_aof();
+    }
+
+    /// Ends the batch, if any.
+    #[inline]
+    pub(super) fn end_batch(&mut self) {
+        if self.is_in_batch() {
+            self.held.end_batch();
+            self.server.wake(WakeSet(self.server.barrier.leave(self.executor_id)));
+        }
     }
 
     /// Returns `true` if log readers have not been notified of some writes. The worker must publish
@@ -441,7 +412,6 @@ impl Executor {
     /// Runs `f` with the shards of `set` latched, plus those needed to serve clients blocked on the
     /// current keys, and then commits.
     ///
-    /// Acquires all latches or none, and falls back to the global barrier after repeated failures.
     /// Inside a section, `f` runs under the locks that are already held. Returns [`Busy`] if `f`
     /// did not run.
     pub fn with_shards<R>(
@@ -449,95 +419,96 @@ impl Executor {
         set: &ShardSet,
         f: impl FnOnce(&mut Executor) -> R,
     ) -> Result<R, Busy> {
-        if self.depth == 0 && !self.is_in_batch() {
-            return Err(Busy);
+        if self.depth == 0 {
+            self.latch(set, false)?;
         }
-        if self.depth > 0 || self.server.store.shards.is_single() {
-            debug_assert!(set.iter().all(|shard| self.held.contains(shard)));
-            return Ok(self.run_section(f));
+        debug_assert!(set.iter().all(|shard| self.held.contains(shard)));
+        Ok(self.run_section(f))
+    }
+
+    /// Latches all shards of `set` or none, and takes the global barrier after repeated failures.
+    /// Also latches the shards that blocked clients need, if `serves_waiters` is set or a client is
+    /// blocked on one of the current keys.
+    pub(super) fn latch(&mut self, set: &ShardSet, serves_waiters: bool) -> Result<(), Busy> {
+        if !self.is_in_batch() {
+            return Err(self.stop_for(Obstacle::Latch));
+        }
+        if self.held.holds_all() {
+            return Ok(());
         }
         let mut wanted = *set;
         for _ in 0..LATCH_ATTEMPTS_MAX {
-            match self.server.store.shards.try_lock_all(&mut self.held, &wanted) {
+            let shards = &self.server.store.shards;
+            match shards.try_lock_all(&mut self.held, &wanted) {
                 Ok(()) => {
-                    let extended = self.extend_for_waiters(&wanted);
+                    let extended = self.extend_for_waiters(&wanted, serves_waiters);
                     if extended.is_subset_of(&wanted) {
-                        return Ok(self.run_section(f));
+                        return Ok(());
                     }
                     wanted = extended;
-                    self.release();
                 }
                 Err((shard, wake_set)) => {
                     self.stats.lock_contended.add(1);
                     self.server.wake(wake_set);
-                    if !self.server.store.shards.lock_or_register(
-                        &mut self.held,
-                        shard,
-                        self.worker_id,
-                    ) {
-                        return Err(Busy);
+                    if !shards.lock_or_register(&mut self.held, shard, self.worker_id) {
+                        return Err(self.stop_for(Obstacle::Latch));
                     }
-                    self.release();
                 }
             }
+            self.release();
         }
-        self.with_barrier(f)
+        self.acquire_barrier()
     }
 
-    /// Runs `f` under the global barrier, with no entries detached, and then commits. Returns
-    /// [`Busy`] if `f` did not run; the batch may have ended in that case.
+    /// Runs `f` under the global barrier, with no transaction in progress, and then commits.
+    /// Returns [`Busy`] if `f` did not run; the batch may have ended in that case.
     pub fn with_barrier<R>(&mut self, f: impl FnOnce(&mut Executor) -> R) -> Result<R, Busy> {
-        self.run_under_barrier(true, f)
+        self.with_keyspace(KeyspaceAccess::Values, f)
     }
 
-    /// Like [`Executor::with_barrier`], but entries may be detached. For operations that read only
-    /// key names and counts.
-    pub fn with_barrier_for_names<R>(
+    /// Like [`Executor::with_barrier`], but waits for the owners that conflict with `access`.
+    pub(super) fn with_keyspace<R>(
         &mut self,
+        access: KeyspaceAccess,
         f: impl FnOnce(&mut Executor) -> R,
     ) -> Result<R, Busy> {
-        self.run_under_barrier(false, f)
-    }
-
-    fn run_under_barrier<R>(
-        &mut self,
-        needs_values: bool,
-        f: impl FnOnce(&mut Executor) -> R,
-    ) -> Result<R, Busy> {
-        if self.depth == 0 && !self.is_in_batch() {
-            return Err(Busy);
+        if self.depth > 0 {
+            assert!(self.effects.locks.covers_keyspace, "a nested command needs the barrier");
+            return Ok(self.run_section(f));
         }
-        let server = self.server.clone();
-        if self.depth > 0 || server.store.shards.is_single() {
-            assert!(
-                self.held.holds_all(),
-                "a nested command needs the global barrier, but it is not held"
-            );
-            if self.depth == 0 && needs_values && !self.has_all_values() {
-                return Err(Busy);
-            }
-            let was_exclusive = std::mem::replace(&mut self.is_exclusive, true);
-            let result = self.run_section(f);
-            self.is_exclusive = was_exclusive;
-            return Ok(result);
+        // The first check avoids stopping the other workers in vain.
+        self.check_keyspace_access(access)?;
+        self.acquire_barrier()?;
+        self.check_keyspace_access(access).inspect_err(|_| self.release())?;
+        self.effects.locks.covers_keyspace = access != KeyspaceAccess::Names;
+        let result = self.run_section(f);
+        self.effects.locks.covers_keyspace = false;
+        Ok(result)
+    }
+
+    /// Takes the global barrier in place of latches, regardless of key locks.
+    pub(super) fn acquire_barrier(&mut self) -> Result<(), Busy> {
+        if !self.is_in_batch() {
+            return Err(self.stop_for(Obstacle::Latch));
         }
         self.held.end_batch();
-        let start = self.ticks();
-        let must_not_wait = self.has_suspended_batch || fault_injection::fires();
-        let timeout_us = if must_not_wait { 0 } else { self.barrier_timeout_us };
-        let may_wait = || self.micros(self.ticks().wrapping_sub(start)) < timeout_us;
+        let (server, start) = (self.server.clone(), self.ticks());
+        let timeout_us = if fault_injection::fires() { 0 } else { self.barrier_timeout_us };
+        let mut has_timed_out = false;
+        let may_wait = || {
+            has_timed_out = self.micros(self.ticks().wrapping_sub(start)) >= timeout_us;
+            !has_timed_out
+        };
         if let Err(to_wake) = server.barrier.try_acquire(self.executor_id, self.worker_id, may_wait)
         {
-            self.barrier_timeout_us = (self.barrier_timeout_us * 2).min(BARRIER_TIMEOUT_US_MAX);
-            server.barrier_starvation.record_failure(self.now_ms);
+            if has_timed_out {
+                self.barrier_timeout_us = (self.barrier_timeout_us * 2).min(BARRIER_TIMEOUT_US_MAX);
+            }
             server.wake(WakeSet(to_wake));
-            return Err(Busy);
+            return Err(self.stop_for(Obstacle::Latch));
         }
-        self.barrier_timeout_us = BARRIER_TIMEOUT_US;
+        self.barrier_timeout_us = (self.barrier_timeout_us / 2).max(BARRIER_TIMEOUT_US);
         self.stats.barrier_acquisitions.add(1);
-        if server.barrier_starvation.record_success() {
-            server.wake(WakeSet::ALL);
-        }
         self.is_exclusive = true;
         // SAFETY: this thread has acquired the barrier, and is inside a batch again when it
         // releases it.
@@ -545,11 +516,11 @@ impl Executor {
         // SAFETY: this thread has just acquired the barrier. `release` calls `leave_exclusive`
         // before it releases the barrier.
         unsafe { server.store.shards.enter_exclusive(&mut self.held) };
-        if needs_values && !self.has_all_values() {
-            self.release();
-            return Err(Busy);
+        if self.depth == 0 {
+            // Another executor may have held the barrier since this one left its batch.
+            self.refresh_log_state();
         }
-        Ok(self.run_section(f))
+        Ok(())
     }
 
     /// Lets other workers access shards under the barrier that this executor holds, while `f` runs.
@@ -580,27 +551,6 @@ impl Executor {
         unsafe { self.server.store.shards.begin_batch(&mut self.held) };
         f(self);
         self.held.end_batch();
-    }
-
-    /// Returns `true` if this executor has exclusive access to all shards under the barrier.
-    pub(super) fn is_exclusive(&self) -> bool {
-        self.is_exclusive
-    }
-
-    /// Returns `true` if no entries are detached. All shards must be held. Repeated failures
-    /// activate the starvation guard, which delays new detachments.
-    fn has_all_values(&self) -> bool {
-        let lock_table = &self.server.store.lock_table;
-        if lock_table.has_detached() {
-            lock_table.starvation_guard.record_failure(self.now_ms);
-            return false;
-        }
-        // If keys are still locked by `MIGRATE`, the caller may have to wait for them too. Waking
-        // all workers would then make it retry in a loop.
-        if !lock_table.has_locks() && lock_table.starvation_guard.record_success() {
-            self.server.wake(WakeSet::ALL);
-        }
-        true
     }
 
     /// Runs `f` as a locked section, or as part of the enclosing one. The outermost section then
@@ -729,17 +679,17 @@ impl Executor {
         }
     }
 
-    /// Returns `set`, extended if a client is blocked on one of the current keys. The extension
-    /// covers every command blocked in the shards of `set`, because serving one client can make
-    /// keys ready for others.
-    pub(super) fn extend_for_waiters(&self, set: &ShardSet) -> ShardSet {
+    /// Returns `set`, extended if `always` is set or a client is blocked on one of the current keys.
+    /// The extension covers every command blocked in the shards of `set`, because serving one client
+    /// can make keys ready for others.
+    fn extend_for_waiters(&self, set: &ShardSet, always: bool) -> ShardSet {
         let shards = &self.server.store.shards;
         let has_waiters = |key: &KeyHint| {
             let shard = shards.of_slot(key.slot);
             set.contains(shard) && shards.data(&self.held, shard).waiters.has_waiters(key.hash)
         };
         let mut extended = *set;
-        if self.keys.iter().any(has_waiters) {
+        if always || !self.transaction.is_long() && self.keys.iter().any(has_waiters) {
             set.iter()
                 .for_each(|s| shards.data(&self.held, s).waiters.extend_lock_set(&mut extended));
         }

@@ -1,8 +1,8 @@
 //! Fibers, which let long transactions share a worker with its event loop and with each other.
 //!
-//! A script or `EXEC` runs on a coroutine, with the event loop's [`Executor`]. Almost all finish in
+//! A transaction runs on a coroutine, with the event loop's [`Executor`]. Almost all finish in
 //! their first time slice. A longer one is [suspended](Executor::suspend) and keeps that executor,
-//! including its locks and its executor ID; the event loop continues with a new executor. A fiber
+//! including its key locks and its executor ID; the event loop continues with a new executor. A fiber
 //! never leaves its thread. The scheduler is in `net`.
 #![expect(unsafe_code, reason = "suspends a coroutine from inside nested Lua calls")]
 
@@ -30,10 +30,6 @@ pub struct TimeSlice {
     /// The tick at which the slice starts.
     pub started_at: u64,
     pub duration_us: u64,
-    /// The total time given to other fibers since this one started.
-    pub other_fiber_ticks: u64,
-    /// See [`Executor::has_suspended_batch`].
-    pub has_suspended_batch: bool,
 }
 
 /// When a suspended fiber should be resumed.
@@ -47,10 +43,8 @@ pub enum ResumePolicy {
 /// The state that a fiber reports to the scheduler when it is suspended.
 pub struct Suspension {
     pub resume: ResumePolicy,
-    /// The fiber is inside a batch and may hold latches.
-    pub is_in_batch: bool,
-    /// The fiber is waiting for its latches. New transactions could starve it.
-    pub is_reattaching: bool,
+    /// The transaction is about to commit, and needs the push messages of its client.
+    pub is_committing: bool,
     /// The state that the event loop's new executor needs. Set only at the first suspension.
     pub loop_state: Option<Box<EventLoopState>>,
 }
@@ -87,12 +81,12 @@ impl StackPool {
             let result = body(&mut executor);
             return SliceOutcome::Done(executor, result);
         };
-        executor.time_slice = Some(time_slice);
+        executor.transaction.time_slice = Some(time_slice);
         let coroutine = Coroutine::with_stack(stack, move |yielder, _| {
             YIELDER.set(Some(NonNull::from(yielder)));
             let result = body(&mut executor);
             YIELDER.set(None);
-            executor.time_slice = None;
+            executor.transaction.time_slice = None;
             (executor, result)
         });
         self.resume(Fiber { coroutine, allocated: TemporaryMemory::default() }, time_slice)
@@ -124,27 +118,19 @@ impl Executor {
             self.micros(now.saturating_sub(time_slice.started_at))
                 >= time_slice.duration_us + extra_us
         };
-        self.time_slice.is_some_and(|time_slice| is_over(time_slice) || fault_injection::fires())
+        self.transaction.time_slice.is_some_and(|slice| is_over(slice) || fault_injection::fires())
     }
 
-    /// Restarts the time slice of the running transaction.
-    pub(super) fn restart_time_slice(&mut self) {
-        let started_at = self.ticks();
-        self.time_slice = self.time_slice.map(|time_slice| TimeSlice { started_at, ..time_slice });
-    }
-
-    /// Suspends the running transaction and yields to the event loop. Requires a [`TimeSlice`].
+    /// Suspends the running transaction and yields to the event loop. It must be on a fiber, and
+    /// either hold no latch or hold the barrier.
     #[cold]
     pub(super) fn suspend(&mut self, resume: ResumePolicy) {
-        let is_first = !std::mem::replace(&mut self.has_suspended, true);
+        debug_assert!(!self.is_in_batch() || self.effects.locks.covers_keyspace);
+        let is_first = !std::mem::replace(&mut self.transaction.has_suspended, true);
         let loop_state = is_first.then(|| Box::new(self.take_loop_state()));
-        let suspension = Suspension {
-            resume,
-            is_in_batch: self.is_in_batch(),
-            is_reattaching: self.transaction.is_reattaching,
-            loop_state,
-        };
-        let counts = self.stats.keyspace_counts();
+        let is_committing = self.transaction.attempt.is_committing;
+        let suspension = Suspension { resume, is_committing, loop_state };
+        let (counts, suspended_at) = (self.stats.keyspace_counts(), self.ticks());
         let yielder = YIELDER.take().expect("a transaction with a time slice runs on a fiber");
         // SAFETY: the yielder lives as long as its coroutine, which is the running one: the pointer
         // is cleared whenever a coroutine is suspended or ends, and a panic in a coroutine ends the
@@ -152,11 +138,9 @@ impl Executor {
         let running = unsafe { yielder.as_ref() };
         let time_slice = running.suspend(suspension);
         YIELDER.set(Some(yielder));
-        (self.time_slice, self.has_suspended_batch) =
-            (Some(time_slice), time_slice.has_suspended_batch);
-        // A rollback of this transaction must not undo what other clients counted while it was
-        // suspended.
-        self.rollback_stats.keyspace.advance(counts, self.stats.keyspace_counts());
+        self.transaction.time_slice = Some(time_slice);
+        self.transaction.idle_ticks += time_slice.started_at.saturating_sub(suspended_at);
+        self.transaction.skip_counts(counts, self.stats.keyspace_counts());
     }
 }
 

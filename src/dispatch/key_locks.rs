@@ -1,126 +1,100 @@
-//! Decides which commands must wait for key locks, and completes `MIGRATE`.
-//!
-//! A worker never waits for the target of a `MIGRATE`. The command locks its keys in the lock
-//! table, and a service thread sends them. That thread then posts a [`Task`] that deletes the
-//! migrated keys and releases the locks.
+//! Key locks outside transactions: the check that every command passes, the end of a `MIGRATE`, and
+//! the turn of a snapshot on a locked key.
 
-use tsubame_base::protocol::Args;
-use tsubame_base::shard::WakeSet;
-use tsubame_storage::keyspace::{Key, KeyHint};
+use std::sync::Arc;
 
-use super::blocking;
+use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
+use tsubame_storage::keyspace::{Key, KeyHint, KeyId, LockSet};
+
 use super::executor::Executor;
-use super::routing;
 use super::task::Task;
+use super::wait::{Busy, Obstacle};
+use super::{blocking, routing};
 use crate::commands::{Command, CommandResult, Completion, Flags, Group, Run};
+use crate::session::Client;
 
-/// Returns `true` if the command must be parked because of a key lock. The current keys must be
-/// loaded and their shards latched.
-///
-/// A transaction can access any key. Under the barrier it cannot roll back, so it waits until no
-/// key is locked. Otherwise it starts, and rolls back if it reaches a locked key.
+/// How long a snapshot keeps long work away from a key before it queues again.
+const SNAPSHOT_TURN_MS: u64 = 50;
+
+/// Fails, and queues the command, if it needs a locked key. The shards of the current keys and of
+/// the lock set must be latched.
 #[inline]
-pub(super) fn must_wait(executor: &Executor, command: &Command) -> bool {
-    let lock_table = &executor.server.store.lock_table;
-    if lock_table.has_locks() {
-        return must_wait_while_keys_locked(executor, command);
+pub(super) fn check(
+    executor: &mut Executor,
+    client: &Client,
+    command: &Command,
+) -> Result<(), Busy> {
+    if client.is_killed() {
+        // Other clients may already have seen the reply to `CLIENT KILL`. The connection is closed.
+        return Err(executor.stop_for(Obstacle::Latch));
     }
-    if command.spec.migrates_keys {
-        return lock_table.starvation_guard.has_starving_waiter(executor.now_ms);
+    match executor.server.store.lock_table.has_owners() {
+        true => check_with_owners(executor, client, command),
+        false => Ok(()),
     }
-    if may_write_any_key(executor, command) && lock_table.starvation_guard.record_success() {
-        executor.server.wake(WakeSet::ALL);
-    }
-    if reads_key_names(command) {
-        lock_table.listing_starvation_guard.record_success();
-    }
-    false
 }
 
 #[cold]
-fn must_wait_while_keys_locked(executor: &Executor, command: &Command) -> bool {
-    let lock_table = &executor.server.store.lock_table;
-    if may_write_any_key(executor, command) {
-        lock_table.starvation_guard.record_failure(executor.now_ms);
-        return true;
+fn check_with_owners(
+    executor: &mut Executor,
+    client: &Client,
+    command: &Command,
+) -> Result<(), Busy> {
+    if command.flags.intersects(Flags::ALLOW_BUSY) && executor.server.scripting.running.is_busy() {
+        return Ok(());
     }
-    if reads_key_names(command) {
-        let shards = &executor.server.store.shards;
-        if lock_table.has_uncommitted_slot(|slot| executor.held.contains(shards.of_slot(slot))) {
-            lock_table.listing_starvation_guard.record_failure(executor.now_ms);
-            return true;
-        }
-        lock_table.listing_starvation_guard.record_success();
+    // Commands such as `SCAN` reveal key names shard by shard.
+    if matches!(command.spec.run, Run::Manual(_))
+        && (command.flags.intersects(Flags::READONLY) || command.spec.group == Group::Cluster)
+    {
+        executor.check_keyspace_access(KeyspaceAccess::Names)?;
     }
-    command.spec.migrates_keys && lock_table.starvation_guard.has_starving_waiter(executor.now_ms)
-        || executor.keys.iter().any(|key| lock_table.is_locked(key.hash))
-        || lock_table.has_detached()
-            && !command.flags.intersects(Flags::READONLY)
-            && blocking::has_waiter_with_locked_key(executor)
+    let shards = &executor.server.store.shards;
+    let is_latched = |key: &KeyId| executor.held.contains(shards.of_slot(key.slot));
+    let keys: Vec<KeyId> = executor.all_keys().filter(is_latched).collect();
+    let ks = executor.keyspace(0);
+    let is_free = !keys.iter().any(|key| ks.is_locked(*key))
+        && (!may_write(client, command) || blocking::add_blocked_client_keys(executor, &keys));
+    let is_long = executor.is_expensive || client.expects_long && executor.transaction.is_active;
+    if is_free { Ok(()) } else { Err(executor.stop_for_keys(is_long)) }
 }
 
-/// Returns `true` if the command reveals which keys exist, or how many.
-#[inline]
-fn reads_key_names(command: &Command) -> bool {
-    match command.spec.run {
-        Run::Exclusive(_) => command.flags.intersects(Flags::READONLY),
-        Run::Manual(_) => {
-            command.flags.intersects(Flags::READONLY) || command.spec.group == Group::Cluster
-        }
-        _ => false,
-    }
-}
-
-/// Returns `true` if the command may write keys that are not known in advance and cannot roll back.
-#[inline]
-fn may_write_any_key(executor: &Executor, command: &Command) -> bool {
-    match command.spec.run {
-        Run::Script { .. } | Run::Exec => executor.is_exclusive(),
-        Run::Exclusive(_) => command.is_write(),
-        _ => false,
-    }
-}
-
-/// Returns `true` if one of the command's own keys is locked. Used instead of [`must_wait`] for
-/// commands of scripts and of blocked clients.
-#[inline]
-pub(super) fn has_locked_key(executor: &Executor, command: &Command, args: &Args<'_>) -> bool {
-    let lock_table = &executor.server.store.lock_table;
-    lock_table.has_locks() && {
-        let keys = command.keys(args).unwrap_or_default();
-        keys.iter().any(|key| lock_table.is_locked(Key::new(args.at(key.index)).hash))
-    }
+/// Returns `true` if the command, or for `EXEC` a queued command, may change its declared keys. The
+/// commands of a top-level script are checked one by one instead.
+pub(super) fn may_write(client: &Client, command: &Command) -> bool {
+    let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);
+    command.is_write()
+        || matches!(command.spec.run, Run::Exec) && queue.any(|queued| queued.command.is_write())
 }
 
 /// The outcome of sending the keys of a `MIGRATE` to the target.
 #[derive(Debug)]
 pub struct MigrateResult {
     pub db: u16,
-    /// All keys that the command has locked.
-    pub locked_keys: Vec<Box<[u8]>>,
+    pub locks: LockSet,
     /// The keys that the target has accepted and that must be deleted locally.
     pub migrated_keys: Vec<Box<[u8]>>,
     /// The result for the client.
     pub result: CommandResult,
 }
 
-/// Returns a task that deletes the migrated keys, releases the key locks, wakes parked clients and
-/// completes the `MIGRATE`.
-pub fn finish_migrate(migrate_result: MigrateResult, completion: Completion) -> Task {
+/// Returns a task that deletes the migrated keys, releases the key locks and completes the
+/// `MIGRATE`.
+pub fn finish_migrate(mut migrate_result: MigrateResult, completion: Completion) -> Task {
     let mut completion = Some(completion);
     Task::new(move |executor| {
         let server = executor.server.clone();
-        let MigrateResult { db, locked_keys, migrated_keys, result } = &migrate_result;
+        let MigrateResult { db, locks, migrated_keys, result } = &mut migrate_result;
         executor.keys.clear();
-        executor.keys.extend(locked_keys.iter().map(|key| KeyHint::new(&Key::new(key))));
-        let set = routing::shards_of_current_keys(executor);
+        executor.keys.extend(migrated_keys.iter().map(|key| KeyHint::new(&Key::new(key))));
+        let set = routing::shards_of(&server.store.shards, locks.owned());
         let committed = executor.with_shards(&set, |executor| {
-            server.store.lock_table.unlock(executor.keys.iter().map(|key| key.hash));
+            let mut ks = executor.keyspace(*db);
+            ks.unlock_keys(locks);
             // If this server has become a replica, only its primary may delete keys.
             if server.replication.is_replica() {
                 return;
             }
-            let mut ks = executor.keyspace(*db);
             let deleted: Vec<&[u8]> = migrated_keys
                 .iter()
                 .map(|key| &**key)
@@ -132,10 +106,50 @@ pub fn finish_migrate(migrate_result: MigrateResult, completion: Completion) -> 
         });
         executor.keys.clear();
         committed?;
-        server.wake(WakeSet::ALL);
         if let Some(completion) = completion.take() {
             completion.complete(&server, result.clone());
         }
         Ok(())
     })
+}
+
+/// The position of a snapshot in the queue of a key whose large value it copies in many steps. It
+/// keeps that position for a while, so that a series of long commands cannot starve it.
+#[derive(Debug, Default)]
+pub struct SnapshotTurn {
+    request: Option<(u64, LockRequest)>,
+    /// The Unix time at which the turn ends, once it has begun.
+    ends_at_ms: Option<u64>,
+}
+
+impl SnapshotTurn {
+    /// Returns `true` if the snapshot may access the key now. Its shard must be latched.
+    pub fn try_access(&mut self, executor: &mut Executor, key: KeyId) -> bool {
+        if !executor.keyspace(0).is_in_other_transaction(key) {
+            return true;
+        }
+        if self.request.as_ref().is_none_or(|(hash, _)| *hash != key.hash) {
+            let mut request = executor.server.store.lock_table.request();
+            // Background tasks are polled, so there is nothing to wake.
+            request.wait(Self::target(key.hash), Arc::new(|| ()));
+            *self = Self { request: Some((key.hash, request)), ends_at_ms: None };
+        }
+        false
+    }
+
+    /// Gives up the position when the turn is over. Must be called in every time slice.
+    pub fn expire(&mut self, now_ms: u64) {
+        let Some((hash, request)) = &self.request else { return };
+        if self.ends_at_ms.is_none() && request.is_next_for(&Self::target(*hash)) {
+            self.ends_at_ms = Some(now_ms + SNAPSHOT_TURN_MS);
+        }
+        // The first comparison allows for a clock that was set back.
+        if self.ends_at_ms.is_some_and(|at| at > now_ms + SNAPSHOT_TURN_MS || at <= now_ms) {
+            *self = Self::default();
+        }
+    }
+
+    fn target(hash: u64) -> LockTarget {
+        LockTarget::Keys { hashes: vec![hash], is_long: false }
+    }
 }

@@ -5,9 +5,11 @@
 //! allows. OOM is reported only if no key is eligible and no memory is being freed. If eviction
 //! merely cannot proceed right now, writes wait. See `docs/internals/eviction.md`.
 
+use std::sync::Arc;
+
 use smallvec::SmallVec;
 use tsubame_base::protocol::Args;
-use tsubame_base::shard::WakeSet;
+use tsubame_base::shard::{KeyspaceAccess, LockRequest, LockTarget};
 use tsubame_base::sys::lazy_free::{FreeSequence, LARGE_BYTES};
 use tsubame_base::sys::{CapacityCheck, temporary};
 use tsubame_config::MaxmemoryPolicy;
@@ -25,7 +27,7 @@ use crate::session::Client;
 const ATTEMPTS_PER_CLOCK_CHECK: usize = 16;
 
 /// Number of consecutive attempts without an evictable key after which eviction counts as blocked.
-/// This happens when `MIGRATE` has locked the keys.
+/// This happens when the remaining keys are locked.
 const EMPTY_ATTEMPTS_MAX: usize = 8;
 
 /// While eviction is blocked, writes may exceed `maxmemory` by 1/N before they wait.
@@ -61,6 +63,8 @@ pub struct EvictionState {
     /// Eviction is blocked and the slack is used up: commands that need memory wait.
     is_stalled: bool,
     has_parked_clients: bool,
+    /// Holds back new long work while clients wait for eviction and transactions own its keys.
+    lock_request: Option<LockRequest>,
     /// The worker's balance when the spare capacity of its buffers was last measured.
     measured_balance: i64,
     sampler: Option<Box<Sampler>>,
@@ -80,9 +84,6 @@ struct Sampler {
     retry_shard: Option<usize>,
     /// Number of keys in the busy shards that this eviction cycle has skipped.
     skipped: u64,
-    /// Eviction has reported a failure to the lock table's starvation guard, and must report its
-    /// next success.
-    delays_long_commands: bool,
 }
 
 /// Why eviction stops although the limit is exceeded.
@@ -115,6 +116,9 @@ impl EvictionState {
     fn reset(&mut self) {
         (self.is_oom, self.is_behind) = (false, false);
         (self.is_blocked, self.is_stalled) = (false, false);
+        if self.lock_request.is_some() {
+            self.lock_request = None;
+        }
     }
 }
 
@@ -128,7 +132,6 @@ impl Sampler {
             census_attempts: 0,
             retry_shard: None,
             skipped: 0,
-            delays_long_commands: false,
         })
     }
 
@@ -225,6 +228,7 @@ impl Executor {
             return;
         }
         self.publish_memory();
+        let lock_request = self.eviction.lock_request.take();
         self.eviction.reset();
         let stop = if server.memory_above(max) == 0 { None } else { self.evict_some(max).err() };
         self.eviction.is_oom = stop == Some(EvictionStop::NothingEligible);
@@ -235,6 +239,14 @@ impl Executor {
             let freed = server.accounting.share(server.worker_count()).freed_since_published();
             let slack = if self.eviction_policy().is_some() { max / SLACK_DIVISOR } else { 0 };
             self.eviction.is_stalled = server.memory_above(max) > freed + slack;
+            let lock_table = &server.store.lock_table;
+            if self.eviction.has_parked_clients && lock_table.conflicts_with(KeyspaceAccess::Values)
+            {
+                let mut request = lock_request.unwrap_or_else(|| lock_table.request());
+                // Blocked eviction is polled, so there is nothing to wake.
+                request.wait(LockTarget::Keyspace(KeyspaceAccess::Values), Arc::new(|| ()));
+                self.eviction.lock_request = Some(request);
+            }
         }
         server.over_limit_timer.update(stop.is_some(), self.now_ms);
     }
@@ -337,19 +349,8 @@ impl Executor {
             sampler.census_attempts = attempts.clamp(1, CENSUS_ATTEMPTS_MAX);
             sampler.census_ms = self.now_ms;
         }
-        let lock_table = &server.store.lock_table;
         if !sampler.may_skip(0) {
-            if self.eviction.has_parked_clients {
-                // Prevent a series of detached commands from starving the parked clients.
-                lock_table.starvation_guard.record_failure(self.now_ms);
-                sampler.delays_long_commands = true;
-            }
             return Err(EvictionStop::Blocked);
-        }
-        if std::mem::take(&mut sampler.delays_long_commands)
-            && lock_table.starvation_guard.record_success()
-        {
-            server.wake(WakeSet::ALL);
         }
         if sampler.census.total() == 0 {
             return Err(EvictionStop::NothingEligible);

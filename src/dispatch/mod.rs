@@ -6,8 +6,8 @@
 //! through [`process`]: lookup, authentication, arity, ACLs, routing, `MULTI` queueing, and then
 //! the locks that the command's [`Run`](crate::commands::Run) requires.
 //!
-//! In this module a *transaction* is a running script or `EXEC`. To *park* a client is to set its
-//! connection aside and retry its command from the start later.
+//! In this module a *transaction* is a running script, `EXEC` or expensive command. To *park* a
+//! client is to set its connection aside and retry its command from the start later.
 //!
 //! This module knows about clients and commands, but not about sockets or value types. See
 //! `docs/internals/concurrency.md` for the design.
@@ -19,7 +19,6 @@ mod call;
 mod command_locks;
 mod command_log;
 mod cron;
-mod detach;
 mod exec;
 mod executor;
 mod fast;
@@ -30,31 +29,30 @@ mod key_locks;
 mod memory;
 mod monitor;
 mod offload;
-mod offload_nested;
 mod process;
 mod push_delivery;
 mod redirect;
 mod replay;
-mod reservations;
-mod restartable;
 mod routing;
 mod script;
 mod slot_stats;
 mod task;
 mod tracking;
+mod transaction;
+mod wait;
 mod watch;
 
-pub use self::executor::{Busy, Executor};
+pub use self::executor::Executor;
 pub use blocking::{serve_deferred_keys, unregister_blocked};
 pub use call::record_unserved_call;
 pub use cron::{drop_slots, ticks_per_second};
 pub use fast::{FastCommand, FastPath, check_fast_path, run_fast};
 pub use fiber::{Fiber, ResumePolicy, STACK_BYTES, SliceOutcome, StackPool, Suspension, TimeSlice};
-pub use key_locks::{MigrateResult, finish_migrate};
+pub use key_locks::{MigrateResult, SnapshotTurn, finish_migrate};
 pub use monitor::feed_monitors_from_primary;
-pub use process::{NextAction, process};
+pub use process::process;
 pub use redirect::blocked_client_redirect;
 pub use replay::{ParallelReplay, ReplayBatch, ReplayCommand, ReplayFailure};
-pub use reservations::Reservations;
 pub use task::{TASK_SLICE_US, Task, TaskProgress};
+pub use wait::{Busy, WaitReason};
 pub use watch::unregister_watches;

@@ -2,52 +2,47 @@
 //! fast path does not.
 
 use tsubame_base::protocol::{Args, OwnedArgs, Reply};
+use tsubame_base::shard::KeyspaceAccess;
 
 use super::call::{Origin, call, write_error};
 use super::command_locks::{self, StopReason};
-use super::executor::{Busy, Executor};
+use super::executor::Executor;
+use super::transaction::Attempt;
+use super::wait::{Busy, Obstacle, WaitReason};
 use super::{
-    admission, blocking, key_listing, key_locks, memory, monitor, offload, push_delivery, redirect,
-    reservations, routing, script, slot_stats,
+    admission, key_listing, memory, monitor, offload, push_delivery, redirect, routing, script,
+    slot_stats,
 };
-use crate::commands::{Command, CommandError, Flags, Group, Run, transactions};
+use crate::commands::{Command, CommandError, Flags, Run, transactions};
 use crate::server::{PauseKind, PausePurpose};
-use crate::session::{Client, ClientFlags, QueuedCommand};
+use crate::session::{Client, ClientFlags, Message, QueuedCommand, RetryState};
 
-/// What the connection does after [`process`] returns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NextAction {
-    /// Run the next command.
-    Continue,
-    /// Retry this command when the worker is woken.
-    Parked,
-    /// Retry this command when the pause ends.
-    Paused,
-    /// Continue after the client is served or times out.
-    Blocked,
-}
-
-/// Admits and runs one command of a client, and appends its reply to `out`. A parked or paused
-/// command leaves no reply.
+/// Admits and runs one command of a client, and appends its reply to `out`. Returns a reason if
+/// the connection has to wait; the command then leaves no reply.
 pub fn process(
     executor: &mut Executor,
     client: &mut Client,
     args: &Args<'_>,
     out: &mut Vec<u8>,
-) -> NextAction {
+) -> Result<(), WaitReason> {
     let push_mode = client.push_mode();
     push_delivery::deliver_before_command(executor, client, push_mode, out);
-    let reply_start = out.len();
+    let mut reply_start = out.len();
     let was_skipping = client.flags.intersects(ClientFlags::REPLY_SKIP);
     let was_asking = client.flags.intersects(ClientFlags::ASKING);
-    let next = admit_and_run(executor, client, args, out);
-    executor.flush_acl_log();
-    if matches!(next, NextAction::Parked | NextAction::Paused) {
-        drop_reply(executor, out, reply_start);
-        return next;
+    if let Some(retry) = client.take_retry_state() {
+        executor.is_expensive |= retry.is_expensive;
+        executor.effects.locks = retry.locks;
     }
-    client.set_flag(ClientFlags::EXPENSIVE, false);
-    reservations::release(executor, client);
+    let result = admit_and_run(executor, client, args, out);
+    executor.is_expensive = false;
+    executor.effects.locks.reset();
+    executor.flush_acl_log();
+    push_delivery::insert_early_pushes(executor, out, &mut reply_start);
+    if result.is_err_and(|reason| reason != WaitReason::Blocked) {
+        drop_reply(executor, out, reply_start);
+        return result;
+    }
     // Check the flags only after the command: `CLIENT REPLY ON` clears them, so its own reply is
     // sent.
     let is_silent = client.flags.intersects(ClientFlags::REPLY_OFF.union(ClientFlags::REPLY_SKIP));
@@ -57,7 +52,7 @@ pub fn process(
     push_delivery::deliver_after_command(executor, client, args, push_mode, (out, reply_start));
     let skips_next = client.flags.intersects(ClientFlags::REPLY_SKIP_NEXT);
     // A blocked client's reply comes later, so its skip flag must stay.
-    if next != NextAction::Blocked && (was_skipping || skips_next) {
+    if result.is_ok() && (was_skipping || skips_next) {
         client.set_flag(ClientFlags::REPLY_SKIP, skips_next);
         client.set_flag(ClientFlags::REPLY_SKIP_NEXT, false);
     }
@@ -76,7 +71,7 @@ pub fn process(
         client.count_traced();
     }
     executor.stale_watches.append(&mut client.stale_watches);
-    next
+    result
 }
 
 /// Discards everything written to `out` from `reply_start` on, including shared strings.
@@ -100,11 +95,11 @@ fn admit_and_run(
     client: &mut Client,
     args: &Args<'_>,
     out: &mut Vec<u8>,
-) -> NextAction {
+) -> Result<(), WaitReason> {
     if client.user.as_ref().is_some_and(|account| account.is_deleted()) {
         // The user was deleted, and the connection is about to be closed.
         client.set_flag(ClientFlags::CLOSE_ASAP, true);
-        return NextAction::Continue;
+        return Ok(());
     }
     let command = match admission::lookup(args) {
         Ok(command) => command,
@@ -117,7 +112,7 @@ fn admit_and_run(
                 client.id
             );
             client.set_flag(ClientFlags::CLOSE_ASAP, true);
-            return NextAction::Continue;
+            return Ok(());
         }
         Err(error) => {
             // Do not reveal to an unauthenticated client which commands exist.
@@ -127,7 +122,7 @@ fn admit_and_run(
                 error
             };
             reject(executor, client, None, &error, out);
-            return NextAction::Continue;
+            return Ok(());
         }
     };
     // A command with a pending reply was admitted when it started, and must not be rejected now.
@@ -137,7 +132,7 @@ fn admit_and_run(
         && !has_started
     {
         reject_at_admission(executor, client, (command, args), error, out);
-        return NextAction::Continue;
+        return Ok(());
     }
     let waits_for_memory = executor.eviction.limits_writes()
         && !has_started
@@ -149,7 +144,7 @@ fn admit_and_run(
         Err(_) if has_started => None,
         // A failover is in progress, and the target would redirect the client back here.
         Err(CommandError::Redirect(_)) if executor.server.replication.is_handing_over() => {
-            return NextAction::Paused;
+            return Err(WaitReason::Pause);
         }
         Err(error) => {
             if command.spec.name == "exec" && command.parent.is_none() {
@@ -157,7 +152,7 @@ fn admit_and_run(
                 transactions::discard_transaction(client);
             }
             reject(executor, client, Some(command), &error, out);
-            return NextAction::Continue;
+            return Ok(());
         }
     };
     if let Err(error) = admission::check_state(executor, client, command, args)
@@ -171,51 +166,46 @@ fn admit_and_run(
             && is_paused(executor, client, command, args)
         {
             // The load may be short, so wait instead of replying `LOADING`.
-            return NextAction::Paused;
+            return Err(WaitReason::Pause);
         }
         reject_at_admission(executor, client, (command, args), error, out);
-        return NextAction::Continue;
-    }
-    if executor.defers_scripts && needs_lua(client, command) {
-        return NextAction::Parked;
+        return Ok(());
     }
     if !has_started && is_paused(executor, client, command, args) {
-        return NextAction::Paused;
+        return Err(WaitReason::Pause);
     }
     if waits_for_memory {
         if !executor.server.scripting.running.is_busy() {
-            return NextAction::Parked;
+            return Err(WaitReason::Backpressure);
         }
         // The busy script may hold the keys that have to be evicted.
         let error = admission::busy_script_error(&executor.server);
         reject_at_admission(executor, client, (command, args), error, out);
-        return NextAction::Continue;
+        return Ok(());
     }
     if client.multi.is_none() && has_publish_backpressure(executor, command) {
-        return NextAction::Parked;
+        return Err(WaitReason::Backpressure);
     }
     if client.multi.is_some() && !command.spec.runs_in_multi {
         queue_in_multi(client, command, args);
         slot_stats::record_queued(executor, slot, args);
         Reply::new(out, client.resp).simple("QUEUED");
-        return NextAction::Continue;
+        return Ok(());
     }
     set_last_command(client, Some(command));
     let queued_bytes = client.multi.as_ref().map_or(0, |multi| multi.wire_bytes);
     let reply_start = out.len();
     executor.script_slot = None;
     let offset_before = executor.write_offset;
-    if run_with_locks(executor, client, command, args, out).is_err() {
-        if client.pending_reply.is_none() {
-            reservations::record_lock_wait(executor, client);
-        }
-        return NextAction::Parked;
+    executor.obstacle = None;
+    if let Err(Busy) = run_with_locks(executor, client, command, args, out) {
+        return park(executor, client, command, args, out);
     }
     if executor.write_offset != offset_before || has_started {
         client.write_offset = executor.write_offset;
     }
     if client.blocked.is_some() {
-        return NextAction::Blocked;
+        return Err(WaitReason::Blocked);
     }
     if executor.has_slot_stats() {
         if let Some(slot) = slot.or(executor.script_slot) {
@@ -225,7 +215,42 @@ fn admit_and_run(
             slot_stats::record_multi(client, args);
         }
     }
-    NextAction::Continue
+    Ok(())
+}
+
+/// Returns why a command that could not run has to wait, and saves what its next attempt needs.
+/// While a script is busy, replies `BUSY` instead of waiting for a lock or a fiber.
+#[cold]
+fn park(
+    executor: &mut Executor,
+    client: &mut Client,
+    command: &'static Command,
+    args: &Args<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), WaitReason> {
+    let conn = client.conn;
+    let Some(mut reason) = executor.queue_request(move || Message::Wake(conn)) else {
+        return Err(WaitReason::Completion);
+    };
+    let is_long_wait =
+        reason == WaitReason::Lock || reason == WaitReason::Fiber && executor.transaction.is_active;
+    // Check this after queueing. A script that becomes busy later interrupts the wait.
+    if is_long_wait && executor.server.scripting.running.is_busy() {
+        if !admission::is_allowed_while_busy(command, args) {
+            let error = admission::busy_script_error(&executor.server);
+            reject_at_admission(executor, client, (command, args), error, out);
+            return Ok(());
+        }
+        reason = WaitReason::Latch;
+        executor.server.post(executor.worker_id, Message::Retry);
+    }
+    let (locks, is_expensive) = (executor.take_lock_set(), executor.is_expensive);
+    let needs_fiber = is_expensive || reason == WaitReason::Fiber;
+    if locks.is_some() || needs_fiber {
+        let locks = locks.unwrap_or_default();
+        client.set_retry_state(RetryState { locks, is_expensive, needs_fiber });
+    }
+    Err(reason)
 }
 
 /// Acquires the locks that the command declares and runs it. Returns [`Busy`] if the client must be
@@ -238,126 +263,120 @@ fn run_with_locks(
     out: &mut Vec<u8>,
 ) -> Result<(), Busy> {
     // A worker can be outside a batch here, for example while a busy script holds the barrier. It
-    // can then run only commands that need no locks.
-    if !executor.is_in_batch() && !matches!(command.spec.run, Run::Local(_) | Run::Container) {
-        return Err(Busy);
+    // can then run only commands that need no locks, or that can do without them.
+    let is_unlocked = matches!(command.spec.run, Run::Local(_) | Run::Container)
+        || !executor.is_in_batch()
+            && command.flags.intersects(Flags::ALLOW_BUSY)
+            && executor.server.scripting.running.is_busy();
+    if !is_unlocked && !executor.is_in_batch() {
+        return Err(executor.stop_for(Obstacle::Latch));
     }
-    let run_inline = |executor: &mut Executor, client: &mut Client, out: &mut Vec<u8>| {
-        call(executor, client, command, args, out, Origin::Client)?;
-        // Feed monitors after execution, as in Valkey: `EXEC` appears after its commands, and
-        // `SELECT` with its new database.
-        monitor::feed(executor, client, command, args);
-        Ok(())
+    let run_locked = |executor: &mut Executor, client: &mut Client, out: &mut Vec<u8>| {
+        // Check again under the locks: the slot may have moved since admission, for example.
+        command_locks::recheck_under_locks(executor, client, command, args, true)?;
+        routing::prefetch_keys(executor, command, client.db);
+        run_or_offload(executor, client, command, args, out)
     };
-    match command.spec.run {
-        Run::Local(_) | Run::Container => {
-            let result = run_inline(executor, client, out);
+    let result = match command.spec.run {
+        _ if is_unlocked => {
+            let result = run_inline(executor, client, command, args, out);
             if !executor.effects.is_empty() {
                 executor.commit();
             }
-            result.map_err(|_| Busy)
+            result
         }
-        Run::OnShard(_) | Run::Exclusive(_) | Run::Extending(_)
-            if client.pending_reply.is_some() =>
-        {
-            offload::finish(executor, client, command, args, out)?;
+        Run::Exclusive(_) if client.pending_reply.is_some() => {
+            key_listing::finish(executor, client, command, args, out)?;
             monitor::feed(executor, client, command, args);
             Ok(())
         }
-        Run::OnShard(_) | Run::Exclusive(_) => {
-            let needs_barrier = matches!(command.spec.run, Run::Exclusive(_));
-            let is_expensive = std::mem::take(&mut executor.is_expensive)
-                || client.flags.intersects(ClientFlags::EXPENSIVE);
-            // Remember the estimate, so that a retry after parking need not repeat it.
-            client.set_flag(ClientFlags::EXPENSIVE, is_expensive);
-            let set = routing::shards_of_current_keys(executor);
-            // Check again under the locks: the slot may have moved or started migrating since
-            // admission.
-            let run_locked = |executor: &mut Executor| {
-                if key_locks::must_wait(executor, command) {
-                    let may_reply_busy =
-                        command.is_write() && executor.server.scripting.running.is_busy();
-                    if may_reply_busy && blocking::has_waiter_with_locked_key(executor) {
-                        reject(
-                            executor,
-                            client,
-                            Some(command),
-                            &admission::busy_script_error(&executor.server),
-                            out,
-                        );
-                        return Ok(());
-                    }
-                    return Err(Busy);
-                }
-                match redirect::check(executor, client, command, args, true) {
-                    Ok(_) => {
-                        routing::prefetch_keys(executor, command, client.db);
-                        if is_expensive
-                            || run_inline(executor, client, out) == Err(StopReason::Expensive)
-                        {
-                            client.set_flag(ClientFlags::EXPENSIVE, true);
-                            // `KEYS` is the only expensive command that runs under the barrier.
-                            return match needs_barrier {
-                                true => key_listing::start(executor, client, args),
-                                false => offload::start(executor, client, command, args, out),
-                            };
-                        }
-                    }
-                    Err(error) => reject(executor, client, Some(command), &error, out),
-                }
-                Ok(())
+        Run::Exclusive(_) => {
+            let access = match command.flags {
+                flags if flags.intersects(Flags::READONLY) => KeyspaceAccess::Names,
+                flags if flags.intersects(Flags::WRITE) => KeyspaceAccess::Exclusive,
+                _ => KeyspaceAccess::Values,
             };
-            match needs_barrier {
-                false => executor.with_shards(&set, run_locked)?,
-                true if command.flags.intersects(Flags::READONLY) => {
-                    executor.with_barrier_for_names(run_locked)?
-                }
-                true => executor.with_barrier(run_locked)?,
-            }
+            executor.with_keyspace(access, |executor| run_locked(executor, client, out))?
         }
-        Run::Extending(_) | Run::Manual(_) | Run::Exec | Run::Script { .. } => {
-            let is_expensive = client.flags.intersects(ClientFlags::EXPENSIVE);
-            let result = if is_expensive {
-                Err(StopReason::Expensive)
-            } else {
-                run_inline(executor, client, out)
-            };
-            match result {
-                Ok(()) => Ok(()),
-                Err(StopReason::Busy) => Err(Busy),
-                Err(StopReason::Expensive) => {
-                    client.set_flag(ClientFlags::EXPENSIVE, true);
-                    let set = routing::shards_of_current_keys(executor);
-                    executor.with_shards(&set, |executor| {
-                        let admitted = command_locks::recheck_under_locks(
-                            executor, client, command, args, true,
-                        );
-                        admitted.map_err(|_| Busy)?;
-                        offload::start(executor, client, command, args, out)
-                    })?
-                }
-                Err(StopReason::Rejected(error)) => {
-                    if client.multi.is_some() {
-                        transactions::discard_transaction(client);
-                    }
-                    reject(executor, client, Some(command), &error, out);
-                    Ok(())
-                }
+        // A script whose command has been renamed was not recognized in its round.
+        Run::Script { .. } | Run::Exec if !executor.transaction.is_active => {
+            return Err(executor.stop_for(Obstacle::Fiber));
+        }
+        Run::Script { .. } | Run::Exec | Run::Manual(_) | Run::Extending(_)
+            if !executor.is_expensive =>
+        {
+            run_inline(executor, client, command, args, out)
+        }
+        _ => {
+            let set = routing::shards_of_lock_set(executor);
+            executor.with_shards(&set, |executor| run_locked(executor, client, out))?
+        }
+    };
+    match result {
+        Ok(()) => Ok(()),
+        Err(StopReason::Busy) => Err(Busy),
+        Err(StopReason::Expensive) => {
+            executor.is_expensive = true;
+            Err(executor.stop_for(Obstacle::Fiber))
+        }
+        Err(StopReason::Rejected(error)) => {
+            if matches!(command.spec.run, Run::Exec) {
+                transactions::discard_transaction(client);
             }
+            reject(executor, client, Some(command), &error, out);
+            Ok(())
         }
     }
 }
 
-/// Returns `true` if the command, or for `EXEC` any queued command, may need a Lua state now.
-fn needs_lua(client: &Client, command: &Command) -> bool {
-    let uses_lua =
-        |c: &Command| c.spec.group == Group::Scripting && !c.flags.intersects(Flags::ALLOW_BUSY);
-    match &client.multi {
-        None => uses_lua(command),
-        Some(multi) => {
-            command.spec.name == "exec" && multi.queue.iter().any(|queued| uses_lua(queued.command))
+/// Runs a command whose locks are held. An expensive command is offloaded if it runs on a fiber.
+fn run_or_offload(
+    executor: &mut Executor,
+    client: &mut Client,
+    command: &'static Command,
+    args: &Args<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), StopReason> {
+    // An offloaded command cannot block, so a blocking one must check again that it need not.
+    if !executor.is_expensive || command.flags.intersects(Flags::BLOCKING) {
+        match run_inline(executor, client, command, args, out) {
+            Err(StopReason::Expensive) => {}
+            result => return result,
         }
     }
+    if matches!(command.spec.run, Run::Exclusive(_)) {
+        // `KEYS` is the only expensive command that runs under the barrier.
+        return key_listing::start(executor, client, args).map_err(|Busy| StopReason::Busy);
+    }
+    if !executor.transaction.is_active {
+        return Err(StopReason::Expensive);
+    }
+    executor.transaction.attempt = Attempt::default();
+    if !executor.can_become_long() {
+        // No stack could be allocated for a fiber. A nested call is never offloaded without one.
+        return call(executor, client, command, args, out, Origin::Exec);
+    }
+    if let Err(conflict) = offload::run(executor, client, command, args, out, Origin::Client) {
+        executor.stop_for_conflict(conflict);
+        return Err(StopReason::Busy);
+    }
+    executor.unlock_keys(client);
+    monitor::feed(executor, client, command, args);
+    Ok(())
+}
+
+fn run_inline(
+    executor: &mut Executor,
+    client: &mut Client,
+    command: &'static Command,
+    args: &Args<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), StopReason> {
+    call(executor, client, command, args, out, Origin::Client)?;
+    // Feed monitors after execution, as in Valkey: `EXEC` appears after its commands, and `SELECT`
+    // with its new database.
+    monitor::feed(executor, client, command, args);
+    Ok(())
 }
 
 /// Sets the last command that `CLIENT LIST` shows. `None` stands for an unknown command.
@@ -391,7 +410,6 @@ fn reject(
     out: &mut Vec<u8>,
 ) {
     set_last_command(client, command);
-    client.retry_shards = None;
     if let Some(multi) = &mut client.multi {
         multi.is_dirty = true;
         client.set_flag(ClientFlags::DIRTY_EXEC, true);

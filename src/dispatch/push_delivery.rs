@@ -23,6 +23,34 @@ pub(super) fn deliver_before_command(
     }
 }
 
+/// Takes the pending push messages, to be sent before the reply of the running command. The keys of
+/// the command must be latched. The messages then include the invalidations of all writes that the
+/// command can see, and none for a value that it has read.
+#[inline]
+pub(super) fn take_early_pushes(executor: &mut Executor, client: &Client) {
+    if client.info.has_pending_pushes() {
+        let mut pushes = std::mem::take(&mut executor.early_pushes);
+        drain_pushes(executor, client, client.push_mode(), &mut pushes);
+        executor.early_pushes = pushes;
+    }
+}
+
+/// Inserts the messages from [`take_early_pushes`] at `reply_start`, and advances that offset.
+#[inline]
+pub(super) fn insert_early_pushes(
+    executor: &mut Executor,
+    out: &mut Vec<u8>,
+    reply_start: &mut usize,
+) {
+    if !executor.early_pushes.is_empty() {
+        let pushes = std::mem::take(&mut executor.early_pushes);
+        let later_parts = executor.shared_reply_parts.iter_mut().filter(|it| it.at >= *reply_start);
+        later_parts.for_each(|part| part.at += pushes.len());
+        out.splice(*reply_start..*reply_start, pushes.iter().copied());
+        *reply_start += pushes.len();
+    }
+}
+
 /// Delivers pending push messages after a command that may have ended the client's subscriptions.
 /// The command's reply is at the end of `out`. `push_mode` is the client's mode before the command.
 #[inline]

@@ -16,7 +16,8 @@ use tsubame_base::shard::spin_wait;
 use tsubame_storage::keyspace::{Key, KeyHint, ReadyKey};
 
 use super::call::{Origin, call, execute, record_call};
-use super::executor::{Busy, Executor};
+use super::executor::Executor;
+use super::wait::Busy;
 use super::{admission, routing};
 use crate::commands::{Command, CommandError, Run};
 use crate::server::Server;
@@ -421,7 +422,7 @@ impl Executor {
         client.db = db;
         let mut out = Vec::new();
         routing::load_keys(self, command, args);
-        let set = routing::shards_of_current_keys(self);
+        let set = routing::shards_of_lock_set(self);
         let run = |executor: &mut Executor| {
             executor.replay_locked(client, command, args, &mut out, source)
         };

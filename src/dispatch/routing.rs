@@ -2,21 +2,15 @@
 
 use tsubame_base::protocol::Args;
 use tsubame_base::shard::{ShardSet, Shards};
-use tsubame_storage::keyspace::{Key, KeyHint, ShardData, key_slot};
+use tsubame_storage::keyspace::{Key, KeyHint, KeyId, ShardData};
 
 use super::executor::Executor;
-use crate::commands::{Command, Group, Run};
+use crate::commands::{Command, Group};
 
-/// Returns the shards of a command's keys. The set is empty if the arguments are invalid.
-pub(super) fn shards_of(
-    shards: &Shards<ShardData>,
-    command: &Command,
-    args: &Args<'_>,
-) -> ShardSet {
+/// Returns the shards of `keys`.
+pub(super) fn shards_of(shards: &Shards<ShardData>, keys: &[KeyId]) -> ShardSet {
     let mut set = ShardSet::EMPTY;
-    for key in command.keys(args).unwrap_or_default() {
-        set.insert(shards.of_slot(key_slot(args.at(key.index))));
-    }
+    keys.iter().for_each(|key| set.insert(shards.of_slot(key.slot)));
     set
 }
 
@@ -45,12 +39,10 @@ pub(super) fn cached_key<'a>(executor: &Executor, index: usize, bytes: &'a [u8])
     executor.keys.get(index).and_then(|hint| hint.resolve(bytes)).unwrap_or_else(|| Key::new(bytes))
 }
 
-/// Returns the shards of the current keys.
-pub(super) fn shards_of_current_keys(executor: &Executor) -> ShardSet {
+/// Returns the shards of the current keys and of the other keys in the lock set.
+pub(super) fn shards_of_lock_set(executor: &Executor) -> ShardSet {
     let mut set = ShardSet::EMPTY;
-    for key in &executor.keys {
-        set.insert(executor.server.store.shards.of_slot(key.slot));
-    }
+    executor.all_keys().for_each(|key| set.insert(executor.server.store.shards.of_slot(key.slot)));
     set
 }
 
@@ -74,12 +66,4 @@ pub(super) fn prefetch_keys(executor: &Executor, command: &Command, db: u16) {
             db.prefetch_value(key.slot, key.hash, 0, None);
         });
     }
-}
-
-/// Returns `true` if the command may access keys that it does not declare, as `SORT` does with a
-/// pattern that contains `*`.
-#[inline]
-pub(super) fn may_access_undeclared_keys(command: &Command, args: &Args<'_>) -> bool {
-    matches!(command.spec.run, Run::Extending(_))
-        && args.from(2).iter().any(|arg| arg.contains(&b'*'))
 }

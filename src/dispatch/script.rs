@@ -1,7 +1,7 @@
 //! Runs scripts and functions: acquires their locks and checks the commands that they call.
 //!
-//! A script is a restartable transaction (see [`super::restartable`]). It starts with the shards of
-//! its declared keys latched. A command on another key also latches that key's shard if it is free.
+//! A script is a restartable transaction (see [`super::transaction`]). It starts with the shards of
+//! its declared keys latched. A command on another key adds that key to the lock set if it is free.
 //! Otherwise the script is aborted, rolled back and run again.
 
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 use tsubame_acl::DenialContext;
 use tsubame_base::protocol::{Args, OwnedArgs, RespVersion};
-use tsubame_base::shard::ShardSet;
+use tsubame_base::shard::WakeSet;
 use tsubame_scripting::{
     CallOutcome, Callee, Interrupt, LogLevel, ReplicationTargets, ScriptCall, ScriptFlags,
     ScriptHost, ScriptOutcome, ScriptResp, SlowFunction, UnknownCommand,
@@ -19,11 +19,9 @@ use tsubame_storage::keyspace::{Key, KeyHint};
 
 use super::call::Origin;
 use super::command_locks::CommandLocks;
-use super::detach::{DETACH_KEYS_MAX, KeyNames, TransactionState, detach_after_us};
 use super::executor::Executor;
-use super::fiber::ResumePolicy;
-use super::restartable::LockConflict;
-use super::{access, admission, key_locks, monitor, offload_nested, redirect, routing};
+use super::transaction::LockConflict;
+use super::{access, admission, monitor, offload, redirect, routing};
 use crate::commands::{
     Command, CommandError, CommandResult, CommandTable, FindScriptFn, Flags, Group, Run,
 };
@@ -47,6 +45,10 @@ const LINEAR_SEARCH_KEYS_MAX: usize = 16;
 /// How long a function runs before it appears in `FUNCTION STATS`. With one worker, no other client
 /// could run that command any sooner.
 const SLOW_FUNCTION_THRESHOLD: Duration = Duration::from_millis(1);
+
+/// `TIME` advances in a busy script once in this many ticks. Valkey does so every 100,000 Lua
+/// instructions.
+const TICKS_PER_CLOCK_UPDATE: u32 = 100;
 
 /// Returns the flags of a command for this call. The flags that a script declares override those of
 /// `EVAL` or `FCALL`.
@@ -80,13 +82,6 @@ struct ScriptInvocation<'a> {
     read_only: bool,
     /// The script was queued by `MULTI`.
     is_in_transaction: bool,
-}
-
-impl ScriptInvocation<'_> {
-    fn key_names(&self) -> Option<KeyNames> {
-        let names = self.keys.iter().map(|key| Box::from(*key));
-        (names.len() <= DETACH_KEYS_MAX).then(|| names.collect())
-    }
 }
 
 /// Returns the name of the command that kills `callee`.
@@ -127,10 +122,12 @@ pub(super) fn eval(
 ) -> CommandResult {
     let server = locks.executor.server.clone();
     let argv = locks.args;
-    let found = find(&server.scripting, argv).and_then(|(callee, key_count)| {
-        check_flags(&server, callee.flags(), read_only)?;
-        Ok((callee, key_count))
-    });
+    let found = locks.executor.transaction.attempt.callee.take();
+    let found =
+        found.unwrap_or_else(|| find(&server.scripting, argv)).and_then(|(callee, key_count)| {
+            check_flags(&server, callee.flags(), read_only)?;
+            Ok((callee, key_count))
+        });
     let (callee, key_count) = match found {
         Ok(found) => found,
         Err(error) => {
@@ -158,16 +155,11 @@ pub(super) fn eval(
     keys.extend(
         names.iter().enumerate().map(|(n, key)| routing::cached_key(locks.executor, n, key)),
     );
-    let mut set = ShardSet::EMPTY;
-    keys.iter().for_each(|key| set.insert(server.store.shards.of_slot(key.slot)));
-    let outcome = locks.run_restartable(&set, |executor, client| {
-        // Inside `EXEC`, the transaction state belongs to the `EXEC`.
-        if is_top_level {
-            executor.transaction = TransactionState {
-                must_stay_attached: keys.len() > DETACH_KEYS_MAX,
-                ..TransactionState::default()
-            };
-        }
+    if locks.executor.transaction.time_slice.is_none() && !locks.executor.is_nested() {
+        // Without a fiber the script cannot become long, and its lock set would grow without limit.
+        locks.executor.effects.locks.needs_barrier = true;
+    }
+    let outcome = locks.run_restartable(|executor, client| {
         let reply_start = out.len();
         let result = run_locked(executor, client, out, invocation, &keys);
         if result.is_err() {
@@ -208,7 +200,8 @@ fn run_locked(
     // Prefetch the declared keys while the Lua call is being set up.
     let lookups = || {
         let shards = &executor.server.store.shards;
-        let keys = keys.iter().take(PREFETCHED_KEYS_MAX);
+        // In a long `EXEC`, no shard is latched here.
+        let keys = keys.iter().take(if executor.is_in_batch() { PREFETCHED_KEYS_MAX } else { 0 });
         keys.map(|key| (shards.data(&executor.held, shards.of_slot(key.slot)).db(client.db), key))
     };
     lookups().for_each(|(db, key)| db.prefetch_bucket(key.slot, key.hash));
@@ -227,8 +220,7 @@ fn run_locked(
     let slot = keys.first().map(|key| key.slot);
     let flags = invocation.callee.flags();
     let was_oom_at_start = executor.eviction.is_oom && !flags.allow_oom;
-    let other_fiber_ticks =
-        executor.time_slice.map_or(0, |time_slice| time_slice.other_fiber_ticks);
+    let idle_ticks = executor.transaction.idle_ticks;
     let (args, inner_keys) = std::mem::take(&mut executor.script_buffers);
     let mut host = Host {
         executor,
@@ -242,7 +234,8 @@ fn run_locked(
         keys: inner_keys,
         started,
         was_oom_at_start,
-        other_fiber_ticks,
+        idle_ticks,
+        busy_tick_count: 0,
         sorted_keys: Vec::new(),
         has_written: false,
         is_in_function_stats: false,
@@ -250,7 +243,6 @@ fn run_locked(
     };
     let outcome = server.scripting.run(invocation.callee, &call, &mut host, out);
     server.scripting.running.finish(host.executor.executor_id());
-    host.executor.reattach(host.client.id);
     let (conflict, slot, commands) = (host.conflict.take(), host.slot, host.client.commands);
     if host.is_in_function_stats {
         *server.scripting.slow_functions[host.executor.executor_id()].lock() = None;
@@ -285,8 +277,10 @@ struct Host<'a> {
     started: u64,
     /// `maxmemory` was exceeded when the script started.
     was_oom_at_start: bool,
-    /// The time that other fibers had used when the script started.
-    other_fiber_ticks: u64,
+    /// The idle time of the transaction when the script started.
+    idle_ticks: u64,
+    /// The number of calls of [`ScriptHost::tick`] since the script became busy.
+    busy_tick_count: u32,
     /// The declared keys in sorted order. Built on the first lookup, and only if there are many.
     sorted_keys: Vec<&'a [u8]>,
     has_written: bool,
@@ -338,10 +332,13 @@ impl ScriptHost for Host<'_> {
     }
 
     fn tick(&mut self) -> Interrupt {
+        let elapsed_us = if self.conflict.is_none() { self.yield_if_due() } else { 0 };
+        if self.client.is_killed() && self.executor.effects.undo.is_active() {
+            self.conflict = Some(LockConflict::Keys);
+        }
         if self.conflict.is_some() {
             return Interrupt::Stop("abandoned");
         }
-        let elapsed_us = self.yield_if_due();
         let (server, elapsed_ms) = (&self.executor.server, elapsed_us / 1000);
         let running = &server.scripting.running;
         if running.is_killed(self.executor.executor_id()) {
@@ -352,21 +349,24 @@ impl ScriptHost for Host<'_> {
         if elapsed_ms < server.config.busy_reply_threshold.get().max(0) as u64 {
             return Interrupt::Continue;
         }
-        self.executor.limit_busy_to_locked_keys();
-        if running.mark_busy(self.executor.executor_id()) {
+        let blocks_all =
+            self.executor.effects.locks.covers_keyspace || self.invocation.keys.is_empty();
+        if running.mark_busy(self.executor.executor_id(), blocks_all) {
             tracing::warn!(
                 "Slow script detected: still in execution after {elapsed_ms} milliseconds. You can \
                  try killing the script using the {} command. Script name is: {}.",
                 kill_command(self.invocation.callee),
                 self.invocation.callee.name()
             );
-            // Retry the clients that are parked on this script's locks, so that they get `BUSY`.
-            for worker in 0..server.worker_count() {
-                server.post(worker, crate::session::Message::Retry);
-            }
+            // Retry the waiting clients, so that they get `BUSY`.
+            server.store.lock_table.interrupt_waiters();
+            server.wake(WakeSet::ALL);
         }
-        // Unfreeze `TIME`, so that a script that polls the clock can terminate.
-        self.executor.transaction_time_us = 0;
+        self.busy_tick_count = self.busy_tick_count.wrapping_add(1);
+        if self.busy_tick_count.is_multiple_of(TICKS_PER_CLOCK_UPDATE) {
+            // A script that polls the clock must be able to terminate.
+            self.executor.transaction_time_us = 0;
+        }
         if self.is_stopped_by_shutdown() {
             return Interrupt::Stop("Script killed by the shutdown of the server.");
         }
@@ -424,28 +424,15 @@ impl Host<'_> {
         is_shutting_down && !self.has_written && !self.invocation.is_in_transaction
     }
 
-    /// Detaches and suspends the script when these are due. Returns its run time in microseconds,
-    /// excluding the time of other fibers.
+    /// Suspends the script if that is due. Returns its own run time in microseconds.
     fn yield_if_due(&mut self) -> u64 {
         let now = self.executor.ticks();
         if self.invocation.callee.is_function() && !self.is_in_function_stats {
             self.publish_running_function(now);
         }
-        let others = self.executor.time_slice.map_or(0, |time_slice| time_slice.other_fiber_ticks)
-            - self.other_fiber_ticks;
-        let elapsed_us = self.executor.micros(now.saturating_sub(self.started + others));
-        if self.executor.can_detach() && elapsed_us >= detach_after_us(self.invocation.keys.len()) {
-            self.executor.detach(|| self.invocation.key_names());
-        }
-        let is_slice_over = self.executor.is_time_slice_over(now, 0);
-        if is_slice_over || self.executor.has_suspended {
-            // Other clients run from now on and may want to kill the script.
-            self.executor.server.scripting.running.mark_slow(self.executor.executor_id());
-        }
-        if is_slice_over {
-            self.executor.suspend(ResumePolicy::Soon);
-        }
-        elapsed_us
+        let idle_ticks = self.executor.transaction.idle_ticks.saturating_sub(self.idle_ticks);
+        self.conflict = self.executor.yield_if_due(now).err();
+        self.executor.micros(now.saturating_sub(self.started + idle_ticks))
     }
 
     /// Makes the function visible to `FUNCTION KILL` and, once it has run long enough, to
@@ -479,85 +466,70 @@ impl Host<'_> {
             self.reject(Some(command), call_error, reply);
             return CallOutcome::Replied;
         }
-        if (self.executor.can_detach() || self.executor.detached.is_some())
-            && self.needs_undeclared_keys(command, args)
-        {
-            self.executor.reattach_permanently(self.client.id);
-        }
-        let is_detached = self.executor.detached.is_some();
-        if (!self.executor.held.holds_all() || self.executor.effects.undo.is_active())
-            && !is_detached
-            && let Err(conflict) = self.extend_lock_set(command, args)
-        {
-            self.conflict = Some(conflict);
-            return CallOutcome::Abandoned;
-        }
-        if let Err(error) = self.check_slot_owner(command, args)
-            && !self.may_continue_despite(&error)
-        {
-            if self.has_lost_slot(&error) {
-                // Roll back. The retry is then redirected as a whole.
-                self.conflict = Some(LockConflict::NeedsBarrier);
-                return CallOutcome::Abandoned;
+        let result = self.begin_command(command, args).and_then(|()| {
+            match self.check_slot_and_kill(command, args)? {
+                Ok(()) => {
+                    monitor::feed(self.executor, &self.client, command, args);
+                    let Self { executor, client, .. } = self;
+                    offload::call_nested(executor, client, command, args, reply, Origin::Script)
+                }
+                Err(call_error) => {
+                    self.reject(Some(command), call_error, reply);
+                    self.executor.end_command()
+                }
             }
-            self.reject(
-                Some(command),
-                CallError::Error(redirect_to_script_error(error, command)),
-                reply,
-            );
-            return CallOutcome::Replied;
-        }
-        if command.is_write() {
-            if !self.executor.server.scripting.running.try_start_write(self.executor.executor_id())
-            {
-                self.reject(
-                    Some(command),
-                    CallError::Text(killed_message(self.invocation.callee)),
-                    reply,
-                );
-                return CallOutcome::Replied;
-            }
-            self.has_written = true;
-        }
-        monitor::feed(self.executor, &self.client, command, args);
-        let (client, invocation, origin) = (&mut self.client, self.invocation, Origin::Script);
-        let result = self.executor.run_nested(command, |executor| {
-            offload_nested::call(executor, client, command, args, reply, origin, |_| {
-                invocation.key_names()
-            })
         });
         if result.is_err() {
-            self.conflict = Some(self.executor.take_conflict());
+            self.conflict = result.err();
             return CallOutcome::Abandoned;
         }
         // The instruction count hook sees a command as a few instructions however long it takes, so
         // check the time slice here.
-        let is_due = self.executor.has_suspended
+        let is_due = self.executor.transaction.has_suspended
             || self.executor.is_time_slice_over(self.executor.last_end, 0);
         if is_due { CallOutcome::RepliedTickDue } else { CallOutcome::Replied }
     }
 
-    /// Returns `true` if the command needs more than the script's declared keys. While their slot
-    /// is migrating, every command does, because the redirect check must see which keys exist.
-    fn needs_undeclared_keys(&mut self, command: &Command, args: &Args<'_>) -> bool {
-        if let (Some(cluster), Some(key)) =
-            (&self.executor.server.cluster, self.invocation.keys.first())
-            && cluster.map().is_open(Key::new(key).slot)
-        {
-            return true;
-        }
-        if let (Run::OnShard(_), Some(index)) = (command.spec.run, command.single_key(args.len())) {
-            return !self.has_declared(args.at(index));
-        }
+    /// Gives the script access to the keys of a command.
+    #[inline]
+    fn begin_command(&mut self, command: &Command, args: &Args<'_>) -> Result<(), LockConflict> {
         match command.spec.run {
-            Run::Local(_) | Run::Container => false,
-            Run::OnShard(_) | Run::Extending(_) => {
-                let keys = command.keys(args).unwrap_or_default();
-                routing::may_access_undeclared_keys(command, args)
-                    || !keys.iter().all(|key| self.has_declared(args.at(key.index)))
-            }
-            _ => true,
+            _ if self.executor.effects.locks.covers_keyspace => return Ok(()),
+            Run::Local(_) | Run::Container => return Ok(()),
+            Run::OnShard(_) | Run::Extending(_) => {}
+            _ => return Err(LockConflict::NeedsBarrier),
         }
+        // A declared key is latched, with everything that its blocked clients need. Only a key lock
+        // can keep a write from serving them.
+        let is_latched = !self.executor.transaction.is_long()
+            && command.single_key(args.len()).is_some_and(|at| self.has_declared(args.at(at)))
+            && !(command.is_write() && self.executor.server.store.lock_table.has_owners());
+        if is_latched { Ok(()) } else { self.executor.begin_command(command, args) }
+    }
+
+    /// Performs the checks that need the keys of the command, or that must directly precede it.
+    fn check_slot_and_kill(
+        &mut self,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> Result<Result<(), CallError>, LockConflict> {
+        if let Err(error) = self.check_slot_owner(command, args)
+            && !self.may_continue_despite(&error)
+        {
+            if self.has_lost_slot(&error) && self.executor.effects.undo.is_active() {
+                // Roll back. The retry is then redirected as a whole.
+                return Err(LockConflict::Keys);
+            }
+            return Ok(Err(CallError::Error(redirect_to_script_error(error, command))));
+        }
+        if command.is_write() {
+            let running = &self.executor.server.scripting.running;
+            if !running.try_start_write(self.executor.executor_id()) {
+                return Ok(Err(CallError::Text(killed_message(self.invocation.callee))));
+            }
+            self.has_written = true;
+        }
+        Ok(Ok(()))
     }
 
     #[inline]
@@ -585,7 +557,8 @@ impl Host<'_> {
         // Preserve the current keys of the top-level command.
         std::mem::swap(&mut self.executor.keys, &mut self.keys);
         routing::load_keys(self.executor, command, args);
-        let is_latched = self.executor.detached.is_none();
+        // A long script latches nothing for a command without keys, such as `SPUBLISH`.
+        let is_latched = self.executor.is_in_batch();
         let checked = redirect::check(self.executor, &self.client, command, args, is_latched);
         std::mem::swap(&mut self.executor.keys, &mut self.keys);
         checked.map(|_| ())
@@ -605,8 +578,8 @@ impl Host<'_> {
             // No node serves the slot any more.
             CommandError::ClusterDown(_) => {
                 self.has_written
-                    && !self.executor.transaction.must_stay_attached
-                    && self.executor.has_suspended
+                    && self.executor.transaction.has_suspended
+                    && self.keys.first().is_some_and(|key| self.was_admitted_for(key.slot))
             }
             CommandError::Moved { slot, .. } => {
                 self.has_written
@@ -674,8 +647,8 @@ impl Host<'_> {
         }
         // An enclosing `EXEC` that has already written is also allowed to finish, even if the
         // server's state changed while it was suspended.
-        let resumed_after_write =
-            self.executor.has_suspended && self.executor.transaction.has_written;
+        let resumed_after_write = self.executor.transaction.has_suspended
+            && self.executor.transaction.attempt.has_written;
         if is_first_write && !resumed_after_write && command.is_write() {
             if server.refuses_writes() {
                 return Err(CallError::Error(CommandError::ReadOnly));
@@ -711,38 +684,5 @@ impl Host<'_> {
             ));
         }
         Ok(())
-    }
-
-    /// Latches the additional shards that a command needs, spinning only briefly. Fails if a shard
-    /// is busy, a key is locked or the command needs the barrier.
-    fn extend_lock_set(&mut self, command: &Command, args: &Args<'_>) -> Result<(), LockConflict> {
-        let server = self.executor.server.clone();
-        let shards = &server.store.shards;
-        let wanted = match command.spec.run {
-            Run::Local(_) | Run::Container => return Ok(()),
-            Run::OnShard(_) | Run::Extending(_) => routing::shards_of(shards, command, args),
-            Run::Exclusive(_) | Run::Manual(_) | Run::Exec | Run::Script { .. } => {
-                return Err(LockConflict::NeedsBarrier);
-            }
-        };
-        let mut extended = wanted;
-        while extended.iter().all(|shard| shards.spin_lock(&mut self.executor.held, shard)) {
-            let locked = extended;
-            if command.is_write() {
-                // Clients blocked on the changed keys must be served under the same latches, before
-                // any other client sees the keys.
-                let waiters = |shard| &shards.data(&self.executor.held, shard).waiters;
-                locked.iter().for_each(|shard| waiters(shard).extend_lock_set(&mut extended));
-            }
-            if extended == locked {
-                if key_locks::has_locked_key(self.executor, command, args) {
-                    break;
-                }
-                return Ok(());
-            }
-        }
-        self.executor.stats.lock_contended.add(1);
-        extended.insert_all(&self.executor.held.latched());
-        Err(LockConflict::Shards(Box::new(extended)))
     }
 }

@@ -2,13 +2,19 @@
 
 use std::fmt;
 
-use super::executor::{Busy, Executor};
+use tsubame_storage::keyspace::LockSet;
+
+use super::executor::Executor;
+use super::wait::Busy;
+use crate::session::Message;
 
 /// A closure that a worker runs between two rounds of its event loop.
 ///
 /// A sender that needs the result must have the closure report it, for example through a channel.
 pub struct Task {
     step: Box<TaskFn>,
+    /// Holds the position of the task in the lock table while it waits.
+    locks: Option<Box<LockSet>>,
     /// The task is long and runs at a lower priority than clients.
     pub is_background: bool,
 }
@@ -32,12 +38,12 @@ impl Task {
         let step = move |executor: &mut Executor| {
             f(executor).map_or(TaskProgress::Busy, |()| TaskProgress::Done)
         };
-        Self { step: Box::new(step), is_background: false }
+        Self { step: Box::new(step), locks: None, is_background: false }
     }
 
     /// Creates a background task. Each call of `step` should take at most [`TASK_SLICE_US`].
     pub fn background(step: impl FnMut(&mut Executor) -> TaskProgress + Send + 'static) -> Self {
-        Self { step: Box::new(step), is_background: true }
+        Self { step: Box::new(step), locks: None, is_background: true }
     }
 
     /// Runs the task once, inside a batch. A previous task may have ended the batch by failing to
@@ -46,7 +52,16 @@ impl Task {
         if !executor.is_in_batch() && !executor.enter_batch() {
             return TaskProgress::Busy;
         }
-        (self.step)(executor)
+        if let Some(locks) = self.locks.take() {
+            executor.effects.locks = *locks;
+        }
+        executor.obstacle = None;
+        let progress = (self.step)(executor);
+        if progress != TaskProgress::Done && executor.queue_request(|| Message::Retry).is_some() {
+            self.locks = executor.take_lock_set().map(Box::new);
+        }
+        executor.effects.locks.reset();
+        progress
     }
 }
 

@@ -18,11 +18,6 @@ fn tracks_reads(client: &Client) -> bool {
     client.tracking.as_ref().is_some_and(|tracker| tracker.tracks_reads(has_caching_flag))
 }
 
-/// Returns `true` if the client may cache what it reads now, until it receives an invalidation.
-pub(super) fn may_cache(client: &Client) -> bool {
-    tracks_reads(client) || client.tracking.as_ref().is_some_and(|tracker| tracker.is_broadcast())
-}
-
 /// Records the keys that a tracking client has just read. Their shards must still be latched.
 #[cold]
 pub(super) fn track_reads(cx: &mut Cx<'_>, command: &Command, args: &Args<'_>) {

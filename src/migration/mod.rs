@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tsubame_base::shared_bytes::SharedBytes;
+use tsubame_storage::keyspace::LockSet;
 
 use self::connection::{BatchReplies, MigrateConnection, TransferError};
 use self::slots::SlotMigrations;
@@ -52,6 +53,7 @@ pub struct MigrateBatch {
     pub timeout: Duration,
     pub source_db: u16,
     pub keys: Vec<Box<[u8]>>,
+    pub locks: LockSet,
     /// One serialized RESTORE per key, in the order of `keys`.
     pub requests: SharedBytes,
     /// The COPY option: the keys are not deleted locally.
@@ -245,7 +247,7 @@ impl MigrateJob {
     /// Asks the worker to delete the migrated keys and reply to the client.
     fn finish(&mut self, replies: &BatchReplies, error: Option<TransferError>) {
         let Some(completion) = self.completion.take() else { return };
-        let MigrateBatch { source_db, keys, is_copy, .. } = &mut self.batch;
+        let MigrateBatch { source_db, keys, locks, is_copy, .. } = &mut self.batch;
         let result: CommandResult = match (&replies.first_error, error) {
             (Some(message), _) => {
                 Err(CommandError::text(format!("Target instance replied with error: {message}")))
@@ -259,7 +261,7 @@ impl MigrateJob {
         };
         let outcome = MigrateResult {
             db: *source_db,
-            locked_keys: std::mem::take(keys),
+            locks: std::mem::take(locks),
             migrated_keys: migrated,
             result,
         };

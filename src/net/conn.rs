@@ -11,7 +11,7 @@ use tsubame_transport::socket::Socket;
 use tsubame_transport::tls::{RECEIVED_BYTES_MAX, SESSION_BYTES};
 
 use super::output_queue::{OutputQueue, SEND_BYTES_MAX, write_some};
-use crate::dispatch::Executor;
+use crate::dispatch::{Executor, WaitReason};
 use crate::server::Server;
 use crate::session::{Client, ClientFlags, ClientInfo, ClientRegistry, REPLY_BUFFER_BYTES_MAX};
 
@@ -23,15 +23,10 @@ pub(super) enum ConnState {
     /// In the queue of ready connections.
     Queued,
     /// In the TLS handshake. `is_queued` is set while it is in the handshake queue.
-    Handshaking { is_queued: bool },
-    /// Its next command is waiting for a lock or for another thread.
-    Parked,
-    /// Its next command is delayed by a pause, such as `CLIENT PAUSE`.
-    Paused,
-    /// In a blocking command, such as `BLPOP`.
-    Blocked,
-    /// Its replies are held for the AOF, and must be sent before its next command runs.
-    AwaitingDurability,
+    Handshaking {
+        is_queued: bool,
+    },
+    Waiting(WaitReason),
 }
 
 /// A client connection. It belongs to one worker for its whole life.
@@ -53,6 +48,8 @@ pub(super) struct Conn {
     /// The query buffer holds a request that exceeds the limits for unauthenticated clients, but an
     /// earlier request may be `AUTH`. Parsing continues after the round.
     pub(super) awaits_auth: bool,
+    /// It has waited for a fiber and is next in line.
+    pub(super) has_fiber_turn: bool,
     /// The recent peak size of buffered input.
     pub(super) query_peak: usize,
     /// Push messages were queued in the output and have not been sent.
@@ -114,6 +111,7 @@ impl Conn {
             query_buffer: Vec::new(),
             resume: None,
             awaits_auth: false,
+            has_fiber_turn: false,
             query_peak: 0,
             has_unsent_pushes: false,
             reported_memory: 0,

@@ -8,8 +8,8 @@
 //! they run in order. The cache misses of different commands therefore overlap, even across
 //! connections.
 //!
-//! Scripts and `EXEC` are run by the caller, which can suspend them and serve other clients. Such a
-//! request leaves the round with everything that it needs ([`TransactionRequest`]).
+//! Scripts, `EXEC` and expensive commands are run by the caller, which can suspend them and serve
+//! other clients. Such a request leaves the round with everything that it needs ([`TransactionRequest`]).
 
 use std::io;
 use std::ops::Range;
@@ -25,7 +25,7 @@ use tsubame_storage::keyspace::{Key, KeyHint};
 
 use crate::commands::{Flags, Group};
 use crate::dispatch::{
-    Executor, FastCommand, FastPath, NextAction, check_fast_path, process, run_fast,
+    Executor, FastCommand, FastPath, WaitReason, check_fast_path, process, run_fast,
 };
 use crate::net::conn::Conn;
 use crate::net::conns::ConnTable;
@@ -96,7 +96,7 @@ struct Pipeline {
     /// The log offset that must be durable before its replies may be sent.
     hold_offset: u64,
     /// Why its remaining requests do not run in this round, if it was stopped.
-    stopped: Option<NextAction>,
+    stopped: Option<WaitReason>,
     error: Option<ProtocolError>,
 }
 
@@ -143,6 +143,8 @@ pub(super) struct TransactionRequest {
     pub(super) conn: Box<Conn>,
     /// Boxed, because the request is moved into a fiber and back.
     buffers: Box<ScriptBuffers>,
+    /// The reply, if it is too large to be copied.
+    large_reply: Option<SharedBytes>,
     pub(super) started_at: u64,
     /// The log offset that must be durable before the reply may be sent.
     hold_offset: u64,
@@ -150,14 +152,17 @@ pub(super) struct TransactionRequest {
 
 impl TransactionRequest {
     /// Runs the request through the general dispatch path.
-    pub(super) fn run(&mut self, executor: &mut Executor) -> NextAction {
-        let args = Args::new(&self.buffers.bytes, &self.buffers.spans);
+    pub(super) fn run(&mut self, executor: &mut Executor) -> Result<(), WaitReason> {
+        let ScriptBuffers { bytes, spans, replies } = &mut *self.buffers;
         executor.take_reply_hold_offset();
-        executor.is_transaction = true;
-        let next = process(executor, &mut self.conn.client, &args, &mut self.buffers.replies);
-        executor.is_transaction = false;
+        executor.transaction.is_active = true;
+        let result = process(executor, &mut self.conn.client, &Args::new(bytes, spans), replies);
+        executor.transaction.is_active = false;
         self.hold_offset = executor.take_reply_hold_offset();
-        next
+        if replies.len() >= LONG_BYTES {
+            self.large_reply = Some(SharedBytes::temporary(std::mem::take(replies)));
+        }
+        result
     }
 }
 
@@ -165,7 +170,7 @@ impl TransactionRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ConnOutcome {
     pub(super) slot: usize,
-    pub(super) stopped: Option<NextAction>,
+    pub(super) stopped: Option<WaitReason>,
     /// The connection is lost or must be closed.
     pub(super) must_close: bool,
 }
@@ -357,6 +362,10 @@ impl Round {
             self.check_buffers(&mut CapacityCheck::new(false));
         }
         while let Some(&request) = self.requests.get(self.next_request) {
+            if !self.can_buffer_more() {
+                self.send(executor, conns, request.pipeline as usize, outcomes);
+                self.flush_running_pipeline(executor, conns, request.pipeline as usize);
+            }
             if !executor.is_in_batch() {
                 // If another executor holds the barrier, this fails, but commands that need no
                 // locks still run.
@@ -369,21 +378,13 @@ impl Round {
             let count = self.open_window(executor, conns, self.next_request);
             if count > 0 {
                 self.next_request += self.run_window(executor, conns, self.next_request, count);
-            } else if self.is_expensive_tracked_request(conns, request) {
+            } else if self.needs_fiber(conns, request) {
                 return Some(self.take_transaction(executor, conns, outcomes));
             } else {
                 self.run_single(executor, conns, self.next_request);
                 self.next_request += 1;
             }
             self.report_out_capacity(executor);
-            if !self.can_buffer_more() {
-                let complete = self
-                    .requests
-                    .get(self.next_request)
-                    .map_or(self.pipelines.len(), |r| r.pipeline as usize);
-                self.send(executor, conns, complete, outcomes);
-                self.flush_running_pipeline(executor, conns, complete);
-            }
         }
         let all = self.pipelines.len();
         self.send(executor, conns, all, outcomes);
@@ -398,15 +399,10 @@ impl Round {
         pipeline.stopped.is_none() && !conns[pipeline.slot].client.flags.intersects(closing)
     }
 
-    /// Returns `true` for an expensive request of a tracking client. It runs as a transaction, so
-    /// that the client receives no invalidation before the reply.
-    fn is_expensive_tracked_request(&self, conns: &ConnTable, request: Request) -> bool {
+    /// Returns `true` if an earlier attempt has found that the request must run as a transaction.
+    fn needs_fiber(&self, conns: &ConnTable, request: Request) -> bool {
         let client = &conns[self.pipelines[request.pipeline as usize].slot].client;
-        client.flags.intersects(ClientFlags::EXPENSIVE)
-            && client.flags.intersects(ClientFlags::TRACKING)
-            && client.pending_reply.is_none()
-            && request.spans > 0
-            && self.is_runnable(conns, request)
+        client.needs_fiber() && request.spans > 0 && self.is_runnable(conns, request)
     }
 
     /// Takes the next request out of the round, and its connection out of the table.
@@ -449,7 +445,7 @@ impl Round {
         }
         let slot = pipeline.slot;
         let conn = conns.take(slot).expect("the connection is in the table");
-        TransactionRequest { slot, conn, buffers, started_at, hold_offset: 0 }
+        TransactionRequest { slot, conn, buffers, large_reply: None, started_at, hold_offset: 0 }
     }
 
     /// Prefetches the declared keys of the upcoming scripts together. Scripts run one at a time, so
@@ -495,13 +491,16 @@ impl Round {
         executor: &Executor,
         conns: &mut ConnTable,
         transaction: TransactionRequest,
-        next: NextAction,
+        result: Result<(), WaitReason>,
     ) {
-        let TransactionRequest { slot, conn, mut buffers, started_at, hold_offset } = transaction;
+        let TransactionRequest { slot, conn, mut buffers, large_reply, started_at, hold_offset } =
+            transaction;
         let ScriptBuffers { bytes, spans, replies } = &mut *buffers;
         executor.stats.busy_ticks.add(executor.ticks().wrapping_sub(started_at));
         conns.put_back(slot, conn);
-        if self.out.is_empty() {
+        if let Some(reply) = large_reply {
+            SharedPart::append(vec![reply], &mut self.out, &mut self.shared);
+        } else if self.out.is_empty() {
             std::mem::swap(&mut self.out, replies);
         } else {
             self.out.extend_from_slice(replies);
@@ -515,7 +514,7 @@ impl Round {
         spans.clear();
         replies.clear();
         self.script_buffers = Some(buffers);
-        self.apply_next_action(conns, self.next_request, next);
+        self.apply_result(conns, self.next_request, result);
         self.next_request += 1;
     }
 
@@ -535,7 +534,7 @@ impl Round {
             self.requests[self.next_request..].partition_point(|request| request.pipeline <= own);
         let mut next = self.next_request + after;
         while let Some(&request) = self.requests.get(next) {
-            self.stop_pipeline(conns, request.pipeline, next, NextAction::Parked);
+            self.stop_pipeline(conns, request.pipeline, next, WaitReason::Latch);
             on_requeue(self.pipelines[request.pipeline as usize].slot);
             next +=
                 self.requests[next..].partition_point(|other| other.pipeline <= request.pipeline);
@@ -653,16 +652,6 @@ impl Round {
             if limits_writes && command.command.flags.intersects(Flags::DENYOOM) {
                 break;
             }
-            if may_track {
-                let is_tracked = client.flags.intersects(ClientFlags::TRACKING);
-                // Pending invalidations, including redirected ones, must precede later replies.
-                // Invalidations caused by a client's own write must directly follow its reply. Only
-                // the general path delivers them.
-                if client.info.has_pending_pushes() || is_tracked && command.command.is_write() {
-                    break;
-                }
-                self.has_tracking_client |= is_tracked;
-            }
             if is_replica
                 && (command.command.is_write()
                     || client.flags.intersects(ClientFlags::CAPA_REDIRECT))
@@ -681,6 +670,20 @@ impl Round {
                 // Only the general path serves blocked clients.
                 break;
             }
+            if data.locked.contains(command.key.hash) || client.info.killed.load(Ordering::Acquire)
+            {
+                break;
+            }
+            if may_track {
+                let is_tracked = client.flags.intersects(ClientFlags::TRACKING);
+                // The invalidations of earlier writes, including redirected ones, must precede the
+                // reply; under the latch, they are all pending. Invalidations caused by a client's
+                // own write must directly follow its reply. Only the general path delivers them.
+                if client.info.has_pending_pushes() || is_tracked && command.command.is_write() {
+                    break;
+                }
+                self.has_tracking_client |= is_tracked;
+            }
             data.db(command.db).prefetch_table(command.key.slot);
             self.window.push(command);
         }
@@ -694,12 +697,6 @@ impl Round {
                 let write = self.window.iter().position(|c| c.command.is_write());
                 self.window.truncate(write.unwrap_or(self.window.len()));
             }
-        }
-        let lock_table = &server.store.lock_table;
-        if lock_table.has_locks() {
-            // Key locks are also set under the latch, so this check is stable too.
-            let first_locked = self.window.iter().position(|c| lock_table.is_locked(c.key.hash));
-            self.window.truncate(first_locked.unwrap_or(self.window.len()));
         }
         for command in &self.window {
             let data = server.store.shards.data(held, command.shard);
@@ -839,19 +836,19 @@ impl Round {
         executor.take_reply_hold_offset();
         executor.is_expensive = request.kind == RequestKind::Expensive;
         let start = executor.ticks();
-        let next = match self.take_large_request(at) {
+        let result = match self.take_large_request(at) {
             None => process(executor, &mut conn.client, &self.args(request), &mut out),
             Some(request_bytes) => {
                 let (first, count) = (request.first_span as usize, request.spans as usize);
                 let args = Args::new(&request_bytes, &self.spans[first..first + count]);
                 executor.request_buffer = Some(request_bytes.clone());
-                let next = process(executor, &mut conn.client, &args, &mut out);
+                let result = process(executor, &mut conn.client, &args, &mut out);
                 executor.request_buffer = None;
                 // If a value now shares the buffer, nothing is lost: no request followed this one
                 // in it.
                 let buffer = self.pipelines[request.pipeline as usize].buffer;
                 self.query_buffers[buffer - 1] = request_bytes.into_buffer().unwrap_or_default();
-                next
+                result
             }
         };
         executor.stats.busy_ticks.add(executor.ticks().wrapping_sub(start));
@@ -859,7 +856,7 @@ impl Round {
         pipeline.hold_offset = pipeline.hold_offset.max(executor.take_reply_hold_offset());
         self.out = out;
         self.shared.append(&mut executor.shared_reply_parts);
-        self.apply_next_action(conns, at, next);
+        self.apply_result(conns, at, result);
     }
 
     /// Takes the query buffer of a large request, so that its value can share it. Returns `None`
@@ -873,15 +870,11 @@ impl Round {
     }
 
     /// Applies the result of the request at index `at` to the rest of its pipeline.
-    fn apply_next_action(&mut self, conns: &mut ConnTable, at: usize, next: NextAction) {
-        let pipeline = self.requests[at].pipeline;
-        match next {
-            NextAction::Continue => {}
-            // The blocked request has been consumed. Only the later ones go back.
-            NextAction::Blocked => self.stop_pipeline(conns, pipeline, at + 1, next),
-            NextAction::Parked | NextAction::Paused => {
-                self.stop_pipeline(conns, pipeline, at, next)
-            }
+    fn apply_result(&mut self, conns: &mut ConnTable, at: usize, result: Result<(), WaitReason>) {
+        if let Err(reason) = result {
+            // A blocked request has been consumed. Only the later ones go back.
+            let first = at + usize::from(reason == WaitReason::Blocked);
+            self.stop_pipeline(conns, self.requests[at].pipeline, first, reason);
         }
     }
 
@@ -901,7 +894,7 @@ impl Round {
         conns: &mut ConnTable,
         pipeline: u32,
         at: usize,
-        reason: NextAction,
+        reason: WaitReason,
     ) {
         let index = pipeline as usize;
         if self.pipelines[index].stopped.is_some() {

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use crate::commands::{CommandTable, SlotsReplyCache};
-use crate::dispatch::Reservations;
 use crate::migration::Migration;
 use crate::net::Listeners;
 use crate::persistence::{Persistence, RejectReason};
@@ -28,7 +27,7 @@ use crate::session::{
     REPLY_BUFFER_BYTES_MAX,
 };
 use tsubame_acl::{RuleContext, Users};
-use tsubame_base::shard::{Barrier, Mailbox, StarvationGuard, WakeSet};
+use tsubame_base::shard::{Barrier, Mailbox, WakeSet};
 use tsubame_base::sys::{huge_pages, program_pages};
 use tsubame_config::{AclPubsubDefault, ClientClass, Config};
 use tsubame_scripting::Scripting;
@@ -81,10 +80,6 @@ pub struct Server {
     pub barrier: Barrier,
     /// The ordered stream of committed writes, read by the AOF and the replicas.
     pub oplog: Arc<Oplog>,
-    /// Gives priority to operations that keep failing to acquire the barrier.
-    pub barrier_starvation: StarvationGuard,
-    /// Gives priority to clients that keep waiting for key locks.
-    pub reservations: Reservations,
     pub mailboxes: Box<[WorkerMailbox]>,
     pub stats: Box<[Arc<WorkerStats>]>,
     pub clients: ClientRegistry,

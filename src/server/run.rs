@@ -8,7 +8,7 @@ use std::time::Duration;
 use mio::{Poll, Waker};
 use tsubame_acl as acl;
 use tsubame_acl::{AclFileError, RuleContext, SetUserError, UserDeclaration, Users};
-use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER, StarvationGuard};
+use tsubame_base::shard::{Barrier, EXECUTORS_PER_WORKER};
 use tsubame_base::sys::{LazyFree, affinity, huge_pages, unix_ms};
 use tsubame_config::{AclPubsubDefault, Config, VALKEY_VERSION, quote};
 use tsubame_scripting::{Scripting, ServerIdentity};
@@ -24,7 +24,7 @@ use super::cluster::{self, ClusterStartError};
 use super::{DebugSwitches, HotKeyTracker, PauseState, Server, Shutdown, WorkerMailbox, shutdown};
 use crate::admin;
 use crate::commands::{self, CommandTable, SlotsReplyCache};
-use crate::dispatch::{Reservations, STACK_BYTES};
+use crate::dispatch::STACK_BYTES;
 use crate::logging;
 use crate::migration::Migration;
 use crate::net::{EventLoop, ListenError, Listeners, bind_all};
@@ -107,11 +107,8 @@ pub fn run(
     }
     let server = Arc::new(Server {
         store,
-        // A single worker needs no barrier. Otherwise each worker has IDs for its event loop and
-        // its suspended transactions.
-        barrier: Barrier::new(if threads == 1 { 1 } else { EXECUTORS_PER_WORKER * threads }),
+        barrier: Barrier::new(EXECUTORS_PER_WORKER * threads),
         oplog: Arc::default(),
-        barrier_starvation: StarvationGuard::default(),
         mailboxes: mailboxes.into(),
         stats: (0..threads).map(|_| Arc::new(WorkerStats::new(commands.all().len()))).collect(),
         clients: ClientRegistry::default(),
@@ -137,7 +134,6 @@ pub fn run(
         diagnostics: Diagnostics::default(),
         hot_keys: HotKeyTracker::new(threads),
         clock: quanta::Clock::new(),
-        reservations: Reservations::default(),
         scripting: Scripting::new(threads, identity(&config)),
         users,
         replication: Replication::default(),

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tsubame_acl::Account;
 use tsubame_base::protocol::{OwnedArgs, RespVersion};
-use tsubame_base::shard::{ShardSet, Ticket};
+use tsubame_base::shard::Ticket;
 use tsubame_config::ClientClass;
-use tsubame_storage::keyspace::WatchFlag;
+use tsubame_storage::keyspace::{LockSet, WatchFlag};
 
 use super::info::{ClientFlags, ClientInfo, Trace};
 use super::message::{ConnId, PushMode};
@@ -224,6 +224,17 @@ impl BlockedState {
     }
 }
 
+/// What a parked command keeps for its next attempt.
+#[derive(Debug)]
+pub struct RetryState {
+    /// Includes its position in the lock table.
+    pub locks: LockSet,
+    /// Its cost has already been estimated.
+    pub is_expensive: bool,
+    /// It must run as a transaction.
+    pub needs_fiber: bool,
+}
+
 /// The argument of `CLIENT REPLY`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplyMode {
@@ -256,11 +267,10 @@ pub struct Client {
     pub tracking: Option<Arc<Tracker>>,
     pub prefixes: Option<Box<Prefixes>>,
     pub blocked: Option<Box<BlockedState>>,
-    /// The shards that its transaction turned out to need before it was parked.
-    pub retry_shards: Option<Box<ShardSet>>,
-    /// The sequence number of the last key lock that its command waited for, and the number of
-    /// successive locks that it has waited for.
-    pub lock_waits: (u32, u8),
+    /// What its parked command keeps for the next attempt.
+    retry: Option<Box<RetryState>>,
+    /// Its last transaction was long, so the next one takes its key locks before it starts.
+    pub expects_long: bool,
     /// Set while another thread works on its command.
     pub pending_reply: Option<PendingReply>,
     /// Number of commands that it has run.
@@ -306,8 +316,8 @@ impl Client {
             tracking: None,
             prefixes: None,
             blocked: None,
-            retry_shards: None,
-            lock_waits: (0, 0),
+            retry: None,
+            expects_long: false,
             pending_reply: None,
             commands: 0,
             replica_handshake: None,
@@ -324,6 +334,29 @@ impl Client {
         let subscriptions = self.subscriptions.as_ref().map_or(0, |set| set.bytes);
         let prefixes = self.prefixes.as_ref().map_or(0, |set| set.bytes);
         multi + self.watched_bytes + subscriptions + prefixes
+    }
+
+    pub fn set_retry_state(&mut self, state: RetryState) {
+        self.retry = Some(Box::new(state));
+        self.flags.insert(ClientFlags::RETRYING);
+    }
+
+    #[inline]
+    pub fn take_retry_state(&mut self) -> Option<Box<RetryState>> {
+        self.retry.take().inspect(|_| self.set_flag(ClientFlags::RETRYING, false))
+    }
+
+    /// Returns `true` if the parked command must be retried as a transaction.
+    #[inline]
+    pub fn needs_fiber(&self) -> bool {
+        self.retry.as_ref().is_some_and(|retry| retry.needs_fiber)
+    }
+
+    /// Returns `true` if the client has been killed, and so must not start or commit anything. A log
+    /// is always replayed completely.
+    #[inline]
+    pub fn is_killed(&self) -> bool {
+        self.info.killed.load(Ordering::Acquire) && !self.flags.intersects(ClientFlags::REPLAY)
     }
 
     /// Adds a watched key.

@@ -68,9 +68,8 @@ bitflags! {
         const TLS = 1 << 27;
         /// `CLIENT TRACE` applies to the next commands.
         const TRACED = 1 << 31;
-        /// The current command is known to be expensive. It is waiting to be offloaded, or has
-        /// been.
-        const EXPENSIVE = 1 << 28;
+        /// The parked command has a retry state.
+        const RETRYING = 1 << 28;
 
         /// The connection of an outgoing slot migration (`CLUSTER MIGRATESLOTS`). `SLOT_IMPORT`
         /// marks an incoming one.
@@ -90,7 +89,7 @@ bitflags! {
             | Self::REPLY_SKIP.bits()
             | Self::NO_TOUCH.bits()
             | Self::UNAUTHENTICATED.bits()
-            | Self::EXPENSIVE.bits()
+            | Self::RETRYING.bits()
             | Self::TRACED.bits();
     }
 }

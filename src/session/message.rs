@@ -93,9 +93,11 @@ pub enum Message {
     Accepted(tsubame_transport::socket::Socket),
     /// An internal connection that carries the commands of an admin port client.
     Relayed(tsubame_transport::socket::Socket, Box<(RelayedClient, Arc<super::Relay>)>),
-    /// Retry parked and paused connections: a lock may have been released, or a pause may have
-    /// ended.
+    /// Retry the waiting connections, tasks and transactions, except connections in the lock table:
+    /// a latch may have been released, a thread may have finished, or a pause may have ended.
     Retry,
+    /// Retry a connection that is waiting in the lock table.
+    Wake(ConnId),
     /// The worker that holds the barrier requests help with a parallel replay.
     HelpReplay(Arc<ParallelReplay>),
     /// The result of an attempt to serve a blocked client. `served` holds the reply and the log

@@ -12,8 +12,8 @@ mod registry;
 
 pub use admin_memory::{ADMIN_REPLY_BYTES_MAX, Relay};
 pub use client::{
-    BlockedState, Client, Multi, Prefixes, QueuedCommand, ReplyMode, Subscriptions, UnblockReason,
-    WatchedKey,
+    BlockedState, Client, Multi, Prefixes, QueuedCommand, ReplyMode, RetryState, Subscriptions,
+    UnblockReason, WatchedKey,
 };
 pub use info::{ClientFlags, ClientInfo, ClientNames, REPLY_BUFFER_BYTES_MAX, Trace};
 pub use message::{ConnId, Message, PushMessage, PushMode, RelayedClient};

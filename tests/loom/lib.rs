@@ -9,6 +9,8 @@
 mod barrier;
 #[path = "../../crates/base/src/shard/latch.rs"]
 mod latch;
+#[path = "../../crates/base/src/shard/lock_table.rs"]
+mod lock_table;
 #[path = "../../crates/base/src/shard/mailbox.rs"]
 mod mailbox;
 #[path = "../../crates/scripting/src/running.rs"]

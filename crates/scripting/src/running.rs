@@ -1,8 +1,8 @@
 //! Tracks running scripts and functions, for `BUSY` replies and SCRIPT KILL.
 //!
 //! There is one state per executor. A script becomes *busy* after `busy-reply-threshold`, and other
-//! clients then receive `BUSY`. SCRIPT KILL or FUNCTION KILL can stop it even earlier, once it is
-//! *slow*, unless it has written.
+//! clients then receive `BUSY`. SCRIPT KILL or FUNCTION KILL can then stop it, unless it has
+//! written.
 
 #[cfg(loom)]
 use loom::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
@@ -16,14 +16,12 @@ struct ScriptState(AtomicU8);
 
 /// The script has exceeded `busy-reply-threshold`.
 const BUSY: u8 = 1;
-/// The script has run long enough that other clients are served concurrently and can kill it.
-const SLOW: u8 = 1 << 3;
 const WRITTEN: u8 = 1 << 1;
 const KILLED: u8 = 1 << 2;
 /// The script is a function.
 const FUNCTION: u8 = 1 << 4;
-/// The script is detached: it holds key locks on its declared keys, but no latches.
-const DETACHED: u8 = 1 << 5;
+/// The busy script holds the barrier or declares no keys, so all commands get `BUSY`.
+const BLOCKS_ALL: u8 = 1 << 3;
 
 impl ScriptState {
     fn has(&self, flag: u8) -> bool {
@@ -93,33 +91,15 @@ impl RunningScripts {
         busy.peek().is_some() && busy.all(|script| script.has(FUNCTION))
     }
 
-    /// Returns `true` if every busy script is detached, and so blocks only its declared keys.
-    pub fn are_all_busy_detached(&self) -> bool {
-        self.states.iter().all(|script| !script.has(BUSY) || script.has(DETACHED))
-    }
-
-    pub fn is_detached(&self, executor_id: usize) -> bool {
-        self.states[executor_id].has(DETACHED)
-    }
-
-    /// Records whether the script is detached.
-    pub fn set_detached(&self, executor_id: usize, is_detached: bool) {
-        match is_detached {
-            true => self.states[executor_id].0.fetch_or(DETACHED, Ordering::SeqCst),
-            false => self.states[executor_id].0.fetch_and(!DETACHED, Ordering::SeqCst),
-        };
-    }
-
-    /// Marks the script as slow, which allows it to be killed.
-    pub fn mark_slow(&self, executor_id: usize) {
-        if !self.states[executor_id].has(SLOW) {
-            self.states[executor_id].0.fetch_or(SLOW, Ordering::SeqCst);
-        }
+    /// Returns `true` if a busy script blocks all commands, and not only those on its keys.
+    pub fn blocks_all(&self) -> bool {
+        self.states.iter().any(|script| script.has(BLOCKS_ALL))
     }
 
     /// Marks the script as busy. Returns `true` if it was not busy before.
-    pub fn mark_busy(&self, executor_id: usize) -> bool {
-        let is_new = self.states[executor_id].0.fetch_or(BUSY, Ordering::SeqCst) & BUSY == 0;
+    pub fn mark_busy(&self, executor_id: usize, blocks_all: bool) -> bool {
+        let flags = if blocks_all { BUSY | BLOCKS_ALL } else { BUSY };
+        let is_new = self.states[executor_id].0.fetch_or(flags, Ordering::SeqCst) & BUSY == 0;
         if is_new {
             self.busy_count.fetch_add(1, Ordering::SeqCst);
         }
@@ -139,16 +119,14 @@ impl RunningScripts {
         }
     }
 
-    /// SCRIPT KILL or FUNCTION KILL: kills the slow scripts or functions that have not written. If
-    /// any are busy, only the busy ones are affected.
+    /// SCRIPT KILL or FUNCTION KILL: kills the busy scripts or functions that have not written.
     pub fn kill(&self, is_function: bool) -> KillOutcome {
         let kill = |script: &ScriptState| match script.has(FUNCTION) == is_function {
             true if script.set_unless(KILLED, WRITTEN) & WRITTEN == 0 => KillOutcome::Killed,
             false if !script.has(WRITTEN) => KillOutcome::OtherKind,
             _ => KillOutcome::Unkillable,
         };
-        let target_flag = if self.is_busy() { BUSY } else { SLOW };
-        let targets = self.states.iter().filter(|script| script.has(target_flag));
+        let targets = self.states.iter().filter(|script| script.has(BUSY));
         targets.map(kill).max().unwrap_or(KillOutcome::NotBusy)
     }
 }
@@ -158,17 +136,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_slow_scripts_without_writes_are_killed() {
+    fn only_busy_scripts_without_writes_are_killed() {
         let running = RunningScripts::new(2);
         assert_eq!(running.kill(false), KillOutcome::NotBusy);
         assert!(running.try_start_write(0));
         assert_eq!(running.kill(false), KillOutcome::NotBusy);
-        running.mark_slow(0);
-        assert!(running.mark_busy(0) && !running.mark_busy(0));
+        assert!(running.mark_busy(0, false) && !running.mark_busy(0, false));
         assert_eq!(running.kill(false), KillOutcome::Unkillable);
-        running.mark_slow(1);
-        assert_eq!(running.kill(false), KillOutcome::Unkillable);
-        running.mark_busy(1);
+        running.mark_busy(1, false);
         assert_eq!(running.kill(false), KillOutcome::Killed);
         assert!(running.is_killed(1) && !running.is_killed(0));
         assert!(!running.try_start_write(1) && running.try_start_write(0));
@@ -181,13 +156,11 @@ mod tests {
     fn script_kill_and_function_kill_affect_only_their_kind() {
         let running = RunningScripts::new(2);
         running.mark_function(0);
-        running.mark_slow(0);
-        running.mark_busy(0);
+        running.mark_busy(0, false);
         assert!(running.is_busy_with_functions());
         assert_eq!(running.kill(false), KillOutcome::OtherKind);
         assert!(!running.is_killed(0));
-        running.mark_slow(1);
-        running.mark_busy(1);
+        running.mark_busy(1, false);
         assert!(!running.is_busy_with_functions());
         assert_eq!(running.kill(true), KillOutcome::Killed);
         assert!(running.is_killed(0) && !running.is_killed(1));
@@ -205,7 +178,7 @@ mod model {
     fn write_and_kill_are_mutually_exclusive() {
         loom::model(|| {
             let running = Arc::new(RunningScripts::new(1));
-            running.mark_slow(0);
+            running.mark_busy(0, false);
             let killer = {
                 let running = running.clone();
                 loom::thread::spawn(move || running.kill(false))

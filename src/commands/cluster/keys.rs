@@ -161,7 +161,7 @@ fn flush_slot(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         Some(_) => return Err(CommandError::Syntax),
     }
     let shard = cx.server.store.shards.of_slot(slot);
-    // Take the barrier: an offloaded command would otherwise reattach its entries of this slot.
+    // Take the barrier: a transaction may be using keys of this slot.
     let server = cx.server;
     cx.with_barrier(|ks| {
         server.migration.slots.record_slot_flush(|flushed| flushed == slot);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tsubame_base::protocol::Args;
 use tsubame_base::shard::ShardSet;
 use tsubame_base::shared_bytes::SharedBytes;
-use tsubame_storage::keyspace::{Key, Keyspace};
+use tsubame_storage::keyspace::{Key, Keyspace, LockSet};
 use tsubame_storage::oplog::write_command;
 use tsubame_storage::rdb;
 
@@ -164,7 +164,7 @@ fn migrate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             write_command(&mut auth, [&[&b"AUTH"[..]], &parts[..]].concat().into_iter());
         }
         let serialized = serialize_and_lock(cx, args, &options)?;
-        let Some((keys, requests)) = serialized else {
+        let Some((keys, requests, locks)) = serialized else {
             cx.reply.simple("NOKEY");
             return Ok(());
         };
@@ -175,6 +175,7 @@ fn migrate(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             timeout: Duration::from_millis(timeout_ms),
             source_db: cx.db,
             keys,
+            locks,
             requests: SharedBytes::temporary(requests),
             is_copy: options.is_copy,
         });
@@ -211,8 +212,8 @@ fn any_key_exists(
     cx.with_shards(&shards, |ks| keys.iter().any(|key| ks.read_entry(key).is_some()))
 }
 
-/// The key names, and the RESTORE commands that recreate them on the target.
-type SerializedKeys = (Vec<Box<[u8]>>, Vec<u8>);
+/// The key names, the RESTORE commands that recreate them on the target, and their locks.
+type SerializedKeys = (Vec<Box<[u8]>>, Vec<u8>, LockSet);
 
 /// Serializes the keys that exist and locks them for the migration. Returns `None` if none exists.
 fn serialize_and_lock(
@@ -223,18 +224,17 @@ fn serialize_and_lock(
     let server = cx.server;
     let (names, shards) = keys_and_shards(cx, args, options);
     cx.with_shards(&shards, |ks| {
-        let (mut keys, mut requests, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut keys, mut requests, mut ids) = (Vec::new(), Vec::new(), Vec::new());
         for key in &names {
             if write_restore(server, ks, key, options.replace, &mut requests)? {
                 keys.push(key.bytes.into());
-                hashes.push(key.hash);
+                ids.push(key.id());
             }
         }
         if keys.is_empty() {
             return Ok(None);
         }
-        server.store.lock_table.lock(hashes);
-        Ok(Some((keys, requests)))
+        Ok(ks.lock_for_migration(&ids).map(|locks| (keys, requests, locks)))
     })?
 }
 

@@ -348,7 +348,7 @@ fn random_live_key(ks: &mut Keyspace<'_>) -> Option<Vec<u8>> {
         if is_live {
             return Some(name);
         }
-        if ks.expiry_policy == ExpiryPolicy::Delete {
+        if ks.expiry_policy == ExpiryPolicy::Delete && !ks.is_locked(Key::new(&name).id()) {
             remove_expired(ks, &name);
             continue;
         }

@@ -158,12 +158,11 @@ fn publish_message(cx: &mut Cx<'_>, args: &Args<'_>, is_sharded: bool) -> Comman
     let receivers = if cx.can_block {
         server.publish_cluster_wide(is_sharded, channel, payload)
     } else {
-        // Inside a transaction or script, the message is delivered when that commits.
+        // Inside a transaction or script, the message is delivered when that commits. A client
+        // may subscribe until then.
         let receivers = server.pubsub.receivers(is_sharded, channel);
-        if receivers > 0 || server.is_cluster {
-            let (channel, payload) = (channel.into(), payload.into());
-            cx.ks.effects.events.push(Event::Message { is_sharded, channel, payload });
-        }
+        let (channel, payload) = (channel.into(), payload.into());
+        cx.ks.effects.events.push(Event::Message { is_sharded, channel, payload });
         receivers
     };
     if is_sharded && receivers > 0 && server.config.cluster_slot_stats_enabled.get() {

@@ -89,7 +89,7 @@ static KILL: CommandSpec = CommandSpec {
     flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
     acl: Acl::SCRIPTING,
     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-    run: Run::Local(|cx, _| kill(cx, true)),
+    run: Run::Manual(|cx, _| kill(cx, true)),
     ..CommandSpec::DEFAULT
 };
 

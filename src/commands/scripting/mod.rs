@@ -9,7 +9,7 @@ mod script;
 use tsubame_base::protocol::Args;
 use tsubame_scripting::KillOutcome;
 
-use super::{CommandError, CommandResult, CommandSpec, Cx};
+use super::{CommandError, CommandResult, CommandSpec, Cx, ManualCx};
 
 pub(super) static COMMANDS: &[&[&CommandSpec]] =
     &[eval::COMMANDS, fcall::COMMANDS, function::COMMANDS, script::COMMANDS];
@@ -47,8 +47,12 @@ const UNKILLABLE: &str = "Sorry the script already executed write commands again
 can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE \
 command.";
 
-/// SCRIPT KILL and FUNCTION KILL: stops the running script or function, unless it has written.
-fn kill(cx: &mut Cx<'_>, is_function: bool) -> CommandResult {
+/// SCRIPT KILL and FUNCTION KILL: stops the busy script or function, unless it has written. As in
+/// Valkey, it first waits for a running one to end or to become busy.
+fn kill(cx: &mut ManualCx<'_>, is_function: bool) -> CommandResult {
+    if !cx.server.scripting.running.is_busy() {
+        cx.with_barrier(|_| ())?;
+    }
     match cx.server.scripting.running.kill(is_function) {
         KillOutcome::Killed => {
             cx.reply.ok();

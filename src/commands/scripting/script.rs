@@ -101,7 +101,7 @@ static KILL: CommandSpec = CommandSpec {
     flags: Flags::NOSCRIPT.union(Flags::ALLOW_BUSY),
     acl: Acl::SCRIPTING,
     tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-    run: Run::Local(|cx, _| kill(cx, false)),
+    run: Run::Manual(|cx, _| kill(cx, false)),
     ..CommandSpec::DEFAULT
 };
 
@@ -179,7 +179,7 @@ fn help(cx: &mut Cx<'_>, _args: &Args<'_>) -> CommandResult {
         "    Empty the script cache. ASYNC frees memory in the background, SYNC immediately.",
         "    The default depends on lazyfree-lazy-user-flush.",
         "KILL",
-        "    Stop the running script, unless it has written.",
+        "    Stop a busy script, unless it has written.",
         "LOAD <script>",
         "    Add a script to the cache without running it.",
         "SHOW <sha1>",

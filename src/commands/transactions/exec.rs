@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use tsubame_base::protocol::Args;
+use tsubame_base::shard::KeyspaceAccess;
 use tsubame_storage::keyspace::Key;
 
 use crate::commands::{
@@ -158,6 +159,16 @@ fn watch(cx: &mut Cx<'_>, args: &Args<'_>) -> CommandResult {
     let db = cx.ks.db;
     for name in args.from(1).iter() {
         let key = Key::new(name);
+        // WATCH does not wait for a busy script. If that script may have written the key, EXEC fails.
+        let has_writers = cx.server.store.lock_table.conflicts_with(KeyspaceAccess::Names);
+        let is_latched = cx.ks.is_latched(&key);
+        if !is_latched || has_writers && cx.ks.is_locked(key.id()) {
+            flag.store(true, Ordering::Relaxed);
+        }
+        if !is_latched {
+            cx.client.watch(WatchedKey { db, key: name.into() });
+            continue;
+        }
         let now_ms = cx.ks.now_ms;
         let data = cx.ks.shard_for_key_mut(&key);
         let expiry = data.db(db).find(&key).and_then(|entry| entry.expires_at_ms());

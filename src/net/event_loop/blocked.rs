@@ -8,10 +8,10 @@ use tsubame_base::protocol::Reply;
 use tsubame_base::shard::{CancelOutcome, Ticket};
 use tsubame_storage::keyspace::ReadyKey;
 
-use super::{ConnState, EventLoop};
+use super::EventLoop;
 use crate::commands::{CommandError, Flags, write_timeout};
 use crate::dispatch::{
-    TaskProgress, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
+    TaskProgress, WaitReason, blocked_client_redirect, record_unserved_call, serve_deferred_keys,
     unregister_blocked, unregister_watches,
 };
 use crate::session::{Client, ClientFlags, ConnId, UnblockReason};
@@ -128,9 +128,7 @@ impl EventLoop {
         if conn.is_ready_to_close() {
             return self.close(slot);
         }
-        if conn.state == ConnState::Blocked {
-            self.enqueue(slot);
-        }
+        self.resume(slot, WaitReason::Blocked);
     }
 
     /// Runs the deferred work that needs latches: unregisters finished waits and dropped watches,

@@ -21,8 +21,7 @@ impl EventLoop {
         if self.executor.server.debug.cron_paused.load(Ordering::Relaxed) {
             return;
         }
-        // Parked clients are normally woken, but there is no wake-up when a starvation guard
-        // lapses.
+        // There is no wake-up when a pause times out.
         self.retry_all();
         let is_new_second = now >= self.next_second_ms;
         if is_new_second {

@@ -1,7 +1,8 @@
 //! Clients that wait for the log to reach an offset: those in `WAIT` or `WAITAOF`, and those whose
 //! replies are held for `appendfsync always` or for a busy AOF.
 
-use super::{ConnState, EventLoop};
+use super::EventLoop;
+use crate::dispatch::WaitReason;
 use crate::session::UnblockReason;
 
 impl EventLoop {
@@ -30,9 +31,7 @@ impl EventLoop {
             if !self.send_more(slot) {
                 return false;
             }
-            if self.conns[slot].state == ConnState::AwaitingDurability {
-                self.enqueue(slot);
-            }
+            self.resume(slot, WaitReason::Durability);
         }
         let target =
             self.conns[slot].client.blocked.as_ref().and_then(|blocked| blocked.wait_target());

@@ -38,7 +38,7 @@ use super::conn::ConnState;
 use super::conns::ConnTable;
 use super::readiness::Readiness;
 use super::round::{ConnOutcome, Round};
-use crate::dispatch::{Executor, NextAction, Task};
+use crate::dispatch::{Executor, Task, WaitReason};
 use crate::server::Server;
 use crate::session::{BlockedState, ClientFlags, ConnId, Message, PushMessage, WatchedKey};
 
@@ -69,7 +69,7 @@ pub struct EventLoop {
     sending: Vec<usize>,
     /// Connections whose TLS handshake has a pending event.
     handshakes: VecDeque<usize>,
-    /// Connections whose command waits for a lock or for another thread.
+    /// Connections whose command waits for a latch, for another thread or for backpressure to end.
     parked: Vec<usize>,
     /// Connections whose command is delayed by a pause.
     paused: Vec<usize>,
@@ -208,6 +208,7 @@ impl EventLoop {
                 (self.executor.ticks(), self.executor.stats.commands_processed.get());
             self.executor.stats.busy_since.set(start);
             self.handle_input(&readiness, start);
+            self.wake_fiber_waiters();
             // Serve only the connections that are ready now. Those with more input are requeued and
             // continue in the next iteration.
             let mut conns_left = self.ready.len();
@@ -219,7 +220,7 @@ impl EventLoop {
             self.run_maintenance();
             self.run_background_task(is_idle);
             if !self.scheduler.is_empty() {
-                self.resume_next_transaction(start);
+                self.resume_transactions(start);
             }
             self.executor.stats.busy_since.set(0);
             elapsed = self.record_iteration(start, commands);
@@ -329,7 +330,11 @@ impl EventLoop {
                 match conn.state {
                     ConnState::Idle => self.enqueue(slot),
                     // The peer has disconnected, so cancel its blocked or paused command.
-                    ConnState::Blocked | ConnState::Paused if ready.read_closed => self.close(slot),
+                    ConnState::Waiting(WaitReason::Blocked | WaitReason::Pause)
+                        if ready.read_closed =>
+                    {
+                        self.close(slot)
+                    }
                     _ => {}
                 }
             }
@@ -370,6 +375,11 @@ impl EventLoop {
             Message::Accepted(socket) => self.register_conn(socket, None),
             Message::Relayed(socket, relayed) => self.register_conn(socket, Some(*relayed)),
             Message::Retry => self.retry_all(),
+            Message::Wake(conn) => {
+                self.find(conn)
+                    .into_iter()
+                    .for_each(|slot| _ = self.resume(slot, WaitReason::Lock));
+            }
             Message::HelpReplay(replay) => self.executor.help_replay(&replay),
             Message::ServeResult { conn, ticket, served } => {
                 self.handle_serve_result(conn, &ticket, served);
@@ -414,25 +424,24 @@ impl EventLoop {
 
     fn retry_parked(&mut self) {
         for slot in std::mem::take(&mut self.parked) {
-            if self.conns.get(slot).is_some_and(|conn| conn.state == ConnState::Parked) {
-                self.conns[slot].client.set_flag(ClientFlags::POSTPONED, false);
-                self.enqueue(slot);
+            for reason in [WaitReason::Latch, WaitReason::Completion, WaitReason::Backpressure] {
+                self.resume(slot, reason);
             }
         }
         if self.executor.server.pause.until(self.executor.now_ms).is_none() {
-            self.resume_paused();
+            for slot in std::mem::take(&mut self.paused) {
+                self.resume(slot, WaitReason::Pause);
+            }
         }
     }
 
-    fn resume_paused(&mut self) {
-        for slot in std::mem::take(&mut self.paused) {
-            if let Some(conn) = self.conns.get_mut(slot)
-                && conn.state == ConnState::Paused
-            {
-                conn.client.set_flag(ClientFlags::POSTPONED, false);
-                self.enqueue(slot);
-            }
-        }
+    /// Queues a connection if it is waiting for `reason`. Returns `false` if it is not.
+    fn resume(&mut self, slot: usize, reason: WaitReason) -> bool {
+        let conn = self.conns.get_mut(slot).filter(|conn| conn.state == ConnState::Waiting(reason));
+        let Some(conn) = conn else { return false };
+        conn.client.set_flag(ClientFlags::POSTPONED, false);
+        self.enqueue(slot);
+        true
     }
 
     /// Queues a push message for a connection. It is sent after the mailbox has been drained.
@@ -530,7 +539,9 @@ impl EventLoop {
             match self.conns.get_mut(slot) {
                 Some(conn) if conn.state == ConnState::Queued => {
                     if conn.is_held() {
-                        conn.state = ConnState::AwaitingDurability;
+                        // The wait can be long, so it must not hold up the queue of a key.
+                        conn.client.take_retry_state();
+                        conn.state = ConnState::Waiting(WaitReason::Durability);
                     } else {
                         self.read(slot);
                     }
@@ -668,29 +679,30 @@ impl EventLoop {
         if conn.waits_for_log() {
             self.log_waiters.push(slot);
         }
-        match outcome.stopped {
-            None | Some(NextAction::Continue) => {
-                if std::mem::take(&mut conn.awaits_auth) && conn.state == ConnState::Idle {
-                    self.enqueue(slot);
-                }
+        let had_fiber_turn = std::mem::take(&mut conn.has_fiber_turn);
+        let Some(reason) = outcome.stopped else {
+            if std::mem::take(&mut conn.awaits_auth) && conn.state == ConnState::Idle {
+                self.enqueue(slot);
             }
-            Some(NextAction::Parked) => {
-                self.executor.stats.parked.add(1);
-                conn.state = ConnState::Parked;
-                if conn.client.pending_reply.is_some() {
-                    // Other clients see it as blocked.
-                    conn.client.set_flag(ClientFlags::POSTPONED, true);
-                }
+            return;
+        };
+        conn.state = ConnState::Waiting(reason);
+        if matches!(reason, WaitReason::Pause | WaitReason::Completion) {
+            // Other clients see it as blocked.
+            conn.client.set_flag(ClientFlags::POSTPONED, true);
+        }
+        if !matches!(reason, WaitReason::Pause | WaitReason::Blocked) {
+            self.executor.stats.parked.add(1);
+        }
+        match reason {
+            WaitReason::Latch | WaitReason::Completion | WaitReason::Backpressure => {
                 self.parked.push(slot);
             }
-            Some(NextAction::Paused) => {
-                conn.state = ConnState::Paused;
-                conn.client.set_flag(ClientFlags::POSTPONED, true);
-                self.paused.push(slot);
-            }
-            Some(NextAction::Blocked) if conn.read_closed => self.close(slot),
-            Some(NextAction::Blocked) => {
-                conn.state = ConnState::Blocked;
+            WaitReason::Lock | WaitReason::Durability => {}
+            WaitReason::Fiber => self.scheduler.add_waiter(slot, had_fiber_turn),
+            WaitReason::Pause => self.paused.push(slot),
+            WaitReason::Blocked if conn.read_closed => self.close(slot),
+            WaitReason::Blocked => {
                 let at = conn.client.blocked.as_ref().and_then(|blocked| blocked.next_timer_ms());
                 if let Some(at) = at {
                     self.timers.push(Reverse((at, slot, conn.client.id)));

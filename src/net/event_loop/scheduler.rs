@@ -2,32 +2,42 @@
 //!
 //! A transaction that exceeds its time slice is suspended ([`Fiber`]). It keeps its connection, its
 //! executor and its round; the other connections leave that round. The event loop continues with a
-//! new executor, and gives one time slice to a suspended transaction after each iteration. Commands
-//! that need a transaction's locks are parked as usual, and all others run.
+//! new executor. After each iteration, the suspended transactions get as much time as that iteration
+//! took.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use smallvec::SmallVec;
 use tsubame_base::shard::EXECUTORS_PER_WORKER;
 use tsubame_base::sys::CapacityCheck;
 
 use super::{ConnState, EventLoop};
 use crate::dispatch::{
-    Executor, Fiber, NextAction, ResumePolicy, SliceOutcome, StackPool, Suspension, TimeSlice,
+    Executor, Fiber, ResumePolicy, SliceOutcome, StackPool, Suspension, TimeSlice, WaitReason,
 };
 use crate::net::readiness::Ready;
 use crate::net::round::{REPLY_DELAY_US_MAX, Round, TransactionRequest};
 use crate::session::{ClientFlags, ConnId, Message};
 
-/// Maximum length of a time slice. Below it, a transaction gets as much time as the preceding loop
-/// iteration took.
-const TIME_SLICE_US_MAX: u64 = 2_000;
+/// Length of the first time slice, during which a transaction keeps its latches.
+const FIRST_SLICE_US: u64 = 500;
+
+/// Maximum time that the suspended transactions get after one loop iteration.
+const BUDGET_US_MAX: u64 = 100_000;
+
+/// Maximum number of suspended transactions per worker. The event loop needs one more executor.
+const SUSPENDED_MAX: usize = EXECUTORS_PER_WORKER - 1;
 
 /// The run queue of a worker's suspended transactions.
 pub(super) struct Scheduler {
-    /// In round-robin order.
-    suspended: VecDeque<SuspendedTransaction>,
+    /// Oldest first.
+    suspended: Vec<SuspendedTransaction>,
+    /// Counts the calls of [`EventLoop::resume_transactions`].
+    turn: usize,
+    /// Connections whose command is long and needs a place in `suspended`, oldest first.
+    waiters: VecDeque<usize>,
     /// A placeholder for the event loop's executor while a transaction is using it. It becomes the
     /// loop's executor if the transaction is suspended.
     spare_executor: Option<Box<Executor>>,
@@ -38,10 +48,9 @@ pub(super) struct Scheduler {
 
 /// A transaction between two time slices.
 struct SuspendedTransaction {
-    fiber: Fiber<(TransactionRequest, NextAction)>,
+    fiber: Fiber<(TransactionRequest, Result<(), WaitReason>)>,
     suspension: Suspension,
     executor_id: usize,
-    other_fiber_ticks: u64,
     suspended_conn: Box<SuspendedConn>,
 }
 
@@ -59,7 +68,9 @@ impl Scheduler {
     pub(super) fn new(spare: Executor) -> Self {
         let spare = Some(Box::new(spare));
         Self {
-            suspended: VecDeque::new(),
+            suspended: Vec::new(),
+            turn: 0,
+            waiters: VecDeque::new(),
             spare_executor: spare,
             stacks: StackPool::default(),
             spare_rounds: Vec::new(),
@@ -82,11 +93,15 @@ impl Scheduler {
         std::mem::forget(std::mem::take(&mut self.suspended));
     }
 
-    /// Returns `true` if no transaction is runnable.
+    /// Returns `true` if no transaction is runnable and none can start.
     pub(super) fn is_idle(&self) -> bool {
-        self.suspended
-            .iter()
-            .all(|transaction| transaction.suspension.resume == ResumePolicy::OnWake)
+        self.suspended.iter().all(|it| it.suspension.resume == ResumePolicy::OnWake)
+            && (self.waiters.is_empty() || self.suspended.len() == SUSPENDED_MAX)
+    }
+
+    /// Queues a connection that needs a fiber. One that has already had its turn stays in front.
+    pub(super) fn add_waiter(&mut self, slot: usize, had_turn: bool) {
+        if had_turn { self.waiters.push_front(slot) } else { self.waiters.push_back(slot) }
     }
 
     /// Makes all waiting transactions runnable.
@@ -122,21 +137,6 @@ impl Scheduler {
             transaction.suspended_conn.defer_message(message)
         })
     }
-
-    fn is_full(&self) -> bool {
-        self.suspended.len() == EXECUTORS_PER_WORKER - 1
-    }
-
-    fn is_any_reattaching(&self) -> bool {
-        self.suspended.iter().any(|transaction| {
-            transaction.suspension.is_reattaching
-                && transaction.suspension.resume == ResumePolicy::Soon
-        })
-    }
-
-    fn is_any_in_batch(&self) -> bool {
-        self.suspended.iter().any(|transaction| transaction.suspension.is_in_batch)
-    }
 }
 
 impl SuspendedConn {
@@ -166,15 +166,25 @@ impl SuspendedConn {
 }
 
 impl EventLoop {
-    /// Runs a request on a fiber until it finishes or is suspended for the first time. If the
-    /// worker is stopping or the run queue is full, runs it without a fiber, and scripts are
-    /// parked.
-    pub(super) fn start_transaction(&mut self, mut request: TransactionRequest) {
-        if self.is_stopping || self.scheduler.is_full() {
-            self.executor.defers_scripts = true;
-            let next = request.run(&mut self.executor);
-            return self.round.finish_transaction(&self.executor, &mut self.conns, request, next);
+    /// Retries as many of the connections that wait for a fiber as there is room for. While a script
+    /// is busy, retries all of them, so that they get `BUSY`.
+    #[inline]
+    pub(super) fn wake_fiber_waiters(&mut self) {
+        let mut room = SUSPENDED_MAX - self.scheduler.suspended.len();
+        while (room > 0 || self.executor.server.scripting.running.is_busy())
+            && let Some(slot) = self.scheduler.waiters.pop_front()
+        {
+            if self.resume(slot, WaitReason::Fiber) {
+                self.conns[slot].has_fiber_turn = true;
+                room = room.saturating_sub(1);
+            }
         }
+    }
+
+    /// Runs a request on a fiber until it finishes or is suspended for the first time.
+    pub(super) fn start_transaction(&mut self, mut request: TransactionRequest) {
+        self.executor.transaction.may_suspend = self.scheduler.suspended.len() < SUSPENDED_MAX
+            && (request.conn.has_fiber_turn || self.scheduler.waiters.is_empty());
         let spare = self
             .scheduler
             .spare_executor
@@ -183,22 +193,16 @@ impl EventLoop {
         let executor = std::mem::replace(&mut self.executor, spare);
         let (conn, executor_id, started_at) =
             (request.conn.client.conn, executor.executor_id(), request.started_at);
-        let has_suspended_batch = executor.has_suspended_batch;
-        let time_slice = TimeSlice {
-            started_at,
-            duration_us: REPLY_DELAY_US_MAX,
-            other_fiber_ticks: 0,
-            has_suspended_batch,
-        };
+        let time_slice = TimeSlice { started_at, duration_us: FIRST_SLICE_US };
         let body = move |executor: &mut Executor| {
-            let next = request.run(executor);
-            (request, next)
+            let result = request.run(executor);
+            (request, result)
         };
         match self.scheduler.stacks.spawn(executor, time_slice, body) {
-            SliceOutcome::Done(executor, (request, next)) => {
+            SliceOutcome::Done(executor, (request, result)) => {
                 self.scheduler.spare_executor =
                     Some(std::mem::replace(&mut self.executor, executor));
-                self.round.finish_transaction(&self.executor, &mut self.conns, request, next);
+                self.round.finish_transaction(&self.executor, &mut self.conns, request, result);
             }
             SliceOutcome::Suspended(fiber, suspension) => {
                 self.executor.stats.busy_ticks.add(self.executor.ticks().wrapping_sub(started_at));
@@ -213,7 +217,6 @@ impl EventLoop {
                     fiber,
                     suspension,
                     executor_id,
-                    other_fiber_ticks: 0,
                     suspended_conn,
                 });
             }
@@ -245,8 +248,7 @@ impl EventLoop {
         let mut requeued = Vec::new();
         round.release_other_conns(executor, conns, outcomes, |slot| requeued.push(slot));
         std::mem::swap(round, &mut transaction.suspended_conn.round);
-        scheduler.suspended.push_back(transaction);
-        self.update_scheduler_flags();
+        scheduler.suspended.push(transaction);
         self.apply_outcomes();
         // Requeue them at the front. Otherwise a client that keeps sending long transactions could
         // starve them.
@@ -260,63 +262,67 @@ impl EventLoop {
         }
     }
 
-    /// Gives the next runnable transaction a time slice, between two rounds. `start` is the tick at
-    /// which this loop iteration started.
-    pub(super) fn resume_next_transaction(&mut self, start: u64) {
-        let suspended = &mut self.scheduler.suspended;
-        let next = suspended
-            .iter()
-            .position(|transaction| transaction.suspension.resume == ResumePolicy::Soon);
-        let Some(transaction) = next.and_then(|at| suspended.remove(at)) else { return };
+    /// Resumes the runnable transactions, between two rounds, for as long as this loop iteration has
+    /// taken since the tick `start`.
+    ///
+    /// Every second time, the oldest one comes first. It thus finishes, or becomes busy, at a pace
+    /// that does not depend on the number of the others.
+    pub(super) fn resume_transactions(&mut self, start: u64) {
         let started_at = self.executor.ticks();
-        let time_slice = TimeSlice {
-            started_at,
-            duration_us: self
-                .executor
-                .micros(started_at.wrapping_sub(start))
-                .clamp(REPLY_DELAY_US_MAX, TIME_SLICE_US_MAX),
-            other_fiber_ticks: transaction.other_fiber_ticks,
-            has_suspended_batch: self.scheduler.is_any_in_batch(),
-        };
+        let elapsed_us = self.executor.micros(started_at.wrapping_sub(start));
+        let budget_us = elapsed_us.clamp(REPLY_DELAY_US_MAX, BUDGET_US_MAX);
+        let Scheduler { suspended, turn, .. } = &mut self.scheduler;
+        *turn = turn.wrapping_add(1);
+        let runnable = suspended.iter().filter(|it| it.suspension.resume == ResumePolicy::Soon);
+        let mut ids: SmallVec<[usize; SUSPENDED_MAX]> = runnable.map(|it| it.executor_id).collect();
+        let first = if turn.is_multiple_of(2) { 0 } else { *turn / 2 % ids.len().max(1) };
+        ids.rotate_left(first);
+        for id in ids {
+            let now = self.executor.ticks();
+            let used_us = self.executor.micros(now.wrapping_sub(started_at));
+            let Some(duration_us) = budget_us.checked_sub(used_us) else { break };
+            self.resume_transaction(id, TimeSlice { started_at: now, duration_us });
+        }
+    }
+
+    fn resume_transaction(&mut self, executor_id: usize, time_slice: TimeSlice) {
+        let suspended = &mut self.scheduler.suspended;
+        let at = suspended.iter().position(|it| it.executor_id == executor_id);
+        let at = at.expect("a transaction ends only when it is resumed");
+        let mut transaction = suspended.remove(at);
+        if transaction.suspension.is_committing {
+            self.executor.server.mailboxes[self.executor.worker_id]
+                .requeue_front(std::mem::take(&mut transaction.suspended_conn.deferred_messages));
+        }
         let outcome = self.scheduler.stacks.resume(transaction.fiber, time_slice);
         let now = self.executor.ticks();
-        let elapsed = now.wrapping_sub(started_at);
-        self.executor.stats.busy_ticks.add(elapsed);
-        self.scheduler.suspended.iter_mut().for_each(|other| other.other_fiber_ticks += elapsed);
+        self.executor.stats.busy_ticks.add(now.wrapping_sub(time_slice.started_at));
         match outcome {
             SliceOutcome::Suspended(fiber, suspension) => {
-                if transaction.suspension.is_in_batch && !suspension.is_in_batch {
-                    self.retry_all();
-                }
-                self.scheduler.suspended.push_back(SuspendedTransaction {
-                    fiber,
-                    suspension,
-                    ..transaction
-                });
-                self.update_scheduler_flags();
+                let transaction = SuspendedTransaction { fiber, suspension, ..transaction };
+                self.scheduler.suspended.insert(at, transaction);
             }
-            SliceOutcome::Done(executor, (mut request, next)) => {
+            SliceOutcome::Done(executor, (mut request, result)) => {
                 self.executor.absorb(*executor);
                 self.executor.refresh_clock(now);
                 request.started_at = now;
-                self.finish_suspended(*transaction.suspended_conn, request, next);
+                self.finish_suspended(*transaction.suspended_conn, request, result);
             }
         }
     }
 
-    /// Resumes the connection of a finished transaction, and the clients that were waiting for it.
+    /// Resumes the connection of a finished transaction.
     fn finish_suspended(
         &mut self,
         suspended_conn: SuspendedConn,
         mut request: TransactionRequest,
-        next: NextAction,
+        result: Result<(), WaitReason>,
     ) {
-        self.retry_all();
-        self.update_scheduler_flags();
         // Serve the clients blocked on its keys before any other command runs.
         self.run_deferred_work();
         self.scheduler.spare_rounds.push(std::mem::replace(&mut self.round, suspended_conn.round));
         let conn = &mut request.conn;
+        conn.has_fiber_turn = false;
         if let Some(missed) = suspended_conn.missed_events {
             conn.readable |= missed.readable;
             conn.read_closed |= missed.read_closed;
@@ -334,20 +340,7 @@ impl EventLoop {
         }
         self.executor.server.mailboxes[self.executor.worker_id]
             .requeue_front(suspended_conn.deferred_messages);
-        self.round.finish_transaction(&self.executor, &mut self.conns, request, next);
+        self.round.finish_transaction(&self.executor, &mut self.conns, request, result);
         self.run_round();
-    }
-
-    /// Updates the flags that tell the event loop's executor about the suspended transactions.
-    fn update_scheduler_flags(&mut self) {
-        let Self { executor, scheduler, .. } = self;
-        executor.has_suspended_batch = scheduler.is_any_in_batch();
-        // Scripts that keep their latches run one at a time. Otherwise a command that needs several
-        // of their shards could starve.
-        let defers_scripts =
-            executor.has_suspended_batch || scheduler.is_full() || scheduler.is_any_reattaching();
-        if std::mem::replace(&mut executor.defers_scripts, defers_scripts) && !defers_scripts {
-            self.retry_parked();
-        }
     }
 }

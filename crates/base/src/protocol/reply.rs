@@ -34,6 +34,24 @@ pub struct SharedPart {
     pub bytes: SharedBytes,
 }
 
+impl SharedPart {
+    /// Appends a reply that consists of `chunks` to `out`. A large reply is added to `shared` instead
+    /// of being copied.
+    pub fn append(mut chunks: Vec<SharedBytes>, out: &mut Vec<u8>, shared: &mut Vec<SharedPart>) {
+        if chunks.iter().map(|chunk| chunk.len()).sum::<usize>() < LONG_BYTES {
+            return chunks.iter().for_each(|chunk| out.extend_from_slice(chunk));
+        }
+        // A shared part must be followed by a byte in `out`, so copy the last byte.
+        let at = out.len();
+        if let Some(last) = chunks.last_mut() {
+            let end = last.len() - 1;
+            out.push(last[end]);
+            *last = last.slice(0..end);
+        }
+        shared.extend(chunks.into_iter().map(|bytes| SharedPart { at, bytes }));
+    }
+}
+
 impl<'a> Reply<'a> {
     pub fn new(out: &'a mut Vec<u8>, version: RespVersion) -> Self {
         Self { out, version, shared: None }

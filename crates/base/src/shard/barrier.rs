@@ -59,8 +59,7 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// Creates a barrier for `executor_count` executors. With a single one, all operations are
-    /// no-ops.
+    /// Creates a barrier for `executor_count` executors.
     pub fn new(executor_count: usize) -> Self {
         let participant =
             || Participant { state: AtomicUsize::new(OUTSIDE), waiters: AtomicU64::new(0) };
@@ -71,17 +70,10 @@ impl Barrier {
         }
     }
 
-    fn is_single(&self) -> bool {
-        self.participants.len() == 1
-    }
-
     /// Starts a batch. Returns `false` if another executor holds or is acquiring the barrier; the
     /// caller must then call [`Barrier::abort_enter`].
     #[inline]
     pub fn enter(&self, executor_id: usize) -> bool {
-        if self.is_single() {
-            return true;
-        }
         self.participants[executor_id].state.store(INSIDE, Ordering::Relaxed);
         // Either this executor sees the owner, or the owner sees this executor's flag.
         fence(Ordering::SeqCst);
@@ -98,7 +90,7 @@ impl Barrier {
     /// Ends the batch. The caller must not hold any latch. Returns the workers to wake.
     #[inline]
     pub fn leave(&self, executor_id: usize) -> u64 {
-        if self.is_single() { 0 } else { self.participants[executor_id].leave() }
+        self.participants[executor_id].leave()
     }
 
     /// Registers `worker` to be woken when the barrier is released. Returns the bit of `worker` if
@@ -122,9 +114,6 @@ impl Barrier {
         worker: usize,
         mut may_wait: impl FnMut() -> bool,
     ) -> Result<(), u64> {
-        if self.is_single() {
-            return Ok(());
-        }
         let mut to_wake = self.participants[executor_id].leave();
         // Fail immediately if an earlier attempt has timed out on a batch that is still running.
         let has_waiters = |participant: &Participant| {
@@ -166,9 +155,6 @@ impl Barrier {
 
     /// Releases the barrier. The caller is inside a batch again. Returns the workers to wake.
     pub fn release(&self, executor_id: usize) -> u64 {
-        if self.is_single() {
-            return 0;
-        }
         self.participants[executor_id].state.store(INSIDE, Ordering::Relaxed);
         self.clear_owner()
     }

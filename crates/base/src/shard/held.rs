@@ -17,9 +17,6 @@ pub struct ShardSet {
 impl ShardSet {
     pub const EMPTY: Self = Self { words: [0; WORDS] };
 
-    /// The set of all possible shards.
-    pub const ALL: Self = Self { words: [u64::MAX; WORDS] };
-
     pub fn insert(&mut self, shard: usize) {
         self.words[shard / 64] |= 1 << (shard % 64);
     }
@@ -85,11 +82,6 @@ impl HeldLatches {
         self.holds_all
     }
 
-    /// Returns the shards that are held through their own latches, rather than through the barrier.
-    pub fn latched(&self) -> ShardSet {
-        self.set
-    }
-
     #[inline]
     pub fn is_in_batch(&self) -> bool {
         self.is_in_batch
@@ -104,15 +96,6 @@ impl HeldLatches {
     pub fn end_batch(&mut self) {
         assert!(self.set.is_empty(), "a batch ended with latches held");
         (self.holds_all, self.is_in_batch) = (false, false);
-    }
-
-    /// Moves the latches to the returned value, for use by a helper thread. The caller must stay in
-    /// its batch until it has assigned that value back.
-    pub fn take_latches(&mut self) -> HeldLatches {
-        std::mem::replace(
-            self,
-            HeldLatches { is_in_batch: self.is_in_batch, ..HeldLatches::default() },
-        )
     }
 }
 

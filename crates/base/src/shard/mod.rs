@@ -9,14 +9,15 @@
 //!   taken.
 //! - [`Barrier`]: exclusive access to all shards, granted once all other batches have ended. It
 //!   costs the other workers one store and one load per batch.
+//! - [`LockTable`]: the key locks of long work, with a FIFO queue of waiters for each key.
 //! - [`Mailbox`]: a worker's message queue. A sender wakes the worker only if it is asleep.
 //! - [`Ticket`]: decides which worker replies to a blocked client when several race to do so.
 //!
-//! With one worker, latches and the barrier cost one predictable branch.
+//! With one worker, a latch costs one predictable branch.
 //!
 //! A *batch* is a period in which a worker may access shards; the barrier waits for it to end.
 //! Latches are granted only inside a batch ([`HeldLatches`]). A script that cannot latch another
-//! shard rolls back and retries (`dispatch::restartable`).
+//! shard rolls back and retries (`dispatch::transaction`).
 //!
 //! This module knows nothing about keys or clients: the data of a shard is a type parameter.
 
@@ -24,16 +25,18 @@ mod atomic_slot_set;
 mod barrier;
 mod held;
 mod latch;
+mod lock_table;
 mod mailbox;
-mod starvation_guard;
 mod sync;
 mod ticket;
 
 pub use atomic_slot_set::AtomicSlotSet;
 pub use barrier::{Barrier, spin_wait};
 pub use held::{HeldLatches, ShardSet, Shards, WakeSet};
+pub use lock_table::{
+    KeyspaceAccess, LockRequest, LockTable, LockTarget, LockWaker, OwnerKind, RequestId,
+};
 pub use mailbox::{Mailbox, Wake};
-pub use starvation_guard::StarvationGuard;
 pub use ticket::{CancelOutcome, Ticket};
 
 /// Number of cluster hash slots. A key's slot is the CRC16 of its hash tag modulo this number.

@@ -73,7 +73,7 @@ impl BlockingKey {
 
 /// A pass-through hasher for map keys that are already hashes.
 #[derive(Debug, Default)]
-struct IdentityHasher(u64);
+pub(super) struct IdentityHasher(u64);
 
 impl Hasher for IdentityHasher {
     fn write(&mut self, _bytes: &[u8]) {

@@ -1,9 +1,8 @@
-//! Detaches entries from their shards, so that a long-running command does not block other keys.
+//! Detaches entries from their shards, so that another thread can use them without latches.
 //!
-//! The shards are latched only to detach and to reattach. In between, the command runs on a private
-//! scratch store ([`super::Store::new_scratch`]) and its keys are locked ([`super::LockTable`]). An
-//! empty placeholder replaces each entry, so that key names and counts are unchanged for commands
-//! such as `SCAN`. A placeholder never expires and is never evicted.
+//! An offloaded command runs on a private scratch store ([`super::Store::new_scratch`]) while its
+//! keys are locked. An empty placeholder replaces each entry, so that key names and counts are
+//! unchanged for commands such as `SCAN`.
 //!
 //! A key lock applies to a name, so the key is detached from every database that contains it.
 //!
@@ -38,29 +37,13 @@ struct DetachedEntry {
     entry: Entry,
 }
 
-impl DetachedEntries {
-    pub fn names(&self) -> &[Box<[u8]>] {
-        &self.names
-    }
-}
-
 impl Keyspace<'_> {
-    /// Locks the keys and replaces their entries with placeholders. Their shards must be latched.
+    /// Replaces the entries of locked keys with placeholders. Their shards must be latched.
     pub fn detach_entries(&mut self, mut names: Vec<Box<[u8]>>) -> DetachedEntries {
         names.sort_unstable();
         names.dedup();
-        // Lock first, so that eviction always counts the keys as either detached or present.
-        let keys = names.iter().map(|name| Key::new(name));
-        let store = self.store;
-        let is_volatile = |key: &Key<'_>| {
-            let dbs = self.shard(store.shards.of_slot(key.slot)).dbs();
-            dbs.iter().any(|db| db.find(key).is_some_and(|entry| entry.expires_at_ms().is_some()))
-        };
-        let volatile: Vec<u64> = keys.clone().filter(is_volatile).map(|key| key.hash).collect();
-        store.lock_table.lock_detached(keys);
-        store.lock_table.record_volatile(volatile.into_iter());
         self.take_entries(names, |entry| {
-            Some(Entry::object(entry.key_bytes(), Obj::empty(entry.kind()), None))
+            Some(Entry::object(entry.key_bytes(), Obj::empty(entry.kind()), entry.expires_at_ms()))
         })
     }
 
@@ -85,7 +68,7 @@ impl Keyspace<'_> {
         detached
     }
 
-    /// Moves the entries back into their shards and unlocks the keys. The shards must be latched.
+    /// Moves the entries back into their shards, which must be latched.
     pub fn reattach_entries(&mut self, detached: DetachedEntries) {
         let DetachedEntries { names, entries, changed, readers } = detached;
         // Remove the placeholders.
@@ -93,8 +76,6 @@ impl Keyspace<'_> {
         fault_injection::maybe_delay();
         let locations: Vec<_> = entries.iter().map(|item| (item.name_index, item.db)).collect();
         self.insert_all(&names, entries);
-        // Unlock last, so that eviction always counts the keys as either detached or present.
-        self.store.lock_table.unlock_detached(names.iter().map(|name| Key::new(name)));
         for (name, db) in changed {
             self.with_db(db).signal_modified(&Key::new(&names[name]));
         }
@@ -132,8 +113,8 @@ impl Keyspace<'_> {
                 let shard_db = self.db_for_key_mut(db, &key);
                 let Some(entry) = shard_db.remove(&key) else { continue };
                 if let Some(placeholder) = make_placeholder(&entry) {
-                    let expires = shard_db.insert(&key, placeholder);
-                    debug_assert_eq!(expires, None);
+                    // The shard has already recorded this expiry time.
+                    _ = shard_db.insert(&key, placeholder);
                 }
                 entries.push(DetachedEntry { db, name_index: name, entry });
             }

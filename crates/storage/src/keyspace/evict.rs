@@ -3,6 +3,8 @@
 //! Every eligible key is sampled with equal probability, whatever its shard, database or slot.
 //! The caller acquires the latches (`dispatch/memory.rs`).
 
+use std::sync::atomic::Ordering;
+
 use rand::Rng;
 use smallvec::SmallVec;
 use tsubame_config::MaxmemoryPolicy;
@@ -13,7 +15,8 @@ use super::counts::find_rank;
 use super::db::TableId;
 use super::entry::Entry;
 use super::events::NotifyClass;
-use super::key::Key;
+use super::key::{Key, KeyId};
+use super::locks::LockedCounts;
 use super::store::Store;
 use super::view::Keyspace;
 
@@ -42,24 +45,15 @@ impl EvictableCounts {
         volatile: bool,
         mut importing: impl FnMut(usize) -> u64,
     ) {
-        let locked = || {
-            if volatile {
-                store.lock_table.detached_volatile()
-            } else {
-                store.lock_table.lock_count()
-            }
-        };
-        // Read before and after counting, so that a key that is detached or reattached concurrently
-        // is not missed.
-        let (locked_before, is_importing) = (locked(), store.importing.has_any());
-        let mut sum = 0;
+        let (mut sum, is_importing) = (0, store.importing.has_any());
         self.sums.clear();
         self.sums.extend(store.counts.iter().enumerate().map(|(shard, count)| {
             let hidden = if is_importing { importing(shard) } else { 0 };
             sum += count.get(volatile).saturating_sub(hidden);
             sum
         }));
-        self.locked = locked_before.max(locked()) as u64;
+        let LockedCounts { keys, volatile: volatile_keys } = &store.locked_counts;
+        self.locked = if volatile { volatile_keys } else { keys }.load(Ordering::Relaxed) as u64;
     }
 
     pub fn total(&self) -> u64 {
@@ -163,14 +157,12 @@ impl Keyspace<'_> {
         policy: MaxmemoryPolicy,
         pool: &mut EvictionPool,
     ) -> bool {
-        let (store, access, volatile) = (self.store, self.access_clock(), policy.is_volatile());
+        let (access, volatile) = (self.access_clock(), policy.is_volatile());
         let mut offer = |db: u16, entry: &Entry| {
             let Some(score) = score(policy, access, entry) else { return };
             if pool.would_accept(score) {
                 let Key { hash, slot, .. } = Key::new(entry.key_bytes());
-                if !store.lock_table.is_locked(hash) {
-                    pool.add(EvictionCandidate { score, db, slot, hash });
-                }
+                pool.add(EvictionCandidate { score, db, slot, hash });
             }
         };
         let (mut rng, mut all_sampled) = (rand::rng(), true);
@@ -219,7 +211,7 @@ impl Keyspace<'_> {
         policy: MaxmemoryPolicy,
     ) -> CandidateState {
         let EvictionCandidate { db, slot, hash, .. } = candidate;
-        if self.store.lock_table.is_locked(hash) || self.store.importing.contains(slot) {
+        if self.is_locked(KeyId { hash, slot }) || self.store.importing.contains(slot) {
             return CandidateState::Stale;
         }
         let shard = self.shard(self.store.shards.of_slot(slot));

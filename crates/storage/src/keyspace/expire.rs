@@ -110,9 +110,15 @@ impl Keyspace<'_> {
             }
         }
         data.expire_cursor = (db, table, next);
-        let (count, lazy) = (removed.len(), self.store.config.lazyfree_lazy_expire.get());
+        let (mut count, lazy) = (0, self.store.config.lazyfree_lazy_expire.get());
         for entry in removed {
             let key = Key::new(entry.key_bytes());
+            if self.is_in_other_transaction(key.id()) {
+                self.restore_entry(db_index, entry);
+                continue;
+            }
+            count += 1;
+            store.recent_expiries.record(key.hash, now_ms);
             self.stats.expired_keys.add(1);
             self.with_db(db_index).changed(&key, NotifyClass::EXPIRED, "expired", 0);
             self.propagate_deletion(db_index, &key, lazy);

@@ -147,6 +147,10 @@ impl Keyspace<'_> {
             self.db_for_key_mut(db, key).field_expiries.record(key, now_ms + 1000);
             return;
         }
+        if self.is_in_other_transaction(key.id()) {
+            self.db_for_key_mut(db, key).field_expiries.record(key, now_ms + 1);
+            return;
+        }
         let Some(entry) = self.db_for_key_mut(db, key).find_mut(key) else { return };
         let Some(hash) = into_obj_mut(entry).and_then(Hash::of_mut) else { return };
         let mut expired = Vec::new();
@@ -155,6 +159,7 @@ impl Keyspace<'_> {
         });
         let (is_empty, earliest) = (hash.is_empty(), hash.min_expiry_ms());
         if sweep.removed > 0 {
+            self.store.recent_expiries.record(key.hash, now_ms);
             self.stats.expired_fields.add(sweep.removed as u64);
             let mut ks = self.with_db(db);
             ks.elements_removed(key, NotifyClass::HASH, "hexpired", 0, is_empty);

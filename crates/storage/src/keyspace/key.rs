@@ -21,6 +21,18 @@ impl<'a> Key<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, hash: hash_bytes(bytes), slot: key_slot(bytes) }
     }
+
+    #[inline]
+    pub fn id(&self) -> KeyId {
+        KeyId { hash: self.hash, slot: self.slot }
+    }
+}
+
+/// Identifies a key for locking, without its name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyId {
+    pub hash: u64,
+    pub slot: u16,
 }
 
 /// The hash and slot of a command argument, cached during routing so that they are computed only
@@ -42,6 +54,11 @@ impl KeyHint {
             hash: key.hash,
             slot: key.slot,
         }
+    }
+
+    #[inline]
+    pub fn id(&self) -> KeyId {
+        KeyId { hash: self.hash, slot: self.slot }
     }
 
     /// Returns the key if `bytes` is the slice that the hint was made for.

@@ -9,13 +9,14 @@ use super::counts::ShardCount;
 use super::db::{Db, Layout};
 use super::entry::into_obj_mut;
 use super::key::Key;
+use super::locks::LockedKeys;
 use super::obj::Obj;
 use super::snapshot::{Block, EntrySink};
 use super::tracking::TrackingTable;
 use super::watch::Watchers;
 
-/// The data of one shard: its part of each database, and the blocked, watching and tracking clients
-/// of its keys.
+/// The data of one shard: its part of each database, its locked keys, and the blocked, watching and
+/// tracking clients of its keys.
 pub struct ShardData {
     /// The databases up to the highest one that was ever accessed. Most servers use only the first.
     dbs: Vec<Db>,
@@ -26,6 +27,7 @@ pub struct ShardData {
     layout: Layout,
     /// The key counts of `dbs`, readable without the latch.
     count: Arc<ShardCount>,
+    pub locked: LockedKeys,
     pub waiters: Waiters,
     pub watchers: Watchers,
     pub(super) tracked: TrackingTable,
@@ -41,6 +43,7 @@ impl ShardData {
             empty_db: Db::new(layout, count.clone()),
             layout,
             count,
+            locked: LockedKeys::default(),
             waiters: Waiters::default(),
             watchers: Watchers::default(),
             tracked: TrackingTable::default(),

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use tsubame_base::shard::{AtomicSlotSet, Shards, shard_count};
+use tsubame_base::shard::{AtomicSlotSet, LockTable, Shards, shard_count};
 use tsubame_config::Config;
 
 use super::counts::ShardCount;
 use super::db::{Layout, TableId};
-use super::lock_table::LockTable;
+use super::locks::{LockedCounts, RecentExpiries};
 use super::replica_keys::ReplicaKeys;
 use super::shard_data::ShardData;
 use super::tracking::TrackingState;
@@ -35,8 +35,10 @@ pub struct Store {
     /// Slots that this node no longer owns and whose keys have not been deleted yet. These keys are
     /// hidden from clients.
     pub pending_deletion: Arc<AtomicSlotSet>,
-    /// Keys that are locked by `MIGRATE` or by long-running commands.
-    pub lock_table: LockTable,
+    /// The key locks of long transactions and of `MIGRATE`.
+    pub lock_table: Arc<LockTable>,
+    pub(super) locked_counts: LockedCounts,
+    pub(super) recent_expiries: RecentExpiries,
     /// Keys that this server must expire itself while it is a replica.
     pub replica_keys: ReplicaKeys,
     pub tracking: TrackingState,
@@ -70,7 +72,7 @@ impl Store {
         });
         let min_expiries = (0..count).map(|_| AtomicU64::new(u64::MAX)).collect();
         let selected = (0..databases).map(|db| AtomicBool::new(db == 0)).collect();
-        let (lock_table, replica_keys) = (LockTable::default(), ReplicaKeys::default());
+        let replica_keys = ReplicaKeys::default();
         let tracking = TrackingState::default();
         Self {
             shards,
@@ -82,7 +84,9 @@ impl Store {
             counts,
             importing: AtomicSlotSet::default(),
             pending_deletion: Arc::default(),
-            lock_table,
+            lock_table: Arc::default(),
+            locked_counts: LockedCounts::default(),
+            recent_expiries: RecentExpiries::default(),
             replica_keys,
             tracking,
             changed_keys: None,

@@ -238,7 +238,8 @@ impl Keyspace<'_> {
     pub fn evict_tracked_key(&mut self, shard: usize, max: usize) -> bool {
         let random = self.shard(shard).tracked.keys.random(&mut rand::rng());
         let Some(name) = random.map(|key| key.name().to_vec()) else { return false };
-        if !self.store.tracking.claim_excess(max) {
+        // The owner of a locked key may have read it, and its reply must precede the invalidation.
+        if self.is_locked(Key::new(&name).id()) || !self.store.tracking.claim_excess(max) {
             return false;
         }
         let readers = self.take_readers(&Key::new(&name));

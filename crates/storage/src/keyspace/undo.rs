@@ -1,16 +1,15 @@
 //! The undo log, which rolls back a restartable transaction so that no partial result is visible.
 //!
-//! A script latches further shards as it accesses their keys. It never waits for a busy latch: it
-//! is rolled back, releases its latches and runs again with a larger lock set. Until it ends, each
-//! key is saved before its first change:
+//! A script adds keys to its lock set as it accesses them. It never waits for a key: it is rolled
+//! back, releases its locks and runs again with the larger set. Until it ends, each key is saved
+//! before its first change:
 //!
 //! * A removed entry is kept as it is.
 //! * A small value is copied.
 //! * A large collection records the inverse of each change in its own undo log.
 //! * For a long string, the overwritten bytes are saved.
 //!
-//! The undo log is not used under the global barrier. In single-threaded mode it is also skipped
-//! for a script that starts on its own while no key is locked.
+//! The undo log is not used under the global barrier.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -265,7 +264,7 @@ impl Keyspace<'_> {
     }
 
     /// Inserts an entry under its key, replacing any existing entry.
-    fn restore_entry(&mut self, db: u16, entry: Entry) {
+    pub(super) fn restore_entry(&mut self, db: u16, entry: Entry) {
         let bytes: SmallVec<[u8; 64]> = entry.key_bytes().into();
         let key = Key::new(&bytes);
         self.discard_key(db, &key);

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::Instant;
 
-use tsubame_base::shard::{HeldLatches, ShardSet};
+use tsubame_base::shard::HeldLatches;
 use tsubame_base::shared_bytes::SharedBytes;
 use tsubame_base::sys::{CapacityCheck, unix_us};
 use tsubame_types::table::RefMut;
@@ -16,6 +16,7 @@ use super::entry::{Entry, KeyRef, into_obj_mut};
 use super::events::{Event, NotifyClass};
 use super::expire::ExpiryPolicy;
 use super::key::{Key, KeyHint};
+use super::locks::LockSet;
 use super::obj::{Obj, ObjType, Typed, WrongType};
 use super::shard_data::ShardData;
 use super::snapshot::RemovedTables;
@@ -58,8 +59,8 @@ pub struct Effects {
     pub undo: UndoState,
     /// Commands to append to the oplog.
     pub log: PendingWrites,
-    /// Set after a lock conflict: the shards that the command must latch when it is retried.
-    pub lock_conflict: Option<Box<ShardSet>>,
+    /// The keys and locks of the running command or transaction.
+    pub locks: LockSet,
 }
 
 impl Effects {
@@ -74,13 +75,13 @@ impl Effects {
 
     /// Checks all buffers for excess capacity.
     pub fn check_capacity(&mut self, check: &mut CapacityCheck) {
-        let Self { ready, events, garbage, flushed, latency_samples, undo, log, lock_conflict: _ } =
-            self;
+        let Self { ready, events, garbage, flushed, latency_samples, undo, log, locks } = self;
         check.visit(ready);
         check.visit(events);
         check.visit(garbage);
         check.visit(flushed);
         check.visit(latency_samples);
+        check.visit(&mut locks.keys);
         undo.check_capacity(check);
         log.check_capacity(check);
     }
@@ -193,29 +194,10 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Tries to latch the shards of additional keys without blocking. `names` passes each key name
-    /// to its callback. Returns `false` if a shard is busy or a key is detached. The command must
-    /// then be retried with the larger lock set.
-    pub fn extend_lock_set(&mut self, names: impl FnOnce(&mut dyn FnMut(&[u8]))) -> bool {
-        let (shards, lock_table) = (&self.store.shards, &self.store.lock_table);
-        if self.held.holds_all() && !lock_table.has_detached() {
-            return true;
-        }
-        let (mut wanted, mut hashes) = (ShardSet::EMPTY, Vec::new());
-        names(&mut |name| {
-            let key = Key::new(name);
-            wanted.insert(shards.of_slot(key.slot));
-            hashes.push(key.hash);
-        });
-        let is_acquired = wanted.iter().all(|shard| shards.spin_lock(self.held, shard))
-            && !(lock_table.has_detached()
-                && hashes.iter().any(|hash| lock_table.is_locked(*hash)));
-        if !is_acquired {
-            self.stats.lock_contended.add(1);
-            wanted.insert_all(&self.held.latched());
-            self.effects.lock_conflict = Some(Box::new(wanted));
-        }
-        is_acquired
+    /// Tries to latch another shard, spinning only briefly.
+    #[inline]
+    pub(super) fn spin_lock(&mut self, shard: usize) -> bool {
+        self.store.shards.spin_lock(self.held, shard)
     }
 
     /// Returns `true` if the shard of the key is latched.
@@ -288,7 +270,12 @@ impl<'a> Keyspace<'a> {
     /// Deletes an expired key and propagates the deletion. `writer_id` is the client that caused
     /// the expiry, or 0.
     fn delete_expired(&mut self, db: u16, key: &Key<'_>, writer_id: u64) {
+        if self.is_in_other_transaction(key.id()) {
+            // Only commands such as `SCAN` come across a key without having checked its lock.
+            return;
+        }
         let Some(entry) = self.db_for_key_mut(db, key).remove(key) else { return };
+        self.store.recent_expiries.record(key.hash, self.now_ms);
         let lazy = self.store.config.lazyfree_lazy_expire.get();
         if let Some(entry) = self.save_for_undo(db, key, entry) {
             self.free_entry(entry, lazy, "expire-del");

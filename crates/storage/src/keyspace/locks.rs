@@ -1,0 +1,257 @@
+//! Key locks as the shards see them.
+//!
+//! The [`LockTable`](tsubame_base::shard::LockTable) decides which request owns a key. Each shard
+//! also records its locked keys, so that a command can check its keys under the latches that it
+//! holds anyway. A key is locked and unlocked only while its shard is latched.
+//!
+//! Keys are identified by hash, in all databases at once. A collision only makes a command wait.
+
+use std::collections::HashMap;
+use std::hash::BuildHasherDefault;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use tsubame_base::shard::{LockRequest, OwnerKind, RequestId};
+
+use super::blocked::IdentityHasher;
+use super::key::{Key, KeyId};
+use super::store::Store;
+use super::view::Keyspace;
+
+/// The number of buckets in [`RecentExpiries`].
+const EXPIRY_BUCKETS: usize = 4096;
+
+/// The keys that one command or transaction needs, and its position in the lock table. It outlives
+/// a failed attempt, so that the next one starts with all keys found so far.
+#[derive(Debug, Default)]
+pub struct LockSet {
+    /// The keys beyond the declared ones: undeclared keys, and the other keys of blocked clients.
+    pub keys: Vec<KeyId>,
+    /// The length of `keys` when they were last locked.
+    locked_len: usize,
+    owned: Vec<KeyId>,
+    pub request: Option<LockRequest>,
+    /// The barrier is held and no transaction is in progress, so every key may be accessed.
+    pub covers_keyspace: bool,
+    /// A handler has failed to extend the set or to lock its keys, and must run again.
+    pub has_conflict: bool,
+    /// The transaction can only run under the barrier.
+    pub needs_barrier: bool,
+    /// How often the transaction has been rolled back.
+    pub restarts: u8,
+}
+
+/// The locked keys of one shard.
+#[derive(Debug, Default)]
+pub struct LockedKeys(HashMap<u64, KeyLock, BuildHasherDefault<IdentityHasher>>);
+
+#[derive(Debug, Clone, Copy)]
+struct KeyLock {
+    owner: RequestId,
+    slot: u16,
+    is_migration: bool,
+    /// Whether the key existed, and had an expiry time, when it was locked.
+    existed: bool,
+    was_volatile: bool,
+}
+
+/// The numbers of locked keys that exist, which eviction has to skip.
+#[derive(Debug, Default)]
+pub(super) struct LockedCounts {
+    pub(super) keys: AtomicUsize,
+    pub(super) volatile: AtomicUsize,
+}
+
+/// For each bucket of key hashes, the latest time at which a key or a hash field was deleted by
+/// expiry. A transaction whose clock is earlier than that may have missed the key.
+#[derive(Debug, Default)]
+pub(super) struct RecentExpiries(OnceLock<Box<[AtomicU64]>>);
+
+impl LockSet {
+    /// Returns `true` if the set differs from a new one.
+    #[inline]
+    pub fn is_used(&self) -> bool {
+        !self.keys.is_empty() || self.request.is_some() || self.needs_barrier || self.restarts > 0
+    }
+
+    /// Empties the set and gives up its position. It must not own keys.
+    #[inline]
+    pub fn reset(&mut self) {
+        if self.is_used() {
+            debug_assert!(self.owned.is_empty());
+            self.keys.clear();
+            (self.request, self.owned) = (None, Vec::new());
+            (self.needs_barrier, self.restarts) = (false, 0);
+        }
+    }
+
+    #[inline]
+    pub fn is_owner(&self) -> bool {
+        self.request.as_ref().is_some_and(|request| request.owner_kind().is_some())
+    }
+
+    pub fn owned(&self) -> &[KeyId] {
+        &self.owned
+    }
+
+    /// Returns the request, which is created on first use.
+    pub fn request(&mut self, store: &Store) -> &mut LockRequest {
+        self.request.get_or_insert_with(|| store.lock_table.request())
+    }
+
+    fn id(&self) -> RequestId {
+        self.request.as_ref().map_or(0, LockRequest::id)
+    }
+}
+
+impl LockedKeys {
+    #[inline]
+    pub fn contains(&self, hash: u64) -> bool {
+        self.get(hash).is_some()
+    }
+
+    /// Returns `true` if a transaction owns a key of the slot, which then must not be copied or
+    /// dropped.
+    pub fn has_transaction_in(&self, slot: u16) -> bool {
+        self.0.values().any(|lock| lock.slot == slot && !lock.is_migration)
+    }
+
+    #[inline]
+    fn get(&self, hash: u64) -> Option<&KeyLock> {
+        if self.0.is_empty() { None } else { self.0.get(&hash) }
+    }
+}
+
+impl RecentExpiries {
+    pub(super) fn record(&self, hash: u64, now_ms: u64) {
+        let buckets = self.0.get_or_init(|| (0..EXPIRY_BUCKETS).map(|_| 0.into()).collect());
+        buckets[hash as usize % EXPIRY_BUCKETS].fetch_max(now_ms, Ordering::Relaxed);
+    }
+
+    fn is_after(&self, hash: u64, now_ms: u64) -> bool {
+        let latest =
+            |all: &[AtomicU64]| all[hash as usize % EXPIRY_BUCKETS].load(Ordering::Relaxed);
+        self.0.get().is_some_and(|buckets| latest(buckets) > now_ms)
+    }
+}
+
+impl Keyspace<'_> {
+    /// Returns `true` if another request owns the key. Its shard must be latched.
+    #[inline]
+    pub fn is_locked(&self, key: KeyId) -> bool {
+        self.key_lock(key).is_some_and(|lock| lock.owner != self.effects.locks.id())
+    }
+
+    /// Returns `true` if another transaction owns the key. Time stands still for that transaction,
+    /// so the key must not expire, and its value may be uncommitted or detached.
+    #[inline]
+    pub fn is_in_other_transaction(&self, key: KeyId) -> bool {
+        self.is_locked(key) && self.key_lock(key).is_some_and(|lock| !lock.is_migration)
+    }
+
+    /// Adds a key to the lock set and latches its shard, without waiting. Returns `false` if the
+    /// shard is busy or the key is locked.
+    #[inline]
+    pub fn add_to_lock_set(&mut self, key: KeyId) -> bool {
+        let is_latched = self.spin_lock(self.store.shards.of_slot(key.slot));
+        let owner = if is_latched { self.key_lock(key).map(|lock| lock.owner) } else { None };
+        if owner == Some(self.effects.locks.id()) {
+            return true;
+        }
+        self.effects.locks.keys.push(key);
+        is_latched && owner.is_none()
+    }
+
+    /// Like [`Keyspace::add_to_lock_set`], for a key that the transaction is about to access. Also
+    /// returns `false` if the key may have expired since the transaction started.
+    #[inline]
+    pub fn add_for_access(&mut self, key: KeyId) -> bool {
+        self.add_to_lock_set(key)
+            && (!self.store.recent_expiries.is_after(key.hash, self.now_ms)
+                || self.key_lock(key).is_some())
+    }
+
+    /// Calls [`Keyspace::add_for_access`] for each name that `names` passes to its callback. If
+    /// the result is `false`, the handler must return without having changed anything.
+    pub fn extend_lock_set(&mut self, names: impl FnOnce(&mut dyn FnMut(&[u8]))) -> bool {
+        if !self.effects.locks.covers_keyspace {
+            names(&mut |name| {
+                let is_added = self.add_for_access(Key::new(name).id());
+                self.effects.locks.has_conflict |= !is_added;
+            });
+        }
+        !self.effects.locks.has_conflict
+    }
+
+    /// Locks `declared` and the keys that were added to the lock set. Their shards must be latched.
+    /// Returns `false` if an older request is waiting for one of them, unless `ignores_waiters`.
+    pub fn lock_keys(
+        &mut self,
+        declared: &[KeyId],
+        kind: OwnerKind,
+        ignores_waiters: bool,
+    ) -> bool {
+        let locks = &mut self.effects.locks;
+        let keys = [declared, &locks.keys[locks.locked_len..]].concat();
+        let request = locks.request(self.store);
+        if keys.is_empty() && request.owner_kind() == Some(kind) {
+            return true;
+        }
+        let hashes: Vec<u64> = keys.iter().map(|key| key.hash).collect();
+        if ignores_waiters {
+            request.acquire(&hashes, kind);
+        } else if !request.try_acquire(&hashes, kind) {
+            return false;
+        }
+        locks.locked_len = locks.keys.len();
+        keys.into_iter().for_each(|key| self.record_lock(key, kind));
+        true
+    }
+
+    /// Locks the keys of a `MIGRATE`, and returns the set for [`Keyspace::unlock_keys`]. On `None`,
+    /// the handler must return without having changed anything.
+    pub fn lock_for_migration(&mut self, keys: &[KeyId]) -> Option<LockSet> {
+        let is_locked = self.lock_keys(keys, OwnerKind::Migration, false);
+        self.effects.locks.has_conflict = !is_locked;
+        is_locked.then(|| std::mem::take(&mut self.effects.locks))
+    }
+
+    /// Unlocks the keys that `locks` owns. Their shards must be latched.
+    pub fn unlock_keys(&mut self, locks: &mut LockSet) {
+        for key in locks.owned.drain(..) {
+            let locked = &mut self.shard_mut(self.store.shards.of_slot(key.slot)).locked.0;
+            let lock = locked.remove(&key.hash).expect("an owned key is recorded in its shard");
+            if locked.is_empty() {
+                locked.shrink_to_fit();
+            }
+            let counts = &self.store.locked_counts;
+            counts.keys.fetch_sub(lock.existed.into(), Ordering::Relaxed);
+            counts.volatile.fetch_sub(lock.was_volatile.into(), Ordering::Relaxed);
+        }
+        locks.locked_len = 0;
+        locks.request.iter_mut().for_each(LockRequest::release);
+    }
+
+    #[inline]
+    fn key_lock(&self, key: KeyId) -> Option<&KeyLock> {
+        self.shard(self.store.shards.of_slot(key.slot)).locked.get(key.hash)
+    }
+
+    fn record_lock(&mut self, key: KeyId, kind: OwnerKind) {
+        let (store, owner) = (self.store, self.effects.locks.id());
+        let shard = self.shard_mut(store.shards.of_slot(key.slot));
+        if shard.locked.contains(key.hash) {
+            return;
+        }
+        let (mut existed, mut was_volatile) = (false, false);
+        for entry in shard.dbs().iter().filter_map(|db| db.find_hash(key.slot, key.hash)) {
+            (existed, was_volatile) = (true, was_volatile || entry.expires_at_ms().is_some());
+        }
+        let is_migration = kind == OwnerKind::Migration;
+        let lock = KeyLock { owner, slot: key.slot, is_migration, existed, was_volatile };
+        shard.locked.0.insert(key.hash, lock);
+        store.locked_counts.keys.fetch_add(existed.into(), Ordering::Relaxed);
+        store.locked_counts.volatile.fetch_add(was_volatile.into(), Ordering::Relaxed);
+        self.effects.locks.owned.push(key);
+    }
+}

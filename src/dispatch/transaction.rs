@@ -1,0 +1,364 @@
+//! Transactions: scripts, `EXEC` and expensive commands, which may run for a long time.
+//!
+//! A transaction starts as *short* work, under the latches of its declared keys. When its time slice
+//! is over, or when it offloads a command, it becomes *long*: it locks all keys that it has used and
+//! releases its latches. From then on it latches shards only for one command at a time. Its changes
+//! are made in place, but are logged and published only when it commits.
+//!
+//! A transaction never waits for a key. On a conflict it is rolled back, and restarts with all keys
+//! that it has found so far. One that keeps conflicting finally runs under the global barrier.
+
+use smallvec::SmallVec;
+use tsubame_base::protocol::Args;
+use tsubame_base::shard::{KeyspaceAccess, OwnerKind, ShardSet};
+use tsubame_base::sys::unix_us;
+use tsubame_scripting::Callee;
+use tsubame_storage::keyspace::{Key, KeyId};
+use tsubame_storage::stats::{CommandCounts, KeyspaceCounts};
+
+use super::executor::Executor;
+use super::fiber::{ResumePolicy, TimeSlice};
+use super::wait::{Busy, Obstacle};
+use super::{blocking, push_delivery, routing};
+use crate::commands::{Command, CommandError};
+use crate::session::{Client, ClientFlags};
+
+/// Number of rollbacks after which a transaction takes the global barrier.
+const RESTARTS_MAX: u8 = 4;
+
+/// Number of failed attempts after which a long transaction takes the barrier instead of latches.
+const RELATCH_ATTEMPTS_MAX: usize = 8;
+
+/// Why a transaction must roll back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LockConflict {
+    /// A key of its lock set is unavailable. It restarts as soon as it can latch them all.
+    Keys,
+    /// It cannot become long, because an older request is waiting for one of its keys.
+    OlderWaiter,
+    /// It cannot become long, because its worker cannot suspend another transaction.
+    NoFiber,
+    NeedsBarrier,
+}
+
+/// The state of the running transaction.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    /// The running request has been taken out of its round, so that it can be suspended.
+    pub is_active: bool,
+    /// Its worker has room for another suspended transaction.
+    pub may_suspend: bool,
+    /// `None` unless it runs on a fiber.
+    pub(super) time_slice: Option<TimeSlice>,
+    /// It has been suspended at least once, so the event loop now uses another executor.
+    pub(super) has_suspended: bool,
+    /// The time for which it has been suspended while no thread was working for it.
+    pub(super) idle_ticks: u64,
+    pub(super) attempt: Attempt,
+    rollback_stats: RollbackStats,
+}
+
+/// The part of a [`Transaction`] that a restart resets.
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
+    /// It owns its keys, and holds latches only while it runs a command.
+    is_long: bool,
+    pub has_written: bool,
+    /// It is known to write later.
+    pub will_write: bool,
+    /// It has started without an undo log, at a time when no other request was waiting.
+    pub is_irrevocable: bool,
+    /// It changes state that key locks do not protect, and so must not become long.
+    pub must_stay_short: bool,
+    /// It is waiting for its latches in order to commit.
+    pub is_committing: bool,
+    /// The running command may report that it is expensive.
+    pub can_offload: bool,
+    /// The conflict that stopped a nested command.
+    pub conflict: Option<LockConflict>,
+    /// The script and key count of the running command of an `EXEC`.
+    pub callee: Option<Result<(Callee, usize), CommandError>>,
+}
+
+/// The statistics that a rollback must undo.
+#[derive(Debug, Default)]
+struct RollbackStats {
+    /// The keyspace counters when the transaction started.
+    keyspace: KeyspaceCounts,
+    /// What its nested commands have added to the command statistics, by command ID.
+    commands: SmallVec<[(usize, CommandCounts); 8]>,
+}
+
+impl Transaction {
+    #[inline]
+    pub(super) fn is_long(&self) -> bool {
+        self.attempt.is_long
+    }
+
+    /// Excludes from a rollback what other clients have counted between `before` and `after`.
+    pub(super) fn skip_counts(&mut self, before: KeyspaceCounts, after: KeyspaceCounts) {
+        self.rollback_stats.keyspace.advance(before, after);
+    }
+}
+
+impl Executor {
+    /// Runs `body` atomically, with the current keys latched, and restarts it after lock conflicts.
+    /// `admit` repeats the admission checks under the latches; its error is returned as it is.
+    pub(super) fn run_restartable<R, E>(
+        &mut self,
+        client: &mut Client,
+        admit: impl Fn(&mut Executor, &mut Client) -> Result<(), E>,
+        mut body: impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
+    ) -> Result<Result<R, E>, Busy> {
+        loop {
+            let attempt = |executor: &mut Executor| {
+                admit(executor, client).map(|()| executor.run_attempt(client, &mut body))
+            };
+            let locks = &self.effects.locks;
+            let outcome = if locks.needs_barrier || locks.restarts >= RESTARTS_MAX {
+                self.with_keyspace(KeyspaceAccess::Exclusive, attempt)?
+            } else {
+                self.with_shards(&routing::shards_of_lock_set(self), attempt)?
+            };
+            let conflict = match outcome {
+                Ok(Err(conflict)) => conflict,
+                Ok(Ok(result)) => {
+                    self.effects.locks.reset();
+                    return Ok(Ok(result));
+                }
+                Err(error) => return Ok(Err(error)),
+            };
+            self.stats.transaction_retries.add(1);
+            self.read_clock();
+            let locks = &mut self.effects.locks;
+            locks.keys.sort_unstable();
+            locks.keys.dedup();
+            match conflict {
+                LockConflict::Keys => locks.restarts += 1,
+                LockConflict::NeedsBarrier => locks.needs_barrier = true,
+                LockConflict::OlderWaiter | LockConflict::NoFiber => {
+                    client.expects_long = true;
+                    return Err(self.stop_for_conflict(conflict));
+                }
+            }
+        }
+    }
+
+    /// Records what a transaction that could not become long has to wait for.
+    pub(super) fn stop_for_conflict(&mut self, conflict: LockConflict) -> Busy {
+        match conflict {
+            LockConflict::NoFiber => self.stop_for(Obstacle::Fiber),
+            _ => self.stop_for_keys(true),
+        }
+    }
+
+    /// Runs `body` once, and rolls it back on a conflict or if the client has been killed.
+    fn run_attempt<R>(
+        &mut self,
+        client: &mut Client,
+        body: &mut impl FnMut(&mut Executor, &mut Client) -> Result<R, LockConflict>,
+    ) -> Result<R, LockConflict> {
+        self.transaction.attempt = Attempt::default();
+        if self.effects.locks.covers_keyspace {
+            return body(self, client);
+        }
+        if client.expects_long && self.can_become_long() {
+            // Find out now whether the transaction has to wait, instead of after a time slice.
+            self.lock_keys()?;
+        }
+        let (event_count, savepoint) = (self.effects.events.len(), self.effects.log.savepoint());
+        let denial_count = self.acl_denials.len();
+        self.transaction.rollback_stats.keyspace = self.stats.keyspace_counts();
+        self.transaction.rollback_stats.commands.clear();
+        self.keyspace(0).begin_undo();
+        let result = body(self, client);
+        self.unlock_keys(client);
+        if result.is_ok() && !client.is_killed() {
+            // Undeclared keys may have been written after the transaction started.
+            if client.flags.intersects(ClientFlags::TRACKING) {
+                push_delivery::take_early_pushes(self, client);
+            }
+            self.keyspace(0).commit_changes();
+            return result;
+        }
+        self.keyspace(0).rollback_changes();
+        self.keyspace(0).rollback_events(event_count);
+        self.effects.log.rollback_to(savepoint);
+        self.acl_denials.truncate(denial_count);
+        self.stats.rollback(self.transaction.rollback_stats.keyspace);
+        for (id, counts) in self.transaction.rollback_stats.commands.drain(..) {
+            self.stats.commands[id].rollback(counts);
+            self.stats.commands_processed.sub(counts.calls());
+        }
+        // The next attempt of a killed client is not admitted.
+        Err(result.err().unwrap_or(LockConflict::Keys))
+    }
+
+    /// Runs a nested command of the transaction, and records its statistics so that a rollback can
+    /// undo them.
+    pub(super) fn run_nested<R>(
+        &mut self,
+        command: &Command,
+        f: impl FnOnce(&mut Executor) -> R,
+    ) -> R {
+        if !self.effects.undo.is_active() {
+            return f(self);
+        }
+        let counts_before = self.stats.commands[command.id].counts();
+        let result = f(self);
+        let counts_after = self.stats.commands[command.id].counts();
+        let commands = &mut self.transaction.rollback_stats.commands;
+        let position = commands.iter().position(|(id, _)| *id == command.id);
+        let at = position.unwrap_or(commands.len());
+        if position.is_none() {
+            commands.push((command.id, CommandCounts::default()));
+        }
+        commands[at].1.add_delta(counts_before, counts_after);
+        result
+    }
+
+    /// Returns `true` if the running request is allowed to trade its latches for key locks.
+    #[inline]
+    pub(super) fn can_become_long(&self) -> bool {
+        self.transaction.time_slice.is_some()
+            && !self.transaction.attempt.must_stay_short
+            && !self.effects.locks.covers_keyspace
+    }
+
+    /// Gives the transaction access to the keys of its next command, and to the keys of the clients
+    /// that the command may unblock. [`Executor::end_command`] must follow.
+    pub(super) fn begin_command(
+        &mut self,
+        command: &Command,
+        args: &Args<'_>,
+    ) -> Result<(), LockConflict> {
+        let keys = command.keys(args).unwrap_or_default();
+        let keys: SmallVec<[KeyId; 8]> =
+            keys.iter().map(|key| Key::new(args.at(key.index)).id()).collect();
+        if self.transaction.is_long() {
+            self.relatch(&routing::shards_of(&self.server.store.shards, &keys), command.is_write());
+        }
+        let mut ks = self.keyspace(0);
+        let is_added = keys.iter().fold(true, |all, key| ks.add_for_access(*key) & all);
+        if !is_added || command.is_write() && !blocking::add_blocked_client_keys(self, &keys) {
+            return Err(LockConflict::Keys);
+        }
+        if self.transaction.is_long() { self.lock_keys() } else { Ok(()) }
+    }
+
+    /// Releases the latches of a command if the transaction is long.
+    #[inline]
+    pub(super) fn end_command(&mut self) -> Result<(), LockConflict> {
+        if self.transaction.is_long() { self.release_latches() } else { Ok(()) }
+    }
+
+    /// Suspends the transaction if its time slice is over at the tick `now`. The first slice is
+    /// longer by the cost of locking the declared keys.
+    #[inline]
+    pub(super) fn yield_if_due(&mut self, now: u64) -> Result<(), LockConflict> {
+        let extra_us = if self.transaction.has_suspended { 0 } else { self.keys.len() as u64 };
+        if !self.is_time_slice_over(now, extra_us) || self.transaction.attempt.must_stay_short {
+            return Ok(());
+        }
+        // No other transaction is suspended while this one covers the keyspace, so there is room.
+        if !self.effects.locks.covers_keyspace {
+            self.release_latches()?;
+        }
+        self.suspend(ResumePolicy::Soon);
+        Ok(())
+    }
+
+    /// Locks all keys that the transaction has used. Those that are new must be latched.
+    #[cold]
+    pub(super) fn lock_keys(&mut self) -> Result<(), LockConflict> {
+        let Attempt { is_long, has_written, will_write, is_irrevocable, .. } =
+            self.transaction.attempt;
+        let mut declared = Vec::new();
+        if !is_long {
+            if !self.transaction.may_suspend {
+                return Err(LockConflict::NoFiber);
+            }
+            // The commit serves the clients that are blocked on the changed keys.
+            let keys: Vec<KeyId> = self.all_keys().collect();
+            if (has_written || will_write) && !blocking::add_blocked_client_keys(self, &keys) {
+                return Err(LockConflict::Keys);
+            }
+            declared.extend(self.keys.iter().map(|key| key.id()));
+        }
+        let kind = if has_written { OwnerKind::Writer } else { OwnerKind::Reader };
+        match self.keyspace(0).lock_keys(&declared, kind, is_irrevocable) {
+            true => Ok(()),
+            false if is_long => Err(LockConflict::Keys),
+            false => Err(LockConflict::OlderWaiter),
+        }
+    }
+
+    /// Makes the transaction long: locks its keys, releases its latches and leaves its batch.
+    #[cold]
+    pub(super) fn release_latches(&mut self) -> Result<(), LockConflict> {
+        if self.is_in_batch() {
+            self.lock_keys()?;
+            self.transaction.attempt.is_long = true;
+            if self.transaction_time_us == 0 {
+                self.transaction_time_us = unix_us();
+            }
+            self.release();
+            self.end_batch();
+        }
+        Ok(())
+    }
+
+    /// Latches `set` for a long transaction, which is suspended until that succeeds. With
+    /// `serves_waiters`, also latches the shards that the blocked clients of these shards need.
+    pub(super) fn relatch(&mut self, set: &ShardSet, serves_waiters: bool) {
+        for attempt in 0.. {
+            self.release();
+            let is_latched = (self.is_in_batch() || self.begin_batch())
+                && match attempt {
+                    ..RELATCH_ATTEMPTS_MAX => self.latch(set, serves_waiters).is_ok(),
+                    _ => self.acquire_barrier().is_ok(),
+                };
+            if is_latched {
+                break;
+            }
+            self.end_batch();
+            self.suspend(ResumePolicy::OnWake);
+        }
+        self.obstacle = None;
+    }
+
+    /// Trades the key locks of the transaction, if any, for latches, so that it can commit or roll
+    /// back as short work.
+    #[inline]
+    pub(super) fn unlock_keys(&mut self, client: &mut Client) {
+        if self.effects.locks.is_owner() {
+            self.unlock_owned_keys(client);
+        }
+    }
+
+    #[cold]
+    fn unlock_owned_keys(&mut self, client: &mut Client) {
+        let Attempt { is_long, has_written, .. } = self.transaction.attempt;
+        client.expects_long = is_long;
+        let set = routing::shards_of(&self.server.store.shards, self.effects.locks.owned());
+        let has_pushes = is_long && client.info.has_pending_pushes();
+        if has_pushes || !self.is_in_batch() || set.iter().any(|shard| !self.held.contains(shard)) {
+            if has_written {
+                // After a conflict, the last command may not have recorded its write yet.
+                self.effects.locks.request(&self.server.store).acquire(&[], OwnerKind::Writer);
+            }
+            self.release();
+            self.transaction.attempt.is_committing = true;
+            if has_pushes {
+                // The scheduler returns the deferred messages when it resumes this transaction.
+                self.end_batch();
+                self.suspend(ResumePolicy::Soon);
+            }
+            self.relatch(&set, false);
+        }
+        (self.transaction.attempt.is_long, self.transaction.attempt.is_committing) = (false, false);
+        let mut locks = std::mem::take(&mut self.effects.locks);
+        self.keyspace(0).unlock_keys(&mut locks);
+        self.effects.locks = locks;
+    }
+}

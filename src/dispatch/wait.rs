@@ -1,0 +1,111 @@
+//! Why a command waits, and what it keeps until it is retried.
+
+use std::sync::Arc;
+
+use tsubame_base::shard::{KeyspaceAccess, LockTarget};
+use tsubame_storage::keyspace::{KeyId, LockSet};
+
+use super::executor::Executor;
+use crate::session::Message;
+
+/// A command or task could not run, and has had no effect. The executor has recorded the reason.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Busy;
+
+/// Why a connection cannot continue. Its command is retried from the start afterwards, except for
+/// [`WaitReason::Blocked`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitReason {
+    /// A latch or the global barrier is taken. Its holder wakes the worker.
+    Latch,
+    /// The command is queued in the lock table, which wakes only this connection.
+    Lock,
+    /// The command is long, and needs a place among the suspended transactions of its worker.
+    Fiber,
+    /// Another thread is working on the command.
+    Completion,
+    /// Eviction has to free memory first, or a cluster bus link has to drain.
+    Backpressure,
+    /// `CLIENT PAUSE` or an internal pause applies to the command.
+    Pause,
+    /// The command, such as `BLPOP` or `WAIT`, has blocked the client.
+    Blocked,
+    /// Earlier replies are held until the log is durable.
+    Durability,
+}
+
+/// What stopped the current attempt of a command or task.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    Latch,
+    Fiber,
+    Lock(LockTarget),
+}
+
+impl Executor {
+    /// Records why the current attempt cannot continue.
+    #[cold]
+    pub(super) fn stop_for(&mut self, obstacle: Obstacle) -> Busy {
+        self.obstacle = Some(obstacle);
+        Busy
+    }
+
+    /// Records that the current attempt waits for the current keys and the rest of its lock set.
+    #[cold]
+    pub(super) fn stop_for_keys(&mut self, is_long: bool) -> Busy {
+        let hashes = self.all_keys().map(|key| key.hash).collect();
+        self.stop_for(Obstacle::Lock(LockTarget::Keys { hashes, is_long }))
+    }
+
+    /// Fails, and queues the current command or task, if an owner of key locks conflicts with
+    /// `access`. Exclusive access may last long, so it also does not overtake other waiters.
+    pub(super) fn check_keyspace_access(&mut self, access: KeyspaceAccess) -> Result<(), Busy> {
+        let (store, target) = (&self.server.store, LockTarget::Keyspace(access));
+        let must_wait = store.lock_table.conflicts_with(access)
+            || access == KeyspaceAccess::Exclusive
+                && store.lock_table.has_waiters()
+                && !self.effects.locks.request(store).is_next_for(&target);
+        if must_wait { Err(self.stop_for(Obstacle::Lock(target))) } else { Ok(()) }
+    }
+
+    /// Fails, and queues the current task, if a transaction owns a key of the slot. The shard of
+    /// the slot must be latched.
+    pub fn check_slot_access(&mut self, slot: u16) -> Result<(), Busy> {
+        let shards = &self.server.store.shards;
+        match shards.data(&self.held, shards.of_slot(slot)).locked.has_transaction_in(slot) {
+            true => {
+                Err(self.stop_for(Obstacle::Lock(LockTarget::Keyspace(KeyspaceAccess::Values))))
+            }
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the current keys and the other keys of the lock set, possibly with duplicates.
+    pub(super) fn all_keys(&self) -> impl Iterator<Item = KeyId> + '_ {
+        self.keys.iter().map(|key| key.id()).chain(self.effects.locks.keys.iter().copied())
+    }
+
+    /// Ends a failed attempt, and returns the reason if a lock or a fiber was unavailable. After a
+    /// lock conflict the request is queued, and `wake` builds the message that this worker gets
+    /// when its turn comes.
+    pub(super) fn queue_request(
+        &mut self,
+        wake: impl Fn() -> Message + Send + Sync + 'static,
+    ) -> Option<WaitReason> {
+        Some(match self.obstacle.take()? {
+            Obstacle::Latch => WaitReason::Latch,
+            Obstacle::Fiber => WaitReason::Fiber,
+            Obstacle::Lock(target) => {
+                let (server, worker) = (Arc::clone(&self.server), self.worker_id);
+                let waker = Arc::new(move || server.post(worker, wake()));
+                self.effects.locks.request(&self.server.store).wait(target, waker);
+                WaitReason::Lock
+            }
+        })
+    }
+
+    /// Takes the lock set of a failed attempt, if the next attempt needs it.
+    pub(super) fn take_lock_set(&mut self) -> Option<LockSet> {
+        self.effects.locks.is_used().then(|| std::mem::take(&mut self.effects.locks))
+    }
+}
