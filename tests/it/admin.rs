@@ -8,8 +8,8 @@ use std::process::Command;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
-use crate::busy_cores::{kill_script, start_endless_script};
 use crate::compat_regressions::{assert_replies, call, info};
+use crate::long_scripts::{kill_script, start_endless_script};
 use crate::support::{Client, Server, TEST_TIMEOUT, free_port, wait_until};
 
 pub(crate) const JSON: (&str, &str) = ("Content-Type", "application/json");

@@ -4,9 +4,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::busy_cores::{kill_script, start_endless_script};
 use crate::cluster_slots::single_node_cluster;
 use crate::compat_regressions::{assert_replies, call, info};
+use crate::long_scripts::{kill_script, start_endless_script};
 use crate::scripting::start;
 use crate::support::{Client, Reply, Server, wait_until};
 
