@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
 use crate::compat_regressions::{assert_replies, call, info};
-use crate::long_scripts::{kill_script, start_endless_script};
+use crate::lock_holder::Holder;
 use crate::support::{Client, Server, TEST_TIMEOUT, free_port, wait_until};
 
 pub(crate) const JSON: (&str, &str) = ("Content-Type", "application/json");
@@ -301,11 +301,11 @@ fn metrics_do_not_wait_for_a_busy_worker() {
     let admin = AdminServer::start(&["--threads", "1"]);
     assert_replies(&mut admin.server.client(), &[("MSET a 1 b 2 c 3", "+OK")]);
     admin.wait_for_metric("redis_db_keys{db=\"db0\"} 3");
-    let mut runner = start_endless_script(&admin.server);
+    let mut holder = Holder::lock(&admin.server, "held");
     for _ in 0..3 {
         assert_eq!(admin.get("/metrics").metric("redis_db_keys{db=\"db0\"}"), "3");
     }
-    kill_script(&admin.server, &mut runner);
+    assert_eq!(holder.release(), "$-1");
     assert_replies(&mut admin.server.client(), &[("DEL a", ":1")]);
     admin.wait_for_metric("redis_db_keys{db=\"db0\"} 2");
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use crate::lock_holder::{Form, Holder};
 use crate::support::{Client, Reply, Server, encode, wait_until};
 
 const MB: u64 = 1 << 20;
@@ -313,7 +314,7 @@ fn writers_on_one_hash_tag_are_never_refused_and_spare_the_hot_keys() {
     wait_until("the limit holds", || counted_memory(client) <= max + 100_000);
 }
 
-/// The script holds the idle keys either through their shard's latch or as declared keys.
+/// The script holds the idle keys either as undeclared or as declared keys.
 #[test]
 fn writes_wait_for_a_script_that_holds_the_keys_to_evict() {
     let (cold, hot) = (key_names("{a}old:", 3000), key_names("{b}hot:", 200));
@@ -324,18 +325,13 @@ fn writes_wait_for_a_script_that_holds_the_keys_to_evict() {
         ("volatile-lru", &declared, &["EX", "9000"]),
     ] {
         let server = start("2", policy, &["--busy-reply-threshold", "600000"]);
-        let (client, mut script, mut writer) =
-            (&mut server.client(), server.client(), server.client());
+        let (client, mut writer) = (&mut server.client(), server.client());
         add_idle(client, &cold);
         set_all(client, &hot, 1000, hot_options);
         set_maxmemory(client, MB / 2);
-        let text = "#!lua name=l\nredis.register_function{function_name='f', flags={'no-writes'},
-            callback=function(keys) if #keys == 0 then redis.call('EXISTS', '{a}') end
-            while true do end end}";
-        client.call(&["FUNCTION", "LOAD", text]);
-        let count = keys.len().to_string();
-        script.send(&[&["FCALL", "f", &count], keys].concat()).expect("the request should be sent");
-        wait_until("the script runs", || call(client, "FUNCTION STATS").contains("duration_ms"));
+        let read_cold = "for n = 0, 2999 do redis.call('EXISTS', '{a}old:' .. n) end";
+        let before = if keys.is_empty() { read_cold } else { "" };
+        let mut holder = Holder::start(&server, Form::Eval, keys, before, "");
         thread::scope(|scope| {
             let writes =
                 scope.spawn(|| set_all(&mut writer, &key_names("{b}new:", 1500), 1000, &[]));
@@ -343,7 +339,7 @@ fn writes_wait_for_a_script_that_holds_the_keys_to_evict() {
                 writes.is_finished() || info(client, "current_eviction_exceeded_time") > 200
             });
             let (evicted, has_waited) = (info(client, "evicted_keys"), !writes.is_finished());
-            assert_eq!(call(client, "FUNCTION KILL"), "+OK");
+            assert_eq!(holder.release(), "$-1");
             assert!(has_waited && evicted <= 5, "{policy}: {evicted} keys evicted");
         });
         assert!(count_existing(client, &hot) >= 190, "{policy}");

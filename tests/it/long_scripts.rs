@@ -1,11 +1,12 @@
 //! Checks which clients are served while a long script keeps a worker busy.
 //!
-//! Most scripts here run until they are killed, so a client that wrongly waits for one makes the
-//! test time out.
+//! Most scripts here run until the test releases them, so a client that wrongly waits for one makes
+//! the test time out.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::compat_regressions::{assert_replies, call, wait_for_blocked};
+use crate::lock_holder::{Form, Holder, read};
 use crate::support::{Client, Reply, Server, wait_until};
 
 /// Reads its key and loops forever.
@@ -18,39 +19,10 @@ fn start(threads: &str) -> Server {
     Server::start(&["--threads", threads, "--busy-reply-threshold", "60000"])
 }
 
-/// Starts an endless script that holds the key `held`, and returns its client.
-pub(crate) fn start_endless_script(server: &Server) -> Client {
-    let mut runner = server.client();
-    runner.send(&["EVAL", ENDLESS, "1", "held"]).expect("sent");
-    let mut watcher = server.client();
-    let is_running = |client: &mut Client| call(client, "CLIENT LIST").contains("cmd=eval ");
-    wait_until("the script runs", || is_running(&mut watcher));
-    runner
-}
-
-/// Kills the script from a separate connection. Does not kill a script that starts afterwards.
-pub(crate) fn kill_script(server: &Server, runner: &mut Client) {
-    let mut killer = server.client();
-    wait_until("SCRIPT KILL succeeds", || call(&mut killer, "SCRIPT KILL") == "+OK");
-    assert_eq!(runner.read().expect("a reply").to_string(), KILLED);
-}
-
-/// Kills several scripts, some of which may start only after others have ended.
-fn kill_scripts(server: &Server, runners: &mut [Client]) {
-    let is_done = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let mut killer = server.client();
-            while !is_done.load(Ordering::Relaxed) {
-                call(&mut killer, "SCRIPT KILL");
-            }
-        });
-        let replies: Vec<_> = runners.iter_mut().map(Client::read).collect();
-        is_done.store(true, Ordering::Relaxed);
-        for reply in replies {
-            assert_eq!(reply.expect("a reply").to_string(), KILLED);
-        }
-    });
+/// Kills a busy script from a separate connection.
+fn kill_busy_script(server: &Server, runner: &mut Client) {
+    assert_replies(&mut server.client(), &[("SCRIPT KILL", "+OK")]);
+    assert_eq!(read(runner), KILLED);
 }
 
 /// Connects enough clients that every worker has some.
@@ -62,13 +34,13 @@ fn connect_clients(server: &Server) -> Vec<Client> {
 fn waiting_flushall_does_not_block_other_clients() {
     let server = start("2");
     let mut before = connect_clients(&server);
-    let mut runner = start_endless_script(&server);
+    let mut holder = Holder::lock(&server, "held");
     let mut flushing: Vec<Client> = (0..4).map(|_| server.client()).collect();
     flushing.iter_mut().for_each(|client| client.send(&["FLUSHALL"]).expect("sent"));
     for (index, client) in before.iter_mut().chain(&mut connect_clients(&server)).enumerate() {
         assert_replies(client, &[("PING", "+PONG"), (&format!("SET k{index} 1"), "+OK")]);
     }
-    kill_script(&server, &mut runner);
+    assert_eq!(holder.release(), "$-1");
     for client in &mut flushing {
         assert_eq!(client.read().expect("a reply").to_string(), "+OK");
     }
@@ -79,7 +51,8 @@ fn waiting_flushall_does_not_block_other_clients() {
 fn every_worker_serves_clients_during_a_script() {
     let server = start("2");
     let mut before = connect_clients(&server);
-    let mut runners = [(); 2].map(|()| start_endless_script(&server));
+    let mut holders = [Holder::lock(&server, "held"), Holder::connect(&server)];
+    holders[1].send(Form::Eval, &["held"], "", "");
     for (index, client) in before.iter_mut().chain(&mut connect_clients(&server)).enumerate() {
         let (set, get) = (format!("SET k{index} {index}"), format!("GET k{index}"));
         let transaction =
@@ -89,7 +62,9 @@ fn every_worker_serves_clients_during_a_script() {
         // A command on the script's key waits for the script.
         client.send(&["INCR", "held"]).expect("sent");
     }
-    kill_scripts(&server, &mut runners);
+    for holder in &mut holders {
+        assert_eq!(holder.release(), "$-1");
+    }
     let mut last = 0;
     for client in &mut before {
         let Reply::Int(count) = client.read().expect("a reply") else {
@@ -106,7 +81,7 @@ fn check_keyless_commands_during_script(threads: &str) {
     assert_replies(subscriber, &[("SUBSCRIBE ch", "[\"subscribe\", \"ch\", :1]")]);
     waiter.send(&["BLPOP", "nothing", "0.5"]).expect("sent");
     assert_eq!(call(closing, "PING"), "+PONG");
-    let mut runner = start_endless_script(&server);
+    let mut holder = Holder::lock(&server, "held");
     let mut fresh = server.client();
     assert_replies(
         &mut fresh,
@@ -118,8 +93,8 @@ fn check_keyless_commands_during_script(threads: &str) {
     );
     assert_eq!(waiter.read().expect("BLPOP times out").to_string(), "*-1");
     assert_eq!(fresh.call(&["EVAL", "return 1", "0"]), Reply::Int(1));
-    kill_script(&server, &mut runner);
-    assert_replies(&mut runner, &[("PING", "+PONG")]);
+    assert_eq!(holder.release(), "$-1");
+    assert_replies(&mut holder.client, &[("PING", "+PONG")]);
 }
 
 #[test]
@@ -137,7 +112,7 @@ fn keyless_commands_run_during_a_script_with_two_workers() {
 #[test]
 fn requests_in_the_same_round_as_a_script_do_not_wait() {
     let server = start("1");
-    let (mut others, runner) = (connect_clients(&server), &mut server.client());
+    let (mut others, mut holder) = (connect_clients(&server), Holder::connect(&server));
     others.iter_mut().for_each(|client| assert_replies(client, &[("PING", "+PONG")]));
     let (before, after) = others.split_at_mut(8);
     let send_echoes = |clients: &mut [Client]| {
@@ -147,14 +122,14 @@ fn requests_in_the_same_round_as_a_script_do_not_wait() {
     };
     server.while_stopped(|| {
         send_echoes(before);
-        runner.send(&["EVAL", ENDLESS, "1", "held"]).expect("sent");
+        holder.send(Form::Eval, &["held"], "redis.call('get', KEYS[1])", "");
         send_echoes(after);
     });
     for client in &mut others {
         assert_eq!(client.read().expect("a reply").to_string(), "\"a  b\"");
         assert_eq!(client.read().expect("a reply").to_string(), "\"c\"");
     }
-    kill_script(&server, runner);
+    assert_eq!(holder.release(), "$-1");
 }
 
 /// Regression test: whenever a keyspace-wide command retried, another worker had just started its
@@ -194,7 +169,7 @@ fn scripts_do_not_starve_keyspace_wide_commands() {
 #[test]
 fn retried_transaction_does_not_repeat_side_effects() {
     let server = start("2");
-    let mut runner = start_endless_script(&server);
+    let mut holder = Holder::lock(&server, "held");
     let mut others = connect_clients(&server);
     for client in &mut others {
         assert_replies(client, &[("CLIENT SETNAME old", "+OK"), ("MULTI", "+OK")]);
@@ -203,7 +178,7 @@ fn retried_transaction_does_not_repeat_side_effects() {
         assert_eq!(client.call(&script).to_string(), "+QUEUED");
         client.send(&["EXEC"]).expect("sent");
     }
-    kill_script(&server, &mut runner);
+    assert_eq!(holder.release(), "$-1");
     for client in &mut others {
         assert_eq!(client.read().expect("a reply").to_string(), "[\"old\", +OK, $-1]");
     }
@@ -225,17 +200,16 @@ fn long_script_blocks_only_its_own_keys() {
     let server = start("2");
     let (mut waiter, mut client) = (server.client(), server.client());
     assert_replies(&mut client, &[("SET held 1", "+OK")]);
-    let mut runner = start_endless_script(&server);
+    let mut holder = Holder::lock(&server, "held");
     waiter.send(&["INCR", "held"]).expect("sent");
     assert_replies(&mut client, &[("SET {held}other 5", "+OK"), ("INCR {held}other", ":6")]);
-    kill_script(&server, &mut runner);
+    assert_eq!(holder.release(), "$-1");
     assert_eq!(waiter.read().expect("a reply").to_string(), ":2");
 }
 
 /// A library with a function that increments its key, and a script that does the same.
 const LIBRARY: &str = "#!lua name=l\n\
-    redis.register_function('add', function(keys) return redis.call('incr', keys[1]) end) \
-    redis.register_function('endless', function() while true do end end)";
+    redis.register_function('add', function(keys) return redis.call('incr', keys[1]) end)";
 const ADD: &str = "return redis.call('incr', KEYS[1])";
 
 /// Increments a key in the same shard as `held` with a function, a short script, a long script and
@@ -257,27 +231,23 @@ fn scripts_and_functions_run_during_long_scripts() {
         let server = start(threads);
         let mut clients = connect_clients(&server);
         clients[0].call(&["FUNCTION", "LOAD", LIBRARY]);
-        let [many, function, queued] = &mut [(); 3].map(|()| server.client());
-        let head = ["EVAL", ENDLESS, "500"].map(String::from).into_iter();
-        many.send(&head.chain((0..500).map(|n| format!("{{held}}{n}"))).collect::<Vec<_>>())
-            .expect("sent");
-        function.send(&["FCALL", "endless", "1", "{held}f"]).expect("sent");
+        let mut function = Holder::start(&server, Form::Function, &["{held}f"], "", "");
+        let keys: Vec<String> = (0..500).map(|n| format!("{{held}}{n}")).collect();
+        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+        let mut many = Holder::start(&server, Form::Eval, &keys, "redis.call('get', KEYS[1])", "");
+        let mut queued = Holder::connect(&server);
+        let script = format!("redis.call('get', KEYS[1]) {}", queued.wait_loop());
         assert_replies(
-            queued,
+            &mut queued.client,
             &[("CLIENT TRACKING ON", "+OK"), ("MULTI", "+OK"), ("GET {held}q", "+QUEUED")],
         );
-        queued.call(&["EVAL", ENDLESS, "1", "held"]);
-        queued.send(&["EXEC"]).expect("sent");
-        wait_until("all scripts run", || {
-            let list = call(&mut clients[0], "CLIENT LIST");
-            ["cmd=eval ", "cmd=fcall ", "cmd=exec "].iter().all(|marker| list.contains(marker))
-        });
+        queued.client.call(&["EVAL", &script, "1", "held"]);
+        queued.client.send(&["EXEC"]).expect("sent");
+        queued.wait_until_running();
         clients.iter_mut().for_each(check_served);
         assert_replies(&mut clients[0], &[("DBSIZE", ":1")]);
-        assert_replies(&mut clients[0], &[("SCRIPT KILL", "+OK"), ("FUNCTION KILL", "+OK")]);
-        for runner in [many, function, queued] {
-            assert!(runner.read().expect("a reply").to_string().contains("killed by user"));
-        }
+        assert_eq!([many.release(), function.release()], ["$-1", "$-1"]);
+        assert_eq!(queued.release(), "[$-1, $-1]");
     }
 }
 
@@ -354,7 +324,7 @@ fn busy_error_only_affects_commands_that_may_conflict() {
             }
             assert!(call(client, "MGET other held").starts_with("-BUSY"));
         }
-        kill_script(&server, &mut runner);
+        kill_busy_script(&server, &mut runner);
     }
 }
 
@@ -367,12 +337,12 @@ fn client_blocked_on_a_script_key_is_served_from_its_other_key() {
     for mut writer in connect_clients(&server).into_iter().take(4) {
         waiter.send(&["BLPOP", "held", "other", "0"]).expect("sent");
         wait_for_blocked(&mut watcher, "1");
-        let mut runner = start_endless_script(&server);
+        let mut holder = Holder::lock(&server, "held");
         // Once this command has returned, the script has released the latch of its shard.
         assert_replies(&mut writer, &[("SET {held}near 1", "+OK")]);
         writer.send_raw(b"RPUSH other x\r\nLPOP other\r\n").expect("sent");
-        kill_script(&server, &mut runner);
-        assert_replies(&mut runner, &[("PING", "+PONG")]);
+        assert_eq!(holder.release(), "$-1");
+        assert_replies(&mut holder.client, &[("PING", "+PONG")]);
         assert_eq!([(); 2].map(|()| writer.read().expect("a reply").to_string()), [":1", "$-1"]);
         assert_eq!(waiter.read().expect("served").to_string(), r#"["other", "x"]"#);
     }
@@ -502,17 +472,16 @@ fn consecutive_long_scripts_do_not_starve_other_clients() {
 #[test]
 fn client_running_a_long_script_receives_messages_in_order() {
     let server = start("1");
-    let (mut runner, mut other) = (server.client(), server.client());
-    runner.call(&["HELLO", "3"]);
-    call(&mut runner, "SUBSCRIBE ch");
-    let script = "redis.call('publish', 'ch', 'last') while true do end";
-    runner.send(&["EVAL", script, "1", "k"]).expect("sent");
-    wait_until("the script runs", || call(&mut other, "CLIENT LIST").contains("cmd=eval "));
+    let (mut holder, mut other) = (Holder::connect(&server), server.client());
+    holder.client.call(&["HELLO", "3"]);
+    call(&mut holder.client, "SUBSCRIBE ch");
+    holder.send(Form::Eval, &["k"], "redis.call('publish', 'ch', 'last')", "return 1");
+    holder.wait_until_running();
     assert_replies(&mut other, &[("PUBLISH ch first", ":1"), ("PING", "+PONG")]);
-    kill_script(&server, &mut runner);
-    for word in ["first", "last"] {
-        assert!(runner.read().expect("a message").to_string().contains(word));
-    }
+    holder.signal();
+    let mut received = Vec::from([(); 3].map(|()| read(&mut holder.client)));
+    received.retain(|frame| frame != ":1");
+    assert_eq!(received, [r#">["message", "ch", "first"]"#, r#">["message", "ch", "last"]"#]);
 }
 
 #[test]
@@ -531,5 +500,5 @@ fn commands_that_would_wait_for_a_busy_script_fail_with_busy() {
     assert_replies(&mut client, &[("MULTI", "+OK"), ("INFO server", "+QUEUED")]);
     assert!(call(&mut client, "EXEC").contains("BUSY"));
     assert_replies(&mut client, &[("SET other 1", "+OK")]);
-    kill_script(&server, &mut runner);
+    kill_busy_script(&server, &mut runner);
 }

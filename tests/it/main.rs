@@ -37,6 +37,7 @@ mod introspection;
 mod large_values;
 mod limits;
 mod local_cluster;
+mod lock_holder;
 mod long_scripts;
 mod long_strings;
 mod lookups;

@@ -6,7 +6,7 @@ use std::thread;
 
 use crate::cluster_slots::single_node_cluster;
 use crate::compat_regressions::{assert_replies, call, info};
-use crate::long_scripts::{kill_script, start_endless_script};
+use crate::lock_holder::Holder;
 use crate::scripting::start;
 use crate::support::{Client, Reply, Server, wait_until};
 
@@ -150,14 +150,14 @@ fn transaction_retries(client: &mut Client) -> u64 {
 /// Runs `lines` while a script holds the key `held`, which they access without declaring it.
 /// Returns the last reply.
 fn run_during_script(server: &Server, lines: &[&str]) -> String {
-    let mut runner = start_endless_script(server);
+    let mut holder = Holder::lock(server, "held");
     let (mut client, mut watcher) = (server.client(), server.client());
     let before = transaction_retries(&mut watcher);
     let (last, queued) = lines.split_last().expect("at least one command");
     queued.iter().for_each(|line| drop(call(&mut client, line)));
     client.send(&last.split(' ').collect::<Vec<_>>()).expect("sent");
     wait_until("the command hits a lock conflict", || transaction_retries(&mut watcher) > before);
-    kill_script(server, &mut runner);
+    assert_eq!(holder.release(), "$-1");
     client.read().expect("a reply").to_string()
 }
 

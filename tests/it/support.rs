@@ -344,6 +344,15 @@ impl Client {
         self.socket.shutdown(std::net::Shutdown::Write)
     }
 
+    /// Returns `true` if unread input has arrived or the connection is closed. Does not block.
+    pub(crate) fn has_reply(&self) -> bool {
+        self.socket.set_nonblocking(true).expect("the socket is open");
+        let peeked = self.socket.peek(&mut [0]);
+        self.socket.set_nonblocking(false).expect("the socket is open");
+        self.consumed < self.input.len()
+            || !peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+
     pub(crate) fn read(&mut self) -> io::Result<Reply> {
         let line = self.read_line()?;
         let (kind, rest) = line.split_first().ok_or_else(|| malformed("an empty line"))?;
