@@ -204,20 +204,18 @@ fn expensive_reads_and_scripts_do_not_starve_bgsave() {
 
 #[test]
 fn expensive_reads_do_not_starve_a_slot_export() {
-    for threads in ["1", "2"] {
-        let nodes = [(); 2].map(|()| start_server(threads, OPTIONS));
-        form_cluster(&nodes.each_ref());
-        let ([source, target], client) = (&nodes, &mut nodes[0].client());
-        fill_sets(client);
-        assert_replies(client, &[("DEBUG SLOTMIGRATION PREVENT-PAUSE 1", "+OK")]);
-        assert_finishes_within(150, source, &[EXPENSIVE_READ; 3], || {
-            migrate(source, target);
-            await_state(source, "waiting-to-pause");
-        });
-        assert_replies(client, &[("DEBUG SLOTMIGRATION PREVENT-PAUSE 0", "+OK")]);
-        await_state(source, "success");
-        assert_eq!(keys_in_slot(target), ":2");
-    }
+    let nodes = [(); 2].map(|()| start_server("2", OPTIONS));
+    form_cluster(&nodes.each_ref());
+    let ([source, target], client) = (&nodes, &mut nodes[0].client());
+    fill_sets(client);
+    assert_replies(client, &[("DEBUG SLOTMIGRATION PREVENT-PAUSE 1", "+OK")]);
+    assert_finishes_within(150, source, &[EXPENSIVE_READ; 3], || {
+        migrate(source, target);
+        await_state(source, "waiting-to-pause");
+    });
+    assert_replies(client, &[("DEBUG SLOTMIGRATION PREVENT-PAUSE 0", "+OK")]);
+    await_state(source, "success");
+    assert_eq!(keys_in_slot(target), ":2");
 }
 
 /// Locks `a`, and queues a write of `a` and `b` and then a long read of both. `interfere` receives

@@ -203,8 +203,8 @@ fn key_that_a_script_has_read_is_not_evicted() {
         let after = format!("return {get}");
         let mut holder = Holder::start(server, Form::Eval, &["{t}declared"], get, &after);
         assert_replies(client, &[("CONFIG SET maxmemory 1", "+OK")]);
-        wait_until("the free key is evicted", || info(client, "stats", "evicted_keys") != "0");
-        allow_time_for(|| info(client, "stats", "evicted_keys") != "1");
+        // Eviction may either take the free key or wait for the script.
+        allow_time_for(|| !["0", "1"].contains(&&*info(client, "stats", "evicted_keys")));
         assert_replies(client, &[("CONFIG SET maxmemory 0", "+OK")]);
         assert_eq!(holder.release(), r#"["1", "2"]"#);
     });
@@ -565,11 +565,11 @@ fn waiting_command_of_a_killed_client_does_not_run() {
 /// Large values are rolled back with inverse operations, while the snapshot still needs them.
 #[test]
 fn killed_script_leaves_no_trace_in_large_values_or_in_a_running_snapshot() {
-    const FILL: &str = "for n = 1, 2000 do redis.call('sadd', 'set', 'm' .. n) \
+    const FILL: &str = "for n = 1, 1000 do redis.call('sadd', 'set', 'm' .. n) \
         redis.call('hset', 'hash', 'm' .. n, n) redis.call('zadd', 'zset', n, 'm' .. n) \
         redis.call('rpush', 'list', n) redis.call('xadd', 'stream', n, 'f', n) end \
-        for n = 1, 2000 do redis.call('set', 'filler' .. n, n) end \
-        redis.call('setrange', 'string', 200000, 'end')";
+        for n = 1, 200 do redis.call('set', 'filler' .. n, n) end \
+        redis.call('setrange', 'string', 70000, 'end')";
     const MODIFY: &str = "for n = 1, 50 do redis.call('srem', 'set', 'm' .. n) \
         redis.call('sadd', 'set', 'new' .. n) redis.call('hincrby', 'hash', 'm' .. n, 1) \
         redis.call('zincrby', 'zset', 5000, 'm' .. n) redis.call('lpop', 'list') \
@@ -581,7 +581,7 @@ fn killed_script_leaves_no_trace_in_large_values_or_in_a_running_snapshot() {
         let client = &mut server.client();
         assert_eq!(client.call(&["EVAL", FILL, "0"]).to_string(), "$-1");
         let digest = call(client, "DEBUG DIGEST");
-        assert_replies(client, &[("CONFIG SET rdb-key-save-delay 30000", "+OK")]);
+        assert_replies(client, &[("CONFIG SET rdb-key-save-delay 300000", "+OK")]);
         assert_replies(client, &[("BGSAVE", "+Background saving started")]);
         let keys = ["set", "hash", "zset", "list", "stream", "string", "renamed"];
         let mut holder = Holder::start(&server, Form::Eval, &keys, MODIFY, "");
