@@ -623,7 +623,7 @@ fn waiting_kill_stops_the_script_when_it_becomes_busy() {
             let begin = Instant::now();
             let mut holder = Holder::start(server, form, &["x"], "", "return 1");
             assert_replies(&mut server.client(), &[(kill, "+OK")]);
-            // A lower bound holds under any load. It allows for the precision of the server's clock.
+            // A lower bound holds under any load. The margin covers clock precision.
             assert!(begin.elapsed() >= Duration::from_millis(90), "{form:?} was killed early");
             assert!(read(&mut holder.client).contains("killed by user"));
         }
