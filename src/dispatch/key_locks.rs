@@ -55,7 +55,8 @@ fn check_with_owners(
     let ks = executor.keyspace(0);
     let is_free = !keys.iter().any(|key| ks.is_locked(*key))
         && (!may_write(client, command) || blocking::add_blocked_client_keys(executor, &keys));
-    let is_long = executor.is_expensive || client.expects_long && executor.transaction.is_active;
+    let is_long =
+        executor.is_expensive || executor.transaction.is_active && client.was_long != Some(false);
     if is_free { Ok(()) } else { Err(executor.stop_for_keys(is_long)) }
 }
 

@@ -403,13 +403,17 @@ fn queue_in_multi(client: &mut Client, command: &'static Command, args: &Args<'_
 /// Replies with an error to a command that is not run. An open transaction is marked dirty, so that
 /// `EXEC` fails.
 fn reject(
-    executor: &Executor,
+    executor: &mut Executor,
     client: &mut Client,
     command: Option<&Command>,
     error: &CommandError,
     out: &mut Vec<u8>,
 ) {
     set_last_command(client, command);
+    if matches!(error, CommandError::Ask { .. }) {
+        // The client is about to write to the target. A restart must not bring the key back here.
+        executor.hold_replies_until(executor.server.oplog.end());
+    }
     if let Some(multi) = &mut client.multi {
         multi.is_dirty = true;
         client.set_flag(ClientFlags::DIRTY_EXEC, true);

@@ -349,8 +349,7 @@ impl ScriptHost for Host<'_> {
         if elapsed_ms < server.config.busy_reply_threshold.get().max(0) as u64 {
             return Interrupt::Continue;
         }
-        let blocks_all =
-            self.executor.effects.locks.covers_keyspace || self.invocation.keys.is_empty();
+        let blocks_all = self.executor.effects.locks.owned().is_empty();
         if running.mark_busy(self.executor.executor_id(), blocks_all) {
             tracing::warn!(
                 "Slow script detected: still in execution after {elapsed_ms} milliseconds. You can \

@@ -31,7 +31,7 @@ const RELATCH_ATTEMPTS_MAX: usize = 8;
 
 /// Why a transaction must roll back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LockConflict {
+pub(super) enum LockConflict {
     /// A key of its lock set is unavailable. It restarts as soon as it can latch them all.
     Keys,
     /// It cannot become long, because an older request is waiting for one of its keys.
@@ -63,6 +63,8 @@ pub struct Transaction {
 pub(super) struct Attempt {
     /// It owns its keys, and holds latches only while it runs a command.
     is_long: bool,
+    /// It could not become long after its first time slice, and was given another one.
+    has_second_slice: bool,
     pub has_written: bool,
     /// It is known to write later.
     pub will_write: bool,
@@ -137,7 +139,7 @@ impl Executor {
                 LockConflict::Keys => locks.restarts += 1,
                 LockConflict::NeedsBarrier => locks.needs_barrier = true,
                 LockConflict::OlderWaiter | LockConflict::NoFiber => {
-                    client.expects_long = true;
+                    client.was_long = Some(true);
                     return Err(self.stop_for_conflict(conflict));
                 }
             }
@@ -162,7 +164,7 @@ impl Executor {
         if self.effects.locks.covers_keyspace {
             return body(self, client);
         }
-        if client.expects_long && self.can_become_long() {
+        if client.was_long == Some(true) && self.can_become_long() {
             // Find out now whether the transaction has to wait, instead of after a time slice.
             self.lock_keys()?;
         }
@@ -262,7 +264,17 @@ impl Executor {
         }
         // No other transaction is suspended while this one covers the keyspace, so there is room.
         if !self.effects.locks.covers_keyspace {
-            self.release_latches()?;
+            match self.release_latches() {
+                Err(LockConflict::OlderWaiter | LockConflict::NoFiber)
+                    if !std::mem::replace(&mut self.transaction.attempt.has_second_slice, true) =>
+                {
+                    // A short transaction may have been preempted, or may have compiled its script.
+                    // It must not wait for long work because of that.
+                    self.transaction.time_slice.iter_mut().for_each(|slice| slice.started_at = now);
+                    return Ok(());
+                }
+                result => result?,
+            }
         }
         self.suspend(ResumePolicy::Soon);
         Ok(())
@@ -331,15 +343,15 @@ impl Executor {
     /// back as short work.
     #[inline]
     pub(super) fn unlock_keys(&mut self, client: &mut Client) {
+        client.was_long = Some(self.transaction.has_suspended);
         if self.effects.locks.is_owner() {
             self.unlock_owned_keys(client);
         }
     }
 
     #[cold]
-    fn unlock_owned_keys(&mut self, client: &mut Client) {
+    fn unlock_owned_keys(&mut self, client: &Client) {
         let Attempt { is_long, has_written, .. } = self.transaction.attempt;
-        client.expects_long = is_long;
         let set = routing::shards_of(&self.server.store.shards, self.effects.locks.owned());
         let has_pushes = is_long && client.info.has_pending_pushes();
         if has_pushes || !self.is_in_batch() || set.iter().any(|shard| !self.held.contains(shard)) {

@@ -269,8 +269,8 @@ pub struct Client {
     pub blocked: Option<Box<BlockedState>>,
     /// What its parked command keeps for the next attempt.
     retry: Option<Box<RetryState>>,
-    /// Its last transaction was long, so the next one takes its key locks before it starts.
-    pub expects_long: bool,
+    /// Whether its last transaction was long, which predicts the next one. `None` before the first.
+    pub was_long: Option<bool>,
     /// Set while another thread works on its command.
     pub pending_reply: Option<PendingReply>,
     /// Number of commands that it has run.
@@ -317,7 +317,7 @@ impl Client {
             prefixes: None,
             blocked: None,
             retry: None,
-            expects_long: false,
+            was_long: None,
             pending_reply: None,
             commands: 0,
             replica_handshake: None,

@@ -28,8 +28,13 @@ fn check_arrival_order(is_script: fn(usize) -> bool) {
         };
         let mut waiters: Vec<Client> = (1..=12).map(park_append).collect();
         assert_eq!(holder.release(), "$-1");
-        let lengths: Vec<String> = waiters.iter_mut().map(read).collect();
-        assert_eq!(lengths, (1..=12).map(|length| format!(":{length}")).collect::<Vec<_>>());
+        let length = |client: &mut Client| read(client)[1..].parse().expect("an integer");
+        let mut lengths: Vec<usize> = waiters.iter_mut().map(length).collect();
+        // Consecutive short commands are woken together.
+        lengths
+            .chunk_by_mut(|a, b| !is_script(*a) && !is_script(*b))
+            .for_each(<[_]>::sort_unstable);
+        assert_eq!(lengths, Vec::from_iter(1..=12));
     });
 }
 

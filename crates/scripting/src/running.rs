@@ -20,7 +20,7 @@ const WRITTEN: u8 = 1 << 1;
 const KILLED: u8 = 1 << 2;
 /// The script is a function.
 const FUNCTION: u8 = 1 << 4;
-/// The busy script holds the barrier or declares no keys, so all commands get `BUSY`.
+/// The busy script holds the barrier or has locked no keys, so all commands get `BUSY`.
 const BLOCKS_ALL: u8 = 1 << 3;
 
 impl ScriptState {
