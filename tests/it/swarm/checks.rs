@@ -140,6 +140,9 @@ fn read_stream(plan: &Plan, router: &mut Router, group: usize) -> Vec<Reply> {
     };
     let entries: Vec<_> =
         items(call(command!["XRANGE", stream, "-", "+"])).into_iter().map(entry).collect();
+    let parts = |id: &str| id.split('-').map(|it| it.parse().expect("an ID")).collect::<Vec<u64>>();
+    let is_sorted = entries.is_sorted_by(|(first, _), (second, _)| parts(first) < parts(second));
+    assert!(is_sorted, "{stream}: the entry IDs do not increase");
 
     let info = items(items(call(command!["XINFO", "GROUPS", stream])).remove(0));
     let last = info.chunks(2).find(|pair| text(&pair[0]) == "last-delivered-id").expect("a field");
@@ -153,6 +156,9 @@ fn read_stream(plan: &Plan, router: &mut Router, group: usize) -> Vec<Reply> {
     assert_eq!(delivered, tracked, "{stream}: a delivered entry is either pending or acknowledged");
 
     if let Some((entry_id, id)) = entries.last() {
+        let info = items(call(command!["XINFO", "STREAM", stream]));
+        let last = info.chunks(2).find(|pair| text(&pair[0]) == "last-generated-id");
+        assert_eq!(text(&last.expect("a field")[1]), *entry_id, "{stream}: the last ID is wrong");
         let retried = call(add_to_stream(plan, group, text(id).parse().expect("an id")));
         assert_eq!(text(&retried), *entry_id, "{stream}: a retried XADD added a duplicate");
     }

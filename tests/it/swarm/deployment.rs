@@ -211,12 +211,22 @@ impl<'a> Deployment<'a> {
         self.servers[node].start_again(&options.iter().map(|it| &**it).collect::<Vec<_>>());
     }
 
+    /// Kills a server under load and starts it again. In a cluster, its replica may take over.
+    pub(super) fn crash_and_restart(&mut self, node: usize) {
+        self.servers[node].kill();
+        self.start_again(node);
+        self.wait_until_stable();
+        self.inject_faults(node);
+    }
+
+    /// Returns the current primary of the cluster shard that `node` belongs to.
+    pub(super) fn primary_of_shard(&self, node: usize) -> usize {
+        self.primary_of[node].unwrap_or(node)
+    }
+
     /// Turns on fault injection and the memory limit. The checks turn both off.
     pub(super) fn prepare_for_load(&self) {
-        for server in &self.servers {
-            let percent = self.plan.fault_percent;
-            expect_ok(server.port, &format!("DEBUG FAULT-INJECTION {percent}"));
-        }
+        (0..self.servers.len()).for_each(|node| self.inject_faults(node));
         if self.plan.has(Feature::Eviction) {
             for port in self.primaries().into_iter().map(|node| self.port(node)) {
                 limit_memory(port);
@@ -249,6 +259,10 @@ impl<'a> Deployment<'a> {
         for (replica, _) in self.replicas() {
             self.wait_for_link(replica);
         }
+    }
+
+    fn inject_faults(&self, node: usize) {
+        expect_ok(self.port(node), &format!("DEBUG FAULT-INJECTION {}", self.plan.fault_percent));
     }
 
     fn cluster_roles(&self) -> Result<Vec<Option<usize>>, String> {

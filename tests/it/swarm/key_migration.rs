@@ -1,25 +1,75 @@
 //! Moves a slot key by key, with the commands that `redis-cli --cluster reshard` sends.
 
+use std::time::Duration;
+
+use rand::Rng;
+use rand::rngs::StdRng;
+
 use super::checks::items;
 use super::deployment::{Deployment, call_once, eventually, expect_ok, text};
 use super::plan::slot_of;
-use crate::support::TEST_TIMEOUT;
+use crate::support::{Reply, TEST_TIMEOUT};
 
-/// Moves the slot of a key group to the other primary, `batch` keys at a time.
-pub(super) fn move_group(deployment: &mut Deployment<'_>, group: usize, batch: usize) {
+/// Moves the slot of a key group to the other primary. If `crashes` is set, the source or the
+/// target is killed on the way, and must continue the migration after its restart.
+pub(super) fn move_group(
+    deployment: &mut Deployment<'_>,
+    group: usize,
+    crashes: bool,
+    rng: &mut StdRng,
+) {
     deployment.wait_until_stable();
     let slot = slot_of(group);
-    let [source, target] = eventually(|| source_and_target(deployment, group));
-    let [source_id, target_id] = [source, target].map(|node| deployment.cluster_id(node));
-    let [source, target] = [source, target].map(|node| deployment.port(node));
+    let mut nodes = eventually(|| source_and_target(deployment, group));
+    let [source_id, target_id] = nodes.map(|node| deployment.cluster_id(node));
+    let [source, target] = nodes.map(|node| deployment.port(node));
     drop(deployment.addresses().redirections.write());
     expect_ok(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {source_id}"));
     expect_ok(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {target_id}"));
+    if crashes {
+        eventually(|| move_batch(source, target, slot, rng.random_range(1..20)));
+        nodes = crash_during_batch(deployment, nodes, slot, rng);
+    }
+    let [source, target] = nodes.map(|node| deployment.port(node));
+    let (target_id, batch) = (deployment.cluster_id(nodes[1]), rng.random_range(5..60));
     while !eventually(|| move_batch(source, target, slot, batch)) {}
     for port in [target, source] {
         expect_ok(port, &format!("CLUSTER SETSLOT {slot} NODE {target_id}"));
     }
     eventually(|| source_and_target(deployment, group));
+}
+
+/// Kills the source or the target at about the time of a MIGRATE, and repeats that MIGRATE after
+/// the restart. Returns the source and the target, which a failover may have changed.
+fn crash_during_batch(
+    deployment: &mut Deployment<'_>,
+    nodes: [usize; 2],
+    slot: u16,
+    rng: &mut StdRng,
+) -> [usize; 2] {
+    let [source, target] = nodes.map(|node| deployment.port(node));
+    let mut keys = eventually(|| keys_in_slot(source, slot, 20));
+    // An interrupted MIGRATE can leave a key on both nodes. If a client then empties the list on
+    // the source, the old copy on the target becomes visible, as it does in Valkey.
+    keys.retain(|key| !key.contains(":list:") && !key.ends_with(":queue"));
+    let victim = nodes[rng.random_range(0..2)];
+    println!(
+        "  crash of port {} in a migration from {source} to {target}",
+        deployment.port(victim)
+    );
+    std::thread::scope(|scope| {
+        scope.spawn(|| call_once(source, &migrate_line(target, "KEYS", &keys)));
+        // Varies the point of the crash. No check depends on it.
+        std::thread::sleep(Duration::from_micros(rng.random_range(0..4000)));
+        deployment.servers[victim].kill();
+    });
+    deployment.crash_and_restart(victim);
+    let nodes = nodes.map(|node| deployment.primary_of_shard(node));
+    let [source, target] = nodes.map(|node| deployment.port(node));
+    if !keys.is_empty() {
+        eventually(|| migrate(source, target, "REPLACE KEYS", &keys));
+    }
+    nodes
 }
 
 /// Returns the primary that serves a key group and the other one, once both report the same slots
@@ -50,21 +100,35 @@ fn source_and_target(deployment: &Deployment<'_>, group: usize) -> Result<[usize
 
 /// Migrates some keys. Returns whether the source has none left.
 fn move_batch(source: u16, target: u16, slot: u16, batch: usize) -> Result<bool, String> {
-    let call = |line: &str| {
-        let reply = call_once(source, line).expect("the source runs");
-        if text(&reply).starts_with('-') { Err(text(&reply)) } else { Ok(reply) }
-    };
-    let keys = items(call(&format!("CLUSTER GETKEYSINSLOT {slot} {batch}"))?);
-    if keys.is_empty() {
-        return Ok(true);
+    let keys = keys_in_slot(source, slot, batch)?;
+    if !keys.is_empty() {
+        // Without REPLACE, a duplicate key is an error.
+        migrate(source, target, "KEYS", &keys)?;
     }
-    let keys = keys.iter().map(text).collect::<Vec<_>>().join(" ");
-    // Two spaces enclose the empty key argument. Without REPLACE, a duplicate key is an error.
-    let line = format!("MIGRATE 127.0.0.1 {target}  0 {} KEYS {keys}", TEST_TIMEOUT.as_millis());
-    call(&line).map(|_| false).inspect_err(|error| {
-        assert!(!error.contains("BUSYKEY"), "a key exists on both nodes: {keys}");
+    Ok(keys.is_empty())
+}
+
+fn keys_in_slot(port: u16, slot: u16, count: usize) -> Result<Vec<String>, String> {
+    let keys = call(port, &format!("CLUSTER GETKEYSINSLOT {slot} {count}"))?;
+    Ok(items(keys).iter().map(text).collect())
+}
+
+fn migrate(source: u16, target: u16, options: &str, keys: &[String]) -> Result<Reply, String> {
+    call(source, &migrate_line(target, options, keys)).inspect_err(|error| {
+        assert!(!error.contains("BUSYKEY"), "a key exists on both nodes: {keys:?}");
         if error.contains("OOM") {
             expect_ok(target, "CONFIG SET maxmemory 0");
         }
     })
+}
+
+fn migrate_line(target: u16, options: &str, keys: &[String]) -> String {
+    let (timeout_ms, keys) = (TEST_TIMEOUT.as_millis(), keys.join(" "));
+    // Two spaces enclose the empty key argument.
+    format!("MIGRATE 127.0.0.1 {target}  0 {timeout_ms} {options} {keys}")
+}
+
+fn call(port: u16, line: &str) -> Result<Reply, String> {
+    let reply = call_once(port, line).expect("the source runs");
+    if text(&reply).starts_with('-') { Err(text(&reply)) } else { Ok(reply) }
 }

@@ -11,6 +11,7 @@
 
 mod checks;
 mod deployment;
+mod full_disk;
 mod key_migration;
 mod operator;
 mod plan;

@@ -9,9 +9,9 @@ use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
 
 use super::deployment::{Deployment, Router, call_once, eventually, info, text};
-use super::key_migration;
 use super::plan::{Feature, Persistence, Plan, slot_of};
 use super::workload::{TRANSFER_LOOP, transfer_script};
+use super::{full_disk, key_migration};
 use crate::support::Server;
 
 /// Ends a phase whose features slow the clients down.
@@ -116,7 +116,7 @@ impl<'a> Operator<'a> {
         let node = self.rng.random_range(0..deployment.servers.len());
         let port = deployment.port(node);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..100) {
+        match self.rng.random_range(0..115) {
             0..45 if has(Feature::Bgsave) => self.bgsave(port, deployment.primaries() == [node]),
             45..65 if has(Feature::AofRewrite) => _ = call_once(port, "BGREWRITEAOF"),
             65..75 if has(Feature::Pause) => {
@@ -130,11 +130,34 @@ impl<'a> Operator<'a> {
             }
             80..90 if has(Feature::KeyMigration) => {
                 let group = self.rng.random_range(0..self.plan.groups);
-                key_migration::move_group(deployment, group, self.rng.random_range(5..60));
+                let may_crash = has(Feature::MigrationCrash) && self.plan.allows_crash();
+                let crashes = may_crash && self.rng.random_bool(0.7);
+                key_migration::move_group(deployment, group, crashes, &mut self.rng);
             }
             80..100 if has(Feature::SlotMigration) => self.migrate_slot(deployment),
+            100..103 if has(Feature::FullDisk) => self.fill_disk(deployment, node),
+            103..115 if has(Feature::ClientKill) => kill_busy_clients(port),
             _ => {}
         }
+    }
+
+    /// Lets the clients, and possibly a snapshot, run into a full disk on one server.
+    fn fill_disk(&mut self, deployment: &mut Deployment<'_>, node: usize) {
+        let port = deployment.port(node);
+        println!("  full disk (port {port})");
+        full_disk::fill(self.plan, &deployment.servers[node], &mut self.rng);
+        let operations = [
+            (Feature::Bgsave, "BGSAVE"),
+            (Feature::AofRewrite, "BGREWRITEAOF"),
+            (Feature::Replicas, "CLIENT KILL TYPE replica"),
+        ];
+        for (feature, line) in operations {
+            if self.plan.has(feature) && self.rng.random() {
+                call_once(port, line);
+            }
+            self.let_clients_run(30);
+        }
+        full_disk::free(self.plan, deployment, node);
     }
 
     fn bgsave(&mut self, port: u16, is_only_primary: bool) {
@@ -249,6 +272,16 @@ pub(super) fn shut_down(server: &mut Server, line: Option<&str>) {
         }
         Err(format!("the server on port {} does not stop", server.port))
     });
+}
+
+/// Kills the clients that are running a script or a transaction, or have just finished one.
+fn kill_busy_clients(port: u16) {
+    let clients = call_once(port, "CLIENT LIST TYPE normal").map(|reply| text(&reply));
+    let is_busy = |line: &&str| line.contains(" cmd=eval ") || line.contains(" cmd=exec ");
+    for line in clients.unwrap_or_default().lines().filter(is_busy) {
+        let id = line.split(' ').find_map(|field| field.strip_prefix("id=")).expect("an ID");
+        call_once(port, &format!("CLIENT KILL ID {id}"));
+    }
 }
 
 fn restart_replica(deployment: &mut Deployment<'_>, replica: usize, loses_files: bool) {

@@ -48,6 +48,16 @@ features! {
     Streams,
     /// A cluster of two shards whose slots move key by key, with MIGRATE.
     KeyMigration,
+    /// kill -9 of the source or the target during a key-by-key migration.
+    MigrationCrash,
+    /// A server that cannot write its files for a while.
+    FullDisk,
+    /// CLIENT KILL of clients that run a script or a transaction.
+    ClientKill,
+    /// LMOVEM and BLMOVEM.
+    ListMoves,
+    /// XSETID that lowers the last ID of a stream below a deleted entry.
+    StreamIds,
 }
 
 use Feature::*;
@@ -154,8 +164,13 @@ pub(super) fn slot_of(group: usize) -> u16 {
 
 impl Feature {
     fn probability(self) -> f64 {
-        // A cluster is slow to start.
-        if self.needs_cluster() { 0.2 } else { 0.6 }
+        match self {
+            // A cluster is slow to start.
+            _ if self.needs_cluster() => 0.2,
+            // Few writes succeed during an outage.
+            FullDisk => 0.3,
+            _ => 0.6,
+        }
     }
 
     fn needs_cluster(self) -> bool {

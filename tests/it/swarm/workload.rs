@@ -4,7 +4,7 @@
 //!
 //! | key | content |
 //! | --- | --- |
-//! | `list:N`, `set:N` | ids of single-command writes |
+//! | `list:N`, `set:N` | ids of single-command writes; LMOVEM moves them between the lists |
 //! | `hash:N` | ids as fields; the value is the field's expiry time, or -1 |
 //! | `zset:N` | ids as members, each with itself as the score |
 //! | `stream` | ids in entries, which the consumer group `group` reads |
@@ -61,6 +61,15 @@ const REFUSALS: [&str; 12] = [
 const TRANSFER_SCRIPT: &str = "redis.call('DECRBY', ARGV[1], ARGV[5]) \
     redis.call('RPUSH', ARGV[3], ARGV[5]) for _ = 1, tonumber(ARGV[6]) do end \
     redis.call('INCRBY', ARGV[2], ARGV[5]) return redis.call('INCR', ARGV[4])";
+
+/// Adds and deletes an entry with a high ID, then lowers the last ID to that of the last entry. The
+/// first XSETID lowers the highest deleted ID, without which the second would be refused.
+const LOWER_LAST_ID_SCRIPT: &str = "local last = redis.call('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)[1] \
+    if not last then return end \
+    local high = redis.call('XADD', KEYS[1], '9000000000000-0', 'id', 0) \
+    redis.call('XDEL', KEYS[1], high) \
+    redis.call('XSETID', KEYS[1], high, 'MAXDELETEDID', '0-1') \
+    redis.call('XSETID', KEYS[1], last[1])";
 
 /// The part of the script between its first and its second half.
 pub(super) const TRANSFER_LOOP: &str = "for _ = 1, tonumber(ARGV[6]) do end";
@@ -136,7 +145,7 @@ impl<'a> Workload<'a> {
     pub(super) fn step(&mut self) {
         let group = self.rng.random_range(0..self.plan.groups);
         let has = |feature| self.plan.has(feature);
-        match self.rng.random_range(0..18) {
+        match self.rng.random_range(0..20) {
             0 => self.write_pipeline(group),
             1 => self.read_balances(group),
             2 | 3 if has(Feature::Offload) => self.add_and_read_union(group),
@@ -158,6 +167,11 @@ impl<'a> Workload<'a> {
             15 if has(Feature::Streams) => self.consume_stream(group),
             16 if has(Feature::Hashes) && has(Feature::Expiry) => self.set_brief_field(group),
             17 => self.write_pipeline(group),
+            18 if has(Feature::ListMoves) => self.move_list_elements(group),
+            19 if has(Feature::Streams) && has(Feature::StreamIds) => {
+                let stream = self.plan.key(group, "stream");
+                self.send(group, &[command!["EVAL", LOWER_LAST_ID_SCRIPT, 1, stream]]);
+            }
             _ => {}
         }
     }
@@ -292,6 +306,22 @@ impl<'a> Workload<'a> {
         }
     }
 
+    /// Moves ids within one list or between two. The digests detect a wrong order on a replica or
+    /// after a restart.
+    fn move_list_elements(&mut self, group: usize) {
+        let source = self.any_key(group, "list", LISTS);
+        let target =
+            if self.rng.random() { source.clone() } else { self.any_key(group, "list", LISTS) };
+        let choices = [["LEFT", "RIGHT"], ["LEFT", "RIGHT"], ["COUNT", "EXACTLY"], ["OBO", "BULK"]];
+        let [from, to, selector, order] = choices.map(|it| it[self.rng.random_range(0..2)]);
+        let head = match self.plan.has(Feature::Blocking) && self.rng.random() {
+            true => command!["BLMOVEM", source, target, from, to, 0.01],
+            false => command!["LMOVEM", source, target, from, to],
+        };
+        let options = command![selector, self.rng.random_range(1..12), order];
+        self.send(group, &[[head, options].concat()]);
+    }
+
     fn fill_cache(&mut self, group: usize) {
         let value = "v".repeat(*[100, 5_000, 40_000].choose(&mut self.rng).expect("some"));
         let set = |_| command!["SET", self.any_key(group, "cache", CACHE_KEYS), value, "EX", 9999];
@@ -369,6 +399,9 @@ impl<'a> Workload<'a> {
         let replies = self.router.send(port, group, commands)?;
         for (command, reply) in commands.iter().zip(&replies) {
             let is_expected = match reply {
+                Reply::Error(error) if error.starts_with(b"MISCONF") => {
+                    self.plan.has(Feature::FullDisk)
+                }
                 Reply::Error(error) => REFUSALS.iter().any(|it| error.starts_with(it.as_bytes())),
                 Reply::Array(items) => !items.iter().any(|item| matches!(item, Reply::Error(_))),
                 _ => true,
