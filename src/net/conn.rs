@@ -170,7 +170,14 @@ impl Conn {
         self.publish_output_bytes();
         let is_batch_full =
             before < PUSH_BATCH_BYTES_MAX && self.pending_bytes() >= PUSH_BATCH_BYTES_MAX;
-        if is_batch_full { self.send_pending() } else { Ok(()) }
+        if is_batch_full {
+            let was_sending = self.can_send_more;
+            self.send_pending()?;
+            // The flush that follows resumes the output, unless this flag says that the event loop
+            // is already doing so.
+            self.can_send_more &= was_sending;
+        }
+        Ok(())
     }
 
     /// Like [`Conn::send`], for a large string that is shared instead of copied.

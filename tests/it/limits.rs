@@ -574,3 +574,37 @@ fn queued_connection_is_accepted_once_file_descriptors_are_available() {
     prlimit(pid, Resource::Nofile, normal).expect("the server is our child");
     assert_eq!(call(&mut client, "PING"), "+PONG");
 }
+
+/// A subscriber has the `pubsub` limit, also for replies that are cut off while they are built.
+#[test]
+fn large_reply_to_a_subscriber_is_not_cut_off_at_the_normal_limit() {
+    let server = Server::start(&DEBUG);
+    let client = &mut server.client();
+    let prefix = "k".repeat(1000);
+    assert_eq!(call(client, &format!("DEBUG POPULATE 1000 {prefix}")), "+OK");
+    assert_eq!(call(client, &format!("SADD set {prefix}")), ":1");
+    call(client, "HELLO 3");
+    call(client, "SUBSCRIBE channel");
+    let limits = ["CONFIG", "SET", "client-output-buffer-limit", "normal 1kb 0 0 pubsub 0 0 0"];
+    assert_eq!(client.call(&limits).to_string(), "+OK");
+    for request in [&["KEYS", "k*"][..], &["SRANDMEMBER", "set", "-1000"]] {
+        let Reply::Array(items) = client.call(request) else { panic!("{request:?} failed") };
+        assert_eq!(items.len(), 1000, "{request:?}");
+    }
+}
+
+/// The server sends at most 1 MiB at a time. If the socket accepts all of it, no event follows.
+#[test]
+fn push_message_of_several_megabytes_is_sent_completely() {
+    let server = Server::start(&[&DEBUG[..], &["--threads", "1"]].concat());
+    let (mut publisher, mut subscriber) = (server.client(), server.client());
+    assert_eq!(call(&mut publisher, "DEBUG PAUSE-CRON 1"), "+OK");
+    call(&mut subscriber, "SUBSCRIBE channel");
+    // The kernel enlarges the send buffer as the messages flow.
+    for size in [1_100_000, 8_000_000, 1_100_000, 2_200_000] {
+        let message = vec![b'm'; size];
+        assert_eq!(publisher.call(&[b"PUBLISH", &b"channel"[..], &message]), Reply::Int(1));
+        let Ok(Reply::Array(items)) = subscriber.read() else { panic!("{size} bytes stalled") };
+        assert!(items[2] == Reply::Bulk(message), "the message of {size} bytes is damaged");
+    }
+}
