@@ -12,9 +12,18 @@ const ENDLESS: &str = "return string.find(string.rep('a', 5000), string.rep('.-'
 
 #[test]
 fn long_pattern_match_reports_busy_and_can_be_killed() {
+    check_can_be_killed(ENDLESS);
+}
+
+#[test]
+fn table_insert_that_shifts_billions_of_elements_can_be_killed() {
+    check_can_be_killed("table.insert({}, -2147483647, 1)");
+}
+
+fn check_can_be_killed(script: &str) {
     let server = start("1", &["--busy-reply-threshold", "50"]);
     let (mut runner, mut killer) = (server.client(), server.client());
-    runner.send(&["EVAL", ENDLESS, "0"]).expect("sent");
+    runner.send(&["EVAL", script, "0"]).expect("sent");
     wait_until("the script is busy", || call(&mut killer, "PING").starts_with("-BUSY"));
     assert_replies(&mut killer, &[("SCRIPT KILL", "+OK")]);
     assert_eq!(runner.read().expect("a reply").to_string(), KILLED);

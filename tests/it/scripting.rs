@@ -456,13 +456,6 @@ fn insecure_api_is_available_only_when_enabled() {
         error,
         "-ERR user_script:1: Attempt to modify a readonly table script: on @user_script:1."
     );
-    // A finalizer may call the server whenever it runs.
-    let finalizer = "local proxy = newproxy(true)
-        getmetatable(proxy).__gc = function() redis.call('INCR', 'freed') end
-        proxy = nil
-        collectgarbage()
-        return redis.call('GET', 'freed')";
-    assert_eq!(eval(client, finalizer, &[], &[]), "\"1\"");
     let digest = call(client, "SCRIPT LOAD return");
     assert_replies(client, &[("CONFIG SET lua-enable-insecure-api no", "+OK")]);
     assert_replies(client, &[(&format!("SCRIPT EXISTS {}", digest.trim_matches('"')), "[:0]")]);
@@ -470,6 +463,58 @@ fn insecure_api_is_available_only_when_enabled() {
     assert!(error.contains("nonexistent global variable"), "{error}");
     assert_replies(client, &[("CONFIG SET lua-enable-insecure-api yes", "+OK")]);
     assert_eq!(eval(client, types, &[], &[]), all);
+}
+
+#[test]
+fn newproxy_has_metamethods_but_no_finalizer() {
+    let server = start("1", &["--lua-enable-insecure-api", "yes"]);
+    let client = &mut server.client();
+    let metamethods = "local first = newproxy(true) local second = newproxy(first)
+        local meta = getmetatable(first)
+        meta.__len = function() return 7 end
+        meta.__index = {field = 8}
+        return {type(second), #second, second.field, meta.__len(), meta == getmetatable(second)}";
+    assert_eq!(eval(client, metamethods, &[], &[]), "[\"userdata\", :7, :8, :7, :1]");
+    for attach in [
+        "meta.__gc = f",
+        "meta.__gc = 1 meta.__gc = nil meta.__gc = f",
+        "rawset(meta, '__gc', f)",
+        "meta.__metatable = 1 meta.__metatable = nil getmetatable(proxy).__gc = f",
+        "pcall(function() getmetatable(meta).__index.__gc = f end)",
+        "for _, value in pairs(meta) do value.__gc = f end",
+    ] {
+        for body in ["error('in a finalizer')", "while true do end"] {
+            for collect in ["collectgarbage()", ""] {
+                let script = format!(
+                    "local proxy = newproxy(true) local meta = getmetatable(proxy)
+                    local function f() {body} end {attach} proxy = nil {collect} return 1"
+                );
+                assert_eq!(eval(client, &script, &[], &[]), ":1", "{script}");
+            }
+        }
+    }
+    // This closes the interpreter, which collects the remaining values outside any script.
+    assert_replies(client, &[("SCRIPT FLUSH SYNC", "+OK"), ("EVAL return(1) 0", ":1")]);
+}
+
+#[test]
+fn cjson_decodes_hexadecimal_numbers_with_extreme_exponents() {
+    let server = start("1", &[]);
+    let client = &mut server.client();
+    let many_digits = format!("0x1{}p-1200", "0".repeat(300));
+    for (json, expected) in [
+        ("0x.1p-2147483647", "0"),
+        ("0x1p-99999999999", "0"),
+        ("0x1p2147483647", "inf"),
+        ("0x0p9999", "0"),
+        ("0x1p-1074", "4.9406564584125e-324"),
+        ("0x.1p1025", "2.2471164185779e+307"),
+        ("0x1.8p1", "3"),
+        (&many_digits, "1"),
+    ] {
+        let reply = client.call(&["EVAL", "return tostring(cjson.decode(ARGV[1]))", "0", json]);
+        assert_eq!(reply.to_string(), format!("\"{expected}\""), "{json}");
+    }
 }
 
 #[test]

@@ -24,6 +24,7 @@ mod host;
 mod interpreter;
 mod libraries;
 mod lua;
+mod newproxy;
 mod number;
 mod pool;
 mod random;

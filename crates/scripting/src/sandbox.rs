@@ -15,7 +15,7 @@ use std::ffi::CString;
 
 use super::libraries::{patterns, tables};
 use super::lua::{Frame, LuaResult, LuaType, Raised};
-use super::random;
+use super::{newproxy, random};
 
 /// The functions of the base library that are exposed unchanged.
 const BASE_FUNCTIONS: &[&str] = &[
@@ -318,6 +318,9 @@ fn getmetatable(frame: &mut Frame<'_>) -> LuaResult {
     frame.raw_get_field(-1, b"__metatable");
     if frame.is_nil_or_none(-1) {
         frame.pop(1);
+        if frame.kind(1) == LuaType::Userdata {
+            newproxy::replace_with_view(frame);
+        }
     }
     Ok(1)
 }
@@ -359,18 +362,23 @@ fn rawset(frame: &mut Frame<'_>) -> LuaResult {
     if is_protected(frame, 1) {
         return Err(frame.raise_plain(READ_ONLY));
     }
-    match frame.kind(2) {
-        LuaType::Nil => return Err(frame.raise_plain("table index is nil")),
-        LuaType::Number if frame.number(2).is_some_and(f64::is_nan) => {
-            return Err(frame.raise_plain("table index is NaN"));
-        }
-        _ => {}
-    }
+    check_key(frame, 2)?;
     frame.push_copy(2);
     frame.push_copy(3);
     frame.raw_set(1);
     frame.push_copy(1);
     Ok(1)
+}
+
+/// Fails if the value at `index` cannot be a table key.
+pub(super) fn check_key(frame: &Frame<'_>, index: i32) -> Result<(), Raised> {
+    match frame.kind(index) {
+        LuaType::Nil => Err(frame.raise_plain("table index is nil")),
+        LuaType::Number if frame.number(index).is_some_and(f64::is_nan) => {
+            Err(frame.raise_plain("table index is NaN"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn unpack(frame: &mut Frame<'_>) -> LuaResult {

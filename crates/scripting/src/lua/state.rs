@@ -185,7 +185,7 @@ impl LuaState {
         let start = Instant::now();
         while self.is_collecting && start.elapsed() < time_limit {
             // SAFETY: a live state. No script code runs, because scripts cannot create finalizers
-            // unless `lua-enable-insecure-api` exposes `newproxy`.
+            // (see `crate::newproxy`).
             let is_cycle_complete =
                 unsafe { ffi::lua_gc(self.raw.as_ptr(), ffi::LUA_GCSTEP, GC_STEP_KB) } == 1;
             if is_cycle_complete {

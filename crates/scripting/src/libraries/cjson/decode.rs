@@ -363,13 +363,18 @@ fn parse_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
     if !starts_with_ignoring_case(text, b"0x") {
         return None;
     }
-    let (mut len, mut digit_count, mut exponent) = (2, 0, 0);
+    let (mut len, mut digit_count, mut exponent) = (2, 0_usize, 0_i64);
     let mut mantissa = 0.0;
     let mut after_point = false;
     while let Some(&byte) = text.get(len) {
         match char::from(byte).to_digit(16) {
             Some(digit) => {
-                mantissa = mantissa * 16.0 + f64::from(digit);
+                // Further digits are beyond the precision of a double, and could overflow it.
+                if mantissa < 1e30 {
+                    mantissa = mantissa * 16.0 + f64::from(digit);
+                } else {
+                    exponent += 4;
+                }
                 digit_count += 1;
                 exponent -= if after_point { 4 } else { 0 };
             }
@@ -391,14 +396,15 @@ fn parse_hexadecimal(text: &[u8]) -> Option<(f64, usize)> {
             .take_while(u8::is_ascii_digit)
             .collect();
         if !digits.is_empty() {
-            let power: i32 = std::str::from_utf8(&digits)
+            let power: i64 = std::str::from_utf8(&digits)
                 .ok()
                 .and_then(|text| text.parse().ok())
-                .unwrap_or(9999);
-            exponent =
-                i32::saturating_add(exponent, if text[len + 1] == b'-' { -power } else { power });
+                .unwrap_or(i64::MAX);
+            exponent = exponent.saturating_add(if text[len + 1] == b'-' { -power } else { power });
             len += 1 + sign + digits.len();
         }
     }
-    Some((mantissa * 2f64.powi(exponent), len))
+    // Scale in two steps, because the power of two alone may be outside the range of a double.
+    let exponent = exponent.clamp(-2000, 2000) as i32;
+    Some((mantissa * 2f64.powi(exponent / 2) * 2f64.powi(exponent - exponent / 2), len))
 }
