@@ -19,6 +19,27 @@ fn format_request(request: &[Vec<u8>]) -> String {
 }
 
 #[test]
+fn monitor_and_slow_log_hide_the_credentials() {
+    let server = Server::start(&["--slowlog-log-slower-than", "0"]);
+    let (client, monitor) = (&mut server.client(), &mut server.client());
+    assert_replies(monitor, &[("MONITOR", "+OK")]);
+    for (options, shown) in [
+        ("AUTH secret KEYS auth k", "AUTH (redacted) KEYS auth k"),
+        ("COPY AUTH2 user secret KEYS k", "COPY AUTH2 (redacted) (redacted) KEYS k"),
+        ("AUTH2 keys secret KEYS k", "AUTH2 (redacted) (redacted) KEYS k"),
+        ("AUTH2 auth secret KEYS k", "AUTH2 (redacted) (redacted) KEYS k"),
+        ("AUTH keys AUTH secret KEYS k", "AUTH (redacted) AUTH (redacted) KEYS k"),
+    ] {
+        assert_eq!(migrate(client, 1, "", &options.split(' ').collect::<Vec<_>>()), "+NOKEY");
+        let line = monitor.read().expect("a line").to_string();
+        for output in [line, call(client, "SLOWLOG GET 1")] {
+            let words = output.replace(['"', '\\', ','], "");
+            assert!(words.contains(&format!("60000 {shown}")), "{options}: {output}");
+        }
+    }
+}
+
+#[test]
 fn key_moves_with_its_value_and_expiry() {
     let (source, target) = (start(&["--threads", "2"]), Server::start(&[]));
     let (from, to) = (&mut source.client(), &mut target.client());
