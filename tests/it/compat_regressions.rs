@@ -995,3 +995,17 @@ fn lazyfreed_objects_counts_only_background_frees() {
     assert_replies(client, &[("CONFIG RESETSTAT", "+OK")]);
     assert_eq!(freed(client), "0");
 }
+
+#[test]
+fn debug_protocol_push_has_a_reply() {
+    let server = Server::start(&["--enable-debug-command", "yes"]);
+    let client = &mut server.client();
+    call(client, "HELLO 3");
+    let reply = "\"Some real reply following the push reply\"";
+    assert_eq!(call(client, "DEBUG PROTOCOL push"), reply);
+    assert_eq!(client.read().expect("a push").to_string(), ">[\"server-cpu-usage\", :42]");
+    for line in ["MULTI", "DEBUG PROTOCOL push", "PING"] {
+        call(client, line);
+    }
+    assert_eq!(call(client, "EXEC"), format!("[{reply}, +PONG]"));
+}

@@ -33,6 +33,19 @@ fn hello_reports_the_role() {
     }
 }
 
+#[test]
+fn debug_change_repl_id_forces_a_full_sync() {
+    let (primary, replica) = (start("1"), start("1"));
+    replicaof(&replica, &primary);
+    wait_for(&replica, &primary);
+    let client = &mut primary.client();
+    let old_id = info(client, "master_replid");
+    assert_replies(client, &[("DEBUG CHANGE-REPL-ID", "+OK"), ("SET a 1", "+OK")]);
+    assert_ne!(info(client, "master_replid"), old_id);
+    wait_for(&replica, &primary);
+    assert_eq!(info(client, "sync_full"), "2");
+}
+
 /// Regression test: a replica waited for the delay that was configured when it connected.
 #[test]
 fn shorter_sync_delay_applies_to_a_waiting_replica() {

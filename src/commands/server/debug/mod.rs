@@ -72,7 +72,7 @@ fn debug(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
         ("stringmatch-test", 2) => {
             cx.reply.simple("Apparently the server did not crash: test passed");
         }
-        ("protocol", 3) => protocol::reply(&mut cx.reply, args.at(2))?,
+        ("protocol", 3) => protocol::reply(&mut cx.reply, args.at(2), cx.pending_reply.is_none())?,
         ("object", 3 | 4) => keys::object(cx, args.at(2))?,
         ("listpack", 3) => keys::listpack(cx, args.at(2))?,
         ("sdslen", 3) => keys::sdslen(cx, args.at(2))?,
@@ -104,7 +104,7 @@ fn debug(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
             let _ = signal_hook::low_level::raise(signal_hook::consts::SIGSEGV);
         }
         ("panic", 2) => panic!("DEBUG PANIC was called"),
-        ("change-repl-id", 2) => cx.reply.ok(),
+        ("change-repl-id", 2) => switches::change_repl_id(cx)?,
         ("config-rewrite-force-all", 2) => {
             let rewritten = cx.server.config.rewrite(true);
             rewritten.map_err(|error| {
@@ -204,7 +204,7 @@ fn help(cx: &mut ManualCx<'_>) {
         "DEBUG",
         &[
             "CHANGE-REPL-ID",
-            "    Accepted for compatibility. Has no effect.",
+            "    Use a new replication ID, so that the next synchronization is a full one.",
             "CLOSE-CLUSTER-LINK-ON-PACKET-DROP <0|1>",
             "    Close a cluster bus link when one of its packets is dropped.",
             "CLUSTERLINK KILL <to|from|all> <node-id>",

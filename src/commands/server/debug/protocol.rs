@@ -4,7 +4,8 @@ use tsubame_base::protocol::Reply;
 
 use crate::commands::{CommandError, CommandResult};
 
-pub(super) fn reply(reply: &mut Reply<'_>, kind: &[u8]) -> CommandResult {
+/// `is_nested` is set inside a transaction, whose reply a push message must not interrupt.
+pub(super) fn reply(reply: &mut Reply<'_>, kind: &[u8], is_nested: bool) -> CommandResult {
     match kind.to_ascii_lowercase().as_slice() {
         b"string" => reply.bulk_str("Hello World"),
         b"integer" => reply.int(12345),
@@ -40,9 +41,13 @@ pub(super) fn reply(reply: &mut Reply<'_>, kind: &[u8]) -> CommandResult {
             if !reply.is_resp3() {
                 return Err(CommandError::err("RESP2 is not supported by this command"));
             }
-            reply.push(2);
-            reply.bulk_str("server-cpu-usage");
-            reply.int(42);
+            // A push message is not a reply. As in Valkey, it follows the reply.
+            reply.bulk_str("Some real reply following the push reply");
+            if !is_nested {
+                reply.push(2);
+                reply.bulk_str("server-cpu-usage");
+                reply.int(42);
+            }
         }
         b"true" => reply.bool(true),
         b"false" => reply.bool(false),

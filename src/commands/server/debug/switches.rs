@@ -28,6 +28,18 @@ pub(super) fn fault_injection(cx: &mut ManualCx<'_>, percent: &[u8]) -> CommandR
     Ok(())
 }
 
+/// Handles `DEBUG CHANGE-REPL-ID`. Connected replicas reconnect and need a full sync.
+pub(super) fn change_repl_id(cx: &mut ManualCx<'_>) -> CommandResult {
+    let server = cx.server;
+    cx.with_barrier(|_| {
+        server.replication.reset_history();
+        server.record_repl_id_in_aof();
+        server.replication.disconnect_replicas();
+    })?;
+    cx.reply.ok();
+    Ok(())
+}
+
 /// Handles `DEBUG SLOTMIGRATION <PREVENT-PAUSE|PREVENT-FAILOVER> <0|1>`.
 pub(super) fn slot_migration(cx: &mut ManualCx<'_>, args: &Args<'_>) -> CommandResult {
     let debug = &cx.server.debug;
