@@ -55,7 +55,8 @@ impl Blocking<'_> {
     /// Sets a client-side timeout, after which a command returns [`Error::Timeout`].
     ///
     /// By default there is none, and only the command's own timeout argument applies. TCP keepalive
-    /// detects a dead peer within about 30 seconds on Linux.
+    /// detects a dead peer within about 30 seconds on Linux. The client's timeout still limits the
+    /// total time spent on retries, for example while a node is unreachable.
     ///
     /// ```
     /// # tsubame_client_testing::with_server(async |client| {
@@ -119,7 +120,11 @@ impl Blocking<'_> {
             let outcome = match endpoint.node.pool.acquire(deadline).await {
                 Ok(mut connection) => {
                     let bodies = [&asking_body, &request.body];
+                    let sent_at = Instant::now();
                     let values = connection.call(&bodies[usize::from(!asking)..], deadline).await;
+                    if deadline.is_none() {
+                        retry_state.set_deadline(retry_state.deadline + sent_at.elapsed());
+                    }
                     values.map(|mut values| values.pop().unwrap_or(Value::Null))
                 }
                 Err(failure) => Err(failure),
@@ -140,9 +145,6 @@ impl Blocking<'_> {
                     if matches!(error, Error::Closed) {
                         return Err(error);
                     }
-                    retry_state.set_deadline(
-                        deadline.unwrap_or_else(|| Instant::now() + core.config.timeout),
-                    );
                     retry_state.backoff(error).await?;
                     endpoint = find_endpoint()?;
                 }

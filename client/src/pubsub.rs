@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::addr::NodeAddr;
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, ServerError};
 use crate::events::TopologyEvents;
 use crate::net::{ConnectOptions, Connection, dial};
 use crate::node::NodeHandle;
@@ -37,6 +37,9 @@ use crate::view::{Core, Routed};
 const BUFFERED_MAX: usize = 1024;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The error codes after which a subscribe command is sent again.
+const RETRIED_ERRORS: [&str; 7] =
+    ["ASK", "BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MOVED", "TRYAGAIN"];
 
 /// An item of a [`Subscription`].
 ///
@@ -174,8 +177,10 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Config`] if `channels` is empty. Connection failures and error replies are
-    /// retried until the client's timeout expires, and then reported as [`Error::Timeout`].
+    /// Returns [`Error::Config`] if `channels` is empty. Returns [`Error::Server`] if the server
+    /// refuses the subscription, for example with `NOPERM`. Connection failures and temporary
+    /// errors are retried until the client's timeout expires, and then reported as
+    /// [`Error::Timeout`].
     pub async fn subscribe<M>(&self, channels: impl Args<M>) -> Result<Subscription> {
         start_subscription(self, SubscriptionKind::Channels, encode_channels(channels)).await
     }
@@ -244,7 +249,8 @@ async fn start_subscription(
         SubscriptionTask { core: core.clone(), kind: subscription_kind, channels, slot, events };
     tokio::spawn(task.run(ready));
     let result = match timeout(core.config.timeout, confirmed).await {
-        Ok(Ok(node)) => {
+        Ok(Ok(Err(error))) => Err(Error::Server(error)),
+        Ok(Ok(Ok(node))) => {
             operation.record_node(&node);
             Ok(Subscription { events: receiver })
         }
@@ -301,6 +307,8 @@ struct ActiveSubscription {
 enum SubscribeError {
     /// The node replied with `MOVED`.
     Moved(NodeAddr),
+    /// The node replied with an error that a retry is unlikely to resolve.
+    Refused(ServerError),
     Failed(Arc<str>),
 }
 
@@ -314,7 +322,7 @@ enum EndReason {
 }
 
 impl SubscriptionTask {
-    async fn run(self, ready: oneshot::Sender<NodeAddr>) {
+    async fn run(self, ready: oneshot::Sender<Result<NodeAddr, ServerError>>) {
         let mut ready = Some(ready);
         let mut backoff = BACKOFF_MIN;
         let mut pending = PendingEvents::default();
@@ -331,7 +339,7 @@ impl SubscriptionTask {
                     }
                     current_addr = Some(to.clone());
                     if let Some(ready) = ready.take() {
-                        let _ = ready.send(to.clone());
+                        let _ = ready.send(Ok(to.clone()));
                     }
                     let end = tokio::select! {
                         end = self.receive(&mut subscribed, &mut changes, &mut pending) => end,
@@ -349,7 +357,16 @@ impl SubscriptionTask {
                         EndReason::Disconnected(reason) => (reason, true),
                     }
                 }
-                Err(reason) => (reason, true),
+                Err(SubscribeError::Refused(error)) => match ready.take() {
+                    Some(ready) => {
+                        let _ = ready.send(Err(error));
+                        return;
+                    }
+                    // An established subscription reports a gap and keeps trying.
+                    None => (error_text(error), true),
+                },
+                Err(SubscribeError::Moved(_)) => ("too many redirections".into(), true),
+                Err(SubscribeError::Failed(reason)) => (reason, true),
             };
             if ready.is_none() {
                 pending.gap = Some(reason);
@@ -396,8 +413,9 @@ impl SubscriptionTask {
     }
 
     /// Subscribes on the owner of the channels, following redirections.
-    async fn connect(&self) -> Result<ActiveSubscription, Arc<str>> {
-        let mut node = self.owner().map_err(error_text)?;
+    async fn connect(&self) -> Result<ActiveSubscription, SubscribeError> {
+        let failed = |error: Error| SubscribeError::Failed(error_text(error));
+        let mut node = self.owner().map_err(failed)?;
         let routed_addr = node.addr().clone();
         for _ in 0..=self.core.config.redirects_max {
             let limit = self.core.config.connect_timeout;
@@ -405,12 +423,12 @@ impl SubscriptionTask {
             match timeout(limit, self.subscribe_on(&node)).await.unwrap_or_else(|_| timed_out()) {
                 Ok(connection) => return Ok(ActiveSubscription { connection, node, routed_addr }),
                 Err(SubscribeError::Moved(addr)) => {
-                    node = self.core.redirect_target(&addr).map_err(error_text)?
+                    node = self.core.redirect_target(&addr).map_err(failed)?
                 }
-                Err(SubscribeError::Failed(reason)) => return Err(reason),
+                Err(error) => return Err(error),
             }
         }
-        Err("too many redirections".into())
+        Err(SubscribeError::Moved(node.addr().clone()))
     }
 
     async fn subscribe_on(&self, node: &NodeHandle) -> Result<Connection, SubscribeError> {
@@ -428,6 +446,9 @@ impl SubscriptionTask {
         let mut confirmed = 0;
         while confirmed < self.channels.len() {
             match next_value(stream, reader).await.map_err(SubscribeError::Failed)? {
+                Value::Error(error) if !RETRIED_ERRORS.contains(&error.code()) => {
+                    return Err(SubscribeError::Refused(error));
+                }
                 Value::Error(error) => {
                     let redirect =
                         error.redirection(node.addr()).filter(|_| error.code() == "MOVED");

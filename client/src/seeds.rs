@@ -200,6 +200,7 @@ impl SentinelSeeds {
         let mut out = BytesMut::new();
         body.write_frame(&mut out);
         connection.stream.write_all(&out).await.map_err(crate::protocol::error_text)?;
+        connection.stream.flush().await.map_err(crate::protocol::error_text)?;
         match next_reply(&mut connection.stream, &mut connection.reader).await? {
             Value::Error(error) => Err(error.without_arguments().into()),
             Value::Null => Err("unknown primary name".into()),

@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{FailureReason, NodeShared, RequestFailure};
 use crate::addr::NodeAddr;
+use crate::credentials::Credentials;
 use crate::net::{ConnectOptions, Connection, dial};
 use crate::protocol::next_reply;
 use crate::request::Body;
@@ -32,7 +33,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Pool {
     addr: NodeAddr,
     shared: Arc<NodeShared>,
-    idle: Mutex<Vec<(Connection, Instant)>>,
+    /// Each idle connection, with the credentials that it authenticated with and its last use.
+    idle: Mutex<Vec<(Connection, Option<Credentials>, Instant)>>,
     permits: Arc<Semaphore>,
 }
 
@@ -40,6 +42,7 @@ pub(crate) struct Pool {
 #[derive(Debug)]
 pub(crate) struct ExclusiveConnection {
     connection: Option<Connection>,
+    credentials: Option<Credentials>,
     pool: Arc<Pool>,
     /// Whether no reply is outstanding and the connection has no server-side state, such as
     /// `WATCH`.
@@ -63,7 +66,9 @@ impl Pool {
             self.shared.counters.overloaded.add(1);
             return Err(RequestFailure::unsent(FailureReason::Overloaded));
         };
-        let connection = match self.take_idle() {
+        // If the credentials change during the handshake, the connection is merely not reused.
+        let credentials = self.shared.config.current_credentials.borrow().clone();
+        let connection = match self.take_idle(&credentials) {
             Some(connection) => connection,
             None => {
                 self.shared.counters.exclusive_dials.add(1);
@@ -89,13 +94,22 @@ impl Pool {
             }
         };
         let (connection, pool) = (Some(connection), self.clone());
-        Ok(ExclusiveConnection { connection, pool, is_reusable: true, _permit: permit })
+        Ok(ExclusiveConnection {
+            connection,
+            credentials,
+            pool,
+            is_reusable: true,
+            _permit: permit,
+        })
     }
 
-    fn take_idle(&self) -> Option<Connection> {
+    fn take_idle(&self, current: &Option<Credentials>) -> Option<Connection> {
         let mut idle = self.idle.lock();
-        while let Some((mut connection, since)) = idle.pop() {
-            if since.elapsed() < IDLE_TIMEOUT && is_open_and_idle(&mut connection) {
+        while let Some((mut connection, credentials, since)) = idle.pop() {
+            if credentials == *current
+                && since.elapsed() < IDLE_TIMEOUT
+                && is_open_and_idle(&mut connection)
+            {
                 return Some(connection);
             }
         }
@@ -179,7 +193,7 @@ impl Drop for ExclusiveConnection {
         let Some(connection) = self.connection.take().filter(|_| self.is_reusable) else { return };
         let mut idle = self.pool.idle.lock();
         if idle.len() < IDLE_MAX {
-            idle.push((connection, Instant::now()));
+            idle.push((connection, self.credentials.take(), Instant::now()));
         }
     }
 }

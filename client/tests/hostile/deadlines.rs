@@ -170,6 +170,31 @@ async fn every_future_completes_by_its_deadline() {
     );
 }
 
+/// A blocking command without a timeout may wait on the server forever, but not retry forever.
+#[tokio::test(start_paused = true)]
+async fn blocking_command_without_a_timeout_stops_retrying() {
+    for fault in ["refused", "loading", "tryagain", "readonly"] {
+        let mut cluster = MockCluster::start(2).await;
+        let client = cluster.builder().timeout(TIMEOUT).connect().await.unwrap();
+        inject_fault(fault, &mut cluster);
+        let blocking = client.blocking();
+        // Round trips do not count towards the timeout, because the command may be blocked.
+        within(TIMEOUT * 10, fault, blocking.blpop(["k"], 0)).await.unwrap_err();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_subscription_reports_the_error_of_the_server() {
+    let cluster = MockCluster::start(2).await;
+    let client = cluster.client().await;
+    let refusal = || Action::Reply(b"-NOPERM No permissions to access a channel\r\n".to_vec());
+    cluster.script(move |call| call.name.ends_with("SUBSCRIBE").then(refusal));
+    for result in [client.subscribe(["ch"]).await, client.ssubscribe(["ch"]).await] {
+        let error = result.unwrap_err();
+        assert!(matches!(&error, Error::Server(error) if error.code() == "NOPERM"), "{error:?}");
+    }
+}
+
 /// Invariant I16 for the initial topology request.
 #[tokio::test(start_paused = true)]
 async fn connect_completes_by_its_deadline() {

@@ -19,6 +19,7 @@ on_both_servers! {
     client_connects_through_a_unix_socket,
     tls_works_for_all_connections_and_verifies_certificates,
     credentials_rotate_on_open_connections,
+    connection_that_was_in_use_during_a_rotation_is_not_reused,
     primary_is_discovered_through_sentinels,
     seeds_come_from_a_file,
 }
@@ -143,6 +144,37 @@ async fn credentials_rotate_on_open_connections(binary: &Path) {
     assert_eq!(client.stats().disconnects, 0, "rotation should not close connections");
     let wrong = cluster.builder().credentials(Credentials::new("first", "wrong"));
     assert_connect_fails(&wrong, "WRONGPASS").await;
+}
+
+/// Provides credentials for the user whose name is currently stored.
+struct NamedUser(Arc<std::sync::Mutex<&'static str>>);
+
+impl CredentialsProvider for NamedUser {
+    fn fetch(&self) -> Fetching<'_, Issued> {
+        let credentials = Credentials::new(&self.0.lock().unwrap(), "secret");
+        Box::pin(async { Ok(Issued { credentials, valid_for: Some(Duration::from_millis(20)) }) })
+    }
+}
+
+async fn connection_that_was_in_use_during_a_rotation_is_not_reused(binary: &Path) {
+    let server = Server::start(binary, &[]);
+    for (user, keys) in [("first", "~old"), ("second", "~new")] {
+        server.call(&["ACL", "SETUSER", user, "on", ">secret", keys, "+@all"]);
+    }
+    let user = Arc::new(std::sync::Mutex::new("first"));
+    let builder = Client::builder().seed(&server.addr()).unwrap().timeout(MAX_WAIT);
+    let client = builder.credentials_provider(NamedUser(user.clone())).connect().await.unwrap();
+    client.ping().await.unwrap();
+    let watch = client.watch(["old"]).await.unwrap();
+    *user.lock().unwrap() = "second";
+    let deadline = Instant::now() + MAX_WAIT;
+    while client.stats().reauthentications == 0 {
+        assert!(Instant::now() < deadline, "{:?}", client.stats());
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    // This returns the connection to the pool.
+    watch.exec().await.unwrap();
+    assert_eq!(client.blocking().blpop(["new"], 0.01).await.unwrap(), None);
 }
 
 /// Starts an in-process sentinel that reports the port in `primary` as the primary's.
