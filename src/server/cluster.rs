@@ -114,7 +114,9 @@ impl Server {
     pub fn reconcile_slots(&self, on_done: impl FnOnce(&Arc<Server>) + Send + 'static) {
         let mut on_done = Some(on_done);
         let task = Task::new(move |executor| {
-            executor.with_barrier(reconcile_slots_with_keys)?;
+            if executor.server.is_cluster {
+                executor.with_barrier(reconcile_slots_with_keys)?;
+            }
             if let Some(on_done) = on_done.take() {
                 on_done(&executor.server);
             }
